@@ -21,11 +21,13 @@ fn name() -> String {
     if git(&["ls-files", "--error-unmatch", "build.rs"]).is_none() {
         return version.to_owned();
     }
+
     // Rebuild when the reflog changes, i.e. when HEAD moves. Skip a missing reflog, which Cargo
     // would always treat as changed.
     let moves =
         git(&["rev-parse", "--git-path", "logs/HEAD"]).filter(|path| Path::new(path).exists());
     moves.iter().for_each(|path| println!("cargo::rerun-if-changed={path}"));
+
     let Some(commit) = git(&["log", "-1", "--format=%h.%cd", "--date=format-local:%Y%m%d"]) else {
         return version.to_owned();
     };

@@ -27,11 +27,13 @@ pub async fn on_behalf<T>(agent: Agent, work: impl Future<Output = T>) -> T {
 pub fn signed(action: Action, version: impl FnOnce() -> ClusterVersion) -> Action {
     let Ok(agent) = AGENT.try_with(Agent::clone) else { return action };
     let Some((name, object)) = described(&action) else { return action };
+
     // Do not record the caller before version 10: an older coordinator cannot decode `Action::By`
     // and would halt.
     if version() < ClusterVersion::V10 {
         return action;
     }
+
     let deed = AuditedChange { agent, action: name.to_owned(), object };
     Action::By { deed: Box::new(deed), action: Box::new(action) }
 }

@@ -192,6 +192,7 @@ impl Engine {
     fn submit_command(&self, command: Command) -> Result<Answer, Unavailable> {
         self.fence.as_ref().map_or(Ok(()), Fence::check)?;
         self.check_version(&command.action)?;
+
         let bytes = command.encode(self.encoding_version()).map_err(|error| match error {
             lote_types::protocol::codec::Error::TooLarge { size, limit } => {
                 Unavailable::TooLarge { size, limit }
@@ -200,10 +201,12 @@ impl Engine {
                 Unavailable::TooLarge { size: u64::MAX, limit: lote_core::state::command::SIZE_MAX }
             }
         })?;
+
         // The conversion cannot overflow, because a command is far smaller than 4 GiB.
         let size = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
         let waiting = self.waiting_bytes.clone().try_acquire_many_owned(size);
         let waiting = waiting.map_err(|_| Unavailable::Busy)?;
+
         let (answer, wait) = oneshot::channel();
         let term = self.fence.as_ref().filter(|fence| fence.in_log).map(|fence| fence.term);
         self.submit(Request::Propose(Proposal { command, bytes, answer, term, waiting }))?;
@@ -254,6 +257,7 @@ impl Engine {
             record.spec.slurm_order().filter(|order| order.array.is_none())?;
             Some((record.account, cluster.first_task(job)?))
         });
+
         let task = first.map_or(Ok(None), |(account, task)| self.task_spec(account, task))?;
         // Skip a task that runs as the submitting user: the variables belong to the task alone, not
         // to the job.
@@ -310,12 +314,14 @@ impl Engine {
         let found = look(&cluster);
         let is_untidy = cluster.is_untidy();
         drop(cluster);
+
         holding::note(by, since);
         // If the lock is busy, leave it to the next read or apply to return finished tasks to their
         // compact form.
         if is_untidy && let Some(mut cluster) = self.shared.cluster.try_write() {
             cluster.tidy();
         }
+
         found
     }
 
@@ -370,9 +376,11 @@ impl Engine {
             (replies, since)
         };
         holding::note(Location::caller(), since);
+
         let extra = more(&batch);
         batch.writes.extend(extra);
         self.shared.store.write(&batch.writes)?;
+
         if !batch.events.is_empty() {
             let _ = self.shared.events.send(Arc::new(batch.events));
         }
@@ -415,6 +423,7 @@ pub mod direct {
     ) -> Engine {
         let (engine, mut queue) = Engine::new(cluster, store);
         let driver = engine.for_driver();
+
         tokio::spawn(async move {
             let mut index = 0;
             while let Some(request) = queue.recv().await {
@@ -433,6 +442,7 @@ pub mod direct {
                 }
             }
         });
+
         engine
     }
 }

@@ -69,6 +69,7 @@ pub(crate) fn complete(
     else {
         return;
     };
+
     process.same_folder.take_if(|same| same.is_seen_by(node.host));
     let Some(snapshot) = job.spec.snapshot.as_deref() else { return };
     // The first node's subtask needs no snapshot: the steps on that node run as children of the
@@ -76,6 +77,7 @@ pub(crate) fn complete(
     if matches!(part, Part::Coordination { number: 0, .. }) {
         return;
     }
+
     let user = if let UserIdentity::Person(person) = &spec.user_identity {
         Some(person.user)
     } else {
@@ -88,6 +90,7 @@ pub(crate) fn complete(
     } else {
         Err("the job's folder is another user's".to_owned())
     };
+
     spec.assignment.get_or_insert_default().mounted = Some(Box::new(Mounted {
         snapshot: snapshot.clone(),
         contents,

@@ -72,6 +72,7 @@ impl Joinable {
         let Some(advertise) = self.advertise.as_deref() else {
             return listening.iter().map(Multiaddr::to_string).collect();
         };
+
         let port =
             listening.iter().flat_map(|address| address.iter()).find_map(|part| match part {
                 Protocol::Tcp(port) => Some(port),

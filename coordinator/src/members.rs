@@ -145,6 +145,7 @@ pub async fn found(
     if let Err(refusal) = insist(engine, account).await? {
         tracing::warn!(%refusal, "could not create the first account");
     }
+
     if let Some(settings) = &founding.settings {
         let settings = Box::new(settings.clone());
         let was_embedded = engine.read(|cluster| cluster.settings().is_none());
@@ -153,6 +154,7 @@ pub async fn found(
             forget_workers(engine, &founding.admit).await?;
         }
     }
+
     let own = seat.admission();
     let known = engine.read(|cluster| cluster.member(&own.peer).and_then(|record| record.member));
     if let Some(member) = alone.filter(|_| known != alone) {
@@ -162,6 +164,7 @@ pub async fn found(
             forget_workers(engine, &founding.admit).await?;
         }
     }
+
     for admission in std::iter::once(&own).chain(&founding.admit) {
         let admission = Box::new(admission.clone());
         insist(
@@ -306,6 +309,7 @@ impl Roster for CoordinatorRoster {
                 .find(|record| record.member == Some(member))
                 .map(|record| record.peer.clone())
         });
+
         // Make the proposal valid in this term only: a later leader checks Raft's membership
         // itself.
         let engine = self.engine.in_term(term, self.leadership.clone(), true);
@@ -377,6 +381,7 @@ impl MemberPublisher {
         let mut keeper =
             MemberPublisher { engine, seat, publisher, network, replica, is_found: false };
         keeper.refresh();
+
         tokio::spawn(async move {
             loop {
                 match tokio::time::timeout(LOOK_AGAIN, events.recv()).await {
@@ -395,6 +400,7 @@ impl MemberPublisher {
         let Some(own) = members.iter().find(|member| member.peer == self.seat.own.peer) else {
             return;
         };
+
         if *own == self.seat.own {
             self.is_found = true;
         } else if self.is_found
@@ -409,6 +415,7 @@ impl MemberPublisher {
                  only one of them may ever run"
             ));
         }
+
         self.network.set_removed(self.engine.read(removed_workers).into_iter());
         self.publisher.publish(members);
     }

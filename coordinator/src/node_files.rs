@@ -107,6 +107,7 @@ impl HostFiles {
     async fn relay(&self, mut asking: Stream) -> Result<(), StreamError> {
         let request = tokio::time::timeout(REQUEST_TIMEOUT, asking.receive::<Request>()).await;
         let Ok(Some(request)) = request.unwrap_or(Ok(None)) else { return Ok(()) };
+
         let asked = async {
             let host = self.receiver(&request).ok_or(Error::NodeUnavailable)?;
             let stream = self.open_to(host, Protocol::Files, OPEN_TIMEOUT).await?;
@@ -116,6 +117,7 @@ impl HostFiles {
             Ok((response, stream)) => (response, Some(stream)),
             Err(error) => (Response::Error(error), None),
         };
+
         asking.send(&response).await?;
         if let (Response::Content { length, .. }, Some(stream)) = (&response, stream) {
             let mut content = BufReader::with_capacity(READ_BUFFER, stream.take(*length));
@@ -126,6 +128,7 @@ impl HostFiles {
             }
             asking.flush().await?;
         }
+
         asking.close().await;
         Ok(())
     }
@@ -193,6 +196,7 @@ async fn exchange(mut stream: Stream, request: &Request) -> Result<(Response, St
         stream.send(request).await?;
         stream.receive::<Response>().await
     };
+
     let is_delivery = matches!(
         request.operation,
         Operation::Folder(
@@ -203,6 +207,7 @@ async fn exchange(mut stream: Stream, request: &Request) -> Result<(Response, St
             }
         )
     );
+
     match tokio::time::timeout(
         if is_delivery { DELIVERY_TIMEOUT } else { ANSWER_TIMEOUT },
         answered,
@@ -293,6 +298,7 @@ impl NodeFiles for HostFiles {
             Some((node.account, bearer::containers_in(cluster.pool_metadata(node.pool))))
         });
         let (account, containers) = of_pool.ok_or(Error::NodeUnavailable)?;
+
         let identity = Identity { account, person: None, containers: &containers };
         identity.sign_url(&self.builder, &self.engine, &mut container, "racwl");
         match self.ask(node, Operation::UploadLogs { container, directory, from, until }).await?.0 {

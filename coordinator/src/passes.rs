@@ -57,6 +57,7 @@ pub async fn serve(mut incoming: Incoming, passes: Passes) {
                 Ok(())
             }
             .await;
+
             if let Err(error) = answered {
                 tracing::debug!(
                     %peer,
@@ -77,12 +78,14 @@ impl Passes {
                 .map_err(|_| "this coordinator is older than `lote` here")?,
             _ => return Err("the request is too long".to_owned()),
         };
+
         if !self.engine.read(|cluster| cluster.is_trusted(worker)) {
             // Catch up with the log before the check: an operator may have just trusted the worker
             // through another coordinator.
             self.engine.linearize().await.map_err(|error| error.to_string())?;
             self.engine.read(|cluster| is_let_in(cluster, worker))?;
         }
+
         let user = User { name, id: user, by: Some(worker.to_owned()) };
         match wish {
             Wish::Pass { account } => {
@@ -107,6 +110,7 @@ impl Passes {
     fn admit(&self, user: &User, account: Option<&str>) -> Result<AccountId, String> {
         let User { name, id, .. } = user;
         Person::check(*id, name)?;
+
         self.engine.read(|cluster| {
             let version = cluster.version();
             if version < ClusterVersion::V10 {
@@ -115,6 +119,7 @@ impl Passes {
             if cluster.is_removed(name) {
                 return Err(removed(name));
             }
+
             let Some(wanted) = account else {
                 return cluster
                     .operator()
@@ -155,6 +160,7 @@ impl Passes {
                 authority: self.authority.clone(),
             })
         });
+
         let pass = pass.ok_or("the cluster's first account has no key")?;
         serde_json::to_string(&pass).map_err(|error| error.to_string())
     }
@@ -170,6 +176,7 @@ impl Passes {
         if !(1..=LOGIN_SECONDS_MAX).contains(&seconds) {
             return Err(format!("{seconds} seconds must be 1 to {LOGIN_SECONDS_MAX}"));
         }
+
         let now = clock::wall();
         if self.logins(account, &user.name, now).len() >= LOGINS_MAX {
             return Err(format!(
@@ -178,12 +185,14 @@ impl Passes {
                 user.name
             ));
         }
+
         sign_in(&self.engine, &user).await?;
         let expires = whole_seconds(now.plus_ms(seconds * 1_000));
         let number = rand::rng().next_u64().max(1);
         let rights = Rights::Person(Box::new(user.clone()));
         let token = AccessToken { number, name: login_name(number), rights, expires };
         self.change(account, AccessChange::Issue(token)).await?;
+
         self.pass(account, user, expires, |cluster, _| {
             signed_token(cluster, account, number, expires)
         })
@@ -199,6 +208,7 @@ impl Passes {
                 ended += 1;
             }
         }
+
         Ok(json!(EndedLogins { ended }).to_string())
     }
 
@@ -225,6 +235,7 @@ pub async fn sign_in(engine: &Engine, user: &User) -> Result<(), String> {
     if !engine.read(|cluster| cluster.is_newcomer(user)) {
         return Ok(());
     }
+
     let action = Action::PersonChange {
         name: user.name.clone(),
         change: PersonChange::SignIn { id: user.id },

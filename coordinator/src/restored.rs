@@ -38,11 +38,13 @@ pub(crate) async fn hold_jobs(engine: &Engine, folder: &Path) -> Result<(), Erro
     if !jobs.is_empty() {
         hold(engine, &jobs).await?;
     }
+
     fs::remove_file(&mark).and_then(|()| File::open(folder)?.sync_all()).map_err(failed)
 }
 
 async fn hold(engine: &Engine, jobs: &[JobRecord]) -> Result<(), crate::members::Error> {
     let ids = jobs.iter().map(|job| job.id.as_str()).collect::<Vec<_>>().join(" ");
+
     if engine.version() >= ClusterVersion::V12 {
         let keys: Vec<JobKey> = jobs.iter().map(|job| job.key).collect();
         for action in actions(&keys, true) {
@@ -66,6 +68,7 @@ async fn hold(engine: &Engine, jobs: &[JobRecord]) -> Result<(), crate::members:
             tracing::warn!(job = %job.id, %refusal, "could not hold a restored job");
         }
     }
+
     tracing::warn!(
         "the restored jobs may have run since the backup, and are held until `lote job release \
          {ids}`"

@@ -225,12 +225,14 @@ impl Coordinator {
         seams: TestOverrides,
     ) -> Result<Coordinator, Error> {
         let Listeners { batch, blob, join: join_port } = Listeners::bind(&config)?;
+
         let folder = |source| Error::Folder { path: config.data_dir.clone(), source };
         std::fs::create_dir_all(&config.data_dir).map_err(folder)?;
         // Make the folder private: it holds the account keys, and tasks may run on this machine as
         // other users.
         let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
         std::fs::set_permissions(&config.data_dir, private).map_err(folder)?;
+
         let batch_address = batch.local_addr().map_err(folder)?;
         let blob_address = blob.local_addr().map_err(folder)?;
         let join_address =
@@ -241,6 +243,7 @@ impl Coordinator {
         let network = network::Config::new(identity, vec![listen]);
         let network =
             Network::start(network::Config { discover: config.discover, ..network }).await?;
+
         let url = |address| {
             join::base_url(config.joinable.as_ref(), config.front.https.is_some(), address)
         };
@@ -251,6 +254,7 @@ impl Coordinator {
                 .zip(config.joinable.as_ref())
                 .map(|(bound, joinable)| joinable.join_address(bound)),
         };
+
         let (name, addresses) = match &config.joinable {
             Some(joinable) => (joinable.name.clone(), joinable.p2p_addresses(&network.addresses())),
             None => {
@@ -265,6 +269,7 @@ impl Coordinator {
             endpoints.clone(),
             config.joined.clone(),
         );
+
         let (publisher, members) = match seams.directory {
             Some(directory) => (None, directory),
             None => {
@@ -272,6 +277,7 @@ impl Coordinator {
                 (Some(publisher), directory)
             }
         };
+
         // Allow the known members before Raft starts, because they may connect immediately.
         directory::apply(&network, &members.members());
         let background = BackgroundTasks::default();
@@ -283,14 +289,17 @@ impl Coordinator {
         let (engine, replica) =
             replication::open_member(folder, seat.start(), Some(network.clone())).await?;
         let replica = Arc::new(replica);
+
         let room = Arc::new(replication::ContentRoom::below(&config.data_dir));
         let known = CopiesStatus::open(&config.data_dir.join("chunks"));
         let own = conditions::Own::new(Arc::clone(&replica), Arc::clone(&room), known.clone());
         let telling = conditions::serve(network.accept(Protocol::Condition)?, own.clone());
         background.spawn("telling others what is wrong here", telling);
+
         let versions = Versions::new(engine.clone(), network.clone());
         background
             .spawn("telling others the build", versions::serve(network.accept(Protocol::Build)?));
+
         if replica.leadership().borrow().is_ours {
             // A member that leads this early is the only voter, so it initialises the cluster. In a
             // new cluster, these are the first commands.
@@ -302,6 +311,7 @@ impl Coordinator {
                 admit: config.admit.clone(),
             };
             members::found(&engine, &seat, &founding, replica.only_voter()).await?;
+
             // A single-coordinator cluster starts at the newest supported cluster version, unless
             // an operator has put upgrades on hold.
             versions.raise().await;
@@ -312,6 +322,7 @@ impl Coordinator {
         } else {
             tokio::spawn(members::announce(engine.clone(), seat.admission()));
         }
+
         let farewells = Farewells::default();
         // Do not start this earlier: after a recovery, the state still names members that Raft must
         // not contact.
@@ -320,6 +331,7 @@ impl Coordinator {
             leadership: replica.leadership(),
             farewells: Some(farewells.clone()),
         });
+
         let keeper = publisher.map(|publisher| {
             members::MemberPublisher::start(
                 engine.clone(),
@@ -334,6 +346,7 @@ impl Coordinator {
         let blob_url = endpoints.blob.clone();
         let holdings = Holdings::default();
         let inputs = InputLocator::new(engine.clone(), builder.clone(), holdings.clone());
+
         let parts = LeaderParts {
             engine: engine.clone(),
             builder: builder.clone(),
@@ -343,10 +356,12 @@ impl Coordinator {
             members: members.clone(),
             terms_are_scripted: seams.leadership.is_some(),
         };
+
         let leadership = seams.leadership.unwrap_or_else(|| replica.leadership());
         let tree = Arc::new(LeaderTree::start(parts, leadership.clone()));
         let keeping = versions.clone().keep(leadership.clone(), config.data_dir.clone());
         background.spawn("keeping the cluster version", keeping);
+
         let sessions = network.accept(Protocol::Session)?;
         let sessions = accept_sessions(sessions, Arc::clone(&tree), members.clone());
         background.spawn("accepting sessions of hosts", sessions);
@@ -358,10 +373,12 @@ impl Coordinator {
         background.spawn("passing on files of nodes", serving);
         let serving = crate::tunnels::serve(network.accept(Protocol::Tunnel)?, Arc::clone(&files));
         background.spawn("passing on connections to tasks", serving);
+
         background.spawn(
             "bringing results back",
             crate::folders::keep(engine.clone(), Arc::clone(&files), leadership.clone()),
         );
+
         let passes = Passes {
             engine: engine.clone(),
             interfaces: Interfaces { batch: endpoints.batch.clone(), blob: endpoints.blob.clone() },
@@ -372,6 +389,7 @@ impl Coordinator {
             "letting people in",
             passes::serve(network.accept(Protocol::People)?, passes.clone()),
         );
+
         let metrics = Arc::new(Metrics::default());
         let monitoring = Monitoring {
             engine: engine.clone(),
@@ -383,6 +401,7 @@ impl Coordinator {
             domain: config.front.domain.clone(),
             ..BatchApi::new(engine.clone(), Arc::clone(&files) as _, metrics)
         };
+
         let watch = StatusSources {
             engine: engine.clone(),
             replica: Arc::clone(&replica),
@@ -391,14 +410,17 @@ impl Coordinator {
             own,
             inputs,
         };
+
         let others = members::roll(engine.clone(), members, network.peer());
         let replicas = Replicas::new(network.clone(), Arc::clone(&others));
         let storage = Storage::new(Arc::new(engine.clone()), chunks, clock::wall);
         let storage = storage.with_replicas(replicas.clone()).with_quota(engine.clone());
         let blob_api = BlobApi::new(storage.clone(), &config.account_name);
+
         let is_leader = move || leadership.borrow().is_ours;
         background
             .spawn("sweeping deleted blobs", crate::data::sweeper::run(storage.clone(), is_leader));
+
         let upkeep = Upkeep::new(
             storage.clone(),
             network.clone(),
@@ -410,6 +432,7 @@ impl Coordinator {
         upkeep.start();
         let serving = asking::serve(network.accept(Protocol::Storage)?, upkeep.clone());
         background.spawn("telling others what is stored here", serving);
+
         let sources = backup::Sources {
             folder: config.data_dir.clone(),
             chunks: storage.chunks.clone(),
@@ -423,15 +446,18 @@ impl Coordinator {
             versions,
             known,
         };
+
         for protocol in [Protocol::Data, Protocol::Output] {
             let serving =
                 accept_data(network.accept(protocol)?, blob_api.clone(), replicas.clone());
             background.spawn("moving content", serving);
         }
+
         let swarm = Swarm::new(storage.chunks, holdings);
         let serving = swarm.clone().accept(network.accept(Protocol::Swarm)?);
         background.spawn("planning who pulls large files from whom", serving);
         background.spawn("watching who has large files", swarm.watch(network.clone()));
+
         let tls = config.front.https.as_ref().map(|https| https.tls.clone());
         let doors = endpoints.join.zip(config.joinable.as_ref()).map(|(address, joinable)| {
             let authority = joinable.authority.clone();
@@ -448,6 +474,7 @@ impl Coordinator {
                 is_embedded: joinable.is_embedded,
             }
         });
+
         let admin = crate::api::native::members::Admin {
             lease_ms: config.lease_ms,
             engine: engine.clone(),
@@ -455,12 +482,14 @@ impl Coordinator {
             peer: network.peer().to_string(),
             farewells,
         };
+
         let console_sources = ConsoleSources {
             batch: batch_api.clone(),
             blobs: blob_api.clone(),
             blob_url,
             status: watch.clone(),
         };
+
         let pages = Pages {
             console: console.map(|start| start(console_sources)),
             storage: blob_api.storage.clone(),
@@ -475,6 +504,7 @@ impl Coordinator {
             stores,
         };
         let pages: Arc<Configure> = Arc::new(move |cfg| pages.register(cfg));
+
         let mut servers = vec![
             serve(batch, tls.clone(), &config.front.origins, Arc::clone(&pages))?,
             serve(
@@ -484,6 +514,7 @@ impl Coordinator {
                 Arc::new(move |cfg| crate::api::blob::service(cfg, blob_api.clone())),
             )?,
         ];
+
         if let (Some(listener), Some(doors), Some(joinable)) = (join_port, doors, &config.joinable)
         {
             let tls = Some(joinable.tls.clone());
@@ -495,6 +526,7 @@ impl Coordinator {
             });
             servers.push(serve(listener, tls, &[], configure)?);
         }
+
         Ok(Coordinator {
             engine,
             replica,
@@ -637,11 +669,13 @@ impl Coordinator {
         for server in &self.servers {
             server.stop(true).await;
         }
+
         self.background.stop();
         self.upkeep.stop();
         if let Some(members) = &self.members {
             members.abort();
         }
+
         self.network.shutdown().await;
         self.tree.stop().await;
         self.replica.shutdown().await;
@@ -655,6 +689,7 @@ async fn accept_sessions(mut incoming: Incoming, tree: Arc<LeaderTree>, members:
             tracing::warn!(%peer, "refused a host: this coordinator has too many sessions");
             continue;
         };
+
         let tree = Arc::clone(&tree);
         let members = members.clone();
         tokio::spawn(async move {
@@ -681,6 +716,7 @@ fn directions(leadership: &Leadership, members: &Directory) -> LeaderRedirect {
         let addresses = leader.addresses.clone();
         coordinators.push(Member { peer, role: Role::Coordinator, addresses, storage: None });
     }
+
     LeaderRedirect {
         term: leadership.term,
         leader: leader.map(|leader| leader.peer.clone()),
@@ -692,11 +728,13 @@ async fn accept_data(mut incoming: Incoming, api: BlobApi, replicas: Replicas) {
     let room = Arc::new(tokio::sync::Semaphore::new(CONVERSATIONS_MAX));
     while let Some((peer, mut stream)) = incoming.next().await {
         let Ok(place) = Arc::clone(&room).acquire_owned().await else { return };
+
         let api = api.clone();
         // Peers are identified by id here, not by IP address, so a signature restricted to
         // addresses cannot be checked.
         let is_coordinator = replicas.is_coordinator(peer);
         let caller = Caller { peer: Some(peer), address: None, is_coordinator };
+
         tokio::spawn(async move {
             match conversation(&mut stream, &api, caller).await {
                 Ok(()) => stream.close().await,

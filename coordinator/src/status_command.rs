@@ -26,6 +26,7 @@ const STATUS_CHARACTERS_MAX: usize = 16_000;
 pub async fn watch(sources: StatusSources, command: String, memory: PathBuf) {
     let mut reported = last_reported(&memory);
     let mut previous = reported.clone();
+
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
         let viewer = Viewer { account: sources.engine.read(Cluster::operator), is_operator: true };
@@ -42,6 +43,7 @@ pub async fn watch(sources: StatusSources, command: String, memory: PathBuf) {
             tokio::time::sleep(AFTER_FAILURE).await;
             continue;
         }
+
         reported = current;
         if let Err(error) = tokio::fs::write(&memory, &reported).await {
             tracing::warn!(%error, "could not save the reported status; a restart may report it again");

@@ -24,6 +24,7 @@ impl HostFiles {
         let away = || AWAY.to_owned();
         let host = self.peer_of(request.node).ok_or_else(away)?;
         let mut stream = self.open(host, Protocol::Tunnel).await.map_err(|_| away())?;
+
         let answered = async {
             stream.send(request).await?;
             stream.receive::<Answer>().await
@@ -38,6 +39,7 @@ impl HostFiles {
     async fn pass_on(&self, mut asking: Stream) -> Result<(), StreamError> {
         let request = timeout(REQUEST_TIMEOUT, asking.receive::<Request>()).await;
         let Ok(Some(request)) = request.unwrap_or(Ok(None)) else { return Ok(()) };
+
         let opened = match self.peer_of(request.node) {
             Some(host) => self.open_to(host, Protocol::Tunnel, OPEN_TIMEOUT).await.ok(),
             None => None,
@@ -47,6 +49,7 @@ impl HostFiles {
             asking.close().await;
             return Ok(());
         };
+
         stream.send(&request).await?;
         tokio::io::copy_bidirectional(&mut asking, &mut stream).await?;
         Ok(())

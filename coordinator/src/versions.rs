@@ -67,6 +67,7 @@ impl Versions {
             supported: version::supported(),
             condition: Condition::default(),
         };
+
         let asked = self.asked.lock();
         let told = asked.iter().filter_map(|(peer, (_, told))| Some((peer.clone(), told.clone()?)));
         told.chain([(self.own.clone(), own)]).collect()
@@ -91,6 +92,7 @@ impl Versions {
             if leadership.borrow().is_ours {
                 self.raise().await;
             }
+
             let version = Some(self.engine.version());
             if noted != version {
                 noted = version.filter(|version| note(&folder, *version));
@@ -120,6 +122,7 @@ impl Versions {
             others.map(|member| member.peer.clone()).collect()
         });
         self.asked.lock().retain(|peer, _| others.contains(peer));
+
         let asking = others.into_iter().filter(|peer| is_asked(peer)).map(|peer| async move {
             let at = clock::monotonic();
             let told = ask_one(&self.network, &peer).await;
@@ -195,6 +198,7 @@ async fn ask_one(network: &Network, peer: &str) -> Option<CoordinatorBuild> {
             }
         }
     };
+
     let asked = async { Some((build.await?, conditions::ask(network, id).await?)) };
     let ((software, supported), condition) =
         tokio::time::timeout(ANSWER_WITHIN, asked).await.ok().flatten()?;

@@ -58,6 +58,7 @@ pub fn serve(
     let address = listener.local_addr().unwrap_or_else(|_| SocketAddr::from(([0, 0, 0, 0], 0)));
     let failed = |source| Error::Listen { address, source };
     give_up_idle_readers(&listener, UNREAD_TIMEOUT).map_err(failed)?;
+
     let server = HttpServer::new(move || {
         let origins = Condition::new(!origins.is_empty(), cors(&origins));
         App::new().wrap(origins).configure(|pages| configure(pages))
@@ -70,12 +71,14 @@ pub fn serve(
     .tls_handshake_timeout(HANDSHAKE_TIMEOUT)
     .disable_signals()
     .shutdown_timeout(5);
+
     let listening = match tls {
         Some(tls) => server.listen_rustls_0_23(listener, rustls::ServerConfig::clone(&tls)),
         None => server.listen(listener),
     };
     let server = listening.map_err(failed)?.run();
     let handle = server.handle();
+
     actix::spawn(async move {
         if let Err(error) = server.await {
             tracing::error!(%error, %address, "an HTTP server ended");

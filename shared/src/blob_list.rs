@@ -45,6 +45,7 @@ pub fn read(xml: &str) -> Result<Page, Error> {
     let mut text = String::new();
     let mut is_encoded = false;
     let mut entry = Entry::default();
+
     loop {
         match reader.read_event()? {
             Event::Eof => break,
@@ -52,6 +53,7 @@ pub fn read(xml: &str) -> Result<Page, Error> {
                 if path.len() == DEPTH_MAX {
                     return Err(wrong("its elements are too deep in one another"));
                 }
+
                 text.clear();
                 let mut attributes = start.attributes().flatten();
                 is_encoded = attributes.any(|a| a.key.as_ref() == "Encoded" && a.value == "true");
@@ -95,11 +97,13 @@ pub fn read(xml: &str) -> Result<Page, Error> {
                     }
                     _ => {}
                 }
+
                 path.pop();
             }
             _ => {}
         }
     }
+
     if path.is_empty() { Ok(page) } else { Err(wrong("it ends in the middle")) }
 }
 
@@ -108,6 +112,7 @@ fn named(text: &str, is_encoded: bool) -> Result<String, Error> {
     if !is_encoded {
         return Ok(text.to_owned());
     }
+
     let name = percent_decode_str(text).decode_utf8();
     Ok(name.map_err(|_| wrong(format!("the name `{text}` is not UTF-8")))?.into_owned())
 }

@@ -17,6 +17,7 @@ pub fn libc_version() -> Option<(u32, u32)> {
             extern "C" fn() -> *const libc::c_char,
         >(found.as_ptr())())
     };
+
     let mut numbers = text.to_str().ok()?.split('.').map(|number| number.parse().ok());
     numbers.next()?.zip(numbers.next()?)
 }

@@ -16,6 +16,7 @@ pub fn wall() -> Timestamp {
     let offset_ms = *OFFSET_MS.get_or_init(|| {
         std::env::var(OFFSET_VARIABLE).ok().and_then(|text| text.parse().ok()).unwrap_or(0)
     });
+
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
     let wall_ms =
         u64::try_from(since.as_millis()).unwrap_or(u64::MAX).saturating_add_signed(offset_ms);

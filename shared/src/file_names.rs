@@ -13,6 +13,7 @@ pub fn as_text(name: &OsStr) -> Cow<'_, str> {
     if let Some(text) = name.to_str() {
         return text.into();
     }
+
     let mut text = String::new();
     for chunk in name.as_bytes().utf8_chunks() {
         text.push_str(chunk.valid());
@@ -33,6 +34,7 @@ pub fn of_text(text: &str) -> Option<OsString> {
         bytes.push(byte.unwrap_or(*first));
         rest = if byte.is_some() { &after[2..] } else { after };
     }
+
     (bytes.len() < text.len()).then(|| OsString::from_vec(bytes))
 }
 
@@ -43,6 +45,7 @@ pub fn inside(path: &str) -> Option<PathBuf> {
     if path.contains('\0') {
         return None;
     }
+
     let mut clean = PathBuf::new();
     for component in Path::new(path).components() {
         match component {

@@ -107,12 +107,14 @@ impl Pattern {
             found: SearchResult::default(),
             seen: BTreeSet::new(),
         };
+
         if self.rest.is_empty() {
             let name =
                 self.base.file_name().map(|name| as_text(name).into_owned()).unwrap_or_default();
             search.take_file(self.base.clone(), name);
             return search.found;
         }
+
         search.waiting.push(first);
         while let Some(step) = search.waiting.pop() {
             if search.found.matches.len() >= MATCHES_MAX || search.seen.len() >= STEPS_MAX {
@@ -123,10 +125,12 @@ impl Pattern {
                 search.found.obstacles.push(Obstacle { path: self.base.clone(), why });
                 break;
             }
+
             if search.seen.insert((step.part, step.name.clone())) {
                 search.take(step);
             }
         }
+
         search.found.matches.sort();
         search.found
     }
@@ -157,10 +161,12 @@ impl Search<'_> {
             Part::Name(name) => return self.take_name(&step, OsStr::new(name), is_last),
             Part::Wild(_) | Part::Any => self.names(&step.path),
         };
+
         if let Part::Wild(tokens) = part {
             let wanted = names.iter().filter(|name| matches(tokens, &name.to_string_lossy()));
             return wanted.for_each(|name| self.take_name(&step, name, is_last));
         }
+
         let visible: Vec<OsString> =
             names.into_iter().filter(|name| !name.as_encoded_bytes().starts_with(b".")).collect();
         // First let `**` match zero directories.
@@ -171,6 +177,7 @@ impl Search<'_> {
             let name = step.name.clone();
             self.waiting.push(Step { path, name, part: step.part + 1 });
         }
+
         // Then let `**` match one more directory. Do not follow symlinks here, because they may
         // form a cycle.
         for name in visible {
@@ -213,10 +220,12 @@ impl Search<'_> {
             Ok(found) => return Some(found),
             Err(error) => error,
         };
+
         let is_nothing = matches!(
             Errno::from_io_error(&error),
             Some(Errno::NOENT | Errno::NOTDIR | Errno::LOOP)
         );
+
         let known = &self.found.obstacles;
         if !is_nothing
             && known.len() < OBSTACLES_MAX
@@ -240,6 +249,7 @@ fn parse_part(text: &str) -> Part {
     if text == "**" {
         return Part::Any;
     }
+
     let mut tokens = Vec::new();
     let mut characters = text.chars();
     while let Some(character) = characters.next() {
@@ -257,6 +267,7 @@ fn parse_part(text: &str) -> Part {
             other => tokens.push(Token::Character(other)),
         }
     }
+
     let plain: Option<String> = tokens
         .iter()
         .map(|token| match token {
@@ -275,10 +286,12 @@ fn parse_set(text: &str) -> Option<(Token, &str)> {
         Some(body) => (true, body),
         None => (false, text),
     };
+
     let first = body.chars().next()?.len_utf8();
     let end = first + body.get(first..)?.find(']')?;
     let inner = body.get(..end)?;
     let rest = body.get(end + 1..)?;
+
     let mut ranges = Vec::new();
     let mut characters = inner.chars().peekable();
     while let Some(low) = characters.next() {
@@ -291,6 +304,7 @@ fn parse_set(text: &str) -> Option<(Token, &str)> {
             _ => ranges.push((low, low)),
         }
     }
+
     match ranges.as_slice() {
         [(low, high)] if !negated && low == high => Some((Token::Character(*low), rest)),
         _ => Some((Token::Set { negated, ranges }, rest)),
@@ -301,6 +315,7 @@ fn matches(tokens: &[Token], name: &str) -> bool {
     if name.starts_with('.') && tokens.first() != Some(&Token::Character('.')) {
         return false;
     }
+
     let name: Vec<char> = name.chars().collect();
     // Greedy matching that backtracks only to the last `*`.
     let mut token = 0;
@@ -321,10 +336,12 @@ fn matches(tokens: &[Token], name: &str) -> bool {
             }
             _ => false,
         };
+
         if one {
             (token, at) = (token + 1, at + 1);
             continue;
         }
+
         match &mut back {
             Some((resume, from)) if *from < name.len() => {
                 *from += 1;
@@ -340,6 +357,7 @@ fn matches(tokens: &[Token], name: &str) -> bool {
 pub fn fits(pattern: &str, path: &str) -> bool {
     let parts = pattern.split('/').filter(|part| !part.is_empty() && *part != ".");
     let parts: Vec<Part> = parts.map(parse_part).collect();
+
     // `at[n]` is true if the path so far can match the first `n` parts.
     let mut at = vec![false; parts.len() + 1];
     at[0] = true;
@@ -359,6 +377,7 @@ pub fn fits(pattern: &str, path: &str) -> bool {
         }
         at = next;
     }
+
     at[parts.len()]
 }
 

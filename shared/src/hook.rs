@@ -38,11 +38,13 @@ pub async fn run(
         if status.signal() != Some(libc::SIGTERM) {
             return Ok(status);
         }
+
         // A service that stops sends SIGTERM to all its processes, which is no fault of the
         // machine.
         tokio::time::sleep(AFTER_SIGTERM).await;
         run_once(command, variables, &mut tail).await
     };
+
     let how = match tokio::time::timeout(limit, tries).await {
         Ok(Ok(status)) if status.success() => return Ok(()),
         Ok(Ok(status)) => status

@@ -51,6 +51,7 @@ pub fn with_folders(
     walk(folder, &|_| false, |file| {
         *sums.entry(group(&file.path).to_owned()).or_default() += file.bytes
     });
+
     let folders: BTreeSet<Large> =
         sums.into_iter().map(|(path, bytes)| Large { bytes, path }).collect();
     (below(folder, count), folders.into_iter().rev().take(count).collect())
@@ -58,6 +59,7 @@ pub fn with_folders(
 
 fn walk(folder: &Path, is_left_out: &dyn Fn(&Path) -> bool, mut each: impl FnMut(Large)) {
     let Ok(disk) = fs::metadata(folder).map(|folder| folder.dev()) else { return };
+
     let mut folders = vec![folder.to_owned()];
     let mut seen = 0;
     while let Some(folder) = folders.pop().filter(|_| seen < ENTRIES_MAX) {
@@ -67,6 +69,7 @@ fn walk(folder: &Path, is_left_out: &dyn Fn(&Path) -> bool, mut each: impl FnMut
             else {
                 continue;
             };
+
             if metadata.is_dir() {
                 folders.extend(Some(entry.path()).filter(|path| !is_left_out(path)));
             } else if metadata.is_file() {

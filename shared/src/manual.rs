@@ -92,6 +92,7 @@ pub fn of_this_checkout() -> io::Result<Manual> {
             }
         }
     }
+
     Ok(Manual::new(files))
 }
 

@@ -18,6 +18,7 @@ pub fn take_all() {
     let limit = getrlimit(Resource::Nofile);
     let now = limit.current.unwrap_or(ENOUGH);
     let allowed = limit.maximum.unwrap_or(ENOUGH);
+
     let _ = BEFORE.set(now);
     if now < allowed.min(ENOUGH) {
         let _ = setrlimit(Resource::Nofile, Rlimit { current: Some(allowed.min(ENOUGH)), ..limit });

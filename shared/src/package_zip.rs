@@ -63,6 +63,7 @@ fn read(zip: &Path, into: Option<(&Path, CheckRoom)>) -> Result<(), Error> {
     if archive.len() > ENTRIES_MAX {
         return Err(Error::TooMany);
     }
+
     let mut names = Names::default();
     // Create symlinks last, so that no file is written through a symlink.
     let mut links = Vec::new();
@@ -73,6 +74,7 @@ fn read(zip: &Path, into: Option<(&Path, CheckRoom)>) -> Result<(), Error> {
         if !names.take(&path, is_directory) {
             return Err(Error::Twice(name()));
         }
+
         if entry.encrypted() {
             return Err(Error::Password(name()));
         }
@@ -80,6 +82,7 @@ fn read(zip: &Path, into: Option<(&Path, CheckRoom)>) -> Result<(), Error> {
         if !matches!(method, CompressionMethod::Stored | CompressionMethod::Deflated) {
             return Err(Error::Method(name(), method.to_string()));
         }
+
         let is_link = entry.is_symlink();
         drop(entry);
         if is_link && !is_directory {
@@ -97,6 +100,7 @@ fn read(zip: &Path, into: Option<(&Path, CheckRoom)>) -> Result<(), Error> {
             }
         }
     }
+
     let Some((into, _)) = into else { return Ok(()) };
     // A symlink must not be created through another symlink either.
     for (path, _) in &links {
@@ -124,6 +128,7 @@ impl Names {
                 }
             }
         }
+
         match self.0.get(path) {
             Some(known) => *known && is_directory,
             None => self.0.insert(path.to_owned(), is_directory).is_none(),
@@ -138,6 +143,7 @@ fn place<R: Read>(entry: &ZipFile<'_, R>) -> Result<(PathBuf, bool), Error> {
     if entry.get_metadata().system == System::Dos {
         name = name.replace('\\', "/");
     }
+
     let is_directory = entry.is_dir() || name.ends_with('/');
     inside(&name).map(|path| (path, is_directory)).ok_or(Error::Outside(name))
 }
@@ -150,6 +156,7 @@ fn write_file<R: Read>(
     if let Some(parent) = target.parent() {
         fs::create_dir_all(parent)?;
     }
+
     // Ignore the mode of an entry from Windows, which is never executable.
     let is_known = entry.get_metadata().system != System::Dos;
     let mode =
@@ -157,7 +164,9 @@ fn write_file<R: Read>(
     let mode = mode.unwrap_or(FILE_MODE);
     // Give every user of the node the owner's read and execute permissions.
     let mode = mode | (mode & 0o500) >> 3 | (mode & 0o500) >> 6;
+
     let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(target)?;
+
     // An entry that exceeds its declared size is corrupt.
     let said = entry.size();
     check_room(&file, said)?;
@@ -169,6 +178,7 @@ fn write_file<R: Read>(
         )
         .into());
     }
+
     file.flush()?;
     Ok(file.set_permissions(fs::Permissions::from_mode(mode))?)
 }

@@ -19,6 +19,7 @@ pub fn write(path: &Path, authority: &str) -> io::Result<()> {
         Some(known) => String::from_utf8_lossy(&fs::read(known)?).into_owned(),
         None => String::new(),
     };
+
     // Add the cluster's CA only if it is missing: the user's variables may point to a bundle that
     // already has it.
     if !text.contains(authority.trim()) {
@@ -27,6 +28,7 @@ pub fn write(path: &Path, authority: &str) -> io::Result<()> {
         }
         text.push_str(authority);
     }
+
     let new = path.with_extension("new");
     fs::write(&new, text)?;
     fs::set_permissions(&new, fs::Permissions::from_mode(0o644))?;

@@ -27,6 +27,7 @@ impl<K: Ord> Turns<K> {
         if let Some(turn) = turns.get(&key).and_then(Weak::upgrade) {
             return turn;
         }
+
         let turn = Arc::default();
         turns.insert(key, Arc::downgrade(&turn));
         turn

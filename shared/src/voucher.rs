@@ -75,6 +75,7 @@ impl Voucher {
             .peer
             .parse::<PeerId>()
             .is_ok_and(|peer| verify(&peer, &self.public_key, text.as_bytes(), &self.signature));
+
         match () {
             () if !is_signed => Err(Refused::Signature),
             () if now > self.until || self.until > now.plus_ms(VALID_MS + AHEAD_MS) => {

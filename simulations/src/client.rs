@@ -104,6 +104,7 @@ impl Clients {
                 let request = self.requests;
                 let known = world.oracle.known();
                 let any = world.chance.below(world.scenario.cluster.coordinators.into()) as u32;
+
                 let caller = self.caller(reads);
                 if reads {
                     // Pick any coordinator, as a load balancer would: answers must be consistent
@@ -112,6 +113,7 @@ impl Clients {
                 }
                 caller.request = Some(request);
                 caller.before = known;
+
                 let way_ms = world.scenario.cluster.delay_ms.draw(&mut world.chance);
                 world.in_ms(way_ms, Event::Client(Timer::Request(request)));
                 world.in_ms(TIMEOUT_MS, Event::Client(Timer::Timeout(request)));
@@ -131,6 +133,7 @@ impl Clients {
                     }
                     None => return,
                 };
+
                 let at = self.caller(reads).coordinator as usize % coordinators.len();
                 if let Some(coordinator) = coordinators.get_mut(at).filter(|one| !one.is_still()) {
                     coordinator.ask(world, request, question);
@@ -141,6 +144,7 @@ impl Clients {
                 world.note(Source::Client, "answer", &request.to_le_bytes(), || {
                     format!("{answer:?}")
                 });
+
                 match *answer {
                     Answer::Unavailable => self.try_again(world, reads),
                     Answer::Reply(reply) => self.added(world, &reply),
@@ -152,6 +156,7 @@ impl Clients {
                             before,
                             TaskTally { tasks, completed },
                         );
+
                         let wait_ms = world.scenario.cluster.read_every_ms;
                         self.go_on(world, true, wait_ms);
                     }
@@ -190,6 +195,7 @@ impl Clients {
                 RefusalCode::PoolExists | RefusalCode::JobExists | RefusalCode::TaskExists
             )
         };
+
         let is_done = match reply {
             Ok(Outcome::TasksAdded(added)) => {
                 let good = |result: &Result<_, lote_core::state::Refusal>| match result {
@@ -206,15 +212,18 @@ impl Clients {
             Ok(_) => true,
             Err(refusal) => there(refusal.code),
         };
+
         if !is_done {
             return self.try_again(world, false);
         }
+
         self.at += 1;
         self.step = self.steps.next();
         if let Some(next) = &self.step {
             let wait_ms = next.from_ms.saturating_sub(world.now_ms()).max(1);
             return self.go_on(world, false, wait_ms);
         }
+
         self.adds.request = None;
         self.done_at_ms = Some(world.now_ms());
     }

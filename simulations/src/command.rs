@@ -37,6 +37,7 @@ impl Invocation {
             }
             None => bail!("`{}` is neither a file nor one of `lote sim list`", what.scenario),
         };
+
         let scenario = Scenario::parse_with(&text, &what.changes);
         let scenario = scenario.with_context(|| format!("`{}`", what.scenario))?;
         let plant = what.plant.as_deref().map(|name| planted(name, Sabotage::ALL)).transpose()?;
@@ -97,6 +98,7 @@ fn bugs(seeds: u64) -> ExitCode {
     println!(
         "| bug | what is wrong | scenario | found in seed | by |\n| --- | --- | --- | ---: | --- |"
     );
+
     let mut all_found = true;
     let mut tell = |bug: String, about: &str, scenario: &str, found: Option<(u64, &str)>| {
         all_found &= found.is_some();
@@ -109,6 +111,7 @@ fn bugs(seeds: u64) -> ExitCode {
     let first = |violations: &[Violation]| {
         violations.first().map_or("not finished", |first| first.invariant)
     };
+
     for bug in Sabotage::ALL.iter().copied() {
         let Some(scenario) = Scenario::named(bug.scenario()) else { continue };
         let found = (1..=seeds).find_map(|seed| {
@@ -118,6 +121,7 @@ fn bugs(seeds: u64) -> ExitCode {
         });
         tell(format!("{bug:?}"), bug.about(), bug.scenario(), found);
     }
+
     for bug in members::Bug::ALL.iter().copied() {
         let found = (1..=seeds).find_map(|seed| {
             let report = members::run_with(
@@ -128,6 +132,7 @@ fn bugs(seeds: u64) -> ExitCode {
         });
         tell(format!("{bug:?}"), bug.about(), bug.scenario(), found);
     }
+
     verdict(all_found)
 }
 
@@ -147,6 +152,7 @@ fn once(
         std::fs::write(path, html::page(scenario, &report))
             .with_context(|| format!("could not write `{}`", path.display()))?;
     }
+
     match output {
         Output::Json => println!("{}", serde_json::to_string_pretty(&as_json(&report))?),
         Output::Text => print(asked, &report),
@@ -164,6 +170,7 @@ fn print(asked: &Invocation, report: &Report) {
         [vec![name.to_owned()], numbers.to_vec()].concat()
     });
     println!("{}", table(&["TASKS", "P50", "P90", "P99", "MAX"], &rows));
+
     if let Some(bottleneck) = report.bottleneck() {
         println!("bottleneck: {bottleneck}");
     }
@@ -181,6 +188,7 @@ fn as_json(report: &Report) -> Value {
         .into_iter()
         .map(|(name, count)| (name.replace(' ', "-"), json!(count)))
         .collect();
+
     json!({
         "scenario": report.scenario, "seed": report.seed, "tasks": report.tasks, "virtualMs": report.virtual_ms,
         "finishedAtMs": report.finished_at_ms, "events": report.events, "trace": report.hash.to_string(),
@@ -202,6 +210,7 @@ fn replay(
     if trace {
         options.listener = Some(Box::new(|line| println!("{line}")));
     }
+
     let report = run_with(scenario, seed, options);
     print(asked, &report);
     Ok(verdict(report.is_clean()))
@@ -227,6 +236,7 @@ impl Tally {
         self.runs += 1;
         self.virtual_ms += report.virtual_ms;
         self.events += report.events;
+
         if self.counts.is_empty() {
             self.counts = Counts::default().named();
         }
@@ -249,13 +259,16 @@ fn sweep(
     output: Output,
 ) -> anyhow::Result<ExitCode> {
     let scenario = &asked.scenario;
+
     let next = AtomicU64::new(0);
     let stop = AtomicBool::new(false);
     let (tell, told) = mpsc::sync_channel(64);
+
     let bar = if output == Output::Json { ProgressBar::hidden() } else { ProgressBar::new(seeds) };
     bar.set_style(ProgressStyle::with_template(
         "{bar:40} {pos}/{len} seeds  {per_sec}  {eta} left",
     )?);
+
     let used_before = cpu_seconds();
     let mut tally = Tally::default();
     std::thread::scope(|scope| {
@@ -269,6 +282,7 @@ fn sweep(
                     if number >= seeds {
                         return;
                     }
+
                     let report = match asked.plant {
                         None => run(scenario, first + number),
                         Some(_) => run_with(scenario, first + number, asked.options()),
@@ -279,6 +293,7 @@ fn sweep(
                 }
             });
         }
+
         drop(tell);
         for report in told {
             tally.add(report);
@@ -288,9 +303,11 @@ fn sweep(
             }
         }
     });
+
     bar.finish_and_clear();
     let cpu = cpu_seconds() - used_before;
     let found = tally.found.as_ref();
+
     match output {
         Output::Json => {
             let counts: serde_json::Map<String, Value> = tally
@@ -316,6 +333,7 @@ fn sweep(
                 tally.rate(cpu),
                 tally.events
             );
+
             let rows: Vec<_> = tally
                 .counts
                 .iter()
@@ -330,6 +348,7 @@ fn sweep(
             }
         }
     }
+
     Ok(verdict(found.is_none()))
 }
 

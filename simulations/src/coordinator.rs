@@ -237,15 +237,18 @@ impl Coordinator {
         if self.process.is_some() {
             return;
         }
+
         self.epoch += 1;
         world.serves(self.machine(), true);
         let Some((cluster, seen)) = self.load(world) else { return };
+
         let forgets = world.is_sabotaged(Sabotage::ForgetLog);
         let applied =
             if forgets { self.raft.stored() } else { self.raft.place(self.disk.flushed()) };
         world.note(self.source(), "start", &self.epoch.to_le_bytes(), || {
             format!("from {applied:?}")
         });
+
         self.raft.boasts = world.is_sabotaged(Sabotage::StoredBeforeSynced);
         self.process = Some(Process {
             clock: ClockCore::new(seen.clock),
@@ -260,6 +263,7 @@ impl Coordinator {
             leader: None,
             states_sent: BTreeMap::new(),
         });
+
         self.timer(world, FLUSH_MS, Timer::Flush);
         if world.scenario.cluster.coordinators == 1 && !self.disk_is_full {
             self.campaign(world);
@@ -274,6 +278,7 @@ impl Coordinator {
         if let Some(book) = &world.book {
             return Some((None, book.seen(self.disk.flushed())));
         }
+
         match self.disk.load() {
             Ok(cluster) => {
                 let seen = StateSummary::of(&cluster);
@@ -293,11 +298,13 @@ impl Coordinator {
         self.held = None;
         world.serves(self.machine(), false);
         world.counts.coordinator_crashes += 1;
+
         // Some unsynced entries may have reached the disk.
         let kept = world.chance.between(0, self.raft.unsynced_count());
         world.counts.unheard_entries += kept;
         self.disk.crash();
         self.raft.crash(kept, self.disk.flushed());
+
         let power_fails = world.chance.coin();
         for session in process.leader.into_iter().flat_map(Leader::into_sessions) {
             if power_fails {
@@ -310,6 +317,7 @@ impl Coordinator {
                 world.close(session, Side::Coordinator, true);
             }
         }
+
         world.in_ms(outage_ms, Event::CoordinatorStarts(self.number));
         !power_fails
     }
@@ -394,6 +402,7 @@ impl Coordinator {
         if epoch != self.epoch || self.process.is_none() {
             return;
         }
+
         if matches!(timer, Timer::Resumes) {
             world.serves(self.machine(), true);
             for event in self.held.take().unwrap_or_default() {
@@ -401,15 +410,18 @@ impl Coordinator {
             }
             return;
         }
+
         if self.is_still() {
             return self.hold(Event::Coordinator { number: self.number, epoch, timer });
         }
+
         match timer {
             Timer::Resumes => {}
             Timer::Synced(up_to) => {
                 if let Some(process) = &mut self.process {
                     process.is_syncing = false;
                 }
+
                 let words = self.raft.synced(up_to);
                 self.follow(world, words);
             }
@@ -421,6 +433,7 @@ impl Coordinator {
                         if world.scenario.cluster.coordinators > 1 { ENTRIES_KEPT } else { 0 };
                     self.raft.purge(applied, keep);
                 }
+
                 self.flushed(world);
                 self.timer(world, FLUSH_MS, Timer::Flush);
             }
@@ -471,11 +484,13 @@ impl Coordinator {
         if self.process.is_none() {
             return;
         }
+
         let place = [self.raft.term().to_le_bytes(), self.raft.committed().to_le_bytes()].concat();
         world.note(self.source(), mail.kind(), &place, || match &mail {
             PeerMessage::State { from, up_to, .. } => format!("from {from} up to {up_to:?}"),
             mail => format!("{mail:?}"),
         });
+
         match mail {
             PeerMessage::Raft(letter) => {
                 let now = self.stamp(world);
@@ -517,6 +532,7 @@ impl Coordinator {
     fn keep_beating(&mut self, world: &mut World) {
         let term = self.raft.term();
         let Some(process) = &mut self.process else { return };
+
         if self.raft.leads()
             && process.beats_in != Some(term)
             && world.scenario.cluster.coordinators > 1
@@ -542,6 +558,7 @@ impl Coordinator {
         else {
             return;
         };
+
         process.is_syncing = true;
         let sync_ms = world.scenario.cluster.commit_ms.draw(&mut world.chance);
         self.timer(world, sync_ms, Timer::Synced(up_to));
@@ -553,11 +570,13 @@ impl Coordinator {
         if process.gathered.is_empty() || !self.raft.leads() || self.raft.is_busy() {
             return;
         }
+
         // Preallocate for the next entry, which will have about as many commands.
         let room = Vec::with_capacity(process.gathered.len());
         let commands = std::mem::replace(&mut process.gathered, room);
         let now = self.stamp(world);
         self.raft.append(now, commands);
+
         let words = self.raft.spread(self.clock_ms(world));
         self.say_words(world, words);
         self.write_log(world);
@@ -577,6 +596,7 @@ impl Coordinator {
         let Some(process) = &mut self.process else { return };
         process.applied = entry.place;
         process.clock.observe(entry.now, reading);
+
         let came = if world.book.is_some() {
             self.apply_for_all(world, entry)
         } else {
@@ -584,6 +604,7 @@ impl Coordinator {
         };
         let (Some(came), Some(process)) = (came, &mut self.process) else { return };
         process.seen = came.seen;
+
         let somebody_waits = process.leader.is_some() || process.front.is_waited_for();
         let commands = if somebody_waits { entry.commands.as_slice() } else { &[] };
         let answers: Vec<(Waiter, Reply)> = commands
@@ -591,6 +612,7 @@ impl Coordinator {
             .zip(&came.replies)
             .filter_map(|(command, reply)| Some((process.waiter(command.key)?, reply.clone())))
             .collect();
+
         // Answers and events go to different actors, so either may arrive first.
         if world.chance.coin() {
             self.answer_all(world, answers);
@@ -599,6 +621,7 @@ impl Coordinator {
             self.news(world, &came);
             self.answer_all(world, answers);
         }
+
         self.look_what_is_due(world);
     }
 
@@ -608,6 +631,7 @@ impl Coordinator {
         let process = self.process.as_mut()?;
         let cluster = Arc::make_mut(process.cluster.as_mut()?);
         let index = entry.place.index;
+
         let skips = world.is_sabotaged(Sabotage::SkipEntry)
             && process.leader.is_none()
             && index.is_multiple_of(97);
@@ -617,11 +641,13 @@ impl Coordinator {
         } else {
             AppliedEntry::of(entry, cluster, world.sabotage, &mut batch)
         };
+
         let written = blake3::hash(&came.written(&batch));
         note_applied(world, self.number, entry, &came, written.as_bytes());
         let now_ms = world.queue.now_ms();
         let is_new = world.oracle.applied(now_ms, self.number, index, written, cluster, &batch);
         world.counts.applied(is_new, entry.commands.len());
+
         self.disk.write(batch);
         Some(Arc::new(came))
     }
@@ -632,6 +658,7 @@ impl Coordinator {
         let process = self.process.as_mut()?;
         let now_ms = world.queue.now_ms();
         let index = entry.place.index;
+
         let book = world.book.as_mut()?;
         let (came, batch) = match book.apply(entry, &mut process.cluster, world.sabotage) {
             Ok(came) => came,
@@ -640,11 +667,13 @@ impl Coordinator {
                 return None;
             }
         };
+
         world.counts.applied(batch.is_some(), entry.commands.len());
         let Some(batch) = batch else {
             note_applied(world, self.number, entry, &came, &index.to_le_bytes());
             return Some(came);
         };
+
         world.oracle.applied_for_all(now_ms, index, book.newest().1, &batch);
         let written = came.written(&batch);
         book.keep(batch);
@@ -667,6 +696,7 @@ impl Coordinator {
             {
                 continue;
             }
+
             process.states_sent.insert(to, now_ms);
             let from = self.number;
             let term = self.raft.term();
@@ -680,6 +710,7 @@ impl Coordinator {
         if term != self.raft.term() || self.raft.leads() || up_to <= process.applied {
             return;
         }
+
         world.counts.states_installed += 1;
         let mut rows = rows;
         if world.is_sabotaged(Sabotage::CutState) {
@@ -687,8 +718,10 @@ impl Coordinator {
             keys.sort_unstable();
             keys.get(keys.len() / 2).and_then(|key| rows.remove(key));
         }
+
         self.disk.replace(rows, up_to.index);
         self.flushed(world);
+
         let Some((cluster, seen)) = self.load(world) else { return };
         let Some(process) = &mut self.process else { return };
         (process.cluster, process.seen) = (cluster, seen);

@@ -114,6 +114,7 @@ pub fn plan(scenario: &FaultsScenario, hosts: u32, mut stream: Stream) -> Vec<(u
         if per_1000_minutes == 0 {
             continue;
         }
+
         let mean_ms = 60_000 * 1_000 / per_1000_minutes;
         let mut at_ms = scenario.from_ms + stream.exponential(mean_ms);
         while at_ms < scenario.until_ms {
@@ -127,6 +128,7 @@ pub fn plan(scenario: &FaultsScenario, hosts: u32, mut stream: Stream) -> Vec<(u
             at_ms += 1 + stream.exponential(mean_ms);
         }
     }
+
     for planned in &scenario.planned {
         repeat(planned, hosts, &mut stream, &mut faults);
     }
@@ -141,6 +143,7 @@ fn repeat(planned: &Planned, hosts: u32, stream: &mut Stream, faults: &mut Vec<(
             None => vec![time % hosts.max(1)],
             Some(_) => (0..hosts).collect(),
         };
+
         if let Some(share) = share {
             let count = (u64::from(hosts) * u64::from(*share)).div_ceil(1_000) as usize;
             for place in 0..count.min(struck.len()) {
@@ -149,6 +152,7 @@ fn repeat(planned: &Planned, hosts: u32, stream: &mut Stream, faults: &mut Vec<(
             }
             struck.truncate(count);
         }
+
         for host in struck {
             faults.push((at_ms, Fault { kind: *kind, host, outage_ms: outage_ms.draw(stream) }));
         }

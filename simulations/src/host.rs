@@ -110,6 +110,7 @@ impl Host {
             still: PauseState::No,
             held: Vec::new(),
         };
+
         let wait_ms = world.chance.between(0, 1_000);
         world.in_ms(wait_ms, Event::Host { host: number, timer: Timer::PowerOn });
         host
@@ -161,9 +162,11 @@ impl Host {
             (Timer::WorkerStarts, PauseState::Machine) => true,
             _ => false,
         };
+
         if is_held {
             return self.hold(Event::Host { host: self.number, timer });
         }
+
         match timer {
             Timer::PowerOn if self.keeper.is_none() => self.power_on(world),
             Timer::PowerOff { boot, outage_ms } if boot == self.boot => {
@@ -187,6 +190,7 @@ impl Host {
                     {
                         return;
                     }
+
                     let effects = keeper.tick(clock_ms, timer);
                     self.keeper_effects(world, effects);
                 }
@@ -214,10 +218,12 @@ impl Host {
         world.counts.host_crashes += 1;
         self.serves(world, false);
         world.links.end(self.number);
+
         for attempt in keeper.attempts().collect::<Vec<_>>() {
             world.oracle.died(attempt, None);
             world.oracle.restarts.is_over(attempt);
         }
+
         self.disk.exits = keeper.power_loss(|| world.chance.coin());
         if let Some(session) = self.worker.take().and_then(|worker| worker.connection())
             && let Some((at_ms, notice)) =
@@ -225,9 +231,11 @@ impl Host {
         {
             world.queue.at(at_ms, Event::Notice(notice));
         }
+
         self.workers += 1;
         self.still = PauseState::No;
         self.held.clear();
+
         if let Some(outage_ms) = outage_ms {
             world.in_ms(outage_ms, Event::Host { host: self.number, timer: Timer::PowerOn });
         }
@@ -238,6 +246,7 @@ impl Host {
         if self.is_still() {
             return;
         }
+
         let clock_ms = self.clock_ms(world);
         let Some(keeper) = &mut self.keeper else { return };
         keeper.attempts().for_each(|attempt| world.oracle.restarts.is_over(attempt));
@@ -250,6 +259,7 @@ impl Host {
         } else {
             self.with_worker(world, Worker::shut_down);
         }
+
         let timer = Timer::PowerOff { boot: self.boot, outage_ms };
         world.in_ms(takes_ms, Event::Host { host: self.number, timer });
     }
@@ -259,6 +269,7 @@ impl Host {
         if self.keeper.is_none() || self.still == PauseState::Machine {
             return;
         }
+
         self.still = PauseState::Machine;
         self.serves(world, false);
         world.oracle.frozen(self.number);
@@ -269,9 +280,11 @@ impl Host {
         self.note(world, "thaws");
         let clock_ms = self.clock_ms(world);
         self.still = PauseState::No;
+
         let ignore = world.is_sabotaged(Sabotage::IgnoreDeadline);
         let effects = self.keeper.as_mut().filter(|_| !ignore).map(|keeper| keeper.thaw(clock_ms));
         self.keeper_effects(world, effects.unwrap_or_default());
+
         let attempts: Vec<_> = self.keeper.iter().flat_map(Keeper::attempts).collect();
         for attempt in attempts {
             world.oracle.thawed(world.queue.now_ms(), attempt);
@@ -302,12 +315,14 @@ impl Host {
         if self.still == PauseState::Machine {
             return;
         }
+
         let Some(worker) = self.worker.take() else { return };
         self.serves(world, false);
         world.links.end(self.number);
         if let Some(session) = worker.connection() {
             world.close(session, Side::Host, true);
         }
+
         self.workers += 1;
         self.still = PauseState::No;
         self.held.clear();
@@ -319,6 +334,7 @@ impl Host {
         if self.worker.is_none() || self.still != PauseState::No {
             return;
         }
+
         self.still = PauseState::Worker;
         self.serves(world, false);
         let timer = Timer::WorkerResumes { worker: self.workers };
@@ -333,6 +349,7 @@ impl Host {
         let Some(session) = self.worker.as_ref().and_then(|worker| worker.connection()) else {
             return;
         };
+
         if world.chance.coin() {
             world.close(session, Side::Host, true);
         } else if let Some((at_ms, notice)) =
@@ -340,6 +357,7 @@ impl Host {
         {
             world.queue.at(at_ms, Event::Notice(notice));
         }
+
         self.session_over(world, session);
     }
 
@@ -351,6 +369,7 @@ impl Host {
             }
             return;
         }
+
         self.with_worker(world, |worker, bench| worker.dialled(bench, session));
     }
 
@@ -401,6 +420,7 @@ impl Host {
                     let there = u32::from(world.scenario.pool.slots_per_node)
                         * self.disk.nodes.len() as u32;
                     world.oracle.born(world.queue.now_ms(), self.number, attempt, slots, there);
+
                     let number = attempt.task.0.to_le_bytes();
                     world.note(Source::Host(self.number), "born", &number, || attempt.to_string());
                 }
@@ -450,9 +470,11 @@ impl WorkerEnvironment<'_> {
         let work = &context.work;
         let clock_ms = self.clock_ms();
         let attempt = work.launch.attempt;
+
         let job = job_named(&self.world.scenario, &work.job.job_id);
         let mut lifetime =
             process::Lifetime::of(self.world.random, job, attempt, work.launch.slots);
+
         match work.launch.part {
             Part::Whole => {}
             Part::Coordination { task, number, .. } => {
@@ -468,6 +490,7 @@ impl WorkerEnvironment<'_> {
             }
             Part::Application => self.world.oracle.gangs.gathered(attempt, job.instances),
         }
+
         let rules = job.fault_rules();
         let outlives_lease = work.launch.spec.outlives_lease();
         let Some(keeper) = self.host.keeper.as_mut() else { return };
@@ -475,6 +498,7 @@ impl WorkerEnvironment<'_> {
         if outlives_lease {
             keeper.spare(attempt);
         }
+
         if matches!(effects.first(), Some(keeper::Effect::Born(..))) {
             let now_ms = self.world.queue.now_ms();
             let silence_ms = self.world.scenario.silence_ms();
@@ -485,6 +509,7 @@ impl WorkerEnvironment<'_> {
                 oracle.violated(now_ms, invariant, what);
             }
         }
+
         self.host.keeper_effects(self.world, effects);
     }
 

@@ -41,7 +41,9 @@ pub fn page(scenario: &Scenario, report: &Report) -> String {
          content=\"width=device-width\"><title>{title}</title><style>{STYLE}</style><h1>{title}</\
          h1>"
     );
+
     head(&mut out, report);
+
     let samples = &report.series.samples;
     let axis = Axis { end_ms };
     let chart = |out: &mut String, name: &str, lines: [(&str, Vec<(u64, u64)>); 2]| {
@@ -50,6 +52,7 @@ pub fn page(scenario: &Scenario, report: &Report) -> String {
     let of = |value: fn(&Sample) -> u64| {
         samples.iter().map(|sample| (sample.at_ms, value(sample))).collect()
     };
+
     let slots = [
         ("slots of nodes that take tasks", of(|it| it.slots)),
         ("processes", of(|it| it.processes)),
@@ -57,6 +60,7 @@ pub fn page(scenario: &Scenario, report: &Report) -> String {
     chart(&mut out, "Utilisation", slots);
     let tasks = [("waiting", of(|it| it.queued)), ("completed", of(|it| it.completed))];
     chart(&mut out, "Tasks", tasks);
+
     let rate = |pair: &[Sample]| {
         let ms = pair[1].at_ms.saturating_sub(pair[0].at_ms).max(1);
         (pair[1].at_ms, pair[1].bytes.saturating_sub(pair[0].bytes) * 1_000 / ms)
@@ -68,8 +72,10 @@ pub fn page(scenario: &Scenario, report: &Report) -> String {
         [("bytes/s", samples.windows(2).map(rate).collect()), ("", Vec::new())],
     );
     axis.faults(&mut out, &report.series.marks, &leader);
+
     numbers(&mut out, report);
     links(&mut out, report);
+
     let text = toml::to_string(scenario).unwrap_or_default();
     let _ = write!(out, "<h2>Scenario</h2><pre>{}</pre></html>", escape(&text));
     out
@@ -86,9 +92,11 @@ fn head(out: &mut String, report: &Report) {
             seconds(report.virtual_ms)
         ),
     };
+
     if let Some(bottleneck) = report.bottleneck() {
         let _ = write!(out, ". Bottleneck: {}", escape(&bottleneck.to_string()));
     }
+
     let _ = write!(out, ".<br>Trace {} of {} events.</p>", report.hash, report.events);
     for violation in &report.violations {
         let _ = write!(out, "<p class=\"bad\">Violation {}</p>", escape(&violation.to_string()));
@@ -114,6 +122,7 @@ impl Axis {
             .unwrap_or(0)
             .max(1);
         let y = |value: u64| HEIGHT - value * HEIGHT / top;
+
         let legend: Vec<String> = lines
             .iter()
             .zip(["a", "b"])
@@ -130,6 +139,7 @@ impl Axis {
             HEIGHT + 30,
             escape(name)
         );
+
         for quarter in 0..=4 {
             let value = top * quarter / 4;
             let _ = write!(
@@ -141,6 +151,7 @@ impl Axis {
                 short(value)
             );
         }
+
         for tenth in 0..=10 {
             let at_ms = self.end_ms * tenth / 10;
             let _ = write!(
@@ -151,6 +162,7 @@ impl Axis {
                 at_ms / 1_000
             );
         }
+
         for ((_, points), class) in lines.iter().zip(["la", "lb"]) {
             if points.is_empty() {
                 continue;
@@ -173,9 +185,11 @@ impl Axis {
         for pair in leaderless.windows(2).filter(|pair| pair[0].1 > 0) {
             lanes.entry("no leader").or_default().push((pair[0].0, pair[1].0 - pair[0].0));
         }
+
         if lanes.is_empty() {
             return;
         }
+
         let height = lanes.len() as u64 * LANE;
         let _ = write!(
             out,
@@ -183,6 +197,7 @@ impl Axis {
             WIDTH + 130,
             height + 8
         );
+
         for (number, (kind, faults)) in lanes.iter().enumerate() {
             let y = number as u64 * LANE;
             let _ = write!(
@@ -192,6 +207,7 @@ impl Axis {
                 escape(kind),
                 faults.len()
             );
+
             for (at_ms, outage_ms) in faults {
                 let from = self.x(*at_ms);
                 let to = self.x(at_ms + outage_ms);
@@ -224,6 +240,7 @@ fn numbers(out: &mut String, report: &Report) {
             of.p50, of.p90, of.p99, of.max
         );
     }
+
     out.push_str("</table><h2>What happened</h2><table>");
     for (name, count) in report.counts.named() {
         let _ = write!(out, "<tr><td>{name}</td><td class=\"n\">{count}</td></tr>");
@@ -234,12 +251,14 @@ fn numbers(out: &mut String, report: &Report) {
 fn links(out: &mut String, report: &Report) {
     let mut links: Vec<(u32, &[u64; 2])> = (0..).zip(&report.series.link_bytes).collect();
     links.sort_by_key(|(host, bytes)| (std::cmp::Reverse(bytes.iter().sum::<u64>()), *host));
+
     let _ = write!(
         out,
         "<h2>Bytes by link</h2><p>The busiest of {}.</p><table><tr><th>host</th><th>to \
          it</th><th>from it</th></tr>",
         links.len()
     );
+
     for (host, [to, from]) in links.into_iter().take(LINKS_MAX) {
         let _ = write!(
             out,

@@ -99,10 +99,12 @@ impl Links {
         if !has_it || self.off.contains(&from) {
             return None;
         }
+
         let share = self.children.get(&from).map_or(1, BTreeSet::len) as u64;
         self.tokens += 1;
         let token = self.tokens;
         let piece_ms = self.piece_ms * share;
+
         let pull = self.pulls.get_mut(&host)?;
         pull.due = Some(token);
         let at_ms = (pull.last_ms + piece_ms).max(now_ms + piece_ms.div_ceil(UNITS_PER_PIECE));
@@ -116,6 +118,7 @@ impl Links {
         (pull.due, pull.last_ms) = (None, now_ms);
         let from = pull.from;
         *self.held.entry(host).or_default() += 1;
+
         Some((
             from,
             self.send(now_ms, host)
@@ -139,6 +142,7 @@ impl Links {
                 Vec::new()
             };
         }
+
         self.off.insert(machine);
         for child in self.children.get(&machine).into_iter().flatten() {
             if let Some(pull) = self.pulls.get_mut(child) {

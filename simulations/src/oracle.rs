@@ -113,8 +113,10 @@ impl Oracle {
             self.restarts.outlives_lease(attempt.task),
         );
         self.note(at_ms, "one_live_attempt_per_task", result);
+
         let result = self.dependencies.born(attempt.task);
         self.note(at_ms, "dependencies_run_in_order", result);
+
         let result = self.gangs.born(attempt, |other| self.live.runs(other));
         self.note(at_ms, "gangs_start_together", result);
     }
@@ -192,6 +194,7 @@ impl Oracle {
                 return false;
             }
         }
+
         self.look_at(at_ms, cluster, batch);
         true
     }
@@ -208,14 +211,17 @@ impl Oracle {
             let Some((_, keys::Table::Task, rest)) = keys::split(key) else { continue };
             let Ok(number) = <[u8; 8]>::try_from(rest) else { continue };
             let key = TaskKey(u64::from_be_bytes(number));
+
             if let Some(task) = cluster.task(key) {
                 self.dependencies.changed(task, matches!(task.place, TaskPlace::Completed { .. }));
                 self.note(at_ms, "gangs_succeed_whole", self.whole_gangs.changed(task));
                 self.note(at_ms, "busy_tasks_stay", self.pauses.changed(task));
             }
+
             let result = self.results.changed(key, cluster.task(key));
             self.note(at_ms, "results_are_true", result);
         }
+
         let result = self.acknowledged.check_ends(cluster);
         self.note(at_ms, "no_acknowledged_write_lost", result);
     }
@@ -226,12 +232,15 @@ impl Oracle {
         if index < self.replicas.newest() {
             return;
         }
+
         let result = self.acknowledged.check_ends(cluster);
         self.note(at_ms, "no_acknowledged_write_lost", result);
+
         if index <= self.looked_at {
             return;
         }
         self.looked_at = index;
+
         let result = self.promise.look(cluster);
         self.note(at_ms, "overdue_jobs_start", result);
         let result = self.borrowers.look(cluster);
@@ -268,6 +277,7 @@ impl Oracle {
         self.note(at_ms, "no_acknowledged_write_lost", result);
         let result = targets_are_reached_or_explained::check(cluster);
         self.note(at_ms, "targets_are_reached_or_explained", result);
+
         let open =
             cluster.all_tasks().find(|task| !matches!(task.place, TaskPlace::Completed { .. }));
         if let Some(task) = open {

@@ -127,9 +127,11 @@ pub fn run_with(seed: u64, options: Options) -> Report {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     let runtime = runtime.expect("a runtime without a thread or a socket");
+
     // Use a memory file system if possible: syncs on a real disk would take real time.
     let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
     let folder = folder.expect("a folder for small files");
+
     let report = runtime.block_on(simulate(seed, options, folder.path()));
     drop(runtime);
     report
@@ -148,14 +150,17 @@ async fn simulate(seed: u64, options: Options, folder: &std::path::Path) -> Repo
         roster: Mutex::default(),
         tenant: Arc::new(Tenant::new(world.clone(), options.bug)),
     });
+
     let open = client::RunningMembers::default();
     tokio::spawn(site.tenant.clone().live(open.clone()));
     let mut cluster = Cluster::new(site.clone(), open.clone());
     cluster.begin();
+
     let clients = Arc::new(Clients::new(site.clone(), open.clone()));
     if tokio::time::timeout(SETTLE_WITHIN, clients.set_up()).await.is_err() {
         world.violated("everything_finishes", cluster.standing());
     }
+
     let mut working = Vec::new();
     for writer in 0..WRITERS {
         let clients = clients.clone();
@@ -185,12 +190,14 @@ async fn simulate(seed: u64, options: Options, folder: &std::path::Path) -> Repo
     if world.is_content() && tokio::time::timeout(SETTLE_WITHIN, settling).await.is_err() {
         world.violated("everything_finishes", cluster.standing());
     }
+
     if world.is_content() {
         for (member, running) in &*open.lock() {
             clients.check_end(*member, running);
         }
         cluster.check_rows();
     }
+
     let virtual_ms = world.now_ms();
     let left = world.leave();
     Report {

@@ -116,6 +116,7 @@ impl Report {
     pub fn bottleneck(&self) -> Option<Bottleneck> {
         let end_ms = self.finished_at_ms?;
         let used = self.series.utilisation(end_ms)?;
+
         let last_queued = self
             .series
             .samples
@@ -123,6 +124,7 @@ impl Report {
             .rev()
             .find(|sample| sample.at_ms <= end_ms && sample.queued > 0);
         let tail_ms = end_ms.saturating_sub(last_queued.map_or(0, |sample| sample.at_ms));
+
         Some(match used {
             _ if tail_ms * 3 > end_ms => Bottleneck::LastTasks { tail_ms },
             800.. => Bottleneck::Slots { per_mille: used },
@@ -180,10 +182,12 @@ impl fmt::Display for Report {
             Some(at_ms) => write!(f, " finished after {}", seconds(at_ms))?,
             None => write!(f, " not finished after {}", seconds(self.virtual_ms))?,
         }
+
         for (name, count) in self.counts.named().into_iter().filter(|(_, count)| *count > 0) {
             write!(f, ", {count} {name}")?;
         }
         write!(f, "; {} events, trace {}", self.events, self.hash)?;
+
         for violation in &self.violations {
             write!(f, "\nVIOLATION {violation}")?;
         }

@@ -343,11 +343,13 @@ impl Scenario {
     pub fn capacity(&self, number: u32) -> HostCapacity {
         let has = self.hosts.machine(number);
         let is_claimed = self.pool.machines || self.jobs().any(|job| job.demand().is_some());
+
         let mut labels: Vec<_> = is_claimed
             .then(|| Machine { id: number.to_string(), has }.label())
             .into_iter()
             .collect();
         labels.push((PROTOCOL_LABEL.to_owned(), PROTOCOL.to_string()));
+
         HostCapacity { cores: has.cores, memory_mib: has.memory_mib, disk_mib: 100_000, labels }
     }
 
@@ -389,6 +391,7 @@ impl Scenario {
             let Some(value) = value.get("value").cloned() else { continue };
             set(&mut table, path, value)?;
         }
+
         // Convert back to text and parse that, so that errors look the same as for a file.
         Scenario::parse(&toml::to_string(&table)?)
     }
@@ -406,6 +409,7 @@ impl Scenario {
                 return Err(Error::Value { name, why: "must be greater than 0" });
             }
         }
+
         if ![1, 3, 5].contains(&self.cluster.coordinators) {
             return Err(Error::Value { name: "cluster.coordinators", why: "must be 1, 3 or 5" });
         }
@@ -417,6 +421,7 @@ impl Scenario {
                 why: "must be at most 45000",
             });
         }
+
         if let Some(Err(_)) = self.pool.formula.as_deref().map(Formula::parse) {
             return Err(Error::Value { name: "pool.formula", why: "must be a formula" });
         }
@@ -431,6 +436,7 @@ impl Scenario {
         if self.jobs().filter(|job| job.file_mib > 0).count() > 1 {
             return Err(Error::Value { name: "job.file_mib", why: "must not be of two jobs" });
         }
+
         for job in self.jobs() {
             if !(1..=100).contains(&job.tasks_per_call) {
                 return Err(Error::Value {
@@ -460,6 +466,7 @@ impl Scenario {
                 });
             }
         }
+
         for planned in &self.faults.planned {
             if planned.times > 1 && planned.every_ms == 0 {
                 return Err(Error::Value {
@@ -474,6 +481,7 @@ impl Scenario {
                 });
             }
         }
+
         for (name, between) in [
             ("cluster.commit_ms", self.cluster.commit_ms),
             ("cluster.delay_ms", self.cluster.delay_ms),
@@ -491,6 +499,7 @@ impl Scenario {
 fn set(table: &mut toml::Table, path: &str, value: toml::Value) -> Result<(), Error> {
     let no_such = || Error::NoSuch(path.to_owned());
     let (folders, name) = path.rsplit_once('.').ok_or_else(no_such)?;
+
     let mut at = table;
     for folder in folders.split('.') {
         at = at.get_mut(folder).and_then(toml::Value::as_table_mut).ok_or_else(no_such)?;

@@ -98,11 +98,13 @@ impl Series {
         let mut sample =
             Sample { at_ms, processes, has_leader: cluster.is_some(), ..Sample::default() };
         sample.bytes = self.link_bytes.iter().flatten().sum();
+
         if let Some(cluster) = cluster {
             for job in cluster.all_jobs() {
                 sample.queued += job.counts.active;
                 sample.completed += job.counts.completed();
             }
+
             for pool in cluster.all_pools() {
                 if pool.spec.follows_machines {
                     // Tasks differ in size, so estimate the slots from the current mean task size.
@@ -117,6 +119,7 @@ impl Series {
                         .unwrap_or(cores.into());
                     continue;
                 }
+
                 let counts = cluster.node_counts(pool.key);
                 let ready = [
                     (true, NodeState::Idle),
@@ -129,6 +132,7 @@ impl Series {
                     ready.iter().sum::<u64>() * u64::from(pool.spec.task_slots_per_node);
             }
         }
+
         if self.samples.len() == SAMPLES_MAX {
             let mut index = 0;
             self.samples.retain(|_| {
@@ -137,6 +141,7 @@ impl Series {
             });
             self.step_ms *= 2;
         }
+
         self.samples.push(sample);
         at_ms + self.step_ms
     }
@@ -157,6 +162,7 @@ impl Series {
                      at: Option<lote_types::model::Timestamp>| {
             at.map(|at| at.0.saturating_sub(task.created.0))
         };
+
         self.waited = Percentiles::of(
             cluster.all_tasks().filter_map(|task| since(task, task.started)).collect(),
         );

@@ -190,6 +190,7 @@ impl Simulation {
             letters_lost: scenario.cluster.letters_lost,
             letters_doubled: scenario.cluster.letters_doubled,
         };
+
         let mut world = World {
             scenario: scenario.clone(),
             sabotage,
@@ -204,11 +205,13 @@ impl Simulation {
             counts: Counts::default(),
             series: Series::default(),
         };
+
         let hosts: Vec<Host> =
             (0..scenario.hosts.count).map(|number| Host::new(number, &mut world)).collect();
         let count = scenario.cluster.coordinators;
         let coordinators: Vec<Coordinator> =
             (0..count).map(|number| Coordinator::new(number, scenario, random)).collect();
+
         (0..count).for_each(|number| world.queue.at(0, Event::CoordinatorStarts(number)));
         for reads in [false, true] {
             world.queue.at(1, Event::Client(client::Timer::Next { reads }));
@@ -220,6 +223,7 @@ impl Simulation {
         {
             world.queue.at(at_ms, Event::Fault(fault));
         }
+
         let clients = Clients::new(scenario);
         Simulation {
             world,
@@ -246,14 +250,17 @@ impl Simulation {
                 );
             }
         }
+
         let cut_short = self.is_cut_short();
         if self.world.oracle.is_content() && !cut_short {
             self.check_end();
         }
+
         let newest = newest(&self.world.book, &self.coordinators).map(|(_, cluster)| cluster);
         if let Some(cluster) = newest {
             self.world.series.conclude(cluster);
         }
+
         let hash = self.world.trace.hash();
         let retries =
             |cluster: &Cluster| cluster.all_tasks().map(|task| u64::from(task.retry_count)).sum();
@@ -261,6 +268,7 @@ impl Simulation {
         self.world.counts.tasks_packed =
             newest.map_or(0, |cluster| cluster.packed_tasks_count() as u64);
         let tasks = newest.map_or(0, |cluster| cluster.all_tasks_count() as u64);
+
         let World { scenario, queue, trace, oracle, counts, series, .. } = self.world;
         Report {
             scenario: scenario.name,
@@ -358,6 +366,7 @@ impl Simulation {
                 world.queue.at(next_ms, Event::Sample);
             }
         }
+
         if self.finished_at_ms.is_none()
             && self.clients.done_at_ms().is_some()
             && self.seen_entries != self.world.counts.entries
@@ -372,6 +381,7 @@ impl Simulation {
         let Some((host, coordinator)) = world.network.ends(session) else { return };
         let Some(host) = self.hosts.get_mut(host as usize) else { return };
         let Some(coordinator) = self.coordinators.get_mut(coordinator as usize) else { return };
+
         // While the receiver is paused, the packet waits in its socket.
         let event = Event::Arrival(Arrival { session, to });
         match to {
@@ -379,11 +389,13 @@ impl Simulation {
             Side::Coordinator if coordinator.is_still() => return coordinator.hold(event),
             _ => {}
         }
+
         while let Some(packet) = world.network.take(world.queue.now_ms(), session, to) {
             let source = match to {
                 Side::Coordinator => coordinator.source(),
                 Side::Host => Source::Host(host.number()),
             };
+
             let noted = codec::with_encoded(1, &packet, |bytes| {
                 world.series.carried(host.number(), to == Side::Coordinator, bytes.len());
                 world.note(source, packet.kind(), bytes, || format!("{packet:?}"));
@@ -395,6 +407,7 @@ impl Simulation {
                     error.to_string(),
                 );
             }
+
             match to {
                 Side::Coordinator => coordinator.on_packet(world, session, packet),
                 Side::Host => host.on_packet(world, session, packet),
@@ -407,6 +420,7 @@ impl Simulation {
         let Some((host, coordinator)) = world.network.ends(notice.session) else { return };
         let Some(host) = self.hosts.get_mut(host as usize) else { return };
         let Some(coordinator) = self.coordinators.get_mut(coordinator as usize) else { return };
+
         match notice.to {
             Side::Host if host.is_still() => return host.hold(Event::Notice(notice)),
             Side::Coordinator if coordinator.is_still() => {
@@ -414,15 +428,18 @@ impl Simulation {
             }
             _ => {}
         }
+
         if !world.network.noticed(notice) {
             return;
         }
+
         let source = if notice.to == Side::Host {
             Source::Host(host.number())
         } else {
             coordinator.source()
         };
         world.note(source, "session-over", &notice.session.0.to_le_bytes(), String::new);
+
         match notice.to {
             Side::Host => host.session_over(world, notice.session),
             Side::Coordinator => coordinator.session_over(world, notice.session),
@@ -459,12 +476,14 @@ impl Simulation {
                 "nobody leads".to_owned(),
             );
         }
+
         let Some((index, cluster)) = newest(&self.world.book, &self.coordinators) else { return };
         let replicas =
             self.coordinators.iter().filter_map(Coordinator::replica).chain([(index, cluster)]);
         self.world.oracle.check_replicas(now_ms, replicas);
         self.clients.check(&mut self.world.oracle, now_ms);
         self.world.oracle.check_end(now_ms, cluster);
+
         let sent = self.world.counts.mib_from_coordinators;
         let most = self.world.scenario.checks.sent_mib_max;
         if most.is_some_and(|most| sent > most) {
@@ -474,10 +493,12 @@ impl Simulation {
             );
             self.world.oracle.violated(now_ms, "hosts_pass_files_on", what);
         }
+
         if now_ms < self.world.scenario.checks.same_shares_until_ms {
             let what = "all tasks have ended before the shares could be compared".to_owned();
             self.world.oracle.violated(now_ms, "people_get_the_same", what);
         }
+
         let waves = self.world.series.waves();
         let expected = self.world.scenario.checks.waves;
         if waves < expected {

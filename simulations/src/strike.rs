@@ -17,6 +17,7 @@ fn around(world: &World, inside: &[Machine]) -> Vec<Way> {
     let coordinators = (0..world.scenario.cluster.coordinators).map(Machine::Coordinator);
     let outside: Vec<Machine> =
         hosts.chain(coordinators).filter(|one| !inside.contains(one)).collect();
+
     // Omit paths between two hosts, which exchange no messages.
     let talk = |one: Machine, other: Machine| {
         matches!(one, Machine::Coordinator(_)) || matches!(other, Machine::Coordinator(_))
@@ -36,6 +37,7 @@ impl Simulation {
         world.note(Source::World, kind.name(), &payload, || {
             format!("host {number} for {outage_ms} ms")
         });
+
         let Some(host) = self.hosts.get_mut(number as usize) else { return };
         world.counts.faults += 1;
         world.series.mark(Mark {
@@ -44,6 +46,7 @@ impl Simulation {
             host: number,
             outage_ms,
         });
+
         let machine = Machine::Host(number);
         match kind {
             Kind::HostCrash => host.crash(world, Some(outage_ms)),
@@ -126,6 +129,7 @@ impl Simulation {
             None => leader(&mut self.coordinators),
         };
         let Some(struck) = struck else { return };
+
         let machine = struck.machine();
         let is_noticed = struck.crash(world, outage_ms);
         for other in self.coordinators.iter_mut().filter(|_| is_noticed) {
@@ -143,6 +147,7 @@ impl Simulation {
         if self.coordinators.len() < 3 || !is_whole {
             return;
         }
+
         self.crash_coordinator(Some(number), outage_ms);
         let number = number as usize % self.coordinators.len();
         self.coordinators[number].lose_disk(&mut self.world);

@@ -58,6 +58,7 @@ pub fn steps(scenario: &Scenario) -> impl Iterator<Item = Step> + use<> {
         },
         ..PoolSpec::new(pool.clone(), scenario.pool.vm_size.clone())
     };
+
     let at_once = |account, action| Step { from_ms: 0, account, action };
     let first = [
         // Start at the newest cluster version, like a cluster created by this build.
@@ -68,6 +69,7 @@ pub fn steps(scenario: &Scenario) -> impl Iterator<Item = Step> + use<> {
         ),
         at_once(ACCOUNT, Action::PoolAdd { spec: Box::new(spec) }),
     ];
+
     let jobs: Vec<JobScenario> = scenario.jobs().cloned().collect();
     let half_life_hours = scenario.cluster.half_life_hours;
     let rules = TurnRules { half_life_hours, ..TurnRules::default() };
@@ -75,12 +77,14 @@ pub fn steps(scenario: &Scenario) -> impl Iterator<Item = Step> + use<> {
     let limit = scenario.pool.gpus_each.map(|each| {
         at_once(ACCOUNT, Action::LimitEach { name: "gpus".to_owned(), each: Some(each) })
     });
+
     let set_lease = |(from_ms, lease_ms)| Step {
         from_ms,
         account: keys::CLUSTER,
         action: Action::LeaseSet { lease_ms },
     };
     let new_leases = scenario.cluster.new_leases.clone().into_iter().map(set_lease);
+
     first
         .into_iter()
         .chain(rules)
@@ -109,6 +113,7 @@ fn job_steps(job: JobScenario, number: u32, pool: &PoolId) -> impl Iterator<Item
         others: owned_by(&job.owner),
         ..JobSpec::new(id.clone(), pool.clone())
     };
+
     let from_ms = job.from_ms;
     let step = move |action| Step { from_ms, account: ACCOUNT, action };
     // A fixed seed, so that every run has the same workload.
@@ -161,6 +166,7 @@ fn ties(job: &JobScenario, first: u32, task: u32, chance: &mut Stream) -> TaskTi
         default: Some(satisfies),
         ..ExitConditions::default()
     });
+
     let number = |task: u32| i32::try_from(first + task).unwrap_or(i32::MAX);
     let mut depends_on = DependsOn::default();
     let end = task.saturating_sub(chance.between(1, 2 * u64::from(job.depends_on)) as u32);
@@ -187,6 +193,7 @@ fn task_add(job: &JobScenario, number: u32) -> TaskAdd {
         resource_files: (job.file_mib > 0).then(large_file).into_iter().collect(),
         ..TaskSpec::new(task_id(number), "simulated".to_owned())
     };
+
     let wall_clock_ms = i64::try_from(job.wall_clock_ms).unwrap_or(i64::MAX);
     let max_wall_clock =
         if wall_clock_ms == 0 { Span::UNLIMITED } else { Span::from_ms(wall_clock_ms) };

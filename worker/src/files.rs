@@ -115,6 +115,7 @@ fn carry_out(
 ) -> Result<(Response, Option<File>), Error> {
     let files = NodeFiles::open(packs)?;
     let only = |response| Ok((response, None));
+
     match operation {
         Operation::Stat { path } => only(Response::Properties(files.properties(&path)?)),
         Operation::Read { path, start, end } => {
@@ -217,6 +218,7 @@ impl<'a> NodeFiles<'a> {
         if !recursive && !self.packs.shared_below(path, 1)?.is_empty() {
             return Err(Error::NotEmpty);
         }
+
         let deleted = self.root.delete(path, recursive);
         if deleted.is_ok() {
             // Erase the packed copy too, or a packed task of the same name would reappear.
@@ -261,10 +263,12 @@ impl Root {
             return Err(Error::OutsideRoot);
         }
         let path = if path.is_empty() { b"." } else { path };
+
         let open = |directory: &OwnedFd, path: &[u8], flags| {
             open_beneath(directory.as_fd(), Path::new(OsStr::from_bytes(path)), flags)
                 .map_err(refuse)
         };
+
         let Some((task, rest)) = below_task(path) else { return open(&self.0, path, flags) };
         // A task's symlinks must not reach another task's files.
         let task = open(&self.0, task, OFlags::PATH | OFlags::DIRECTORY)?;
@@ -272,6 +276,7 @@ impl Root {
         if flags != CONTENT {
             return Ok(file);
         }
+
         match rights::owner(&fstat(&task).map_err(refuse)?) {
             // Another user's file may be a hard link to a secret, so check that the task could read
             // it.
@@ -294,10 +299,12 @@ impl Root {
         if is_of_packs(path) {
             return Err(Error::NotFound);
         }
+
         // Every task needs the node's own directories, so they are emptied and not deleted.
         let is_of_node =
             parent.is_empty().then(|| NODE_DIRECTORIES.iter().find(|own| **own == name)).flatten();
         let parent = self.open(parent, OFlags::PATH | OFlags::DIRECTORY)?;
+
         let look = |name: &OsStr| statat(&parent, name, AtFlags::SYMLINK_NOFOLLOW);
         let (name, stat) = match (look(OsStr::new(name)), file_names::of_text(name)) {
             (Err(Errno::NOENT), Some(meant)) => {
@@ -308,6 +315,7 @@ impl Root {
         };
         let name = name.as_os_str();
         let stat = stat.map_err(refuse)?;
+
         if FileType::from_raw_mode(stat.st_mode) != FileType::Directory {
             return unlinkat(&parent, name, AtFlags::empty()).map_err(refuse);
         }
@@ -315,6 +323,7 @@ impl Root {
             let own = self.open(name, OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW)?;
             return removal::empty(own.as_fd(), recursive).map_err(refuse);
         }
+
         match unlinkat(&parent, name, AtFlags::REMOVEDIR) {
             Err(Errno::NOTEMPTY | Errno::EXIST) if recursive => {
                 let name = CString::new(name.as_bytes()).map_err(|_| Error::NotFound)?;

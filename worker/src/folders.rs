@@ -242,6 +242,7 @@ impl Folders {
         if layout.touch(&all) {
             return Ok(());
         }
+
         let hold = store.cache().hold();
         // Without room for a copy in the cache as well, the trees are streamed from a coordinator
         // while they are unpacked.
@@ -250,6 +251,7 @@ impl Folders {
         let has_room =
             crate::disk::room::ask(fs::File::open(&all)?, bytes.saturating_mul(2)).is_ok();
         let cached = if has_room { layout.contents.clone() } else { Vec::new() };
+
         let fetches = stream::iter(cached)
             .map(|content| retrying(retries, move || self.store.fetch_content(content)));
         fetches
@@ -257,6 +259,7 @@ impl Folders {
             .try_collect::<()>()
             .await
             .map_err(io::Error::other)?;
+
         // Move the guards into the thread, because the thread keeps running if the attempt is
         // cancelled.
         blocking(move || {
@@ -275,10 +278,12 @@ impl Folders {
             .flat_map(|stage| Stage(stage).layouts().unwrap_or_default())
             .map(|key| self.root.join(LAYOUTS).join(key))
             .collect();
+
         let mut all: Vec<_> = paths_in(&self.root.join(LAYOUTS))
             .map(|path| (used.contains(&path), layout::usage(&path), path))
             .collect();
         all.sort();
+
         let mut kept = 0;
         for (is_used, usage, path) in all.into_iter().rev() {
             match usage {
@@ -297,6 +302,7 @@ impl Folders {
             .filter(|path| *path != self.root)
             .filter(has_no_stage)
             .for_each(|path| remove(&path));
+
         crate::users::user_process::end_idle();
         kept
     }

@@ -118,6 +118,7 @@ impl Supervisor {
         let lease = Arc::new(Mutex::new(LeaseClock::new()));
         let mut back_off = Duration::ZERO;
         let mut succession = Succession::default();
+
         loop {
             let began_ms = clock.now().ms;
             let generation = || {
@@ -131,6 +132,7 @@ impl Supervisor {
             };
             let end = catch_unwind(AssertUnwindSafe(generation));
             self.roots.clear();
+
             let reason = match end {
                 Ok(GenerationEnd::Stopped | GenerationEnd::Dropped) => return,
                 Ok(GenerationEnd::ShutDown) => {
@@ -144,10 +146,12 @@ impl Supervisor {
                 Ok(GenerationEnd::Failed(reason)) => reason,
                 Err(_) => "the host's loop panicked".to_owned(),
             };
+
             tracing::error!(
                 reason,
                 "the worker's actors failed and are restarted; tasks keep running"
             );
+
             let good = Duration::from_millis(clock.now().ms.saturating_sub(began_ms)) > GOOD_AFTER;
             back_off = if good || back_off.is_zero() {
                 BACK_OFF_FIRST
@@ -171,6 +175,7 @@ impl Supervisor {
                 control = self.control.recv() => return given_up(control, client::find(&keeper)).await,
             }
         }
+
         let mut connecting = std::pin::pin!(succession.connect(&keeper));
         let (connection, old_keeper) = tokio::select! {
             connection = &mut connecting => match connection {
@@ -181,6 +186,7 @@ impl Supervisor {
             // running.
             control = self.control.recv() => return given_up(control, async { Ok(connecting.await?.0) }).await,
         };
+
         let KeeperConnection {
             boot,
             is_shutting_down,
@@ -192,6 +198,7 @@ impl Supervisor {
             events,
             ..
         } = connection;
+
         let task_users = self.config.task_users.unwrap_or(TaskUsers::Worker);
         if task_users != TaskUsers::Worker && !features.credentials {
             return GenerationEnd::Failed(
@@ -200,7 +207,9 @@ impl Supervisor {
                     .to_owned(),
             );
         }
+
         orphans::remove(self.config.data_dir.clone(), BootId(boot)).await;
+
         let home = self.store.home();
         let store = Arc::new(self.store.clone());
         let outgoing = Outgoing::new();
@@ -239,10 +248,12 @@ impl Supervisor {
             known_folders: KnownFolders::open(&self.config.data_dir),
             folders: Arc::clone(&self.folders),
         });
+
         // Send the current lease deadline, in case the keeper has just started.
         if let Some(at_ms) = lease.lock().deadline_ms() {
             context.ask_keeper(Request::Deadline { at_ms, lease_ms: 60_000 });
         }
+
         #[expect(
             clippy::disallowed_methods,
             reason = "a node sends one signal, its last word, so there are never more of them \
@@ -261,6 +272,7 @@ impl Supervisor {
             rebooter: Rebooter::start(Arc::clone(&context), self.config.hooks.reboot.clone()),
             is_shutting_down,
         };
+
         // An exit without a context is an earlier keeper's, and no attempt adopts it.
         let adopted_exits = exited.iter().filter(|(_, context)| !context.is_empty());
         self.folders.keep_stages(
@@ -271,12 +283,14 @@ impl Supervisor {
                 "the nodes' directories cannot be read: {error}"
             ));
         }
+
         if is_shutting_down {
             host.begin_shutdown();
         }
         for event in told {
             host.on_keeper(event);
         }
+
         let watch = load::LoadReporter {
             outgoing: context.outgoing.clone(),
             data_dir: context.data_dir.clone(),
@@ -284,6 +298,7 @@ impl Supervisor {
         actix_rt::spawn(watch.run());
         actix_rt::spawn(condition::report(Arc::clone(&context), self.roots.clone()));
         actix_rt::spawn(condition::share_cores(Arc::clone(&context)));
+
         let task = SessionTask {
             network: self.network.clone(),
             coordinators: self.coordinators.clone(),
@@ -356,6 +371,7 @@ impl Host {
                 }
             }
         }
+
         for (key, context, exit) in held {
             let known = parse_key(&key).filter(|(node, _)| found.contains_key(node));
             let subject = known.and_then(|(node, name)| {
@@ -371,15 +387,18 @@ impl Host {
                 self.context.ask_keeper(Request::Acknowledge { key });
                 continue;
             };
+
             let now = self.context.clock.now();
             let time = Timestamp(now.time.0.saturating_sub(now.ms.saturating_sub(started_ms)));
             let end = exit.map(|exit| self.end_of(&exit));
             let started = Now { ms: started_ms, time };
             adopted.entry(node).or_default().push((name, Adopted { subject, started, end }));
         }
+
         let keys =
             adopted.iter().flat_map(|(node, all)| all.iter().map(|(name, _)| key(*node, *name)));
         actix_rt::spawn(Arc::clone(&self.context.hooks).run(keys.collect()));
+
         for (node, (journal, found)) in found {
             let adopted = adopted.remove(&node).unwrap_or_default();
             let start_run = adopted.iter().find_map(|(name, _)| match name {
@@ -387,6 +406,7 @@ impl Host {
                 AttemptName::Task(_) => None,
             });
             let adopted: Vec<Adopted> = adopted.into_iter().map(|(_, adopted)| adopted).collect();
+
             let now = self.context.clock.now();
             let mut made = NodeMachine::resume(found.grant.clone(), found.notes, start_run, now);
             if !found.same_boot && adopted.is_empty() {
@@ -442,6 +462,7 @@ impl Host {
                 }
             }
         }
+
         self.finish_shutdown().await
     }
 
@@ -522,6 +543,7 @@ impl Host {
             | Event::Listing { .. }
             | Event::Bye => return,
         };
+
         let node = parse_key(&key).and_then(|(node, name)| Some((self.nodes.get(&node)?, name)));
         match node {
             Some((node, name)) => signal(&node.actor, ToNode::Process { name, end }),
@@ -573,6 +595,7 @@ impl Host {
             let held = node.actor.send(Inventory).await.unwrap_or_default();
             attempts.extend(held.into_iter().map(|attempt| (*key, attempt)));
         }
+
         let mut capacity = self.config.capacity.clone();
         capacity.set_gpus(self.context.machine.gpus().usable());
         capacity.set_gpu_model(self.context.machine.gpus().model());
@@ -593,14 +616,17 @@ impl Host {
         if let Some(rebooter) = &self.rebooter {
             rebooter.report();
         }
+
         self.context.outgoing.push(HostMessage::Survey(condition::survey(&self.context)));
         self.context
             .outgoing
             .push(HostMessage::Condition(condition::now(&self.context, &self.roots)));
+
         let keep: Arc<BTreeSet<AttemptRef>> = Arc::new(welcome.keep.into_iter().collect());
         for node in self.nodes.values() {
             signal(&node.actor, ToNode::Session { keep: Arc::clone(&keep), restarted });
         }
+
         let granted: BTreeSet<NodeKey> = welcome.grants.iter().map(|grant| grant.node).collect();
         self.waiting.retain(|grant| granted.contains(&grant.node));
         let unwanted: Vec<NodeKey> =
@@ -608,6 +634,7 @@ impl Host {
         for node in unwanted {
             self.on_leader(LeaderMessage::Revoke(node));
         }
+
         for grant in welcome.grants {
             self.on_grant(grant);
         }
@@ -645,16 +672,19 @@ impl Host {
             signal(&node.actor, ToNode::Leader(LeaderMessage::Grant(grant.into())));
             return;
         }
+
         let taken = self.nodes.values().any(|node| node.node_id == grant.node_id);
         if taken || self.nodes.contains_key(&grant.node) {
             self.waiting.retain(|waiting| waiting.node != grant.node);
             self.waiting.push(grant);
             return;
         }
+
         if !is_directory_name(&grant.node_id) {
             tracing::error!(node = %grant.node, id = grant.node_id, "ignored a node whose id is not a valid directory name");
             return;
         }
+
         // Remove any existing directory: it is a leftover, since no node of this host has this id.
         let directory = self.context.node_directory(&grant.node_id);
         let journal = lote_keeper::removal::remove_tree(&directory)
@@ -662,6 +692,7 @@ impl Host {
         let journal = journal
             .map_err(|error| tracing::error!(%error, "could not write the journal of a node"))
             .ok();
+
         let made = NodeMachine::grant(grant.clone(), self.context.clock.now());
         self.start_node(&grant, made, journal, Vec::new());
     }
@@ -691,6 +722,7 @@ fn subject(
         (launch.attempt == attempt)
             .then(|| AttemptSubject::Task(Arc::new(Work { job: Arc::new(job), launch })))
     };
+
     match (name, kept) {
         (AttemptName::Task(attempt), SavedAttempt::Task { started_ms, job, launch }) => {
             Some((task(attempt, job, *launch, Part::Whole)?, started_ms))

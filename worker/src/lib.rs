@@ -190,6 +190,7 @@ impl Worker {
 
     async fn open(mut config: WorkerConfig) -> Result<Worker, Error> {
         config.check()?;
+
         let unusable = |path: PathBuf| move |source| Error::DataDir { path, source };
         std::fs::create_dir_all(&config.data_dir).map_err(unusable(config.data_dir.clone()))?;
         config.data_dir =
@@ -197,6 +198,7 @@ impl Worker {
         if config.data_dir.to_str().is_none() {
             return Err(Error::Config("the data directory's name must be UTF-8"));
         }
+
         let users = TaskUsers::choose(config.task_users, &config.data_dir).map_err(Error::Users)?;
         if users != TaskUsers::Worker {
             // Task users must be able to read most of a node's files, whatever umask the worker was
@@ -208,6 +210,7 @@ impl Worker {
         users::rights::open_host(&config.data_dir, is_entered)
             .map_err(unusable(config.data_dir.clone()))?;
         config.task_users = Some(users);
+
         let disk = rustix::fs::statvfs(&config.data_dir)
             .map(|disk| disk.f_blocks.saturating_mul(disk.f_frsize))
             .map_err(|source| unusable(config.data_dir.clone())(source.into()))?;
@@ -215,10 +218,12 @@ impl Worker {
         if config.reserved_disk_bytes == 0 {
             config.reserved_disk_bytes = (disk / 10).min(RESERVED_DISK_MAX);
         }
+
         for (name, value) in lote_types::versions::host::FEATURE_LABELS {
             config.capacity.labels.push((name.to_owned(), value.to_owned()));
         }
         config.capacity.labels.push((PROTOCOL_LABEL.to_owned(), PROTOCOL.to_string()));
+
         let id = match config.machine.is_empty() {
             true => lote_shared::machine::kernel(),
             // Leave the host name out of the id for `lote up`, so that the id survives renaming the
@@ -228,6 +233,7 @@ impl Worker {
         };
         let machine = Machine { id, has: config.shares.has() };
         config.capacity.labels.push(machine.label());
+
         config
             .capacity
             .labels
@@ -237,6 +243,7 @@ impl Worker {
             let own = format!("{} {}", rustix::process::geteuid().as_raw(), config.user);
             config.capacity.labels.push((USER_LABEL.to_owned(), own));
         }
+
         if let Some(port) = config.login_port {
             if !rustix::process::geteuid().is_root() {
                 return Err(Error::Users(
@@ -251,6 +258,7 @@ impl Worker {
                 .labels
                 .push((lote_types::spec::slurm::mail::LABEL.to_owned(), String::new()));
         }
+
         let identity = match config.identity.clone() {
             Some(identity) => identity,
             None => Identity::load_or_create(&config.data_dir.join("identity"))?,
@@ -261,6 +269,7 @@ impl Worker {
                 Error::Users(format!("no socket in {SOCKETS} for people of this machine: {error}"))
             })?);
         }
+
         // If all tasks run as root anyway, no proof of the submitting user (voucher) is needed.
         let is_alone = config.serves_root;
         config.serves_root &= users != TaskUsers::Worker && rustix::process::geteuid().is_root();
@@ -272,11 +281,13 @@ impl Worker {
                 }
             }
         }
+
         let network = network::Config::new(identity, config.listen.clone());
         let network =
             Network::start(network::Config { discover: config.discover, ..network }).await?;
         let coordinators =
             Coordinators::open(&config.data_dir, network.clone(), &config.coordinators);
+
         // Offer no keyless access if a local cluster (`lote up`) runs all tasks as root: every user
         // of the machine could become root.
         let is_open = users != TaskUsers::Worker || !is_alone;
@@ -288,6 +299,7 @@ impl Worker {
                 }
             }
         }
+
         let roots = Roots::default();
         let cache_bytes = config.cache_bytes.unwrap_or_else(|| transfer::cache::default_size(disk));
         let cache = ChunkStore::open(&config.data_dir.join("chunks"))?;
@@ -296,6 +308,7 @@ impl Worker {
         tokio::spawn(swarm.clone().serve(network.accept(Protocol::Swarm)?));
         let store =
             OwnStore::new(network.clone(), cache, HttpStore::new(config.transfers)?, idle, swarm);
+
         let folders = Arc::new(Folders::open(&config.data_dir, store.clone()));
         let mut sweeper = JoinSet::new();
         sweeper.spawn(folders::cache_limit::keep(
@@ -304,6 +317,7 @@ impl Worker {
             cache_bytes,
         ));
         sweeper.spawn(Arc::clone(&folders).keep_storing_unsent());
+
         let logs = LogUploads { sink: Arc::new(store.clone()), retries: config.retries };
         let nodes = config.data_dir.join("nodes");
         let logins = config.login_port.map(|_| Logins::new(network.peer().to_string(), nodes));
@@ -321,6 +335,7 @@ impl Worker {
             keeper: config.data_dir.join("keeper"),
         };
         tokio::spawn(services::serve(network.accept(Protocol::Files)?, services));
+
         let terminals = Terminals::new(config.data_dir.join("keeper"));
         let reach = TunnelTargets {
             roots: roots.clone(),
@@ -328,6 +343,7 @@ impl Worker {
             keeper: config.data_dir.join("keeper"),
         };
         tokio::spawn(tunnel::serve(network.accept(Protocol::Tunnel)?, reach));
+
         let (control, receiver) = mpsc::channel(1);
         let network_of_session = network.clone();
         let supervisor = Supervisor {
@@ -340,6 +356,7 @@ impl Worker {
             store,
             control: receiver,
         };
+
         let thread = std::thread::Builder::new()
             .name("lote-worker".to_owned())
             .spawn(move || supervisor.run())

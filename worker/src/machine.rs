@@ -163,6 +163,7 @@ impl Machine {
         let gpus = parts.gpus.choose(wanted.gpus);
         let lacks_gpus = gpus.is_none();
         let gpus = gpus.unwrap_or_default();
+
         parts.enter(Seat {
             machine: self.clone(),
             holder,
@@ -194,11 +195,13 @@ impl Machine {
                 .rfind(|setting| setting.name == name)
                 .map(|setting| setting.value.as_str())
         };
+
         let number = told(NUMBER)?.parse().ok()?;
         let list = |name| told(name).into_iter().flat_map(|value: &str| value.split(','));
         let cores: Vec<u32> = list(CORES).filter_map(|core| core.parse().ok()).collect();
         let gpus: Vec<String> = list(GPUS).map(str::to_owned).collect();
         let core_count = told(CORE_COUNT).and_then(|count| count.parse().ok()).unwrap_or(0);
+
         let seat = Seat {
             machine: self.clone(),
             holder,

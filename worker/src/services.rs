@@ -66,17 +66,20 @@ async fn answer(mut stream: Stream, services: Services) {
     else {
         return;
     };
+
     let (response, content) =
         services.do_it(request).await.unwrap_or_else(|error| (Response::Error(error), None));
     if stream.send(&response).await.is_err() {
         return;
     }
+
     if let (Some(file), Response::Content { start, length, .. }) = (content, &response)
         && send_content(&mut stream, file, *start, *length).await.is_err()
     {
         // Dropping the stream without closing it tells the reader that bytes are missing.
         return;
     }
+
     stream.close().await;
 }
 
@@ -85,6 +88,7 @@ impl Services {
         if let Operation::Folder(_, request) = request.operation {
             return Ok((Response::Folder(self.folders.answer(request).await), None));
         }
+
         let served = self.roots.get(request.node)?;
         match request.operation {
             Operation::UploadLogs { container, directory, from, until } => {
@@ -102,12 +106,14 @@ impl Services {
                     .into_iter()
                     .map(|attempt| key(request.node, AttemptName::Task(attempt)))
                     .collect();
+
                 let keeper = self.keeper.clone();
                 let measured =
                     tokio::task::spawn_blocking(move || measure::ask(&keeper, &keys)).await;
                 let Measured { cpu_percent, memory_mib, cpu_ms, peak_kib } = measured
                     .map_err(|fault| Error::Io(fault.to_string()))?
                     .map_err(Error::Refused)?;
+
                 let gpus = self.machine.gpus().use_of((request.node, task));
                 Ok((
                     Response::Measured(LiveUse { cpu_percent, memory_mib, cpu_ms, peak_kib, gpus }),
@@ -150,6 +156,7 @@ async fn send_content(
             let mut block = vec![0; wanted];
             file.read_exact_at(&mut block, at).map(|()| block)
         });
+
         let block = block.await.map_err(std::io::Error::other)??;
         stream.write_all(&block).await?;
         sent += block.len() as u64;

@@ -116,6 +116,7 @@ impl SessionTask {
                     rand::rng().random_range(next.pause_ms / 2..=next.pause_ms * 3 / 2);
                 tokio::time::sleep(Duration::from_millis(jittered_ms)).await;
             }
+
             let peer = next.peer;
             let mut welcomed = false;
             let error = match self.converse(next, &mut welcomed).await {
@@ -123,6 +124,7 @@ impl SessionTask {
                 Err(error) => error,
                 Ok(()) => Error::Closed,
             };
+
             match &error {
                 Error::Elsewhere(_) => {
                     tracing::debug!(%peer, %error, "coordinator does not lead; trying another")
@@ -135,9 +137,11 @@ impl SessionTask {
                 }
                 _ => tracing::info!(%peer, %error, "no session with the coordinator; retrying"),
             }
+
             if matches!(error, Error::Session(_) | Error::Unsendable) {
                 self.outgoing.give_up();
             }
+
             if !welcomed
                 && alone_since_ms.is_some_and(|since| boottime_ms() >= since + ALONE_AFTER_MS)
             {
@@ -148,6 +152,7 @@ impl SessionTask {
                      this host, restart the worker once with --join, a new token and the same data folder"
                 );
             }
+
             if welcomed {
                 alone_since_ms = Some(boottime_ms());
                 search.set_coordinators(&self.coordinators.peers());
@@ -176,6 +181,7 @@ impl SessionTask {
         if self.coordinators.peers().len() < 2 {
             return Ok(open.await?);
         }
+
         let opened = tokio::time::timeout(OPEN_WITHIN, open).await;
         Ok(opened.unwrap_or(Err(OpenError::Timeout))?)
     }
@@ -198,6 +204,7 @@ impl SessionTask {
             storing.await;
             stream = self.open(peer).await?;
         }
+
         let (mut send, mut receive) = stream.split();
         let outgoing = &self.outgoing;
 
@@ -220,15 +227,18 @@ impl SessionTask {
             Answer::WelcomeReleased(welcome) => Box::new(Welcome::from(*welcome)),
             Answer::Refused(why) => return Err(Error::Refused(why)),
         };
+
         let is_released = welcome.protocol == 0;
         outgoing.set_leader(if is_released {
             LeaderBuild::Released { knows_failures: false }
         } else {
             LeaderBuild::Current { protocol: welcome.protocol }
         });
+
         self.coordinators.told(peer, &std::mem::take(&mut welcome.members));
         self.home.set(peer, std::mem::take(&mut welcome.storage_endpoints));
         self.home.set_coordinators(self.coordinators.peers());
+
         let lease_ms = welcome.lease_ms;
         // The leader's lease timer starts at the host's `Hello` message, so the host can safely
         // start its first lease from that time too.
@@ -269,6 +279,7 @@ impl SessionTask {
                 self.receive(receive, is_released),
             );
             let frame = frame.await.map_err(|_| Error::Silence)??.ok_or(Error::Closed)?;
+
             match frame {
                 Frame::Message { number, message } => {
                     let (new, level) = self.outgoing.on_message(number)?;
@@ -281,6 +292,7 @@ impl SessionTask {
                         Some(message) if new => self.tell(FromSession::Message(message)).await?,
                         _ => {}
                     }
+
                     if let Some(level) = level {
                         acks.level.fetch_max(level, Ordering::Relaxed);
                         acks.wake.notify_one();
@@ -311,6 +323,7 @@ impl SessionTask {
                 .await?
                 .map(|frame| frame.map(Some)));
         }
+
         let frame = receive.receive::<Frame<released::LeaderMessage>>().await?;
         if let Some(Frame::Message { message: released::LeaderMessage::TellFailures, .. }) = frame {
             self.outgoing.set_leader(LeaderBuild::Released { knows_failures: true });
@@ -335,6 +348,7 @@ impl SessionTask {
             tokio::time::interval(Duration::from_millis(LeaseClock::ping_interval_ms(lease_ms)));
         pings.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut gathered = session::Acks::default();
+
         loop {
             let frames = self.outgoing.take(FRAMES_AT_ONCE);
             if !frames.is_empty() {
@@ -347,12 +361,14 @@ impl SessionTask {
                 }
                 continue;
             }
+
             let now_ms = boottime_ms();
             gathered.rose(now_ms, acks.level.load(Ordering::Relaxed));
             if let Some(up_to) = gathered.take(now_ms) {
                 send.send(&Frame::<HostMessage>::Ack { up_to }).await?;
                 continue;
             }
+
             let ack_in_ms = gathered.due_ms().map(|due_ms| due_ms.saturating_sub(now_ms));
             tokio::select! {
                 () = self.outgoing.pushed() => {}

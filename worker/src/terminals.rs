@@ -65,6 +65,7 @@ impl Terminals {
     /// Reads the terminal of a new or adopted attempt until the attempt ends.
     pub fn look_after(&self, key: String, signal: impl Fn(i32) + Send + 'static) {
         let signal: Signal = Box::new(signal);
+
         let terminal = match self.open.lock().entry(key.clone()) {
             std::collections::btree_map::Entry::Occupied(known) => {
                 // Replace the callback, because the worker has reconnected to the keeper.
@@ -75,6 +76,7 @@ impl Terminals {
                 Arc::clone(place.insert(Arc::new(Terminal::new(signal))))
             }
         };
+
         let all = self.clone();
         self.runtime.spawn(async move {
             match all.descriptor(&key).await {
@@ -86,6 +88,7 @@ impl Terminals {
                     )
                 }
             }
+
             sleep(KEPT_FOR).await;
             all.open.lock().remove(&key);
         });
@@ -117,9 +120,11 @@ impl Terminals {
                 }
                 io::Result::Ok(found)
             });
+
             if let Ok(Ok(Some(found))) = found.await {
                 return sys::watch(found).ok();
             }
+
             sleep(pause).await;
             pause = (pause * 2).min(Duration::from_millis(100));
         }
@@ -138,11 +143,13 @@ impl Terminals {
         let terminal = terminal.ok_or("the task has no terminal, or has ended")?;
         let found = timeout(FOUND_WITHIN, terminal.descriptor.wait()).await;
         let descriptor = found.map_err(|_| "the task's terminal is not open")?;
+
         if after.is_none() {
             // Change the size briefly, to make a full-screen program redraw.
             let _ = resize(descriptor.get_ref(), size.rows, size.columns.saturating_add(1));
         }
         let _ = resize(descriptor.get_ref(), size.rows, size.columns);
+
         let news = terminal.news.subscribe();
         let (viewer, from) = terminal.state.lock().join(after);
         terminal.moved.notify_one();
@@ -201,11 +208,13 @@ impl Terminal {
         if self.descriptor.set(descriptor).is_err() {
             return;
         }
+
         let descriptor = self.descriptor.wait().await;
         let mut block = vec![0; BLOCK_MAX];
         // Since when the terminal has had no viewer, and how many steps of `ALONE` were taken.
         let mut since = None;
         let mut taken = 0;
+
         loop {
             let (room, alone_since) = {
                 let state = self.state.lock();
@@ -214,6 +223,7 @@ impl Terminal {
             if alone_since != since {
                 (since, taken) = (alone_since, 0);
             }
+
             let next = ALONE.get(taken).zip(alone_since);
             let next = next.map(|((step, after), since)| (*step, since + *after));
             tokio::select! {
@@ -239,6 +249,7 @@ impl Terminal {
                 }
             }
         }
+
         self.state.lock().screen.end();
         self.news.send_replace(());
     }

@@ -185,6 +185,7 @@ where
             Err(error) if error.is_transient() => error,
             other => return other,
         };
+
         let is_away = matches!(error, Error::Away(_)) && waited < retries.patience;
         if !is_away {
             left = match left.checked_sub(1) {
@@ -192,6 +193,7 @@ where
                 None => return Err(error),
             };
         }
+
         tracing::debug!(%error, "a file transfer failed; trying again after a pause");
         let pause = delay + delay.mul_f64(rand::rng().random_range(0.0..0.5));
         tokio::time::sleep(pause).await;

@@ -91,6 +91,7 @@ impl TaskUsers {
         task: Option<TaskKey>,
     ) -> Result<Option<User>, FailureInfo> {
         let Some(user) = self.of(serves_root, identity, node, task)? else { return Ok(None) };
+
         let mut user = match owner.filter(|_| !user.is_person) {
             None => user,
             Some(owner) => {
@@ -99,6 +100,7 @@ impl TaskUsers {
                 User { name: owner.name.clone(), credentials, ..user }
             }
         };
+
         let of_job = self.group_of_job(owner, node);
         user.groups.extend(
             (![user.credentials.group, user.credentials.also].contains(&of_job)).then_some(of_job),
@@ -119,6 +121,7 @@ impl TaskUsers {
         if let UserIdentity::NoAccount(name) = identity {
             return refused(format!("pool `{}` has no user account `{name}`", node.pool_id));
         }
+
         if let UserIdentity::Person(person) = identity {
             if ids::is_claimed(person.user) {
                 return refused(format!(
@@ -127,6 +130,7 @@ impl TaskUsers {
                     person.name, person.user
                 ));
             }
+
             let is_allowed = if person.is_root() { serves_root } else { self == TaskUsers::People };
             return match is_allowed {
                 true => Ok(Some(User::person(person, group_of(node)))),
@@ -140,9 +144,11 @@ impl TaskUsers {
                 )),
             };
         }
+
         if self == TaskUsers::Worker {
             return Ok(None);
         }
+
         let pool = pool_of(node);
         let of_pool = group_of(node);
         let (name, user, group) = match identity {
@@ -189,6 +195,7 @@ impl TaskUsers {
                 }
             }
         };
+
         let credentials = Credentials { user, group, also: of_pool };
         Ok(Some(User { name: name.to_owned(), credentials, groups: Vec::new(), is_person: false }))
     }

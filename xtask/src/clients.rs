@@ -121,6 +121,7 @@ pub fn environment(generation: &str) -> Result<PathBuf> {
         .with_context(|| format!("could not read {}", requirements.display()))?;
     let base = std::env::var("LOTE_PYTHON").unwrap_or_else(|_| "python3".to_owned());
     let version = version_of(&base)?;
+
     let folder = target().join("clients").join(generation);
     let python = folder.join("bin/python");
     let stamp = folder.join("made-from.txt");
@@ -129,17 +130,20 @@ pub fn environment(generation: &str) -> Result<PathBuf> {
         println!("{} is up to date ({version})", folder.display());
         return Ok(python);
     }
+
     if folder.exists() {
         fs::remove_dir_all(&folder)
             .with_context(|| format!("could not remove {}", folder.display()))?;
     }
     workspace::run(Command::new(&base).args(["-m", "venv"]).arg(&folder))
         .context("on Debian the package python3-venv is needed for this")?;
+
     let pip = ["-m", "pip", "--disable-pip-version-check"];
     // The file names every package, so nothing is looked up, and nothing is built from source.
     let install = ["install", "--quiet", "--no-deps", "--only-binary", ":all:", "--requirement"];
     workspace::run(Command::new(&python).args(pip).args(install).arg(&requirements))?;
     workspace::run(Command::new(&python).args(pip).arg("check"))?;
+
     fs::write(&stamp, made_from).with_context(|| format!("could not write {}", stamp.display()))?;
     Ok(python)
 }
@@ -150,6 +154,7 @@ fn version_of(python: &str) -> Result<String> {
         .args(["-c", "import sys; print(sys.version.split()[0], *sys.version_info[:2])"])
         .output()
         .with_context(|| format!("there is no `{python}`; LOTE_PYTHON may name another"))?;
+
     let text = String::from_utf8_lossy(&output.stdout).trim().to_owned();
     let mut words = text.split(' ');
     let version = words.next();
@@ -158,6 +163,7 @@ fn version_of(python: &str) -> Result<String> {
     let number = |word: Option<&str>| word.and_then(|word| word.parse::<u32>().ok()).unwrap_or(0);
     let major = number(major);
     let minor = number(minor);
+
     if (major, minor) < (3, 10) {
         bail!("`{python}` is Python {text:?}; the client packages need 3.10 or newer");
     }
@@ -197,6 +203,7 @@ impl Others {
     /// Prepares all tools that the tests selected by `more` may need.
     pub fn all(steps: &mut Steps, more: &[String]) -> Others {
         let javascript = Others::quick_to_install(steps).javascript;
+
         if !is_here("rclone") {
             steps.note("the tests with rclone were NOT RUN: there is no rclone (Debian: rclone)");
         }
@@ -206,6 +213,7 @@ impl Others {
                  terraform)",
             );
         }
+
         let rust = steps.make("build of the client in Rust", rust_client);
         let slurm = steps.make("packages of programs for Slurm", || environment("slurm"));
         // Build the packages only if their tests are selected, because the build takes half a
@@ -273,6 +281,7 @@ fn javascript_packages() -> Result<PathBuf> {
     let from = root().join("tests/clients/js");
     let folder = target().join("clients/js");
     fs::create_dir_all(&folder).with_context(|| format!("could not make {}", folder.display()))?;
+
     let lock = "package-lock.json";
     let pinned = fs::read_to_string(from.join(lock)).context("could not read the lock file")?;
     let stamp = folder.join("made-from.json");
@@ -280,10 +289,12 @@ fn javascript_packages() -> Result<PathBuf> {
         println!("{} is up to date", folder.display());
         return Ok(folder);
     }
+
     for file in ["package.json", lock] {
         fs::copy(from.join(file), folder.join(file))
             .with_context(|| format!("could not copy {file}"))?;
     }
+
     workspace::run(Command::new("npm").current_dir(&folder).args([
         "ci",
         "--no-audit",

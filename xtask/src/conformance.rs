@@ -87,6 +87,7 @@ fn page_of_results() -> Result<String> {
         let text = fs::read_to_string(&file).with_context(|| {
             format!("there are no results of `{run}`: run `cargo xtask test ci` first")
         })?;
+
         let second_tries =
             fs::read_to_string(file.with_extension("second-tries")).unwrap_or_default();
         for (name, passed) in test_cases(&text) {
@@ -97,6 +98,7 @@ fn page_of_results() -> Result<String> {
             }
         }
     }
+
     Ok(page(&seen))
 }
 
@@ -125,6 +127,7 @@ fn bare_name(test: &str) -> &str {
 fn rows(name: &str) -> BTreeSet<String> {
     let mut rows = BTreeSet::new();
     let Some((_, rest)) = name.split_once("spec_") else { return rows };
+
     let mut last: Option<(String, u32)> = None;
     let mut is_range = false;
     for word in rest.split('_').skip(1) {
@@ -154,6 +157,7 @@ fn page(seen: &BTreeMap<String, BTreeMap<String, bool>>) -> String {
          test with the real Azure\nclients against real processes; the others drive the state \
          machine and the dispatcher.\n",
     );
+
     for (file, tables) in TABLES {
         let all: Vec<String> = tables
             .iter()
@@ -168,6 +172,7 @@ fn page(seen: &BTreeMap<String, BTreeMap<String, bool>>) -> String {
             "\n## `{file}`: {count} of {}\n\n| | what happens | seen by |\n| --- | --- | --- |\n",
             all.len()
         );
+
         for row in &all {
             let says = match seen.get(row) {
                 Some(tests) => {

@@ -36,6 +36,7 @@ pub fn run(steps: &mut Steps) -> bool {
     let counts = folder.join("counts");
     let merged = folder.join("lote.profdata");
     let mut counting = PathBuf::new();
+
     steps.run("build that counts", || {
         merger()?; // Before the minutes that the build takes.
         let flag = format!("-Cprofile-generate={}", counts.display());
@@ -47,10 +48,12 @@ pub fn run(steps: &mut Steps) -> bool {
             std::fs::remove_dir_all(&counts)
                 .context("could not remove the counts of the last time")?;
         }
+
         for (arguments, changes) in RECORDED {
             let changes = changes.iter().flat_map(|change| ["--set", change]);
             workspace::run(Command::new(&counting).args(arguments).args(changes))?;
         }
+
         workspace::run(
             Command::new(merger()?).arg("merge").arg("--output").arg(&merged).arg(&counts),
         )

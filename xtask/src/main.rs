@@ -127,6 +127,7 @@ fn python() -> Result<()> {
     for check in [&["check", "--quiet"][..], &["format", "--check", "--quiet"]] {
         workspace::run(Command::new(&ruff).current_dir(workspace::root()).args(check))?;
     }
+
     // Type-check the shipped module. Disable mypy's cache, which would be written into the source
     // tree.
     let mypy = ["--strict", "--cache-dir=/dev/null", "lote", "hatch_build.py"];

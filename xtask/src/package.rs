@@ -76,6 +76,7 @@ pub fn run(steps: &mut Steps, programs: Option<&Path>) -> bool {
             built
         }
     };
+
     steps.run("files of the packages", || {
         if folder.exists() {
             remove(&folder)?;
@@ -94,6 +95,7 @@ fn build_for_old_machines() -> Result<PathBuf> {
     let tools = python.parent().context("the Python is in no folder")?.to_owned();
     let others = std::env::var_os("PATH").unwrap_or_default();
     let path = std::env::join_paths([tools].into_iter().chain(std::env::split_paths(&others)))?;
+
     let host = rustc("host-tuple")?;
     let mut build = cargo();
     build.args(["zigbuild", "--profile", "dist", "--quiet", "--locked", "--target"]);
@@ -109,6 +111,7 @@ fn lay_out(built: &Path, tree: &Path) -> Result<()> {
         // Strip the debug information, which makes up most of a debug build.
         workspace::run(Command::new("strip").arg("--strip-debug").arg(program))?;
     }
+
     let lote = tree.join("bin/lote");
     for (shell, place) in COMPLETIONS {
         write(
@@ -116,10 +119,12 @@ fn lay_out(built: &Path, tree: &Path) -> Result<()> {
             said(Command::new(&lote).args(["completion", shell]))?.as_bytes(),
         )?;
     }
+
     // Run the demo as a smoke test: no other test uses this optimisation level, which has caused a
     // miscompilation before.
     workspace::run(Command::new(&lote).arg("demo"))?;
     workspace::run(Command::new(&lote).arg("manual").arg(tree.join("share/man/man1")))?;
+
     for unit in UNITS {
         copy(
             &root().join("deploy").join(unit),
@@ -137,6 +142,7 @@ fn lay_out(built: &Path, tree: &Path) -> Result<()> {
         &tree.join("share/apparmor/extra-profiles/lote"),
         0o644,
     )?;
+
     copy(&root().join("LICENSE"), &tree.join("share/doc/lote/copyright"), 0o644)?;
     let manual = tree.join("share/doc/lote");
     for page in MANUAL {
@@ -171,9 +177,11 @@ fn debian(folder: &Path, tree: &Path) -> Result<()> {
         let path = staged.join("usr/lib/systemd/system").join(unit);
         write(&path, read(&path)?.replace("/usr/local/bin/", "/usr/bin/").as_bytes())?;
     }
+
     workspace::run(
         Command::new("gzip").args(["-n", "--recursive"]).arg(staged.join("usr/share/man")),
     )?;
+
     let architecture = said(Command::new("dpkg").arg("--print-architecture"))?;
     let control = format!(
         "Package: lote\nVersion: {VERSION}\nArchitecture: {}\nMaintainer: Lote\nSection: \
@@ -185,6 +193,7 @@ fn debian(folder: &Path, tree: &Path) -> Result<()> {
         glibc(&tree.join("bin"))?
     );
     write(&staged.join("DEBIAN/control"), control.as_bytes())?;
+
     for script in ["postinst", "prerm", "postrm"] {
         copy(
             &root().join("deploy/debian").join(script),
@@ -195,6 +204,7 @@ fn debian(folder: &Path, tree: &Path) -> Result<()> {
     copy(&root().join("deploy/debian/needrestart.conf"), &staged.join(&NEEDRESTART[1..]), 0o644)?;
     // Mark the file as a conffile, so that upgrades keep the administrator's changes.
     write(&staged.join("DEBIAN/conffiles"), format!("{NEEDRESTART}\n").as_bytes())?;
+
     workspace::run(Command::new("chmod").args(["--recursive", READABLE]).arg(&staged))?;
     let build = ["--build", "--root-owner-group", "-Zgzip", "-z6"];
     workspace::run(Command::new("dpkg-deb").args(build).arg(&staged).arg(folder))?;
@@ -209,6 +219,7 @@ fn wheel(folder: &Path, tree: &Path) -> Result<()> {
     for name in PROGRAMS {
         copy(&tree.join("bin").join(name), &staged.join("programs").join(name), 0o755)?;
     }
+
     let python = clients::environment("lint")?;
     let platform = format!("manylinux_2_{}_{}", glibc(&tree.join("bin"))?, std::env::consts::ARCH);
     let mut build = Command::new(python);
@@ -231,6 +242,7 @@ fn container(folder: &Path, tree: &Path) -> Result<()> {
         &context.join("Containerfile"),
         format!("FROM {}", image.replace(built, "lote lote-sim")).as_bytes(),
     )?;
+
     for name in PROGRAMS {
         copy(&tree.join("bin").join(name), &context.join(name), 0o755)?;
     }

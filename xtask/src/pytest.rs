@@ -118,6 +118,7 @@ impl Pytest {
                 format!("--numprocesses={}", 2 * workspace::cores()),
             ]);
         }
+
         let (code, report) = self.start(&arguments)?;
         notes.extend(
             fs::read_to_string(scratch("notes.txt")).unwrap_or_default().lines().map(str::to_owned),
@@ -125,6 +126,7 @@ impl Pytest {
         notes.extend(
             report.skipped.iter().map(|(reason, count)| format!("{count} skipped: {reason}")),
         );
+
         match code {
             0 => {}
             FAILED if !report.failed.is_empty() => {}
@@ -148,6 +150,7 @@ impl Pytest {
         for file in [&report, &notes] {
             fs::write(file, "").with_context(|| format!("could not write {}", file.display()))?;
         }
+
         let mut command = isolation::isolated(Command::new(&self.python));
         command
             .current_dir(&self.folder)
@@ -160,6 +163,7 @@ impl Pytest {
             .env("LOTE_NOTES", notes)
             .env("PYTHONDONTWRITEBYTECODE", "1")
             .env("PYTHONUNBUFFERED", "1");
+
         let code = workspace::run_for_code(&mut command)?;
         Ok((code, Report::read(&report)?))
     }
@@ -178,6 +182,7 @@ impl Report {
         if let Some((test, Some(why))) = self.failed.iter().find(|(_, why)| why.is_some()) {
             bail!("{test} failed and gets no second try: {why}");
         }
+
         let tests: Vec<&str> = self.failed.keys().map(String::as_str).collect();
         let count = tests.len();
         let names = tests.join(", ");

@@ -207,6 +207,7 @@ pub fn folders(steps: &mut Steps) {
             ));
             continue;
         }
+
         steps.run(&format!("folders that {commit} has written"), || {
             wait_for_ports()?;
             let mut check = isolation::isolated(Command::new("python3"));
@@ -247,12 +248,14 @@ pub fn client_tests(steps: &mut Steps, others: &Others, more: &[String]) {
             ));
             continue;
         }
+
         let unpacked = steps.make(&format!("files of {commit}"), || {
             Ok((unpack(commit)?, changed_files(commit, &mut forms)?))
         });
         let Some((folder, mut selection)) = unpacked.filter(|(_, files)| !files.is_empty()) else {
             continue;
         };
+
         let modules = [root().join("tests"), root().join("tests/released")];
         let mut pytest = Pytest::new(python.clone(), folder.join(TESTS))
             .variable("PYTHONPATH", std::env::join_paths(modules).unwrap_or_default())
@@ -262,6 +265,7 @@ pub fn client_tests(steps: &mut Steps, others: &Others, more: &[String]) {
             .plugin("harness.isolation")
             .plugin("harness.failures")
             .side_by_side("loadfile");
+
         let mut corrected = release.corrected.to_vec();
         if release.is_before_task_users {
             pytest = pytest.plugin("before_task_users");
@@ -269,6 +273,7 @@ pub fn client_tests(steps: &mut Steps, others: &Others, more: &[String]) {
         } else {
             pytest = others.offer_to(pytest);
         }
+
         for (test, right) in corrected {
             println!("left out: {test}, since {right}");
             selection.push(format!("--deselect={test}"));
@@ -285,6 +290,7 @@ fn unpack(commit: &str) -> Result<PathBuf> {
             .with_context(|| format!("could not remove {}", folder.display()))?;
     }
     fs::create_dir_all(&folder)?;
+
     let archive = folder.join("tree.tar");
     git(&["archive", &format!("--output={}", archive.display()), commit])?;
     workspace::run(

@@ -17,6 +17,7 @@ pub fn write() -> Result<()> {
     if site.exists() {
         fs::remove_dir_all(&site)?;
     }
+
     // Keep the repository's layout, so that links between pages work.
     let pages = site.join("src");
     fs::create_dir_all(pages.join("deploy"))?;
@@ -24,9 +25,11 @@ pub fn write() -> Result<()> {
         fs::copy(root().join(path), pages.join(path))?;
     }
     workspace::run(Command::new("cp").arg("--recursive").arg(root().join("docs")).arg(&pages))?;
+
     let contents = fs::read_to_string(root().join("docs/README.md"))?;
     fs::write(pages.join("SUMMARY.md"), summary(&contents, &pages)?)?;
     fs::write(site.join("book.toml"), SETTINGS)?;
+
     workspace::run(Command::new("mdbook").arg("build").arg(&site))
         .context("`mdbook` makes the website; conda-forge has it, or `cargo install mdbook`")?;
     println!("{}", site.join("book/index.html").display());
@@ -41,6 +44,7 @@ fn summary(contents: &str, pages: &Path) -> Result<String> {
         if let Some(heading) = line.strip_prefix("##") {
             write!(summary, "\n# {}\n\n", heading.trim_start_matches('#').trim())?;
         }
+
         let cell =
             line.strip_prefix("| ").and_then(|row| row.split(" | ").next()).unwrap_or_default();
         for link in cell.split('[').skip(1) {
@@ -51,10 +55,12 @@ fn summary(contents: &str, pages: &Path) -> Result<String> {
             let mut capital = title.chars();
             let title: String =
                 capital.next().into_iter().flat_map(char::to_uppercase).chain(capital).collect();
+
             if !pages.join(&path).is_dir() {
                 writeln!(summary, "- [{title}]({path})")?;
                 continue;
             }
+
             let files = fs::read_dir(pages.join(&path))?.collect::<std::io::Result<Vec<_>>>()?;
             let mut files: Vec<String> =
                 files.iter().map(|file| file.file_name().to_string_lossy().into_owned()).collect();

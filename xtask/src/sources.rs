@@ -23,6 +23,7 @@ pub fn tree() -> Result<Vec<File>> {
     if !output.status.success() {
         bail!("git ls-files: {}", String::from_utf8_lossy(&output.stderr).trim());
     }
+
     let mut files = Vec::new();
     for path in output.stdout.split(|byte| *byte == 0).filter(|path| !path.is_empty()) {
         let path = String::from_utf8_lossy(path).into_owned();

@@ -72,11 +72,13 @@ pub fn check() -> Result<()> {
         races::sleeps,
         races::sharing,
     ];
+
     let complaints: Vec<String> = rules.iter().flat_map(|rule| rule(&files)).collect();
     if complaints.is_empty() {
         println!("{} files keep {} rules", files.len(), rules.len());
         return Ok(());
     }
+
     for complaint in &complaints {
         println!("{complaint}");
     }
@@ -153,6 +155,7 @@ fn cores(files: &[File]) -> Vec<String> {
     let in_core = |file: &&File| {
         CORES.iter().any(|core| file.path.starts_with(core)) && !file.path.ends_with("tests.rs")
     };
+
     let mut complaints = Vec::new();
     for file in rust(files).filter(in_core) {
         for (line, text) in code(file) {
@@ -172,12 +175,14 @@ fn named_tests(files: &[File]) -> Vec<String> {
     let Some(page) = files.iter().find(|file| file.path == PAGE) else {
         return vec![format!("{PAGE}: is missing")];
     };
+
     let tests =
         files.iter().filter(|file| file.path.starts_with("tests/") && file.path.ends_with(".py"));
     let defined: BTreeSet<&str> = tests
         .flat_map(|file| file.text.split("def ").skip(1))
         .filter_map(|rest| rest.split('(').next())
         .collect();
+
     let quoted = page.text.split('`').skip(1).step_by(2);
     let named = quoted.filter(|name| name.starts_with("test_") && !name.contains(['.', '/', ' ']));
     let unknown = named.filter(|name| !defined.contains(name));
@@ -191,6 +196,7 @@ fn citations(files: &[File]) -> Vec<String> {
     let pages: BTreeMap<&str, BTreeSet<&str>> = pages
         .map(|(name, file)| (name, file.text.lines().filter_map(heading_number).collect()))
         .collect();
+
     let mut complaints = Vec::new();
     for file in files {
         for (number, line) in file.text.lines().enumerate() {
@@ -245,9 +251,11 @@ fn dependencies(files: &[File]) -> Vec<String> {
     let document = text_of("docs/development/dependencies.md");
     let members: Vec<&File> =
         files.iter().filter(|file| file.path.ends_with("/Cargo.toml")).collect();
+
     let section = manifest.split("[workspace.dependencies]").nth(1).unwrap_or_default();
     let lines = section.lines().take_while(|line| !line.starts_with('['));
     let names = lines.filter_map(|line| line.split_once(" = ")).map(|(name, _)| name.trim());
+
     let mut complaints = Vec::new();
     for name in names.filter(|name| !name.starts_with("lote-")) {
         let uses = [format!("\n{name}.workspace"), format!("\n{name} = {{ workspace")];

@@ -127,11 +127,13 @@ impl Client {
     ) -> anyhow::Result<()> {
         let stored = self.block_ids(container, name).await.unwrap_or_default();
         let mut source = tokio::fs::File::open(file).await?;
+
         let mut ids = Vec::new();
         for number in 0..facts.length.div_ceil(BLOCK) {
             let mut block = Vec::new();
             (&mut source).take(BLOCK).read_to_end(&mut block).await?;
             let length = block.len() as u64;
+
             let id =
                 STANDARD.encode(format!("{number:05}{}", &blake3::hash(&block).to_hex()[..32]));
             if !stored.contains(&id) {
@@ -140,6 +142,7 @@ impl Client {
             bar.inc(length);
             ids.push(id);
         }
+
         self.commit_blocks(
             container,
             name,
@@ -160,6 +163,7 @@ impl Client {
             Err(error) if status_of(&error) == Some(404) => String::new(),
             answer => String::from_utf8(self.whole(answer?).await?)?,
         };
+
         Ok(list
             .split("<Name>")
             .filter_map(|rest| Some(rest.split_once("</Name>")?.0.to_owned()))
@@ -189,6 +193,7 @@ impl Client {
         let list: String = ids.iter().map(|id| format!("<Latest>{id}</Latest>")).collect();
         let target = format!("/{container}/{}", path(name));
         let list = format!("<BlockList>{list}</BlockList>").into_bytes();
+
         let answer = self
             .with_headers(
                 Method::PUT,
@@ -198,6 +203,7 @@ impl Client {
                 headers,
             )
             .await?;
+
         Ok(answer
             .response
             .headers()
@@ -219,12 +225,14 @@ impl Client {
         let range = format!("bytes={bytes}-");
         let headers: &[_] = if bytes > 0 { &[("x-ms-range", range.as_str())] } else { &[] };
         let target = format!("/{container}/{}", path(name));
+
         let mut answer = match self.with_headers(Method::GET, &target, &[], None, headers).await {
             Ok(answer) => answer,
             // Status 416 means that the download was already complete.
             Err(error) if bytes > 0 && status_of(&error) == Some(416) => return Ok(()),
             Err(error) => return Err(error),
         };
+
         while let Some(piece) = self.next_piece(&mut answer, Repeat::Never).await? {
             out.write_all(&piece)?;
             bar.inc(piece.len() as u64);
@@ -246,6 +254,7 @@ impl Client {
     ) -> anyhow::Result<()> {
         let source = format!("/{}/{}", from.0, path(from.1));
         let target = format!("/{}/{}", to.0, path(to.1));
+
         let headers: Vec<_> = [(COPY_SOURCE, source.as_str())]
             .into_iter()
             .chain(etag.map(|etag| ("x-ms-source-if-match", etag)))
@@ -277,6 +286,7 @@ impl Client {
             Err(error) if status_of(&error) == Some(404) => return Ok(None),
             Err(error) => return Err(error),
         };
+
         let known = |blob: blob_list::Entry| {
             let md5 = STANDARD.decode(&blob.md5).ok().and_then(|md5| md5.try_into().ok());
             (blob.name, (blob.length, md5.map(|md5| Listed { length: blob.length, md5 })))
@@ -305,10 +315,12 @@ impl Client {
                 query.insert("marker", &marker);
             }
             let query: Vec<_> = query.into_iter().collect();
+
             let answer = self.blob(Method::GET, path, &query, None).await?;
             let answer = String::from_utf8(self.whole(answer).await?)?;
             let page = blob_list::read(&answer).context("reading a list of the storage")?;
             all.extend(page.entries);
+
             match page.next {
                 Some(next) => marker = next,
                 None => return Ok(all),
@@ -407,11 +419,13 @@ impl Client {
             Some(content) => content.open().await?,
             None => (reqwest::Body::default(), 0),
         };
+
         let length_line = if length == 0 { String::new() } else { length.to_string() };
         let usual = [("x-ms-date", date.as_str()), ("x-ms-version", BLOB_VERSION)];
         let mut headers: BTreeMap<&str, &str> = headers.iter().copied().chain(usual).collect();
         let source = headers.get(COPY_SOURCE).map(|source| format!("{}{source}", there.blob));
         headers.extend(source.as_deref().map(|source| (COPY_SOURCE, source)));
+
         let mut text = format!("{method}\n\n\n{length_line}\n\n\n\n\n\n\n\n\n");
         for (name, value) in &headers {
             text.push_str(&format!("{name}:{value}\n"));
@@ -420,6 +434,7 @@ impl Client {
         for (name, value) in query {
             text.push_str(&format!("\n{name}:{value}"));
         }
+
         let request = self.http.request(method.clone(), url).query(query);
         let request =
             headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));

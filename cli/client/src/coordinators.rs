@@ -161,10 +161,12 @@ impl Coordinators {
         let mut tried = 0;
         let mut is_any_busy = false;
         let mut kept = None;
+
         loop {
             if repeat == Repeat::Never {
                 self.choose().await;
             }
+
             let there = self.current();
             let may_leave = repeat == Repeat::Safe && began.elapsed() < PATIENCE;
             let answer = self.watched(&there, may_leave, send(there.clone())).await;
@@ -176,16 +178,19 @@ impl Coordinators {
                     return answer;
                 }
             };
+
             tracing::debug!(%error, coordinator = there.batch, "a request failed");
             self.leave(&there);
             if failure == Failure::Replaced {
                 continue;
             }
+
             if (repeat == Repeat::Never && failure != Failure::NotSent)
                 || began.elapsed() >= PATIENCE
             {
                 return Err(error);
             }
+
             tried += 1;
             is_any_busy |= failure == Failure::Busy;
             // Prefer the error of a busy coordinator: it says what is wrong with the cluster, which
@@ -195,6 +200,7 @@ impl Coordinators {
                 kept = Some(error);
                 continue;
             }
+
             match pauses.next() {
                 Some(pause) if is_any_busy => sleep(Duration::from_millis(pause)).await,
                 Some(_) if self.reload() => {}
@@ -227,6 +233,7 @@ impl Coordinators {
     async fn watch(&self, there: &Interfaces, may_leave: bool) -> bool {
         let mut heard = Instant::now();
         sleep(if may_leave { FIRST_PROBE } else { PROBE_EVERY }).await;
+
         loop {
             // Box the probes, so that they do not enlarge the future of every request.
             match Box::pin(self.judge(there, may_leave)).await {
@@ -262,17 +269,20 @@ impl Coordinators {
                 }
             }
         };
+
         let is_ready = tokio::select! {
             biased;
             is_ready = self.probe(there, PATIENCE) => is_ready,
             other = other, if may_leave => return Verdict::GoTo(other),
         };
+
         if may_leave
             && is_ready != Some(true)
             && let Some(other) = self.ready_other(there).await
         {
             return Verdict::GoTo(other);
         }
+
         if is_ready.is_some() { Verdict::Answers } else { Verdict::Silent }
     }
 
@@ -293,6 +303,7 @@ impl Coordinators {
                 })
             })
             .collect();
+
         if probes.is_empty() {
             return None;
         }
@@ -328,6 +339,7 @@ impl Coordinators {
         let Some(all) = env.and_then(|env| crate::env_file::coordinators(&env).ok()) else {
             return false;
         };
+
         let mut known = self.known();
         let is_news = all.iter().any(|there| !known.all.contains(there));
         if is_news {

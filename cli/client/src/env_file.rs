@@ -42,6 +42,7 @@ pub fn coordinators(env: &BTreeMap<String, String>) -> anyhow::Result<Vec<Interf
     let batch = setting(env, "AZURE_BATCH_ENDPOINT")?;
     let blob = setting(env, "AZURE_STORAGE_BLOB_ENDPOINT")?;
     let account = setting(env, "AZURE_BATCH_ACCOUNT")?;
+
     let mut all = vec![Interfaces { batch, blob }];
     for pair in env.get(OTHERS).into_iter().flat_map(|others| others.split_whitespace()) {
         let urls = pair.split_once(',');
@@ -54,6 +55,7 @@ pub fn coordinators(env: &BTreeMap<String, String>) -> anyhow::Result<Vec<Interf
             ));
         }
     }
+
     Ok(all)
 }
 
@@ -82,6 +84,7 @@ pub fn settings(
         "DefaultEndpointsProtocol={protocol};AccountName={name};AccountKey={key};BlobEndpoint={};",
         endpoints.blob
     );
+
     let mut pairs = vec![
         ("AZURE_BATCH_ACCOUNT", name.clone()),
         ("AZURE_BATCH_ACCESS_KEY", key.clone()),
@@ -93,6 +96,7 @@ pub fn settings(
         // Lets `lote` find the cluster from any working directory.
         ("LOTE_DATA_DIR", folder.display().to_string()),
     ];
+
     let others =
         endpoints.others.iter().filter(|other| is_alternative(&endpoints.batch, &other.batch));
     let others: Vec<String> =
@@ -100,6 +104,7 @@ pub fn settings(
     if !others.is_empty() {
         pairs.push((OTHERS, others.join(" ")));
     }
+
     if let Some(path) = &endpoints.ca_file {
         pairs.push(("LOTE_CA_FILE", path.display().to_string()));
         let authority =
@@ -107,11 +112,13 @@ pub fn settings(
         let all = folder.join("trust.pem");
         trust::write(&all, &authority).with_context(|| format!("writing {}", all.display()))?;
         pairs.extend(trust::variables(&all));
+
         // `DefaultAzureCredential` signs in with these two variables. It requires HTTPS.
         let secret = Claim::of_key_holder(&account.name).sign(&account.key_bytes()?);
         pairs.push(("IDENTITY_ENDPOINT", format!("{}/lote/identity/token", endpoints.batch)));
         pairs.push(("IDENTITY_HEADER", secret));
     }
+
     Ok(pairs)
 }
 
@@ -127,6 +134,7 @@ pub fn read_env(path: &Path) -> anyhow::Result<std::collections::BTreeMap<String
     let bytes = fs::read(path).map_err(|error| anyhow::anyhow!(unreadable(path, &error)))?;
     let words = text::decoded(&bytes).and_then(|text| Ok(shell_words::split(&text)?));
     let words = words.with_context(|| format!("{} is damaged", path.display()))?;
+
     let pair = |word: &String| {
         word.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()))
     };
@@ -140,14 +148,17 @@ fn unreadable(path: &Path, error: &std::io::Error) -> String {
     if error.kind() != std::io::ErrorKind::NotFound {
         return format!("cannot read {file}: {error}");
     }
+
     if let Some(message) = path.parent().and_then(personal::down_message) {
         return message;
     }
+
     if path.parent() == Some(Path::new(OF_SERVICE)) && path.with_file_name(ACCOUNT_FILE).exists() {
         return format!(
             "no coordinator answers for {folder}; `systemctl status lote-coordinator` shows why"
         );
     }
+
     // `lote init` creates the account file; the first start creates the other files.
     if path.with_file_name("coordinator").is_dir() || path.with_file_name(ACCOUNT_FILE).exists() {
         return format!(
@@ -156,12 +167,14 @@ fn unreadable(path: &Path, error: &std::io::Error) -> String {
              which"
         );
     }
+
     if path.with_file_name("cluster.json").exists() {
         return format!(
             "{folder} is a worker's; name the folder of a coordinator with --data-dir or \
              LOTE_DATA_DIR"
         );
     }
+
     format!(
         "no cluster seems to run here: there is no {file}; start one with `lote up` or `lote up \
          --detach`, or name its folder with --data-dir or LOTE_DATA_DIR"

@@ -16,6 +16,7 @@ impl Interrupts {
         let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
         let ignored =
             ignored.and_then(|bits| u64::from_str_radix(bits.trim(), 16).ok()).unwrap_or(0);
+
         let kinds = [SignalKind::hangup(), SignalKind::interrupt(), SignalKind::terminate()];
         let heard =
             kinds.into_iter().filter(|kind| (ignored >> (kind.as_raw_value() - 1)) & 1 == 0);

@@ -102,6 +102,7 @@ impl Client {
     /// Creates a client from a cluster's `lote.env`.
     pub fn from_env_file(path: &Path) -> anyhow::Result<Client> {
         let mut env = env_file::read_env(path)?;
+
         // If the CA file is missing, look next to `lote.env`: both files may have been copied from
         // another machine.
         let beside = path.with_file_name(CA_FILE);
@@ -115,6 +116,7 @@ impl Client {
             );
             *file = beside.display().to_string();
         }
+
         Client::with_key(&env, Some(path))
     }
 
@@ -139,10 +141,12 @@ impl Client {
     ) -> anyhow::Result<Client> {
         let first = all.first().context("no coordinator is known")?.clone();
         let http = http.connect_timeout(PATIENCE).build()?;
+
         // Always reload from `lote.env`, which replaces `stopped.lote.env` when the coordinator
         // restarts.
         let source = source.map(|path| path.with_file_name(env_file::ENV_FILE));
         let coordinators = Arc::new(Coordinators::new(http.clone(), all, source));
+
         Ok(Client {
             batch_endpoint: first.batch,
             blob_endpoint: first.blob,
@@ -181,11 +185,13 @@ impl Client {
             },
             Err(error) => error,
         };
+
         if data_dir::is_none(data_dir)
             && let Some((holder, interfaces)) = pass::find()?
         {
             return Client::from_pass(holder, interfaces);
         }
+
         // Users other than the operator may have the variables of `lote.env` without access to its
         // folder.
         let is_said =
@@ -203,6 +209,7 @@ impl Client {
         let mut all: Vec<&Interfaces> = pass::safe_coordinators(&pass).collect();
         all.sort_by_key(|there| **there != interfaces);
         let all = all.into_iter().map(|there| env_file::of_account(there, &pass.account)).collect();
+
         let http = tls::http_client_of(pass.authority.as_deref())?;
         Client::new(http, all, (pass.account, Proof::Pass(Arc::new(holder))), None)
     }
@@ -257,11 +264,13 @@ impl Client {
                 }
                 Err(error) => error,
             };
+
             let limit =
                 if self.coordinators.has_ever_answered() { OUTAGE_MAX } else { OUTAGE_SHORT };
             if !is_passing(&error) || began.elapsed() >= limit {
                 return Err(error);
             }
+
             if !is_said && began.elapsed() >= OUTAGE_SHORT {
                 eprintln!(
                     "lote: {error}\nlote: trying again for {} minutes",
@@ -284,6 +293,7 @@ impl Client {
             }
             next = page["odata.nextLink"].as_str().map(path_of).transpose()?;
         }
+
         all.truncate(most);
         Ok(all)
     }
@@ -308,6 +318,7 @@ impl Client {
                 Err(error) if before > first && code_of(&error) == "InvalidRange" => return Ok(()),
                 answer => answer?,
             };
+
             let error = loop {
                 match self.next_piece(&mut answer, Repeat::Safe).await {
                     Ok(Some(piece)) => {
@@ -318,6 +329,7 @@ impl Client {
                     Err(error) => break error,
                 }
             };
+
             self.coordinators.leave(&answer.from);
             fruitless = if *bytes == before { fruitless + 1 } else { 0 };
             if fruitless > self.coordinators.all().len() {
@@ -336,6 +348,7 @@ impl Client {
         let at = || format!("writing {}", file.display());
         let mut out = std::fs::OpenOptions::new();
         let mut out = out.write(true).create_new(true).mode(0o600).open(file).with_context(at)?;
+
         while let Some(piece) = self.next_piece(&mut answer, Repeat::Never).await? {
             out.write_all(&piece).with_context(at)?;
         }
@@ -474,6 +487,7 @@ impl Client {
         let mut parameters: BTreeMap<&str, String> =
             pairs.map(|(name, value)| (name, value.replace("%26", "&"))).collect();
         parameters.insert("api-version", API_VERSION.to_owned());
+
         let date = httpdate();
         let length = match (&body, method) {
             (Some(body), _) => body.len().to_string(),
@@ -491,6 +505,7 @@ impl Client {
         for (name, value) in &parameters {
             text.push_str(&format!("\n{name}:{value}"));
         }
+
         let encoded = |value: &str| utf8_percent_encode(value, NON_ALPHANUMERIC).to_string();
         let pairs: Vec<String> =
             parameters.iter().map(|(name, value)| format!("{name}={}", encoded(value))).collect();
@@ -500,6 +515,7 @@ impl Client {
             .request(method.clone(), url)
             .header("ocp-date", date)
             .header("authorization", self.authorization(&text));
+
         if let Some(range) = range {
             request = request.header("ocp-range", range);
         }
@@ -593,11 +609,13 @@ async fn check(method: Method, path: &str, response: Response) -> anyhow::Result
     if (200..300).contains(&status) {
         return Ok(response);
     }
+
     let header = response.headers().get("x-ms-error-code").and_then(|code| code.to_str().ok());
     let header = header.unwrap_or_default().to_owned();
     let text = response.text().await.unwrap_or_default();
     let body: Value = serde_json::from_str(&text).unwrap_or_default();
     let code = body["code"].as_str().map_or(header, str::to_owned);
+
     // Errors of Blob Storage are XML.
     let tagged = text.split_once("<Message>").and_then(|(_, rest)| rest.split_once("</Message>"));
     let message = match tagged {
@@ -605,6 +623,7 @@ async fn check(method: Method, path: &str, response: Response) -> anyhow::Result
         Some((message, _)) => message.lines().next().unwrap_or_default().to_owned(),
         None => text,
     };
+
     bail!(Refused { method, path: path.to_owned(), status, code, message, made: String::new() });
 }
 
@@ -617,6 +636,7 @@ pub fn message_of(error: &Value) -> String {
     if said.len() > 1 {
         return said.join(" ");
     }
+
     let message = said.concat();
     let values = error["values"].as_array().into_iter().flatten();
     let values: Vec<String> =

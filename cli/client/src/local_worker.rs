@@ -33,6 +33,7 @@ pub fn connect(socket: &Path) -> anyhow::Result<UnixStream> {
                     .with_context(|| format!("asking the worker at {}", socket.display()));
             }
         }
+
         ensure!(
             FIRST_REFUSAL.elapsed() < RESTART_WITHIN,
             "the worker of this machine, which tells the cluster who you are, is not running; try \

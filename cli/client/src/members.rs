@@ -38,6 +38,7 @@ pub async fn maintain(
     let client = client(common)?;
     let verb = if body.begins { "drain" } else { "resume" };
     let peer = find_worker(&client, common, verb, host).await?;
+
     let answer = client.post(&format!("/lote/members/{peer}/maintenance"), &json!(body)).await?;
     Ok((client, peer, serde_json::from_slice(&answer)?))
 }
@@ -71,6 +72,7 @@ async fn find_worker(
     let mut found = members(client).await?;
     keep_workers(&mut found, host);
     let peer = find(&found, host, |peer| common.host_command(verb, peer))?;
+
     for _ in 0..JOIN_LOOKS {
         let is_new = |member: &Member| member.public.is_worker() && member.public.state.is_none();
         if !found.iter().filter(|member| member.peer == peer).any(is_new) {
@@ -104,6 +106,7 @@ pub fn find(
     let named =
         members.iter().filter(|member| member.peer == wanted || member.public.name == wanted);
     let named: Vec<&Member> = named.collect();
+
     match named.as_slice() {
         [member] => Ok(member.peer.clone()),
         [] => bail!("no member is called `{wanted}`; `lote host list` shows them"),

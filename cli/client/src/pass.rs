@@ -120,6 +120,7 @@ pub fn find() -> anyhow::Result<Option<(Holder, Interfaces)>> {
         }
         ended = Some(anyhow!("the login of {} ended at {}; {ANOTHER}", pass.person, pass.expires));
     }
+
     let mut why = ended;
     for socket in sockets_for_this_user() {
         match by_machine(&socket) {
@@ -127,6 +128,7 @@ pub fn find() -> anyhow::Result<Option<(Holder, Interfaces)>> {
             Err(error) => why = Some(why.unwrap_or(error)),
         }
     }
+
     why.map_or(Ok(None), Err)
 }
 
@@ -158,6 +160,7 @@ pub fn sockets(folder: &Path) -> Vec<PathBuf> {
         .map(|entry| entry.path())
         .collect();
     found.sort();
+
     if found.len() > 1 && found.iter().any(|socket| local_worker::is_listening(socket)) {
         found.retain(|socket| local_worker::is_listening(socket));
     }
@@ -167,12 +170,14 @@ pub fn sockets(folder: &Path) -> Vec<PathBuf> {
 fn by_machine(socket: &Path) -> anyhow::Result<(Holder, Interfaces)> {
     let holder =
         |pass| Holder { source: Source::Machine(socket.to_owned()), pass: Mutex::new(pass) };
+
     let kept = kept_file(socket).and_then(|file| read::<Pass>(&file).ok().flatten());
     if let Some(pass) = kept.filter(|pass| clock::wall().plus_ms(RENEW_MS) < pass.expires)
         && let Ok(interfaces) = answering(&pass)
     {
         return Ok((holder(pass), interfaces));
     }
+
     let pass: Pass = ask(socket, &Wish::Pass { account: account() })?;
     keep(socket, &pass);
     let interfaces = answering(&pass)?;
@@ -186,6 +191,7 @@ pub fn ask<T: DeserializeOwned>(socket: &Path, wish: &Wish) -> anyhow::Result<T>
     stream.set_read_timeout(Some(ANSWER_WITHIN)).with_context(at)?;
     stream.write_all(&serde_json::to_vec(wish)?).with_context(at)?;
     stream.shutdown(Shutdown::Write).with_context(at)?;
+
     let mut answer = Vec::new();
     stream.take(ANSWER_MAX as u64).read_to_end(&mut answer).with_context(at)?;
     if let Ok(local_worker::WorkerRefusal { refused }) = serde_json::from_slice(&answer) {
@@ -202,6 +208,7 @@ fn answering(pass: &Pass) -> anyhow::Result<Interfaces> {
         "the coordinators answer by plain HTTP alone, where others could read your token on its \
          way; they need HTTPS (`lote coordinator` without --insecure-http)"
     );
+
     let answers = |there: &&&Interfaces| connects(&there.batch);
     let found = safe.iter().find(answers).with_context(|| {
         let all: Vec<&str> = safe.iter().map(|there| there.batch.as_str()).collect();
@@ -267,6 +274,7 @@ pub fn from_text(text: &str) -> anyhow::Result<Pass> {
     // Remove whitespace, because terminals and mail programs wrap long lines.
     let text: String = text.split_whitespace().collect();
     ensure!(text.len() <= ANSWER_MAX * 2, WHAT);
+
     let encoded = text.strip_prefix(PREFIX).context(WHAT)?;
     let bytes =
         URL_SAFE_NO_PAD.decode(encoded).ok().context("the login is not whole; copy all of it")?;

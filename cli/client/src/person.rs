@@ -38,6 +38,7 @@ impl Person {
     pub fn signed_in(client: &Client) -> Option<Person> {
         let Source::Machine(of_passes) = &client.holder()?.source else { return None };
         let socket = PathBuf::from(of_passes.to_str()?.strip_suffix(SOCKET_END)?);
+
         // A worker that is away will listen again. One that runs without listening has been given
         // other task users.
         let is_away = socket.exists() && !local_worker::is_listening(of_passes);
@@ -67,12 +68,14 @@ impl Person {
             .filter(|host| host.task_users.as_deref() == Some("people"))
             .map(|host| host.peer.as_str())
             .collect();
+
         let of_root = || hosts().map(|host| sockets.join(socket_of_root(&host.peer)));
         if own == 0
             && let Some(socket) = of_root().find(|socket| socket.exists())
         {
             return Ok(Some(Person { socket }));
         }
+
         if !of_people.is_empty() && own >= Known::FIRST_USER {
             let socket =
                 of_people.iter().map(|peer| sockets.join(peer)).find(|socket| socket.exists());
@@ -83,6 +86,7 @@ impl Person {
             )?;
             return Ok(Some(Person { socket }));
         }
+
         let others = hosts().map(|host| {
             let (id, name) = host.user()?;
             (id != own).then(|| name.to_owned())
@@ -97,6 +101,7 @@ impl Person {
                  with --task-users people"
             );
         }
+
         Ok(None)
     }
 
@@ -118,6 +123,7 @@ impl Person {
         stream.write_all(blake3::hash(request).as_bytes()).await.with_context(at)?;
         let mut answer = Vec::new();
         stream.take(VOUCHER_MAX).read_to_end(&mut answer).await.with_context(at)?;
+
         ensure!(
             !answer.is_empty(),
             "the worker of this machine did not get your name from the directory service in time"

@@ -20,13 +20,16 @@ pub fn write_with_mode(path: &Path, content: &[u8], mode: u32) -> anyhow::Result
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
+
         let mut file =
             OpenOptions::new().create_new(true).write(true).mode(mode).open(&temporary)?;
         file.write_all(content)?;
         file.sync_all()?;
+
         fs::rename(&temporary, path)?;
         path.parent().map_or(Ok(()), sync)
     };
+
     write().with_context(|| format!("writing {}", path.display()))
 }
 

@@ -22,6 +22,7 @@ impl Client {
         let first = list.starting().filter(|(job, task)| matters(job, *task));
         let awaited: std::collections::BTreeSet<_> =
             first.map(|(job, task)| (job.number, task)).collect();
+
         for _ in 0..START_LOOKS {
             if !list.starting().any(|(job, task)| awaited.contains(&(job.number, task))) {
                 break;
@@ -42,6 +43,7 @@ impl Client {
                 serde_json::to_string(&query)?.replace('%', "\\u0025").replace('&', "\\u0026");
             let page =
                 self.get_bytes(&format!("{JOBS_PATH}?query={text}")).await.map_err(of_older)?;
+
             query.after =
                 list.add(serde_json::from_slice(&page).context("reading a page of jobs")?);
             if query.after.is_none() {
@@ -57,6 +59,7 @@ impl Client {
         // Retry only a filter by job numbers: a delayed duplicate of any other filter could cancel
         // newer jobs.
         let is_repeatable = !request.filter.numbers.is_empty() && request.filter.ids.is_empty();
+
         loop {
             let body = serde_json::to_value(&request)?;
             let answer = if is_repeatable {
@@ -65,9 +68,11 @@ impl Client {
                 self.post(CANCEL_PATH, &body).await
             };
             let mut answer: Cancelled = serde_json::from_slice(&answer.map_err(of_older)?)?;
+
             all.cancelled += answer.cancelled;
             all.refused += answer.refused;
             all.reasons.append(&mut answer.reasons);
+
             request.after = answer.next;
             if request.after.is_none() {
                 return Ok(all);

@@ -73,6 +73,7 @@ impl Refused {
             Some((pool, node)) => format!("/pools/{pool}/nodes/{node}"),
             None => path.to_owned(),
         };
+
         let mut parts = path.split('/').skip_while(|part| *part != kind).skip(1);
         let name = parts.next().filter(|name| !name.is_empty()).unwrap_or(&self.made);
         percent_decode_str(name).decode_utf8_lossy().into_owned()
@@ -85,6 +86,7 @@ impl Refused {
         if !detail.is_empty() {
             return (self.status < 500).then(|| detail.to_owned());
         }
+
         let name = |kind| self.name(kind);
         Some(match self.code.as_str() {
             "JobNotFound" => format!("there is no job `{}`", name("jobs")),
@@ -132,11 +134,13 @@ impl Refused {
             Some("nodes") => "NodeNotFound",
             _ => &self.code,
         };
+
         // The name as it appears in a suggested command.
         let name = |kind: &str, placeholder: &str| match self.name(kind) {
             name if name.is_empty() || inspected.is_some() => placeholder.to_owned(),
             name => shell_words::quote(&name).into_owned(),
         };
+
         Some(match code {
             "InvalidUri" if self.path.starts_with("/lote/") => {
                 "the cluster may be older than this command; `lote upgrade status` shows its builds"
@@ -186,9 +190,11 @@ impl Refused {
 pub fn text(error: &anyhow::Error) -> String {
     let Some(refused) = error.downcast_ref::<Refused>() else { return format!("{error:#}") };
     let cause = refused.to_string();
+
     let around = error.chain().map(ToString::to_string).take_while(|said| *said != cause);
     let (options, doing): (Vec<String>, Vec<String>) =
         around.partition(|said| said.starts_with("--"));
+
     let before: String = options.iter().map(|option| format!("{option}: ")).collect();
     let behind: String =
         doing.iter().filter(|_| refused.status != 404).map(|doing| format!("; {doing}")).collect();

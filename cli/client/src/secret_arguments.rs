@@ -38,11 +38,13 @@ pub fn take_token(given: Option<String>) -> anyhow::Result<Option<String>> {
             fs::read_to_string(format!("/proc/self/fd/{number}")).context("reading the token")?;
         return Ok(Some(token));
     }
+
     // Validate first, because an oversized token would fill the pipe and block.
     Token::parse(&given)?;
     let (reader, mut writer) = std::io::pipe().context("handing the token over")?;
     writer.write_all(given.as_bytes()).context("handing the token over")?;
     fcntl_setfd(&reader, FdFlags::empty()).context("handing the token over")?;
+
     let arguments: Vec<OsString> = std::env::args_os().collect();
     let others = take_argument(&arguments, "--join").map_or(arguments, |(_, others)| others);
     let program = std::env::current_exe().context("looking for this program")?;
@@ -70,6 +72,7 @@ fn take_argument(arguments: &[OsString], option: &str) -> Option<(OsString, Vec<
             others.push(word.clone());
         }
     }
+
     Some((found?, others))
 }
 

@@ -52,6 +52,7 @@ fn key_file(folder: &Path) -> Option<&'static str> {
         }
         Err(error) => error.kind() == std::io::ErrorKind::PermissionDenied,
     };
+
     if is_account() {
         return Some(ACCOUNT_FILE);
     }

@@ -62,11 +62,13 @@ impl Client {
             .header("upgrade", "websocket")
             .header("sec-websocket-version", "13")
             .header("sec-websocket-key", &key);
+
         let response = send(there, request).await?;
         if response.status().as_u16() != 101 {
             check(Method::GET, path, response).await?;
             bail!("{} does not open a WebSocket", there.batch);
         }
+
         let accepted =
             response.headers().get("sec-websocket-accept").map(|accepted| accepted.as_bytes());
         ensure!(
@@ -74,6 +76,7 @@ impl Client {
             "what answers at {} is no WebSocket",
             there.batch
         );
+
         let connection = response.upgrade().await.context("opening a WebSocket")?;
         let (sender, frames) = Framed::new(connection, ws::Codec::new().client_mode()).split();
         Ok((
@@ -108,6 +111,7 @@ impl Receiver {
             else {
                 continue;
             };
+
             match frame {
                 Frame::Binary(bytes) => return Ok(Received::Bytes(bytes)),
                 Frame::Text(text) => return Ok(Received::Text(text)),

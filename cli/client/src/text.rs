@@ -40,6 +40,7 @@ fn unicode(bytes: &[u8]) -> anyhow::Result<String> {
         let units: Vec<u16> = rest.as_chunks().0.iter().map(|pair| unit(*pair)).collect();
         String::from_utf16(&units).context("its text is neither UTF-8 nor UTF-16; save it as UTF-8")
     };
+
     let text = match bytes {
         [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes)?,
         [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes)?,
@@ -50,6 +51,7 @@ fn unicode(bytes: &[u8]) -> anyhow::Result<String> {
                 .to_owned()
         }
     };
+
     ensure!(!text.contains('\0'), "it is no text, or UTF-16 without a mark; save it as UTF-8");
     Ok(text)
 }

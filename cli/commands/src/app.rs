@@ -90,6 +90,7 @@ pub fn main(command: App) -> anyhow::Result<ExitCode> {
                 upload(&client, &name, &version, &zip).await?;
                 let path = format!("/lote/applications/{name}/versions/{version}");
                 client.post(&path, &json!({ "isDefault": default })).await?;
+
                 let package = PackageReference { application: name, version: Some(version) };
                 let text = format!("{package} can be used");
                 say(common.output, &json!({ "added": package.to_string() }), &text)?;
@@ -101,6 +102,7 @@ pub fn main(command: App) -> anyhow::Result<ExitCode> {
                     client.delete(&format!("/lote/applications/{name}/versions/{version}")).await;
                 missing_version(&client, &name, Some(&version), deleted).await?;
                 client.delete_blob(&container, &blob_name(&name, &version)).await?;
+
                 let package = PackageReference { application: name, version: Some(version) };
                 let text = format!("{package} is deleted");
                 say(common.output, &json!({ "deleted": package.to_string() }), &text)?;
@@ -121,6 +123,7 @@ pub fn main(command: App) -> anyhow::Result<ExitCode> {
                 let client = client(&common)?;
                 let changed = client.post(&format!("/lote/applications/{name}"), &body).await;
                 missing_version(&client, &name, default_version.as_ref(), changed).await?;
+
                 say(
                     common.output,
                     &json!({ "changed": name.to_string() }),
@@ -136,6 +139,7 @@ pub fn main(command: App) -> anyhow::Result<ExitCode> {
                 )?;
             }
         }
+
         Ok(ExitCode::SUCCESS)
     })?
 }
@@ -173,6 +177,7 @@ async fn upload(
         "{} has {length} bytes; a package may have {ZIP_MAX}",
         zip.display()
     );
+
     let mut start = [0; 4];
     let mut file = std::fs::File::open(zip).with_context(at)?;
     let is_zip = std::io::Read::read_exact(&mut file, &mut start).is_ok()
@@ -185,6 +190,7 @@ async fn upload(
     lote_shared::package_zip::check(zip).with_context(|| {
         format!("no node could unpack {}; make it with `zip -r`", zip.display())
     })?;
+
     let known: ApplicationList = client.fetch("/lote/applications").await?;
     let container = known.container.as_deref().unwrap_or(APPLICATIONS);
     client.ensure_container(container).await?;

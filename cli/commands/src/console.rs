@@ -32,6 +32,7 @@ pub fn main(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         let made: ConsoleLink = serde_json::from_slice(&made)?;
         let link = one_line(&made.link);
         say(arguments.common.output, &json!(made), &link)?;
+
         let has_desktop =
             ["DISPLAY", "WAYLAND_DISPLAY"].iter().any(|name| std::env::var_os(name).is_some());
         if !arguments.print && has_desktop {
@@ -63,6 +64,7 @@ fn leading_to(link: &str, folder: &Path) -> anyhow::Result<PathBuf> {
         "<!DOCTYPE html><meta charset=\"utf-8\"><title>Lote</title><meta http-equiv=\"refresh\" \
          content=\"0;url={link}\"><a href=\"{link}\">To the console</a>"
     )?;
+
     let path = folder.join(format!("lote-console-{}.html", rustix::process::getuid().as_raw()));
     file.persist(&path).with_context(|| format!("writing {}", path.display()))?;
     Ok(path)

@@ -153,6 +153,7 @@ pub fn main(command: Job) -> anyhow::Result<ExitCode> {
                 output::say(common.output, &json!({ "job": name }), &name)?;
             }
         }
+
         Ok(ExitCode::SUCCESS)
     })?
 }
@@ -172,9 +173,11 @@ async fn files_of(common: &ClientOptions, job: &str, task: &str) -> anyhow::Resu
     let client = client(common)?;
     let job = reference::to_read(&client, job).await?;
     let job = runs::of_task(&client, &job, task).await?;
+
     let path = format!("/jobs/{}/tasks/{}/files?recursive=true", part(&job), part(task));
     let found = client.list(&path, usize::MAX).await?;
     let files: Vec<Value> = found.into_iter().filter(|file| file["isDirectory"] != true).collect();
+
     let row = |file: &Value| {
         let properties = &file["properties"];
         vec![

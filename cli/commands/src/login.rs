@@ -56,10 +56,12 @@ pub fn login(login: Login) -> anyhow::Result<ExitCode> {
     if !token {
         return take(&common);
     }
+
     let pass = match person {
         Some(person) => lote_client::runtime::block_on(of_operator(&common, &person, expires.0))??,
         None => at_machine(&Wish::Login { account: pass::account(), seconds: expires.0 })?,
     };
+
     let text = pass::to_text(&pass)?;
     let told = json!({ "person": pass.person, "login": text, "expires": pass.expires.to_string() });
     output::say(common.output, &told, &text)?;
@@ -87,13 +89,16 @@ fn take(common: &ClientOptions) -> anyhow::Result<ExitCode> {
         std::io::stdin().take(2 * ANSWER_MAX as u64).read_to_string(&mut text)?;
         text
     };
+
     let pass = pass::from_text(&text)?;
     ensure!(lote_shared::clock::wall() < pass.expires, "this login ended at {}", pass.expires);
+
     let (holder, interfaces) = pass::take(pass.clone())?;
     let client = Client::from_pass(holder, interfaces)?;
     // Check that the cluster accepts the login before saving it.
     lote_client::runtime::block_on(async move { client.get("/lote/whoami").await })??;
     let file = pass::set_login(&pass)?;
+
     let told = json!({ "person": pass.person, "expires": pass.expires.to_string(), "file": file });
     let text = format!("you are {} until {}; `lote logout` forgets it", pass.person, pass.expires);
     output::say(common.output, &told, &text)?;
@@ -104,9 +109,11 @@ fn take(common: &ClientOptions) -> anyhow::Result<ExitCode> {
 fn without_echo<T>(read: impl FnOnce() -> std::io::Result<T>) -> anyhow::Result<T> {
     let terminal = std::io::stdin();
     let before = tcgetattr(&terminal)?;
+
     let mut silent = before.clone();
     silent.local_modes.remove(LocalModes::ECHO);
     tcsetattr(&terminal, OptionalActions::Now, &silent)?;
+
     let read = read();
     tcsetattr(&terminal, OptionalActions::Now, &before)?;
     Ok(read?)
@@ -121,6 +128,7 @@ fn at_machine<T: DeserializeOwned>(wish: &Wish) -> anyhow::Result<T> {
             Err(error) => refused = Some(refused.unwrap_or(error)),
         }
     }
+
     match refused {
         Some(error) => Err(error),
         None => bail!(
@@ -140,6 +148,7 @@ async fn of_operator(common: &ClientOptions, person: &str, seconds: u64) -> anyh
              user is known"
         )
     })?;
+
     let wanted =
         json!({ "person": person, "user": user, "account": pass::account(), "seconds": seconds });
     Ok(serde_json::from_slice(&client(common)?.post("/lote/logins", &wanted).await?)?)
@@ -152,6 +161,7 @@ pub fn logout(logout: &Logout) -> anyhow::Result<ExitCode> {
     } else {
         None
     };
+
     let text = match (ended, is_forgotten) {
         (Some(ended), _) => format!("{ended} logins of yours for other machines have ended"),
         (None, true) => "the login is forgotten here".to_owned(),
@@ -170,6 +180,7 @@ pub fn whoami(whoami: &Whoami) -> anyhow::Result<ExitCode> {
     let client = client(common)?;
     let mut told = lote_client::runtime::block_on(client.get("/lote/whoami"))??;
     let caller = CallerIdentity::deserialize(&told)?;
+
     let at = client.batch_endpoint.clone();
     let (by, how) = match client.holder().map(|holder| (holder.pass().expires, &holder.source)) {
         None => ("key", format!("the key in {}", common.data_dir.join("lote.env").display())),
@@ -183,6 +194,7 @@ pub fn whoami(whoami: &Whoami) -> anyhow::Result<ExitCode> {
         ),
     };
     (told["by"], told["endpoint"]) = (by.into(), at.clone().into());
+
     let account = one_line(&caller.account);
     let who = match (caller.person, caller.is_operator) {
         (Some(person), _) => person,

@@ -148,11 +148,13 @@ pub fn main(command: Pool) -> anyhow::Result<ExitCode> {
                 ensure!(!nodes.is_nothing(), "to how many? --nodes or --low-priority says it");
                 let mut body = json!({ "nodeDeallocationOption": tasks.as_str() });
                 nodes.ask(&mut body);
+
                 let client = client(&common)?;
                 if data_dir::is_up(&common.data_dir) {
                     let size = &client.get(&format!("/pools/{}", part(&pool))).await?["vmSize"];
                     have_cores(&cell(size), nodes.sum(), cores_here())?;
                 }
+
                 resize(&client, &pool, &body).await?;
                 settle(&client, &pool, wait, common.output).await?;
             }
@@ -161,6 +163,7 @@ pub fn main(command: Pool) -> anyhow::Result<ExitCode> {
                     Err(error) if code_of(&error) == "PoolBeingDeleted" => {}
                     deleted => drop(deleted?),
                 }
+
                 let state = lote_client::options::reworded("being deleted", "given up");
                 say(
                     common.output,
@@ -169,6 +172,7 @@ pub fn main(command: Pool) -> anyhow::Result<ExitCode> {
                 )?;
             }
         }
+
         Ok(ExitCode::SUCCESS)
     })?
 }
@@ -219,6 +223,7 @@ async fn create(create: &Create) -> anyhow::Result<()> {
     } else {
         json!({ "id": create.pool, "vmSize": SIZE, "virtualMachineConfiguration": machine(), "taskSlotsPerNode": 1 })
     };
+
     if let Some(name) = &create.size {
         let size = sizes.size(name);
         if !sizes.lists(name) {
@@ -229,12 +234,14 @@ async fn create(create: &Create) -> anyhow::Result<()> {
         }
         pool["vmSize"] = json!(name);
     }
+
     if let Some(cores) = create.cores {
         azure_pool::set_cores(&mut pool, cores);
     }
     if let Some(slots) = create.slots.or(create.multi_node.then_some(1)) {
         pool["taskSlotsPerNode"] = json!(slots);
     }
+
     let size = cell(&pool["vmSize"]);
     let slots = pool["taskSlotsPerNode"].as_u64().unwrap_or(1);
     ensure!(
@@ -242,6 +249,7 @@ async fn create(create: &Create) -> anyhow::Result<()> {
         "a node of size {size} has at most {} slots, four for each core; got {slots}",
         sizes.slots_max(&size),
     );
+
     if create.multi_node {
         pool["enableInterNodeCommunication"] = json!(true);
     }
@@ -249,12 +257,14 @@ async fn create(create: &Create) -> anyhow::Result<()> {
         pool["virtualMachineConfiguration"]["containerConfiguration"] =
             json!({ "type": "dockerCompatible" });
     }
+
     create.nodes.ask(&mut pool);
     let cores = cores_here();
     if is_up {
         let nodes = if create.nodes.is_nothing() { 1 } else { create.nodes.sum() };
         have_cores(&size, nodes, cores)?;
     }
+
     let all = slots * pool["targetDedicatedNodes"].as_u64().unwrap_or(0);
     if is_up && create.size.is_none() && all > 4 * cores {
         eprintln!(
@@ -262,9 +272,11 @@ async fn create(create: &Create) -> anyhow::Result<()> {
              is one for each core"
         );
     }
+
     if let Some(command) = &create.start {
         pool["startTask"] = azure_pool::start_task(command);
     }
+
     let here = create.here.then(|| (HERE, "true".to_owned()));
     let containers =
         (!create.containers.is_empty()).then(|| (CONTAINERS, create.containers.join(",")));
@@ -272,6 +284,7 @@ async fn create(create: &Create) -> anyhow::Result<()> {
     let metadata = here.into_iter().chain(containers).chain(shares);
     pool["metadata"] =
         metadata.map(|(name, value)| json!({ "name": name, "value": value })).collect();
+
     let client = client(&create.common)?;
     client.post("/pools", &pool).await?;
     settle(&client, &create.pool, create.wait, create.common.output).await
@@ -281,6 +294,7 @@ async fn create(create: &Create) -> anyhow::Result<()> {
 async fn settle(client: &Client, pool: &str, waits: bool, output: Output) -> anyhow::Result<()> {
     let bar = ProgressBar::new(0);
     bar.set_style(ProgressStyle::with_template("{bar:40} {pos}/{len} nodes")?);
+
     let mut still = 0;
     let wanted = loop {
         let found = client.get(&format!("/pools/{}", part(pool))).await?;
@@ -290,6 +304,7 @@ async fn settle(client: &Client, pool: &str, waits: bool, output: Output) -> any
         };
         let has = sum("current");
         let wanted = sum("target");
+
         if !waits {
             let text = if found["vmSize"] == WHOLE_MACHINE {
                 format!(
@@ -301,18 +316,22 @@ async fn settle(client: &Client, pool: &str, waits: bool, output: Output) -> any
             };
             return say(output, &json!({ "pool": pool, "nodes": wanted }), &text);
         }
+
         if let Some(error) = found["resizeErrors"].as_array().and_then(|errors| errors.first()) {
             bail!("pool {pool}: {}: {}", cell(&error["code"]), cell(&error["message"]));
         }
+
         // A pool of whole machines has no target size, and its first machine may be about to join.
         let awaits_machines = wanted == 0 && found["vmSize"] == WHOLE_MACHINE;
         if found["allocationState"] == "steady" && !awaits_machines {
             bar.finish_and_clear();
             break wanted;
         }
+
         still = if bar.position() == has { still + 1 } else { 0 };
         bar.set_length(wanted);
         bar.set_position(has);
+
         if still == SAY_WHY_AFTER && awaits_machines {
             bar.suspend(|| {
                 eprintln!("lote: no worker has joined yet; `lote token create` lets one join")
@@ -326,8 +345,10 @@ async fn settle(client: &Client, pool: &str, waits: bool, output: Output) -> any
                 );
             });
         }
+
         tokio::time::sleep(LOOK_EVERY).await;
     };
+
     be_ready(client, pool).await?;
     say(
         output,
@@ -341,6 +362,7 @@ async fn be_ready(client: &Client, pool: &str) -> anyhow::Result<()> {
     loop {
         let nodes = client.list(&format!("/pools/{}/nodes", part(pool)), usize::MAX).await?;
         let is = |node: &Value, states: &[&str]| states.iter().any(|state| node["state"] == *state);
+
         if let Some(node) = nodes.iter().find(|node| is(node, &["starttaskfailed", "unusable"])) {
             let id = cell(&node["id"]);
             let info = &node["startTaskInfo"];
@@ -356,6 +378,7 @@ async fn be_ready(client: &Client, pool: &str) -> anyhow::Result<()> {
                 cell(&info["exitCode"])
             );
         }
+
         if !nodes.iter().any(|node| {
             is(node, &["creating", "starting", "waitingforstarttask", "rebooting", "reimaging"])
         }) {
@@ -370,6 +393,7 @@ async fn list(common: &ClientOptions) -> anyhow::Result<()> {
     let of = |pool: &Value, kind: &str| {
         format!("{} of {}", pool[format!("current{kind}Nodes")], pool[format!("target{kind}Nodes")])
     };
+
     let row = |pool: &Value| {
         let size = cell(&pool["vmSize"]);
         vec![
@@ -384,8 +408,10 @@ async fn list(common: &ClientOptions) -> anyhow::Result<()> {
             },
         ]
     };
+
     let headings = ["POOL", "STATE", "NODES", "LOW PRIORITY", "SIZE", "SLOTS"];
     output::list(common.output, "pools", &pools, &headings, row)?;
+
     if common.output == Output::Text {
         pools.iter().flat_map(lacks).for_each(|line| println!("{line}"));
     }
@@ -399,6 +425,7 @@ fn lacks(pool: &Value) -> Vec<String> {
     let errors: Vec<String> = errors
         .map(|error| format!("{id}: {}: {}", cell(&error["code"]), cell(&error["message"])))
         .collect();
+
     let missing = |kind: &str| {
         let count = |which: &str| pool[format!("{which}{kind}Nodes")].as_u64().unwrap_or(0);
         count("target").saturating_sub(count("current"))

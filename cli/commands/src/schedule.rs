@@ -140,6 +140,7 @@ pub fn main(command: Schedule) -> anyhow::Result<ExitCode> {
                     known != before,
                     "nothing to change: give --every, --start-after, --end or --window"
                 );
+
                 client.patch(&path(&schedule), &json!({ "schedule": known })).await?;
                 say(&client, &schedule, common.output).await?;
             }
@@ -155,14 +156,17 @@ pub fn main(command: Schedule) -> anyhow::Result<ExitCode> {
                 let client = client(&common)?;
                 let found = client.get(&path(&schedule)).await?;
                 client.delete(&path(&schedule)).await?;
+
                 if let Some(container) = files::of_job(&found["jobSpecification"]) {
                     let cleaned = files::clean_up(&client, container).await;
                     cleaned.context("removing the files that were sent with the schedule")?;
                 }
+
                 let text = format!("schedule {schedule} is being removed with its jobs");
                 output::say(common.output, &json!({ "deleting": schedule }), &text)?;
             }
         }
+
         Ok(ExitCode::SUCCESS)
     })?
 }
@@ -205,6 +209,7 @@ async fn create(create: Create) -> anyhow::Result<()> {
             .await
             .context("removing the files of the old command")?;
     }
+
     say(&client, &schedule, submit.common.output).await
 }
 
@@ -220,6 +225,7 @@ async fn say(client: &Client, schedule: &str, output: Output) -> anyhow::Result<
         Value::Null => "creates no more jobs".to_owned(),
         next => format!("creates its next job {}", times::when(next)),
     };
+
     output::say(output, &found, &format!("schedule {schedule} {next}{latest}"))
 }
 
@@ -240,6 +246,7 @@ async fn list(common: &ClientOptions) -> anyhow::Result<()> {
 async fn statuses(client: &Client, jobs: &[&Value]) -> BTreeMap<String, JobStatus> {
     let ids: Vec<String> =
         jobs.iter().filter_map(|job| job["id"].as_str().map(str::to_owned)).collect();
+
     let mut found = BTreeMap::new();
     for ids in ids.chunks(IDS_PER_QUERY) {
         let query =
@@ -284,6 +291,7 @@ async fn show_one(One { schedule, common }: &One) -> anyhow::Result<()> {
         found["jobs"] = jobs.iter().map(|job| job["id"].clone()).collect();
         return show(&found);
     }
+
     println!("{}", output::table(&COLUMNS, &[row(&found)]));
     let times = &found["schedule"];
     for (name, what) in [("doNotRunUntil", "first job"), ("doNotRunAfter", "no jobs after")] {
@@ -294,6 +302,7 @@ async fn show_one(One { schedule, common }: &One) -> anyhow::Result<()> {
     if !times["startWindow"].is_null() {
         println!("a job that is {} late is skipped", times::span(&times["startWindow"]));
     }
+
     let command = &found["jobSpecification"]["jobManagerTask"]["commandLine"];
     if !command.is_null() {
         println!("runs: {}", cell(command));
@@ -314,6 +323,7 @@ async fn show_one(One { schedule, common }: &One) -> anyhow::Result<()> {
             ]
         })
         .collect();
+
     if !rows.is_empty() {
         let columns = [
             Column::Name("JOB"),
@@ -323,6 +333,7 @@ async fn show_one(One { schedule, common }: &One) -> anyhow::Result<()> {
         ];
         println!("\n{}", output::table(&columns, &rows));
     }
+
     tell_failures(&statuses);
     Ok(())
 }

@@ -100,6 +100,7 @@ async fn run(command: &Storage) -> anyhow::Result<ExitCode> {
     let done = |common: &ClientOptions, told: Value, text: String| {
         lote_terminal::output::say(common.output, &told, &text)
     };
+
     match command {
         Storage::Ls { common, place } => {
             files::list(&client(common)?, place.as_deref(), common.output).await?
@@ -130,6 +131,7 @@ async fn run(command: &Storage) -> anyhow::Result<ExitCode> {
         Storage::Repair { common } => return upkeep::run(common, Upkeep::Repair).await,
         Storage::Free { common } => return upkeep::run(common, Upkeep::Free).await,
     }
+
     Ok(ExitCode::SUCCESS)
 }
 

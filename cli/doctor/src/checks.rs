@@ -104,6 +104,7 @@ async fn compare_machines(targets: &[Target<'_>], arguments: &Arguments) {
             folder::check_sharing(targets).await;
         }
     };
+
     tokio::join!(with_tasks, without_tasks);
 }
 
@@ -114,6 +115,7 @@ async fn check_machine(target: &Target<'_>, arguments: &Arguments) {
             Outcome::passed("the worker reports no fault of its machine or GPU driver"),
         );
     }
+
     if arguments.includes(Topic::Services) {
         services::check(target).await;
     }
@@ -126,6 +128,7 @@ async fn check_machine(target: &Target<'_>, arguments: &Arguments) {
     if arguments.includes(Topic::Folder) {
         target.record(Check::Snapshot, folder::check_snapshot(target).await);
     }
+
     // GPUs come last, because a driver in trouble can take all the remaining time.
     if arguments.includes(Topic::Gpu) {
         gpu::check(target).await;

@@ -74,6 +74,7 @@ pub async fn find(client: &Client, arguments: &Arguments) -> anyhow::Result<Clus
     // The cluster's health leaves out drained machines, which may be switched off on purpose.
     let misses_workers = health.kinds.iter().any(|kind| kind == "lost_worker");
     let listed: Members<members::Machine> = client.fetch("/lote/machines").await?;
+
     let describe = |host: status::Host| {
         let named =
             listed.members.iter().filter(|member| member.is_worker() && member.name == host.name);

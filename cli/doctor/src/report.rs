@@ -159,6 +159,7 @@ impl Report {
         checks.sort_by(|one, other| {
             (one.check, sort_key(&one.host)).cmp(&(other.check, sort_key(&other.host)))
         });
+
         let passed = checks.iter().filter(|finding| finding.outcome.has_passed()).count();
         let failed = checks.iter().filter(|finding| finding.outcome.has_failed()).count();
         let warnings = checks.iter().filter(|finding| finding.outcome.is_warning()).count();

@@ -144,6 +144,7 @@ impl Files {
                     .with_context(|| format!("--file {} has no name", path.display()))?,
             )
         };
+
         if std::fs::metadata(path).with_context(|| format!("--file {}", path.display()))?.is_dir() {
             return self.add_folder(path, &name).map(drop);
         }
@@ -218,6 +219,7 @@ impl Files {
                 can_be_listed(name),
                 "{name:?} cannot go along with --here; give it another name"
             );
+
             let mut hasher = Sha256::new();
             match content {
                 Content::Text(text) => hasher.update(text),
@@ -228,6 +230,7 @@ impl Files {
                 }
                 Content::Sent(..) => bail!("{name} is not here any more"),
             }
+
             let hash: String = hasher.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
             sums.push_str(&format!("{hash}  {name}\n"));
             count += 1;
@@ -266,6 +269,7 @@ impl Files {
         tree: Option<(String, String)>,
     ) -> anyhow::Result<String> {
         let summed = tokio::task::spawn_blocking(move || sum_up(self.by_name)).await??;
+
         let mut hasher = blake3::Hasher::new();
         for (name, (_, facts)) in &summed {
             hasher
@@ -278,6 +282,7 @@ impl Files {
         // Hash the person's name too, so that people who send the same files get separate
         // containers.
         hasher.update(client.person().unwrap_or_default().as_bytes());
+
         let (container, there) = match open(client, hasher.finalize()).await {
             // Use a random name if someone else owns this container, for example an earlier user
             // with the same name.
@@ -286,9 +291,11 @@ impl Files {
             }
             opened => opened?,
         };
+
         if let Some((from, blob)) = &tree {
             client.copy_blob((from, blob), (&container, TREE_FILE)).await?;
         }
+
         let missing: Vec<_> = summed
             .into_iter()
             .filter(|(name, (_, facts))| there.get(name) != Some(facts))
@@ -296,11 +303,13 @@ impl Files {
         if missing.is_empty() {
             return Ok(container);
         }
+
         let known = known(client, &container).await?;
         let bar = ProgressBar::new(missing.iter().map(|(_, (_, facts))| facts.length).sum());
         bar.set_style(ProgressStyle::with_template(
             "{bar:40} {binary_bytes} of {binary_total_bytes} sent",
         )?);
+
         let target = &container;
         let bar_ = &bar;
         let sent = stream::iter(missing).map(|(name, (content, facts))| {
@@ -328,6 +337,7 @@ impl Files {
                 anyhow::Ok(())
             }
         });
+
         sent.buffer_unordered(AT_ONCE).try_collect::<Vec<()>>().await?;
         bar.finish_and_clear();
         Ok(container)
@@ -414,6 +424,7 @@ pub async fn sent_in(
         .blobs_from(container, "")
         .await?
         .with_context(|| format!("the container `{container}` is gone"))?;
+
     let mut all = BTreeMap::new();
     if let Some((length, _)) = blobs.remove(TREE_FILE) {
         let files = upload::index_in(client, (container, TREE_FILE), length)
@@ -425,6 +436,7 @@ pub async fn sent_in(
             Some((String::from_utf8(entry.path).ok()?, SentFile::InTree(entry.content?)))
         }));
     }
+
     all.extend(
         blobs.into_iter().filter_map(|(name, (_, facts))| Some((name, SentFile::Blob(facts?)))),
     );
@@ -467,6 +479,7 @@ pub async fn clean_up(client: &Client, container: &str) -> anyhow::Result<()> {
     {
         return Ok(());
     }
+
     match client.delete_container(container).await {
         Err(error) if lote_client::status_of(&error) != Some(404) => bail!(error),
         _ => Ok(()),

@@ -81,6 +81,7 @@ impl Options {
                 Err(_) => pattern.to_owned(),
             });
         }
+
         SyncPatterns::new(&patterns).map_err(|why| anyhow!("--sync: {why}"))?;
         Ok(patterns)
     }
@@ -169,6 +170,7 @@ pub async fn arrange(
         "a task that runs in a snapshot cannot submit a job in its folder; submit both jobs from \
          your own machine, the second with --after or --dependency"
     );
+
     let bring = options.bring()?;
     let Some(folder) = submission.process.folder.clone() else { return Ok(()) };
     let sync = options.sync(&folder)?;
@@ -223,6 +225,7 @@ pub async fn arrange(
         }
         _ => keep_where_shared(&folder, hosts, "a mount may be missing there", submission)?,
     }
+
     Ok(())
 }
 
@@ -239,6 +242,7 @@ pub async fn keep_schedule_in_place(
     let needs = JobNeeds::of(job, Bring::Never);
     let sights = look::ask_hosts(client, person, job, &folder, &needs).await?;
     let hosts = &sights.hosts[..];
+
     // The schedules of a cluster that is not upgraded cannot choose their machines.
     if sights.container.is_none() {
         return Ok(());
@@ -266,6 +270,7 @@ pub async fn keep_schedule_in_place(
         ),
         Choice::InPlace | Choice::Snapshot => job.process.same_folder = same_folder(&folder, hosts),
     }
+
     Ok(())
 }
 
@@ -297,6 +302,7 @@ fn keep_where_shared(
     let is_excepted = |host: &&HostSight| {
         lacks(host) && !hosts.iter().any(|other| shares(other) && other.name == host.name)
     };
+
     submission
         .hosts
         .get_or_insert_default()
@@ -328,6 +334,7 @@ fn check_snapshot(folder: &str, sights: &Sights) -> anyhow::Result<()> {
                            files to a scratch folder";
 
     scan::check(&fs::canonicalize(folder).with_context(|| shown(folder))?)?;
+
     ensure!(
         sights.container.is_some(),
         "the cluster is not upgraded yet (`lote upgrade status`); {INSTEAD}"
@@ -338,6 +345,7 @@ fn check_snapshot(folder: &str, sights: &Sights) -> anyhow::Result<()> {
     if let Some([(host, why), ..]) = obstacles.as_deref() {
         bail!("no machine can mount it. {}: {}. {INSTEAD}", plain(host), plain(why));
     }
+
     Ok(())
 }
 
@@ -365,10 +373,12 @@ async fn send_along(
         sync.is_empty() || sights.knows_sync,
         "--sync works once the coordinators are upgraded"
     );
+
     submission.process.folder = Some(listed.folder().display().to_string());
     for warning in warnings::of(submission, &listed) {
         eprintln!("lote: warning: {warning}");
     }
+
     if submission.dry_run {
         return Ok(());
     }
@@ -395,6 +405,7 @@ pub async fn renew(client: &Client, job: &str) -> anyhow::Result<Option<Snapshot
         );
         return Ok(None);
     }
+
     let sights = Sights {
         courier: old.courier,
         after: old.after.clone(),

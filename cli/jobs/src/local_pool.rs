@@ -17,8 +17,10 @@ pub fn of_machine(name: &str) -> Value {
     let sizes = Catalogue::default();
     let most = sizes.names().map(|size| sizes.slots_max(size)).max().unwrap_or(1);
     let slots = u16::try_from(cores_here()).unwrap_or(u16::MAX).min(most);
+
     let fitting = sizes.names().filter(|size| sizes.slots_max(size) >= slots);
     let size = fitting.min_by_key(|size| (sizes.size(size).cores, sizes.size(size).memory_mib));
+
     json!({
         "id": name,
         "vmSize": size.unwrap_or_default(),

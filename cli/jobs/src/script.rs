@@ -15,6 +15,7 @@ pub fn script(command: &[String]) -> Option<&Path> {
     let (program, words) = command.split_first()?;
     let name = Path::new(program).file_name().and_then(|name| name.to_str()).unwrap_or_default();
     let is_interpreter = INTERPRETERS.contains(&name) || name.starts_with(PYTHON);
+
     let script = if is_interpreter {
         words.iter().find(|word| !word.starts_with('-'))
     } else {

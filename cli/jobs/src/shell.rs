@@ -73,6 +73,7 @@ pub async fn stay(
         sizes: signal(SignalKind::window_change())?,
         escape: Escape::default(),
     };
+
     let raw = RawMode::enter()?;
     let ended = tokio::select! {
         ended = follow(client, job, is_new, &mut keyboard) => ended,
@@ -82,12 +83,14 @@ pub async fn stay(
             return Ok(ExitCode::from(code));
         }
     };
+
     drop(raw);
     if ended.is_err() && leaving == Leaving::EndsJob {
         // End the job on an error too: a write to a closed terminal may fail before SIGHUP arrives.
         // Report only the original error.
         let _ = leave(client, job, leaving).await;
     }
+
     match ended? {
         Ended::Command => {
             // Handle Ctrl-C again, because some programs close their terminal and keep running.
@@ -140,11 +143,13 @@ async fn follow(
             "/lote/jobs/{}/tasks/{TASK}/terminal?rows={rows}&columns={columns}{after}",
             part(job)
         );
+
         match client.socket(&path).await {
             Ok((sender, receiver)) => {
                 if lost.take().is_some() {
                     eprint!("lote: connected again\r\n");
                 }
+
                 let (told, telling) = watch::channel(0);
                 let mut shown = pin!(show(receiver, &mut seen, &told));
                 let is_over = tokio::select! {
@@ -155,6 +160,7 @@ async fn follow(
                         false => shown.await?,
                     },
                 };
+
                 if is_over {
                     return Ok(Ended::Command);
                 }
@@ -169,6 +175,7 @@ async fn follow(
                 tracing::debug!(%error, "could not connect to the task's terminal");
             }
         }
+
         let since = *lost.get_or_insert_with(|| {
             eprint!("\r\nlote: the connection was lost; trying again, Ctrl-C leaves\r\n");
             Instant::now()
@@ -176,6 +183,7 @@ async fn follow(
         if since.elapsed() > TRY_FOR {
             return Ok(Ended::Lost);
         }
+
         tokio::select! {
             () = sleep(TRY_EVERY) => {}
             () = keyboard.leaves() => return Ok(Ended::Left),
@@ -200,6 +208,7 @@ async fn show(
             Ok(Received::Bytes(bytes)) => {
                 screen.write_all(&bytes).await?;
                 screen.flush().await?;
+
                 let all = seen.unwrap_or(0) + bytes.len() as u64;
                 *seen = Some(all);
                 if all >= *told.borrow() + TELL_AFTER {
@@ -250,6 +259,7 @@ impl Keyboard {
                 }
             };
             let Ok(happened) = next_of(&mut sender, next).await else { return Ok(false) };
+
             let message = match happened {
                 Happened::Closed => return Ok(true),
                 Happened::Typed(bytes) if self.escape.is_in(&bytes) => return Ok(true),
@@ -260,6 +270,7 @@ impl Keyboard {
                     Message::Text(json!({ "rows": rows, "columns": columns }).to_string().into())
                 }
             };
+
             if sender.send(message).await.is_err() {
                 return Ok(false);
             }

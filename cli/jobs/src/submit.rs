@@ -207,6 +207,7 @@ pub async fn submit(mut submit: Submit) -> anyhow::Result<ExitCode> {
         submit.wait || submit.collect.is_empty(),
         "--collect needs --wait; later, `lote job collect JOB PATTERN` brings files here"
     );
+
     if let Some(program) = submit.program()
         && !(submit.stdin || submit.no_stdin || submit.reads_list_from_stdin())
         && input::is_unsent(program, submit.command.len())
@@ -334,6 +335,7 @@ impl Submit {
         for after in &mut self.after {
             after.id = reference::exact(client, &after.id).await?;
         }
+
         if self.resume
             && let Some(id) = &mut self.id
         {
@@ -396,6 +398,7 @@ pub async fn make(client: &Client, submit: &Submit) -> anyhow::Result<(String, u
     if destination.place.is_here() {
         folder::arrange(client, &submit.bringing, person.as_ref(), &mut submission).await?;
     }
+
     if let Some(batch) = &submit.batch {
         batch.allow_division(&mut submission);
     }
@@ -406,6 +409,7 @@ pub async fn make(client: &Client, submit: &Submit) -> anyhow::Result<(String, u
     if let Some(resumed) = resumed {
         resumed.apply(&mut submission);
     }
+
     if !submit.wait
         && submission.snapshot.as_ref().is_some_and(|snapshot| snapshot.courier.is_none())
     {
@@ -429,6 +433,7 @@ pub async fn make(client: &Client, submit: &Submit) -> anyhow::Result<(String, u
     if let Some(container) = &sent {
         origin.remember(client, &run, container);
     }
+
     if let Some(batch) = &submit.batch {
         let _ = batch.number.set(receipt.number);
     } else if submit.when.hold {
@@ -440,5 +445,6 @@ pub async fn make(client: &Client, submit: &Submit) -> anyhow::Result<(String, u
     if destination.found.is_err_and(|error| code_of(&error) == "PoolNotFound") {
         eprintln!("lote: there is no pool `{}` yet; the job waits for it", destination.pool);
     }
+
     Ok((id, count))
 }

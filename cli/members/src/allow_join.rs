@@ -61,6 +61,7 @@ impl Opening {
             Ok(IpAddr::V6(_)) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
             _ => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
         };
+
         let earlier = saved(folder.path())?;
         let p2p_port = match (settings.p2p_port, &earlier) {
             (0, Some(earlier)) => earlier.p2p_port,
@@ -70,6 +71,7 @@ impl Opening {
                 .port(),
             (port, _) => port,
         };
+
         let coordinator =
             SavedCoordinator::founder(folder, "coordinator".to_owned(), settings.lease_ms)?;
         let bind = SocketAddr::new(any, join.port);
@@ -80,6 +82,7 @@ impl Opening {
             &[bind],
             &settings.certificate_names,
         );
+
         let joinable = Joinable {
             settings: coordinator.settings(),
             name: coordinator.name.clone(),
@@ -90,6 +93,7 @@ impl Opening {
             peers: Vec::new(),
             is_embedded: true,
         };
+
         cluster::write(folder, JOINABLE_FILE, &Saved { coordinator, p2p_port })?;
         Ok(Opening { joinable, p2p_bind: SocketAddr::new(any, p2p_port), host })
     }
@@ -178,6 +182,7 @@ pub fn warning(cluster: &Cluster, allows_join: bool) -> Option<String> {
             pool.id
         ));
     }
+
     let joined = cluster.members().filter(|member| member.token.is_some());
     let names: Vec<&str> = joined.map(|member| member.name.as_str()).collect();
     (!names.is_empty()).then(|| format!("{} cannot connect without --allow-join", names.join(", ")))

@@ -22,6 +22,7 @@ pub async fn announce(
 ) -> anyhow::Result<BTreeMap<String, String>> {
     let http =
         http_client(endpoints.ca_file.as_deref())?.timeout(Duration::from_secs(2)).build()?;
+
     // Accept any answer from the Blob interface. It has no health route, because every path names a
     // blob.
     for url in [format!("{}/readyz", endpoints.batch), endpoints.blob.clone()] {
@@ -35,6 +36,7 @@ pub async fn announce(
             eprintln!("lote: waiting for {url}: {obstacle}");
         }
     }
+
     let pairs = settings(folder.path(), account, endpoints)?;
     folder.write_env(&pairs)?;
     Ok(pairs.into_iter().map(|(name, value)| (name.to_owned(), value)).collect())
@@ -55,9 +57,11 @@ async fn obstacle(http: &reqwest::Client, url: &str) -> Option<String> {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
+
     if tokio::time::timeout(READY_TIMEOUT, answers).await.is_ok() {
         return None;
     }
+
     Some(match unreachable {
         // The problem is local, so starting other coordinators would not help.
         None if said.contains("of this coordinator") => said.trim().to_owned(),

@@ -130,6 +130,7 @@ fn print_held(cluster: &Cluster) {
         let owner = cluster.owner(job.key).map(|owner| format!(" of {owner}")).unwrap_or_default();
         println!("  job {} ({}){owner}", job.key, job.id);
     }
+
     let stays_old = cluster.version_held().is_some() && cluster.version() < ClusterVersion::V12;
     let release = if stays_old { "lote job release JOB" } else { restored::RELEASE };
     println!("cancel those that must not run again, then release the others with `{release}`");
@@ -168,6 +169,7 @@ fn make_destination(folder: &Path) -> anyhow::Result<()> {
         );
         return lote_client::private_file::write_private(&unfinished, b"");
     }
+
     for name in FILES.into_iter().chain([SNAPSHOT]).map(|name| folder.join(name)) {
         if name.exists() {
             fs::remove_file(&name).with_context(|| format!("removing {}", name.display()))?;
@@ -200,21 +202,25 @@ async fn take(
 ) -> anyhow::Result<List> {
     make_destination(folder)?;
     lote_client::data_dir::keep_out_of_git(folder)?;
+
     let client = Client::from_env_file(&arguments.data_dir.join("lote.env"))?;
     let snapshot = folder.join(SNAPSHOT);
     client.get_to_file("/lote/backup/snapshot", &snapshot).await.context("fetching the state")?;
     let (index, state_hash, cluster) = read_snapshot(&snapshot)?;
+
     make_private(&folder.join(CONTENT))?;
     let store = ChunkStore::open(&folder.join(CONTENT))?;
     let mut manifests = Vec::new();
     cluster.blobs().for_each_manifest(|manifest| manifests.push(*manifest));
     let previous = previous.and_then(content_to_share);
     let chunks = fetch_content(&client, &store, previous.as_ref(), &manifests).await?;
+
     let mut files = BTreeMap::from([(SNAPSHOT.to_owned(), hash_of(&snapshot)?)]);
     for name in FILES.into_iter().filter(|name| arguments.data_dir.join(name).exists()) {
         copy_file(name, &arguments.data_dir, folder)?;
         files.insert(name.to_owned(), hash_of(&folder.join(name))?);
     }
+
     let list = List {
         format: FORMAT,
         software: lote_types::software::name().to_owned(),
@@ -228,6 +234,7 @@ async fn take(
         &folder.join(LIST),
         &serde_json::to_vec_pretty(&list)?,
     )?;
+
     let unfinished = folder.join(UNFINISHED);
     fs::remove_file(&unfinished).with_context(|| format!("removing {}", unfinished.display()))?;
     record_in_cluster(&client).await;
@@ -265,9 +272,11 @@ async fn fetch_content(
             }
         }
     }
+
     if let Some(previous) = previous {
         needed.iter().try_for_each(|id| link_chunk(previous, store, *id))?;
     }
+
     let missing = needed.iter().copied().filter(|id| !store.contains(*id));
     futures::stream::iter(missing)
         .map(|id| fetch(client, store, id))
@@ -306,6 +315,7 @@ async fn fetch(client: &Client, store: &ChunkStore, id: ChunkId) -> anyhow::Resu
             }
         }
     };
+
     let tail = &bytes[bytes.len().saturating_sub(seal::MAX)..];
     let damaged = |why: &str| anyhow::anyhow!("chunk {id} arrived damaged: {why}");
     let seal = Seal::decode(id, tail, bytes.len() as u64).map_err(damaged)?;
@@ -313,6 +323,7 @@ async fn fetch(client: &Client, store: &ChunkStore, id: ChunkId) -> anyhow::Resu
         bytes.get(seal.unit_range(index)).is_some_and(|unit| seal.check_unit(index, unit))
     };
     ensure!((0..seal.units.len()).all(is_true), damaged("a part of it does not have its hash"));
+
     let data = bytes.get(..seal.length).ok_or_else(|| damaged("it is too short"))?;
     let mut group = store.group();
     group.add_sealed(id, &seal, data)?;
@@ -329,6 +340,7 @@ fn bring_back(source: &Path, data_dir: &Path) -> anyhow::Result<(List, Cluster)>
     })?;
     let list: List =
         serde_json::from_slice(&text).with_context(|| format!("{} is damaged", path.display()))?;
+
     if list.format > FORMAT {
         bail!(
             "{} was made by a newer lote (format {}); use that version",
@@ -336,6 +348,7 @@ fn bring_back(source: &Path, data_dir: &Path) -> anyhow::Result<(List, Cluster)>
             list.format
         );
     }
+
     ensure!(list.files.contains_key(SNAPSHOT), "{} names no state; it is damaged", path.display());
     let names = FILES.into_iter().chain([SNAPSHOT]);
     for (name, expected) in names.filter_map(|name| Some((name, list.files.get(name)?))) {
@@ -345,6 +358,7 @@ fn bring_back(source: &Path, data_dir: &Path) -> anyhow::Result<(List, Cluster)>
             "{name} in the backup is damaged: its hash is {found}, not {expected}"
         );
     }
+
     let (_, _, cluster) = read_snapshot(&source.join(SNAPSHOT))?;
     let folder = Folder::open_to_fill(data_dir)?;
     let filled = fill(&folder, source, &list, &cluster).and_then(|()| folder.set_filled());
@@ -360,13 +374,16 @@ fn fill(folder: &Folder, source: &Path, list: &List, cluster: &Cluster) -> anyho
     for old in FILES.into_iter().map(|name| folder.path().join(name)).chain([home.clone()]) {
         remove_tree(&old).with_context(|| format!("removing {}", old.display()))?;
     }
+
     for name in FILES.into_iter().filter(|name| list.files.contains_key(*name)) {
         copy_file(name, source, folder.path())?;
     }
+
     make_private(&home)?;
     let mut manifests = Vec::new();
     cluster.blobs().for_each_manifest(|manifest| manifests.push(*manifest));
     copy_content(&source.join(CONTENT), &home.join("chunks"), &manifests)?;
+
     let restored = restore_state(&source.join(SNAPSHOT), &home)?;
     ensure!(
         restored.state_hash == list.state_hash && restored.index == list.index,
@@ -376,6 +393,7 @@ fn fill(folder: &Folder, source: &Path, list: &List, cluster: &Cluster) -> anyho
         list.state_hash,
         list.index
     );
+
     restored::mark(&home).with_context(|| format!("marking {} as restored", home.display()))
 }
 
@@ -383,6 +401,7 @@ fn fill(folder: &Folder, source: &Path, list: &List, cluster: &Cluster) -> anyho
 fn copy_content(from: &Path, to: &Path, manifests: &[Manifest]) -> anyhow::Result<()> {
     let from = ChunkStore::open(from)?;
     let to = ChunkStore::open(to)?;
+
     let mut needed = BTreeSet::new();
     for manifest in manifests {
         references(&from, manifest, &mut |id| {
@@ -390,6 +409,7 @@ fn copy_content(from: &Path, to: &Path, manifests: &[Manifest]) -> anyhow::Resul
         })
         .context("the backup's content")?;
     }
+
     let mut group = to.group();
     for id in needed {
         let (bytes, seal) = from.read(id).context("the backup's content")?;

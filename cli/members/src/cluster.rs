@@ -143,6 +143,7 @@ pub fn tls(
     let fingerprint = hex(&authority.fingerprint()?);
     let kept: Option<ServerCertificate> = read(folder.path(), SERVER_FILE)?;
     let kept = kept.filter(|kept| kept.still_serves(&fingerprint, names, now));
+
     let certificate = match kept {
         Some(kept) => kept,
         None => {
@@ -198,6 +199,7 @@ pub(super) fn read<T: DeserializeOwned>(folder: &Path, name: &str) -> anyhow::Re
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error).with_context(|| format!("reading {}", path.display())),
     }
+
     let bytes = fs::read(&path).with_context(|| format!("reading {}", path.display()))?;
     let value = serde_json::from_slice(&bytes).with_context(|| {
         format!(
@@ -225,12 +227,14 @@ pub fn certificate_names(
             .flat_map(|domain| ["blob", "batch"].map(|kind| format!("*.{kind}.{domain}"))),
     );
     names.extend(advertise.map(str::to_owned));
+
     let (all, addresses): (Vec<_>, Vec<_>) =
         bound.iter().map(SocketAddr::ip).partition(IpAddr::is_unspecified);
     names.extend(addresses.iter().map(IpAddr::to_string));
     if !all.is_empty() {
         names.extend([machine_name(), outward_address().to_string()]);
     }
+
     names.sort();
     names.dedup();
     names
@@ -262,6 +266,7 @@ fn neighbours(routes: &str) -> Vec<Ipv4Addr> {
         let network = u32::from_be(u32::from_str_radix(network, 16).ok()?);
         Some((!Path::new("/sys/class/net").join(device).join("device").exists(), network))
     };
+
     let mut networks: Vec<_> =
         routes.lines().filter_map(network).filter(|(_, network)| *network != 0).collect();
     networks.sort_by_key(|(is_made_up, _)| *is_made_up);

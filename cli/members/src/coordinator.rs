@@ -46,6 +46,7 @@ async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
     let token = settings.join.as_deref().map(Token::parse).transpose()?;
     let folder = Folder::open(&settings.data_dir)?;
     folder.remove_env()?;
+
     let facts = match (cluster::facts::<SavedCoordinator>(folder.path())?, token) {
         (Some(facts), token) => {
             if let Some(token) = token {
@@ -58,6 +59,7 @@ async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
                     folder.path().display()
                 );
             }
+
             // Only warn about `--replace`, because the option may have been left in a unit file.
             if let Some(old) = &settings.replace {
                 eprintln!(
@@ -80,6 +82,7 @@ async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
             folder.path().display()
         ),
     };
+
     let account = folder.account()?;
     let joinable = joinable(&settings, &folder, &facts)?;
     let kept = KeptWorkers::find(folder.path())?;
@@ -107,11 +110,13 @@ async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
         storage: settings.storage,
         faults: Default::default(),
     };
+
     let coordinator = Coordinator::start_with_console(lote_console::routes, config).await?;
     kept.introduce(&coordinator, &facts)?;
     if let Some(command) = &settings.status_command {
         coordinator.report_status_to(command.clone(), folder.path().join("reported-status"));
     }
+
     let endpoints = Endpoints {
         batch: base_url(Some(&joinable), settings.https, coordinator.batch_address()),
         blob: match &settings.domain {
@@ -131,6 +136,7 @@ async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
         ca_file: settings.https.then(|| folder.path().join(CA_FILE)),
         others: coordinator.others(),
     };
+
     // Listen for signals before announcing the start, because a script may send a signal at once.
     let mut signals = Signals::listen()?;
     let mut workers = Vec::new();
@@ -139,6 +145,7 @@ async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
             announced = announce(&folder, &account, &endpoints, false) => announced?,
             never = tell_progress(&coordinator) => match never {},
         };
+
         println!("coordinator {} of cluster {} is up", facts.name, facts.cluster_id);
         println!("  batch     {}", endpoints.batch);
         println!("  blob      {}", endpoints.blob);
@@ -147,19 +154,23 @@ async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
         }
         println!("  settings  {}", folder.env_path().display());
         println!("Let a worker in with:  lote token create --data-dir {}", folder.path().display());
+
         workers = kept.start(&coordinator, &settings)?;
         keep_announced(&coordinator, &folder, account.clone(), endpoints.clone()).await
     };
+
     let failure = tokio::select! {
         ended = serves => ended.err(),
         _ = signals.next() => None,
         reason = coordinator.stopped() => Some(anyhow::anyhow!("the coordinator stopped by itself: {reason}")),
     };
+
     println!("stopping ...");
     if failure.is_none() {
         // Only wait for the workers: they have received the same signal and stop by themselves.
         futures::future::join_all(workers).await;
     }
+
     folder.remove_env()?;
     tokio::time::timeout(STOP_TIMEOUT, coordinator.shutdown()).await.with_context(|| {
         format!("the coordinator did not stop within {} s", STOP_TIMEOUT.as_secs())
@@ -202,6 +213,7 @@ async fn keep_announced(
             }
             others = coordinator.changed_others(&endpoints.others) => endpoints.others = others,
         }
+
         // Do not probe the interfaces first: a new key must be written even while the cluster has
         // no majority.
         folder.write_env(&env_file::settings(folder.path(), &account, &endpoints)?)?;
@@ -217,6 +229,7 @@ fn joinable(
     let advertise = settings.advertise.as_deref();
     let domain = settings.domain.as_deref();
     let names = cluster::certificate_names(advertise, domain, &bound, &settings.certificate_names);
+
     Ok(Joinable {
         settings: facts.settings(),
         name: facts.name.clone(),
@@ -240,14 +253,17 @@ pub(crate) async fn join(
         "the token is for a {}; make one with `lote token create --role coordinator`",
         token.role
     );
+
     let name = settings.name.clone().unwrap_or_else(cluster::machine_name);
     check_name(&name).map_err(anyhow::Error::msg)?;
     let port = settings.p2p_bind.port();
     ensure!(port != 0, "a coordinator that joins needs a fixed port: --p2p-bind ADDRESS:PORT");
     let host = settings.advertise.clone().unwrap_or_else(|| settings.p2p_bind.ip().to_string());
+
     let home = folder.path().join("coordinator");
     std::fs::create_dir_all(&home).with_context(|| format!("making {}", home.display()))?;
     let identity = Identity::load_or_create(&home.join("identity"))?;
+
     let newcomer = Newcomer {
         name: name.clone(),
         addresses: vec![multiaddr(&host, port).to_string()],
@@ -260,6 +276,7 @@ pub(crate) async fn join(
     else {
         bail!("the cluster's answer lacks what a coordinator needs; is it of another version?");
     };
+
     folder.keep_account(&Account { name: account.name, key: account.key })?;
     let facts = SavedCoordinator {
         name,

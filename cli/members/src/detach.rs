@@ -66,6 +66,7 @@ pub fn main(arguments: &UpArguments) -> anyhow::Result<ExitCode> {
         PersonalQueue { machine: lote_shared::machine::name(), exports_all: true }
             .write(data_dir)?;
     }
+
     set_export(data_dir, arguments.export_choice().or(is_new.then_some(true)))?;
     let log = open_log(data_dir)
         .with_context(|| format!("opening {LOG_FILE} in {}", data_dir.display()))?;

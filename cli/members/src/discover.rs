@@ -40,6 +40,7 @@ async fn look_around(
     // Use a throwaway identity, because this machine is not a member yet.
     let config = Config::new(Identity::ephemeral(), vec![multiaddr("0.0.0.0", 0)]);
     let network = Network::start(Config { discover: true, ..config }).await?;
+
     let mut looks = 0;
     let mut tried = BTreeSet::new();
     let ports: BTreeSet<&str> =
@@ -54,6 +55,7 @@ async fn look_around(
             .iter()
             .flat_map(|ip| ports.iter().map(move |port| join_address(*ip, port)))
             .collect();
+
         let mut found = None;
         for some in addresses.chunks(ADDRESSES_MAX) {
             let there = Token { addresses: some.to_vec(), ..token.clone() };
@@ -65,12 +67,14 @@ async fn look_around(
                 break;
             }
         }
+
         match found {
             Some(answer) => break answer,
             None if looks == LOOKS => break Err(Error::Unreachable(why)),
             None => tokio::time::sleep(LOOK_EVERY).await,
         }
     };
+
     network.shutdown().await;
     Ok(answer?)
 }

@@ -65,6 +65,7 @@ fn show_largest(folder: &Path, output: Output) -> anyhow::Result<()> {
         [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
     let (largest, folders) =
         large_files::with_folders(&folder, SHOWN, |file| group_of(&folder, file));
+
     if output == Output::Json {
         let listed = |all: &[Large]| {
             Vec::from_iter(
@@ -75,12 +76,14 @@ fn show_largest(folder: &Path, output: Output) -> anyhow::Result<()> {
             &json!({ "freeBytes": free, "totalBytes": total, "largest": listed(&largest), "folders": listed(&folders) }),
         );
     }
+
     println!(
         "{} MiB of {} MiB are free on the disk of {}\n",
         free / MIB,
         total / MIB,
         folder.display()
     );
+
     let listed = |kind, all: &[Large]| {
         let rows = all.iter().map(|Large { bytes, path }| {
             vec![bytes.div_ceil(MIB).to_string(), path.display().to_string()]

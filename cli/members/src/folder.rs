@@ -73,6 +73,7 @@ impl Folder {
                 make(path).with_context(unusable)?;
                 fs::set_permissions(path, Permissions::from_mode(0o700)).with_context(unusable)?;
             }
+
             let mut entries =
                 fs::read_dir(path).with_context(|| format!("reading {}", path.display()))?;
             ensure!(
@@ -80,10 +81,12 @@ impl Folder {
                 "{} is not empty; choose another --data-dir",
                 path.display()
             );
+
             File::create_new(path.join(UNFINISHED))
                 .and_then(|_| sync(path))
                 .with_context(unusable)?;
         }
+
         Folder::lock(path)
     }
 
@@ -101,8 +104,10 @@ impl Folder {
                 path.display()
             )
         })?;
+
         let path =
             fs::canonicalize(path).with_context(|| format!("resolving {}", path.display()))?;
+
         let lock_path = path.join("lock");
         let lock = OpenOptions::new()
             .create(true)
@@ -116,6 +121,7 @@ impl Folder {
                     path.display()
                 )
             })?;
+
         if flock(&lock, FlockOperation::NonBlockingLockExclusive).is_err() {
             let how = if UpProcess::find(&path).is_some() { ". `lote down` stops it" } else { "" };
             bail!(
@@ -124,6 +130,7 @@ impl Folder {
                 path.display()
             );
         }
+
         check_version(&path)?;
         keep_out_of_git(&path)?;
         Ok(Folder { path, _lock: lock })
@@ -173,6 +180,7 @@ impl Folder {
             fs::set_permissions(&certificate, Permissions::from_mode(0o644))
                 .with_context(|| format!("making {} readable", certificate.display()))?;
         }
+
         write_with_mode(&self.env_path(), env_text(pairs).as_bytes(), mode)?;
         remove(&self.path.join(STOPPED_ENV_FILE))
     }

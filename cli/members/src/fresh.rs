@@ -29,6 +29,7 @@ pub fn main(mut arguments: UpArguments) -> anyhow::Result<ExitCode> {
     let temporary = if named.is_none() { Some(Temporary::create()?) } else { None };
     arguments.data_dir =
         named.or_else(|| temporary.as_ref().map(|folder| folder.path().to_owned()));
+
     let command = std::mem::take(&mut arguments.command);
     // Other users cannot enter a temporary folder, so tasks there run as the worker's user by
     // default.
@@ -39,26 +40,31 @@ pub fn main(mut arguments: UpArguments) -> anyhow::Result<ExitCode> {
         task_users,
         ..arguments
     };
+
     let settings = settings.resolve()?;
     anyhow::ensure!(
         settings.join.is_none(),
         "--allow-join needs a cluster that keeps running; leave out the command after --"
     );
+
     crate::block_on(async move {
         // Listen for signals first, so that a signal during the start reaches the command.
         let mut signals = Signals::listen()?;
         let mut cluster = Cluster::start(&settings).await?;
         cluster.announce().await?;
+
         let logs = settings.kept_logs.as_deref().map(|folder| folder.display().to_string());
         cluster.env.insert(hints::TEMPORARY_CLUSTER.to_owned(), logs.unwrap_or_default());
         let outcome = match start(&command, &cluster) {
             Ok(child) => until_it_ends(child, &cluster, &mut signals).await,
             Err(refused) => Ok(refused),
         };
+
         // A failure from here on must not replace the command's exit code.
         if let Err(error) = cluster.stop().await {
             eprintln!("lote: warning: {error:#}");
         }
+
         if let Some(folder) = &settings.kept_logs {
             for number in 0..settings.workers {
                 kept_logs::keep_all(&worker_home(&settings.data_dir, number), folder);
@@ -86,6 +92,7 @@ async fn until_it_ends(
     let process = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
     let tell = |signal| process.map(|process| kill_process(process, signal));
     let mut failure = None;
+
     loop {
         tokio::select! {
             ended = child.wait() => {

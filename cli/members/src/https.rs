@@ -21,6 +21,7 @@ pub fn authority(folder: &Folder) -> anyhow::Result<Authority> {
     if let Some(saved) = super::allow_join::saved(folder.path())? {
         return Ok(saved.coordinator.authority);
     }
+
     let path = folder.path().join(FILE);
     match fs::read(&path) {
         Ok(bytes) => serde_json::from_slice(&bytes).with_context(|| {

@@ -34,15 +34,18 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
     ensure!((2..=3_600).contains(&arguments.lease.0), "--lease must be 2s to 1h");
     let name = arguments.name.unwrap_or_else(cluster::machine_name);
     check_name(&name).map_err(anyhow::Error::msg)?;
+
     let folder = Folder::open(&arguments.data_dir)?;
     if data_dir::is_member(folder.path()) {
         bail!("{} holds a cluster already; choose another --data-dir", folder.path().display());
     }
+
     let has_grown = folder.path().join("coordinator").exists();
     folder.account()?;
     let facts = SavedCoordinator::founder(&folder, name, arguments.lease.0 * 1000)?;
     // Written last, because this file marks the folder as initialised.
     facts.write(&folder)?;
+
     let authority = hex(&facts.authority.fingerprint()?);
     match arguments.output {
         Output::Json => println!(
@@ -62,6 +65,7 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
                     folder.path().display()
                 );
             }
+
             println!("cluster   {}", facts.cluster_id);
             println!("authority {authority}");
             println!(
@@ -72,6 +76,7 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
                 "Start its first coordinator with:  lote coordinator --data-dir {}",
                 folder.path().display()
             );
+
             if has_grown {
                 println!(
                     "The workers of `lote up` keep running in it until `lote host remove` removes \

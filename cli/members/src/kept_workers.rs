@@ -80,6 +80,7 @@ impl KeptWorkers {
     ) -> anyhow::Result<Vec<JoinHandle<()>>> {
         let is_member =
             |peer: &str| coordinator.engine().read(|cluster| cluster.member(peer).is_some());
+
         let mut running = Vec::new();
         for (home, Admission { name, .. }) in
             self.0.into_iter().filter(|(_, admission)| is_member(&admission.peer))

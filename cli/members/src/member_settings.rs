@@ -298,6 +298,7 @@ fn peer_address(text: &str) -> anyhow::Result<Multiaddr> {
     if text.parse::<IpAddr>().is_ok() {
         return Ok(multiaddr(text, P2P_BIND.port()));
     }
+
     let (host, port) = match text.rsplit_once(':') {
         Some((host, port)) => (host, port.parse().ok()),
         None => (text, Some(P2P_BIND.port())),
@@ -341,11 +342,13 @@ impl CoordinatorArguments {
         let on_this_machine = batch_bind.ip().is_loopback() && blob_bind.ip().is_loopback();
         let insecure = self.insecure_http || file.insecure_http.unwrap_or(false);
         let peers = if self.peer.is_empty() { file.peer.unwrap_or_default() } else { self.peer };
+
         let data_dir = self.data_dir.or(file.data_dir).or_else(nearest_cluster);
         let data_dir = data_dir.context(
             "no .lote here belongs to a cluster; run `lote init`, or choose a folder with \
              --data-dir",
         )?;
+
         let settings = CoordinatorSettings {
             data_dir,
             join: self.join.or(file.join),
@@ -371,6 +374,7 @@ impl CoordinatorArguments {
             storage: storage(self.storage_grace_seconds.or(file.storage_grace_seconds))?,
             status_command: self.status_command.or(file.status_command),
         };
+
         let binds = [batch_bind, blob_bind, p2p_bind, settings.join_bind];
         let fixed = binds.iter().filter(|bind| bind.port() != 0);
         let distinct: std::collections::BTreeSet<u16> =
@@ -385,6 +389,7 @@ impl WorkerArguments {
         let file: File = self.config.as_deref().map(read_file).transpose()?.unwrap_or_default();
         let joins = self.join.is_some() || file.join.is_some();
         let data_dir = self.data_dir.or(file.data_dir).map_or_else(|| worker_folder(joins), Ok)?;
+
         let settings = WorkerSettings {
             data_dir,
             join: self.join.or(file.join),
@@ -421,8 +426,10 @@ impl WorkerArguments {
                     .filter(|command| !command.trim().is_empty()),
             },
         };
+
         let cores = settings.cores.unwrap_or(1);
         ensure!((1..=65_536).contains(&cores), "--cores {cores} must be 1 to 65536");
+
         for (option, mbit) in
             [("upload", settings.upload_mbit), ("download", settings.download_mbit)]
         {
@@ -431,6 +438,7 @@ impl WorkerArguments {
                 "--{option}-mbit 0 would let nothing pass; leave it out for no limit"
             );
         }
+
         ensure!(
             settings.memory_mib != Some(0),
             "--memory 0 leaves nothing for tasks; it is in MiB"

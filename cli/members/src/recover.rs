@@ -24,6 +24,7 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
     // `lote up` keeps the coordinator's data in a subfolder.
     let inner = arguments.data_dir.join("coordinator");
     let folder = if inner.is_dir() { inner } else { arguments.data_dir };
+
     if !arguments.force_single {
         bail!(
             "recovering {} makes it a cluster of one with what it has: writes that only other \
@@ -33,6 +34,7 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
             folder.display()
         );
     }
+
     let recovery =
         force_single(&folder).with_context(|| format!("recovering {}", folder.display()))?;
     match arguments.output {
@@ -58,12 +60,14 @@ fn as_text(recovery: &Recovery) -> String {
     let mut lines: Vec<String> =
         recovery.flaws.iter().map(|flaw| format!("found: {flaw}")).collect();
     let index = recovery.index.map_or("nothing".to_owned(), |index| format!("entry {index}"));
+
     if recovery.unchanged {
         lines.push(format!(
             "sound, a cluster of one already: state up to {index}; nothing was changed"
         ));
         return lines.join("\n");
     }
+
     lines.push(format!("the state reaches {index}, made from {} and the log", recovery.source));
     lines.push(format!("state hash {}", recovery.state_hash));
     lines.push(match (recovery.known_until, recovery.index) {
@@ -81,6 +85,7 @@ fn as_text(recovery: &Recovery) -> String {
             "nothing is known to be lost; what stood only in what is damaged would be".to_owned()
         }
     });
+
     lines.push(format!("it is member {} now, alone; start it as usual", recovery.member));
     lines.push("what was there before is in `replaced` until the next recovery".to_owned());
     lines.join("\n")

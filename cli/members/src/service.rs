@@ -102,6 +102,7 @@ fn install(arguments: InstallArguments) -> anyhow::Result<()> {
     for note in &plan.notes {
         eprintln!("lote: {note}");
     }
+
     take_steps(&plan.steps, arguments.dry_run)?;
     if arguments.dry_run {
         return Ok(());
@@ -147,6 +148,7 @@ fn announce(
         println!("would {step}");
         return Ok(());
     }
+
     println!("- {step}");
     take().map_err(|error| anyhow::anyhow!("could not {step}: {error:#}"))
 }

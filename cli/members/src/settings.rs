@@ -236,6 +236,7 @@ impl UpArguments {
             None if self.detach => crate::detach::default_folder()?,
             None => DEFAULT_DATA_DIR.into(),
         };
+
         let becomes_personal = self.detach && crate::detach::is_new(&data_dir);
         let (usual_workers, usual_cores) = if becomes_personal || personal::is_personal(&data_dir) {
             (1, std::thread::available_parallelism().map_or(1, usize::from).try_into()?)
@@ -295,6 +296,7 @@ impl UpArguments {
                 .transpose()
                 .context("--keep-logs")?,
         };
+
         settings.check()?;
         Ok(settings)
     }
@@ -352,6 +354,7 @@ impl UpSettings {
             "--grace-seconds {} must be 0 to 60",
             self.grace_ms / 1000
         );
+
         if let Some(domain) = &self.domain {
             anyhow::ensure!(
                 is_host(domain) && domain.parse::<IpAddr>().is_err(),
@@ -369,6 +372,7 @@ impl UpSettings {
                 "--advertise `{host}` must be a name or address of this machine, without a port"
             );
         }
+
         let mut ports = vec![self.batch_port, self.blob_port, self.p2p_port];
         ports.extend(self.join.as_ref().map(|join| join.port));
         let fixed = ports.iter().filter(|port| **port != 0);

@@ -33,6 +33,7 @@ pub fn main(command: Sim) -> anyhow::Result<ExitCode> {
 fn become_simulator() -> anyhow::Result<ExitCode> {
     let own = std::env::current_exe().context("could not find out where this program lies")?;
     let beside = own.with_file_name(PROGRAM);
+
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap_or(Path::new("/"));
     let source = root.join("simulations");
     let has_source = source.join("Cargo.toml").exists();
@@ -45,6 +46,7 @@ fn become_simulator() -> anyhow::Result<ExitCode> {
         );
         build(&source, checkout, &beside)?;
     }
+
     let error = Command::new(&beside).args(std::env::args_os().skip(1)).exec();
     Err(error).with_context(|| format!("could not start {}", beside.display()))
 }
@@ -73,9 +75,11 @@ fn build(source: &Path, checkout: Option<(PathBuf, String)>, wanted: &Path) -> a
             command.args(["install", "--quiet", "--locked", "--path", ".", "--root"]).arg(root)
         }
     };
+
     if !wanted.exists() {
         eprintln!("lote: building the simulator, which takes a minute or more the first time");
     }
+
     let status = command.status().context("could not start cargo, which builds the simulator")?;
     ensure!(status.success(), "the simulator could not be built; cargo says why above");
     Ok(())

@@ -37,12 +37,14 @@ impl Temporary {
         let folder = tempfile::Builder::new().prefix(PREFIX).tempdir_in(&place);
         let folder = folder
             .with_context(|| format!("making a folder for the cluster in {}", place.display()))?;
+
         // Lock the marker before giving it its final name, so that no other run mistakes this
         // folder for abandoned.
         let new = folder.path().join("temporary.new");
         let mark = folder.path().join(MARK);
         let lock = lock_new(&new).and_then(|lock| fs::rename(&new, &mark).map(|()| lock));
         let lock = lock.with_context(|| format!("locking {}", mark.display()))?;
+
         let sweeper =
             thread::Builder::new().name("sweeper".to_owned()).spawn(move || sweep(&place));
         Ok(Temporary { path: folder.keep(), _lock: lock, sweeper: sweeper.ok() })
@@ -97,6 +99,7 @@ fn remove_abandoned(folder: &Path) -> anyhow::Result<()> {
     if flock(&mark, FlockOperation::NonBlockingLockExclusive).is_err() {
         return Ok(());
     }
+
     for worker in fs::read_dir(folder.join("workers")).into_iter().flatten().flatten() {
         end_keeper(&worker.path())?;
     }
@@ -109,6 +112,7 @@ pub(crate) fn end_keeper(worker_data_dir: &Path) -> anyhow::Result<()> {
     let lock = worker_data_dir.join("keeper/lock");
     let Ok(file) = OpenOptions::new().write(true).open(&lock) else { return Ok(()) };
     fs::remove_file(&lock)?;
+
     for _ in 0..LOOKS {
         if flock(&file, FlockOperation::NonBlockingLockExclusive).is_ok() {
             return Ok(());
@@ -130,6 +134,7 @@ pub fn open_logs(folder: &Path) -> anyhow::Result<File> {
         }
         Ok(File::create(&log)?)
     };
+
     open().map_err(|error| anyhow!("--keep-logs {}: {error:#}", folder.display()))
 }
 

@@ -42,6 +42,7 @@ pub fn main(arguments: UpArguments) -> anyhow::Result<ExitCode> {
     if !arguments.command.is_empty() {
         return crate::fresh::main(arguments);
     }
+
     let is_in_background = arguments.background;
     if arguments.detach && !is_in_background {
         return detach::main(&arguments);
@@ -73,12 +74,14 @@ pub fn main(arguments: UpArguments) -> anyhow::Result<ExitCode> {
         // `lote.env` to find the cause.
         let _ = tokio::time::timeout(CONNECT_WITHIN, cluster.workers_connected()).await;
         cluster.announce().await?;
+
         let allows_join = settings.join.is_some();
         if let Some(warning) =
             cluster.coordinator.engine().read(|state| allow_join::warning(state, allows_join))
         {
             eprintln!("lote: {warning}");
         }
+
         if is_in_background {
             say("ready");
         } else {
@@ -92,10 +95,12 @@ pub fn main(arguments: UpArguments) -> anyhow::Result<ExitCode> {
                 reason = cluster.stopped() => break Some(anyhow::anyhow!("the coordinator stopped by itself: {reason}")),
                 key = cluster.coordinator.other_key(&cluster.account.name, &known) => key,
             };
+
             cluster.account.set_key(&key);
             cluster.folder.keep_account(&cluster.account)?;
             cluster.announce().await?;
         };
+
         say("stopping ...");
         cluster.stop().await?;
         say("stopped");
@@ -138,9 +143,11 @@ impl Cluster {
              --data-dir {0}`",
             folder.path().display()
         );
+
         // Delete half-unpacked packages first: they may have filled the disk, and the coordinator
         // cannot start on a full disk.
         lote_worker::node::reclaim::clear_unfinished(folder.path());
+
         // Tasks claim the machine's real cores, memory and GPUs, whatever capacity the workers
         // offer to pools.
         let mut machine = Machine::with_gpus(settings.gpus).map_err(anyhow::Error::msg)?;
@@ -162,6 +169,7 @@ impl Cluster {
             admit.push(admission(worker_name(folder.path(), number)?, &identity));
             homes.push((home, identity));
         }
+
         let task_users = whom(settings, &folder)?;
         let domain = settings.domain.as_deref().unwrap_or(https::DOMAIN);
         if settings.domain.is_some() {
@@ -169,6 +177,7 @@ impl Cluster {
                 leads_here(&format!("{}.{kind}.{domain}", account.name)).await?;
             }
         }
+
         let https = settings
             .tls
             .then(|| https::on_loopback(&folder, domain, &settings.certificate_names))
@@ -180,6 +189,7 @@ impl Cluster {
             names: settings.certificate_names.clone(),
             origins: settings.origins.clone(),
         };
+
         let loopback = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let opening = settings
             .join
@@ -188,6 +198,7 @@ impl Cluster {
             .transpose()?;
         let p2p_bind =
             opening.as_ref().map_or(loopback(settings.p2p_port), |opening| opening.p2p_bind);
+
         let config = CoordinatorConfig {
             data_dir: folder.path().join("coordinator"),
             account_name: account.name.clone(),
@@ -205,6 +216,7 @@ impl Cluster {
             faults: Default::default(),
         };
         let coordinator = Coordinator::start_with_console(lote_console::routes, config).await?;
+
         let mut cluster = Cluster {
             batch_endpoint: base_url(None, settings.tls, coordinator.batch_address()),
             blob_endpoint: blob_endpoint(settings, &account.name, coordinator.blob_address()),
@@ -217,6 +229,7 @@ impl Cluster {
             folder,
             account,
         };
+
         for (number, (home, identity)) in homes.into_iter().enumerate() {
             let share = |cores: u32| {
                 cores / settings.workers + u32::from((number as u32) < cores % settings.workers)
@@ -226,6 +239,7 @@ impl Cluster {
                 offered.memory_mib = machine.has().memory_mib;
             }
             let real = share(machine.has().cores).clamp(1, offered.cores);
+
             let coordinator = (cluster.coordinator.peer(), cluster.coordinator.p2p_addresses());
             let mut config = WorkerConfig::new(
                 home,
@@ -234,6 +248,7 @@ impl Cluster {
                 offered.having(real),
                 keeper_command()?,
             );
+
             config.identity = Some(identity);
             config.grace = cluster.grace;
             config.slurm_grace_ms = settings.slurm_grace_ms;
@@ -247,8 +262,10 @@ impl Cluster {
             if let Some(opening) = &opening {
                 config.address = AnnouncedAddress::fixed(opening.host.clone());
             }
+
             cluster.workers.push(Worker::start(config).await?);
         }
+
         if opening.is_some() && rustix::process::geteuid().is_root() {
             cluster
                 .workers
@@ -295,6 +312,7 @@ impl Cluster {
         } else {
             format!(" --data-dir {}", quoted(self.folder.path()))
         };
+
         println!("lote is up. Run a command with:  lote run{option} -- hostname");
         println!("  batch     {}", self.batch_endpoint);
         println!("  blob      {}", self.blob_endpoint);
@@ -305,6 +323,7 @@ impl Cluster {
             "Point a client at it with:  set -a; . {}; set +a",
             quoted(&self.folder.env_path())
         );
+
         if allows_join {
             allow_join::print_invitation(&self.env).await;
         }
@@ -320,6 +339,7 @@ impl Cluster {
             let link = format!("{}{path}", self.batch_endpoint);
             return format!("{link}  (good once, for ten minutes; `lote console` makes another)");
         }
+
         let folder = self.folder.path().display().to_string();
         format!("lote console --data-dir {}", shell_words::quote(&folder))
     }
@@ -337,6 +357,7 @@ impl Cluster {
             futures::future::join_all(workers).await;
             self.coordinator.shutdown().await;
         };
+
         tokio::time::timeout(STOP_TIMEOUT, stop).await.with_context(|| {
             format!("the cluster did not stop within {} s", STOP_TIMEOUT.as_secs())
         })?;
@@ -364,6 +385,7 @@ async fn leads_here(name: &str) -> anyhow::Result<()> {
         Some(address) => format!("is {address}"),
         None => "has no address".to_owned(),
     };
+
     ensure!(
         !found.is_empty() && elsewhere.is_none(),
         "--domain: {name} {is}; it has to be this machine, as by the line `127.0.0.1 {name}` in \
@@ -415,6 +437,7 @@ fn whom(settings: &UpSettings, folder: &Folder) -> anyhow::Result<TaskUsers> {
             let_through(made).with_context(|| format!("opening {}", made.display()))?;
         }
     }
+
     match TaskUsers::choose(settings.task_users, &workers) {
         Err(why) if settings.task_users.is_none() && settings.join.is_some() => bail!(
             "--allow-join: tasks would run as root, since {why}; if they may be root, add \

@@ -38,6 +38,7 @@ const CORES_PER_THREAD: usize = 8;
 pub fn main(mut arguments: WorkerArguments) -> anyhow::Result<ExitCode> {
     arguments.join = secret_arguments::take_token(arguments.join)?;
     let settings = arguments.resolve()?;
+
     // Leave the cores to the tasks. One thread handles several Gbit/s, and extra threads mostly
     // wake each other.
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
@@ -51,6 +52,7 @@ pub(super) async fn run(
 ) -> anyhow::Result<ExitCode> {
     let token = settings.join.as_deref().map(Token::parse).transpose()?;
     let folder = Folder::open(&settings.data_dir)?;
+
     // Check before joining, because a worker that fails afterwards would remain a member.
     let task_users = TaskUsers::choose(settings.task_users, folder.path());
     let task_users = task_users.map_err(|why| match settings.task_users {
@@ -59,8 +61,10 @@ pub(super) async fn run(
         ),
         Some(_) => anyhow!(why),
     })?;
+
     let machine = Machine::with_gpus(settings.gpus).map_err(anyhow::Error::msg)?;
     let identity = Identity::load_or_create(&folder.path().join("identity"))?;
+
     let known = cluster::facts::<SavedWorker>(folder.path())?;
     let facts = match (known, token) {
         (Some(facts), None) => facts,
@@ -72,10 +76,12 @@ pub(super) async fn run(
             folder.path().display()
         ),
     };
+
     let coordinators =
         facts.coordinators.iter().map(coordinator).collect::<anyhow::Result<Vec<_>>>()?;
     let capacity = capacity(&settings, folder.path())?;
     let machine = machine.offering(capacity.cores, capacity.memory_mib);
+
     let mut config = WorkerConfig::new(
         folder.path().to_owned(),
         settings.name.clone().unwrap_or_else(|| facts.name.clone()),
@@ -97,12 +103,14 @@ pub(super) async fn run(
     config.shares = machine;
     config.cache_bytes = settings.cache_mib.map(|mib| mib.saturating_mul(1 << 20));
     config.rates = Rates::of_mbit(settings.upload_mbit, settings.download_mbit);
+
     let grace = config.grace;
     let stop_within = config.longest_grace() + STOP_TIMEOUT;
     // Listen for signals first, or an early one would leave the worker's sockets and keeper behind.
     let mut signals = signals.map_or_else(Signals::listen, Ok)?;
     let worker = Worker::start(config).await?;
     println!("worker {} ({}) of cluster {} is up", facts.name, worker.peer(), facts.cluster_id);
+
     let how = signals.next().await;
     let stopped = async {
         match how {
@@ -120,6 +128,7 @@ pub(super) async fn run(
             }
         }
     };
+
     tokio::time::timeout(stop_within, stopped)
         .await
         .with_context(|| format!("the worker did not stop within {} s", stop_within.as_secs()))?;
@@ -143,6 +152,7 @@ pub(crate) async fn join(
     if let Some(SavedWorker { cluster_id, authority: Some(authority), .. }) = known {
         cluster::check_token(folder.path(), cluster_id, authority, token)?;
     }
+
     let name = settings.name.clone().unwrap_or_else(cluster::machine_name);
     check_name(&name).map_err(anyhow::Error::msg)?;
     let newcomer = Newcomer {
@@ -151,6 +161,7 @@ pub(crate) async fn join(
         ..Newcomer::default()
     };
     let answer = discover::join(token, identity, &newcomer, settings.discover).await?;
+
     if let Some(known) = known.filter(|known| known.cluster_id != answer.cluster_id) {
         bail!(
             "{} belongs to cluster {}, the token to {}; choose another --data-dir",
@@ -159,6 +170,7 @@ pub(crate) async fn join(
             answer.cluster_id
         );
     }
+
     let facts = SavedWorker {
         name,
         cluster_id: answer.cluster_id,
@@ -191,12 +203,14 @@ fn capacity(settings: &WorkerSettings, folder: &Path) -> anyhow::Result<HostCapa
         .map_or(1, |cores| u32::try_from(cores.get()).unwrap_or(1));
     let disk =
         rustix::fs::statvfs(folder).with_context(|| format!("looking at {}", folder.display()))?;
+
     let mut capacity = HostCapacity {
         cores: settings.cores.unwrap_or(cores),
         memory_mib: settings.memory_mib.unwrap_or_else(memory_mib),
         disk_mib: disk.f_bavail.saturating_mul(disk.f_frsize) / (1024 * 1024),
         labels: Vec::new(),
     };
+
     for label in &settings.labels {
         capacity.say(label).map_err(|why| anyhow!("--label {why}"))?;
     }

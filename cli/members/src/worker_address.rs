@@ -17,6 +17,7 @@ pub async fn find(settings: &WorkerSettings, coordinators: &[Coordinator]) -> An
     let mut hosts: Vec<String> = addresses
         .filter_map(|address| Some(address.to_string().split('/').nth(2)?.to_owned()))
         .collect();
+
     let knows_any = !hosts.is_empty();
     hosts.retain(|host| {
         host != "localhost" && !host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())

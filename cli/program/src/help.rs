@@ -204,6 +204,7 @@ pub fn parser() -> Command {
         .long("version")
         .action(ArgAction::Version)
         .help("Print version");
+
     let root = crate::Arguments::command().disable_help_flag(true).disable_version_flag(true);
     root.args([help, version].map(|arg| arg.global(true)))
 }
@@ -227,6 +228,7 @@ fn with_help(command: Command, path: &str) -> Command {
     let takes_command = ["run", "shell", "submit", "job submit", "schedule create"].contains(&path);
     // For a coordinator or worker, the data folder is a main option and not a general one.
     let is_client = command.get_arguments().any(|arg| arg.get_id().as_str() == "output");
+
     let mut command = command.mut_args(|arg| {
         let id = arg.get_id().as_str();
         let group = OPTIONS.iter().find(|(_, ids)| takes_command && ids.contains(&id));
@@ -234,6 +236,7 @@ fn with_help(command: Command, path: &str) -> Command {
         let is_hidden = is_for_one && NOT_OF_RUN.contains(&id)
             || path == "shell" && NOT_OF_SHELL.contains(&id)
             || path == "schedule create" && NOT_OF_SCHEDULE.contains(&id);
+
         match group {
             _ if is_hidden => arg.hide(true),
             None if ["run", "schedule create"].contains(&path) && id == "command" => {
@@ -245,6 +248,7 @@ fn with_help(command: Command, path: &str) -> Command {
             None => arg,
         }
     });
+
     if takes_command {
         // clap prints headings in the order of their first options, and `mut_arg` moves an option
         // to the end.
@@ -253,6 +257,7 @@ fn with_help(command: Command, path: &str) -> Command {
             command = command.mut_arg(id, |arg| arg.display_order(place));
         }
     }
+
     if let Some((_, examples)) =
         EXAMPLES.iter().find(|(of, _)| *of == path || (*of, path) == ("job submit", "submit"))
     {
@@ -260,6 +265,7 @@ fn with_help(command: Command, path: &str) -> Command {
         examples.lines().for_each(|line| write!(text, "\n  {line}").expect("text grows"));
         command = command.after_help(StyledStr::from(text));
     }
+
     command.mut_subcommands(|below| {
         let path = format!("{path} {}", below.get_name());
         with_help(below, path.trim_start())
@@ -276,6 +282,7 @@ fn template(root: &Command) -> StyledStr {
     let styles = root.get_styles();
     let mut text = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
     let literal = styles.get_literal();
+
     for (title, names) in COMMANDS {
         write!(text, "\n{}\n", heading(styles, title)).expect("text grows");
         for name in names {
@@ -285,6 +292,7 @@ fn template(root: &Command) -> StyledStr {
             writeln!(text, "  {literal}{name:<11}{literal:#}  {about}").expect("text grows");
         }
     }
+
     write!(text, "\n{}\n{{options}}", heading(styles, GENERAL)).expect("text grows");
     StyledStr::from(text)
 }

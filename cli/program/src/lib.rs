@@ -206,6 +206,7 @@ pub fn main(build: &'static str, manual: Files, slurm: Others) -> ExitCode {
     software::set_name(build);
     // Choose the crypto provider before its first use, in case a second provider is ever linked.
     let _ = rustls::crypto::ring::default_provider().install_default();
+
     let words: Vec<OsString> = std::env::args_os().collect();
     // A worker starts this process for a user's files. It must stay free of threads and of the
     // worker's log.
@@ -219,8 +220,10 @@ pub fn main(build: &'static str, manual: Files, slurm: Others) -> ExitCode {
     if let Some(code) = slurm(&words) {
         return code;
     }
+
     let arguments = parse();
     Manual::new(manual()).carry();
+
     let kept_logs = match &arguments.command {
         Command::Up(up) => up.keep_logs.as_deref().map(temporary::open_logs).transpose(),
         _ => Ok(None),
@@ -232,6 +235,7 @@ pub fn main(build: &'static str, manual: Files, slurm: Others) -> ExitCode {
             return ExitCode::FAILURE;
         }
     }
+
     // These commands need an orderly shutdown.
     let serves = matches!(
         arguments.command,
@@ -246,10 +250,12 @@ pub fn main(build: &'static str, manual: Files, slurm: Others) -> ExitCode {
         _ if serves => open_files::take_all(),
         _ => reader::end_when_nobody_reads(),
     }
+
     #[cfg(debug_assertions)]
     if std::env::var_os("LOTE_NEXT_BUILD").is_some() {
         lote_core::state::version::play_next_build();
     }
+
     let outcome = match arguments.command {
         Command::Up(up) => up::main(up),
         Command::Down(down) => down::main(down),
@@ -320,11 +326,13 @@ pub fn main(build: &'static str, manual: Files, slurm: Others) -> ExitCode {
             lote_keeper::run(&dir).map(|()| ExitCode::SUCCESS).map_err(Into::into)
         }
     };
+
     outcome.unwrap_or_else(|error| {
         let io = error.downcast_ref::<std::io::Error>();
         if !serves && io.is_some_and(|error| error.kind() == std::io::ErrorKind::BrokenPipe) {
             return ExitCode::SUCCESS; // The reader closed the pipe early, as `head` does.
         }
+
         let text = refused::text(&error);
         eprintln!("lote: {text}");
         if std::io::stderr().is_terminal() && Manual::carried().explains(&text) {
@@ -333,6 +341,7 @@ pub fn main(build: &'static str, manual: Files, slurm: Others) -> ExitCode {
         if let Some(next) = error.downcast_ref::<Refused>().and_then(Refused::next) {
             eprintln!("lote: {next}");
         }
+
         ExitCode::FAILURE
     })
 }

@@ -67,12 +67,14 @@ impl Command {
                 }
             }
         }
+
         if call.has("version") {
             return Err(End::Printed(format!("slurm {VERSION}\n")));
         }
         if call.has("help") || call.has("usage") {
             return Err(End::Printed(self.help()));
         }
+
         self.judge(call.options.iter().map(|(name, value)| (*name, value.as_str())))?;
         Ok(call)
     }
@@ -99,6 +101,7 @@ impl Command {
                 _ => {}
             }
         }
+
         if !idle.is_empty() && std::io::stderr().is_terminal() {
             eprintln!("{}: no effect here: {}", self.name, idle.join(", "));
         }
@@ -219,6 +222,7 @@ pub fn end(result: Result<String, End>) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+
     let mut out = std::io::stdout().lock();
     // A reader that closes the pipe early is not an error.
     let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());

@@ -26,17 +26,20 @@ pub fn of_format<T>(
     let mut pieces = Vec::new();
     let mut text = String::new();
     let mut letters = format.chars().peekable();
+
     while let Some(letter) = letters.next() {
         if letter != '%' {
             text.push(letter);
             continue;
         }
+
         let is_right = letters.next_if_eq(&'.').is_some();
         let mut width = 0_usize;
         while let Some(digit) = letters.peek().and_then(|letter| letter.to_digit(10)) {
             letters.next();
             width = width.saturating_mul(10).saturating_add(digit as usize).min(WIDTH_MAX);
         }
+
         match letters.next() {
             None => text.push('%'),
             Some('%') => text.push('%'),
@@ -48,6 +51,7 @@ pub fn of_format<T>(
             }
         }
     }
+
     if !text.is_empty() {
         pieces.push(Piece::Text(text));
     }
@@ -72,9 +76,11 @@ pub fn of_names<T>(
         let (is_right, rest) = rest.strip_prefix('.').map_or((false, rest), |rest| (true, rest));
         let digits = rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len());
         let (width, suffix) = rest.split_at(digits);
+
         // With a colon and no number, a field is as wide as its value.
         let usual = if behind.is_none() { WIDTH_USUAL } else { 0 };
         let width = width.parse::<usize>().unwrap_or(usual).min(WIDTH_MAX);
+
         pieces.push(Piece::Field {
             field: field(name.trim()).ok_or_else(|| name.to_owned())?,
             width,

@@ -20,6 +20,7 @@ pub async fn resolve(client: &Client, all: &mut [JobAndIndex]) -> anyhow::Result
         .iter_mut()
         .filter(|(number, index)| index.is_none() && ELEMENT_NUMBERS.contains(number))
         .collect();
+
     for some in all.chunks_mut(NUMBERS_AT_ONCE) {
         let filter = JobFilter {
             numbers: some.iter().map(|named| named.0).collect(),
@@ -27,6 +28,7 @@ pub async fn resolve(client: &Client, all: &mut [JobAndIndex]) -> anyhow::Result
         };
         let jobs: Vec<_> =
             client.jobs(filter.with(TaskDetail::Counts)).await?.into_jobs().collect();
+
         for named in some.iter_mut().filter(|named| jobs.iter().all(|job| job.number != named.0)) {
             // Numbers are eventually reused, so take the latest array.
             if let Some(found) = jobs.iter().rev().find_map(|job| {

@@ -25,6 +25,7 @@ fn become_job(words: &[OsString]) -> anyhow::Result<std::convert::Infallible> {
     let Some((program, arguments)) = words.split_first() else {
         bail!("`lote slurm inside` needs a program")
     };
+
     let text = std::env::var(slurm::VARIABLE)
         .context("`lote slurm inside` is for jobs that sbatch submits")?;
     let order: Order = serde_json::from_str(&text)

@@ -35,6 +35,7 @@ fn link(words: &[String]) -> anyhow::Result<String> {
         [folder] if !folder.starts_with('-') => folder,
         _ => bail!("name the folder of the links: `lote slurm install ~/slurm`"),
     };
+
     let program = std::env::current_exe().context("looking for the program of this command")?;
     place(Path::new(folder), &program)?;
     Ok(format!("{} now has {}; put it on your PATH", folder, NAMES.join(", ")))
@@ -42,10 +43,12 @@ fn link(words: &[String]) -> anyhow::Result<String> {
 
 pub fn place(folder: &Path, program: &Path) -> anyhow::Result<()> {
     fs::create_dir_all(folder).with_context(|| format!("making {}", folder.display()))?;
+
     let taken = |path: &Path| fs::symlink_metadata(path).is_ok_and(|facts| !facts.is_symlink());
     if let Some(name) = NAMES.into_iter().find(|name| taken(&folder.join(name))) {
         bail!("{} has a program `{name}` that is no link; choose another folder", folder.display());
     }
+
     for name in NAMES {
         let path = folder.join(name);
         match fs::read_link(&path) {

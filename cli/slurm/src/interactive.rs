@@ -84,6 +84,7 @@ fn allocation(mut call: Call) -> Result<Allocation, End> {
     if let Some(name) = OF_SCRIPTS.iter().find(|name| call.has(name)) {
         return Err(End::Failed(format!("salloc: unrecognized option '--{name}'")));
     }
+
     call.add_defaults(&VARIABLES, variable);
     if call.has("no-shell") {
         let script = Script::of_words(
@@ -93,6 +94,7 @@ fn allocation(mut call: Call) -> Result<Allocation, End> {
         );
         return Ok(Allocation { command: "salloc", call, script, mode: Mode::Detached });
     }
+
     let is_shell = call.operands.is_empty();
     let mut words = call.operands.clone();
     words.extend(is_shell.then(|| variable("SHELL").unwrap_or_else(|| "/bin/sh".to_owned())));
@@ -101,6 +103,7 @@ fn allocation(mut call: Call) -> Result<Allocation, End> {
     } else {
         Mode::Command(take_input(is_shell, "salloc", "`cat | salloc …` sends it")?)
     };
+
     Ok(Allocation {
         command: "salloc",
         call,
@@ -126,6 +129,7 @@ impl Allocation {
     async fn submit(self) -> Result<ExitCode, End> {
         let Allocation { command, call, mut script, mut mode } = self;
         let patience = request::patience(&call).map_err(sbatch::failed)?;
+
         let input = if let Mode::Command(input) = &mut mode {
             input.take().filter(|input| !input.is_empty())
         } else {
@@ -136,6 +140,7 @@ impl Allocation {
                 .content
                 .extend(format!(" < \"$AZ_BATCH_TASK_WORKING_DIR/{INPUT_FILE}\"").bytes());
         }
+
         let says = command == "salloc" && !call.has("quiet");
         // The parser has already warned of the options that have no effect.
         let options = sbatch::merge_options(
@@ -143,11 +148,13 @@ impl Allocation {
             "",
             std::iter::empty(),
         )?;
+
         let (client, mut submit) =
             sbatch::prepare(script, &options, SubmitMode::Attended(command)).await?;
         if let Some(batch) = &mut submit.batch {
             (batch.input, batch.patience) = (input, patience);
         }
+
         stay(&client, &mut submit, &mode, says).await.map_err(|error| sbatch::refused(&error))
     }
 }
@@ -166,6 +173,7 @@ async fn stay(
         }
     };
     let granted = |submit: &Submit| say("Granted", submit);
+
     let code = match mode {
         Mode::Terminal => open(client, submit, granted).await?,
         Mode::Command(_) => match attend(client, submit, granted).await? {
@@ -179,6 +187,7 @@ async fn stay(
             return Ok(begun.break_value().unwrap_or(ExitCode::SUCCESS));
         }
     };
+
     say("Relinquishing", submit);
     Ok(code)
 }

@@ -29,6 +29,7 @@ pub fn is_wanted(call: &Call) -> anyhow::Result<bool> {
 /// A command's whole output, with the list of `items` under `name`.
 pub fn document(name: &str, items: impl IntoIterator<Item = Value>) -> String {
     let version: Value = ["major", "minor", "micro"].into_iter().zip(VERSION.split('.')).collect();
+
     let mut document = json!({
         "meta": {
             "plugin": { "data_parser": format!("data_parser/{NEWEST_PARSER}") },
@@ -39,6 +40,7 @@ pub fn document(name: &str, items: impl IntoIterator<Item = Value>) -> String {
         "errors": [],
         "warnings": [],
     });
+
     document[name] = items.into_iter().collect();
     format!("{document:#}\n")
 }

@@ -53,10 +53,12 @@ pub fn main(words: &[OsString]) -> Option<ExitCode> {
     if name == "inside" {
         return Some(inside::main(words));
     }
+
     let words: Vec<String> = words.iter().map(|word| word.to_string_lossy().into_owned()).collect();
     if let Some(code) = lote_steps::hosts::main(name.to_str()?, &words) {
         return Some(code);
     }
+
     Some(match Path::new(name).file_name()?.to_str()? {
         "install" => install::main(&words),
         "sacct" => sacct::main(&words),

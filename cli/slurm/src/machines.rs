@@ -23,6 +23,7 @@ pub fn exceeded_by(limits: &PersonLimits, each: &Resources, nodes: u32) -> Optio
         (each.gpus.into(), limits.gpus, "GPUs"),
         (each.memory_mib, limits.memory_mib, "MiB of memory"),
     ];
+
     amounts.into_iter().find_map(|(each, most, what): (u64, _, _)| {
         let wanted = each.saturating_mul(nodes.into());
         most.filter(|most| wanted > *most).map(|most| {
@@ -59,6 +60,7 @@ pub fn lack(
              --machines` makes one for others"
         ));
     }
+
     let all = &partition.hosts;
     let mut hosts: Vec<&Host> =
         all.iter().filter(|host| choice.is_none_or(|choice| host.is_among(choice))).collect();
@@ -68,6 +70,7 @@ pub fn lack(
         );
         return (!all.is_empty()).then_some(why);
     }
+
     if let Some(wanted) =
         demand.gpu_type.as_ref().filter(|_| all.iter().any(|host| host.gpu_type.is_some()))
     {
@@ -79,6 +82,7 @@ pub fn lack(
             ));
         }
     }
+
     if let Some(ranks @ Ranks { count, .. }) = demand.ranks {
         let sizes = hosts.iter().map(|host| Resources {
             cores: host.cores,
@@ -102,6 +106,7 @@ pub fn lack(
         return (fitting < nodes)
             .then(|| format!("{nodes} nodes; `{pool}` has {fitting} that are large enough"));
     }
+
     let most = |value: fn(&Host) -> u64| hosts.iter().map(|host| value(host)).max().unwrap_or(0);
     let lacking = [
         (gpus.into(), most(|host| host.gpus.into()), "GPUs"),

@@ -57,6 +57,7 @@ fn write_command(page: &mut String, command: &Command) {
             writeln!(page, "| `{words}` | {} |", cell(note)).expect("text grows");
         }
     }
+
     let mut options = command.options;
     if command.name == interactive::COMMAND.name {
         options = &interactive::OWN_OPTIONS;
@@ -67,6 +68,7 @@ fn write_command(page: &mut String, command: &Command) {
         )
         .expect("text grows");
     }
+
     let kinds = [
         (Does::Works, "works", "what it does here"),
         (Does::Nothing, "has no effect", "because"),
@@ -78,6 +80,7 @@ fn write_command(page: &mut String, command: &Command) {
         if known.is_empty() {
             continue;
         }
+
         write!(page, "\n| {title} | {note} |\n| --- | --- |\n").expect("text grows");
         for known in known {
             writeln!(page, "| `{}` | {} |", cell(&written(known)), cell(known.note))

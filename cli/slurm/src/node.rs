@@ -102,6 +102,7 @@ impl SlurmNode for Host {
         if taken.is_nothing() {
             return String::new();
         }
+
         format!(
             "cpu={}{}{}",
             taken.cores,

@@ -120,12 +120,14 @@ fn rows(job: &Rc<Job>, now: u64, each: bool) -> Vec<Row> {
         }
         false => State::of_waiting(waiting.why),
     };
+
     if !job.is_array() {
         let (state, reason) = match (job.tasks.as_slice(), job.waiting.as_slice()) {
             ([task], _) if job.omitted == 0 => State::of_task(task),
             ([], [waiting, ..]) => of_waiting(waiting),
             _ => State::of_job(job),
         };
+
         let mut task = job.tasks.first().cloned().unwrap_or_default();
         if job.tasks.len() > 1 {
             task.started = job.tasks.iter().filter_map(|task| task.started).min();
@@ -135,12 +137,14 @@ fn rows(job: &Rc<Job>, now: u64, each: bool) -> Vec<Row> {
         }
         return vec![row(Part::Whole, task, state, reason)];
     }
+
     let mut rows = Vec::new();
     let mut ranges: Vec<(String, (State, Reason))> = Vec::new();
     for waiting in &job.waiting {
         let standing = of_waiting(waiting);
         let ended = job.ended.filter(|_| !standing.0.is_open());
         let task = || Task { ended, ..Task::default() };
+
         if each {
             let numbers = waiting.first..=waiting.last;
             rows.extend(
@@ -148,6 +152,7 @@ fn rows(job: &Rc<Job>, now: u64, each: bool) -> Vec<Row> {
             );
             continue;
         }
+
         let text = match waiting.last {
             last if last == waiting.first => last.to_string(),
             last => format!("{}-{last}", waiting.first),
@@ -157,6 +162,7 @@ fn rows(job: &Rc<Job>, now: u64, each: bool) -> Vec<Row> {
             None => ranges.push((text, standing)),
         }
     }
+
     let most = Some(job.max_parallel_tasks).filter(|most| *most > 0);
     for (text, (state, reason)) in ranges {
         let most = most.map_or_else(String::new, |most| format!("%{most}"));
@@ -168,6 +174,7 @@ fn rows(job: &Rc<Job>, now: u64, each: bool) -> Vec<Row> {
             reason,
         ));
     }
+
     let mut begun: Vec<(u64, &Task)> =
         job.tasks.iter().filter_map(|task| Some((task.task.parse().ok()?, task))).collect();
     begun.sort_by_key(|(number, _)| *number);
@@ -321,6 +328,7 @@ impl Row {
         let path =
             lote_types::spec::slurm::file_name(pattern, &self.job.order, self.job.number, index);
         let path = path.replace("%N", self.task.host.as_deref().unwrap_or("%N"));
+
         if path.is_empty() {
             path
         } else {

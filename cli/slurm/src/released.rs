@@ -18,6 +18,7 @@ fn accepts(command: &Command, word: &str) -> bool {
         Some(long) => format!("{long}=1"),
         None => word.to_owned(),
     };
+
     match command.read(&[word], false) {
         Ok(call) => call.operands.is_empty(),
         Err(end) => matches!(end, End::Printed(_)),
@@ -39,6 +40,7 @@ fn line(command: &Command) -> String {
             .chain([format!("--{}", option.name)]);
         names.flat_map(move |name| ends.iter().map(move |end| format!("{name}{end}")))
     });
+
     let words: Vec<String> = words.filter(|word| accepts(command, word)).collect();
     format!("{}: {}", command.name, words.join(" "))
 }

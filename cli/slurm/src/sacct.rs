@@ -170,10 +170,12 @@ async fn list(call: Call) -> anyhow::Result<String> {
     if call.has("helpformat") {
         return Ok(table::names(COLUMNS));
     }
+
     let mut table = new_table(&call)?;
     let style = Style::of(&call)?;
     let mut selection = Selection::of_call(&call, [])?;
     let is_json = json::is_wanted(&call)?;
+
     let now = clock::wall().0;
     let time = |name: &str| {
         let read = |text| {
@@ -185,15 +187,18 @@ async fn list(call: Call) -> anyhow::Result<String> {
         .or_else(|| moments::read("today", now).filter(|_| selection.ids.is_empty()));
     let since = since.unwrap_or(0);
     let until = time("endtime")?.unwrap_or(u64::MAX);
+
     let client = call::client()?;
     let is_of_all = call.has("allusers") || !selection.ids.is_empty() || user::own().0 == 0;
     if selection.filter.users.is_empty() && !is_of_all {
         selection.filter.users = vec![user::me(&client)];
     }
     selection.filter.since = since;
+
     let queue = selection.queue(&client, TaskDetail::Usage).await?;
     let mut rows = selection.rows(queue, call.has("array"));
     rows.retain(|row| row.job.created <= until);
+
     let shows_steps = !call.has("allocations") || selection.ids.iter().any(|id| id.step.is_some());
     let steps = if shows_steps {
         steps::of_rows(&client, &rows).await
@@ -223,6 +228,7 @@ async fn list(call: Call) -> anyhow::Result<String> {
             objects.push(json::accounting::job(&row, &steps, &shown));
             continue;
         }
+
         if selection.has_step(&row, None) {
             table.add(|name| of_job(&row, &steps, name, &style));
         }
@@ -230,6 +236,7 @@ async fn list(call: Call) -> anyhow::Result<String> {
             table.add(|name| of_step(&row, step, name, &style));
         }
     }
+
     Ok(if is_json { json::document("jobs", objects) } else { table.text })
 }
 
@@ -274,6 +281,7 @@ fn of_job(row: &Row, steps: &[Step], name: &str, style: &Style) -> String {
         |at: Option<u64>| at.map_or_else(|| "Unknown".to_owned(), |at| style.clock.write(at));
     let limit =
         |write: fn(u64) -> String| row.limit_s().map_or_else(|| "UNLIMITED".to_owned(), write);
+
     match name {
         "JobID" | "JobIDRaw" => row.id(),
         "JobName" => job.name.clone(),
@@ -329,6 +337,7 @@ fn of_step(row: &Row, step: &Step, name: &str, style: &Style) -> String {
         cpu.map(|cpu| format!("cpu={cpu}")).into_iter().chain(memory).collect::<Vec<_>>().join(",")
     };
     let is_one = record.tasks == 1;
+
     match name {
         "JobID" | "JobIDRaw" => step.id_in(row),
         "JobName" => record.name.clone(),

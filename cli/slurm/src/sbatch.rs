@@ -51,6 +51,7 @@ pub fn refused(error: &anyhow::Error) -> End {
              `sacct` before you submit it again"
         ));
     }
+
     match code_of(error) {
         "JobNotFound" | "TaskNotFound" => dependency_problem(call::said(error)),
         "PoolNotFound" => failed(format!(
@@ -72,6 +73,7 @@ async fn run(call: Call) -> Result<u8, End> {
     let variables = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
     let options = merge_options(&call, &text, variables)?;
+
     if !options.has("ignore-pbs")
         && let Some((line, text)) = foreign_directive(&text)
     {
@@ -96,6 +98,7 @@ async fn run(call: Call) -> Result<u8, End> {
     } else if !options.has("quiet") {
         println!("Submitted batch job {number}");
     }
+
     if !options.has("wait") {
         return Ok(0);
     }
@@ -111,12 +114,14 @@ async fn wait(client: &Client, number: u64) -> Result<u8, End> {
     loop {
         tokio::time::sleep(pause).await;
         pause = (pause + pause / 8).min(LOOK_EVERY);
+
         // Keep polling after an error, because the cluster may be back soon.
         let Ok(queue) = ask(client, JobQuery::numbers([number])).await else { continue };
         let rows = queue.rows(false);
         if rows.iter().any(|row| row.state.is_open()) {
             continue;
         }
+
         let codes = rows.iter().map(|row| match (row.state, row.task.exit_code) {
             (State::Completed, _) => 0,
             (State::Failed, Some(code)) => u8::try_from(code).unwrap_or(1).max(1),

@@ -60,15 +60,18 @@ async fn run(call: &Call) -> anyhow::Result<()> {
         .get("signal")
         .map_or(Ok(KILL), signal::parse)
         .map_err(|why| anyhow!("Unknown job signal: {why}"))?;
+
     let mut selection = Selection::of_call(call, call.operands.iter().map(String::as_str))?;
     // An option with an empty value, as from a variable that is not set, must not select every job.
     let has_condition =
         call.has("me") || selection.filter != JobFilter::default() || selection.has_row_condition();
     ensure!(has_condition || !selection.ids.is_empty(), "No job identification provided");
+
     let client = call::client()?;
     if call.has("me") {
         selection.filter.users = vec![user::me(&client)];
     }
+
     let steps: Vec<_> = selection.ids.extract_if(.., |id| id.step.is_some()).collect();
     let mut results = Vec::new();
     for id in &steps {
@@ -81,6 +84,7 @@ async fn run(call: &Call) -> anyhow::Result<()> {
         one.ids = vec![id.clone()];
         results.push(send(&client, call, one, Signal { signal, to }).await);
     }
+
     if steps.is_empty() || !selection.ids.is_empty() {
         let to = match (call.has("full"), call.has("batch")) {
             (true, _) => SignalTarget::All,
@@ -107,6 +111,7 @@ async fn send(
     for row in running.iter().filter(|_| call.has("verbose")) {
         eprintln!("scancel: Signal {} to job {}", signal.signal, row.id());
     }
+
     let tasks = running.iter().flat_map(|row| {
         let tasks = if row.part == Part::Whole {
             &row.job.tasks[..]
@@ -119,6 +124,7 @@ async fn send(
             .map(|task| (&**row.job, task))
     });
     let sent = signal::send(client, tasks, signal).await?;
+
     for id in selection.ids.iter().filter(|id| !running.iter().any(|row| id.names(row))) {
         let waits = rows.iter().any(|row| id.names(row) && row.state == State::Pending);
         ensure!(
@@ -129,6 +135,7 @@ async fn send(
         );
         ensure!(call.has("quiet"), "Kill job error on job id {}: Invalid job id specified", id.job);
     }
+
     match (signal.to, running.first()) {
         _ if sent > 0 || call.has("quiet") => {}
         (SignalTarget::Step(step), Some(row)) => {
@@ -151,10 +158,12 @@ async fn cancel(client: &Client, call: &Call, mut selection: Selection) -> anyho
     {
         return end_jobs(client, selection.filter).await;
     }
+
     selection.filter.open = true;
     let rows = selection.queue(client, TaskDetail::Open).await?.rows(true);
     let meant: Vec<&Row> =
         rows.iter().filter(|row| row.state.is_open() && selection.passes(row)).collect();
+
     for row in meant.iter().filter(|_| call.has("verbose")) {
         eprintln!("scancel: Terminating job {}", row.id());
     }
@@ -198,6 +207,7 @@ async fn end(client: &Client, rows: &[Row], meant: &[&Row]) -> anyhow::Result<()
             numbers.push(job.number);
             continue;
         }
+
         let latest = Latest::of(client, &job.id).await?;
         for row in tasks {
             let Part::One(index) = row.part else { continue };
@@ -205,6 +215,7 @@ async fn end(client: &Client, rows: &[Row], meant: &[&Row]) -> anyhow::Result<()
             done(client.post(&format!("/jobs/{run}/tasks/{index}/terminate"), &json!({})).await)?;
         }
     }
+
     for numbers in numbers.chunks(NUMBERS_AT_ONCE) {
         end_jobs(client, JobFilter { numbers: numbers.to_vec(), ..JobFilter::default() }).await?;
     }

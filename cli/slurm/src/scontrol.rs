@@ -111,9 +111,11 @@ impl Form {
             "partitionname",
             "reservations",
         ];
+
         if !json::is_wanted(call).map_err(failed)? {
             return Ok(if call.has("oneliner") { Form::Lines } else { Form::Blocks });
         }
+
         match words {
             ["show", what, ..] if WITH_JSON.iter().any(|whole| begins(what, whole)) => {
                 Ok(Form::Json)
@@ -129,6 +131,7 @@ fn run(call: &Call) -> Result<String, End> {
     let words = spelled_out(&call.operands);
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let form = Form::of(call, &words)?;
+
     match words.as_slice() {
         ["version"] => Ok(format!("slurm {VERSION}\n")),
         ["show", "config"] => Ok(config()),
@@ -195,6 +198,7 @@ fn spelled_out(words: &[String]) -> Vec<String> {
         .into_iter()
         .find(|whole| begins(verb, whole))
         .map_or_else(|| verb.to_lowercase(), str::to_owned);
+
     match rest.split_first().filter(|_| verb == "show") {
         Some((what, rest)) => {
             let (what, name) = what
@@ -212,6 +216,7 @@ async fn write_script(id: &str, file: Option<&str>) -> Result<String, End> {
     let job = job
         .filter(|_| !id.is_empty())
         .ok_or_else(|| failed("job script retrieval failed: Invalid job id specified"))?;
+
     let script = client
         .get(&lote_api::labels::script_path(&part(&job.id)))
         .await?
@@ -221,6 +226,7 @@ async fn write_script(id: &str, file: Option<&str>) -> Result<String, End> {
     if file == Some("-") {
         return Ok(script);
     }
+
     let file = file.map_or_else(|| format!("slurm-{id}.sh"), str::to_owned);
     std::fs::write(&file, script).map_err(|error| failed(format!("writing {file}: {error}")))?;
     Ok(format!("batch script for job {id} written to {file}\n"))
@@ -279,6 +285,7 @@ async fn connect() -> Result<Client, End> {
 async fn jobs(wanted: Option<String>, form: Form) -> Result<String, End> {
     let unknown = || End::Failed("slurm_load_jobs error: Invalid job id specified".to_owned());
     let mut selection = Selection::of_ids(wanted.as_deref()).map_err(|_| unknown())?;
+
     // Fetch the terminating signal only for a named job, because the coordinator must read it from
     // disk.
     let detail = if wanted.is_some() { TaskDetail::Usage } else { TaskDetail::All };
@@ -292,12 +299,14 @@ async fn jobs(wanted: Option<String>, form: Form) -> Result<String, End> {
     if wanted.is_some() && (rows.is_empty() || selection.ids.is_empty()) {
         return Err(unknown());
     }
+
     if form == Form::Json {
         return Ok(json::jobs::of_rows(&rows));
     }
     if rows.is_empty() {
         return Ok("No jobs in the system\n".to_owned());
     }
+
     let clock = Clock::of_environment();
     Ok(rows.iter().map(|row| block(&of_job(row, &clock), form)).collect())
 }
@@ -313,6 +322,7 @@ fn of_job<'a>(row: &Row, clock: &Clock) -> Vec<Vec<(&'a str, String)>> {
         let names = job.hosts.as_ref().map(|hosts| of(hosts).join(","));
         names.filter(|names| !names.is_empty()).unwrap_or_else(|| "(null)".to_owned())
     };
+
     let host = row.task.host.clone();
     let mut first = vec![("JobId", row.own_number().to_string())];
     if let Some(index) = row.index() {
@@ -323,6 +333,7 @@ fn of_job<'a>(row: &Row, clock: &Clock) -> Vec<Vec<(&'a str, String)>> {
         );
     }
     first.push(("JobName", job.name.clone()));
+
     let memory = if order.mem_per_cpu_mib.is_some() { "MinMemoryCPU" } else { "MinMemoryNode" };
     let mut lines = vec![
         first,
@@ -369,6 +380,7 @@ fn of_job<'a>(row: &Row, clock: &Clock) -> Vec<Vec<(&'a str, String)>> {
         ],
         vec![("NodeList", row.host_list())],
     ];
+
     lines.extend(host.map(|host| vec![("BatchHost", host)]));
     lines.extend([
         vec![
@@ -390,6 +402,7 @@ fn of_job<'a>(row: &Row, clock: &Clock) -> Vec<Vec<(&'a str, String)>> {
         vec![("StdIn", field("stdin"))],
         vec![("StdOut", row.path(&order.stdout))],
     ]);
+
     if row.job.has_snapshot {
         lines.push(vec![("Snapshot", "Yes".to_owned())]);
     }
@@ -442,8 +455,10 @@ async fn change(verb: &str, texts: Vec<String>) -> Result<String, End> {
         let named =
             job_and_index(text.trim_start_matches("JobId=")).ok_or_else(|| unknown(&text))?;
         let (job, index) = elements::resolve_one(&client, named).await?;
+
         let queue = ask(&client, JobQuery::numbers([job])).await?;
         let rows = queue.rows(true);
+
         let tasks = index
             .as_deref()
             .map(dependency::tasks)
@@ -454,6 +469,7 @@ async fn change(verb: &str, texts: Vec<String>) -> Result<String, End> {
             |row: &&Row| tasks.is_empty() || tasks.iter().any(|task| covers(row, task.as_str()));
         let rows: Vec<&Row> = rows.iter().filter(is_meant).collect();
         let Some(first) = rows.first() else { return Err(unknown(&text)) };
+
         let refuse =
             |error: anyhow::Error| End::Failed(format!("{} for job {text}", call::said(&error)));
         let is_held = verb == "requeuehold";
@@ -469,6 +485,7 @@ async fn change(verb: &str, texts: Vec<String>) -> Result<String, End> {
                 answer => drop(answer.map_err(refuse)?),
             }
         }
+
         match verb {
             "requeue" | "requeuehold" => {
                 // Requeue a single task even if it seems not to have started: it may be requeueing
@@ -476,6 +493,7 @@ async fn change(verb: &str, texts: Vec<String>) -> Result<String, End> {
                 let is_alone = rows.len() == 1;
                 let latest = Latest::of(&client, &first.job.id).await.map_err(refuse)?;
                 let mut ended = Vec::new();
+
                 for row in rows.iter().filter(|row| is_alone || row.task.started.is_some()) {
                     let task = match row.part {
                         Part::One(index) => index.to_string(),
@@ -491,6 +509,7 @@ async fn change(verb: &str, texts: Vec<String>) -> Result<String, End> {
                         answer => drop(answer.map_err(refuse)?),
                     }
                 }
+
                 if !ended.is_empty() {
                     let request = Retry {
                         job: first.job.id.clone(),

@@ -111,6 +111,7 @@ impl Selection {
         let hosts = call.get("nodelist").unwrap_or_default();
         let jobs = call.options().filter(|(name, _)| *name == "jobs").map(|(_, list)| list);
         let users = call.all("user").iter().map(|name| crate::user::name(name)).collect();
+
         Ok(Selection {
             filter: JobFilter {
                 users,
@@ -145,11 +146,13 @@ impl Selection {
     pub async fn resolve(&mut self, client: &Client) -> anyhow::Result<()> {
         let mut found: Vec<_> = self.ids.iter().map(|id| (id.job, None)).collect();
         elements::resolve(client, &mut found).await?;
+
         for (id, (job, index)) in self.ids.iter_mut().zip(found) {
             if let Some(tasks) = index.as_deref().and_then(ranges) {
                 (id.job, id.tasks) = (job, tasks);
             }
         }
+
         self.ids.sort_by_key(|id| id.job);
         self.filter.numbers = self.ids.iter().map(|id| id.job).collect();
         self.filter.numbers.dedup();
@@ -159,6 +162,7 @@ impl Selection {
     /// Fetches the jobs that match the filter. A job that queries itself is shown as running.
     pub async fn queue(&mut self, client: &Client, detail: TaskDetail) -> anyhow::Result<Queue> {
         self.resolve(client).await?;
+
         let own = variable("AZ_BATCH_JOB_ID")
             .zip(variable("AZ_BATCH_TASK_ID").and_then(|task| task.parse().ok()));
         let is_own = |job: &JobView, task| {

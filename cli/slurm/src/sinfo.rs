@@ -125,8 +125,10 @@ async fn list(call: Call) -> Result<String, End> {
     let failed = |why: String| End::Failed(format!("sinfo: error: {why}"));
     let pieces = pieces(&call)?;
     let is_json = json::is_wanted(&call).map_err(|error| failed(error.to_string()))?;
+
     let client = call::client().map_err(|error| failed(call::said(&error)))?;
     let partitions = machines::ask(&client).await.map_err(|error| failed(call::said(&error)))?;
+
     let text =
         if is_json { document(&partitions, &call) } else { table(&partitions, &call, &pieces) };
     text.map_err(failed)
@@ -139,6 +141,7 @@ fn pieces(call: &Call) -> Result<Vec<Piece<Field>>, End> {
     if let Some(format) = call.get("Format") {
         return columns::of_names(format, by_name).map_err(wrong);
     }
+
     let usual = match (call.has("long"), call.has("Node"), call.has("summarize")) {
         _ if call.has("list-reasons") => REASONS,
         (true, ..) => LONG,
@@ -195,9 +198,11 @@ fn table(partitions: &Partitions, call: &Call, pieces: &[Piece<Field>]) -> Resul
             .iter()
             .any(|piece| matches!(piece, Piece::Field { field: (own, _), .. } if *own == name))
     };
+
     // Rows are split only by the columns that are shown.
     let is_by_state = ["statecompact", "statelong"].iter().any(|name| has(name));
     let is_by_host = call.has("Node") || has("nodehost") || has("nodeaddr");
+
     let mut groups: Vec<Group<'_>> = Vec::new();
     for Group { partition, is_usual, hosts } in selected(partitions, call)? {
         let begin = groups.len();
@@ -223,6 +228,7 @@ fn table(partitions: &Partitions, call: &Call, pieces: &[Piece<Field>]) -> Resul
                 None => groups.push(Group { partition, is_usual, hosts: vec![host] }),
             }
         }
+
         if groups.len() == begin
             && call.all("nodes").is_empty()
             && call.all("states").is_empty()
@@ -231,15 +237,18 @@ fn table(partitions: &Partitions, call: &Call, pieces: &[Piece<Field>]) -> Resul
             groups.push(Group { partition, is_usual, hosts: vec![] });
         }
     }
+
     let order = call.get("sort").unwrap_or(if call.has("Node") { "N" } else { "" });
     let field = |key: &str| key.parse().map_or_else(|_| by_name(key), by_letter);
     columns::sort(&mut groups, order, field, |group, (name, _)| value(group, name))
         .map_err(|key| format!("Invalid sort specification: {key}"))?;
+
     let mut text = String::new();
     if !call.has("noheader") {
         text += &columns::line(pieces, |(_, header)| (*header).to_owned());
         text.push('\n');
     }
+
     // Without a partition column, a node in several partitions would give duplicate lines.
     let mut seen = BTreeSet::new();
     for group in &groups {
@@ -257,6 +266,7 @@ fn value(group: &Group<'_>, name: &str) -> String {
     let first = group.hosts.first();
     let outage = first.and_then(|host| host.outage.as_ref());
     let nodes = Tally::of_nodes(hosts().copied());
+
     match name {
         "partition" => format!("{}{}", group.partition.pool, if group.is_usual { "*" } else { "" }),
         "partitionname" => group.partition.pool.clone(),

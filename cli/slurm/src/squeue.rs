@@ -208,6 +208,7 @@ async fn list(mut call: Call) -> Result<String, End> {
         End::Failed(format!("slurm_load_jobs error: {}", call::said(&error)))
     };
     let wrong = |error: anyhow::Error| End::Failed(format!("squeue: error: {error}"));
+
     call.add_defaults(&VARIABLES, lote_steps::environment::variable);
     let pieces = pieces(&call)?;
     let style = Style::of(&call)?;
@@ -216,13 +217,16 @@ async fn list(mut call: Call) -> Result<String, End> {
     if call.has("start") {
         selection.states.get_or_insert(vec![State::Pending]);
     }
+
     let client = call::client().map_err(failed)?;
     let me = (call.has("me") || call.has("notme")).then(|| user::me(&client));
     if call.has("me") {
         selection.filter.users = me.iter().cloned().collect();
     }
+
     let mut rows = rows(&client, &mut selection, &call).await.map_err(failed)?;
     rows.retain(|row| !call.has("notme") || me.as_deref() != Some(row.job.user()));
+
     let field = |key: &str| key.parse().map_or_else(|_| by_name(key), by_letter);
     columns::sort(&mut rows, call.get("sort").unwrap_or_default(), field, |row, (name, _)| {
         sort_value(row, name)
@@ -239,6 +243,7 @@ async fn list(mut call: Call) -> Result<String, End> {
             of_steps::table(&steps, &call, &pieces, &style)
         });
     }
+
     Ok(if is_json {
         json::jobs::of_rows(&rows)
     } else {
@@ -250,6 +255,7 @@ async fn rows(client: &Client, selection: &mut Selection, call: &Call) -> anyhow
     if call.has("steps") {
         return selection.running_rows(client).await;
     }
+
     let shows_ended = selection.states.iter().flatten().any(|state| !state.is_open());
     let wanted = std::mem::take(&mut selection.filter);
     // Send job numbers without other conditions, so that an empty answer means an unknown job.
@@ -262,15 +268,18 @@ async fn rows(client: &Client, selection: &mut Selection, call: &Call) -> anyhow
             ..wanted.clone()
         };
     }
+
     let mut queue = selection
         .queue(client, if shows_ended { TaskDetail::All } else { TaskDetail::Open })
         .await?;
     if !selection.ids.is_empty() {
         queue.jobs.retain(|job| job.ended.is_none_or(|at| at + JOB_AGE_MS > queue.now));
     }
+
     // Programs read this error as the end of the job. It is raised only when exactly one job id is
     // given.
     anyhow::ensure!(selection.ids.len() != 1 || !queue.jobs.is_empty(), "Invalid job id specified");
+
     let mut rows = selection.rows(queue, call.has("array"));
     rows.retain(|row| {
         (selection.states.is_some() || row.state.is_open())
@@ -301,6 +310,7 @@ pub fn covers(row: &Row, index: &str) -> bool {
     let Some(own) = row.index() else { return index == "1" };
     let own = own.split('%').next().unwrap_or_default();
     let number = index.parse::<u64>().ok();
+
     own == index
         || own.split(',').any(|range| {
             let (first, last) = range.split_once('-').unwrap_or((range, range));
@@ -319,6 +329,7 @@ fn pieces(call: &Call) -> Result<Vec<Piece<Field>>, End> {
             End::Failed(format!("squeue: error: Invalid job format specification: {name}"))
         });
     }
+
     let usual = if call.has("steps") {
         of_steps::USUAL
     } else if call.has("start") {
@@ -330,6 +341,7 @@ fn pieces(call: &Call) -> Result<Vec<Piece<Field>>, End> {
     };
     let variable = std::env::var("SQUEUE_FORMAT").ok().filter(|_| !call.has("long"));
     let format = call.get("format").or(variable.as_deref()).unwrap_or(usual);
+
     let all: Vec<String> = FIELDS.iter().map(|(letter, ..)| format!("%{letter}")).collect();
     columns::of_format(&format.replace("%all", &all.join("|")), by_letter).map_err(|letter| {
         End::Failed(format!("squeue: error: Invalid job format specification: {letter}"))
@@ -359,6 +371,7 @@ pub fn value(row: &Row, name: &str, style: &Style) -> String {
         asked.map_or_else(|| "N/A".to_owned(), |asked| format!("gres/gpu:{asked}"))
     };
     let reason = || row.reason.text().to_owned();
+
     match name {
         "jobarrayid" => row.id(),
         "jobid" => row.own_number().to_string(),

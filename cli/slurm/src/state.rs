@@ -113,6 +113,7 @@ impl State {
                 states.extend(ALL.map(|(state, ..)| state));
                 continue;
             }
+
             match ALL.iter().find(|(_, long, short)| [*long, *short].contains(&name.as_str())) {
                 Some((state, ..)) => states.push(*state),
                 None if NEVER

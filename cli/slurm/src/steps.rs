@@ -44,6 +44,7 @@ impl Step {
             started: task.started?,
             ..StepRecord::default()
         };
+
         Some(Step {
             id: StepId::Batch,
             record,
@@ -70,6 +71,7 @@ impl Step {
             (_, Exit { code: 0, .. }) => State::Completed,
             _ => State::Failed,
         };
+
         Step {
             id: StepId::Number(record.number),
             state,
@@ -161,6 +163,7 @@ pub async fn of_rows(client: &Client, rows: &[Row]) -> Vec<Vec<Step>> {
         else {
             return reported(row);
         };
+
         let (job, task) = row.path_ids();
         let path = format!("/jobs/{job}/tasks/{task}/files/{}", part(steps::LOG));
         match tokio::time::timeout(READ_WITHIN, client.get_bytes(&path)).await {
@@ -173,7 +176,9 @@ pub async fn of_rows(client: &Client, rows: &[Row]) -> Vec<Vec<Step>> {
         }
         reported(row)
     };
+
     let all = stream::iter(rows).map(one).buffered(READS_AT_ONCE).collect().await;
+
     let hosts: Vec<String> = silent.take().into_iter().chain(failed.take()).collect();
     if !hosts.is_empty() {
         eprintln!(

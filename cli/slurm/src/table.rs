@@ -30,6 +30,7 @@ impl Table {
                 columns.extend(known);
                 continue;
             }
+
             let (name, width) = text.split_once('%').unwrap_or((text, ""));
             let found = known.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
             // Accept a prefix of a column's name.
@@ -41,12 +42,15 @@ impl Table {
             let (name, usual) = found
                 .filter(|_| !name.is_empty())
                 .with_context(|| format!("Invalid field requested: \"{name}\""))?;
+
             columns.push((*name, width.parse().ok().filter(|width| *width != 0).unwrap_or(*usual)));
         }
+
         let delimiter = call.get("delimiter").unwrap_or("|").to_owned();
         let parsable = (call.has("parsable") || call.has("parsable2"))
             .then_some((delimiter, !call.has("parsable2")));
         let mut table = Table { columns, parsable, text: String::new() };
+
         if !call.has("noheader") {
             table.write(|name, _| name.to_owned());
             if table.parsable.is_none() {
@@ -107,6 +111,7 @@ impl Units {
         let Some(letter) = call.get("units") else {
             return Ok(if call.has("noconvert") { Units::Raw } else { Units::Exact });
         };
+
         let found = LETTERS.iter().position(|known| letter.to_uppercase().starts_with(known));
         found
             .map(Units::Fixed)
@@ -121,6 +126,7 @@ impl Units {
             Units::Raw => 1,
             Units::Fixed(unit) => unit,
         };
+
         let digits = if is_exact(&unit) { 0 } else { 2 };
         format!("{:.digits$}{}", kib as f64 / (1_u64 << (10 * unit)) as f64, LETTERS[unit])
     }

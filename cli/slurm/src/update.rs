@@ -54,6 +54,7 @@ fn read_change(name: &str, value: &str, now: u64) -> Result<Change, String> {
     let wrong = || format!("Invalid {name} specification: {value}");
     let count = || value.parse::<u32>().ok().filter(|count| *count > 0).ok_or_else(wrong);
     let text = || Some(value.to_owned()).filter(|text| !text.is_empty());
+
     Ok(match name.to_lowercase().as_str() {
         "timelimit+" => Change::MoreTime(slurm_seconds(value).ok_or_else(wrong)?.cast_signed()),
         "timelimit-" => Change::MoreTime(-slurm_seconds(value).ok_or_else(wrong)?.cast_signed()),
@@ -128,6 +129,7 @@ fn read(words: &[&str], now: u64) -> Result<(String, Vec<Change>), String> {
     let mut job = None;
     let mut changes = Vec::new();
     let mut words = words.iter();
+
     while let Some(word) = words.next() {
         let (name, value) = match word.split_once('=') {
             Some(pair) => pair,
@@ -139,6 +141,7 @@ fn read(words: &[&str], now: u64) -> Result<(String, Vec<Change>), String> {
             changes.push(read_change(name, value, now)?);
         }
     }
+
     let job = job.ok_or("No job is named: scontrol update JobId=N NAME=VALUE")?;
     if changes.is_empty() { Err("No changes specified".to_owned()) } else { Ok((job, changes)) }
 }
@@ -165,6 +168,7 @@ async fn update_nodes(words: &[&str]) -> Result<(), End> {
             }
         }
     }
+
     let reason = match state.as_str() {
         "DRAIN" => {
             Some(reason.ok_or_else(|| failed("You must specify a reason when draining a node"))?)
@@ -172,6 +176,7 @@ async fn update_nodes(words: &[&str]) -> Result<(), End> {
         "RESUME" | "UNDRAIN" | "IDLE" => None,
         _ => return Err(failed(format!("State={state} is not supported; write DRAIN or RESUME"))),
     };
+
     let hosts = crate::hostlist::expand(list).filter(|hosts| !hosts.is_empty());
     for host in hosts.ok_or_else(|| failed(format!("Invalid node name specified: {list}")))? {
         lote_client::members::set_drain(&host, reason)
@@ -187,16 +192,20 @@ pub async fn update(client: &Client, words: &[&str]) -> Result<(), End> {
     }) {
         return update_nodes(words).await;
     }
+
     let (text, mut changes) = read(words, clock::wall().0).map_err(failed)?;
     let unknown = || End::Failed(format!("Invalid job id specified for job {text}"));
     let (job, index) =
         elements::resolve_one(client, job_and_index(&text).ok_or_else(unknown)?).await?;
+
     let mut rows = ask(client, JobQuery::numbers([job])).await?.rows(true);
     rows.retain(|row| index.as_ref().is_none_or(|index| covers(row, index)));
     let first = rows.first().ok_or_else(unknown)?;
+
     if rows.iter().all(|row| !row.state.is_open()) {
         return Err(End::Failed(format!("Job has already finished for job {text}")));
     }
+
     if index.is_some()
         && changes
             .iter()
@@ -212,6 +221,7 @@ pub async fn update(client: &Client, words: &[&str]) -> Result<(), End> {
             *change = Change::Label(Label::CpusPerNode(all.div_ceil(first.job.order.nodes.max(1))));
         }
     }
+
     if first.state == State::Pending {
         check_size(client, first, &changes).await?;
     }
@@ -219,6 +229,7 @@ pub async fn update(client: &Client, words: &[&str]) -> Result<(), End> {
     let tasks = index.is_some().then(|| rows.iter().map(task_id).collect::<Vec<_>>());
     let limit_time = |limit| limit_time(client, &first.job.id, tasks.clone(), limit);
     let mut hosts = first.job.hosts.clone().unwrap_or_default();
+
     for change in changes {
         let done = match change {
             Change::TimeLimit(limit) => limit_time(limit).await,
@@ -255,6 +266,7 @@ async fn check_size(client: &Client, Row { job, .. }: &Row, changes: &[Change]) 
     let mut order = job.order.clone();
     let mut pool = &job.pool;
     let mut is_resized = false;
+
     for change in changes {
         match change {
             Change::Label(label) => is_resized |= label.resize(&mut order, &mut demand),
@@ -272,6 +284,7 @@ async fn check_size(client: &Client, Row { job, .. }: &Row, changes: &[Change]) 
     {
         return Err(failed(format!("Requested node configuration is not available: {why}")));
     }
+
     if machines::borrows(&partitions, Some(pool), &demand) {
         return Ok(());
     }
@@ -312,6 +325,7 @@ async fn of_job(
     let choose = |constraint: Option<&str>, names: Option<&str>, except: Option<&str>| {
         hosts::read(constraint, names, except).map(Option::unwrap_or_default).map_err(failed)
     };
+
     let body = match change {
         Change::TimeLimit(_) | Change::MoreTime(_) | Change::Cpus(_) => return Ok(()),
         Change::Priority(priority) => json!({ "priority": priority }),
@@ -347,6 +361,7 @@ async fn of_job(
                 .map_err(End::from);
         }
     };
+
     client.patch(&path, &body).await.map_err(End::from)
 }
 
@@ -364,6 +379,7 @@ async fn move_to(client: &Client, rows: &[Row], pool: &str) -> Result<(), End> {
     if rows.iter().any(|row| row.task.started.is_some()) {
         return Err(not_pending());
     }
+
     let job = &rows[0].job;
     let path = format!("/jobs/{}", part(&job.id));
     // Pause the job with a begin time, which leaves its hold and dependencies unchanged and expires
@@ -377,6 +393,7 @@ async fn move_to(client: &Client, rows: &[Row], pool: &str) -> Result<(), End> {
         )
         .await?;
     }
+
     let moved = async {
         for _ in 0..LOOKS_MAX {
             if client.get(&path).await?["state"] == "disabled" {
@@ -389,6 +406,7 @@ async fn move_to(client: &Client, rows: &[Row], pool: &str) -> Result<(), End> {
         }
         Err(not_pending())
     };
+
     let moved = moved.await;
     if pauses {
         jobs::start::change(client, &job.id, &StartChange::NotBefore(None)).await?;

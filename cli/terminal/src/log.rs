@@ -71,6 +71,7 @@ impl Log {
     /// filter.
     pub fn start(&self, usual: &str, file: Option<File>) {
         let asked = self.log.as_deref().unwrap_or(usual);
+
         // On a full disk the line is dropped silently, because printing the error would fail too
         // and panic.
         let shown = fmt::layer()
@@ -78,10 +79,12 @@ impl Log {
             .with_ansi(std::io::stderr().is_terminal())
             .log_internal_errors(false);
         let shown = if self.log_json { shown.json().boxed() } else { shown.compact().boxed() };
+
         let kept = file.map(|file| {
             let kept = fmt::layer().with_writer(file).with_ansi(false).log_internal_errors(false);
             kept.compact().with_filter(log_filter("info"))
         });
+
         let all =
             tracing_subscriber::registry().with(shown.with_filter(log_filter(asked))).with(kept);
         // Ignore a second initialisation, which happens only in tests.

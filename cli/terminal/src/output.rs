@@ -114,11 +114,13 @@ pub fn table<'a, C: Copy + Into<Column<'a>>>(headings: &[C], rows: &[Vec<String>
 
 fn fitted(columns: &[Column<'_>], rows: &[Vec<String>], most: Option<usize>) -> String {
     const GAP: &str = "  ";
+
     let width = |(at, column): (usize, &Column<'_>)| {
         let cells = rows.iter().filter_map(|row| row.get(at)).map(|cell| measure_text_width(cell));
         cells.chain([measure_text_width(column.heading())]).max().unwrap_or(0)
     };
     let mut widths: Vec<usize> = columns.iter().enumerate().map(width).collect();
+
     let whole = widths.iter().sum::<usize>() + GAP.len() * widths.len().saturating_sub(1);
     let mut excess = most.map_or(0, |most| whole.saturating_sub(most));
     for round in 0..2 {
@@ -131,6 +133,7 @@ fn fitted(columns: &[Column<'_>], rows: &[Vec<String>], most: Option<usize>) -> 
             (*widest, excess) = (*widest - 1, excess - 1);
         }
     }
+
     let line = |cells: Vec<&str>| {
         let padded = cells.iter().zip(columns).zip(&widths).map(|((cell, column), width)| {
             let side = if matches!(column, Column::Number(_)) {
@@ -142,6 +145,7 @@ fn fitted(columns: &[Column<'_>], rows: &[Vec<String>], most: Option<usize>) -> 
         });
         padded.collect::<Vec<Cow<'_, str>>>().join(GAP).trim_end().to_owned()
     };
+
     let mut lines = vec![line(columns.iter().map(|column| column.heading()).collect())];
     lines.extend(rows.iter().map(|row| line(row.iter().map(String::as_str).collect())));
     lines.join("\n")

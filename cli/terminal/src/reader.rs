@@ -14,6 +14,7 @@ pub fn end_when_nobody_reads() {
             let _ = writeln!(std::io::stderr(), "lote: {why}");
             std::process::exit(1);
         }
+
         usual(panic);
     }));
 }

@@ -60,10 +60,12 @@ pub async fn act(ask: PageRequest, form: web::Form<Vec<(String, String)>>) -> Ht
     } else {
         Err(Code::InsufficientAccountPermissions.into())
     };
+
     // If the page's script sent the form, answer with JSON, so that the script can show the message
     // without leaving the page.
     let headers = ask.request.headers();
     let is_script = headers.get(header::ACCEPT).is_some_and(|accept| accept == "application/json");
+
     match outcome {
         Ok(said) if is_script => {
             guarded(HttpResponse::Ok()).json(json!({ "said": said.text, "to": said.to }))
@@ -84,6 +86,7 @@ pub async fn act(ask: PageRequest, form: web::Form<Vec<(String, String)>>) -> Ht
             if is_script {
                 return guarded(HttpResponse::build(status)).json(json!({ "said": error.text() }));
             }
+
             let text = html! { h1 { "That was not done" } p.warning { (error.text()) } };
             layout::answer(
                 &ask,
@@ -126,6 +129,7 @@ async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
     let pool = form.get("pool");
     let node = form.get("node");
     let nothing = Value::Null;
+
     match form.get("what") {
         // Retry all failed tasks, or one failure group.
         "retry" => match form.get("group").parse() {
@@ -146,6 +150,7 @@ async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
                 Err(error) if error.code != Code::TaskCompleted => return Err(error),
                 _ => {}
             }
+
             let account = ask.visitor.caller.account;
             let names = JobId::new(job).ok().zip(TaskId::new(task).ok());
             let is_over = |cluster: &Cluster| {
@@ -154,6 +159,7 @@ async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
                 });
                 found.is_none_or(|task| task.ended.is_some())
             };
+
             if !members::until(&ask.console.api.engine, ENDS_WITHIN, is_over).await {
                 return Said::here("The task is still ending. Retry it when it has ended.");
             }
@@ -252,6 +258,7 @@ async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
             if !task.is_object() {
                 task = json!({ "waitForSuccess": true });
             }
+
             task["commandLine"] = json!(form.get("command"));
             ask.perform(Operation::PoolPatch, &[pool], &json!({ "startTask": task })).await?;
             Said::here("New nodes run the start task, and so do nodes that you reboot.")
@@ -265,6 +272,7 @@ async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
                     .filter(|node| node.state == NodeState::StartTaskFailed);
                 Some(nodes.map(|node| node.id.to_string()).collect::<Vec<_>>())
             });
+
             for node in nodes.ok_or(Code::PoolNotFound)? {
                 ask.perform(Operation::NodeReboot, &[pool, &node], &json!({})).await?;
             }
@@ -296,6 +304,7 @@ async fn resize(ask: &PageRequest, pool: &str, body: &Value) -> Result<(), Error
                 if error.code == Code::PoolBeingResized && monotonic() < began + STOPS_WITHIN => {}
             resized => return resized.map(drop),
         }
+
         // Ignore an error: the resize may have just ended.
         let _ = ask.perform(Operation::PoolStopResize, &[pool], &Value::Null).await;
         tokio::time::sleep(LOOK_EVERY).await;
@@ -305,6 +314,7 @@ async fn resize(ask: &PageRequest, pool: &str, body: &Value) -> Result<(), Error
 async fn again(ask: &PageRequest, job: &str, which: Which) -> Result<Said, Error> {
     let Retried { job: there, tasks: number, waiting_again, still_skipped, warnings, .. } =
         run_again(ask, job, which).await?;
+
     let mut sentences = vec![format!("{} will run again.", tasks(number))];
     sentences.extend(
         (!waiting_again.is_empty())
@@ -312,6 +322,7 @@ async fn again(ask: &PageRequest, job: &str, which: Which) -> Result<Said, Error
     );
     sentences.extend(still_skipped.iter().map(|(job, why)| format!("{job} stays skipped. {why}")));
     sentences.extend(warnings.iter().map(|warning| format!("Note: {warning}")));
+
     let text = sentences.join(" ");
     if there == job { Said::here(&text) } else { Said::away(&text, link(&["jobs", &there])) }
 }

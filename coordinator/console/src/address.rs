@@ -47,6 +47,7 @@ impl Address {
         let all = kept.chain(changes.iter().copied()).filter(|(_, value)| !value.is_empty());
         let query: Vec<String> =
             all.map(|(name, value)| format!("{name}={}", encoded(value))).collect();
+
         let parts: Vec<&str> = self.parts.iter().map(String::as_str).collect();
         let joint = if query.is_empty() { "" } else { "?" };
         format!("{}{joint}{}", link(&parts), query.join("&"))

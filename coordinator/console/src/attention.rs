@@ -42,6 +42,7 @@ fn of_cluster(ask: &PageRequest) -> Vec<AttentionLine> {
     let problems = health::known(&ask.console.watch, viewer)
         .into_iter()
         .filter(|one| one.kind.needs_a_person());
+
     let line = |problem: health::Problem| {
         let (name, page) = match problem.kind {
             Kind::UnusableNodes => ("See nodes", "nodes"),
@@ -90,15 +91,18 @@ impl JobProblems {
                 AttentionLine { about: id.to_owned(), text, button: ("See why", page) },
             ));
         }
+
         if job.counts.active == 0 || job.counts.running > 0 || self.reasons == REASONS_LOOKED_UP {
             return;
         }
         self.reasons += 1;
+
         let pool = || cluster.pool_by_id(job.account, &job.spec.pool);
         let gets_no_node = |reason: &WaitReason| {
             let has_none = matches!(reason, WaitReason::NoReadyNode { nodes: 0, .. });
             has_none && pool().is_some_and(|pool| !pool.resize_errors.is_empty())
         };
+
         let first = cluster.waiting(job.key).next();
         if let Some(first) =
             first.filter(|first| first.reason.needs_a_change() || gets_no_node(&first.reason))
@@ -135,6 +139,7 @@ async fn of_jobs(ask: &PageRequest, now: Timestamp) -> [Vec<AttentionLine>; 2] {
     let caller = &ask.visitor.caller;
     let veil = SpecRedaction::of(ask);
     let who: Who = engine.read(|cluster| caller.who(cluster));
+
     let mut jobs = JobProblems::default();
     let mut seen = None;
     let mut looked_at = 0;
@@ -143,11 +148,13 @@ async fn of_jobs(ask: &PageRequest, now: Timestamp) -> [Vec<AttentionLine>; 2] {
             if looked_at == JOBS_LOOKED_AT {
                 break;
             }
+
             (seen, looked_at) = (Some((job.state == JobState::Completed, job.key)), looked_at + 1);
             let is_old = job.ended.is_some_and(|ended| now.since_ms(ended) > RECENT_MS);
             if !is_old && may(&who, Right::Change, cluster.exact_owner(job.key).as_ref(), false) {
                 jobs.add(cluster, caller, job, &veil);
             }
+
             if turn.is_over() {
                 return ControlFlow::Continue(());
             }
@@ -164,6 +171,7 @@ pub async fn shown(ask: &PageRequest, now: Timestamp) -> Markup {
     let of_cluster = if ask.visitor.caller.person.is_none() { of_cluster(ask) } else { Vec::new() };
     let [failed, blocked] = of_jobs(ask, now).await;
     let lines = in_turn([of_cluster, failed, blocked]);
+
     html! {
         @if !lines.is_empty() {
             ul.attention aria-label="What needs you" {

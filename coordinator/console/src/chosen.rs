@@ -29,6 +29,7 @@ impl Part {
         let keys = |(first, last)| Some((task(first)?, task(last)?));
         let number = |text: &str| text.trim().parse::<u64>().ok();
         let numbers = |(first, last)| Some((number(first)?, number(last)?));
+
         // Try the text as a task id first, because an id may look like a range.
         if let Some((first, last)) = keys((text, text)).or_else(|| keys(text.split_once("..")?)) {
             return Ok(Part::Keys(first.min(last)..=first.max(last)));
@@ -57,12 +58,14 @@ impl Part {
 pub async fn tasks(ask: &PageRequest, form: &Form, job: &str) -> Result<Vec<TaskId>, Error> {
     let id = JobId::new(job).map_err(|_| Code::JobNotFound)?;
     let engine = &ask.console.api.engine;
+
     let written = form.get("tasks").split(',').map(str::trim).filter(|part| !part.is_empty());
     let (job, parts) = engine.read(|cluster| {
         let job = cluster.job_by_id(ask.visitor.caller.account, &id).ok_or(Code::JobNotFound)?.key;
         let parts = form.all("task").chain(written).map(|part| Part::read(cluster, job, part));
         Ok::<_, Error>((job, parts.collect::<Result<Vec<Part>, Error>>()?))
     })?;
+
     let mut from = None;
     let mut chosen = Vec::new();
     let looking = engine.by_turns(|cluster, turn| {
@@ -79,6 +82,7 @@ pub async fn tasks(ask: &PageRequest, form: &Form, job: &str) -> Result<Vec<Task
         ControlFlow::Break(())
     });
     looking.await;
+
     if chosen.is_empty() {
         Err(Error::property(
             "tasks",
@@ -109,5 +113,6 @@ pub async fn end(ask: &PageRequest, job: &str, tasks: &[TaskId]) -> Result<usize
             }
         }
     });
+
     ending.buffer_unordered(AT_ONCE).try_fold(0, |sum, one| async move { Ok(sum + one) }).await
 }

@@ -30,6 +30,7 @@ fn some(
         else {
             return (Vec::new(), None);
         };
+
         let blob = |item: Item| match item {
             Item::Blob(name, blob) => Some((name.to_owned(), blob.content.length)),
             Item::Prefix(_) => None,
@@ -47,6 +48,7 @@ fn is_folder(name: &str) -> bool {
 /// Asks the user to confirm the deletion of the file or folder in the address.
 pub async fn page(ask: &PageRequest, address: &Address, container: &str) -> Page {
     let name = address.get("name");
+
     let mut files = 0;
     let mut bytes = 0;
     let mut marker = String::new();
@@ -54,17 +56,20 @@ pub async fn page(ask: &PageRequest, address: &Address, container: &str) -> Page
         let (found, next) = some(ask, container, name, &marker);
         let meant = found.iter().filter(|(found, _)| is_folder(name) || found == name);
         meant.for_each(|(_, length)| (files, bytes) = (files + 1, bytes + length));
+
         match next {
             Some(next) if is_folder(name) => marker = next,
             _ => break,
         }
         tokio::task::yield_now().await;
     }
+
     let what = match name {
         "" => format!("the container {container} with {}", counted(files)),
         folder if is_folder(folder) => format!("{} below {folder}", counted(files)),
         file => format!("the file {file}"),
     };
+
     let names = [("container", container), ("name", name)];
     let back = address.with(&[("delete", ""), ("name", "")]);
     let html = html! {
@@ -90,9 +95,11 @@ pub async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
         let why = refusal(&who, Right::Change, Thing::Container(container), None);
         return Err(Error::new(Code::InsufficientAccountPermissions).because(why));
     }
+
     let account = ask.visitor.caller.account;
     let propose = |action| ask.console.api.engine.propose(account, Action::Blob(Box::new(action)));
     let storage = link(&["storage"]);
+
     if name.is_empty() {
         let delete = BlobAction::ContainerDelete {
             name: container.to_owned(),
@@ -101,6 +108,7 @@ pub async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
         propose(delete).await??;
         return Said::away("The container is deleted.", storage);
     }
+
     let mut deleted = 0;
     let mut marker = String::new();
     loop {
@@ -109,6 +117,7 @@ pub async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
             .into_iter()
             .map(|(found, _)| found)
             .filter(|found| is_folder(name) || found == name);
+
         let deleting = stream::iter(meant).map(|blob| {
             let condition = Default::default();
             propose(BlobAction::Delete { container: container.to_owned(), blob, condition })
@@ -118,11 +127,13 @@ pub async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
             reply??;
             deleted += 1;
         }
+
         match next {
             Some(next) if is_folder(name) => marker = next,
             _ => break,
         }
     }
+
     // Redirect to the parent folder.
     let parent = name
         .trim_end_matches('/')

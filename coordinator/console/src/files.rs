@@ -83,6 +83,7 @@ pub async fn list(
         format!("&$filter=startswith(name,'{prefix}')")
     };
     let mut query = Query::parse(&format!("recursive=true&maxresults={page}{filter}"));
+
     let mut files = Vec::new();
     loop {
         let with = (query, &HeaderMap::new());
@@ -90,6 +91,7 @@ pub async fn list(
             ask.perform_with(Operation::TaskFileList, &[job, task], &Value::Null, with).await?;
         let Body::Json(found) = answer.body else { return Err(Code::InternalError.into()) };
         let found: Value = serde_json::from_slice(&found).unwrap_or_default();
+
         files.extend(found["value"].as_array().into_iter().flatten().filter_map(listed));
         match found["odata.nextLink"].as_str().and_then(|next| next.split_once('?')) {
             Some((_, next)) if files.len() < most => query = Query::parse(next),
@@ -104,6 +106,7 @@ fn listed(file: &Value) -> Option<Listed> {
     let mode = file["properties"]["fileMode"]
         .as_str()
         .and_then(|mode| u32::from_str_radix(mode.trim_start_matches("0o"), 8).ok());
+
     Some(Listed {
         on_disk: modified.zip(mode),
         name: file["name"].as_str().filter(|_| file["isDirectory"] != true)?.to_owned(),
@@ -120,6 +123,7 @@ pub async fn of_task(
     if !part.show.is_empty() {
         return look::serve(&ask, &ResultLocation::Task { job, task }, &file, false).await;
     }
+
     let operations = (Operation::TaskFileProperties, Operation::TaskFileGet);
     answer(&ask, operations, &[&job, &task, &file], &part).await
 }
@@ -148,6 +152,7 @@ async fn answer(
                 .content_type("text/plain; charset=utf-8")
                 .body(error.text());
         }
+
         // A log that does not exist yet is not an error, so respond with 200.
         let mut response = guarded(HttpResponse::Ok());
         response.content_type("text/plain; charset=utf-8").insert_header((LENGTH, "0"));
@@ -166,30 +171,36 @@ async fn read(
 ) -> Result<HttpResponse, Error> {
     let nothing = Value::Null;
     let plain = HeaderMap::new();
+
     let found = ask.perform_with(look, names, &nothing, (Query::default(), &plain)).await?;
     let Body::File { length, .. } = found.body else {
         return Ok(HttpResponse::NotFound().finish());
     };
+
     let from = match part.from {
         _ if !part.whole.is_empty() => 0,
         // An offset past the end means that the log has restarted, so fall back to its tail.
         Some(from) if from <= length => from,
         _ => length.saturating_sub(TAIL),
     };
+
     let mut response = guarded(HttpResponse::Ok());
     response.content_type("text/plain; charset=utf-8").insert_header((LENGTH, length.to_string()));
     if !part.whole.is_empty() {
         let name = look::attachment(names.last().copied().unwrap_or_default());
         response.insert_header((header::CONTENT_DISPOSITION, name));
     }
+
     if from == length {
         return Ok(response.finish());
     }
+
     let mut headers = HeaderMap::new();
     if let Ok(range) = HeaderValue::try_from(format!("bytes={from}-{}", length - 1)) {
         headers.insert(HeaderName::from_static("ocp-range"), range);
     }
     let content = ask.perform_with(get, names, &nothing, (Query::default(), &headers)).await?;
+
     match content.body {
         Body::File { length, bytes } => Ok(response.body(SizedStream::new(length, bytes))),
         _ => Ok(response.finish()),
@@ -206,6 +217,7 @@ pub async fn blob(
     let account = ask.visitor.caller.account;
     let record = ask.console.api.engine.read(|cluster| cluster.account(account).cloned());
     let (container, blob) = path.into_inner();
+
     let gets_link = ask.visitor.may_act && ask.has_container(Right::Read, &container);
     let Some(record) = record.filter(|_| gets_link && part.show.is_empty()) else {
         return look::serve(
@@ -216,6 +228,7 @@ pub async fn blob(
         )
         .await;
     };
+
     let sas = ContainerSas {
         account: &record.name,
         key: record.keys.first().map(Vec::as_slice).unwrap_or_default(),
@@ -225,6 +238,7 @@ pub async fn blob(
         protocol: None,
     };
     let query = sas::sign_download(&sas, &blob);
+
     let there = format!(
         "{}/{}/{}/{}?{query}",
         ask.console.blob_url,

@@ -44,15 +44,18 @@ async fn jobs(ask: &PageRequest, wanted: &str) -> (SearchHits, SearchHits) {
     let mut jobs = SearchHits::new();
     let mut tasks = Vec::new();
     let mut seen = None;
+
     let looking = ask.console.api.engine.by_turns(|cluster, turn| {
         let after: Option<JobId> = seen.take();
         for job in cluster.jobs(ask.visitor.caller.account, after.as_ref()) {
             if jobs.len() <= FOUND && is_match(ask, cluster, job, wanted) {
                 jobs.push(job_found(job));
             }
+
             let task = task.as_ref().filter(|_| tasks.len() <= FOUND);
             let task = task.and_then(|task| cluster.task_by_id(job.key, task));
             tasks.extend(task.map(|task| (job.id.clone(), task.id.clone())));
+
             if turn.is_over() {
                 seen = Some(job.id.clone());
                 return ControlFlow::Continue(());
@@ -61,6 +64,7 @@ async fn jobs(ask: &PageRequest, wanted: &str) -> (SearchHits, SearchHits) {
         ControlFlow::Break(())
     });
     looking.await;
+
     (jobs, tasks.into_iter().map(|ids| task_found(ask, ids)).collect())
 }
 
@@ -73,10 +77,12 @@ async fn nodes(ask: &PageRequest, wanted: &str) -> SearchHits {
             .map(|pool| (pool.key, pool.id.to_string()))
             .collect()
     });
+
     let has = |name: &str| name.to_lowercase().contains(wanted);
     let named = pools.iter().filter(|(_, id)| has(id));
     let mut found: SearchHits =
         named.map(|(_, id)| (format!("pool {id}"), link(&["pools", id]))).collect();
+
     let looking = each(ask, pools.iter().map(|(pool, _)| *pool).collect(), |cluster, node| {
         let host = cluster.host(node.host).map(|host| host.name.as_str()).unwrap_or_default();
         if found.len() <= FOUND && (has(&node.id) || has(&wording::node(&node.id)) || has(host)) {
@@ -88,6 +94,7 @@ async fn nodes(ask: &PageRequest, wanted: &str) -> SearchHits {
         }
     });
     looking.await;
+
     found
 }
 
@@ -108,12 +115,14 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Page {
             ))
         });
         found.extend(named.map(|ids| task_found(ask, ids)));
+
         let (jobs, tasks) = jobs(ask, &wanted).await;
         for kind in [jobs, tasks, nodes(ask, &wanted).await] {
             has_more |= kind.len() > FOUND;
             found.extend(kind.into_iter().take(FOUND));
         }
     }
+
     let html = html! {
         h1 { "Found for “" (address.get("q")) "”" }
         @if found.is_empty() { p { "Nothing has this name. A task of a certain job is found as JOB/TASK." } }

@@ -114,6 +114,7 @@ impl Field<'_> {
         let list = format!("{name}-list");
         let about = (why.is_some() || !hint.is_empty()).then_some(&note);
         let invalid = why.is_some().then_some("true");
+
         html! {
             div.field {
                 label for=(name) { (label) }
@@ -202,6 +203,7 @@ impl Kind {
 pub fn page(ask: &PageRequest, address: &Address, name: &str) -> Option<Page> {
     let kind = Kind::of(name)?;
     let mut typed = kind.begin(ask, address);
+
     // A form that was not filled in yet shows no errors.
     let command = kind.command(ask, &mut typed.clone());
     typed.wrong.retain(|(name, _)| name.is_empty());
@@ -242,6 +244,7 @@ pub async fn take(ask: PageRequest, form: web::Form<Vec<(String, String)>>) -> H
     let Some(kind) = kind else {
         return layout::answer(&ask, HttpResponse::NotFound(), &layout::missing());
     };
+
     let mut typed = Typed { values: form.into_inner(), wrong: Vec::new() };
     let only_looks = !typed.get("look").is_empty();
     let made = match is_from_here(&ask.request) && ask.may_add() {
@@ -251,6 +254,7 @@ pub async fn take(ask: PageRequest, form: web::Form<Vec<(String, String)>>) -> H
         }
         false => Err(Code::InsufficientAccountPermissions.into()),
     };
+
     match made {
         Ok(Some(to)) => {
             return guarded(HttpResponse::SeeOther())
@@ -260,11 +264,13 @@ pub async fn take(ask: PageRequest, form: web::Form<Vec<(String, String)>>) -> H
         Ok(None) => {}
         Err(error) => typed.refuse(field_of(&error), error.text()),
     }
+
     let before = typed.wrong.len();
     let command = kind.command(&ask, &mut typed);
     if !only_looks {
         typed.wrong.truncate(before);
     }
+
     layout::answer(&ask, HttpResponse::Ok(), &shown(&ask, kind, &typed, &command))
 }
 
@@ -275,6 +281,7 @@ fn field_of(error: &Error) -> &'static str {
         .iter()
         .find(|(name, _)| name == "PropertyName")
         .map(|(_, value)| value.as_str());
+
     match (error.code, property) {
         (
             Code::JobExists

@@ -52,10 +52,12 @@ async fn show(path: web::Path<String>) -> HttpResponse {
         let title = text.lines().find_map(|line| line.strip_prefix("# ")).unwrap_or("Manual");
         return page(title, "", &drawn(text));
     }
+
     if let Some(file) = manual.file(&path) {
         let kind = if path.ends_with(".webp") { "image/webp" } else { "text/plain; charset=utf-8" };
         return guarded(HttpResponse::Ok()).content_type(kind).body(file);
     }
+
     let files: Vec<&str> = manual.below(&path).collect();
     let body = html! {
         @if files.is_empty() {
@@ -66,6 +68,7 @@ async fn show(path: web::Path<String>) -> HttpResponse {
             ul { @for file in &files { li { a href=(address(file)) { (file) } } } }
         }
     };
+
     let mut answer = page("Manual", "", &body);
     if files.is_empty() {
         *answer.status_mut() = actix_web::http::StatusCode::NOT_FOUND;
@@ -102,6 +105,7 @@ fn drawn(text: &str) -> Markup {
         if !matches!(events[at], Event::Start(Tag::Heading { .. })) {
             continue;
         }
+
         let inside = events[at..]
             .iter()
             .take_while(|event| !matches!(event, Event::End(TagEnd::Heading(_))));
@@ -111,6 +115,7 @@ fn drawn(text: &str) -> Markup {
                 _ => None,
             })
             .collect();
+
         let name = anchor(&words);
         let earlier = used.entry(name.clone()).or_default();
         let name = if *earlier == 0 { name } else { format!("{name}-{earlier}") };
@@ -119,6 +124,7 @@ fn drawn(text: &str) -> Markup {
             *id = Some(CowStr::from(name));
         }
     }
+
     let mut html = String::new();
     pulldown_cmark::html::push_html(&mut html, events.into_iter());
     PreEscaped(html)

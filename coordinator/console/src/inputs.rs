@@ -26,6 +26,7 @@ pub fn of_task(ask: &PageRequest, task: TaskKey) -> Option<Arc<Input>> {
     let engine = &ask.console.api.engine;
     let caller = &ask.visitor.caller;
     let cache = &ask.console.inputs.0;
+
     engine.read(|cluster| {
         let job = cluster.job(cluster.task(task)?.job)?;
         // Skip tasks of an array: they share one spec, so they have no input of their own.
@@ -33,14 +34,17 @@ pub fn of_task(ask: &PageRequest, task: TaskKey) -> Option<Arc<Input>> {
         (has_own_spec && job.account == caller.account && caller.may_read(cluster, job.id.as_str()))
             .then_some(())
     })?;
+
     if let Some(known) = cache.lock().get(&task) {
         return known.clone();
     }
+
     let spec = engine.task_spec(caller.account, task).ok()??;
     let name = spec.display_name.as_deref().filter(|name| !name.trim().is_empty());
     // All visitors share the cache, so it holds only the text that a read-only visitor may see.
     let input = name
         .map(|name| Arc::new(Input::new(&SpecRedaction::READ_ONLY.text(name), &spec.command_line)));
+
     let mut cache = cache.lock();
     if cache.len() >= KEPT_MAX {
         cache.clear();

@@ -39,6 +39,7 @@ pub async fn page(ask: &PageRequest, address: &Address, id: &str) -> Option<Page
         let job = cluster.job_by_id(ask.visitor.caller.account, &id)?;
         Some((job.id.to_string(), job.key, job.spec.uses_task_dependencies))
     })?;
+
     map::prepare(&ask.console, &[key]).await;
     let outlook = Outlook::new(ask, now);
     let retryable = Retryable::of(ask, &name);
@@ -71,11 +72,13 @@ pub async fn page(ask: &PageRequest, address: &Address, id: &str) -> Option<Page
         (outlook.of_job(key).await)
         (section(|view| view.changes())?)
     };
+
     let mut sections = vec![("head", section(|view| view.head())?), ("progress", progress)];
     if let Err(why) = ask.check(Right::Read, id.as_str()) {
         sections.push(("closed", html! { p.note { (why.detail) } }));
         return Some(Page::new(id.as_str(), sections));
     }
+
     match address.get("view") {
         "" if let Some(task) = &single => sections.extend(task.sections(ask).await),
         "" => {
@@ -100,6 +103,7 @@ pub async fn page(ask: &PageRequest, address: &Address, id: &str) -> Option<Page
         "settings" => sections.push(("settings", job_facts::settings(ask, &id).await)),
         _ => return None,
     }
+
     Some(Page::new(name, sections))
 }
 
@@ -119,16 +123,19 @@ impl View<'_> {
             "job",
             self.cluster.job(job.key).map_or(id, |job| self.cluster.current_run(job).id.as_str()),
         )];
+
         // The pause and cancel buttons act on the job's unfinished run.
         let deed = |what, asks| FormAction {
             what,
             names: if ["pause", "resume", "end"].contains(&what) { &of_run } else { &names },
             asks,
         };
+
         let first_run =
             self.cluster.job(job.key).and_then(|job| self.cluster.job(job.spec.retry_of?));
         let name = overview::name(self.cluster, &ask.visitor.caller, job);
         let is_deleted = job.state == JobState::Deleting;
+
         let tab = |view: &str, text: &str| {
             let is_here = self.address.get("view") == view;
             let url = format!(
@@ -138,6 +145,7 @@ impl View<'_> {
             );
             html! { a href=(url) aria-current=[is_here.then_some("page")] { (text) } }
         };
+
         html! {
             div.head {
                 h1 { (name.unwrap_or(id)) }
@@ -187,6 +195,7 @@ impl View<'_> {
                 || matches!(kind, Kind::Done | Kind::Failed)
                 || kind.count(&job.counts) > 0
         };
+
         html! {
             @if !are_listed { (self.strip()) }
             nav.chips aria-label="Which tasks" {
@@ -260,6 +269,7 @@ impl View<'_> {
             TaskFilter::Group(group) => map::letter(group),
             _ => None,
         };
+
         html! {
             @if total > 1 {
                 h2 { "All " (count(total as u64)) " tasks " span.note { "Pick one to read its log. Shift picks a range." } }

@@ -36,6 +36,7 @@ pub fn events(ask: &PageRequest, job: &JobId) -> Markup {
     let events = events
         .map(|events| events.latest(ask.visitor.caller.account, job, EVENTS))
         .unwrap_or_default();
+
     let happened = |event: &TaskEvent| match event.happened {
         TaskEventKind::Start | TaskEventKind::SpecialStart => ("running", "started"),
         TaskEventKind::Complete | TaskEventKind::SpecialComplete => ("done", "ended"),
@@ -43,6 +44,7 @@ pub fn events(ask: &PageRequest, job: &JobId) -> Markup {
         TaskEventKind::ScheduleFail => ("failed", "could not run there"),
         TaskEventKind::Requeue => ("waiting", "waits again"),
     };
+
     html! {
         h2 { "Latest events" }
         @if events.is_empty() {
@@ -72,6 +74,7 @@ pub fn events(ask: &PageRequest, job: &JobId) -> Markup {
 pub async fn settings(ask: &PageRequest, job: &JobId) -> Markup {
     let spec =
         ask.perform(Operation::JobGet, &[job.as_str()], &Value::Null).await.unwrap_or_default();
+
     let key = ask
         .console
         .api
@@ -79,6 +82,7 @@ pub async fn settings(ask: &PageRequest, job: &JobId) -> Markup {
         .read(|cluster| Some(cluster.job_by_id(ask.visitor.caller.account, job)?.key));
     let veil = key.map_or_else(|| SpecRedaction::of(ask), |key| SpecRedaction::of_job(ask, key));
     let again = if ask.visitor.may_act { copy_of(ask, job).ok() } else { None };
+
     html! {
         @if let Some(again) = again {
             h2 { "The same again" }

@@ -42,6 +42,7 @@ fn groups(ask: &PageRequest, job: JobKey) -> Vec<Group> {
             .collect()
     });
     groups.sort_by_key(|(_, _, tasks)| Reverse(*tasks));
+
     let described = |(number, like, tasks): (u32, FailureGroup, u64)| {
         let (first, range, places) = engine.read(|cluster| {
             let some = cluster.failed_alike(job, number, TaskKey::default()).take(DESCRIBED_BY);
@@ -50,6 +51,7 @@ fn groups(ask: &PageRequest, job: JobKey) -> Vec<Group> {
                 some.iter().take(NAMED).map(|task| (task.key, task.id.clone())).collect();
             (first, range(&some, tasks), places(cluster, &some))
         });
+
         let has_inputs = first.iter().any(|(task, _)| inputs::of_task(ask, *task).is_some());
         let which = range.filter(|_| !has_inputs).unwrap_or_else(|| {
             let names = first.iter().map(|(task, id)| inputs::name(ask, *task, id.as_str()));
@@ -57,6 +59,7 @@ fn groups(ask: &PageRequest, job: JobKey) -> Vec<Group> {
         });
         Group { number, like, tasks, which, places }
     };
+
     groups.into_iter().map(described).collect()
 }
 
@@ -67,10 +70,12 @@ pub fn shown(ask: &PageRequest, address: &Address, job: JobKey, retryable: Retry
         (job.counts.failed > 0 && !sense(cluster, &job).are_cancelled).then(|| job.into_owned())
     });
     let Some(job) = job else { return html! {} };
+
     let groups = groups(ask, job.key);
     let others = job.counts.failed.saturating_sub(groups.iter().map(|group| group.tasks).sum());
     let wanted = wanted(address, &job.counts);
     let veil = SpecRedaction::of(ask);
+
     html! {
         h2 { "Why " (counted(job.counts.failed, "task")) " failed" }
         table {
@@ -119,6 +124,7 @@ fn range(some: &[&TaskRecord], all: u64) -> Option<String> {
         some.iter().map(|task| task.id.as_str().parse().ok()).collect::<Option<_>>()?;
     let first = *numbers.first()?;
     let last = *numbers.last()?;
+
     (all > 2 && some.len() as u64 == all && last.abs_diff(first) == all - 1)
         .then(|| format!("{first}–{last}"))
 }

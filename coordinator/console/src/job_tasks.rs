@@ -36,6 +36,7 @@ pub fn wanted(address: &Address, counts: &TaskCounts) -> TaskFilter {
     if let Ok(group) = address.get("group").parse() {
         return TaskFilter::Group(group);
     }
+
     let asked = address.get("state");
     match Kind::ALL.into_iter().find(|kind| kind.name() == asked) {
         Some(kind) => TaskFilter::Of(kind),
@@ -67,6 +68,7 @@ fn some(
     };
     let key = |task: &&TaskRecord| Some(task.key);
     let by_key = |task: &&TaskRecord| task.key.to_string();
+
     // The indexes by task state cover a single run, so use them only if the job has no retries.
     let has_retries = cluster.runs(job).nth(1).is_some();
     let place = TaskKey(after.parse().unwrap_or(0));
@@ -111,6 +113,7 @@ fn in_order(
     let mut seen = before;
     let mut turn = Turn::begin();
     let mut items = Vec::new();
+
     for task in cluster.tasks_from(from.max(cluster.first_task(job).unwrap_or_default())) {
         if seen >= total {
             break;
@@ -123,6 +126,7 @@ fn in_order(
             items.extend(passes(&task).then_some(task.key));
         }
     }
+
     Slice { items, next: None }
 }
 
@@ -136,6 +140,7 @@ async fn found(
     let mut found = Vec::new();
     let mut after = after.to_owned();
     let began = monotonic();
+
     loop {
         let engine = &ask.console.api.engine;
         let next = engine.read(|cluster| some(cluster, job, wanted, &after, ROWS - found.len()));
@@ -173,6 +178,7 @@ async fn sorted(
             }
         }),
     };
+
     let mut all = Vec::new();
     let mut after = Some(String::new());
     while let Some(place) = after {
@@ -181,6 +187,7 @@ async fn sorted(
         after = part.next;
         tokio::task::yield_now().await;
     }
+
     all.sort_by(|(one, _), (other, _)| {
         let order = one.partial_cmp(other).unwrap_or(Ordering::Equal);
         one.is_none().cmp(&other.is_none()).then(if sort == column {
@@ -189,6 +196,7 @@ async fn sorted(
             order.reverse()
         })
     });
+
     let from = address.get("after").parse().unwrap_or(0).min(all.len());
     let page = all.iter().skip(from).take(ROWS).map(|(_, task)| *task).collect();
     (page, (from + ROWS < all.len()).then(|| (from + ROWS).to_string()))
@@ -241,6 +249,7 @@ pub async fn shown(
     else {
         return Default::default();
     };
+
     let wanted = wanted(address, &job.counts);
     let title = match wanted {
         TaskFilter::Of(Kind::Failed)
@@ -262,6 +271,7 @@ pub async fn shown(
         TaskFilter::Of(kind) => format!("Tasks: {}", kind.word(is_over(&job))),
         TaskFilter::All => "Tasks".to_owned(),
     };
+
     let is_sortable = engine.read(|cluster| runs::task_count(cluster, job.key)) <= SORTED_MAX;
     let wants_order = !address.get("sort").is_empty();
     let (tasks, next) = if is_sortable && wants_order {
@@ -269,8 +279,10 @@ pub async fn shown(
     } else {
         found(ask, job.key, wanted, address.get("after")).await
     };
+
     let inputs: Vec<_> = tasks.iter().map(|task| inputs::of_task(ask, *task)).collect();
     let columns = sweep::columns(&inputs.iter().filter_map(Option::as_deref).collect::<Vec<_>>());
+
     let picked = engine.read(|cluster| {
         let asked =
             TaskId::new(address.get("task")).ok().and_then(|id| cluster.latest_task(job.key, &id));
@@ -283,6 +295,7 @@ pub async fn shown(
         .as_ref()
         .map(|task| inputs::name(ask, task.key, task.id.as_str()))
         .unwrap_or_default();
+
     let can_choose = ask.visitor.may_act && (retryable == Retryable::All || !is_over(&job));
     let (rows, panel) = engine.read(|cluster| {
         let table = Table {
@@ -299,6 +312,7 @@ pub async fn shown(
         });
         (rows.collect::<Vec<_>>(), picked.as_ref().map(|task| table.panel(task, &name)))
     });
+
     let heading = |column: &str, text: &str| heading(address, is_sortable, column, text);
     let list = html! {
         h2 { (title) }
@@ -317,6 +331,7 @@ pub async fn shown(
         @else { p { "None." } }
         (more(address, next))
     };
+
     let none = || html! { p.note { "Pick a task to read its log." } };
     (list, panel.unwrap_or_else(none))
 }

@@ -27,6 +27,7 @@ pub fn standing(cluster: &Cluster, job: &JobRecord) -> Markup {
         cluster.with_retries(job).counts.failed,
         standing == JobStatus::Waiting && is_blocked(),
     );
+
     let results_wait =
         cluster.results_delay(job.key, None, lote_coordinator::clock::wall()).is_some();
     html! { (status) @if results_wait { ", results wait" } }
@@ -60,6 +61,7 @@ pub fn obstacle(
             told.map_or_else(String::new, |told| format!(" ({})", told.value.replace('\n', "; ")));
         return Some(format!("Never started, because of how another job ended{told}"));
     }
+
     let is_stuck = job.counts.active > 0 && job.counts.running == 0 && !is_over(job);
     is_stuck.then(|| outlook.why(cluster, cluster.current_run(job)))?
 }
@@ -71,6 +73,7 @@ pub fn left(cluster: &Cluster, job: &JobRecord, now: Timestamp) -> Option<String
     let done = job.counts.succeeded + failed.min(job.counts.failed);
     let rest = job.counts.active + job.counts.running;
     let goes_on = job.state == JobState::Active && job.counts.running > 0 && done > 0 && rest > 0;
+
     let took_ms = now.0.saturating_sub(job.created.0).max(1);
     let rate = match done.saturating_mul(60_000) / took_ms {
         0 => format!("{} an hour", count(done.saturating_mul(3_600_000) / took_ms)),
@@ -92,6 +95,7 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Page {
     let now = (ask.console.api.clock)();
     let engine = &ask.console.api.engine;
     let account = ask.visitor.caller.account;
+
     let only = address.get("state");
     let from = (Order::OpenFirst, place(address.get("after")));
     let has_state = |cluster: &Cluster, job: &JobRecord| {
@@ -109,6 +113,7 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Page {
     let (found, next) = find(engine, account, from, passes, SHOWN, LOOKED_AT).await;
     map::prepare(&ask.console, &found).await;
     let outlook = Outlook::new(ask, now);
+
     // Finding a job's wait reason may scan all nodes of its pool, so each row takes the read lock
     // separately.
     let row = |key: JobKey| {
@@ -118,6 +123,7 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Page {
         })
     };
     let rows: Vec<Markup> = found.into_iter().filter_map(row).collect();
+
     let total = engine.read(|cluster| cluster.job_count(account));
     let attention = attention::shown(ask, now).await;
     Page::new(
@@ -138,6 +144,7 @@ fn row(
     let name = if cluster.is_part_of_another(job) { Some(id) } else { facts.name.as_deref() };
     let note = obstacle(cluster, &ask.visitor.caller, outlook, job)
         .or_else(|| left(cluster, job, outlook.now));
+
     html! {
         tr {
             th scope="row" {
@@ -187,6 +194,7 @@ fn shown(
 ) -> Markup {
     let only = address.get("state");
     let only_mine = !address.get("mine").is_empty();
+
     html! {
         div.head {
             h1 { "Jobs" }

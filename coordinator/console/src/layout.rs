@@ -95,6 +95,7 @@ pub fn answer(ask: &PageRequest, response: HttpResponseBuilder, page: &Page) -> 
         "pools" | "nodes" => "cluster",
         other => other,
     };
+
     let script = html! { script type="module" src=(format!("{ROOT}/assets/console.js")) {} };
     let text = html! {
         (DOCTYPE)
@@ -140,6 +141,7 @@ pub fn answer(ask: &PageRequest, response: HttpResponseBuilder, page: &Page) -> 
             }
         }
     };
+
     guarded(response).content_type("text/html; charset=utf-8").body(text.into_string())
 }
 
@@ -199,6 +201,7 @@ pub fn strangers_page(back: Option<Cookie<'static>>) -> HttpResponse {
         p { "and open the link that it prints. It is good once, for a minute, and returns to this page." }
         p { a href=(link(&["help"])) { "The manual" } " needs no sign-in." }
     };
+
     let mut answer = guarded(HttpResponse::Unauthorized());
     if let Some(back) = back {
         answer.cookie(back);

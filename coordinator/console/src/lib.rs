@@ -154,6 +154,7 @@ impl FromRequest for PageRequest {
                 let page = layout::strangers_page(sign_in::way_back(&request));
                 InternalError::from_response("not signed in", page)
             };
+
             let console =
                 request.app_data::<web::Data<Console>>().map(|console| Console::clone(console));
             let console = console.ok_or_else(stranger)?;
@@ -304,6 +305,7 @@ async fn page(ask: &PageRequest) -> Option<Page> {
     let address = Address::of(&ask.request);
     let parts: Vec<&str> = address.parts.iter().map(String::as_str).collect();
     let ask = &ask.at(&address, &parts);
+
     match parts[..] {
         [] => Some(jobs::page(ask, &address).await),
         ["jobs", job] => job::page(ask, &address, job).await,

@@ -49,12 +49,14 @@ impl Live {
                 {
                     return;
                 }
+
                 // One tick covers all queued events; later events trigger the next tick.
                 while let Ok(_) | Err(TryRecvError::Lagged(_)) = events.try_recv() {}
                 tell.send_modify(|beat| *beat += 1);
                 tokio::time::sleep(BETWEEN).await;
             }
         });
+
         Live { beat, made: Arc::default() }
     }
 
@@ -66,12 +68,14 @@ impl Live {
         if let Some((_, sections)) = self.made.lock().get(&key).filter(|(made, _)| *made == beat) {
             return Some(Arc::clone(sections));
         }
+
         let page = page(ask).await?;
         let event = |Section { id, html }: Section| {
             let data = json!({ "id": id, "html": html.into_string() });
             (id, Arc::from(format!("data: {data}\n\n")))
         };
         let sections: Sections = Arc::new(page.sections.into_iter().map(event).collect());
+
         let mut made = self.made.lock();
         if made.len() >= PAGES_MAX {
             made.retain(|_, (made, _)| *made == beat);
@@ -89,12 +93,14 @@ pub fn follow(ask: PageRequest) -> HttpResponse {
         let mut known: BTreeMap<&'static str, Arc<str>> = BTreeMap::new();
         // Make a browser that loses this coordinator try again soon.
         let mut news = "retry: 1000\n".to_owned();
+
         loop {
             let now = *beat.borrow_and_update();
             // The visitor may have signed out, or the token or its key may have been revoked.
             if Visitor::of(&ask.request, &ask.console.api).is_none() {
                 return;
             }
+
             let Some(sections) = live.sections(&ask, now).await else { return };
             for (id, event) in sections.iter() {
                 if known.get(id) != Some(event) {
@@ -102,6 +108,7 @@ pub fn follow(ask: PageRequest) -> HttpResponse {
                     news.push_str(event);
                 }
             }
+
             // Send a heartbeat. A page marks itself as outdated if the heartbeats stop.
             news.push_str("event: now\ndata: -\n\n");
             // Stop if the browser has disconnected or the coordinator shuts down.
@@ -111,6 +118,7 @@ pub fn follow(ask: PageRequest) -> HttpResponse {
             }
         }
     });
+
     let stream = futures::stream::unfold(receiver, |mut receiver| async {
         let next = receiver.recv().await?;
         Some((next, receiver))

@@ -17,12 +17,14 @@ pub async fn page(ask: &PageRequest) -> Page {
     let facts = facts(&ask.console.watch, ask.visitor.caller.account, is_operator).await;
     let problems = &facts.health.problems;
     let coordinators: Vec<_> = facts.coordinators().collect();
+
     let health = html! {
         h1 { "Machines" }
         @if problems.is_empty() { p { (state("done", "All is well.")) } }
         @for problem in problems { p.warning { (sentence(problem)) } }
         p.note { "Version " (facts.software) }
     };
+
     let members = html! {
         h2 { "Coordinators" }
         @if coordinators.is_empty() { p { "This one alone. " code { "lote init" } " makes a cluster of several." } }
@@ -43,6 +45,7 @@ pub async fn page(ask: &PageRequest) -> Page {
             }
         }
     };
+
     let hosts = html! {
         h2 { "Workers" }
         table {
@@ -72,6 +75,7 @@ pub async fn page(ask: &PageRequest) -> Page {
             }
         }
     };
+
     let mut sections = vec![("health", health), ("hosts", hosts), ("members", members)];
     if is_operator && !coordinators.is_empty() {
         sections.push(("tokens", tokens(ask)));
@@ -91,6 +95,7 @@ fn gpus(ask: &PageRequest, host: &Host) -> Option<String> {
             .gpu_type()
             .map(|name| format!(", {name}"))
             .unwrap_or_default();
+
         let used = all.gpus.saturating_sub(free.gpus);
         Some(format!("{used} of {} in use{of_type}{}", all.gpus, shared_mark(host.shares_machine)))
     })
@@ -127,6 +132,7 @@ fn remove(ask: &PageRequest, name: &str, peer: &str) -> Markup {
 fn tokens(ask: &PageRequest) -> Markup {
     let mut tokens = ask.console.api.engine.read(tokens_of);
     tokens.retain(|token| token.state == TokenState::Valid);
+
     html! {
         h2 { "Who may join" }
         @if !tokens.is_empty() {

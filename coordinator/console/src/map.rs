@@ -54,12 +54,14 @@ impl DrawingCache {
         if let Some(text) = known {
             return text;
         }
+
         let text = Arc::<str>::from(make.await);
         let now = clock::monotonic();
         let mut kept = self.0.lock();
         if kept.len() >= KEPT_MAX {
             kept.clear();
         }
+
         let again_at = now + now.saturating_sub(began) * REST;
         kept.insert(what, Made { text: Arc::clone(&text), again_at });
         text
@@ -101,6 +103,7 @@ impl Walk {
         if self.left == 0 {
             return None;
         }
+
         tokio::task::yield_now().await;
         Some(console.api.engine.read(|cluster| {
             let mut part = Vec::new();
@@ -115,6 +118,7 @@ impl Walk {
                     return part;
                 }
             }
+
             self.left = 0;
             part
         }))
@@ -146,6 +150,7 @@ pub async fn task(ask: PageRequest, path: web::Path<(String, usize)>) -> HttpRes
             number -= part.len();
         }
     }
+
     match found {
         Some(task) => {
             let there = link(&["jobs", &job, task.as_str()]);

@@ -88,6 +88,7 @@ async fn all(
     let mut cells = String::new();
     let mut nodes = Vec::new();
     let mut last = None;
+
     let looking = each(ask, pools, |cluster, node| {
         if last.replace(node.pool).is_some_and(|last| last != node.pool) {
             cells.push('|');
@@ -96,6 +97,7 @@ async fn all(
         nodes.push((rank(node_class(node.state)), node.key));
     });
     looking.await;
+
     nodes.sort_unstable();
     (cells, nodes)
 }
@@ -108,6 +110,7 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Page {
         .map_or(Shade::State, |(shade, ..)| *shade);
     let wanted = address.get("pool");
     let from = address.get("from").parse::<usize>().unwrap_or(0);
+
     let engine = &ask.console.api.engine;
     let pools: Vec<(PoolKey, String)> = engine.read(|cluster| {
         let pools = cluster.pools(ask.visitor.caller.account, None);
@@ -118,6 +121,7 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Page {
     let (cells, nodes) = all(ask, chosen.collect(), shade).await;
     let of = |wanted: &str| nodes.iter().filter(|(found, _)| *found == rank(wanted)).count() as u64;
     let total = nodes.len();
+
     let head = html! {
         div.head {
             h1 { "Nodes" }
@@ -134,6 +138,7 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Page {
         }
         @if total == 0 { p { "No nodes. " code { "lote pool create mine --nodes 4" } " creates a pool." } }
     };
+
     let map = html! {
         @if total > 0 {
             nav.chips aria-label="What the map shows" {
@@ -145,6 +150,7 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Page {
             canvas.map data-cells=(cells) height="60" role="img" aria-label="A square for each node, in the colour of its state; the table below has the same" {}
         }
     };
+
     let shown = nodes.iter().skip(from).take(ROWS);
     let rows = engine.read(|cluster| {
         let row = |node: &NodeRecord| row(cluster, node);
@@ -159,6 +165,7 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Page {
             (pages(address, from, total))
         }
     };
+
     Page::new("Nodes", vec![("nodes", head), ("map", map), ("table", table)])
 }
 
@@ -204,6 +211,7 @@ pub async fn one(ask: &PageRequest, pool: &str, name: &str) -> Option<Page> {
         ask.console.api.engine.read(|cluster| of_node(cluster, &ask.visitor.caller, pool, name))?;
     let names = [("pool", pool), ("node", name)];
     let deed = |what, asks| FormAction { what, names: &names, asks };
+
     let known = facts.state.known().unwrap_or(NodeState::Unknown);
     // While a node waits for its tasks, a stronger request can replace the first.
     let is_in_transition =
@@ -216,6 +224,7 @@ pub async fn one(ask: &PageRequest, pool: &str, name: &str) -> Option<Page> {
     let file = |name: &str| {
         format!("{ROOT}/node-file/{}/{}/{name}", encoded(pool), encoded(facts.node.as_str()))
     };
+
     let head = html! {
         div.head {
             h1 title=(facts.node) { (wording::node(&facts.node)) }
@@ -238,6 +247,7 @@ pub async fn one(ask: &PageRequest, pool: &str, name: &str) -> Option<Page> {
         }
         @for error in &facts.errors { p.warning { (error) } }
     };
+
     let holds = &facts.holds;
     let tasks = html! {
         h2 { "Running tasks" }
@@ -258,6 +268,7 @@ pub async fn one(ask: &PageRequest, pool: &str, name: &str) -> Option<Page> {
             }
         }
     };
+
     let node =
         ask.perform(Operation::NodeGet, &[pool, name], &Value::Null).await.unwrap_or_default();
     let recent = node["recentTasks"].as_array().cloned().unwrap_or_default();
@@ -280,6 +291,7 @@ pub async fn one(ask: &PageRequest, pool: &str, name: &str) -> Option<Page> {
             }
         }
     };
+
     let log = html! {
         div.log {
             div.head {
@@ -293,6 +305,7 @@ pub async fn one(ask: &PageRequest, pool: &str, name: &str) -> Option<Page> {
             pre tabindex="0" aria-label="What the start task wrote" { "…" }
         }
     };
+
     Some(Page::new(
         wording::node(name),
         vec![("head", head), ("tasks", tasks), ("lately", lately), ("log", log)],

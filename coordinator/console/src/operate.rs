@@ -38,9 +38,11 @@ pub async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
     if !ask.is_operator() && what != "storage-copies" {
         return Err(Code::InsufficientAccountPermissions.into());
     }
+
     let stores = ask.part::<Stores>().ok_or(Code::InternalError)?;
     let admin = ask.part::<Admin>().ok_or(Code::InternalError)?;
     let peer = || form.get("peer").to_owned();
+
     match what {
         "host-drain" => {
             propose(ask, keys::CLUSTER, Action::HostMaintain { peer: peer(), begins: true })
@@ -70,6 +72,7 @@ pub async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
                 grants_trust: false,
             };
             let command = if wanted.role == MemberRole::Worker { "worker" } else { "coordinator" };
+
             let made = heard(members::make_token(&admin, wanted).await).await?;
             let MadeToken { token, .. } = serde_json::from_value(made)
                 .map_err(|error| Error::new(Code::InternalError).because(error.to_string()))?;

@@ -16,6 +16,7 @@ use serde_json::Value;
 pub fn page(ask: &PageRequest) -> Page {
     let html = ask.console.api.engine.read(|cluster| {
         let pools: Vec<_> = cluster.pools(ask.visitor.caller.account, None).collect();
+
         html! {
             div.head {
                 h1 { "Pools" }
@@ -64,6 +65,7 @@ pub async fn one(ask: &PageRequest, id: &str) -> Option<Page> {
         .filter(|node| node.state == NodeState::StartTaskFailed)
         .map(|node| node.node.as_str())
         .collect();
+
     let head = html! {
         div.head {
             h1 { (id) }
@@ -79,6 +81,7 @@ pub async fn one(ask: &PageRequest, id: &str) -> Option<Page> {
             }
         }
     };
+
     Some(Page::new(
         id,
         vec![("head", head), ("size", size(ask, id, &facts, &pool)), ("nodes", listed(id, nodes))],
@@ -90,6 +93,7 @@ fn size(ask: &PageRequest, id: &str, facts: &PoolDetails, pool: &Value) -> Marku
     let formula = text(&pool["autoScaleFormula"]);
     let follows_machines = pool["vmSize"] == WHOLE_MACHINE;
     let run = facts.scaled_by_formula.clone().unwrap_or_default();
+
     html! {
         h2 { "Size" }
         @if follows_machines {

@@ -100,6 +100,7 @@ pub async fn open(
             {
                 headers.insert(HeaderName::from_static("ocp-range"), range);
             }
+
             let with = (Query::default(), &headers);
             match ask
                 .perform_with(Operation::TaskFileGet, &[job, task, path], &Value::Null, with)
@@ -123,6 +124,7 @@ pub async fn open(
                 cluster.blobs().blob(account, container, path).ok().map(|blob| blob.content)
             };
             let content = ask.console.api.engine.read(find).ok_or(Code::FileNotFound)?;
+
             let length = most.map_or(content.length, |most| most.min(content.length));
             let chunks = ask.console.blobs.storage.chunks.clone();
             Ok((length, read::stream(chunks, content, 0..length).map_err(io::Error::other).boxed()))
@@ -199,6 +201,7 @@ impl<'a> Finder<'a> {
             }
             listed => listed,
         };
+
         match listed {
             Ok((files, _)) if files.is_empty() => Ok(TaskResults::default()),
             Ok((files, has_more)) => {
@@ -208,6 +211,7 @@ impl<'a> Finder<'a> {
                     let name = file.name.strip_prefix(WORKING).unwrap_or(&file.name);
                     given.get(name) == Some(&file.length)
                 };
+
                 let place =
                     ResultLocation::Task { job: self.job.to_owned(), task: task.to_owned() };
                 let made = |file: Listed| Made {
@@ -234,6 +238,7 @@ impl<'a> Finder<'a> {
         if let Some(known) = self.given.lock().get(&key) {
             return Arc::clone(known);
         }
+
         let mut given = BTreeMap::new();
         for file in files.as_array().into_iter().flatten() {
             let text = |name: &str| file[name].as_str().unwrap_or_default();
@@ -243,12 +248,14 @@ impl<'a> Finder<'a> {
                 "" => own_container(self.ask, url),
                 name => Some(name.to_owned()),
             };
+
             let folder = if to.is_empty() { String::new() } else { format!("{to}/") };
             let blobs =
                 container.map(|container| stored(self.ask, &container, text("blobPrefix"), None));
             for (name, length) in blobs.into_iter().flatten() {
                 given.insert(format!("{folder}{name}"), length);
             }
+
             let blob = self.ask.console.watch.inputs.named(text("httpUrl"));
             let length = blob.and_then(|(account, container, name)| {
                 let own = (account == self.ask.visitor.caller.account).then_some(container)?;
@@ -256,6 +263,7 @@ impl<'a> Finder<'a> {
             });
             given.extend(length.map(|(_, length)| (to.to_owned(), length)));
         }
+
         let given = Arc::new(given);
         self.given.lock().insert(key, Arc::clone(&given));
         given
@@ -267,6 +275,7 @@ impl<'a> Finder<'a> {
         if outputs.is_empty() {
             return Ok(found);
         }
+
         let others = match self.some.iter().find(|other| other.as_str() != task) {
             Some(other) => destinations(self.ask, &self.spec(other.as_str()).await?["outputFiles"]),
             None => BTreeSet::new(),
@@ -276,6 +285,7 @@ impl<'a> Finder<'a> {
                 found.shared.insert((output.container, output.path));
                 continue;
             }
+
             let files = stored(self.ask, &output.container, &output.path, Some(ran)).into_iter();
             let files = files.filter(|(name, _)| output.is_folder || *name == output.path);
             found.files.extend(files.map(|(path, length)| {
@@ -283,6 +293,7 @@ impl<'a> Finder<'a> {
                 Made::new(place, path, length)
             }));
         }
+
         Ok(found)
     }
 }
@@ -333,6 +344,7 @@ pub fn stored(
     if !ask.has_container(Right::Read, container) {
         return Vec::new();
     }
+
     let is_then = |at: Timestamp| written.is_none_or(|span| span.from <= at && at <= span.until);
     ask.console.api.engine.read(|cluster| {
         let account = ask.visitor.caller.account;

@@ -51,6 +51,7 @@ impl Retryable {
                 return if is_visitor && is_open { Retryable::Failed } else { Retryable::None };
             }
         }
+
         Retryable::All
     }
 }

@@ -95,12 +95,14 @@ pub async fn one(ask: &PageRequest, id: &str) -> Option<Page> {
     let mut ask = ask.clone();
     ask.visitor.may_act = may_change(&ask, &schedule);
     let ask = &ask;
+
     let names = [("schedule", id)];
     let deed = |what, asks| FormAction { what, names: &names, asks };
     let times = &schedule["schedule"];
     let info = &schedule["executionInfo"];
     let command = text(&schedule["jobSpecification"]["jobManagerTask"]["commandLine"]);
     let is_over = !["active", "disabled"].contains(&text(&schedule["state"]));
+
     let head = html! {
         div.head {
             h1 { (id) }
@@ -120,6 +122,7 @@ pub async fn one(ask: &PageRequest, id: &str) -> Option<Page> {
         }
         @if !command.is_empty() { h2 { "Each job runs" } pre tabindex="0" { (SpecRedaction::of(ask).text(command)) } }
     };
+
     Some(Page::new(id, vec![("head", head), ("jobs", made(ask, id).await)]))
 }
 
@@ -140,6 +143,7 @@ async fn made(ask: &PageRequest, id: &str) -> Markup {
             } })
         })
     };
+
     html! {
         h2 { "Latest jobs" }
         table {
@@ -164,6 +168,7 @@ pub async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
         }
         _ => return Err(Code::InvalidRequestBody.into()),
     };
+
     ask.perform(operation, &[schedule], &json!({})).await?;
     Said::here(text)
 }

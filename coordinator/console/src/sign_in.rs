@@ -63,6 +63,7 @@ pub(super) async fn make_link(
         Ok(rights) => rights,
         Err(error) => return refuse(&error),
     };
+
     match link(&console.api, caller.account, rights, MINUTE_MS).await {
         Ok(path) => HttpResponse::Ok()
             .json(ConsoleLink { link: format!("{}{path}", batch::base(&request)) }),
@@ -76,10 +77,12 @@ async fn open(api: &BatchApi, code: &str) -> Option<String> {
     // Another coordinator may have created the link a moment ago.
     api.engine.linearize().await.ok()?;
     let link = api.engine.read(|cluster| Bearer::at(Door::Link, code, cluster, now))?;
+
     // If two requests open the same link, only one of them succeeds in revoking it.
     if !revoke(api, link.account, Door::Link.name(link.number)).await {
         return None;
     }
+
     let lasts_ms = if link.rights == Rights::Read { LOOKING_MS } else { SIGNED_IN_MS };
     issue(api, link.account, Door::Console, link.rights, lasts_ms).await.ok()
 }
@@ -99,6 +102,7 @@ impl Visitor {
         let now = (api.clock)();
         let Bearer { account, name, number, rights, person, agent, .. } =
             api.engine.read(|cluster| Bearer::at(Door::Console, cookie.value(), cluster, now))?;
+
         // Only key holders and persons can create links, so a session with all rights comes from a
         // key holder.
         let holds_key = rights == Rights::All;
@@ -114,6 +118,7 @@ pub(super) async fn visitor(request: &HttpRequest, api: &BatchApi) -> Option<Vis
     if known.is_some() || request.cookie(&cookie_name(request)).is_none() {
         return known;
     }
+
     api.engine.linearize().await.ok()?;
     Visitor::of(request, api)
 }
@@ -146,6 +151,7 @@ pub(super) fn way_back(request: &HttpRequest) -> Option<Cookie<'static>> {
     let is_page = request.match_pattern().as_deref() == Some(PAGES)
         && accepts.is_some_and(|accepts| accepts.starts_with("text/html"));
     let here = request.uri().path_and_query().filter(|_| is_page)?;
+
     let cookie =
         Cookie::build(back_name(request), encoded(here.as_str())).path(ROOT).http_only(true);
     // With `Lax`, the browser also sends the cookie when it follows an external link, such as one
@@ -176,12 +182,15 @@ pub(super) async fn enter(
     let Some(token) = open(&console.api, &opened.code).await else {
         return layout::strangers_page(None);
     };
+
     let mut cookie = cookie(&request, token);
     cookie.set_max_age(time::Duration::days(LOOKING_DAYS as i64));
+
     let back = request.cookie(&back_name(&request)).map(|back| percent_decode(back.value(), false));
     // Forward only to console pages, whatever the cookie contains.
     let back = back
         .filter(|back| back.strip_prefix(ROOT).is_some_and(|rest| rest.starts_with(['/', '?'])));
+
     let mut gone = Cookie::build(back_name(&request), "").path(ROOT).finish();
     gone.make_removal();
     guarded(HttpResponse::Ok())
@@ -196,6 +205,7 @@ pub(super) async fn leave(request: HttpRequest, console: web::Data<Console>) -> 
     if let Some(Visitor { caller, number, .. }) = Visitor::of(&request, &console.api) {
         revoke(&console.api, caller.account, Door::Console.name(number)).await;
     }
+
     let mut gone = cookie(&request, String::new());
     gone.make_removal();
     guarded(HttpResponse::SeeOther()).cookie(gone).insert_header((header::LOCATION, ROOT)).finish()

@@ -45,6 +45,7 @@ impl SpecRedaction {
             self.url(url, &mut shown);
             rest = after;
         }
+
         if shown.is_empty() { Cow::Borrowed(text) } else { Cow::Owned(shown + rest) }
     }
 
@@ -56,6 +57,7 @@ impl SpecRedaction {
             host
         });
         shown.push_str(host);
+
         match (self.notifies, self.looks_only) {
             (true, _) if path.len() > 1 => shown.push_str("/…"),
             (_, true) => shown.push_str(path.split('?').next().unwrap_or_default()),

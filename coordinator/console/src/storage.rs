@@ -54,6 +54,7 @@ fn containers(ask: &PageRequest, address: &Address) -> Markup {
     let may_read = |one: &Container| {
         person.is_none_or(|person| container_rights::allows(one, Right::Read, person))
     };
+
     let table = ask.console.api.engine.read(|cluster| {
         let page = cluster.blobs().list_containers(ask.visitor.caller.account, "", address.get("after"), ROWS);
         html! {
@@ -70,6 +71,7 @@ fn containers(ask: &PageRequest, address: &Address) -> Markup {
             (next(address, page.next.as_ref()))
         }
     });
+
     html! {
         h1 { "Storage" }
         (table)
@@ -100,6 +102,7 @@ fn blobs(ask: &PageRequest, address: &Address, container: &str) -> Markup {
             }
         })
     });
+
     html! {
         h1 { a href=(link(&["storage"])) { "Storage" } " › " a href=(address.with(&[("below", ""), ("after", "")])) { (container) } }
         @if !below.is_empty() { p.note { "Below " (below) } }
@@ -161,6 +164,7 @@ fn rows(
         let shown = name.strip_prefix(below).unwrap_or(name);
         html! { @if ask.visitor.may_act { " " a.danger href=(url) aria-label=(format!("Delete {shown} …")) { "Delete …" } } }
     };
+
     html! {
         table {
             thead { tr { th { "Blob" } th.number { "Size" } th { "Changed" } th {} } }
@@ -194,10 +198,12 @@ fn kept(ask: &PageRequest, facts: &StorageStatus) -> Markup {
     .filter(|(count, _)| *count > 0)
     .map(|(count, what)| format!("{} {what}", counted(count, "piece")))
     .collect();
+
     let checked = |one: &CoordinatorStorage| {
         Timestamp::parse(one.storage.as_ref()?.verification.finished.as_ref()?)
     };
     let deed = |what| FormAction { what, names: &[], asks: None };
+
     html! {
         h2 { "Copies" }
         p {

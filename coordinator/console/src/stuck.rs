@@ -38,6 +38,7 @@ async fn running(ask: &PageRequest) -> Vec<(Timestamp, TaskKey)> {
         let jobs = cluster.newest_jobs(ask.visitor.caller.account, false, None);
         jobs.filter(|job| job.counts.running > 0).map(|job| job.key).collect()
     });
+
     let mut running = Vec::new();
     let mut jobs = jobs.into_iter().peekable();
     let mut seen = TaskKey::default();
@@ -52,12 +53,14 @@ async fn running(ask: &PageRequest) -> Vec<(Timestamp, TaskKey)> {
                     return ControlFlow::Continue(());
                 }
             }
+
             seen = TaskKey::default();
             jobs.next();
         }
         ControlFlow::Break(())
     });
     looking.await;
+
     running.sort_unstable();
     running
 }
@@ -66,6 +69,7 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Page {
     let asked = address.get("for").parse().ok();
     let limit =
         LIMITS.into_iter().find(|(minutes, _)| Some(*minutes) == asked).unwrap_or(LIMITS[0]);
+
     let now = (ask.console.api.clock)();
     let engine = &ask.console.api.engine;
     let running = running(ask).await;
@@ -88,6 +92,7 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Page {
         };
         running.into_iter().take(ASKED).filter_map(one).collect()
     });
+
     let files = &ask.console.api.files;
     let last = running.iter().map(|task| async move {
         let log = |name: &str| format!("{}/{name}", task.directory);
@@ -99,10 +104,12 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Page {
     });
     let last = join_all(last).await;
     let answered = last.iter().flatten().count();
+
     let mut stuck: Vec<(u64, &Running)> =
         last.into_iter().zip(&running).filter_map(|(ms, task)| Some((ms?, task))).collect();
     stuck.retain(|(ms, _)| *ms >= limit.0 * MINUTE_MS);
     stuck.sort_by_key(|(ms, _)| Reverse(*ms));
+
     let html = html! {
         div.head {
             h1 { "Stuck tasks" }
@@ -138,5 +145,6 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Page {
             }
         }
     };
+
     Page::new("Stuck tasks", vec![("stuck", html)])
 }

@@ -32,10 +32,12 @@ impl Input {
             let mut prefixes = arguments.iter().filter_map(|argument| argument.strip_suffix(value));
             prefixes.any(|prefix| prefix.is_empty() || prefix.ends_with(['=', '/']))
         };
+
         // Treat the name as parameters only if all its words occur in the command. Otherwise it is
         // a free-form title.
         let is_sweep = words.len() <= WORDS_MAX
             && words.iter().all(|word| arguments.iter().any(|argument| argument.contains(word)));
+
         let mut parameters = Vec::new();
         let mut rest = if is_sweep { &words[..] } else { &[] };
         while !rest.is_empty() {
@@ -49,6 +51,7 @@ impl Input {
             });
             rest = &rest[length..];
         }
+
         Input { text: text.to_owned(), parameters }
     }
 
@@ -65,6 +68,7 @@ impl Input {
 fn options(arguments: &[String], value: &str) -> Vec<String> {
     let words: Vec<&str> =
         arguments.iter().flat_map(|argument| argument.split([' ', ';', '\n'])).collect();
+
     let apart = words
         .windows(2)
         .filter(|pair| pair[1] == value)
@@ -74,6 +78,7 @@ fn options(arguments: &[String], value: &str) -> Vec<String> {
         (1..=OPTION_BYTES_MAX).contains(&name.len())
             && name.chars().all(|c| c.is_alphanumeric() || "-_.".contains(c))
     };
+
     apart
         .chain(joined)
         .map(|name| name.trim_start_matches('-'))
@@ -91,6 +96,7 @@ pub fn columns(inputs: &[&Input]) -> Vec<(usize, String)> {
     if count < 2 || inputs.iter().any(|input| input.parameters.len() != count) {
         return vec![(0, "Input".to_owned())];
     }
+
     let column = |index: usize| {
         let is_common = |option: &&String| {
             inputs.iter().all(|input| input.parameters[index].options.contains(option))

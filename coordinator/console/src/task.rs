@@ -52,6 +52,7 @@ pub async fn page(ask: &PageRequest, address: &Address, job: &str, task: &str) -
             vec![("closed", html! { h1 { (task) } p.note { (why.detail) } })],
         ));
     }
+
     let account = ask.visitor.caller.account;
     let facts = whole_task(&ask.console.watch, &ask.visitor.caller, job, task).await.ok()??;
     let spec = ask.perform(Operation::TaskGet, &[job, task], &Value::Null).await.ok()?;
@@ -63,12 +64,14 @@ pub async fn page(ask: &PageRequest, address: &Address, job: &str, task: &str) -
         Some((job.key, kind, kind.word(is_over(job))))
     })?;
     let veil = SpecRedaction::of_job(ask, key);
+
     let named = |file: &&Listed| file.name == address.get("file");
     let chosen = files.as_ref().ok().and_then(|(files, _)| files.iter().find(named));
     let chosen = chosen.map(|file| {
         let place = ResultLocation::Task { job: job.to_owned(), task: task.to_owned() };
         Made::new(place, file.name.clone(), file.length)
     });
+
     let name = inputs::name_by_id(ask, job, task);
     let output_to = serde_json::from_value(spec[OutputTo::MEMBER].clone()).ok();
     let mut sections = vec![
@@ -79,6 +82,7 @@ pub async fn page(ask: &PageRequest, address: &Address, job: &str, task: &str) -
         ("files", listed(address, (job, task), &files)),
         ("made", made(veil, &spec)),
     ];
+
     // A task that is not running writes nothing, so live updates do not read its file again.
     if is_running || !ask.follows() {
         let shown = match &chosen {
@@ -88,6 +92,7 @@ pub async fn page(ask: &PageRequest, address: &Address, job: &str, task: &str) -
         };
         sections.insert(5, ("file", shown));
     }
+
     Some(Page::new(format!("{name} of {job}"), sections))
 }
 
@@ -99,6 +104,7 @@ fn head(
 ) -> Markup {
     let names = [("job", job), ("task", task)];
     let deed = |what, asks| FormAction { what, names: &names, asks };
+
     let is_over = facts.state == TaskState::Completed;
     let failure = facts.failure.as_deref().unwrap_or_default();
     let exit_code = facts
@@ -112,6 +118,7 @@ fn head(
         facts.job_state.known(),
         Some(JobState::Terminating | JobState::Completed | JobState::Deleting)
     );
+
     html! {
         div.head {
             h1 { a href=(link(&["jobs", job])) { (job) } " › " (inputs::name_by_id(ask, job, task)) }
@@ -158,6 +165,7 @@ fn attempts(attempts: &[AttemptDetails]) -> Markup {
     let moment = |at: &Option<String>| {
         at.as_deref().and_then(lote_types::model::Timestamp::parse).map(words::moment)
     };
+
     html! {
         h2 { "Attempts" }
         @if attempts.is_empty() { p { "None yet." } }

@@ -59,6 +59,7 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Option<Page> {
         })?),
     }
     .unzip();
+
     let forecast = engine.read(|cluster| outlook.forecast(cluster));
     let mut machines = engine.read(|cluster| machines(cluster, account, pool.as_ref()));
     let reserved: BTreeSet<&HostKey> =
@@ -83,6 +84,7 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Option<Page> {
             break;
         }
     }
+
     let to = from + rows.len();
     let scale = Scale::new(outlook.now, address.get("ahead"), &rows);
     let all = machines.iter().fold(Resources::default(), |all, machine| all.plus(&machine.has));
@@ -101,11 +103,13 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Option<Page> {
             }
         }
     };
+
     let lanes = html! {
         @if rows.is_empty() { p { "No machines." } } @else { (draw::rows(&rows, scale)) }
         @if rows.len() < machines.len() { p.note { "Machines " (count(from as u64 + 1)) " to " (count(to as u64)) "." } }
         (more(address, (to < machines.len()).then(|| to.to_string())))
     };
+
     Some(Page::new(
         "Timeline",
         vec![("timeline", head), ("lanes", lanes), ("waiting", outlook.table(job).await)],
@@ -139,6 +143,7 @@ impl Reader<'_> {
             if matches!(task.place, TaskPlace::Assigned { .. }) {
                 continue;
             }
+
             let from = task.running_since().unwrap_or(now);
             let (until, is_estimate) = if task.is_leaving_node() {
                 (now, false)
@@ -148,10 +153,12 @@ impl Reader<'_> {
             let amounts = [work.amount.millicores, work.amount.gpus * 1_000];
             by_job.entry(task.job).or_default().push(Bar { from, until, is_estimate, amounts });
         }
+
         let states =
             machine.hosts.iter().filter_map(|host| Some(host_state(cluster, cluster.host(*host)?)));
         let states: Vec<MemberState> = states.collect();
         let mut drains = machine.hosts.iter().filter_map(|host| cluster.planned_drain(*host));
+
         Row {
             name: machine.name.clone(),
             has: thousandths(&machine.has),
@@ -175,6 +182,7 @@ impl Reader<'_> {
             .zip(&reservation.claims)
             .find(|(host, _)| machine.hosts.contains(host))?;
         let task = self.cluster.task(reservation.task)?;
+
         let bar = reservation.start.map(|from| {
             let (until, is_estimate) = Forecast::end_of(self.cluster, task, from, self.now);
             Bar {

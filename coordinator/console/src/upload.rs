@@ -40,6 +40,7 @@ pub async fn take(
     if !ask.visitor.may_act || !is_from_here(&ask.request) {
         return HttpResponse::Forbidden().finish();
     }
+
     let header = |name| ask.request.headers().get(name).and_then(|value| value.to_str().ok());
     let length = header(header::CONTENT_LENGTH).and_then(|length| length.parse().ok());
     let kind = header(header::CONTENT_TYPE).map(str::to_owned);
@@ -47,6 +48,7 @@ pub async fn take(
     if !ask.has_container(Right::Change, &container) {
         return HttpResponse::Forbidden().finish();
     }
+
     let to = (ask.visitor.caller.account, container.as_str(), name.as_str());
     let blobs = &ask.console.blobs;
     let stored = match (piece.part, piece.parts) {
@@ -57,6 +59,7 @@ pub async fn take(
         }
         (None, None) => blobs.put_file(to, (body, length), kind).await,
     };
+
     match stored {
         Ok(()) => guarded(HttpResponse::Ok()).json(json!({ "said": format!("{name} is stored.") })),
         Err(why) => guarded(HttpResponse::Conflict())

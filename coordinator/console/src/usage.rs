@@ -37,6 +37,7 @@ async fn slots(ask: &PageRequest, account: AccountId) -> (u64, u64) {
     let engine = &ask.console.api.engine;
     let pools: Vec<_> =
         engine.read(|cluster| cluster.pools(account, None).map(|pool| pool.key).collect());
+
     let mut busy = 0;
     let mut all = 0;
     let looking = nodes::each(ask, pools, |cluster, node| {
@@ -51,6 +52,7 @@ async fn slots(ask: &PageRequest, account: AccountId) -> (u64, u64) {
         }
     });
     looking.await;
+
     (busy, all)
 }
 
@@ -60,12 +62,14 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Page {
     let span =
         Span::ALL.iter().find(|(_, name, _)| *name == wanted).map_or(Span::Day, |(span, ..)| *span);
     let of = if address.get("of") == "gpus" { Of::Gpus } else { Of::Cores };
+
     let account = ask.visitor.caller.account;
     let (busy, all) = slots(ask, account).await;
     let chart = match span {
         Span::Hour | Span::Day => Ok(past::latest(ask, account, span, now)),
         Span::Week | Span::Month => past::days(ask, account, span, now).await,
     };
+
     let head = html! {
         div.head {
             h1 { "Usage" }
@@ -74,6 +78,7 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Page {
             }
         }
     };
+
     let over_time = html! {
         nav.chips aria-label="How far back" {
             @for (one, name, text) in Span::ALL {
@@ -89,6 +94,7 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Page {
             Err(why) => p.warning { "Past usage cannot be read: " (why) },
         }
     };
+
     let waiting = Outlook::new(ask, now).table(None).await;
     Page::new("Usage", vec![("usage", head), ("over-time", over_time), ("waiting", waiting)])
 }

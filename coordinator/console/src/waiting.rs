@@ -63,6 +63,7 @@ impl<'a> Outlook<'a> {
         if reason.as_ref().is_some_and(|reason| reason.needs_a_change()) {
             return html! { "not before the job or the cluster changes" };
         }
+
         let reservation =
             reason.filter(Forecast::explains).and_then(|_| self.forecast(cluster).reservation(run));
         html! {
@@ -86,6 +87,7 @@ impl<'a> Outlook<'a> {
             let why = || (run.counts.running > 0).then(|| self.why(cluster, run)).flatten();
             waits(cluster, run).then(|| (run.key, run.id.clone(), why()))
         });
+
         let Some((run, id, why)) = run else { return html! {} };
         let positions = turn::of_jobs(engine, self.ask.visitor.caller.account, &[run]).await;
         html! {
@@ -111,8 +113,10 @@ impl<'a> Outlook<'a> {
             };
             jobs.extend(find(engine, caller.account, from, is_own, SHOWN, LOOKED_AT).await.0);
         }
+
         let forecast = engine.read(|cluster| self.forecast(cluster));
         jobs.extend(forecast.reservations().iter().map(|reservation| reservation.job));
+
         let mut jobs = Vec::from_iter(jobs);
         let positions = turn::of_jobs(engine, caller.account, &jobs).await;
         jobs.sort_by_key(|job| {
@@ -121,6 +125,7 @@ impl<'a> Outlook<'a> {
                 positions.get(job).map_or(u64::MAX, |position| position.place),
             )
         });
+
         // Explaining why a job waits may scan all nodes of its pool, so lock the state separately
         // for each job.
         let row = |key: &JobKey| {
@@ -132,6 +137,7 @@ impl<'a> Outlook<'a> {
             })
         };
         let rows: Vec<Markup> = jobs.iter().filter_map(row).collect();
+
         html! {
             h2 { "Waiting jobs" }
             @if rows.is_empty() { p { "Nothing waits." } }

@@ -151,6 +151,7 @@ impl Kind {
         let is_ended = task.failure.as_deref().is_some_and(|failure| {
             failure.code == "TaskEnded" && *failure == FailureInfo::ended_by_user()
         });
+
         match (task.place, task.state()) {
             (TaskPlace::Completed { result: TaskResult::Failure }, _) if is_ended => {
                 Kind::Cancelled

@@ -115,15 +115,18 @@ async fn handle(
     let mut payload = payload.into_inner();
     let base = base(&request);
     let mut operation = "none";
+
     let result = answer(&request, &mut payload, &api, &base, &mut operation).await;
     if result.is_err() {
         drain(&mut payload).await;
     }
+
     let stamp = response::Stamp { base: &base, request: &request, now: (api.clock)() };
     let response = match result {
         Ok(answer) => stamp.answer(answer),
         Err(error) => stamp.refuse(&error),
     };
+
     api.metrics.answered(
         operation,
         response.status().as_u16(),
@@ -142,11 +145,13 @@ async fn answer(
     let now = (api.clock)();
     let raw_path = request.uri().path();
     let caller = caller(request, api).await?;
+
     let query = Query::parse(request.uri().query().unwrap_or(""));
     let version = query.version()?;
     let wait = Duration::from_secs(query.time_out(ANSWER_WAIT_S)?);
     let (route, parameters, prefix) = route(request.method().as_str(), raw_path, &caller.name)?;
     *operation = route.name;
+
     match caller.rights {
         Rights::All | Rights::Person(_) => {}
         Rights::Read if matches!(request.method().as_str(), "GET" | "HEAD") => {}
@@ -156,6 +161,7 @@ async fn answer(
         }
         Rights::Job(job) => check_own_job(api, caller.account, job, route.operation, &parameters)?,
     }
+
     let busy = || Error::new(Code::ServerBusy).because("The request was not done in time.");
     let body = older::read(version, read_body(request, payload).await?);
     let call = Call {
@@ -172,6 +178,7 @@ async fn answer(
         body,
         now,
     };
+
     let run = audit::on_behalf(caller.agent, routes::run(route.operation, call, route.success));
     let answer = tokio::time::timeout(wait, run).await.map_err(|_| busy())??;
     Ok(older::write(version, answer))
@@ -241,6 +248,7 @@ pub async fn perform(
         body: Bytes::from(body.to_string()),
         now: (api.clock)(),
     };
+
     let run = audit::on_behalf(caller.agent.clone(), routes::run(operation, call, 200));
     tokio::time::timeout(Duration::from_secs(ANSWER_WAIT_S), run)
         .await
@@ -262,6 +270,7 @@ fn check_own_job(
     let is_own = named.is_some_and(|id| {
         api.engine.read(|cluster| cluster.job_by_id(account, &id).is_some_and(|job| job.key == own))
     });
+
     let detail = "The token of a task is good for operations on the task's own job only.";
     if is_own {
         Ok(())
@@ -289,6 +298,7 @@ fn authenticate(request: &HttpRequest, api: &BatchApi, now: Timestamp) -> Result
             Error::new(Code::AuthenticationFailed).with("AuthenticationErrorDetail", detail)
         }
     };
+
     if let Some(token) = auth::bearer(&signed)
         && let Some(bearer) = api.engine.read(|cluster| Bearer::check(token, cluster, now))
     {
@@ -296,12 +306,14 @@ fn authenticate(request: &HttpRequest, api: &BatchApi, now: Timestamp) -> Result
         let Bearer { account, name, rights, person, agent, .. } = bearer;
         return Ok(Caller { account, name, rights, person, holds_key, agent });
     }
+
     let claim = auth::claim(&signed).map_err(refused)?;
     let account = api.engine.read(|cluster| lookup::account(cluster, claim.account));
     let Some((account, keys)) = account else {
         let detail = "The account in the Authorization header does not exist";
         return Err(refused(auth::Error::Failed(detail.into())));
     };
+
     auth::verify(&signed, &claim, &keys, now).map_err(refused)?;
     Ok(Caller {
         account,
@@ -326,11 +338,13 @@ fn route<'p>(
         Match::WrongMethod => return Err(wrong_method()),
         Match::Nothing => {}
     }
+
     let nothing = || Error::new(Code::InvalidUri);
     let first = path.trim_start_matches('/').split('/').next().unwrap_or("");
     if !first.eq_ignore_ascii_case(account) {
         return Err(nothing());
     }
+
     let (prefix, rest) = path.split_at_checked(1 + first.len()).ok_or_else(nothing)?;
     match operations::find(method, rest) {
         Match::Found(route, parameters) => Ok((route, parameters, prefix)),
@@ -345,6 +359,7 @@ pub fn base(request: &HttpRequest) -> String {
     let scheme = if is_secure(request) { "https" } else { "http" };
     let text = |name: &str| request.headers().get(name).and_then(|value| value.to_str().ok());
     let host = text("x-forwarded-host").or_else(|| text("host"));
+
     let good = |host: &&str| {
         let allowed = |b: u8| b.is_ascii_alphanumeric() || b".-:[]_".contains(&b);
         !host.is_empty() && host.len() <= 255 && host.bytes().all(allowed)
@@ -367,6 +382,7 @@ async fn whole_body(request: &HttpRequest, payload: &mut dev::Payload) -> Result
     if announced > BODY_MAX as u64 {
         return Err(too_large());
     }
+
     let mut body = BytesMut::new();
     while let Some(part) = payload.next().await {
         let broken = |error: actix_web::error::PayloadError| {
@@ -376,11 +392,13 @@ async fn whole_body(request: &HttpRequest, payload: &mut dev::Payload) -> Result
         if body.len() + part.len() > BODY_MAX {
             return Err(too_large());
         }
+
         if body.is_empty() {
             body.reserve(usize::try_from(announced).unwrap_or(0));
         }
         body.extend_from_slice(&part);
     }
+
     Ok(body.freeze())
 }
 
@@ -395,6 +413,7 @@ pub(crate) async fn drain(payload: &mut dev::Payload) {
             }
         }
     };
+
     // Ignore the timeout: a slow client merely loses its connection.
     let _ = tokio::time::timeout(DRAIN_WAIT, all).await;
 }

@@ -93,8 +93,10 @@ impl BlobApi {
         name: Option<String>,
     ) -> Result<Option<AccessPolicy>, Unavailable> {
         let (Some(container), Some(name)) = (container, name) else { return Ok(None) };
+
         // Catch up with the leader, so that a removed policy is invalid at every coordinator.
         self.storage.backend.linearize().await?;
+
         let find = |blobs: &Blobs| {
             let container = blobs.container(account, container).ok()?;
             if container.owner().is_some_and(|owner| people::policy_of(&owner) == name) {
@@ -169,6 +171,7 @@ impl BlobApi {
         if owner.is_some() {
             reserved::check_new(name, None)?;
         }
+
         let metadata = owners::own(Vec::new(), owner);
         let action = BlobAction::ContainerCreate { name: name.to_owned(), metadata };
         let reply = self
@@ -215,12 +218,14 @@ async fn respond_to(
     if is_structured && operation != Operation::GetBlob {
         body.decode();
     }
+
     // Protect a write's chunks, new or existing, from garbage collection until the write has
     // committed or failed.
     let _hold = (!request.method().is_safe()).then(|| api.storage.chunks.hold());
     if request.method().is_safe() {
         call.check_lease_of_read().await?;
     }
+
     let mut response = match operation {
         Operation::ListContainers => containers::list(&call).await,
         Operation::AccountInfo => containers::account_info(),
@@ -257,6 +262,7 @@ async fn respond_to(
         Operation::UserDelegationKey => delegation::make(&call, body).await,
         Operation::LeaseContainer | Operation::LeaseBlob => lease::change(&call).await,
     }?;
+
     if is_structured {
         respond::set(response.headers_mut(), structured::HEADER, structured::VALUE);
     }

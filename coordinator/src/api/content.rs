@@ -129,6 +129,7 @@ impl Server<'_> {
                 self.commit(&url, manifest, headers, metadata, Some(producer)).await
             }
         };
+
         Ok((response.unwrap_or_else(Response::Error), None))
     }
 
@@ -157,6 +158,7 @@ impl Server<'_> {
         if ids.len() > HAVE_MAX {
             return Err(Error::Invalid(format!("at most {HAVE_MAX} names at a time")));
         }
+
         // Adopt the existing chunks into the group, so that they are not collected before the
         // commit.
         let adopt = move |group: &mut Group| {
@@ -181,6 +183,7 @@ impl Server<'_> {
     async fn resolve(&self, url: &str) -> Result<Response, Error> {
         let target = access::open(self.api, url, Operation::GetBlob, self.caller.address).await?;
         self.linearize().await?;
+
         let found = self.api.storage.backend.read(|blobs| {
             blobs
                 .blob(target.account, &target.container, &target.blob)
@@ -195,6 +198,7 @@ impl Server<'_> {
     async fn list(&self, url: &str, prefix: &str, from: &str, max: u32) -> Result<Response, Error> {
         let target = access::open(self.api, url, Operation::ListBlobs, self.caller.address).await?;
         self.linearize().await?;
+
         let max = max.clamp(1, LIST_MAX) as usize;
         let found = self.api.storage.backend.read(|blobs| {
             let page = blobs.list_blobs(target.account, &target.container, prefix, None, from, max);
@@ -235,6 +239,7 @@ impl Server<'_> {
         let headers = checked_headers(headers)?;
         check_metadata(&metadata)?;
         self.secure(manifest).await?;
+
         let condition = Condition {
             if_none_match: only_if_new.then(|| vec!["*".to_owned()]),
             ..Condition::default()
@@ -248,11 +253,13 @@ impl Server<'_> {
             metadata,
             composed: None,
         };
+
         let producer = match (producer, self.caller.peer) {
             (None, _) => None,
             (Some(producer), Some(peer)) => Some((producer, peer.to_string())),
             (Some(_), None) => return Err(Error::Denied("an output comes from a host".into())),
         };
+
         let reply = self.api.storage.propose(account, action, producer).await;
         match reply.map_err(|error| Error::Busy(error.to_string()))? {
             Ok(Outcome::Blob(version)) => Ok(Response::Committed { etag: version.etag_text() }),
@@ -291,6 +298,7 @@ fn checked_headers(headers: BlobHeaders) -> Result<Headers, Error> {
     {
         return Err(Error::Invalid("a header is too long or has a line break".into()));
     }
+
     Ok(Headers {
         content_type: headers.content_type,
         content_encoding: headers.content_encoding,

@@ -85,6 +85,7 @@ impl Ask<'_> {
         let answer: Answer =
             batch::perform(self.request, self.api, &self.caller, operation, parameters, body, with)
                 .await?;
+
         match answer.body {
             Body::Json(bytes) => serde_json::from_slice(&bytes)
                 .map_err(|error| Error::new(Code::InternalError).because(error.to_string())),
@@ -155,12 +156,14 @@ async fn answer(
         serde_json::from_slice(&body)
             .map_err(|error| Error::new(Code::InvalidRequestBody).because(error.to_string()))?
     };
+
     let path = request.uri().path();
     let given: Vec<String> = path
         .trim_matches('/')
         .split('/')
         .map(|part| crate::auth::percent_decode(part, false))
         .collect();
+
     // Path keywords are compared ignoring case; resource names are passed on as written.
     let lower: Vec<String> = given.iter().map(|part| part.to_ascii_lowercase()).collect();
     let at = lower.iter().position(|part| part == "microsoft.batch");
@@ -170,6 +173,7 @@ async fn answer(
         Some(at) => format!("/{}", given[..=at].join("/")),
         None => path.to_owned(),
     };
+
     let ask = Ask { request, api, caller, scope, body };
     let may = match ask.caller.rights {
         Rights::All => true,
@@ -179,6 +183,7 @@ async fn answer(
     if !may {
         return Err(Code::InsufficientAccountPermissions.into());
     }
+
     let rest: Vec<&str> = rest.iter().map(String::as_str).collect();
     let lower: Vec<&str> = lower.iter().map(String::as_str).collect();
     if let ["batchaccounts", _, ..] = lower[..]
@@ -187,6 +192,7 @@ async fn answer(
         let why = format!("There is no account `{}`, or the token is none of it.", rest[1]);
         return Err(Error::new(Code::ResourceNotFound).because(why));
     }
+
     match (request.method().as_str(), &lower[..]) {
         ("GET", []) => accounts::subscriptions(&ask, &given),
         // Accept the registration as a no-op: clients register providers before they use them.

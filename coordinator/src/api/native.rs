@@ -56,11 +56,13 @@ use serde_json::json;
 pub fn refuse(error: &Error) -> HttpResponse {
     let status = StatusCode::from_u16(error.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut message = error.text().replacen('\n', " ", 1);
+
     // If the message is only the code's generic sentence, append the error's values.
     if message == error.code.sentence() {
         let values = error.values.iter().map(|(name, value)| format!(" {name}: {value}"));
         message.extend(values);
     }
+
     HttpResponse::build(status)
         .json(json!({ "code": error.code.as_str(), "message": { "lang": "en-US", "value": message.trim() } }))
 }

@@ -79,10 +79,12 @@ impl Pages {
         storage::service(config, self.stores.clone());
         links::service(config);
         results::service(config);
+
         if let Some(console) = &self.console {
             console(config);
         }
         management::service(config);
+
         // Register the Azure Batch API last, because it matches every remaining path.
         batch::service(config, self.batch.clone());
     }

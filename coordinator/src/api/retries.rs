@@ -110,6 +110,7 @@ pub async fn retry(
             .ok_or(Code::JobNotFound)?;
         Ok::<_, Error>((caller.who(cluster), job.clone()))
     })?;
+
     let subject = AccessProperties::of(&job.spec);
     let check = |right| access::check(&who, right, Thing::Job(job.id.as_str()), &subject);
     check(Right::Read)?;
@@ -118,11 +119,13 @@ pub async fn retry(
     if !may_change {
         access::check(&who, Right::Add, Thing::Cluster, &AccessProperties::default())?;
     }
+
     let mut request = request.clone();
     if let Some(wanted) = &mut request.snapshot {
         *wanted = folders::accept(api, caller, wanted, person).await?;
     }
     let request = &request;
+
     let retrier =
         Retrier { api, who: &who, request, person, belongs: may_change && request.id.is_none() };
     let mut answer = retrier.run(&job, Wanted::Asked(&request.which)).await?;
@@ -149,6 +152,7 @@ impl Retrier<'_> {
         if parts.len() <= 1 {
             return self.run_part(job, job, wanted).await;
         }
+
         let Retry { part: only, files, dry_run, .. } = self.request;
         parts.retain(|part| only.as_ref().is_none_or(|only| part.id.as_str() == only));
         if parts.len() > 1 && !dry_run && (!self.belongs || files.is_some()) {
@@ -159,6 +163,7 @@ impl Retrier<'_> {
             );
             return Err(Error::new(Code::OperationInvalidForCurrentState).because(why));
         }
+
         let mut all = Retried { job: job.id.to_string(), ..Retried::default() };
         for part in &parts {
             access::check(
@@ -167,6 +172,7 @@ impl Retrier<'_> {
                 Thing::Job(part.id.as_str()),
                 &AccessProperties::of(&part.spec),
             )?;
+
             let one = self.run_part(job, part, wanted).await?;
             all.parts.extend((one.tasks > 0).then(|| part.id.to_string()));
             all.tasks += one.tasks;
@@ -177,6 +183,7 @@ impl Retrier<'_> {
                 all.job = one.job;
             }
         }
+
         Ok(all)
     }
 
@@ -221,6 +228,7 @@ impl Retrier<'_> {
         if self.request.dry_run || choice.tasks.is_empty() {
             return Ok(answer);
         }
+
         let is_caller = |stored: &Person| match (self.person, self.who) {
             (Some(person), _) => person.user == stored.user,
             (None, who) => who.person().is_some_and(|person| person.name == stored.name),
@@ -234,6 +242,7 @@ impl Retrier<'_> {
             self.reactivate(job, &choice).await?;
             return Ok(answer);
         }
+
         self.check_authors(job, &choice)?;
         let copier = Copier::new(self, job, &choice);
         let spec = copier.job(id?, wanted)?;
@@ -254,6 +263,7 @@ impl Retrier<'_> {
         if let Some(id) = &self.request.id {
             return JobId::new(id).map_err(|error| Error::property("id", id, error.to_string()));
         }
+
         self.api.engine.read(|cluster| free_id(cluster, job, RunKind::Retry))
     }
 
@@ -272,11 +282,13 @@ impl Retrier<'_> {
                 ))
             };
         };
+
         let of_others = choice.people.iter().filter(|(stored, _)| stored.user != user);
         let commands: Vec<String> = of_others.map(|(_, commands)| commands.to_string()).collect();
         if commands.is_empty() || self.request.as_me {
             return Ok(());
         }
+
         refuse(format!(
             "Another user submitted these commands, and they would run as you:\n{}\n`lote job \
              retry {1} --as-me` runs them; `lote job tasks {1} --output json` shows them with all \
@@ -295,6 +307,7 @@ impl Retrier<'_> {
                 Action::TaskReactivate { job: id, task, condition: Condition::default() },
             )
         });
+
         let mut replies = replies.buffer_unordered(REACTIVATIONS_AT_ONCE);
         while let Some(reply) = replies.next().await {
             match reply? {
@@ -322,6 +335,7 @@ impl Retrier<'_> {
             spec.id.clone(),
             uuid::Uuid::new_v4().to_string(),
         );
+
         if self.api.engine.version() >= ClusterVersion::V10
             && let Some(tasks) = copier.few(&spec)?
         {
@@ -329,9 +343,11 @@ impl Retrier<'_> {
             let jobs = vec![WholeJob { spec, after: Vec::new(), tasks: FirstTasks::Few(tasks) }];
             return writer.propose(Action::JobsMake { jobs }).await.map(drop);
         }
+
         let job = spec.id.clone();
         let is_partial = self.api.engine.version() >= ClusterVersion::V11;
         writer.propose(Action::JobAdd { spec: Box::new(JobSpec { is_partial, ..spec }) }).await?;
+
         let filled = async {
             let mut failure = None;
             let singles =
@@ -340,6 +356,7 @@ impl Retrier<'_> {
             failure.map_or(Ok(()), Err)?;
             writer.add(std::iter::empty(), std::iter::empty().peekable(), true).await
         };
+
         let filled = filled.await;
         if filled.is_err() {
             // The job is useless without its tasks. Ignore a failed deletion, because the caller
@@ -356,6 +373,7 @@ impl Retrier<'_> {
     async fn revive_followers(&self, job: &JobRecord, answer: &mut Retried) {
         let request = Retry { user: self.request.user, ..Retry::default() };
         let retrier = Retrier { request: &request, ..*self };
+
         let mut next = VecDeque::from([job.first_run()]);
         let mut revived = BTreeSet::new();
         let mut left = BTreeMap::new();
@@ -386,6 +404,7 @@ impl Retrier<'_> {
                             }
                         }),
                     };
+
                 match result {
                     Ok(Retried { tasks: 0, .. }) => {}
                     Ok(Retried { warnings, .. }) => {
@@ -399,6 +418,7 @@ impl Retrier<'_> {
                 }
             }
         }
+
         answer.still_skipped = left.into_iter().map(|(id, why)| (id.to_string(), why)).collect();
     }
 

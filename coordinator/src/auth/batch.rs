@@ -46,12 +46,14 @@ pub fn claim<'a>(request: &Request<'a>) -> Result<Claim<'a>, Error> {
             "The Authorization header is missing; sign the request with SharedKey".into(),
         ));
     };
+
     let text = header
         .to_str()
         .map_err(|_| Error::Malformed("the Authorization header is not plain text"))?;
     let (scheme, rest) = text.split_once(' ').ok_or(Error::Malformed(
         "the Authorization header must read `SharedKey <account>:<signature>`",
     ))?;
+
     if scheme.eq_ignore_ascii_case("bearer") {
         let detail = "The bearer token is none of this cluster, has ended or was revoked; `lote \
                       account token issue` makes one, and programs with DefaultAzureCredential \
@@ -61,6 +63,7 @@ pub fn claim<'a>(request: &Request<'a>) -> Result<Claim<'a>, Error> {
     if !scheme.eq_ignore_ascii_case("sharedkey") {
         return Err(Error::Malformed("the Authorization scheme must be SharedKey"));
     }
+
     let (account, signature) = rest.trim().split_once(':').ok_or(Error::Malformed(
         "the Authorization header must read `SharedKey <account>:<signature>`",
     ))?;
@@ -70,6 +73,7 @@ pub fn claim<'a>(request: &Request<'a>) -> Result<Claim<'a>, Error> {
     let signature = decode_signature(signature).ok_or(Error::Malformed(
         "the signature in the Authorization header is not the base64 text of 32 bytes",
     ))?;
+
     Ok(Claim { account, signature })
 }
 
@@ -95,12 +99,14 @@ pub fn verify(
         }
         other => Error::Failed(other.to_string()),
     })?;
+
     for form in Form::all(request, claim.account) {
         let text = string_to_sign(request, &form);
         if keys.iter().any(|key| verifies(key, &text, &claim.signature)) {
             return Ok(());
         }
     }
+
     let found = string_to_sign(request, &Form::first(request, claim.account));
     let detail = format!(
         "The MAC signature found in the HTTP request is not the same as any computed signature. \
@@ -137,14 +143,17 @@ impl<'a> Form<'a> {
             "0" => &["0", ""],
             other => &[other],
         };
+
         let mut accounts = vec![account.to_owned()];
         let lower = account.to_ascii_lowercase();
         if lower != account {
             accounts.push(lower);
         }
+
         let pairs = query_pairs(request.query);
         let some_upper = pairs.iter().any(|(name, _)| name.bytes().any(|b| b.is_ascii_uppercase()));
         let some_empty = pairs.iter().any(|(_, value)| value.is_empty());
+
         let mut forms = Vec::new();
         for account in &accounts {
             for lower_case_names in [false, true] {
@@ -163,6 +172,7 @@ impl<'a> Form<'a> {
                 }
             }
         }
+
         forms
     }
 }
@@ -199,6 +209,7 @@ fn string_to_sign(request: &Request, form: &Form) -> String {
         }
     }
     text.push('\n');
+
     let mut own: Vec<(&str, &str)> = request
         .headers
         .iter()
@@ -209,6 +220,7 @@ fn string_to_sign(request: &Request, form: &Form) -> String {
     for (name, value) in own {
         text.push_str(&format!("{name}:{value}\n"));
     }
+
     text.push_str(&format!("/{}{}", form.account, request.path));
     let mut pairs = query_pairs(request.query);
     if form.lower_case_names {
@@ -218,12 +230,14 @@ fn string_to_sign(request: &Request, form: &Form) -> String {
     // signed.
     pairs.sort_by(|a, b| a.0.cmp(&b.0));
     pairs.dedup_by(|later, earlier| later.0 == earlier.0);
+
     for (name, value) in pairs {
         if value.is_empty() && !form.keep_empty_values {
             continue;
         }
         text.push_str(&format!("\n{name}:{value}"));
     }
+
     text
 }
 

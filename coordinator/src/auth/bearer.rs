@@ -79,6 +79,7 @@ fn check_claim(
 ) -> Option<(Claim, AccountId, Rights)> {
     let (claim, mac) = Claim::parse(text)?;
     let (account, record) = cluster.account_by_name(&claim.account)?;
+
     let is_signed = record.keys.iter().any(|key| verifies(key, &claim.text(), &mac));
     let goes_on = claim.expires == 0 || now.0 / 1000 < claim.expires;
     let rights = match claim.number {
@@ -151,6 +152,7 @@ impl Bearer {
     pub fn at(door: Door, text: &str, cluster: &Cluster, now: Timestamp) -> Option<Bearer> {
         let (claim, account, rights) = check_claim(text, cluster, now, door)?;
         let Claim { account: name, number, .. } = claim;
+
         let token = cluster.access_token(account, number, now).filter(|_| door == Door::Interfaces);
         let agent = match (rights.person(), token) {
             (Some(person), _) => Agent::Person(person.to_owned()),
@@ -168,6 +170,7 @@ impl Bearer {
         if let Some(bearer) = Bearer::at(Door::Interfaces, text, cluster, now) {
             return Some(bearer);
         }
+
         if let Some((token, account)) = PersonToken::check(text, cluster, now) {
             let person = Some(cluster.as_owner(&token.user.name, token.user.id));
             let rights = Rights::Person(Box::new(token.user));
@@ -183,6 +186,7 @@ impl Bearer {
                 containers: Vec::new(),
             });
         }
+
         let JobToken { account, job, .. } = JobToken::check(text, cluster)?;
         let name = cluster.account(account)?.name.clone();
         let containers = containers_of(cluster, job);
@@ -238,6 +242,7 @@ pub fn exchange(text: &str, cluster: &Cluster, now: Timestamp) -> Option<(String
             }
         },
     };
+
     Some((jwt::wrap(cluster, account, token, &who, now, expires), expires))
 }
 

@@ -180,6 +180,7 @@ pub fn of_bearer(
         let why = "the bearer token is none of this account, has ended or was revoked";
         return Err(Denied::Failed(why.to_owned()));
     };
+
     let grant = |permissions, resource_types| Ok(Access::limited(permissions, resource_types));
     match &bearer.rights {
         Rights::All => Ok(Access::Owner),
@@ -241,6 +242,7 @@ pub fn authorise(
         shared_key::verify(request, keys)?;
         return Ok(Access::Owner);
     }
+
     let query = query_pairs_literal(request.query);
     if query.iter().any(|(name, _)| name == "sig") {
         return sas::verify(request, &query, keys, policy, now).map(Access::Signature);

@@ -54,6 +54,7 @@ pub fn wrap(
     let Some(key) = record.keys.first().filter(|_| cluster.version() >= ClusterVersion::V10) else {
         return token;
     };
+
     let oid = id_of("user", &format!("{cluster_id} {} {who}", record.name));
     let claims = Claims {
         tid: Uuid::try_parse(cluster_id)
@@ -65,6 +66,7 @@ pub fn wrap(
         exp: expires,
         lote: token,
     };
+
     let Ok(claims) = serde_json::to_vec(&claims) else { return claims.lote };
     let said = format!("{HEADER}.{}", URL_SAFE_NO_PAD.encode(claims));
     let mac = URL_SAFE_NO_PAD.encode(sign(key, &said));
@@ -78,10 +80,12 @@ pub fn open(text: &str, cluster: &Cluster, now: Timestamp) -> Option<String> {
     if text.len() > LENGTH_MAX {
         return None;
     }
+
     let (said, mac) = text.rsplit_once('.')?;
     let mac = URL_SAFE_NO_PAD.decode(mac).ok()?.try_into().ok()?;
     let claims = rest.strip_prefix('.')?.split('.').next()?;
     let claims: Claims = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(claims).ok()?).ok()?;
+
     let is_signed = cluster
         .accounts()
         .any(|(_, account)| account.keys.iter().any(|key| verifies(key, said, &mac)));

@@ -46,12 +46,14 @@ impl PersonToken {
         if text.len() > LENGTH_MAX {
             return None;
         }
+
         let (said, mac) = text.rsplit_once('.')?;
         let mac = URL_SAFE_NO_PAD.decode(mac).ok()?.try_into().ok()?;
         let [PREFIX, account, worker, id, name, expires] = said.split('.').collect::<Vec<_>>()[..]
         else {
             return None;
         };
+
         let name = String::from_utf8(URL_SAFE_NO_PAD.decode(name).ok()?).ok()?;
         let user = User { name, id: id.parse().ok()?, by: Some(worker.to_owned()) };
         let token =

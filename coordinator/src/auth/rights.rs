@@ -95,6 +95,7 @@ pub fn refusal(who: &Who, right: Right, thing: Thing, owner: Option<&Owner>) -> 
                 for operators: they have a key of the cluster's first account."
             .to_owned();
     }
+
     let name = thing.name();
     let (whose, owner) = match owner {
         Some(owner) if who.person().is_some_and(|person| person.name == owner.name) => {
@@ -103,6 +104,7 @@ pub fn refusal(who: &Who, right: Right, thing: Thing, owner: Option<&Owner>) -> 
         Some(owner) => (format!("`{owner}`"), format!("`{owner}`")),
         None => ("the account itself".to_owned(), "an operator".to_owned()),
     };
+
     match right {
         Right::Read => {
             format!("{name} belongs to {whose} and is not shared. Ask {owner}: {}", thing.sharing())

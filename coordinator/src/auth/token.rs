@@ -43,12 +43,14 @@ impl JobToken {
         if text.len() > LENGTH_MAX {
             return None;
         }
+
         let (claim, mac) = text.rsplit_once('.')?;
         let mac = URL_SAFE_NO_PAD.decode(mac).ok()?.try_into().ok()?;
         let mut parts = claim.split('.');
         if parts.next() != Some(PREFIX) {
             return None;
         }
+
         let account = AccountId(parts.next()?.parse().ok()?);
         let job = JobKey(parts.next()?.parse().ok()?);
         let task = TaskKey(parts.next()?.parse().ok()?);
@@ -63,6 +65,7 @@ impl JobToken {
         let (token, mac) = JobToken::parse(text)?;
         let account = cluster.account(token.account)?;
         let is_signed = account.keys.iter().any(|key| verifies(key, &token.text(), &mac));
+
         let task = cluster.task(token.attempt.task).filter(|task| task.job == token.job)?;
         let runs = matches!(
             task.place,

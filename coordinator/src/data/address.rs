@@ -61,6 +61,7 @@ pub fn locate(
     if let Some(account) = hints.host.and_then(account_of_host) {
         return within(account.to_owned(), path);
     }
+
     let (first, rest) = path.split_once('/').unwrap_or((path, ""));
     let first = decode(first)?;
     if hints.claimed == Some(first.as_str()) || is_account(&first) {
@@ -93,6 +94,7 @@ pub fn is_container_name(name: &str) -> bool {
     if matches!(name, "$root" | "$logs" | "$web") {
         return true;
     }
+
     let good = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
     (3..=63).contains(&name.len())
         && name.bytes().all(good)

@@ -154,12 +154,14 @@ impl Collector {
             self.jumped_ms = Some(now.monotonic_ms);
         }
         self.last = Some(now);
+
         if let Some(jumped) = self.jumped_ms {
             let since = now.monotonic_ms.saturating_sub(jumped);
             if since < self.grace_ms || oldest_hold_ms.is_some_and(|age| age >= since) {
                 return None;
             }
         }
+
         let least = match pace {
             // Keep chunks younger than the grace period, in case a writer forgot to protect its
             // chunks with a `Hold`.
@@ -184,15 +186,18 @@ impl Collector {
         first[0] = *folders.start();
         let mut last = [0xff; 16];
         last[0] = *folders.end();
+
         // Forget chunks that were scheduled for removal but are no longer on the disk.
         let before: BTreeMap<Key, Condemned> =
             self.condemned.range(first..=last).map(|(key, condemned)| (*key, *condemned)).collect();
         for key in before.keys() {
             self.condemned.remove(key);
         }
+
         if !slice.stands(marked) {
             return Vec::new();
         }
+
         let mut removals = Vec::new();
         for chunk in
             found.iter().filter(|chunk| !chunk.referenced && chunk.written_ms < slice.limit_ms)
@@ -203,6 +208,7 @@ impl Collector {
                 // removal.
                 chunk.written_ms < self.wall_of(slice.began, entry.since_ms)
             });
+
             match entry {
                 Some(entry) if entry.marked_ms.saturating_add(slice.grace_ms) <= now_ms => {
                     let before_ms = self.wall_of(slice.began, entry.since_ms).min(slice.limit_ms);
@@ -218,6 +224,7 @@ impl Collector {
                 None => {}
             }
         }
+
         removals
     }
 

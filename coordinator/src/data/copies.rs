@@ -91,6 +91,7 @@ impl CopiesStatus {
         if (before.keepers, before.are_whole) == (copies.keepers, copies.are_whole) {
             return;
         }
+
         let noted = if copies.are_whole {
             let new = self.note.with_extension("new");
             fs::write(&new, format!("{keepers}\n")).and_then(|()| fs::rename(new, &self.note))
@@ -100,6 +101,7 @@ impl CopiesStatus {
                 _ => Err(error),
             })
         };
+
         if let Err(error) = noted {
             tracing::info!(%error, "could not record whether all files have their copies; the next start checks again");
         }

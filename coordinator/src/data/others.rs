@@ -33,15 +33,18 @@ pub fn keepers(cluster: &Cluster) -> u64 {
     if numbers.is_empty() {
         return 0;
     }
+
     // Hashing member numbers is enough, because a number always identifies the same coordinator and
     // disk.
     numbers.sort_unstable();
     let mut hasher = blake3::Hasher::new();
     numbers.iter().for_each(|number| _ = hasher.update(&number.to_be_bytes()));
+
     let wanted = cluster.accounts().map(|(account, _)| (account, cluster.blobs().copies(account)));
     for (account, copies) in wanted.filter(|(_, copies)| *copies != COPIES_DEFAULT) {
         hasher.update(&account.0.to_be_bytes()).update(&[copies]);
     }
+
     hasher.finalize().as_bytes().first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }
 

@@ -102,6 +102,7 @@ impl DistributionPlan {
                 self.contents.remove(&oldest);
             }
         }
+
         let number = self.next_number;
         self.next_number += 1;
         let fresh = || Content { length, asked_ms: now_ms, holders: BTreeMap::new() };
@@ -110,12 +111,14 @@ impl DistributionPlan {
         if known.holders.len() >= HOSTS_MAX && !known.holders.contains_key(&host) {
             return vec![Source::Coordinator];
         }
+
         let have = have.min(known.length);
         let fresh =
             || Holder { number, have, parent: None, failed: BTreeSet::new(), is_good: true };
         let holder = known.holders.entry(host).or_insert_with(fresh);
         // The new report replaces the old one, because the host may have lost its cache.
         (holder.have, holder.is_good) = (have, true);
+
         self.assign(now_ms, content, host)
     }
 
@@ -144,11 +147,13 @@ impl DistributionPlan {
                 }
                 holder.failed.insert(source);
             }
+
             if let Some(accused) =
                 known.holders.get_mut(&source).filter(|_| why == Trouble::Missing)
             {
                 accused.is_good = false;
             }
+
             if why == Trouble::Lying {
                 self.banned.retain(|_, until_ms| *until_ms > now_ms);
                 if self.banned.len() < HOSTS_MAX {
@@ -156,6 +161,7 @@ impl DistributionPlan {
                 }
             }
         }
+
         self.assign(now_ms, content, host)
     }
 
@@ -202,11 +208,13 @@ impl DistributionPlan {
         let Some(known) = self.contents.get_mut(&content) else { return vec![Source::Coordinator] };
         let Some(own) = known.holders.get_mut(&host) else { return vec![Source::Coordinator] };
         own.parent = None;
+
         let mut children: BTreeMap<Source, u32> = BTreeMap::new();
         for parent in known.holders.values().filter_map(|holder| holder.parent) {
             *children.entry(parent).or_default() += 1;
         }
         let children = |source: Source| children.get(&source).copied().unwrap_or(0);
+
         let is_banned = |peer: PeerId| is_banned(&self.banned, now_ms, peer);
         let Some(own) = known.holders.get(&host) else { return vec![Source::Coordinator] };
         let usable = known.holders.iter().filter(|(peer, holder)| {
@@ -217,6 +225,7 @@ impl DistributionPlan {
         let dependents = known.dependents(host);
         let independent =
             usable.filter(|(peer, holder)| complete(holder) || !dependents.contains(peer));
+
         let mut ranked: Vec<_> = independent
             .map(|(peer, holder)| {
                 let source = Source::Host(*peer);
@@ -224,6 +233,7 @@ impl DistributionPlan {
             })
             .collect();
         ranked.sort_unstable();
+
         let seed = children(Source::Coordinator);
         // Prefer a host as the source, unless that host is busier than the coordinator. A banned
         // host pulls from another host whenever possible, so that it ends up at the end of the
@@ -238,12 +248,14 @@ impl DistributionPlan {
         } else {
             sources.insert(0, Source::Coordinator)
         }
+
         if let Some(own) = known.holders.get_mut(&host) {
             own.parent = sources.first().copied();
         }
         if sources.last() != Some(&Source::Coordinator) {
             sources.push(Source::Coordinator);
         }
+
         sources
     }
 }
@@ -264,6 +276,7 @@ impl Content {
                 if let Some(known) = depends.get(&at) {
                     break *known;
                 }
+
                 // Mark the host in advance, so that the walk ends if it runs into a cycle.
                 depends.insert(at, true);
                 path.push(at);
@@ -274,6 +287,7 @@ impl Content {
             };
             depends.extend(path.into_iter().map(|host| (host, answer)));
         }
+
         depends.into_iter().filter_map(|(host, depends)| depends.then_some(host)).collect()
     }
 }

@@ -205,6 +205,7 @@ impl StorageQuota {
                 blobs.tree_contents_of(*account, person, replaced),
             )
         });
+
         for addition in additions {
             match addition {
                 Addition::Bytes(more) => bytes = bytes.saturating_add(*more),

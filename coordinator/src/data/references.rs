@@ -38,6 +38,7 @@ pub fn for_each(
     loop {
         let page = backend.read(|blobs| blobs.manifests(&place, PAGE));
         let (manifests, next) = page.ok_or(Error::NoState)?;
+
         for Referred { content, account, container, blob, copies } in manifests {
             if stopping() {
                 return Err(Error::Stopping);
@@ -47,6 +48,7 @@ pub fn for_each(
                 unreadable(Error::List { account, container, blob, source })?;
             }
         }
+
         match next {
             Some(next) => place = next,
             None => return Ok(()),

@@ -56,6 +56,7 @@ pub fn judge(
         let is_known = silent == 0 && !leaving.contains(&Holding::Silent);
         return if is_known { Verdict::Lost } else { Verdict::Unknown };
     }
+
     // Make at least one copy if only leaving coordinators are known to hold the chunk, even if an
     // unresponsive coordinator may hold it too.
     let least = usize::from(holding == 0);
@@ -63,6 +64,7 @@ pub fn judge(
     if missing == 0 {
         return Verdict::Enough;
     }
+
     let mut lacking: Vec<usize> =
         (0..peers.len()).filter(|at| said.get(*at) == Some(&Holding::Lacks)).collect();
     lacking.sort_by_key(|at| std::cmp::Reverse((preference(id, peers[*at]), *at)));

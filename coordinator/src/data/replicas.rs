@@ -134,8 +134,10 @@ impl Replicas {
         if missing == 0 || content.length == 0 {
             return Ok(());
         }
+
         let turn = tokio::time::timeout(TURN_WITHIN, self.giving.acquire()).await;
         let Ok(Ok(_turn)) = turn else { return Err(Error::Busy) };
+
         for peer in &others {
             let given = self.give(*peer, store, content).await;
             self.remember(*peer, &given);
@@ -145,10 +147,12 @@ impl Replicas {
                     tracing::warn!(%peer, %error, "could not copy content to another coordinator")
                 }
             }
+
             if missing == 0 {
                 return Ok(());
             }
         }
+
         Err(Error::TooFew { missing, others: others.len() })
     }
 
@@ -184,6 +188,7 @@ impl Replicas {
             };
             let found = asked.await;
             self.remember(peer, &found);
+
             match found {
                 Ok(chunk) => return Some(chunk),
                 Err(error) => tracing::debug!(
@@ -194,6 +199,7 @@ impl Replicas {
                 ),
             }
         }
+
         None
     }
 }

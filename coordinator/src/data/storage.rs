@@ -86,6 +86,7 @@ impl Storage {
                 self.backend.propose_output(account, producer, peer, action).await?
             }
         };
+
         if reply.is_ok() && self.others() != keepers {
             self.secure(account, &contents).await?;
         }

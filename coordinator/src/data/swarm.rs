@@ -131,6 +131,7 @@ impl Swarm {
                     Ok(()) => self.follow(peer, stream, content, &mut is_done).await,
                     error => error,
                 };
+
                 if !is_done {
                     self.with_plan(|plan, _| plan.gave_up(content, peer));
                 }
@@ -138,6 +139,7 @@ impl Swarm {
             }
             Some(request) => {
                 let Ok(_place) = self.pulls.acquire().await else { return Ok(()) };
+
                 // Pass an empty `Arriving`: unlike a host, the coordinator does not forward chunks
                 // that it is still receiving.
                 let gives = || !self.with_plan(|plan, now_ms| plan.is_banned(now_ms, peer));
@@ -186,6 +188,7 @@ impl Swarm {
                             "a host could not download a file from a source; sending it a new list of sources"
                         ),
                     }
+
                     let sources = self
                         .with_plan(|plan, now_ms| plan.failed(now_ms, content, peer, source, why));
                     self.tell(stream, &sources).await?;
@@ -222,6 +225,7 @@ impl Swarm {
             };
             sources.iter().take(SOURCES_MAX).map(source).collect()
         };
+
         data::send(stream, &Response::Sources(sources)).await?;
         Ok(tokio::io::AsyncWriteExt::flush(stream).await?)
     }

@@ -208,6 +208,7 @@ impl Upkeep {
     /// Notifies the others before it returns, at most once a minute.
     pub async fn defer(&self) {
         self.defer_here();
+
         let now = Clock::now().monotonic_ms;
         {
             let mut told = self.inner.told_ms.lock();
@@ -216,6 +217,7 @@ impl Upkeep {
             }
             *told = Some(now);
         }
+
         let others = (self.inner.others)().all();
         let tell = |peer| asking::ask(&self.inner.network, peer, &Request::Defer);
         for (peer, told) in others
@@ -242,6 +244,7 @@ impl Upkeep {
             super::collect::Collector::new(self.inner.settings.grace.as_millis() as u64);
         let mut pause = self.inner.settings.every.min(Duration::from_secs(10));
         let mut rest = Duration::ZERO;
+
         loop {
             let refused = async {
                 tokio::time::sleep(rest).await;
@@ -255,9 +258,11 @@ impl Upkeep {
             if self.is_stopping() {
                 return;
             }
+
             let mut busy = Duration::ZERO;
             let work = collecting::collect(&self, &mut collector, pace, &mut busy);
             self.pass(|status| &mut status.collection, work).await;
+
             // Pause after an urgent pass. Otherwise repeated uploads to a full disk would cause
             // endless passes that free nothing.
             rest = if pace == Pace::Soon { collecting::rest(busy) } else { Duration::ZERO };
@@ -275,17 +280,20 @@ impl Upkeep {
         let mut rested = Duration::ZERO;
         let mut missing = u64::MAX;
         let mut in_vain = 0;
+
         loop {
             let asked =
                 tokio::time::timeout(LOOK_EVERY, self.inner.repair.notified()).await.is_ok();
             if self.is_stopping() {
                 return;
             }
+
             rested += LOOK_EVERY;
             let now = (self.inner.others)();
             if !asked && rested < pause && members.as_ref() == Some(&now) {
                 continue;
             }
+
             members = Some(now.clone());
             rested = Duration::ZERO;
             let farewells = &self.inner.farewells;
@@ -294,8 +302,10 @@ impl Upkeep {
             let own_leaves = now.own_leaves;
             let began = clock::monotonic();
             let mut copying = Duration::ZERO;
+
             let work = repairing::pass(&self, now, &mut silence, &mut copying);
             let ended = self.pass(|status| &mut status.repair, work).await;
+
             let every = self.inner.settings.every;
             let copies = self.inner.known.get();
             let is_done = ended && (copies.are_whole || own_leaves);
@@ -321,6 +331,7 @@ impl Upkeep {
             if self.is_stopping() {
                 return;
             }
+
             let found = self.inner.status.lock().damaged;
             let pass = verifying::pass(&self, std::mem::take(&mut asked));
             self.pass(|status| &mut status.verification, pass).await;
@@ -341,6 +352,7 @@ impl Upkeep {
             let pass = of(&mut status);
             (pass.running, pass.done, pass.started_ms) = (true, 0, Some(clock::wall().0));
         }
+
         let result = work.await;
         let mut status = self.inner.status.lock();
         let pass = of(&mut status);

@@ -56,6 +56,7 @@ pub async fn run(engine: &Engine, hosts: &HostFiles) {
             )
         });
         running.extend(parcels.into_iter().map(|parcel| parcel.send(engine, hosts)));
+
         // Pause at least 50 times as long as the scan took, because thousands of jobs may be
         // waiting for an offline machine.
         let pause = if has_results { LOOK_OFTEN } else { LOOK_SELDOM }
@@ -93,6 +94,7 @@ impl Parcel {
                 results.iter().map(|result| (result.task.clone(), result.content)).collect();
             Action::Deliver { job: job.id.clone(), results: contents }
         };
+
         if results.is_empty() && outdated.is_empty() {
             return None;
         }
@@ -133,12 +135,14 @@ impl Parcel {
             records.into_iter().map(|actions| super::propose(engine, account, actions)),
         )
         .await;
+
         if let Some(why) = failure
             && let Some(holder) = engine.read(|cluster| cluster.failure_holder(cluster.job(job)?))
         {
             // Without this record the delivery is only repeated sooner.
             let _ = super::propose(engine, account, holder.record(&Err(why))).await;
         }
+
         if !has_progress || recorded.is_err() {
             tokio::time::sleep(LOOK_SELDOM).await;
         }
@@ -155,6 +159,7 @@ fn order(
     let sent = cluster.blobs().blob(job.account, &snapshot.container, &snapshot.folder.id).ok();
     // A snapshot counts as taken one millisecond after the cluster's last command.
     let now = clock::wall().max(cluster.clock().plus_ms(1));
+
     DeliveryOrder {
         target: DeliveryTarget {
             job: job.id.clone(),

@@ -20,6 +20,7 @@ const PAGE: usize = 500;
 pub async fn run(engine: &Engine) {
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
+
         let (accounts, now): (Vec<AccountId>, _) = engine
             .read(|cluster| (cluster.accounts().map(|(id, _)| id).collect(), cluster.age_clock()));
         for account in accounts {
@@ -44,6 +45,7 @@ pub(super) async fn in_use(
     let mut trees = BTreeSet::new();
     let mut needed = before;
     let mut seen = None;
+
     let looking = engine.by_turns(|cluster, turn| {
         for (end, job) in cluster.jobs_in(account, JobFilter::All, before, seen) {
             seen = Some((end, job.key));
@@ -57,6 +59,7 @@ pub(super) async fn in_use(
         }
         ControlFlow::Break(())
     });
+
     looking.await;
     (trees, needed)
 }
@@ -72,12 +75,14 @@ async fn sweep(engine: &Engine, account: AccountId, before: Timestamp) -> Result
     if containers.is_empty() {
         return Ok(());
     }
+
     let (trees, needed) = in_use(engine, account, before).await;
     for name in containers {
         let page = |cluster: &Cluster, after: &str| -> Vec<(String, Vec<BlobAction>)> {
             let Ok(container) = cluster.blobs().container(account, &name) else {
                 return Vec::new();
             };
+
             if name.starts_with(CONTAINERS) {
                 let blobs = container.blobs_from(String::new(), &format!("{after}\0")).take(PAGE);
                 let judged = blobs.map(|blob| {
@@ -85,6 +90,7 @@ async fn sweep(engine: &Engine, account: AccountId, before: Timestamp) -> Result
                 });
                 return judged.collect();
             }
+
             let judged = container.blobs_from(String::new(), &format!("{after}\0")).take(PAGE).map(
                 |(id, blob)| {
                     // Delete only blobs named by a hash: under an older release, a user may have
@@ -102,11 +108,13 @@ async fn sweep(engine: &Engine, account: AccountId, before: Timestamp) -> Result
             );
             judged.collect()
         };
+
         let mut after = String::new();
         loop {
             let judged = engine.read(|cluster| page(cluster, &after));
             let Some((last, _)) = judged.last() else { break };
             after.clone_from(last);
+
             futures::future::try_join_all(
                 judged.into_iter().map(|(_, actions)| super::propose(engine, account, actions)),
             )

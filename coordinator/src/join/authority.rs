@@ -148,16 +148,19 @@ impl Authority {
         };
         let ours = KeyPair::from_pem(&self.key).map_err(damaged)?;
         let issuer = Issuer::new(of_authority(now)?, ours);
+
         let key = KeyPair::generate()?;
         let mut names = names.to_vec();
         names.sort();
         names.dedup();
+
         let (from, until) = term(now, days);
         let mut params = parameters((from, until), &names)?;
         params.distinguished_name.push(DnType::CommonName, "Lote coordinator");
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.insert_extended_key_usage(ExtendedKeyUsagePurpose::ServerAuth);
+
         let certificate = params.signed_by(&key, &issuer)?.pem();
         let authority = hex(&self.fingerprint()?);
         Ok(ServerCertificate {
@@ -180,6 +183,7 @@ impl Authority {
         let leaf =
             CertificateDer::from_pem_slice(server.certificate.as_bytes()).map_err(damaged)?;
         let key = PrivateKeyDer::from_pem_slice(server.key.as_bytes()).map_err(damaged)?;
+
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?

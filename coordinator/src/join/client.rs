@@ -62,6 +62,7 @@ pub async fn join(
     };
     request.signature =
         STANDARD.encode(identity.sign(request.statement(&token.authority).as_bytes())?);
+
     let tls = pin::client(token.authority).map_err(|error| Error::Client(error.to_string()))?;
     let http = reqwest::Client::builder()
         .no_proxy()
@@ -70,6 +71,7 @@ pub async fn join(
         .timeout(ANSWER_WITHIN)
         .build()
         .map_err(|error| Error::Client(error.to_string()))?;
+
     let mut tried = Vec::new();
     for address in &token.addresses {
         match ask(&http, address, &request).await {
@@ -94,6 +96,7 @@ async fn ask(http: &reqwest::Client, address: &str, request: &Request) -> Result
         http.post(format!("https://{address}{PATH}")).header("content-type", "application/json");
     let call = call.header(BUILD_HEADER, version::build_text()).body(body);
     let mut response = call.send().await.map_err(|error| Trouble::Here(root_cause(&error)))?;
+
     let status = response.status();
     let mut bytes = Vec::new();
     while let Some(part) =
@@ -104,10 +107,12 @@ async fn ask(http: &reqwest::Client, address: &str, request: &Request) -> Result
         }
         bytes.extend_from_slice(&part);
     }
+
     let unreadable = |error: serde_json::Error| Trouble::Final(Error::Answer(error.to_string()));
     if status.is_success() {
         return serde_json::from_slice(&bytes).map_err(unreadable);
     }
+
     let refused: Refused = serde_json::from_slice(&bytes)
         .map_err(|_| Trouble::Here(format!("it answers {status}")))?;
     if status.is_server_error() {

@@ -36,6 +36,7 @@ pub async fn prepare(
             insist(engine, Action::HostTrust { peer, is_trusted: true }).await??;
         }
     }
+
     let Some(settings) = settings else { return Ok(()) };
     spread_first_pool(engine).await?;
     if !was_opened {

@@ -118,11 +118,13 @@ impl Request {
         if let Some(replaces) = &self.replaces {
             check_name(replaces)?;
         }
+
         if self.machine.len() > NAME_MAX
             || !self.machine.bytes().all(|byte| byte.is_ascii_hexdigit())
         {
             return Err("the machine's hash is not one".to_owned());
         }
+
         if self.addresses.len() > ADDRESSES_MAX {
             return Err(format!("{} addresses; at most {ADDRESSES_MAX}", self.addresses.len()));
         }
@@ -135,6 +137,7 @@ impl Request {
         if self.role == MemberRole::Coordinator && self.addresses.is_empty() {
             return Err("a coordinator must say where it can be reached".to_owned());
         }
+
         let admission = Admission {
             peer: self.peer.clone(),
             role: self.role,

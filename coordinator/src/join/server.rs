@@ -93,9 +93,11 @@ async fn join(
         request.peer_addr().map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |address| address.ip());
     let now_ms = clock::monotonic_ms();
     let asked = read(&body);
+
     // A caller with a valid token is never throttled, however many other attempts fail.
     let is_invited = asked.as_ref().is_ok_and(|asked| is_good(&asked.claim, &doors));
     let wait_ms = if is_invited { None } else { throttle.lock().wait_ms(caller, now_ms) };
+
     let outcome = match wait_ms {
         Some(wait_ms) => {
             let message =
@@ -110,6 +112,7 @@ async fn join(
             }
         }
     };
+
     match outcome {
         Ok(answer) => HttpResponse::Ok().json(answer),
         Err(JoinRefusal(status, code, message)) => {
@@ -170,6 +173,7 @@ async fn answer(
         let judged = judge_build(build, doors.engine.version());
         judged.map_err(|why| no(StatusCode::CONFLICT, "VersionNotSupported", why.to_string()))?;
     }
+
     let role = admission.role;
     let is_replacing = admission.replaces.is_some();
     if let Some(replaced) = &admission.replaces {
@@ -188,6 +192,7 @@ async fn answer(
             return Err(no(StatusCode::CONFLICT, "MemberAnswers", why));
         }
     }
+
     let token = Some(claim);
     let admission = Box::new(admission);
     let unavailable = |error: Unavailable| {
@@ -203,6 +208,7 @@ async fn answer(
     let Outcome::MemberAdmitted { member } = reply.map_err(refused)? else {
         return Err(internal("the state answered something else".to_owned()));
     };
+
     doors.engine.read(|cluster| {
         let missing = || internal("this cluster has no settings".to_owned());
         let settings = cluster.settings().ok_or_else(missing)?;
@@ -221,6 +227,7 @@ async fn answer(
             addresses: member.addresses.clone(),
             member: member.member,
         });
+
         Ok(Answer {
             cluster_id: settings.cluster_id.clone(),
             lease_ms: settings.lease_ms,
@@ -251,6 +258,7 @@ fn prove(request: &Request, authority: &[u8; 32]) -> Result<(), JoinRefusal> {
             format!("your clock says {}, ours {now}; set the one that is wrong", request.date);
         return Err(no(StatusCode::FORBIDDEN, "ClockSkew", message));
     }
+
     let proof = || {
         let peer = request.peer.parse().ok()?;
         let key = STANDARD.decode(&request.public_key).ok()?;
@@ -261,6 +269,7 @@ fn prove(request: &Request, authority: &[u8; 32]) -> Result<(), JoinRefusal> {
     if proof() == Some(true) {
         return Ok(());
     }
+
     let message = format!("the request is not signed by {}, for whom it asks", request.peer);
     Err(no(StatusCode::FORBIDDEN, "IdentityNotProven", message))
 }
@@ -269,6 +278,7 @@ fn refused(refusal: Refusal) -> JoinRefusal {
     let RefusalCode::Membership(code) = refusal.code else {
         return no(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", refusal.to_string());
     };
+
     let status = match code {
         MembershipCode::MemberQuotaReached | MembershipCode::MemberRoleMismatch => {
             StatusCode::CONFLICT

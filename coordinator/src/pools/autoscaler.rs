@@ -18,6 +18,7 @@ pub async fn run(engine: Engine, mut stop: watch::Receiver<bool>) {
             _ = stop.changed() => return,
             () = tokio::time::sleep(Duration::from_millis(LOOK_EVERY_MS)) => {}
         }
+
         if let Err(error) = look(&engine, &mut scaling).await {
             tracing::debug!(
                 %error,
@@ -33,12 +34,14 @@ async fn look(engine: &Engine, scaling: &mut Scaling) -> Result<(), Unavailable>
         // If the sample is not recorded, the history has a gap, which formulas can detect.
         count(engine, None).await?;
     }
+
     if !due.uncounted.is_empty() {
         for pool in due.uncounted {
             count(engine, Some(pool)).await?;
         }
         due = engine.read(|cluster| scaling.look(clock::wall(), cluster));
     }
+
     for evaluation in due.formulas {
         let pool = evaluation.pool;
         // Evaluation can be slow and must not block other async tasks.
@@ -47,6 +50,7 @@ async fn look(engine: &Engine, scaling: &mut Scaling) -> Result<(), Unavailable>
             tracing::error!(%pool, "the pool's formula cannot be evaluated; its targets stay as they are");
             continue;
         };
+
         if let Err(refusal) = engine.propose(CLUSTER, action).await? {
             tracing::debug!(%refusal, %pool, "the cluster rejected the result of a pool's autoscale formula");
         }
@@ -66,6 +70,7 @@ async fn count(engine: &Engine, only: Option<PoolKey>) -> Result<(), Unavailable
         }
         tokio::task::yield_now().await;
     }
+
     for action in engine.read(|cluster| counted(cluster, &sums, only)) {
         let _ = engine.propose(CLUSTER, action).await?;
     }

@@ -104,6 +104,7 @@ impl ClusterSupervisor {
         for pool in gone {
             self.remove(pool);
         }
+
         for pool in pools {
             self.tell(pool, PoolNews::Changed, ctx);
         }
@@ -129,6 +130,7 @@ impl ClusterSupervisor {
     fn build(&mut self, pool: PoolKey, ctx: &mut Context<Self>) {
         let generation = self.next_generation;
         self.next_generation += 1;
+
         let Some(group) = self.groups.get_mut(&pool) else { return };
         let guard = Guard { pool, generation, parent: ctx.address().recipient() };
         let parts = GroupParts {
@@ -140,6 +142,7 @@ impl ClusterSupervisor {
             reallocate: self.settings.reallocate.clone(),
             recall: self.settings.recall.clone(),
         };
+
         let Some(arbiter) = self.arbiters.get(group.arbiter) else { return };
         group.generation = generation;
         group.answered_ms = clock::monotonic_ms();
@@ -161,9 +164,11 @@ impl ClusterSupervisor {
             // Safe to bypass the mailbox limit: this is the actor's last message.
             signal(&address, Stop);
         }
+
         let wait_ms = group.restarted(clock::monotonic_ms());
         tracing::error!(pool = %pool, generation = group.generation, %reason, wait_ms, "a pool's actors failed and are restarted; its tasks keep running");
         group.last_failure = Some(reason);
+
         ctx.run_later(Duration::from_millis(wait_ms), move |this, ctx| {
             if this.groups.get(&pool).is_some_and(|group| group.address.is_none()) {
                 this.build(pool, ctx);
@@ -183,9 +188,11 @@ impl ClusterSupervisor {
                 stuck = Some(group.arbiter);
                 continue;
             }
+
             group.checked_ms = now_ms;
             checks.push((*pool, group.generation, address.send(Check)));
         }
+
         for (pool, generation, check) in checks {
             ctx.spawn(check.into_actor(self).map(move |answer, this, _| {
                 let group =
@@ -196,6 +203,7 @@ impl ClusterSupervisor {
                 }
             }));
         }
+
         if let Some(arbiter) = stuck {
             self.give_up_arbiter(arbiter, ctx);
         }
@@ -206,6 +214,7 @@ impl ClusterSupervisor {
         let Some(slot) = self.arbiters.get_mut(index) else { return };
         let old = std::mem::replace(slot, Arbiter::new());
         old.stop(); // Takes effect if the thread ever unblocks.
+
         let pools: Vec<PoolKey> = self
             .groups
             .iter()
@@ -238,6 +247,7 @@ impl Group {
             self.restarts_ms.pop_front();
         }
         self.restarts_ms.push_back(now_ms);
+
         match self.restarts_ms.len() {
             0 | 1 => 0,
             n if n > RESTARTS_PER_MINUTE_MAX => BACKOFF_MAX_MS,

@@ -51,6 +51,7 @@ impl Faults {
         if !self.0.armed.load(Ordering::Relaxed) {
             return;
         }
+
         let fault = self.0.waiting.lock().remove(&(pool, place));
         let Some(fault) = fault else { return };
         self.0.struck.fetch_add(1, Ordering::Relaxed);

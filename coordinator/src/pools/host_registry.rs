@@ -201,6 +201,7 @@ impl HostRegistry {
                     .map(|host| host.name.clone())
             })
         };
+
         match proposal {
             Proposal::HostLost { host, is_again: false } if let Some(worker) = name(host) => {
                 tracing::warn!(worker, "a worker is lost; its tasks start again elsewhere");
@@ -213,6 +214,7 @@ impl HostRegistry {
             }
             _ => {}
         }
+
         let engine = self.engine.clone();
         let work = async move {
             let mut is_taken = true;
@@ -250,6 +252,7 @@ impl HostRegistry {
             }
             (proposal, is_taken)
         };
+
         ctx.spawn(work.into_actor(self).map(|(proposal, is_taken), this, ctx| {
             this.decide(ctx, |core, now, cluster| {
                 core.on_answer(now, cluster, &proposal, is_taken)

@@ -129,6 +129,7 @@ pub async fn serve(parts: SessionContext, peer: String, mut stream: Stream) {
         let (number, session, hello) = greeting.map_err(|_| Error::Silent)??;
         welcome_and_run(&parts, &peer, (number, session), hello, stream).await
     };
+
     let outcome = tokio::select! {
         outcome = session => outcome,
         _ = over.wait_for(|over| *over) => Err(Error::Deposed),
@@ -162,6 +163,7 @@ async fn greet(stream: &mut Stream) -> Result<(u64, Session<()>, Hello), Error> 
     let offer: Resume = stream.receive().await?.ok_or(Error::Closed)?;
     let mut session = Session::new(Limits::default());
     let (answer, _) = session.on_offer(offer, SessionId(rand::rng().random()))?;
+
     let number = NEXT_SESSION.fetch_add(1, Ordering::Relaxed);
     stream.send(&Greeting::Leads(answer)).await?;
     let hello: Hello = stream.receive().await?.ok_or(Error::Closed)?;
@@ -215,6 +217,7 @@ async fn welcome_and_run(
     let mut handshake = Handshake::new(peer.to_owned(), hello);
     let admitted = admit(parts, number, &mut handshake).await;
     let hello = handshake.hello();
+
     if let Err(Error::Rejected(rejection @ (Rejection::Copied | Rejection::Refused(_)))) = &admitted
     {
         if *rejection == Rejection::Copied {
@@ -225,6 +228,7 @@ async fn welcome_and_run(
         stream.close().await;
         return admitted.map(drop);
     }
+
     let (host, plan) = admitted?;
     let attempts = plan.attempts();
     let mut members = parts.members.clone();
@@ -254,11 +258,13 @@ async fn welcome_and_run(
     if let Some(authority) = parts.builder.authority() {
         handle.send(LeaderMessage::Trust(authority.to_owned()));
     }
+
     for (node, attempts) in plan.resend {
         for chunk in parts.builder.build(&parts.engine, node, attempts).await {
             handle.send(chunk);
         }
     }
+
     // Wait until the registry has handled each message caused by a host; this applies back-pressure
     // to the host. An error only means that the registry has stopped, so it can be ignored.
     let welcomed = WelcomedHost {
@@ -272,11 +278,13 @@ async fn welcome_and_run(
     let up = SessionUp { handle: handle.clone(), welcomed };
     let _ = parts.registry.send(up).await;
     tracing::info!(%peer, host = %host, name = %hello.name, "host connected");
+
     let outcome = tokio::select! {
         outcome = converse(parts, &handle, session, (stream, &wire), messages, ended, hears) => outcome,
         // `tell_members` never returns.
         () = tell_members(parts, members, &handle) => Err(Error::Ended),
     };
+
     let _ = parts.registry.send(SessionDown { host, session: number }).await;
     outcome
 }
@@ -314,6 +322,7 @@ async fn converse(
     let (mut send, mut receive) = stream.split();
     let (control, controls) = mpsc::channel(64);
     let Session { outbox, inbox, .. } = session;
+
     let reader = read(parts, handle, inbox, (&mut receive, wire), control, hears);
     let writer = write(&mut send, wire, outbox, messages, controls, &handle.probe);
     tokio::select! {
@@ -339,6 +348,7 @@ async fn write(
         if let Some(up_to) = acks.take(clock::monotonic_ms()) {
             send.send(&Frame::<LeaderMessage>::Ack { up_to }).await?;
         }
+
         let ack_in_ms = acks.due_ms().map(|due_ms| due_ms.saturating_sub(clock::monotonic_ms()));
         tokio::select! {
             biased;
@@ -380,6 +390,7 @@ async fn read(
                 frame?.ok_or(Error::Closed)?
             }
         };
+
         hears.send_modify(|count| *count += 1);
         match frame {
             Frame::Ping { sent_ms } => answer_ping(parts, handle, sent_ms, &control).await?,
@@ -431,6 +442,7 @@ async fn answer_ping(
     if parts.engine.linearize().await.is_err() {
         return Ok(()); // No quorum, no renewal.
     }
+
     let renew = Renew { host: handle.host, session: handle.session, confirmed_ms };
     let Ok(Some(lease_ms)) = parts.registry.send(renew).await else { return Ok(()) };
     let lease = Lease { sent_ms, lease_ms, now: clock::wall() };
@@ -458,10 +470,12 @@ async fn take(
         }
         MessageHandling::Propose { account, actions } => (account, actions),
     };
+
     let mut waits = Vec::new();
     for action in actions {
         waits.push(submit(parts, account, action).await?);
     }
+
     Ok(Some(Box::pin(async move {
         let mut last = Ok(Ok(Outcome::Done));
         for wait in waits {

@@ -71,12 +71,14 @@ impl Identity<'_> {
         if !builder.storage_endpoints(engine).iter().any(|own| url.starts_with(own)) {
             return None;
         }
+
         let name = engine
             .read(|cluster| cluster.account(self.account).map(|account| account.name.clone()))?;
         let parts = address::split(url)?;
         let hints = Hints { host: Some(parts.host), claimed: None, default: &name };
         let named = address::locate(parts.path, hints, |known| known == name).ok()?;
         let container = named.container.filter(|_| named.account == name)?;
+
         let may = |known: &&Container| {
             known.name == container && !(known.read_only && permissions != "rl")
         };
@@ -85,6 +87,7 @@ impl Identity<'_> {
         {
             return None;
         }
+
         let query = builder.container_query(engine, self.account, &container, permissions);
         let joint = if parts.query.is_empty() { "?" } else { "&" };
         Some(format!("{}{joint}{query}", url.trim_end_matches('?')))

@@ -88,12 +88,14 @@ fn of_files(
             | ResourceSource::NoPackage { .. }
             | ResourceSource::Mount { .. } => None,
         };
+
         let large = found.into_iter().flatten().filter(|content| content.length >= LEAST);
         inputs.extend(large.map(|content| Input { content: content.root, length: content.length }));
         if inputs.len() >= FILES_MAX {
             break;
         }
     }
+
     inputs.sort_unstable();
     inputs.dedup();
     inputs.truncate(FILES_MAX);
@@ -121,6 +123,7 @@ fn named(
         .find(|end| url.strip_prefix(*end).is_some_and(|rest| rest.starts_with('/')))?;
     let (_, name) = end.rsplit_once('/')?;
     let (account, _) = cluster.account_by_name(name)?;
+
     let parts = address::split(url)?;
     let hints = address::Hints { host: None, claimed: None, default: name };
     let named = address::locate(parts.path, hints, |it| it == name).ok()?;

@@ -44,6 +44,7 @@ async fn advance(engine: &Engine) -> bool {
         if matches!(action, Action::Continue { .. }) {
             engine.caught_up().await;
         }
+
         match engine.propose(account, action).await {
             Ok(Ok(_)) => worked = true,
             Ok(Err(refusal)) => tracing::debug!(
@@ -59,5 +60,6 @@ async fn advance(engine: &Engine) -> bool {
             }
         }
     }
+
     worked
 }

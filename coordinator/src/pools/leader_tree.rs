@@ -71,6 +71,7 @@ impl LeaderTree {
         if !self.leadership.borrow().is_ours {
             return None;
         }
+
         let mut current = self.current.clone();
         let parts = async {
             let tree = current.wait_for(Option::is_some).await.ok()?.clone()?;
@@ -128,6 +129,7 @@ async fn follow(
                 tracing::info!(term, "this coordinator no longer leads and stops scheduling");
                 old.stop().await;
             }
+
             if let Some(term) = next {
                 tracing::info!(term, "this coordinator leads and starts scheduling");
                 publish.send_replace(Some(Arc::new(Tree::start(tree_of(
@@ -136,13 +138,16 @@ async fn follow(
                     &leadership,
                 )))));
             }
+
             term = next;
             // Check the leadership again: it may have changed while the old tree was stopping.
             continue;
         }
+
         if *stopped.borrow() {
             return;
         }
+
         tokio::select! {
             _ = stopped.changed() => {}
             changed = leadership.changed() => {

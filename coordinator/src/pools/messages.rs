@@ -58,8 +58,10 @@ impl Endpoints {
         let Some((scheme, place)) = base.split_once("://") else { return Vec::new() };
         let port = place.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
         let port = port.map(|(_, port)| format!(":{port}")).unwrap_or_default();
+
         let own =
             self.domain.iter().map(|domain| format!("{scheme}://{account}.blob.{domain}{port}"));
+
         // Skip wildcard names: the concrete names that they stand for are unknown.
         let names =
             self.names.iter().filter(|name| !name.starts_with('*')).map(|name| name.to_lowercase());
@@ -118,6 +120,7 @@ impl MessageBuilder {
         if bytes <= CHUNK_BYTES_MAX || attempts.len() < 2 {
             return message.into_iter().collect();
         }
+
         let (first, rest) = attempts.split_at(attempts.len() / 2);
         [self.messages(engine, node, first), self.messages(engine, node, rest)].concat()
     }
@@ -137,10 +140,12 @@ impl MessageBuilder {
                 tracing::error!(task = %one.launch, "could not read the spec of a task; it stays assigned");
                 return None;
             };
+
             let mut part = match &one.member {
                 Some((_, member)) => member.shape(&mut spec, &self.0.catalogue),
                 None => Part::Whole,
             };
+
             if spec.is_person_optional && !engine.read(|cluster| users::runs_people(cluster, node)) {
                 spec.user_identity = UserIdentity::default();
             }
@@ -153,6 +158,7 @@ impl MessageBuilder {
                 return None;
             };
             spec.user_identity = identity;
+
             let (owner, containers) = engine.read(|cluster| {
                 (cluster.exact_owner(one.job), bearer::containers_of(cluster, one.job))
             });
@@ -160,6 +166,7 @@ impl MessageBuilder {
                 Identity { account: one.account, person: owner.as_ref(), containers: &containers };
             self.sign_auto_storage(engine, identity, &mut spec.resource_files);
             identity.sign(self, engine, &mut spec.resource_files, &mut spec.output_files);
+
             let own = std::mem::take(&mut spec.packages);
             let packages = engine.read(|cluster| packages::meant(cluster, node, &own, owner.as_ref()))?;
             let url = |container: &str, blob: &str| self.blob_url(engine, one.account, container, blob);
@@ -168,6 +175,7 @@ impl MessageBuilder {
                 *common = common.saturating_add(u32::try_from(packages.len()).unwrap_or(u32::MAX));
             }
             packages::add(packages, &mut spec.resource_files, &mut spec.environment, url);
+
             if let Some(container) = &mut spec.container {
                 engine.read(|cluster| add_registries(cluster, node, container));
             }
@@ -175,6 +183,7 @@ impl MessageBuilder {
                 let producer = Producer { node, attempt: one.launch };
                 engine.read(|cluster| crate::folders::complete(cluster, one.job, producer, part, &mut spec));
             }
+
             if let Part::Coordination { number, .. } = part {
                 // Drop the process settings: they apply to the task's main command, not to its
                 // coordination command.
@@ -186,6 +195,7 @@ impl MessageBuilder {
             if spec.process.is_some() && !engine.read(|cluster| reads_process(cluster, node)) {
                 to_shell_line(&mut spec);
             }
+
             *bytes += weigh(&spec);
             Some((spec, part))
         })
@@ -207,6 +217,7 @@ impl MessageBuilder {
                 };
             Some((node, pool.id.to_string(), account, cores, start_task))
         })?;
+
         let start_task = start_task.map(|mut start: StartTask| {
             let containers =
                 engine.read(|cluster| bearer::containers_in(cluster.pool_metadata(record.pool)));
@@ -214,6 +225,7 @@ impl MessageBuilder {
                 Identity { account: record.account, person: None, containers: &containers };
             self.sign_auto_storage(engine, identity, &mut start.resource_files);
             identity.sign(self, engine, &mut start.resource_files, &mut []);
+
             if let Some(container) = &mut start.container {
                 engine.read(|cluster| add_registries(cluster, node, container));
             }
@@ -222,6 +234,7 @@ impl MessageBuilder {
             {
                 start.user_identity = identity;
             }
+
             let packages = engine
                 .read(|cluster| packages::meant(cluster, node, &[], None))
                 .unwrap_or_default();
@@ -231,6 +244,7 @@ impl MessageBuilder {
             packages::add(packages, &mut start.resource_files, &mut start.environment, url);
             start
         });
+
         Some(NodeGrant {
             node,
             node_id: record.id,
@@ -254,6 +268,7 @@ impl MessageBuilder {
                 .filter_map(|member| Some(member.endpoints.as_ref()?.blob.clone()));
             let bases: BTreeSet<String> = told.chain([self.0.blob.clone()]).collect();
             let accounts = cluster.accounts().map(|(_, record)| &record.name);
+
             let of_account = |name: &'_ String| {
                 let others = bases.iter().flat_map(|base| self.0.other_names(base, name));
                 bases
@@ -337,12 +352,14 @@ fn weigh(spec: &TaskSpec) -> usize {
     });
     let outputs =
         spec.output_files.iter().map(|file| file.pattern.len() + file.destination.url.len() + 64);
+
     let parts = environment.chain(inputs).chain(outputs).sum::<usize>();
     let process = spec.process.as_ref().and_then(|process| serde_json::to_string(process).ok());
     let mounted = spec
         .assignment
         .as_ref()
         .and_then(|task| serde_json::to_string(task.mounted.as_ref()?).ok());
+
     parts
         + mounted.map_or(0, |text| text.len())
         + process.map_or(0, |text| text.len())
@@ -367,6 +384,7 @@ fn task_spec(
     job: JobKey,
 ) -> Option<TaskSpec> {
     let mut spec = engine.task_spec(account, attempt.task).ok()??;
+
     // A task added later to an `sbatch` job inherits the job's environment variables, as the Batch
     // API shows them.
     if spec.process.is_none()
@@ -374,6 +392,7 @@ fn task_spec(
     {
         spec.environment.splice(..0, engine.slurm_variables(job).ok()?);
     }
+
     let has_token = spec.has_token;
     let has_identity =
         has_token || engine.read(|cluster| !bearer::containers_of(cluster, job).is_empty());
@@ -387,6 +406,7 @@ fn task_spec(
                 value: token.clone(),
             });
         }
+
         // With these variables `DefaultAzureCredential` signs in as the task, unless the task sets
         // its own endpoint.
         if !spec.environment.iter().any(|setting| setting.name == "IDENTITY_ENDPOINT") {
@@ -396,6 +416,7 @@ fn task_spec(
             }
         }
     }
+
     Some(spec)
 }
 

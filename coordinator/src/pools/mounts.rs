@@ -12,6 +12,7 @@ pub fn add(pool: &Others, start: Option<StartTask>) -> Option<StartTask> {
     if mounts.is_empty() {
         return start;
     }
+
     let mut start = start.unwrap_or_else(|| StartTask {
         command_line: "true".to_owned(),
         wait_for_success: true,
@@ -36,11 +37,13 @@ fn asked(pool: &Others) -> Vec<ResourceFile> {
             }
             _ => text("source"),
         };
+
         Some(ResourceFile {
             source: ResourceSource::Mount { share },
             file_path: text("relativeMountPath"),
             file_mode: ResourceFile::DEFAULT_MODE,
         })
     };
+
     mounts.iter().filter_map(mount).collect()
 }

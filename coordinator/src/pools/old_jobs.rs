@@ -27,11 +27,13 @@ pub async fn run(engine: Engine, mut stop: watch::Receiver<bool>) {
             _ = stop.changed() => return,
             () = tokio::time::sleep(NOTICE) => {}
         }
+
         let settings: BTreeMap<AccountId, u64> =
             engine.read(|cluster| cluster.retentions().collect());
         if settings.is_empty() || (settings == known && clock::monotonic() < due) {
             continue;
         }
+
         let mut is_done = true;
         for (account, keep_ms) in &settings {
             match sweep(&engine, *account, *keep_ms).await {
@@ -41,6 +43,7 @@ pub async fn run(engine: Engine, mut stop: watch::Receiver<bool>) {
                 }
             }
         }
+
         due = clock::monotonic() + if is_done { LOOK_EVERY } else { NOTICE };
         known = settings;
     }
@@ -71,6 +74,7 @@ pub(crate) async fn sweep(
 ) -> Result<bool, Unavailable> {
     // Propose a no-op to update the cluster's time, which advances only with commands.
     let _ = engine.propose(account, Action::RetryDue { tasks: Vec::new() }).await?;
+
     let now = engine.read(|cluster| cluster.age_clock()).min(clock::wall());
     let old: Vec<(JobId, Option<String>)> = outdated(engine, account, keep_ms, TOGETHER_MAX)
         .await
@@ -88,6 +92,7 @@ pub(crate) async fn sweep(
         })
         .collect();
     let is_all = old.len() < TOGETHER_MAX;
+
     let mut containers = BTreeSet::new();
     for (job, container) in old {
         let delete =
@@ -97,6 +102,7 @@ pub(crate) async fn sweep(
             Err(refusal) => tracing::debug!(%refusal, %job, "could not delete an expired job"),
         }
     }
+
     if !containers.is_empty() {
         // Keep containers that are still in use: jobs with the same files share a container.
         for container in &still_named(engine, account).await {
@@ -119,6 +125,7 @@ async fn still_named(engine: &Engine, account: AccountId) -> BTreeSet<String> {
             .map(str::to_owned)
             .collect()
     });
+
     for are_over in [false, true] {
         let mut seen = None;
         let looking = engine.by_turns(|cluster, turn| {
@@ -149,6 +156,7 @@ pub async fn outdated(
     let now = clock::wall();
     let mut found = Vec::new();
     let mut seen = None;
+
     let looking = engine.by_turns(|cluster, turn| {
         for job in cluster.newest_jobs(account, true, seen) {
             seen = Some(job.key);
@@ -164,6 +172,7 @@ pub async fn outdated(
         }
         ControlFlow::Break(())
     });
+
     looking.await;
     found
 }

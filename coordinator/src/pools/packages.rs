@@ -40,6 +40,7 @@ pub(super) fn meant(
             references.push(reference);
         }
     }
+
     let all = references.into_iter().map(|reference| {
         let application = cluster.application(record.account, &reference.application);
         let may_use = |container: &str| {
@@ -55,6 +56,7 @@ pub(super) fn meant(
             }
             found => found,
         };
+
         let stored = package.as_ref().ok().and_then(|(_, container, _)| {
             cluster.blobs().container(record.account, container).ok()
         });
@@ -63,6 +65,7 @@ pub(super) fn meant(
         let private_folder = owner
             .filter(|_| cluster.host_speaks(record.host, FAULTS_PROTOCOL))
             .map(|owner| format!("applications/.{}", owner.tag()));
+
         ResolvedPackage { reference: reference.clone(), package, private_folder }
     });
     Some(all.collect())
@@ -111,11 +114,13 @@ pub(super) fn add(
                 ResourceSource::Package { application, version, url: url(&container, &blob) }
             }
         };
+
         first.push(ResourceFile {
             source,
             file_path: private_folder.unwrap_or_default(),
             file_mode: ResourceFile::DEFAULT_MODE,
         });
     }
+
     files.splice(0..0, first);
 }

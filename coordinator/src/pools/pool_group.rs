@@ -127,6 +127,7 @@ impl PoolGroup {
             Plan::LookUp(tasks) => return self.look_up(tasks, ctx),
             Plan::Do { decisions, is_to_look_again } => (decisions, is_to_look_again),
         };
+
         for decision in decisions {
             match decision {
                 Decision::Recall { node, attempts } => {
@@ -135,6 +136,7 @@ impl PoolGroup {
                 decision => self.propose(decision, ctx),
             }
         }
+
         if is_to_look_again {
             ctx.notify_later(Replan, Duration::from_millis(Group::LOOK_AGAIN_MS));
         }
@@ -145,6 +147,7 @@ impl PoolGroup {
         let inputs = self.parts.inputs.clone();
         let nothing: Vec<_> = tasks.iter().map(|task| (*task, Arc::from([]))).collect();
         let reading = tokio::task::spawn_blocking(move || inputs.of(&tasks));
+
         ctx.spawn(reading.into_actor(self).map(|found, this, ctx| {
             this.step(ActorStep::Handler, ctx, |this, ctx| {
                 // If the lookup fails, place the tasks as if they had no input files.
@@ -169,6 +172,7 @@ impl PoolGroup {
             };
             (decision, reply)
         };
+
         ctx.spawn(work.into_actor(self).map(|(decision, reply), this, ctx| {
             this.step(ActorStep::Handler, ctx, |this, ctx| this.answered(&decision, reply, ctx));
         }));
@@ -214,11 +218,13 @@ impl PoolGroup {
         if let Some(timer) = self.resize.take() {
             ctx.cancel_future(timer);
         }
+
         let pool = self.parts.guard.pool;
         let due = self.parts.engine.read(|cluster| {
             gives_up(cluster.pool(pool).filter(|pool| pool.allocation != AllocationState::Steady)?)
         });
         let Some(due) = due else { return };
+
         let wait_ms = due.since_ms(clock::wall()) + 1;
         self.resize = Some(ctx.run_later(Duration::from_millis(wait_ms), move |this, ctx| {
             this.step(ActorStep::Timer, ctx, |this, ctx| {

@@ -69,6 +69,7 @@ impl Tree {
         let old_jobs = tokio::spawn(old_jobs::run(parts.engine.clone(), stopped.clone()));
         // Spawn on the actix system's thread: arbiters can only be created there.
         let watched = actix::spawn(keep_roots(parts.clone(), publish, stopped));
+
         Tree {
             parts,
             roots,
@@ -120,6 +121,7 @@ impl Tree {
         self.keeper.abort();
         self.autoscaler.abort();
         self.old_jobs.abort();
+
         let watched = self.watched.lock().take();
         if let Some(watched) = watched {
             let _ = watched.await;
@@ -140,6 +142,7 @@ async fn keep_roots(
         let roots = build(&parts, &arbiter);
         let mut pump = tokio::spawn(pump(events, roots.clone()));
         publish.send_replace(Some(roots.clone()));
+
         loop {
             tokio::select! {
                 _ = stopped.changed() => break,
@@ -151,6 +154,7 @@ async fn keep_roots(
                 break;
             }
         }
+
         pump.abort();
         publish.send_replace(None);
         arbiter.stop();
@@ -164,6 +168,7 @@ fn build(parts: &TreeParts, arbiter: &Arbiter) -> RootActors {
     let registry = HostRegistry::start_in_arbiter(&arbiter.handle(), move |_| {
         HostRegistry::new(engine, builder, lease_ms)
     });
+
     let settings = Settings {
         engine: parts.engine.clone(),
         inputs: parts.inputs.clone(),
@@ -176,6 +181,7 @@ fn build(parts: &TreeParts, arbiter: &Arbiter) -> RootActors {
     let supervisor = ClusterSupervisor::start_in_arbiter(&arbiter.handle(), move |_| {
         ClusterSupervisor::new(settings)
     });
+
     RootActors { supervisor, registry }
 }
 

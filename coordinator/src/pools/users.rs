@@ -21,6 +21,7 @@ pub(super) fn meant(
         }
         identity => return Some(identity.clone()),
     };
+
     let found = account(&cluster.pool(node.pool)?.spec.others, name);
     Some(found.map_or_else(
         || UserIdentity::NoAccount(name.clone()),
@@ -42,6 +43,7 @@ fn account(pool: &Others, name: &str) -> Option<UserAccount> {
     let account = accounts
         .iter()
         .find(|account| account.get("name").and_then(Value::as_str) == Some(name))?;
+
     let id = |member: &str| {
         u32::try_from(account.get("linuxUserConfiguration")?.get(member)?.as_u64()?).ok()
     };

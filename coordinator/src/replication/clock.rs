@@ -62,6 +62,7 @@ impl ClockCore {
                 wall_us.clamp(slowest, fastest)
             }
         };
+
         self.last_monotonic_us = Some(now.monotonic_us);
         Timestamp(self.last_us / 1_000)
     }

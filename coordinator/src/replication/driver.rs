@@ -151,9 +151,11 @@ impl<C: Types> Driver<C> {
         let mut position = self.parts.position.clone();
         let mut tick = tokio::time::interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         let mut arrived = Vec::new();
         let mut is_open = true;
         let mut is_forwarding = true;
+
         let is_told_to_stop = loop {
             let metrics = server.borrow_and_update().clone();
             let reached = *position.borrow_and_update();
@@ -161,6 +163,7 @@ impl<C: Types> Driver<C> {
             if !is_open && self.is_idle() {
                 break false;
             }
+
             let leads = self.settled.is_some();
             let has_room = self.waiting.has_room() && self.reads.len() < COMMANDS_MAX;
             let is_ticking = !self.is_idle() || self.retry_at.is_some();
@@ -201,6 +204,7 @@ impl<C: Types> Driver<C> {
                 }
             }
         };
+
         if is_told_to_stop {
             self.finish().await;
         }
@@ -252,6 +256,7 @@ impl<C: Types> Driver<C> {
             self.parts.clock.observe(reached.now, self.parts.time.read());
         }
         self.answer_due(reached);
+
         let led = reign_led(metrics).filter(|_| !self.steps_back(metrics));
         if self.settled.is_some() && self.settled != led {
             self.settled = None;
@@ -262,6 +267,7 @@ impl<C: Types> Driver<C> {
             self.settling = None;
         }
         self.publish(metrics);
+
         if let Some(reign) = led
             && self.settled.is_none()
             && self.settling.is_none()
@@ -269,19 +275,23 @@ impl<C: Types> Driver<C> {
         {
             self.settling = Some((reign, self.settle()));
         }
+
         let place = self.place(metrics);
         self.give_up_on_other_places(place);
         self.fence();
+
         if matches!(place, Destination::Here(_))
             && !self.waiting.is_empty()
             && let Some(why) = self.gate.as_ref().and_then(Gate::obstacle)
         {
             self.waiting.refuse_all(&why.to_string());
         }
+
         if self.retry_at.is_some_and(|at| at > Instant::now()) {
             return;
         }
         self.retry_at = None;
+
         if self.flight.is_none() {
             self.flight = self.take_off(place, metrics);
         }
@@ -298,10 +308,12 @@ impl<C: Types> Driver<C> {
             Destination::Here(_) => other != place,
             _ => other != place && place != Destination::Nowhere,
         };
+
         if self.flight.as_ref().is_some_and(|flight| is_gone(flight.place)) {
             self.on_landed(None);
             self.retry_at = None;
         }
+
         if self.question.as_ref().is_some_and(|question| is_gone(question.place)) {
             self.on_index(None);
             self.retry_at = None;
@@ -316,6 +328,7 @@ impl<C: Types> Driver<C> {
     fn fence(&mut self) {
         let led = self.settled.map(|(term, _)| term);
         self.waiting.fence(led);
+
         let is_past = |read: &mut Read| read.term.is_some() && read.term != led;
         self.reads.extract_if(.., is_past).for_each(Read::refuse);
     }
@@ -340,6 +353,7 @@ impl<C: Types> Driver<C> {
             .as_ref()
             .zip(member.and_then(peer_of))
             .map(|(links, peer)| links.engine(peer));
+
         async move {
             let answer = link?.ask(question).await;
             if let Ok(EngineAnswer::Refused(why)) = &answer {
@@ -372,12 +386,14 @@ impl<C: Types> Driver<C> {
         self.waiting.expire(now);
         self.reads.extract_if(.., |read| read.deadline <= now).for_each(Read::refuse);
         self.due.extract_if(.., |due| due.deadline <= now).for_each(Due::refuse);
+
         if let Some(flight) = &mut self.flight {
             flight.items.iter_mut().for_each(|item| item.expire(now));
             if !flight.items.iter().any(QueuedProposal::is_awaited) {
                 self.flight = None;
             }
         }
+
         if let Some(question) = &mut self.question {
             question.own.extract_if(.., |read| read.deadline <= now).for_each(Read::refuse);
         }
@@ -391,6 +407,7 @@ impl<C: Types> Driver<C> {
             && landed.is_some()
         {
             self.on_landed(landed);
+
             let indexes = self.due.iter().map(|due| due.index);
             let index = indexes.max().unwrap_or(0);
             let mut position = self.parts.position.clone();

@@ -35,6 +35,7 @@ impl Due {
                 matches!(&reply, Err(refusal) if refusal.code == RefusalCode::OtherTerm);
             let _ = answer.send(if is_fenced { Err(Unavailable::NoQuorum) } else { Ok(reply) });
         }
+
         for read in self.reads {
             let _ = read.answer.send(Ok(()));
         }

@@ -87,6 +87,7 @@ impl Suspicion {
         if !self.voters.contains(&self.me) {
             return Next::GiveUp;
         }
+
         let count = self
             .voters
             .iter()
@@ -96,6 +97,7 @@ impl Suspicion {
             if self.elected == ELECT_ROUNDS_MAX {
                 return Next::GiveUp;
             }
+
             self.elected += 1;
             let has_most = self.stands
                 && lost.iter().all(|(other, theirs)| (*theirs, *other) < (last, self.me));
@@ -103,6 +105,7 @@ impl Suspicion {
             let after_ms = defer_ms + draw % SPREAD_MS;
             return Next::Elect { after_ms, pause_ms: PAUSE_MS * u64::from(self.elected) };
         }
+
         self.asked += 1;
         if self.asked == ASK_ROUNDS_MAX { Next::GiveUp } else { Next::Ask(ASK_AGAIN_AFTER_MS) }
     }
@@ -129,11 +132,13 @@ pub async fn watch<C: Types>(raft: Raft<C>, links: Arc<Links>, clocks: Receiver<
                 Err(_) => return,
             },
         };
+
         let metrics = server.borrow_and_update().clone();
         let Some(leader) = metrics.current_leader.filter(|leader| *leader != metrics.id) else {
             continue;
         };
         let Some(peer) = member(&metrics, leader).and_then(peer_of) else { continue };
+
         let is_leaving = has_no_vote(&metrics, leader);
         if is_leaving {
             // Wait briefly: the old leader keeps leading until the entry that removes its vote is
@@ -142,6 +147,7 @@ pub async fn watch<C: Types>(raft: Raft<C>, links: Arc<Links>, clocks: Receiver<
         } else if disconnected != Some(peer) || can_be_reached(&links, peer).await {
             continue;
         }
+
         let stands = clocks.borrow().duty.stands;
         suspect(&raft, &links, leader, stands).await;
     }
@@ -179,11 +185,13 @@ async fn suspect<C: Types>(raft: &Raft<C>, links: &Links, leader: MemberId, stan
     let term = metrics.vote.leader_id.term;
     let voters: BTreeSet<MemberId> = metrics.membership_config.membership().voter_ids().collect();
     let mut suspicion = Suspicion::new(metrics.id, voters.clone(), stands);
+
     let others: BTreeMap<MemberId, _> = voters
         .iter()
         .filter(|voter| **voter != metrics.id && **voter != leader)
         .filter_map(|voter| Some((*voter, member(&metrics, *voter).and_then(peer_of)?)))
         .collect();
+
     // The failover ends once there is a new leader.
     let is_over = |now: &Metrics| {
         now.current_leader
@@ -192,6 +200,7 @@ async fn suspect<C: Types>(raft: &Raft<C>, links: &Links, leader: MemberId, stan
     if is_over(&metrics) {
         return;
     }
+
     loop {
         let answers = others.iter().map(|(voter, peer)| async {
             let link = links.engine(*peer);
@@ -202,8 +211,10 @@ async fn suspect<C: Types>(raft: &Raft<C>, links: &Links, leader: MemberId, stan
             }
         });
         let lost: BTreeMap<MemberId, _> = join_all(answers).await.into_iter().flatten().collect();
+
         let next = suspicion.on_answers(&lost, last_entry(raft), links.network().draw());
         tracing::debug!(leader, ?lost, ?next, "the leader seems to be gone");
+
         let pause_ms = match next {
             Next::GiveUp => return,
             Next::Ask(after_ms) => after_ms,
@@ -217,6 +228,7 @@ async fn suspect<C: Types>(raft: &Raft<C>, links: &Links, leader: MemberId, stan
                 pause_ms
             }
         };
+
         if tokio::time::timeout(Duration::from_millis(pause_ms), server.wait_for(is_over))
             .await
             .is_ok()

@@ -59,6 +59,7 @@ impl Folder {
         create_folder(root).map_err(io_error(root))?;
         let folder = Folder::lock(root)?;
         folder.check_version()?;
+
         if found::is_unfinished(root) {
             return Err(Error::Unfinished { path: root.to_owned() });
         }
@@ -84,6 +85,7 @@ impl Folder {
         {
             return Err(Error::Exists { path: root.to_owned() });
         }
+
         Folder::open(root)
     }
 
@@ -105,6 +107,7 @@ impl Folder {
             }
             return write_small(&path, &format!("{FORMAT_VERSION}\n"));
         };
+
         match text.trim().parse::<u32>() {
             Ok(0) | Err(_) => Err(Error::Unversioned { path: self.root.clone() }),
             // The file may lag behind the state's version, so only a number that is too new is an
@@ -130,6 +133,7 @@ impl Folder {
             }
             return Ok(None);
         };
+
         match text.strip_suffix('\n').map(|line| line.split_once(' ')) {
             Some(Some((number, crc))) if crc == crc_of(number) => {
                 number.parse().map(Some).map_err(|_| Error::MemberUnknown { path })
@@ -182,11 +186,13 @@ impl StateFolders {
     /// Finds the current state folder and removes leftovers. Damaged folders stay for inspection.
     fn open(folder: &Path, disks: Arc<dyn Disks>) -> Result<StateFolders, Error> {
         create_folder(folder).map_err(io_error(folder))?;
+
         // Accept only names of 16 hex digits, to prevent path traversal. Without a valid name, the
         // state is rebuilt.
         let is_ours = |name: &String| name.len() == 16 && u64::from_str_radix(name, 16).is_ok();
         let current =
             read_small(&folder.join(POINTER))?.map(|text| text.trim().to_owned()).filter(is_ours);
+
         let mut next = 1;
         for entry in fs::read_dir(folder).map_err(io_error(folder))? {
             let path = entry.map_err(io_error(folder))?.path();
@@ -198,6 +204,7 @@ impl StateFolders {
                 }
             }
         }
+
         Ok(StateFolders {
             folder: folder.to_owned(),
             disks,
@@ -228,6 +235,7 @@ impl StateFolders {
             tracing::warn!(state = name, why, "the state is rebuilt from snapshot and log");
             self.set_aside(&name)?;
         }
+
         let store = self.fresh()?;
         let position = match snapshots.current() {
             Some((_, file)) => {
@@ -237,16 +245,19 @@ impl StateFolders {
             }
             None => Applied::default(),
         };
+
         if position.index() < purged.map(|id| id.index) {
             return Err(Error::StateLost {
                 snapshot: position.index(),
                 purged: purged.map_or(0, |id| id.index),
             });
         }
+
         if let Err(error) = usable(store) {
             self.refuse_unsupported(&error)?;
             return Err(error);
         }
+
         self.adopt()?;
         Ok(())
     }
@@ -267,6 +278,7 @@ impl StateFolders {
         if applied.index() < purged.map(|id| id.index) {
             return Err(format!("it ends at {:?}, the log begins after {purged:?}", applied.id));
         }
+
         Ok(store)
     }
 
@@ -275,11 +287,13 @@ impl StateFolders {
         if !from.exists() {
             return Ok(());
         }
+
         let aside = self.folder.join("damaged");
         // Only the latest damaged folder is kept.
         if aside.exists() {
             fs::remove_dir_all(&aside).map_err(io_error(&aside))?;
         }
+
         fs::rename(&from, &aside).map_err(io_error(&from))
     }
 }
@@ -288,10 +302,12 @@ impl Home for StateFolders {
     fn fresh(&mut self) -> Result<Arc<dyn Store>, applier::Error> {
         let name = format!("{:016x}", self.next);
         self.next += 1;
+
         let path = self.folder.join(&name);
         if path.exists() {
             fs::remove_dir_all(&path).map_err(|error| applier::Error::Home(error.to_string()))?;
         }
+
         let store = self.disks.open_store(&path)?;
         self.fresh = Some(name);
         Ok(store)
@@ -301,8 +317,10 @@ impl Home for StateFolders {
         let Some(name) = self.fresh.take() else {
             return Err(applier::Error::Home("no fresh state was made".to_owned()));
         };
+
         write_small(&self.folder.join(POINTER), &format!("{name}\n"))
             .map_err(|error| applier::Error::Home(error.to_string()))?;
+
         // The old folder may still be open, so it is deleted at the next replacement or the next
         // start.
         if let Some(older) = std::mem::replace(&mut self.replaced, self.current.replace(name)) {

@@ -87,6 +87,7 @@ pub fn run<M: Machine>(life: Life, machine: Arc<M>, started: oneshot::Sender<Sta
             return;
         }
     };
+
     // This channel carries no messages; closing it stops the flush thread.
     let (flush_end, flushing) = std_mpsc::sync_channel::<()>(0);
     let flusher = {
@@ -96,6 +97,7 @@ pub fn run<M: Machine>(life: Life, machine: Arc<M>, started: oneshot::Sender<Sta
             .name("lote-flush".to_owned())
             .spawn(move || flush_now_and_then(&*machine, &view, &flushing))
     };
+
     let (end, ended) = watch::channel(false);
     let log_store = LogStore::of_member(log.clone(), member);
     runtime.block_on(live::<TypeConfig, _, _>(
@@ -103,6 +105,7 @@ pub fn run<M: Machine>(life: Life, machine: Arc<M>, started: oneshot::Sender<Sta
         Parts { member, log: log.clone(), log_store, state_machine, clock, ended },
         started,
     ));
+
     // Dropping the runtime drops the last handles of the state machine, which ends the applying
     // thread.
     drop(runtime);
@@ -111,12 +114,14 @@ pub fn run<M: Machine>(life: Life, machine: Arc<M>, started: oneshot::Sender<Sta
     if let Ok(flusher) = flusher {
         let _ = flusher.join();
     }
+
     if let Err(error) = machine.store().flush() {
         tracing::warn!(
             %error,
             "could not flush the stored state; the next start replays the missing changes from the log"
         );
     }
+
     drop(machine);
     log.close();
     drop(folder);
@@ -144,10 +149,12 @@ pub async fn live<C: Types, M: Machine, L: RaftLogStorage<C>>(
 ) {
     let Life { config, start, network, queue, time, disks } = life;
     let Parts { member, log, log_store, state_machine, clock, ended } = parts;
+
     let view = state_machine.view();
     let links = network.map(|network| {
         Arc::new(Links::new(network, state_machine.place(), config.elsewhere.clone()))
     });
+
     let machine = state_machine.clone();
     let (raft, is_only_voter) =
         match join(&config, &start, member, links.clone(), log_store, state_machine).await {
@@ -157,6 +164,7 @@ pub async fn live<C: Types, M: Machine, L: RaftLogStorage<C>>(
                 return;
             }
         };
+
     let (stop, stopping) = watch::channel(false);
     let (publish, leadership) = watch::channel(Leadership::default());
     let (forward, forwarded) = mpsc::channel(FORWARDED_MAX);
@@ -171,11 +179,13 @@ pub async fn live<C: Types, M: Machine, L: RaftLogStorage<C>>(
         leadership: publish,
         give_up_after: driver::GIVE_UP_AFTER,
     });
+
     let (tell_clocks, clocks) = watch::channel(Clocks::default());
     tokio::spawn(watch_clocks(raft.clone(), links.clone(), time.clone(), tell_clocks));
     let (has_room, gate) = Gate::new(disks.clone(), &config.folder, clocks.clone());
     let driver = driver.with_gate(gate.clone());
     tokio::spawn(gate.clone().watch_largest());
+
     let (take_part, takes_part) = watch::channel(false);
     let (tell, told) = mpsc::channel(1);
     tokio::spawn(keep_log_short(
@@ -184,6 +194,7 @@ pub async fn live<C: Types, M: Machine, L: RaftLogStorage<C>>(
         machine.clone(),
         config.log_bytes.clone(),
     ));
+
     let meeting = links.clone().map_or(Ok(()), |links| {
         let gate = gate.clone();
         meet_others(
@@ -193,6 +204,7 @@ pub async fn live<C: Types, M: Machine, L: RaftLogStorage<C>>(
             serve::Guard { gate, links, takes_part, told: tell, time },
         )
     });
+
     let begin = {
         let raft = raft.clone();
         let links = links.clone();
@@ -205,6 +217,7 @@ pub async fn live<C: Types, M: Machine, L: RaftLogStorage<C>>(
             links.map(|links| tokio::spawn(failover::watch(raft, links, clocks)));
         }
     };
+
     tokio::spawn({
         let raft = raft.clone();
         let view = view.clone();
@@ -216,12 +229,14 @@ pub async fn live<C: Types, M: Machine, L: RaftLogStorage<C>>(
             }
         }
     });
+
     let runtime = tokio::runtime::Handle::current();
     let replica =
         Replica { raft: raft.clone(), view, log, leadership, clocks, gate, runtime, stop, ended };
     if started.send(meeting.map(|()| (replica, is_only_voter))).is_ok() {
         driver.run(queue, stopping).await;
     }
+
     let _ = raft.shutdown().await;
 }
 
@@ -239,6 +254,7 @@ fn meet_others<C: Types, M: Machine>(
         Arc::new(move |member| failover::has_lost(&raft, &links, member))
     };
     serve::start(raft, machine, forward, has_lost, guard)?;
+
     let mut server = raft.server_metrics();
     tokio::spawn(async move {
         let mut known = None;
@@ -253,6 +269,7 @@ fn meet_others<C: Types, M: Machine>(
             }
         }
     });
+
     Ok(())
 }
 
@@ -272,6 +289,7 @@ async fn join<C: Types, M: Machine>(
     let raft = Raft::new(member, settings, transport, log_store, state_machine)
         .await
         .map_err(|error| failed(&error))?;
+
     let is_initialized = raft.is_initialized().await.map_err(|error| failed(&error))?;
     match start {
         // Only the first member initialises a cluster. A member with another number waits to be
@@ -283,6 +301,7 @@ async fn join<C: Types, M: Machine>(
         }
         _ => {}
     }
+
     // Ask Raft directly, because its metrics may lag.
     let is_only_voter = raft
         .with_raft_state(move |state| state.membership_state.effective().voter_ids().eq([member]))
@@ -293,6 +312,7 @@ async fn join<C: Types, M: Machine>(
         // ignores the call.
         raft.trigger().elect().await.map_err(|error| failed(&error))?;
     }
+
     Ok((raft, is_only_voter))
 }
 
@@ -306,6 +326,7 @@ fn flush_now_and_then(machine: &impl Machine, view: &View, end: &std_mpsc::Recei
         if applied == flushed {
             continue;
         }
+
         match machine.store().flush() {
             Ok(()) => (flushed, is_told) = (applied, false),
             // The failure may last for hours, so it is logged once.

@@ -70,6 +70,7 @@ pub fn next_step(look: &MembershipFacts) -> Option<Step> {
     if look.is_joint {
         return Some(Step::SetVoters(voters));
     }
+
     for (id, member) in &look.desired {
         match look.members.get(id) {
             None => return Some(Step::AddLearner(*id, member.clone())),
@@ -84,14 +85,17 @@ pub fn next_step(look: &MembershipFacts) -> Option<Step> {
             Some(_) => {}
         }
     }
+
     if voters != look.voters && voters.contains(&look.me) {
         return Some(Step::SetVoters(voters));
     }
+
     let mut gone = look.members.keys().filter(|id| !look.desired.contains_key(id));
     let may_go = |id: &MemberId| !look.voters.contains(id) && !look.needed.contains(id);
     if let Some(id) = gone.find(|id| **id != look.me && may_go(id)) {
         return Some(Step::Remove(*id));
     }
+
     (voters != look.voters).then_some(Step::SetVoters(voters))
 }
 
@@ -103,6 +107,7 @@ fn voters_wanted(look: &MembershipFacts) -> BTreeSet<MemberId> {
         *id == look.me
             || matched.is_some_and(|matched| matched.saturating_add(LAG_MAX) >= look.last_log)
     };
+
     let mut able: Vec<MemberId> = look
         .desired
         .keys()
@@ -115,8 +120,10 @@ fn voters_wanted(look: &MembershipFacts) -> BTreeSet<MemberId> {
         // Keep the current voters: no coordinator is left to take over.
         return look.voters.clone();
     }
+
     able.sort_by_key(|id| (*id != look.me, !look.voters.contains(id), !has_caught_up(id), *id));
     let count = odd(able.len());
+
     let mut going = look.voters.iter().filter(|id| !look.desired.contains_key(id)).peekable();
     let is_heard = going.peek().is_some() && going.all(|id| look.leaving.contains(id));
     if is_heard && !look.is_joint && count < odd(look.desired.len()).min(look.voters.len()) {
@@ -124,6 +131,7 @@ fn voters_wanted(look: &MembershipFacts) -> BTreeSet<MemberId> {
         // copies of acknowledged writes.
         return look.voters.clone();
     }
+
     able.into_iter().take(count).collect()
 }
 
@@ -136,11 +144,13 @@ pub fn look<C: Types>(raft: &Raft<C>, roster: &impl Roster) -> Option<Membership
     let desired = roster.desired()?;
     let leaving = roster.leaving();
     let needed = roster.needed();
+
     let metrics = raft.metrics().borrow().clone();
     let replication = metrics.replication?;
     let membership = metrics.membership_config.membership();
     let matched =
         |(id, matched): (MemberId, Option<openraft::LogId<MemberId>>)| Some((id, matched?.index));
+
     Some(MembershipFacts {
         me: metrics.id,
         desired,
@@ -209,6 +219,7 @@ pub async fn keep<C: Types>(
         if leadership.wait_for(|leadership| leadership.is_ours).await.is_err() {
             return;
         }
+
         let look = look(&raft, &roster);
         let gone = look.as_ref().and_then(has_left);
         if let Some(member) = gone {
@@ -216,6 +227,7 @@ pub async fn keep<C: Types>(
             tracing::info!(member, "a coordinator has left");
             roster.left(term, member).await;
         }
+
         let Some(step) = look.as_ref().and_then(next_step) else {
             tokio::time::sleep(LOOK_EVERY).await;
             continue;

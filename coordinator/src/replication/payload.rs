@@ -62,6 +62,7 @@ impl DecodedPayload {
         if applied.len() != self.commands.len() {
             return None;
         }
+
         let mut applied = applied.into_iter();
         let refusal = || Refusal::new(RefusalCode::OtherTerm);
         let answer = |is_good: &bool| if *is_good { applied.next() } else { Some(Err(refusal())) };
@@ -88,6 +89,7 @@ impl Payload {
         if let Some(term) = term {
             out.put_u64_le(term);
         }
+
         out.put_u32_le(commands.len() as u32);
         for (command, is_fenced) in commands {
             debug_assert!(!is_fenced || term.is_some(), "a fenced command names its term");
@@ -116,6 +118,7 @@ impl Payload {
     /// another could not, the members would diverge.
     pub fn decode(&self, entry_term: u64) -> Result<DecodedPayload, Error> {
         let PayloadHeader { now, term, count, mut rest } = self.head()?;
+
         // Every command takes at least four bytes. Cap the allocation by that, in case `count` is
         // corrupt.
         let room = (count as usize).min(rest.len() / 4);
@@ -124,6 +127,7 @@ impl Payload {
             commands: Vec::with_capacity(room),
             is_good: Vec::with_capacity(room),
         };
+
         for number in 0..count as usize {
             let (length, after) = rest.split_first_chunk::<4>().ok_or(Error::Short)?;
             let length = u32::from_le_bytes(*length);
@@ -132,12 +136,14 @@ impl Payload {
             let command = after.get(..length).ok_or(Error::Short)?;
             rest = &after[length..];
             let command = Command::decode(command).map_err(|why| Error::Command { number, why })?;
+
             let is_good = !is_fenced || term == Some(entry_term);
             content.is_good.push(is_good);
             if is_good {
                 content.commands.push(command);
             }
         }
+
         if rest.is_empty() { Ok(content) } else { Err(Error::Trailing(rest.len())) }
     }
 
@@ -152,6 +158,7 @@ impl Payload {
             }
             version => return Err(Error::Version(version)),
         };
+
         let (count, rest) = rest.split_first_chunk::<4>().ok_or(Error::Short)?;
         let now = Timestamp(u64::from_le_bytes(*now));
         Ok(PayloadHeader { now, term, count: u32::from_le_bytes(*count), rest })

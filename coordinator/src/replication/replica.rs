@@ -122,6 +122,7 @@ impl Replica {
             .name("lote-raft".to_owned())
             .spawn(move || run(life, machine, started))
             .map_err(|source| Error::Io { path, source })?;
+
         let (replica, is_only_voter) =
             wait.await.map_err(|_| Error::Raft("the starting thread ended".to_owned()))??;
         if is_only_voter {
@@ -183,6 +184,7 @@ impl<C: Types> Replica<C> {
             (None, Err(fatal)) => Some(fatal.to_string()),
             (None, Ok(())) => None,
         };
+
         let role = match metrics.state {
             _ if stopped.is_some() => Role::Stopped,
             ServerState::Leader => Role::Leader,
@@ -191,6 +193,7 @@ impl<C: Types> Replica<C> {
             ServerState::Learner => Role::Learner,
             ServerState::Shutdown => Role::Stopped,
         };
+
         Status {
             member: metrics.id,
             role,

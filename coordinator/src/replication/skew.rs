@@ -52,6 +52,7 @@ impl Offset {
         let round_ms = after.monotonic_us.saturating_sub(before.monotonic_us).div_ceil(1_000);
         let ours = before.wall.0.saturating_add(round_ms / 2);
         let ahead = i128::from(theirs.0) - i128::from(ours);
+
         // The error bound gets one extra millisecond, because both clocks round.
         let ahead_ms = i64::try_from(ahead).unwrap_or(if ahead > 0 { i64::MAX } else { i64::MIN });
         Offset { ahead_ms, within_ms: round_ms.div_ceil(2) + 1 }
@@ -75,10 +76,12 @@ pub fn judge(clocks: &BTreeMap<MemberId, Offset>, voters: usize) -> BTreeMap<Mem
         edges.sort_unstable();
         edges
     };
+
     let least = sorted(Offset::least);
     let most = sorted(Offset::most);
     let count = clocks.len();
     let median = (least.get(count.saturating_sub(1) / 2), most.get(count / 2));
+
     let off = |clock: &Offset| match median {
         (Some(least), Some(most)) if 2 * count > voters => {
             let off = (clock.least() - most).max(0) + (clock.most() - least).min(0);
@@ -145,6 +148,7 @@ impl Keeper {
     pub fn next(&mut self, look: ClockFacts) -> ElectionPermission {
         let now = look.now_ms;
         let started = *self.started_ms.get_or_insert(now);
+
         if look.leads || look.follows {
             self.leaderless_since_ms = None;
         }
@@ -153,6 +157,7 @@ impl Keeper {
         } else {
             *self.leaderless_since_ms.get_or_insert(now)
         });
+
         self.is_off = !look.is_alone && is_off(look.off_ms.unwrap_or(0), self.is_off);
         if !self.is_off {
             self.silent_since_ms = None;
@@ -162,10 +167,12 @@ impl Keeper {
                 leads: true,
             };
         }
+
         if !look.leads {
             self.silent_since_ms = None;
             return ElectionPermission { stands: leaderless >= LEADERLESS_MS, leads: true };
         }
+
         match self.silent_since_ms {
             Some(since) if now.saturating_sub(since) < HAND_OVER_MS => {
                 ElectionPermission { stands: false, leads: false }

@@ -138,6 +138,7 @@ pub fn to_log<C: Types>(entry: &openraft::Entry<C>) -> Result<log::Entry, codec:
             body.put_slice(&codec::encode(MEMBERSHIP_VERSION, &MembershipRow::from(membership))?);
         }
     }
+
     Ok(log::Entry { id: to_id(&entry.log_id), body: body.freeze() })
 }
 
@@ -155,6 +156,7 @@ pub fn from_log<C: Types>(entry: &log::Entry) -> Result<openraft::Entry<C>, Erro
         }
         Some(&kind) => return Err(Error::Kind(kind)),
     };
+
     Ok(openraft::Entry { log_id: from_id(entry.id), payload })
 }
 

@@ -150,6 +150,7 @@ impl ProposalQueue {
         let mut bulk = 0;
         let mut term = None;
         let mut for_later: Vec<QueuedProposal> = Vec::new();
+
         while let Some(item) = self.items.pop_front() {
             let more = item.commands().len();
             let more_bytes = item.bytes();
@@ -159,6 +160,7 @@ impl ProposalQueue {
                 self.items.push_front(item);
                 break;
             }
+
             if item.is_bulk() && item.is_awaited() {
                 // The first bulk item is always taken, whatever its size.
                 if bulk > 0 && bulk + more_bytes > BULK_BYTES_MAX {
@@ -168,6 +170,7 @@ impl ProposalQueue {
                 }
                 bulk += more_bytes;
             }
+
             self.commands -= more;
             self.bytes -= more_bytes;
             if item.is_awaited() {
@@ -177,6 +180,7 @@ impl ProposalQueue {
                 taken.push(item);
             }
         }
+
         for item in for_later.into_iter().rev() {
             self.items.push_front(item);
         }

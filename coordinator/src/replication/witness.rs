@@ -142,6 +142,7 @@ impl Inquiry {
             }
             self.others.remove(member);
         }
+
         if self.others.is_empty() {
             Next::Done
         } else {
@@ -170,6 +171,7 @@ pub async fn watch<C: Types>(
         }
         Ok(())
     };
+
     let asking = inquire(raft, links, log, join);
     futures::future::try_join(asking, listening).await.map(|((), ())| ())
 }
@@ -195,12 +197,14 @@ async fn inquire<C: Types>(
         membership.voter_ids().filter(|id| *id != metrics.id).collect();
     let members: BTreeMap<MemberId, Member> =
         membership.nodes().map(|(id, member)| (*id, member.clone())).collect();
+
     // Without a network, skip the check: no other member can answer or request a vote.
     let others = if links.is_some() { voters } else { BTreeSet::new() };
     let mut inquiry = Inquiry { own: Standing::of(&log.state()), others };
     let patient_until = Instant::now() + GRACE;
     let mut join = Some(join);
     let mut answers = Vec::new();
+
     loop {
         let asked = match inquiry.next(&answers, Standing::of(&log.state())) {
             Next::Older(witness) => return Err(is_old(raft, witness)),
@@ -210,17 +214,20 @@ async fn inquire<C: Types>(
             }
             Next::Ask(others) => others,
         };
+
         let is_late = Instant::now() >= patient_until;
         if is_late && let Some(join) = join.take() {
             tracing::warn!(missing = ?asked, "not all coordinators have confirmed this one's log; it joins without their answer");
             join();
         }
+
         let Some(links) = links else { return Ok(()) };
         let questions = asked.into_iter().map(|member| ask(links, &members, metrics.id, member));
         answers = futures::future::join_all(questions).await.into_iter().flatten().collect();
         if answers.is_empty() {
             tokio::time::sleep(if is_late { ASK_LATER } else { ASK_AGAIN_AFTER }).await;
         }
+
         if raft.metrics().has_changed().is_err() {
             return Ok(());
         }
@@ -237,6 +244,7 @@ async fn ask(
         // The other member has no known peer, so it cannot be asked.
         return Some((other, None));
     };
+
     let link = links.raft(peer);
     let asking = link.ask(RaftQuestion::Remembered { member: me });
     match tokio::time::timeout(ASK_WITHIN, asking).await {

@@ -93,6 +93,7 @@ impl State {
         let range = (Bound::Included(start), end.map_or(Bound::Unbounded, Bound::Excluded));
         let mut rows = Rows::new();
         let mut next: Option<Vec<u8>> = None;
+
         // The newer map comes last, so that its rows win.
         for map in [&*self.writing, &self.filling] {
             for (taken, (key, value)) in map.range::<[u8], _>(range).enumerate() {
@@ -104,6 +105,7 @@ impl State {
                 rows.insert(key.clone(), value.clone());
             }
         }
+
         if let Some(next) = &next {
             // Drop the rows from `next` on, which the other map may have added.
             rows.split_off(next);
@@ -122,19 +124,23 @@ impl Shared {
                 }
                 self.filled.wait(&mut state);
             }
+
             while state.filling.len() < ROWS_SOON && !state.hurries && !state.is_over {
                 if self.filled.wait_for(&mut state, MOMENT).timed_out() {
                     break;
                 }
             }
+
             state.hurries = false;
             state.writing = Arc::new(std::mem::take(&mut state.filling));
             let rows = Arc::clone(&state.writing);
             drop(state);
+
             let batch: Vec<Write> =
                 rows.iter().map(|(key, value)| (key.clone(), value.clone())).collect();
             let result = self.write_when_there_is_room(inner, &batch);
             drop(rows);
+
             state = self.state.lock();
             state.full = None;
             match result {
@@ -157,6 +163,7 @@ impl Shared {
         loop {
             let result = inner.write(batch);
             let Err(error @ Error::Full(_)) = &result else { return result };
+
             let mut state = self.state.lock();
             if state.full.replace(error.clone()).is_none() {
                 tracing::error!(%error, "the disk is full; changes of the stored state wait in memory");
@@ -166,6 +173,7 @@ impl Shared {
             if state.is_over {
                 return result;
             }
+
             drop(state);
             std::thread::sleep(FULL_PAUSE);
         }
@@ -214,6 +222,7 @@ impl Store for BehindStore {
             if end.is_some_and(|end| end <= start.as_slice()) {
                 return Ok(());
             }
+
             let (rows, next) = self.shared.state.lock().slice(&start, end);
             let mut newer = rows.iter().peekable();
             let mut goes_on = true;
@@ -231,11 +240,13 @@ impl Store for BehindStore {
                 goes_on = each(key, value);
                 goes_on
             })?;
+
             for (key, value) in newer {
                 if let Some(value) = value.as_ref().filter(|_| goes_on) {
                     goes_on = each(key, value);
                 }
             }
+
             match next.filter(|_| goes_on) {
                 Some(next) => start = next,
                 None => return Ok(()),
@@ -248,6 +259,7 @@ impl Store for BehindStore {
         if batch.is_empty() {
             return Ok(());
         }
+
         let mut state = self.shared.state.lock();
         while state.is_writing() && state.filling.len() >= ROWS_MAX {
             self.shared.written.wait(&mut state);
@@ -256,6 +268,7 @@ impl Store for BehindStore {
         if state.filling.len() >= FULL_ROWS_MAX {
             state.check_room()?;
         }
+
         let before = state.filling.len();
         state.filling.extend(batch.iter().cloned());
         // Wake the thread for the first rows, and again when the batch is large enough.
@@ -278,6 +291,7 @@ impl Store for BehindStore {
                 self.shared.written.wait(&mut state);
             }
         }
+
         state.check()?;
         state.check_room()?;
         drop(state);

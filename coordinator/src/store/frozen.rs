@@ -84,6 +84,7 @@ impl Frozen {
             return Err(Error::Io("an earlier row or slice could not be read".to_owned()));
         }
         let Some(start) = self.cursor.take() else { return Ok(None) };
+
         let store = self.store.clone();
         let mut slice = Slice { max, rows: Vec::new(), looked_at: 0, bytes: 0 };
         let mut next = None;
@@ -95,6 +96,7 @@ impl Frozen {
             if next.is_some() {
                 return false;
             }
+
             match self.pop_kept(Some(key)) {
                 Some((key, then)) => slice.add(key, then),
                 None => slice.add(key.to_vec(), Some(value.to_vec())),
@@ -103,6 +105,7 @@ impl Frozen {
         });
         self.is_broken = scanned.is_err();
         scanned?;
+
         self.cursor = next.or_else(|| self.take_kept(&mut slice, None));
         Ok(Some(slice.rows))
     }
@@ -128,6 +131,7 @@ impl Frozen {
         if key.is_some_and(|key| first.key().as_slice() != key) {
             return None;
         }
+
         let (key, then) = first.remove_entry();
         self.kept_bytes -= size_of_kept(&key, then.as_ref());
         Some((key, then))

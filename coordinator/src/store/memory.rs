@@ -32,6 +32,7 @@ impl Store for MemoryStore {
         if end.is_some_and(|end| end <= start) {
             return Ok(());
         }
+
         let range: (Bound<&[u8]>, Bound<&[u8]>) =
             (Bound::Included(start), end.map_or(Bound::Unbounded, Bound::Excluded));
         for (key, value) in self.rows.read().range::<[u8], _>(range) {

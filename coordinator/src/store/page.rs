@@ -50,6 +50,7 @@ impl<'a> Page<'a> {
         if !self.is_packed {
             return Ok(each(self.first_key, self.body));
         }
+
         let mut rest = self.body;
         let mut key = Text::new();
         let mut value = Text::new();
@@ -82,6 +83,7 @@ pub fn encode(sled_key: &[u8], rows: &[Row]) -> (u32, Vec<u8>) {
             before = (key, value);
         }
     }
+
     let crc = checksum(sled_key, &stored[CRC_SIZE..]);
     let crc = if rows.len() == 1 { crc } else { !crc };
     stored[..CRC_SIZE].copy_from_slice(&crc.to_le_bytes());
@@ -101,6 +103,7 @@ fn cut_evenly(mut rows: &[Row]) -> impl Iterator<Item = &[Row]> {
     let size = |(key, value): &Row| (key.len() + value.len()).max(ROW_BYTES_MIN);
     let total: usize = rows.iter().map(size).sum();
     let goal = total.div_ceil(total.div_ceil(PAGE_BYTES_MAX).max(1));
+
     std::iter::from_fn(move || {
         let mut bytes = size(rows.first()?);
         let fits = |row: &&Row| {
@@ -122,6 +125,7 @@ pub fn merge(
 ) -> Result<Vec<Row>, Malformed> {
     let put =
         |(key, value): &(&[u8], Option<&[u8]>)| value.map(|value| (key.to_vec(), value.to_vec()));
+
     let mut rows = Vec::new();
     let mut changes = changes.iter().peekable();
     if let Some(page) = page {
@@ -135,6 +139,7 @@ pub fn merge(
             true
         })?;
     }
+
     rows.extend(changes.filter_map(put));
     Ok(rows)
 }

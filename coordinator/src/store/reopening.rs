@@ -86,10 +86,12 @@ impl ReopeningStore {
         if !kept.is_broken {
             return Ok(());
         }
+
         // Write one atomic batch, so that the rows stay consistent even after a crash.
         let rows = kept.flushing.iter().filter(|(key, _)| !kept.written.contains_key(*key));
         let batch: Vec<Write> =
             rows.chain(&kept.written).map(|(key, value)| (key.clone(), value.clone())).collect();
+
         let mut inner = self.inner.write();
         drop(inner.take());
         let store = (self.open)().map_err(|error| match error {
@@ -98,6 +100,7 @@ impl ReopeningStore {
         })?;
         let store = inner.insert(store);
         store.write(&batch)?;
+
         kept.is_broken = false;
         kept.reopened += 1;
         tracing::warn!(rows = batch.len(), "the disk has room again; reopened the stored state");
@@ -125,6 +128,7 @@ impl Store for ReopeningStore {
         let result = self.with(|store| store.write(batch));
         kept.is_broken = matches!(result, Err(Error::Full(_)));
         result?;
+
         kept.written.extend(batch.iter().cloned());
         let is_much = kept.written.len() > KEPT_ROWS_MAX;
         drop(kept);
@@ -139,6 +143,7 @@ impl Store for ReopeningStore {
             kept.flushing = std::mem::take(&mut kept.written);
             kept.reopened
         };
+
         let result = self.with(Store::flush);
         let mut kept = self.kept.lock();
         match &result {

@@ -29,6 +29,7 @@ impl Rows<'_> {
         while self.slice.as_slice().first().is_some_and(|(key, _)| key.starts_with(prefix)) {
             self.slice.next();
         }
+
         if self.next.as_ref().is_some_and(|next| next.starts_with(prefix)) {
             let last = prefix.iter().rposition(|byte| *byte < u8::MAX);
             self.next = last.map(|last| [&prefix[..last], &[prefix[last] + 1]].concat());
@@ -48,6 +49,7 @@ impl Rows<'_> {
             slice.push((key.to_vec(), value.to_vec()));
             true
         })?;
+
         self.next = more;
         self.slice = slice.into_iter();
         Ok(())

@@ -76,6 +76,7 @@ impl Totals {
         if bytes.len() != TOTALS_SIZE || crc32c::crc32c(body) != u32::from_le_bytes(*crc) {
             return None;
         }
+
         let (version, body) = body.split_first()?;
         let (pages, sum) = body.split_first_chunk::<8>()?;
         let sum: [u8; 8] = sum.try_into().ok()?;
@@ -160,6 +161,7 @@ impl SledStore {
                 self.let_evict(&stored)?;
             }
         }
+
         if found != expected {
             return Err(Error::Damaged(format!(
                 "{} pages with sum {:x} found where {} pages with sum {:x} were written",
@@ -202,6 +204,7 @@ impl SledStore {
         let rows = page::merge(page.as_ref(), changes).map_err(|Malformed| {
             Error::Damaged("a page that is to be changed is malformed".to_owned())
         })?;
+
         let mut outdated = old;
         for rows in page::cut(&rows) {
             let key = sled_key(&rows[0].0);
@@ -211,6 +214,7 @@ impl SledStore {
                 batch.insert(key, bytes);
             }
         }
+
         if let Some(old) = outdated {
             batch.remove(old.key.clone());
         }
@@ -226,6 +230,7 @@ impl Store for SledStore {
             self.page_of(wanted)?
         };
         let Some(stored) = stored else { return Ok(None) };
+
         let mut found = None;
         stored.walk(|key, value| {
             found = (key == wanted).then(|| value.to_vec());
@@ -247,6 +252,7 @@ impl Store for SledStore {
                 (self.page_of(&start)?, self.pages_after(&start, SCAN_PAGES)?)
             };
             let next = if others.len() == SCAN_PAGES { others.pop() } else { None };
+
             let mut visit = |key: &[u8], value: &[u8]| {
                 key < start.as_slice() || (end.is_none_or(|end| key < end) && each(key, value))
             };
@@ -255,6 +261,7 @@ impl Store for SledStore {
                     return Ok(());
                 }
             }
+
             let Some(next) = next else { return Ok(()) };
             others.iter().try_for_each(|stored| self.let_evict(stored))?;
             start = next.key[1..].to_vec();
@@ -266,6 +273,7 @@ impl Store for SledStore {
         let changes: BTreeMap<&[u8], Option<&[u8]>> =
             batch.iter().map(|(key, value)| (key.as_slice(), value.as_deref())).collect();
         let changes: Vec<_> = changes.into_iter().collect();
+
         let mut totals = self.totals.lock();
         let mut after = *totals;
         let mut pages = ::sled::Batch::default();
@@ -278,6 +286,7 @@ impl Store for SledStore {
             SledStore::rewrite(self.page_of(first)?.as_ref(), here, &mut pages, &mut after)?;
             rest = later;
         }
+
         pages.insert(TOTALS_KEY, after.encode());
         let _no_reader = self.applying.write();
         guard(|| self.db.apply_batch(pages))?;

@@ -15,6 +15,7 @@ impl Fragments {
     /// fragment becomes a `Close`.
     pub fn join(&mut self, frame: Frame) -> Option<Frame> {
         let Frame::Continuation(item) = frame else { return Some(frame) };
+
         let is_last = matches!(item, Item::Last(_));
         let (message, is_text) = match (self.0.take(), item) {
             (None, Item::FirstText(bytes)) => (bytes.into(), true),
@@ -27,6 +28,7 @@ impl Fragments {
             }
             _ => return Some(Frame::Close(None)),
         };
+
         if !is_last {
             self.0 = Some((message, is_text));
             return None;

@@ -45,6 +45,7 @@ impl Label {
     pub fn resize(&self, order: &mut Order, demand: &mut Demand) -> bool {
         let nodes = order.nodes.max(1);
         let resources = &mut demand.resources;
+
         match *self {
             Label::MemoryPerNode(mib) => {
                 (order.mem_per_node_mib, order.mem_per_cpu_mib) = (Some(mib), None)

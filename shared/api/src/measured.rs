@@ -25,6 +25,7 @@ impl MachineUse {
                 self.failure.as_deref().unwrap_or_default()
             )];
         };
+
         let own = format!(
             "{machine}: {} cores, {} of memory",
             cores((*cpu_percent).into()),

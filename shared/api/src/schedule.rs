@@ -96,6 +96,7 @@ impl std::fmt::Display for UnfitOption {
                 "it takes the options of `lote job submit`",
             ),
         };
+
         write!(f, "{option} cannot be used with a schedule: {why}")
     }
 }

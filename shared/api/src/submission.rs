@@ -233,6 +233,7 @@ impl Submission {
                 parts.into_iter().map(|ranges| Tasks::Numbers { ranges, width }).collect()
             }
         };
+
         let count = parts.len();
         let ids = self.resumes.as_mut().map(|resume| std::mem::take(&mut resume.ids));
         let mut ids = ids.unwrap_or_default().into_iter();
@@ -254,10 +255,12 @@ fn divide_list(mut first: u64, all: Vec<Entry>) -> Vec<Tasks> {
     let mut parts = Vec::new();
     let mut entries = Vec::new();
     let mut bytes = 0;
+
     for entry in all {
         let words = entry.command.iter().chain([&entry.name]).map(|word| word.len() + 3);
         let paths = entry.output.iter().flat_map(|to| to.stdout.iter().chain(&to.stderr));
         let size = words.chain(paths.map(|path| path.len() + 40)).sum::<usize>() + 20;
+
         let count = entries.len() as u64;
         if count == SINGLE_TASKS_MAX || (count > 0 && bytes + size > LIST_BYTES_MAX) {
             parts.push(Tasks::List { first, entries: std::mem::take(&mut entries) });
@@ -266,6 +269,7 @@ fn divide_list(mut first: u64, all: Vec<Entry>) -> Vec<Tasks> {
         bytes += size;
         entries.push(entry);
     }
+
     parts.push(Tasks::List { first, entries });
     parts
 }
@@ -274,6 +278,7 @@ fn divide_ranges(all: Vec<Range>, is_array: impl Fn(Range) -> bool) -> Vec<Vec<R
     let mut parts = Vec::new();
     let mut ranges = Vec::new();
     let mut room = SINGLE_TASKS_MAX;
+
     for mut range in all {
         if !is_array(range) {
             while range.count() > room {
@@ -288,6 +293,7 @@ fn divide_ranges(all: Vec<Range>, is_array: impl Fn(Range) -> bool) -> Vec<Vec<R
         }
         ranges.push(range);
     }
+
     parts.push(ranges);
     parts
 }

@@ -49,8 +49,10 @@ impl JobList {
                 let omitted = earlier.omitted + job.omitted;
                 job = JobView { tasks: earlier.tasks, waiting: earlier.waiting, omitted, ..job };
             }
+
             self.jobs.insert(job.number, job);
         }
+
         page.next
     }
 
@@ -68,8 +70,10 @@ impl JobList {
                 if is_joined {
                     range.last = next.last;
                 }
+
                 is_joined
             });
+
             job
         })
     }

@@ -20,6 +20,7 @@ pub fn size(name: &str) -> String {
     if !sizes.lists(name) {
         return name.to_owned();
     }
+
     match sizes.size(name).cores {
         1 => "1 core".to_owned(),
         cores => format!("{cores} cores"),
@@ -52,6 +53,7 @@ pub fn sentence(text: &str) -> String {
         reworded.push_str(&node(word));
         reworded.push_str(&piece[word.len()..]);
     }
+
     reworded.replace("node node-", "node-")
 }
 

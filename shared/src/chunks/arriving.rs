@@ -96,6 +96,7 @@ impl Drop for Transfer {
             std::mem::take(&mut state.chunks).values().for_each(|chunk| chunk.give_up());
             state.finished.clear();
         }
+
         drop(state);
         self.0.tell();
     }
@@ -129,14 +130,17 @@ impl Arriving {
         {
             return Arc::clone(chunk);
         }
+
         let chunk = Arc::new(Partial::new(seal.clone()));
         if let Some(earlier) = state.chunks.insert(id, Arc::clone(&chunk)) {
             earlier.give_up();
         }
+
         if state.chunks.len() > PARTIAL_MAX {
             let least = state.chunks.keys().copied().find(|least| *least != id);
             least.and_then(|least| state.chunks.remove(&least)).inspect(|chunk| chunk.give_up());
         }
+
         drop(state);
         self.tell();
         chunk
@@ -153,6 +157,7 @@ impl Arriving {
                 state.finished.pop_front();
             }
         }
+
         drop(state);
         self.tell();
     }
@@ -164,6 +169,7 @@ impl Arriving {
         if state.chunks.get(&id).is_some_and(|current| Arc::ptr_eq(current, chunk)) {
             state.chunks.remove(&id);
         }
+
         drop(state);
         self.tell();
     }

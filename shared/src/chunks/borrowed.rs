@@ -112,11 +112,13 @@ impl Target {
         if borrowed.0.lock().len() >= BORROWED_MAX {
             return Ok(false);
         }
+
         let mut at = start;
         for unit in units {
             self.writing.write_all_at(unit, at).map_err(Error::io("writing a file"))?;
             at += unit.len() as u64;
         }
+
         self.placed.lock().insert(start);
         let loan = Loan { file: Arc::clone(&self.reading), start, seal: Arc::new(seal.clone()) };
         borrowed.0.lock().insert(id, loan);
@@ -142,6 +144,7 @@ impl ChunkStore {
         let Some(id) = borrowed.0.lock().first_key_value().map(|(id, _)| *id) else {
             return Ok(false);
         };
+
         if let Some((bytes, seal)) = borrowed.read(id, None)? {
             let mut group = self.cache_group();
             let kept = group.write(id, &seal, &[bytes]).and_then(|()| group.commit());
@@ -153,6 +156,7 @@ impl ChunkStore {
             borrowed.forget(id);
             kept?;
         }
+
         Ok(true)
     }
 }

@@ -18,14 +18,17 @@ pub fn check(store: &ChunkStore, group: &mut Group, manifest: &Manifest) -> Resu
     if !manifest.is_plausible() {
         return Err(bad("the manifest contradicts itself"));
     }
+
     let Some((top, depth)) = manifest.list() else {
         if manifest.length == 0 {
             return Ok(());
         }
+
         let seal = group.adopt(manifest.root)?;
         let fits = seal.position == Position::Whole && seal.length as u64 == manifest.length;
         return if fits { Ok(()) } else { Err(bad("the chunk is not the whole file")) };
     };
+
     let plain = matches!(manifest.tree, Tree::List { .. });
     let mut offset = 0;
     let mut chunks = 0;
@@ -40,11 +43,13 @@ pub fn check(store: &ChunkStore, group: &mut Group, manifest: &Manifest) -> Resu
             nodes.extend(below.map(|entry| (entry.id, depth - 1, entry.length)));
             continue;
         }
+
         for entry in node.entries {
             chunks += 1;
             if chunks > CHUNKS_MAX {
                 return Err(bad("the list has too many chunks"));
             }
+
             let seal = group.adopt(entry.id)?;
             let last = offset + entry.length == manifest.length;
             let in_place = seal.position == (Position::Part { offset })
@@ -52,10 +57,12 @@ pub fn check(store: &ChunkStore, group: &mut Group, manifest: &Manifest) -> Resu
             if seal.length as u64 != entry.length || (plain && !in_place) {
                 return Err(bad("a chunk is not where the list has it"));
             }
+
             folder.push(entry.id);
             offset += entry.length;
         }
     }
+
     if plain && folder.root() != Some(manifest.root) {
         Err(bad("the chunks do not fold to the root"))
     } else {

@@ -46,12 +46,14 @@ pub fn compose(store: &ChunkStore, parts: &[Part]) -> Result<Manifest, Error> {
         [only] if only.length() == only.manifest.length => return Ok(only.manifest),
         _ => {}
     }
+
     let mean = length / filled.len() as u64;
     if length <= RECUT_ALWAYS || mean < UNIT as u64 {
         let reader =
             PartsReader { store, parts: filled.iter(), walk: None, current: bytes::Bytes::new() };
         return Ok(FileWriter::new(store, ()).copy_from(reader)?.0);
     }
+
     let mut group = store.group();
     let mut list = Builder::default();
     for part in filled {
@@ -62,6 +64,7 @@ pub fn compose(store: &ChunkStore, parts: &[Part]) -> Result<Manifest, Error> {
             list.push(entry, &mut |node: Vec<u8>| group.add(&node, Position::Whole))?;
         }
     }
+
     let top = list.finish(&mut |node: Vec<u8>| group.add(&node, Position::Whole))?;
     group.commit()?;
     match top {
@@ -116,6 +119,7 @@ impl<'a, I: Iterator<Item = &'a &'a Part>> Read for PartsReader<'a, I> {
                 }
             }
         }
+
         let now = self.current.split_to(self.current.len().min(out.len()));
         out[..now.len()].copy_from_slice(&now);
         Ok(now.len())

@@ -111,6 +111,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         if wanted.store.contains(id) || wanted.asked.contains(&id) {
             return Ok(());
         }
+
         self.drain(wanted, WINDOW - 1).await?;
         data::send(&mut self.stream, &Request::Chunk { id }).await?;
         wanted.asked.push_back(id);
@@ -124,6 +125,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
             let Response::Chunk { length, trailer } = self.answer().await? else {
                 return Err(Error::Protocol);
             };
+
             let (bytes, seal) = receive_chunk(&mut self.stream, id, length, &trailer).await?;
             wanted.asked.pop_front();
             wanted.store(id, seal, bytes).await?;
@@ -140,6 +142,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
             read::references(&reading, &manifest, &mut |id| ids.push(id)).map(|()| ids)
         };
         let ids = tokio::task::spawn_blocking(list).await.map_err(|_| super::Error::Stopped)??;
+
         for part in ids.chunks(data::HAVE_MAX) {
             let Response::Have(have) = self.ask(&Request::Have { ids: part.to_vec() }).await?
             else {
@@ -148,6 +151,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
             if have.len() != part.len() {
                 return Err(Error::Protocol);
             }
+
             let missing = part.iter().zip(have).filter(|(_, have)| !have).map(|(id, _)| *id);
             for id in missing {
                 self.put(store, id).await?;
@@ -216,6 +220,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
             None => Request::Commit { url, manifest, headers, metadata },
             Some(producer) => Request::Output { producer, url, manifest, headers, metadata },
         };
+
         match self.ask(&request).await? {
             Response::Committed { etag } => Ok(etag),
             _ => Err(Error::Protocol),
@@ -274,14 +279,17 @@ pub async fn bring(
     if !manifest.is_plausible() {
         return Err(Error::BadManifest);
     }
+
     let Some((top, depth)) = manifest.list() else {
         return if manifest.length == 0 { Ok(()) } else { from.get(&[manifest.root]).await };
     };
+
     let mut nodes = vec![(top, depth, manifest.length)];
     let mut start = 0;
     while let Some((id, depth, length)) = nodes.pop() {
         from.get(&[id]).await?;
         let node = read_node(store.clone(), id, depth, length).await?;
+
         if depth == 1 {
             let pieces = node.entries.iter().map(|entry| {
                 let piece = Piece { id: entry.id, start, length: entry.length };
@@ -348,6 +356,7 @@ pub async fn receive_chunk(
     trailer: &[u8],
 ) -> Result<(Vec<u8>, Seal), Error> {
     let seal = announced(id, length, trailer)?;
+
     let mut bytes = Vec::with_capacity(seal.length.min(UNIT));
     for index in 0..seal.units.len() {
         let range = seal.unit_range(index);
@@ -357,6 +366,7 @@ pub async fn receive_chunk(
             return Err(Error::WrongChunk { id, why: "a unit does not have its value" });
         }
     }
+
     Ok((bytes, seal))
 }
 
@@ -368,6 +378,7 @@ pub(super) fn announced(id: ChunkId, length: u32, trailer: &[u8]) -> Result<Seal
     if length > CHUNK || trailer.len() > seal::MAX {
         return Err(wrong("longer than a chunk"));
     }
+
     let seal = Seal::decode(id, trailer, (length + trailer.len()) as u64).map_err(wrong)?;
     if seal.length == length { Ok(seal) } else { Err(wrong("another length than announced")) }
 }

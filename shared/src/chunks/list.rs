@@ -54,11 +54,13 @@ impl Node {
         if found_depth != depth || depth == 0 || depth > DEPTH_MAX {
             return Err("wrong depth");
         }
+
         let count = u32::from_le_bytes([c0, c1, c2, c3]) as usize;
         let (cells, rest) = body.as_chunks::<ENTRY>();
         if cells.len() != count || !rest.is_empty() || count == 0 || count > FAN_OUT {
             return Err("wrong number of entries");
         }
+
         let mut entries = Vec::with_capacity(count);
         let mut total: u64 = 0;
         for cell in cells {
@@ -71,6 +73,7 @@ impl Node {
             total = total.checked_add(length).ok_or("lengths overflow")?;
             entries.push(Entry { id, length });
         }
+
         if total != length {
             return Err("lengths do not add up");
         }
@@ -108,12 +111,14 @@ impl Builder {
         if self.levels.len() <= level {
             self.levels.push(Vec::new());
         }
+
         // Store a full node only when another entry arrives, so that the last node can become the
         // root.
         if self.levels[level].len() == FAN_OUT {
             let node = self.store(level, put)?;
             self.push_at(level + 1, node, put)?;
         }
+
         self.levels[level].push(entry);
         Ok(())
     }
@@ -159,6 +164,7 @@ impl Builder {
             if level + 1 == self.levels.len() {
                 return Ok(Some((node.id, level as u8 + 1)));
             }
+
             self.push_at(level + 1, node, put)?;
             level += 1;
         }

@@ -48,10 +48,12 @@ impl Walk {
                 length: manifest.length,
             });
         }
+
         let mut walk = Walk { store: store.clone(), range, path: Vec::new(), single: None };
         if walk.range.is_empty() {
             return Ok(walk);
         }
+
         match manifest.list() {
             None => {
                 walk.single = Some(Piece { id: manifest.root, start: 0, length: manifest.length })
@@ -73,15 +75,18 @@ impl Walk {
         if let Some(piece) = self.single.take() {
             return Ok(Some(piece));
         }
+
         while let Some(step) = self.path.last_mut() {
             let Some(entry) = step.node.entries.get(step.next).copied() else {
                 self.path.pop();
                 continue;
             };
+
             let start = step.offset;
             let depth = step.node.depth;
             step.next += 1;
             step.offset += entry.length;
+
             if start >= self.range.end {
                 self.path.clear();
             } else if start + entry.length <= self.range.start {
@@ -130,6 +135,7 @@ impl io::Read for Reader {
                 .map_err(io::Error::other)?
                 .unwrap_or_default();
         }
+
         let taken = self.ahead.split_to(self.ahead.len().min(out.len()));
         out[..taken.len()].copy_from_slice(&taken);
         self.position += taken.len() as u64;
@@ -193,6 +199,7 @@ pub fn read_all(
     if manifest.length > length_max {
         return Err(Error::OutOfRange { start: 0, end: manifest.length, length: length_max });
     }
+
     let mut walk = Walk::new(store, manifest, 0..manifest.length)?;
     let mut out = Vec::new();
     while let Some(bytes) = walk.next_bytes()? {
@@ -227,6 +234,7 @@ pub fn references(
         }
         Ok(())
     }
+
     match manifest.list() {
         Some((top, depth)) => below(store, top, depth, manifest.length, each),
         None if manifest.length == 0 => Ok(()),

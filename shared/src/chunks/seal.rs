@@ -55,6 +55,7 @@ impl Seal {
         if self.units.len() > 1 {
             self.units.iter().for_each(|unit| out.extend_from_slice(&unit.0));
         }
+
         let (offset, whole) = match self.position {
             Position::Whole => (0, 1),
             Position::Part { offset } => (offset, 0),
@@ -76,11 +77,13 @@ impl Seal {
         if magic != MAGIC {
             return Err("no trailer");
         }
+
         let position = match (*flags, u64::from_le_bytes(*offset)) {
             ([1, VERSION, 0, 0], 0) => Position::Whole,
             ([0, VERSION, 0, 0], offset) => Position::Part { offset },
             _ => return Err("unknown trailer version"),
         };
+
         let length = u32::from_le_bytes(*length) as usize;
         if length > CHUNK || !position.is_valid() {
             return Err("impossible length or offset");
@@ -88,6 +91,7 @@ impl Seal {
         if file_length != (length + trailer_length(length)) as u64 {
             return Err("file length does not fit the trailer");
         }
+
         let units = match unit_count(length) {
             1 => vec![id],
             count => {
@@ -96,6 +100,7 @@ impl Seal {
                 values.iter().map(|value| ChunkId(*value)).collect()
             }
         };
+
         let seal = Seal { position, length, units };
         if tree::fold_units(&seal.units, position) == Some(id) {
             Ok(seal)

@@ -112,6 +112,7 @@ impl ChunkStore {
             }
             _ => {}
         }
+
         for folder in ["tmp", "damaged", "chunks"] {
             fs::create_dir_all(root.join(folder)).map_err(Error::io("making the chunk folder"))?;
         }
@@ -124,8 +125,10 @@ impl ChunkStore {
                 _ => {}
             }
         }
+
         sync_folder(&root.join("chunks"))?;
         sync_folder(root)?;
+
         let inner = Inner {
             root: root.to_owned(),
             next_temporary: AtomicU64::new(0),
@@ -184,6 +187,7 @@ impl ChunkStore {
             }
             result => result,
         };
+
         if let (Err(Error::Missing(_) | Error::Damaged { .. }), Some(elsewhere)) =
             (&result, &self.elsewhere)
             && let Some((bytes, seal)) = elsewhere.fetch(id)
@@ -236,6 +240,7 @@ impl ChunkStore {
             if let Some(read) = self.inner.borrowed.read(id, None)? {
                 return Ok(read);
             }
+
             let file = self.open_chunk(id)?;
             let seal = self.read_seal(id, &file)?;
             let bytes = self.read_units(id, &file, &seal, 0..seal.length)?;
@@ -251,6 +256,7 @@ impl ChunkStore {
             if let Some((bytes, _)) = self.inner.borrowed.read(id, Some(range.clone()))? {
                 return Ok(bytes);
             }
+
             let file = self.open_chunk(id)?;
             let seal = self.read_seal(id, &file)?;
             self.read_units(id, &file, &seal, range.clone())
@@ -291,6 +297,7 @@ impl ChunkStore {
     /// copy.
     fn damaged(&self, id: ChunkId, why: &'static str) -> Error {
         let _names = self.inner.names.lock();
+
         // Check again, because a writer may have just replaced the chunk with a good copy.
         let is_bad = match read_file(&self.path(id)) {
             Ok(bytes) => !is_intact(id, &bytes),
@@ -302,6 +309,7 @@ impl ChunkStore {
                 tracing::error!(chunk = %id, %error, "a damaged chunk could not be moved aside");
             }
         }
+
         tracing::error!(chunk = %id, why, "found a damaged chunk");
         Error::Damaged { id, why }
     }
@@ -319,6 +327,7 @@ impl ChunkStore {
             let Some(id) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else {
                 continue;
             };
+
             // Skip a chunk that was removed during the listing.
             let Ok(metadata) = entry.metadata() else { continue };
             if let Ok(written) = metadata.modified() {
@@ -406,18 +415,21 @@ pub(super) fn read_units(
     if range.start > range.end || range.end > seal.length {
         return Err(out_of_range(&range, seal));
     }
+
     let first = range.start / UNIT;
     let end_unit = range.end.div_ceil(UNIT).max(first + 1);
     let start = seal.unit_range(first).start;
     let end = seal.unit_range(end_unit - 1).end;
     let mut bytes = vec![0; end - start];
     read_at(file, &mut bytes, at + start as u64).map_err(Error::io("reading a chunk"))?;
+
     for index in first..end_unit.min(seal.units.len()) {
         let unit = seal.unit_range(index);
         if !seal.check_unit(index, &bytes[unit.start - start..unit.end - start]) {
             return Ok(None);
         }
     }
+
     bytes.truncate(range.end - start);
     bytes.drain(..range.start - start);
     Ok(Some(bytes))
@@ -529,6 +541,7 @@ impl Group {
         if is_on_its_way || (self.is_whole(id, seal, units) && self.renew(id, seal)) {
             return Ok(());
         }
+
         self.write(id, seal, units)
     }
 
@@ -538,12 +551,14 @@ impl Group {
         if !self.durable && self.store.inner.borrowed.contains(id) {
             return true;
         }
+
         let Ok(mut file) = File::open(self.store.path(id)) else { return false };
         let mut buffer = vec![0; COMPARED_BYTES];
         let mut is_next = |part: &[u8]| {
             let read = &mut buffer[..part.len()];
             file.read_exact(read).is_ok() && *read == *part
         };
+
         let pieces = units.iter().map(AsRef::as_ref);
         pieces.flat_map(|piece| piece.chunks(COMPARED_BYTES)).all(&mut is_next)
             && seal.encode().chunks(COMPARED_BYTES).all(is_next)
@@ -560,6 +575,7 @@ impl Group {
             let asked = room.ask((seal.length + seal::trailer_length(seal.length)) as u64);
             asked.inspect_err(|_| self.store.inner.refused.notify_one())?;
         }
+
         let number = self.store.inner.next_temporary.fetch_add(1, Ordering::Relaxed);
         let path = self.store.inner.root.join("tmp").join(format!("{number:016x}"));
         let file = File::create_new(&path).map_err(Error::io("making a temporary file"))?;
@@ -572,6 +588,7 @@ impl Group {
             }
             file.write_all(&seal.encode()).map_err(Error::io("writing a chunk"))?;
         }
+
         self.pending.push(pending);
         if self.pending.len() >= GROUP {
             self.flush()?;
@@ -604,6 +621,7 @@ impl Group {
         if !self.durable && self.store.inner.borrowed.contains(id) {
             return true;
         }
+
         let _names = self.store.inner.names.lock();
         let Ok(file) = File::open(self.store.path(id)) else { return false };
         let expected = (seal.length + seal::trailer_length(seal.length)) as u64;
@@ -616,6 +634,7 @@ impl Group {
         if self.durable {
             self.flush_bytes()?;
         }
+
         for mut pending in self.pending.drain(..) {
             let _names = self.store.inner.names.lock();
             let path = self.store.path(pending.id);
@@ -642,6 +661,7 @@ impl Group {
     /// Returns once every chunk of the group is on stable storage under its name.
     pub fn commit(&mut self) -> Result<(), Error> {
         self.flush()?;
+
         if !self.durable {
             self.folders.clear();
         }

@@ -113,6 +113,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Puller<S> {
                     asked.push_back(id);
                 }
             }
+
             let Some(id) = asked.front().copied() else { return Ok(()) };
             self.stream.flush().await?;
             let length = self.receive(store, arriving, limit, id).await?;
@@ -137,6 +138,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Puller<S> {
                 Response::Sources(_) | Response::Invalid(_) => return Err(Error::Protocol.into()),
             }
         };
+
         let seal = announced(id, length, &trailer)?;
         let mut chunk: Option<Arc<Partial>> = None;
         for index in 0..seal.units.len() {
@@ -144,6 +146,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Puller<S> {
             while self.stream.read_u8().await? != UNIT_FOLLOWS {
                 marks.another()?;
             }
+
             let unit = self.unit(seal.unit_range(index).len(), limit).await?;
             if !seal.check_unit(index, &unit) {
                 chunk.inspect(|chunk| arriving.give_up(id, chunk));
@@ -151,6 +154,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Puller<S> {
             }
             chunk.get_or_insert_with(|| arriving.begin(id, &seal)).push(index, unit);
         }
+
         if let Some(chunk) = chunk {
             self.kept().await?;
             let store = store.clone();
@@ -162,6 +166,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Puller<S> {
                 kept
             }));
         }
+
         Ok(seal.length as u64)
     }
 
@@ -175,6 +180,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Puller<S> {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }
+
         Ok(unit.freeze())
     }
 }
@@ -202,6 +208,7 @@ fn keep(
     {
         return Ok(());
     }
+
     let mut group = store.cache_group();
     group.add_units(id, &chunk.seal, &units)?;
     Ok(group.commit()?)
@@ -226,6 +233,7 @@ pub async fn serve_pulls<S: AsyncRead + AsyncWrite + Unpin>(
                 None => return Ok(()),
             },
         };
+
         match next {
             Request::Pull { .. } if !gives() => data::send(stream, &Response::Missing).await?,
             Request::Pull { id } => send_chunk(stream, store, arriving, limit, id).await?,
@@ -254,6 +262,7 @@ async fn send_chunk<S: AsyncWrite + Unpin>(
         if let Some(chunk) = arriving.get(id) {
             return pass_on(stream, limit, &chunk).await;
         }
+
         let reading = store.clone();
         let mut reading = tokio::task::spawn_blocking(move || reading.read(id));
         let read = loop {
@@ -262,9 +271,11 @@ async fn send_chunk<S: AsyncWrite + Unpin>(
                 () = tokio::time::sleep(MARK_EVERY) => mark(stream).await?,
             }
         };
+
         if let Ok(Ok((bytes, seal))) = read {
             let header = Response::Chunk { length: seal.length as u32, trailer: seal.encode() };
             data::send(stream, &header).await?;
+
             let mut frame = Vec::new();
             for index in 0..seal.units.len() {
                 let range = seal.unit_range(index);
@@ -273,9 +284,11 @@ async fn send_chunk<S: AsyncWrite + Unpin>(
             }
             return Ok(());
         }
+
         if !arriving.is_expecting() || waited >= COMES_WITHIN {
             return data::send(stream, &Response::Missing).await;
         }
+
         if tokio::time::timeout(MARK_EVERY, changes.changed()).await.is_err() {
             waited += MARK_EVERY;
             mark(stream).await?;
@@ -322,6 +335,7 @@ async fn pass_on<S: AsyncWrite + Unpin>(
     let seal = &chunk.seal;
     data::send(stream, &Response::Chunk { length: seal.length as u32, trailer: seal.encode() })
         .await?;
+
     let mut units = chunk.watch();
     let mut frame = Vec::new();
     for index in 0..seal.units.len() {
@@ -342,6 +356,7 @@ async fn pass_on<S: AsyncWrite + Unpin>(
                 stream.flush().await?;
             }
         }
+
         let unit = chunk.unit(index).unwrap_or_default();
         limit.take(unit.len()).await;
         send_unit(stream, &unit, &mut frame).await?;

@@ -75,6 +75,7 @@ impl<T: Tap, S: ChunkSink> FileWriter<T, S> {
         let position = Position::Part { offset: self.list.length() };
         let id = self.group.add(chunk, position)?;
         self.folder.push(id);
+
         let group = &mut self.group;
         let entry = Entry { id, length: chunk.len() as u64 };
         self.list.push(entry, &mut |node: Vec<u8>| group.add(&node, Position::Whole))
@@ -84,6 +85,7 @@ impl<T: Tap, S: ChunkSink> FileWriter<T, S> {
     fn finish(mut self, last: &[u8]) -> Result<(Manifest, T), Error> {
         debug_assert!(last.len() <= CHUNK);
         self.tap.data(last);
+
         if self.list.entries() == 0 {
             if last.is_empty() {
                 return Ok((Manifest::empty(), self.tap));
@@ -92,13 +94,16 @@ impl<T: Tap, S: ChunkSink> FileWriter<T, S> {
             self.group.commit()?;
             return Ok((Manifest { length: last.len() as u64, root, tree: Tree::Chunk }, self.tap));
         }
+
         if !last.is_empty() {
             self.part(last)?;
         }
+
         let length = self.list.length();
         let group = &mut self.group;
         let top = self.list.finish(&mut |node: Vec<u8>| group.add(&node, Position::Whole))?;
         self.group.commit()?;
+
         // The fallbacks are never used: at least one chunk was pushed, so the top node and the root
         // hash exist.
         let ((top, depth), Some(root)) = (top.unwrap_or((ChunkId([0; 32]), 0)), self.folder.root())
@@ -117,6 +122,7 @@ impl<T: Tap, S: ChunkSink> FileWriter<T, S> {
             let mut limited = std::io::Read::take(&mut reader, wanted);
             std::io::Read::read_to_end(&mut limited, &mut buffer)
                 .map_err(Error::io("reading the source"))?;
+
             if buffer.len() <= CHUNK {
                 return self.finish(&buffer);
             }

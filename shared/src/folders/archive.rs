@@ -21,14 +21,17 @@ pub fn open(tree: &mut (impl Read + Seek)) -> io::Result<(Index, String)> {
     let mut length = [0; 8];
     tree.read_exact(&mut length)?;
     let length = u64::from_le_bytes(length);
+
     let start = end
         .checked_sub(length)
         .filter(|_| length <= BYTES_MAX)
         .ok_or_else(|| invalid("the blob is no tree"))?;
+
     tree.seek(SeekFrom::Start(start))?;
     let mut bytes = Vec::new();
     tree.take(length).read_to_end(&mut bytes)?;
     let index = Index::decode(&bytes)?;
+
     if index.length() == start {
         Ok((index, blake3::hash(&bytes).to_string()))
     } else {

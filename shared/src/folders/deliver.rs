@@ -108,6 +108,7 @@ impl<D: Destination> Courier<'_, D> {
         let record = self.ledger.get(&entry.path).cloned();
         let is_own =
             record.as_ref().is_some_and(|record| record.author == self.arrival.origin.author);
+
         if from == 0 && !(is_own && self.arrival.kind() == ResultKind::Output) {
             return Ok(false);
         }
@@ -151,11 +152,13 @@ impl<D: Destination> Courier<'_, D> {
         if !last.is_empty() {
             self.folder.sync()?;
         }
+
         let mut removals: BTreeMap<&[u8], &PlannedChange> = last
             .iter()
             .filter(|change| change.is_removal())
             .map(|change| (&change.entry.path[..], *change))
             .collect();
+
         for change in last.iter().filter(|change| change.replaces_folder()) {
             let prefix = join(&change.entry.path, b"");
             let in_the_way: Vec<_> =
@@ -164,6 +167,7 @@ impl<D: Destination> Courier<'_, D> {
             self.write(change)?;
             self.folder.sync()?;
         }
+
         // The deepest entries go first, so that each folder is empty when it is removed.
         removals.values().rev().try_for_each(|removal| self.remove(removal))?;
 
@@ -176,6 +180,7 @@ impl<D: Destination> Courier<'_, D> {
         if self.arrival.kind().is_interim() || self.arrival.kind() == ResultKind::Late {
             return;
         }
+
         for change in
             written.iter().rev().filter(|change| !matches!(change.verdict, Verdict::KeepAside(_)))
         {
@@ -191,6 +196,7 @@ impl<D: Destination> Courier<'_, D> {
             self.confirm(change);
             return Ok(());
         }
+
         if self.grow_in_place(change)? {
             self.folder.adjust(entry, change.mode);
             self.record(change, None);
@@ -219,6 +225,7 @@ impl<D: Destination> Courier<'_, D> {
         if kind == ResultKind::Late || (kind == ResultKind::Output && entry.is_folder()) {
             return;
         }
+
         self.folder.adjust(entry, working_mode(change));
 
         let author = &self.arrival.origin.author;
@@ -241,6 +248,7 @@ impl<D: Destination> Courier<'_, D> {
         if let Some(record) = change.untouched.clone().filter(|record| record.is_of_round) {
             self.ledger.set(&entry.path, Some(DeliveryRecord { is_of_round: false, ..record }));
         }
+
         if !entry.is_folder() {
             self.report.written.note(&entry.path);
         }
@@ -286,6 +294,7 @@ impl<D: Destination> Courier<'_, D> {
         if self.arrival.kind().is_interim() {
             return Ok(());
         }
+
         // A folder is saved with its files. An empty one matters only if the task created it.
         let entry = &change.entry;
         let has_contents =

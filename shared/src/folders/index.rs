@@ -82,6 +82,7 @@ fn bounded<'de, D: Deserializer<'de>, T: Deserialize<'de>>(list: D) -> Result<Ve
             Ok(self.0)
         }
     }
+
     list.deserialize_seq(List(Vec::new()))
 }
 
@@ -217,6 +218,7 @@ impl Index {
     fn check(&self) -> io::Result<()> {
         let is_text = |bytes: &[u8], most| (1..=most).contains(&bytes.len()) && !bytes.contains(&0);
         let is_name = |name: &[u8]| is_text(name, NAME_MAX) && name != b"." && name != b"..";
+
         for entries in [&self.entries, &self.home] {
             let mut folders = BTreeSet::from([&b""[..]]);
             let mut last = &b""[..];
@@ -235,6 +237,7 @@ impl Index {
                         as_path(path)
                     )));
                 }
+
                 folders.extend(entry.is_folder().then_some(path));
                 last = path;
             }

@@ -74,6 +74,7 @@ impl Ledger {
             Some(record) => self.records.insert(path.to_vec(), record),
             None => self.records.remove(path),
         };
+
         self.changed.insert(path.to_vec());
     }
 

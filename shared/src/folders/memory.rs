@@ -53,6 +53,7 @@ impl Merge {
             else {
                 continue;
             };
+
             if entry.content.as_ref() == Some(&content) && self.changed.insert(entry.path.clone()) {
                 let record = DeliveryRecord {
                     author: origin.author.clone(),
@@ -112,6 +113,7 @@ impl Merge {
                 self.folder.entries.remove(&path);
             }
         }
+
         self.changed.append(&mut self.ledger.take_changed());
         self.folder.aside.clear();
         Ok(())

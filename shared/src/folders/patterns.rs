@@ -19,6 +19,7 @@ impl SyncPatterns {
                      or `*.ckpt`"
                 ));
             }
+
             let line = match pattern.as_str() {
                 "." | "./" => "*",
                 pattern if pattern.starts_with("./") => &pattern[1..],
@@ -26,6 +27,7 @@ impl SyncPatterns {
             };
             builder.add_line(None, line).map_err(|error| error.to_string())?;
         }
+
         builder.build().map(SyncPatterns).map_err(|error| error.to_string())
     }
 

@@ -166,6 +166,7 @@ impl<D: Destination> Planner<'_, D> {
             let Some(folder) = lineage(path).find(|above| self.is_created_twice(above)) else {
                 continue;
             };
+
             match change.verdict {
                 Verdict::KeepAside(None) => _ = lost.insert(folder.to_vec()),
                 Verdict::Displace(_) => {
@@ -221,6 +222,7 @@ impl<D: Destination> Planner<'_, D> {
         if self.arrival.origin.facts.remarks.0.contains_key(&Remark::Unreadable) {
             return Ok(());
         }
+
         self.ledger
             .of_rounds(&self.arrival.origin.author)
             .iter()

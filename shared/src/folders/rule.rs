@@ -116,6 +116,7 @@ impl Case<'_> {
                 Verdict::Apply
             };
         }
+
         if self.supersedes() {
             Verdict::Displace(Remark::Superseded)
         } else {

@@ -95,6 +95,7 @@ impl<'a> WriteBack<'a> {
             .entries
             .iter()
             .any(|entry| !entry.is_folder() && entry.log_from.is_none());
+
         if let Some(snapshot) = self.snapshot
             && has_products
             && self.ledger.is_stored()
@@ -106,6 +107,7 @@ impl<'a> WriteBack<'a> {
                 report.remarks.note(Remark::ChangedMeanwhile, path);
             }
         }
+
         if report.conflicts.0 > 0 && self.target.home.is_some() && !self.ledger.is_stored() {
             report.remarks.note(Remark::NoRecord, b"");
         }

@@ -27,6 +27,7 @@ impl Writers {
         if let Some(answer) = ask_by_lease(file) {
             return Ok(answer);
         }
+
         let found = file.metadata()?;
         Ok(self.listed.get_or_init(list_written_files).contains(&(found.dev(), found.ino())))
     }
@@ -42,6 +43,7 @@ fn ask_by_lease(file: &File) -> Option<bool> {
     // SAFETY: a plain system call on an open descriptor, with a number as its argument.
     let control =
         |command, number: libc::c_int| unsafe { libc::fcntl(file.as_raw_fd(), command, number) } == 0;
+
     // A writer that comes during the lease raises a signal here. SIGIO would end the process, and
     // SIGURG is ignored.
     if control(F_SETSIG, libc::SIGURG) && control(libc::F_SETLEASE, libc::F_RDLCK) {

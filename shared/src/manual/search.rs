@@ -90,9 +90,11 @@ impl Section<'_> {
         if all == 0 {
             return None;
         }
+
         let line =
             self.lines.iter().copied().max_by_key(|line| (fits(wanted, line), Reverse(line.len())));
         let line = line.unwrap_or_default();
+
         let place = 2 * fits(wanted, self.heading) + fits(wanted, self.title) + fits(wanted, line);
         // Rank guides above the detailed behaviour reference.
         let is_guide = !self.path.contains("/behaviour/");
@@ -116,6 +118,7 @@ impl Manual {
             .take(WORDS_MAX)
             .map(stem)
             .collect();
+
         let pages = self.pages().filter(|(path, _)| is_for_users(path));
         let all: Vec<Section> = pages.flat_map(|(path, text)| sections(path, text)).collect();
         let stems_of = |section: &Section| -> BTreeSet<String> {
@@ -123,16 +126,19 @@ impl Manual {
             lines.flat_map(|line| words(line)).map(stem).collect()
         };
         let known: Vec<BTreeSet<String>> = all.iter().map(stems_of).collect();
+
         let weigh = |stem: String| {
             let having = known.iter().filter(|section| section.contains(&stem)).count();
             Word { stem, weight: (all.len() / having.max(1)).max(1).ilog2() + 1 }
         };
         let wanted: Vec<Word> = stems.into_iter().map(weigh).collect();
+
         let mut found: Vec<_> = all
             .into_iter()
             .filter_map(|section| section.rank(&wanted).map(|(rank, line)| (rank, line, section)))
             .collect();
         found.sort_by_key(|(rank, ..)| Reverse(*rank));
+
         let shown = found.into_iter().take(SHOWN_MAX);
         shown
             .map(|(_, line, Section { path, title, heading, .. })| SearchHit {

@@ -36,6 +36,7 @@ fn enter(book: &mut Addresses, peer: PeerId, address: Multiaddr, most: usize) ->
     if book.len() >= most && !book.contains_key(&peer) {
         return false;
     }
+
     let known = book.entry(peer).or_default();
     known.retain(|other| *other != address);
     known.push_front(address);
@@ -81,6 +82,7 @@ impl AddressBook {
         for book in [&self.told, &self.found] {
             all.extend(book.lock().get(peer).into_iter().flatten().cloned());
         }
+
         let mut seen = BTreeSet::new();
         all.retain(|address| seen.insert(address.to_vec()));
         all
@@ -143,6 +145,7 @@ pub(super) async fn resolve(addresses: Vec<Multiaddr>) -> Vec<Multiaddr> {
             resolved.push(address);
             continue;
         };
+
         match tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host((name.as_str(), 0)))
             .await
         {

@@ -43,6 +43,7 @@ impl Acceptors {
         if acceptor.as_ref().is_some_and(|sender| !sender.is_closed()) {
             return None;
         }
+
         let (sender, receiver) = mpsc::channel(protocol.accept_queue_max());
         *acceptor = Some(sender);
         Some(receiver)
@@ -81,6 +82,7 @@ fn admit(
         tracing::warn!(%peer, %role, %protocol, "refused a stream that this peer's role may not open");
         return Err(NOT_ALLOWED);
     }
+
     let acceptor = acceptors.get(protocol).ok_or(NOT_SERVED)?;
     let slot = member.take_slot(protocol).ok_or(BUSY)?;
     let place = acceptor.try_reserve_owned().map_err(|error| match error {
@@ -104,6 +106,7 @@ pub(super) async fn greet(
         Ok(_) => ACCEPTED,
         Err(refusal) => *refusal,
     };
+
     let answering = async {
         stream.write_all(&[answer]).await?;
         match admitted {
@@ -111,6 +114,7 @@ pub(super) async fn greet(
             Err(_) => stream.shutdown().await,
         }
     };
+
     match tokio::time::timeout(ANSWER_TIMEOUT, answering).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => {
@@ -129,6 +133,7 @@ pub(super) async fn greet(
             );
         }
     }
+
     if let Ok(Admitted { slot, place }) = admitted {
         let origin = Origin { peer, protocol, cut, _slot: Some(slot) };
         place.send((peer, Stream::new(stream, origin)));

@@ -121,10 +121,12 @@ impl Streams {
             }
             connection.id != id
         });
+
         if connections.is_empty() {
             self.connections.remove(&peer);
             self.events.push_back(ConnectionEvent::Disconnected(peer));
         }
+
         // Drop the connection's queued requests, which tells their callers that the connection is
         // gone.
         self.requests.retain(|(_, connection, _)| *connection != id);
@@ -162,6 +164,7 @@ impl Streams {
             let ids = connections.iter().filter(|connection| matches(connection));
             given_up.extend(ids.map(|connection| (*peer, connection.id)));
         }
+
         for (peer, id) in &given_up {
             self.give_up(*peer, *id);
         }
@@ -172,6 +175,7 @@ impl Streams {
         let member =
             self.shared.members.get(&peer).or_else(|| self.shared.members.get_removed(&peer));
         let member = member.ok_or_else(|| ConnectionDenied::new(Stranger(peer)))?;
+
         let cut = member.left().child_token();
         self.admitted.insert(id, cut.clone());
         Ok(Handler::new(peer, self.shared.clone(), cut))
@@ -216,6 +220,7 @@ impl NetworkBehaviour for Streams {
                     // handshake, so the last sweep may have missed this connection.
                     self.shared.members.changed.notify_one();
                 }
+
                 let connections = self.connections.entry(peer_id).or_default();
                 if connections.is_empty() {
                     self.events.push_back(ConnectionEvent::Connected(peer_id));
@@ -251,6 +256,7 @@ impl NetworkBehaviour for Streams {
         if let Some(event) = self.events.pop_front() {
             return Poll::Ready(ToSwarm::GenerateEvent(event));
         }
+
         match self.requests.pop_front() {
             Some((peer_id, connection, event)) => Poll::Ready(ToSwarm::NotifyHandler {
                 peer_id,

@@ -69,6 +69,7 @@ impl NetworkBehaviour for Crowds {
         if count >= self.each_max {
             return Err(ConnectionDenied::new(Crowded(from, count)));
         }
+
         self.pending.insert(id, from);
         Ok(())
     }

@@ -63,6 +63,7 @@ impl Driver {
         let _stopped = self.shared.stopped.clone().drop_guard();
         let mut check = tokio::time::interval(self.check_interval);
         check.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         loop {
             tokio::select! {
                 () = self.stop.cancelled() => break,
@@ -76,6 +77,7 @@ impl Driver {
                 },
             }
         }
+
         self.shared.acceptors.close();
         for dial in std::mem::take(&mut self.dials).into_values() {
             dial.fail(&OpenError::ShutDown);
@@ -91,6 +93,7 @@ impl Driver {
             }
             return;
         }
+
         if let Some(dial) = self.dials.get_mut(&peer) {
             dial.waiting.retain(|other| !other.reply.is_closed());
             if dial.waiting.len() < WAITING_PER_PEER_MAX {
@@ -100,6 +103,7 @@ impl Driver {
             }
             return;
         }
+
         let addresses = self.shared.addresses.get(&peer);
         let dial = Dial { waiting: vec![request], ..Dial::default() };
         if need_resolving(&addresses) {
@@ -127,6 +131,7 @@ impl Driver {
             // collide.
             .allocate_new_port()
             .build();
+
         dial.connection = Some(options.connection_id());
         match self.swarm.dial(options) {
             Ok(()) => {
@@ -141,6 +146,7 @@ impl Driver {
         if self.dials.get(&peer).is_none_or(|dial| dial.connection != Some(connection)) {
             return;
         }
+
         let Some(mut dial) = self.dials.remove(&peer) else { return };
         if let DialError::WrongPeerId { address, .. } = error {
             // A dial ends at the first address that connects, even to the wrong peer. So retry with
@@ -152,6 +158,7 @@ impl Driver {
                 return self.dial(peer, dial, others);
             }
         }
+
         dial.fail(&open_error(peer, error));
     }
 
@@ -169,6 +176,7 @@ impl Driver {
                 self.shared.connected.lock().remove(&peer);
             }
         }
+
         // Sending fails only if there are no subscribers.
         self.events.send(event).ok();
     }

@@ -95,6 +95,7 @@ impl Network {
             .with_timeout(config.ping_timeout);
         let multiplexer = || muxer::Config::new(STREAMS_PER_CONNECTION_MAX);
         let behaviour_shared = shared.clone();
+
         let discovery = config.discover.then(|| {
             // A machine that moved is found again within a minute, and its old address expires in
             // two.
@@ -108,6 +109,7 @@ impl Network {
         let discovery = discovery
             .transpose()
             .map_err(|error| Error::Transport(format!("multicast: {error}")))?;
+
         let one_crowd_max = (config.handshakes_max as usize / 2).max(1);
         let mut swarm = SwarmBuilder::with_existing_identity(config.identity.keypair().clone())
             .with_tokio()
@@ -156,6 +158,7 @@ impl Network {
             quiet_checks_max: quiet_checks_max(config.ping_interval, config.ping_timeout),
         };
         tokio::spawn(driver.run());
+
         let open_timeout = config.open_timeout;
         let chance = Arc::new(rand::random::<u64>);
         let network = Network { peer, open_timeout, commands, events, shared, stop, chance };
@@ -271,11 +274,13 @@ impl Network {
         if peer == self.peer {
             return Err(OpenError::ToSelf);
         }
+
         let not_allowed = OpenError::NotAllowed { peer, protocol };
         let member = self.shared.members.get(&peer).ok_or(not_allowed.clone())?;
         if !protocol.may_serve(member.role) {
             return Err(not_allowed);
         }
+
         // Hold a permit until the peer answers, to limit the pending streams on both sides. The
         // multiplexer closes a connection that has too many streams.
         let _turn = member.take_turn().await;
@@ -289,6 +294,7 @@ impl Network {
             Err(_) if self.shared.stopped.is_cancelled() => return Err(OpenError::ShutDown),
             Err(_) => return Err(OpenError::ConnectionLost),
         };
+
         let mut byte = [0];
         match stream.read(&mut byte).await {
             Ok(1) => match byte[0] {
@@ -328,6 +334,7 @@ fn check_free(address: &Multiaddr) -> std::io::Result<()> {
         // The transport refuses other kinds of address itself.
         _ => return Ok(()),
     };
+
     match parts.next() {
         Some(MultiaddrProtocol::Tcp(port)) if port != 0 => TcpListener::bind((ip, port)).map(drop),
         _ => Ok(()),

@@ -67,6 +67,7 @@ impl Handler {
             tracing::debug!(peer = %self.peer, %protocol, "too many streams at once; one was reset");
             return;
         }
+
         let shared = self.shared.clone();
         let peer = self.peer;
         let cut = self.cut.clone();
@@ -95,12 +96,14 @@ impl ConnectionHandler for Handler {
         cx: &mut Context<'_>,
     ) -> Poll<ConnectionHandlerEvent<Negotiation, Reply, Infallible>> {
         while let Poll::Ready(Some(())) = self.greetings.poll_next_unpin(cx) {}
+
         // The connection polls again after each request it is given, so no waker is needed for this
         // queue.
         while let Some(Request { protocol, reply }) = self.requests.pop_front() {
             if reply.is_closed() {
                 continue;
             }
+
             let offer = match protocol {
                 Protocol::Session => &[Protocol::Session],
                 Protocol::Files => &[Protocol::Files],
@@ -120,6 +123,7 @@ impl ConnectionHandler for Handler {
                 protocol: SubstreamProtocol::new(Negotiation(offer), reply),
             });
         }
+
         Poll::Pending
     }
 

@@ -71,6 +71,7 @@ impl Identity {
     fn load(path: &Path) -> Result<Self, Error> {
         let io_error = |source| Error::Io { action: "read", path: path.to_owned(), source };
         let damaged = |reason: String| Error::Damaged { path: path.to_owned(), reason };
+
         let metadata = fs::metadata(path).map_err(io_error)?;
         let mode = metadata.permissions().mode() & 0o777;
         if mode & 0o077 != 0 {
@@ -79,6 +80,7 @@ impl Identity {
         if metadata.len() > FILE_BYTES_MAX {
             return Err(damaged(format!("{} bytes", metadata.len())));
         }
+
         let bytes = fs::read(path).map_err(io_error)?;
         // The encoding holds both halves of the pair, and decoding checks that they belong
         // together.
@@ -96,6 +98,7 @@ impl Identity {
             _ => Path::new("."),
         };
         fs::create_dir_all(folder).map_err(io_error("make the folder of"))?;
+
         let keypair = Keypair::generate_ed25519();
         let bytes = keypair
             .to_protobuf_encoding()
@@ -110,6 +113,7 @@ impl Identity {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Self::load(path),
             Err(error) => return Err(io_error("write")(error)),
         }
+
         File::open(folder)
             .and_then(|folder| folder.sync_all())
             .map_err(io_error("sync the folder of"))?;

@@ -99,6 +99,7 @@ impl Members {
             current.insert(peer, member);
         }
         drop(current);
+
         for member in before.values() {
             member.left.cancel();
         }

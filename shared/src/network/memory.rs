@@ -90,12 +90,14 @@ impl Fabric {
     /// supplies the random numbers for [`Network::draw`].
     pub fn join(&self, peer: PeerId, chance: impl Fn() -> u64 + Send + Sync + 'static) -> Network {
         self.leave(peer, true);
+
         let (commands, mut queue) = mpsc::channel(COMMANDS_MAX);
         let (events, _) = broadcast::channel(CONNECTION_EVENTS_MAX);
         let shared = Arc::new(Shared::default());
         let stop = CancellationToken::new();
         let host = Host { shared: shared.clone(), events: events.clone(), stop: stop.clone() };
         self.0.hosts.lock().insert(peer, host);
+
         let network = Network {
             peer,
             open_timeout: OPEN_TIMEOUT,
@@ -105,6 +107,7 @@ impl Fabric {
             stop: stop.clone(),
             chance: Arc::new(chance),
         };
+
         let fabric = self.clone();
         tokio::spawn(async move {
             let _stopped = shared.stopped.clone().drop_guard();
@@ -116,6 +119,7 @@ impl Fabric {
             stop.run_until_cancelled(serving).await;
             shared.acceptors.close();
         });
+
         network
     }
 
@@ -125,6 +129,7 @@ impl Fabric {
         if let Some(host) = self.0.hosts.lock().remove(&peer) {
             host.stop.cancel();
         }
+
         if breaks {
             let mut all: Vec<_> = self.0.connections.lock().keys().copied().collect();
             all.retain(|(a, b)| *a == peer || *b == peer);
@@ -174,6 +179,7 @@ impl Fabric {
         if let Some(known) = known(self) {
             return Ok(known);
         }
+
         let conditions = &self.0.conditions;
         let unreachable =
             |reason: &str| OpenError::Unreachable { peer: to, reason: reason.to_owned() };
@@ -182,13 +188,16 @@ impl Fabric {
             return Err(unreachable("it does not answer"));
         }
         tokio::time::sleep(conditions.delay(from, to) + conditions.delay(to, from)).await;
+
         if let Some(known) = known(self) {
             return Ok(known);
         }
+
         let hosts = [from, to].map(|peer| self.0.hosts.lock().get(&peer).cloned());
         let [Some(here), Some(there)] = hosts else {
             return Err(unreachable("nobody listens there"));
         };
+
         let cut = CancellationToken::new();
         self.0.connections.lock().insert(pair(from, to), cut.clone());
         here.tell(ConnectionEvent::Connected(to));
@@ -209,6 +218,7 @@ impl Fabric {
                 }
             }
         };
+
         if cut.run_until_cancelled(watching).await.is_some() {
             self.cut((a, b));
         }
@@ -253,6 +263,7 @@ impl Fabric {
                 }
             }
         };
+
         let arriving = async {
             while let Some((arrives, piece)) = on_the_way.recv().await {
                 tokio::time::sleep_until(arrives).await;
@@ -263,6 +274,7 @@ impl Fabric {
             }
             sink.shutdown().await
         };
+
         let _: ((), io::Result<()>) = futures::future::join(sending, arriving).await;
     }
 }

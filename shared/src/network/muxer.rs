@@ -91,6 +91,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> StreamMuxer for Muxer<C> {
         if let Some(stream) = self.untaken.pop_front() {
             return Poll::Ready(Ok(stream));
         }
+
         let next = self.poll_next(cx);
         if next.is_pending() {
             self.taker = Some(cx.waker().clone());
@@ -116,6 +117,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> StreamMuxer for Muxer<C> {
             self.untaken.push_back(stream);
             self.taker.take().inspect(Waker::wake_by_ref);
         }
+
         // More streams may be ready, but yield to other tasks first.
         cx.waker().wake_by_ref();
         Poll::Pending

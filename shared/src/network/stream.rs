@@ -144,6 +144,7 @@ impl SendHalf {
     /// not read.
     pub async fn send<T: Serialize>(&mut self, value: &T) -> Result<(), StreamError> {
         poll_fn(|cx| self.poll_drain(cx)).await?;
+
         let protocol = self.io.origin.protocol;
         codec::encode_frame(
             &mut self.outgoing,
@@ -152,6 +153,7 @@ impl SendHalf {
             protocol.frame_bytes_max(),
         )?;
         self.raw = false;
+
         poll_fn(|cx| self.poll_drain(cx)).await?;
         Ok(self.io.flush().await?)
     }
@@ -167,6 +169,7 @@ impl SendHalf {
             }
             self.io.shutdown().await
         };
+
         match tokio::time::timeout(CLOSE_TIMEOUT, ending).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::trace!(%error, "stream was not closed in good order"),
@@ -185,6 +188,7 @@ impl SendHalf {
             }
             self.position += written;
         }
+
         self.position = 0;
         self.outgoing.clear();
         self.outgoing.shrink_to(BUFFER_KEPT_BYTES);
@@ -201,6 +205,7 @@ impl ReceiveHalf {
         let protocol = self.io.origin.protocol;
         let value =
             codec::decode(protocol.frame_version(), &body, protocol.frame_bytes_max().into());
+
         drop(body);
         if self.buffer.is_empty() && length > BUFFER_KEPT_BYTES {
             self.buffer = BytesMut::new();
@@ -231,6 +236,7 @@ impl ReceiveHalf {
                     }
                 }
             };
+
             // Grow the buffer only as bytes arrive, so that a false length cannot force a large
             // allocation.
             if self.buffer.capacity() == self.buffer.len() {
@@ -253,6 +259,7 @@ impl AsyncRead for ReceiveHalf {
         if self.buffer.is_empty() {
             return Pin::new(&mut self.io).poll_read(cx, out);
         }
+
         let length = self.buffer.len().min(out.remaining());
         out.put_slice(&self.buffer[..length]);
         self.buffer.advance(length);
@@ -336,6 +343,7 @@ impl<I> Guarded<I> {
         if self.origin.cut.is_cancelled() {
             return Poll::Ready(Err(aborted()));
         }
+
         match act(&mut self.io, cx) {
             Poll::Pending if self.cut.as_mut().poll(cx).is_ready() => Poll::Ready(Err(aborted())),
             result => result,

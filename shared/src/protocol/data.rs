@@ -29,6 +29,7 @@ pub async fn send<T: Serialize>(
     if length > FRAME_MAX {
         return Err(StreamError::TooLong(length));
     }
+
     stream.write_all(&length.to_be_bytes()).await?;
     stream.write_all(&body).await?;
     Ok(())
@@ -43,17 +44,20 @@ pub async fn receive<T: DeserializeOwned>(
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
         other => other.map(|_| ())?,
     }
+
     let length = u32::from_be_bytes(prefix);
     match length {
         0 => return Ok(None),
         length if length > FRAME_MAX => return Err(StreamError::TooLong(length)),
         _ => {}
     }
+
     // Grow the buffer only as bytes arrive, so that a false length cannot force a large allocation.
     let mut body = Vec::new();
     stream.take(u64::from(length)).read_to_end(&mut body).await?;
     if body.len() as u64 != u64::from(length) {
         return Err(StreamError::Io(io::ErrorKind::UnexpectedEof.into()));
     }
+
     Ok(Some(codec::decode(VERSION, &body, u64::from(FRAME_MAX))?))
 }

@@ -29,6 +29,7 @@ pub fn read(members: &[Member]) -> Vec<ParsedMember> {
         let addresses = addresses.filter_map(|address| address.parse().ok()).collect();
         Some(ParsedMember { peer, role: member.role, addresses })
     };
+
     let understood = members.iter().take(MEMBERS_MAX).filter_map(known);
     understood.filter(|member| seen.insert(member.peer)).collect()
 }

@@ -30,6 +30,7 @@ pub fn main(what: &Raft) -> Result<ExitCode> {
         }
         None => sweep(what, bug)?,
     };
+
     let Some(report) = found else { return Ok(ExitCode::SUCCESS) };
     println!("to see it again: {} --trace", replay(bug, report.seed));
     Ok(ExitCode::FAILURE)
@@ -40,14 +41,17 @@ fn sweep(what: &Raft, bug: Option<Bug>) -> Result<Option<Report>> {
     let next = AtomicU64::new(0);
     let stop = AtomicBool::new(false);
     let (tell, told) = mpsc::sync_channel(64);
+
     let bar = ProgressBar::new(what.seeds);
     bar.set_style(ProgressStyle::with_template(
         "{bar:40} {pos}/{len} seeds  {per_sec}  {eta} left",
     )?);
+
     let mut sums = Counts::default().named();
     let mut runs = 0;
     let mut virtual_ms = 0;
     let mut found = None::<Report>;
+
     std::thread::scope(|scope| {
         for _ in 0..what.jobs.clamp(1, 64) {
             let tell = tell.clone();
@@ -69,6 +73,7 @@ fn sweep(what: &Raft, bug: Option<Bug>) -> Result<Option<Report>> {
                 }
             });
         }
+
         drop(tell);
         for report in told {
             runs += 1;
@@ -77,6 +82,7 @@ fn sweep(what: &Raft, bug: Option<Bug>) -> Result<Option<Report>> {
                 .zip(report.counts.named())
                 .for_each(|((_, sum), (_, count))| *sum += count);
             bar.inc(1);
+
             // Keep the lowest failing seed, regardless of which run finished first.
             if !report.is_clean() && found.as_ref().is_none_or(|found| report.seed < found.seed) {
                 stop.store(true, Ordering::Relaxed);
@@ -84,11 +90,13 @@ fn sweep(what: &Raft, bug: Option<Bug>) -> Result<Option<Report>> {
             }
         }
     });
+
     bar.finish_and_clear();
     println!("{runs} runs from seed {} on, {} simulated seconds", what.first, virtual_ms / 1_000);
     for (name, sum) in sums {
         println!("{sum:>9}  {name}");
     }
+
     match &found {
         Some(report) => println!("{report}"),
         None => println!("no violation"),

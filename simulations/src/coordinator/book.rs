@@ -70,6 +70,7 @@ impl AppliedEntry {
             None => cluster.apply(stamp, command, batch),
             Some(_) => cluster.apply(stamp, &misread(bug, command), batch),
         };
+
         let replies = entry.commands.iter().map(apply).collect();
         let events = std::mem::take(&mut batch.events);
         AppliedEntry { place: entry.place, replies, events, seen: StateSummary::of(cluster) }
@@ -82,6 +83,7 @@ impl AppliedEntry {
             bytes.extend_from_slice(&[u8::from(is_there), key.len() as u8, (key.len() >> 8) as u8]);
             bytes.extend_from_slice(key);
         }
+
         // Keys first, then values; each is prefixed with its length.
         for value in batch.writes.iter().filter_map(|(_, value)| value.as_deref()) {
             bytes.extend_from_slice(&(value.len() as u64).to_le_bytes());
@@ -163,6 +165,7 @@ impl SharedClusterState {
     ) -> Result<(Arc<AppliedEntry>, Option<Batch>), String> {
         let LogPosition { term, index } = entry.place;
         let newest = self.place().index;
+
         if index == newest + 1 {
             // Drop this reference first, or `make_mut` would copy the state.
             let looks = state.take().is_some();
@@ -173,10 +176,12 @@ impl SharedClusterState {
                 bug,
                 &mut batch,
             ));
+
             self.came.push_back(Arc::clone(&came));
             *state = looks.then(|| Arc::clone(&self.cluster));
             return Ok((came, Some(batch)));
         }
+
         let came =
             self.came(index).cloned().ok_or_else(|| format!("nobody knows entry {index}"))?;
         if came.place != entry.place {
@@ -185,6 +190,7 @@ impl SharedClusterState {
                 came.place.term
             ));
         }
+
         match state {
             Some(state) if index == newest => *state = Arc::clone(&self.cluster),
             // This coordinator leads, but another has already applied the entry: apply it again to
@@ -200,6 +206,7 @@ impl SharedClusterState {
             }
             None => {}
         }
+
         Ok((came, None))
     }
 

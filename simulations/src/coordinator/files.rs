@@ -18,6 +18,7 @@ impl Coordinator {
         else {
             return;
         };
+
         let plan = &mut leader.files;
         let mut sources = match request {
             Request::Want { content, length, have, .. } => {
@@ -33,9 +34,11 @@ impl Coordinator {
             Request::Done => return plan.done(FILE, host),
             Request::Pull { .. } => return,
         };
+
         if world.is_sabotaged(Sabotage::PullFromLeader) {
             sources = vec![Source::Coordinator];
         }
+
         let told = sources.into_iter().map(|source| match source {
             Source::Coordinator => wire::Source::Coordinator,
             Source::Host(peer) => {

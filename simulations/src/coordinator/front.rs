@@ -89,6 +89,7 @@ impl Coordinator {
         let key = self.next_key();
         let Some(process) = &mut self.process else { return };
         let front = &mut process.front;
+
         match question {
             Question::Change(account, action) => {
                 let command = Command { account, key, action };
@@ -99,6 +100,7 @@ impl Coordinator {
                 front.reads.insert(front.next_read, Read { request, until_ms, index: None });
             }
         }
+
         self.look_at_requests(world);
     }
 
@@ -123,6 +125,7 @@ impl Coordinator {
         let Some(process) = &mut self.process else { return };
         let leads = process.leader.is_some();
         let front = &mut process.front;
+
         let late = front.changes.extract_if(.., |_, change| change.until_ms <= now_ms);
         let mut given_up: Vec<u64> = late.map(|(_, change)| change.request).collect();
         given_up.extend(
@@ -141,20 +144,24 @@ impl Coordinator {
                 commands.push(change.command.clone());
             }
         }
+
         let reads: Vec<u64> = front
             .reads
             .iter()
             .filter(|(_, read)| read.index.is_none())
             .map(|(read, _)| *read)
             .collect();
+
         let is_busy = !front.changes.is_empty() || !front.reads.is_empty();
         if is_busy && !front.is_watched {
             front.is_watched = true;
             self.timer(world, AGAIN_MS / 2, Timer::Front);
         }
+
         given_up
             .into_iter()
             .for_each(|request| answer(world, request, client::Answer::Unavailable));
+
         match leader {
             Some(leader) if leader == me => {
                 self.take_forwarded(world, commands);
@@ -198,6 +205,7 @@ impl Coordinator {
         let Some(process) = self.process.as_mut().filter(|process| process.leader.is_some()) else {
             return;
         };
+
         process.front.asked.push(PendingRead { from, read, index, at_ms });
         let words = self.raft.round(at_ms);
         self.say_words(world, words);
@@ -211,6 +219,7 @@ impl Coordinator {
         let is_blind = world.is_sabotaged(Sabotage::ReadWithoutQuorum);
         let quorum_ms = if is_blind { now_ms } else { self.raft.quorum_ms(now_ms) };
         let Some(process) = &mut self.process else { return };
+
         let confirmed = process.front.asked.extract_if(.., |asked| asked.at_ms <= quorum_ms);
         for PendingRead { from, read, index, .. } in confirmed.collect::<Vec<_>>() {
             match self.process.as_mut().and_then(|process| process.front.reads.get_mut(&read)) {
@@ -219,6 +228,7 @@ impl Coordinator {
                 _ => self.send(world, from, PeerMessage::Index { read, index }),
             }
         }
+
         let Some(process) = &mut self.process else { return };
         let is_hasty = world.is_sabotaged(Sabotage::ReadTooEarly);
         let applied = if is_hasty { u64::MAX } else { process.applied.index };

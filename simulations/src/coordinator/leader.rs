@@ -156,6 +156,7 @@ impl Coordinator {
         {
             self.step_down(world);
         }
+
         let is_settled =
             self.process.as_ref().is_some_and(|process| Some(process.applied.term) == term);
         if let Some(term) = term.filter(|_| is_settled && self.reign().is_none()) {
@@ -170,17 +171,20 @@ impl Coordinator {
     fn take_office(&mut self, world: &mut World, term: u64) {
         let mut now = self.now(world);
         let Some(process) = &mut self.process else { return };
+
         if let Some(book) = &world.book {
             process.cluster = book.state(process.applied.index);
         }
         // Another coordinator may briefly be ahead in the shared state; wait until this one has
         // caught up.
         let Some(cluster) = &process.cluster else { return };
+
         world.counts.leaderships += 1;
         let lease_ms = world.scenario.cluster.lease_ms;
         if world.is_sabotaged(Sabotage::TrustNoLease) {
             now.ms = now.ms.saturating_sub(3 * lease_ms);
         }
+
         let pools: Vec<PoolKey> = cluster.all_pools().map(|pool| pool.key).collect();
         process.leader = Some(Leader {
             term,
@@ -197,10 +201,12 @@ impl Coordinator {
             files: DistributionPlan::default(),
             scaling: Scaling::default(),
         });
+
         world.note(self.source(), "leads", &term.to_le_bytes(), || format!("term {term}"));
         for pool in pools {
             self.build_group(world, pool);
         }
+
         self.tree_timer(world, TICK_MS, Timer::Tick);
         self.tree_timer(world, CHECK_MS, Timer::Check);
         let is_first = world.counts.leaderships == 1;
@@ -209,6 +215,7 @@ impl Coordinator {
         {
             self.look_at_formulas(world);
         }
+
         self.decide(world, Hosts::allocate);
         self.look_what_is_due(world);
         self.look_at_requests(world);
@@ -217,6 +224,7 @@ impl Coordinator {
     fn step_down(&mut self, world: &mut World) {
         let Some(process) = &mut self.process else { return };
         let Some(leader) = process.leader.take() else { return };
+
         if world.book.is_some() {
             process.cluster = None;
         }
@@ -224,10 +232,12 @@ impl Coordinator {
         // actors are discarded.
         process.gathered.clear();
         process.front.deposed();
+
         world.counts.depositions += 1;
         world.note(self.source(), "deposed", &leader.term.to_le_bytes(), || {
             format!("term {}", leader.term)
         });
+
         for session in leader.into_sessions() {
             world.close(session, crate::world::Side::Coordinator, false);
         }
@@ -241,6 +251,7 @@ impl Coordinator {
         } else {
             DeallocationOption::TaskCompletion
         };
+
         let Some((cluster, _)) = self.led() else { return };
         let host = cluster.host_by_peer(&peer(host.into()).to_string()).map(|host| host.key);
         let node = host.and_then(|host| cluster.nodes_on_host(host).next());
@@ -248,6 +259,7 @@ impl Coordinator {
         else {
             return;
         };
+
         let account = node.account;
         let pool = pool.id.clone();
         let node = node.id.clone();
@@ -314,6 +326,7 @@ impl Coordinator {
         let key = self.next_key();
         let Some(process) = &mut self.process else { return };
         let Some(leader) = &mut process.leader else { return };
+
         if !matches!(waiter, Waiter::Nobody) {
             leader.waiters.push_back((key, waiter));
         }
@@ -362,6 +375,7 @@ impl Coordinator {
         if leader.news.is_empty() && world.chance.coin() {
             return self.hear(world, &came.events);
         }
+
         let Some((_, leader)) = self.led() else { return };
         leader.news.push_back(Arc::clone(came));
         if leader.news.len() == 1 {
@@ -404,6 +418,7 @@ impl Coordinator {
                 _ => {}
             }
         }
+
         self.decide(world, |core, now, cluster| core.on_events(now, cluster, events));
     }
 
@@ -523,6 +538,7 @@ impl Coordinator {
         // Ignore work for an earlier generation of the group.
         let group = leader.groups.get_mut(&pool).filter(|group| group.generation == generation);
         let Some(group) = group else { return };
+
         let plan = match work {
             GroupWork::Plan => group.core.plan(now, cluster, &leader.files),
             GroupWork::Found(tasks) => {
@@ -543,6 +559,7 @@ impl Coordinator {
                 return self.wake(world, pool);
             }
         };
+
         if let Some(plan) = plan {
             self.follow_plan(world, pool, generation, plan);
         }
@@ -557,10 +574,12 @@ impl Coordinator {
             }
             Plan::Do { decisions, is_to_look_again } => (decisions, is_to_look_again),
         };
+
         if is_to_look_again {
             let work = GroupWork::LookAgain;
             self.tree_timer(world, Group::LOOK_AGAIN_MS, Timer::Group { pool, generation, work });
         }
+
         if decisions.is_empty()
             && world.is_sabotaged(Sabotage::TakeWhateverFits)
             && let Some((account, action)) =
@@ -568,6 +587,7 @@ impl Coordinator {
         {
             self.propose(world, account, action, Waiter::Nobody);
         }
+
         for decision in decisions {
             match &decision {
                 Decision::MakeRoom { .. } if world.is_sabotaged(Sabotage::MakeNoRoom) => continue,
@@ -587,6 +607,7 @@ impl Coordinator {
                 | Decision::AssignGang { .. }
                 | Decision::AssignParts { .. } => {}
             }
+
             let command = self.led().and_then(|(cluster, _)| decision.command(cluster));
             let waiter = Waiter::Group { pool, generation, decision };
             match command {
@@ -615,6 +636,7 @@ impl Coordinator {
         let due = leader.scaling.look(now, cluster);
         let mut actions: Vec<Action> =
             due.formulas.iter().filter_map(|formula| formula.run()).collect();
+
         if due.count_all || !due.uncounted.is_empty() {
             let mut sums = TaskSums::default();
             let mut after = None;
@@ -626,6 +648,7 @@ impl Coordinator {
             }
             actions.extend(counted(cluster, &sums, None));
         }
+
         for action in actions {
             self.propose(world, keys::CLUSTER, action, Waiter::Nobody);
         }
@@ -640,6 +663,7 @@ impl Coordinator {
         if leader.due_proposed > 0 {
             return; // Applying their entry calls this function again.
         }
+
         let commands = due::commands(now, cluster);
         leader.due_proposed = commands.len();
         if let (true, Some(next)) = (commands.is_empty(), due::next(cluster)) {
@@ -649,6 +673,7 @@ impl Coordinator {
                 self.tree_timer(world, delay_ms, Timer::Due);
             }
         }
+
         for (account, action) in commands {
             self.propose(world, account, action, Waiter::Due);
         }

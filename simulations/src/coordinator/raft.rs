@@ -305,6 +305,7 @@ impl Raft {
         if self.size == 1 {
             return self.win(now_ms, now);
         }
+
         let last = self.log.last();
         self.others().map(|member| (member, Word::Ask(last))).collect()
     }
@@ -353,10 +354,12 @@ impl Raft {
         let last = self.log.last().index;
         let committed = self.committed;
         let Role::Leader(followers) = &mut self.role else { return Vec::new() };
+
         // Rewind only followers that have acknowledged an entry: the logs of the other followers
         // are still unknown.
         let known = followers.values_mut().filter(|follower| follower.stored > 0);
         known.for_each(|follower| follower.next = follower.stored + 1);
+
         let learns =
             |follower: &Follower, known| follower.learns_up_to.is_some_and(|up_to| up_to <= known);
         let ready = |follower: &Follower| learns(follower, committed.min(follower.stored));
@@ -365,6 +368,7 @@ impl Raft {
             .filter(|(_, follower)| ready(follower))
             .map(|(member, _)| *member)
             .collect();
+
         if followers
             .values()
             .any(|follower| follower.learns_up_to.is_some() && !learns(follower, last))
@@ -372,6 +376,7 @@ impl Raft {
             let now = self.log.entries.back().map_or(Timestamp(0), |entry| entry.now);
             self.append(now, Vec::new());
         }
+
         let words = self.tell_followers(now_ms, |_, _| true);
         words.into_iter().chain(admitted.into_iter().map(|member| (member, Word::Admit))).collect()
     }
@@ -384,6 +389,7 @@ impl Raft {
         due.map(|(member, follower)| {
             follower.is_behind = follower.next <= log.base.index;
             follower.next = follower.next.max(log.base.index + 1);
+
             let before = log.place(follower.next - 1).unwrap_or(log.base);
             let entries: Vec<_> = (follower.next..)
                 .map_while(|index| log.get(index).cloned())
@@ -400,6 +406,7 @@ impl Raft {
         if self.log.place(up_to.index) != Some(up_to) {
             return Vec::new();
         }
+
         self.log.synced = self.log.synced.max(up_to.index);
         self.count();
         match self.role {
@@ -434,6 +441,7 @@ impl Raft {
             self.log.synced,
             followers.values().map(|follower| follower.counts(follower.stored)),
         );
+
         // Commit only at an entry of this term: an entry of an earlier term can be overwritten even
         // if a majority has it.
         if stored > self.committed
@@ -450,6 +458,7 @@ impl Raft {
         if asks && has_leader {
             return Vec::new();
         }
+
         if term > self.term {
             (self.term, self.voted, self.role) = (term, None, ALONE);
         }
@@ -463,6 +472,7 @@ impl Raft {
                 Vec::new()
             };
         }
+
         match word {
             Word::Ask(_) if self.learns => Vec::new(),
             Word::Ask(last) => {
@@ -494,6 +504,7 @@ impl Raft {
                     follower.confirmed_ms = follower.confirmed_ms.max(round_ms);
                     follower.learns_up_to = learns.then(|| follower.learns_up_to.unwrap_or(next));
                 }
+
                 self.count();
                 self.spread(now_ms)
             }
@@ -501,6 +512,7 @@ impl Raft {
                 let base = self.log.base.index;
                 let next = self.log.last().index + 1;
                 let Some(follower) = self.follower(from) else { return Vec::new() };
+
                 // Exclude a learner from majorities: it may have voted for another leader and
                 // forgotten that vote.
                 follower.learns_up_to = learns.then(|| follower.learns_up_to.unwrap_or(next));
@@ -533,6 +545,7 @@ impl Raft {
             Role::Follower { leader: Some(leader), matching, .. } if *leader == from => *matching,
             _ => 0,
         };
+
         // Purged entries count as matching: they were committed, so the leader has the same
         // entries.
         let fits = before.index <= base || self.log.place(before.index) == Some(before);
@@ -541,6 +554,7 @@ impl Raft {
             let up_to = self.log.last().index.min(before.index - 1);
             return vec![(from, Word::Gap { up_to, round_ms, learns: self.learns })];
         }
+
         let end = before.index + entries.len() as u64;
         for entry in entries {
             let index = entry.place.index;
@@ -550,9 +564,11 @@ impl Raft {
             self.log.truncate(index - 1);
             self.log.entries.push_back(entry);
         }
+
         let matching = known.max(end);
         self.role = Role::Follower { leader: Some(from), matching, round_ms };
         self.committed = self.committed.max(committed.min(matching));
+
         // If entries are unsynced, delay the reply until the sync completes.
         match self.unsynced() {
             Some(_) if !self.boasts => Vec::new(),

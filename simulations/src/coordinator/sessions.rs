@@ -88,6 +88,7 @@ impl Coordinator {
             world.send(id, Side::Coordinator, Packet::Elsewhere(leader));
             return world.close(id, Side::Coordinator, false);
         }
+
         match packet {
             Packet::Resume(offer) => self.resumed(world, id, offer),
             Packet::Hello(hello) => self.hello(world, id, *hello),
@@ -113,10 +114,12 @@ impl Coordinator {
         world.counts.sessions += 1;
         let Some((cluster, leader)) = self.led() else { return };
         let Some(connection) = leader.connections.get(&id) else { return };
+
         let peer = peer(connection.peer.into()).to_string();
         if cluster.host_by_peer(&peer).is_none() {
             self.propose(world, keys::CLUSTER, admit(peer.clone()), Waiter::Nobody);
         }
+
         self.shake_hands(world, id, Box::new(Handshake::new(peer, hello)), Response::Begin);
     }
 
@@ -153,6 +156,7 @@ impl Coordinator {
     ) {
         let now = self.now(world);
         let Some((cluster, leader)) = self.led() else { return };
+
         loop {
             response = match handshake.next(now.time, cluster, response) {
                 Request::Probe { .. } if world.is_sabotaged(Sabotage::LoseWhoJoins) => {
@@ -202,6 +206,7 @@ impl Coordinator {
         let now = self.wall(world);
         let Some((cluster, leader)) = self.led() else { return };
         let Some(connection) = leader.connections.get_mut(&id) else { return };
+
         let lease_ms = cluster.lease_terms(world.scenario.cluster.lease_ms).lease_ms;
         let welcome = Welcome {
             protocol: PROTOCOL,
@@ -217,10 +222,12 @@ impl Coordinator {
             storage_endpoints: Vec::new(),
             members: Vec::new(),
         };
+
         // The tasks to resend are read first, from the disk that also holds the log.
         let is_read = !plan.resend.is_empty();
         connection.stage = Stage::Welcomed { host, boot, lease_ms, plan, heard: Vec::new() };
         world.send(id, Side::Coordinator, Packet::Welcome(Box::new(welcome)));
+
         let delay_ms = if is_read {
             world.scenario.cluster.commit_ms.draw(&mut world.chance)
         } else {
@@ -236,6 +243,7 @@ impl Coordinator {
         let stage = std::mem::replace(&mut connection.stage, Stage::Greeting);
         let Stage::Welcomed { host, boot, lease_ms, plan, heard } = stage else { return };
         connection.stage = Stage::Open { host };
+
         let resend = plan.resend.iter().filter(|_| !world.is_sabotaged(Sabotage::ForgetChunks));
         let chunks: Vec<LeaderMessage> =
             resend.filter_map(|(node, attempts)| self.chunk(world, *node, attempts)).collect();
@@ -243,6 +251,7 @@ impl Coordinator {
         for message in chunks {
             self.say(world, id, message);
         }
+
         let session = id.0;
         let attempts = plan.attempts();
         let welcomed = WelcomedHost { host, session, boot, lease_ms, nodes: plan.nodes, attempts };
@@ -252,6 +261,7 @@ impl Coordinator {
             effects.retain(|effect| !forgets || !matches!(effect, Effect::Launch { .. }));
             effects
         });
+
         for frame in heard {
             self.heard(world, id, frame);
         }
@@ -264,6 +274,7 @@ impl Coordinator {
             Stage::Welcomed { heard, .. } => return heard.push(frame),
             _ => return self.end(world, id),
         };
+
         match frame {
             Frame::Ping { sent_ms } => self.ping(world, id, host, sent_ms),
             Frame::Message { number, message } => match connection.session.inbox.accept(number) {
@@ -301,6 +312,7 @@ impl Coordinator {
     ) {
         let Some((cluster, _)) = self.led() else { return };
         world.counts.nodes_rebooted += u64::from(matches!(message, HostMessage::Rebooted { .. }));
+
         let (account, mut actions) = match meaning(cluster, host, message) {
             MessageHandling::Nothing => return self.durable(world, id, number),
             MessageHandling::Asks { node, slots } => {
@@ -313,6 +325,7 @@ impl Coordinator {
             }
             MessageHandling::Propose { account, actions } => (account, actions),
         };
+
         for action in &mut actions {
             if let Action::Report { node, attempts } = action {
                 world.counts.fenced += fenced(cluster, attempts);
@@ -321,10 +334,12 @@ impl Coordinator {
                 }
             }
         }
+
         if world.is_sabotaged(Sabotage::AcknowledgeBeforeDurable) {
             self.durable(world, id, number);
             self.acknowledge(world, id, u64::MAX);
         }
+
         let last = actions.pop();
         for action in actions {
             self.propose(world, account, action, Waiter::Nobody);
@@ -391,12 +406,14 @@ impl Coordinator {
     pub fn session_over(&mut self, world: &mut World, id: SessionId) {
         let Some((_, leader)) = self.led() else { return };
         let Some(connection) = leader.connections.remove(&id) else { return };
+
         let others = leader.connected.entry(connection.peer).or_insert(1);
         *others -= 1;
         if *others == 0 {
             leader.connected.remove(&connection.peer);
             leader.files.gone(peer(connection.peer.into()));
         }
+
         let waiting = leader.asked.remove(&id);
         if let Stage::Open { host } = connection.stage {
             self.decide(world, |core, _, cluster| core.on_session_over(cluster, host, id.0));
@@ -438,6 +455,7 @@ fn take_for_latest(cluster: &Cluster, node: &mut NodeKey, attempts: &mut [Attemp
             report.attempt.attempt = task.attempt;
         }
     }
+
     let latest = attempts.first().and_then(|report| cluster.task(report.attempt.task));
     *node = latest.and_then(|task| task.last_node).unwrap_or(*node);
 }

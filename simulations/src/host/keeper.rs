@@ -128,16 +128,19 @@ impl<C: Clone> Keeper<C> {
         if self.running.contains_key(&attempt) || self.exits.contains_key(&attempt) {
             return Effects::new();
         }
+
         // Refuse to start a process after the lease deadline: a worker that was paused may not know
         // that the deadline has passed.
         if self.is_shutting_down || self.deadline_ms.is_some_and(|deadline| deadline <= now_ms) {
             return smallvec![Effect::Refused(attempt)];
         }
+
         let mut effects = smallvec![Effect::Born(attempt, lifetime.slots)];
         if let Some(run_ms) = lifetime.run_ms {
             let ends = Timer::Ends { attempt, exit_code: lifetime.exit_code };
             effects.push(Effect::At(now_ms + run_ms, ends));
         }
+
         self.running
             .insert(attempt, Process { lifetime, context, ending: None, outlives_lease: false });
         effects
@@ -174,6 +177,7 @@ impl<C: Clone> Keeper<C> {
         if self.deadline_ms.is_none_or(|deadline| deadline > now_ms) {
             return Effects::new();
         }
+
         let mut effects = Effects::new();
         for attempt in self.fenced() {
             if let Some(process) = self.running.get_mut(&attempt) {
@@ -188,6 +192,7 @@ impl<C: Clone> Keeper<C> {
         if self.deadline_ms.is_none_or(|deadline| deadline > now_ms) {
             return Effects::new(); // The deadline was extended after this timer was set.
         }
+
         let attempts = self.fenced();
         let end = |attempt| self.end_for(now_ms, attempt, Cause::Deadline, grace_ms);
         attempts.into_iter().flat_map(end).collect()
@@ -204,6 +209,7 @@ impl<C: Clone> Keeper<C> {
         if process.ending.is_none() || cause == Cause::Deadline {
             process.ending = Some(cause);
         }
+
         let mut effects = smallvec![Effect::At(now_ms + grace_ms, Timer::Killed(attempt))];
         if let Some(term_ms) = process.lifetime.term_ms {
             effects.push(Effect::At(now_ms + term_ms, Timer::Terminated(attempt)));

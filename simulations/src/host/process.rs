@@ -38,6 +38,7 @@ impl Lifetime {
         let exit_code = if fails { stream.between(1, 127) as i32 } else { 0 };
         let stubborn = stream.chance(STUBBORN_PER_MILLION);
         let term_ms = stream.between(1, 20);
+
         let run_ms = (!hangs).then_some(run_ms);
         let term_ms = (!stubborn).then_some(term_ms);
         Lifetime { run_ms, exit_code, term_ms, slots }

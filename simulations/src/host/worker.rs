@@ -197,12 +197,14 @@ impl Worker {
             self.nodes.insert(node, machine.into());
             self.node_effects(bench, node, effects);
         }
+
         let Some(keeper) = &bench.host.keeper else { return };
         let running: Vec<Context> = keeper.running().cloned().collect();
         let exited: Vec<(Exit, Option<Context>)> = keeper.exits().cloned().collect();
         for context in running {
             self.adopt(bench, context);
         }
+
         for (exit, context) in exited {
             match context.and_then(|context| self.adopt(bench, context)) {
                 Some(_) => self.exited(bench, exit),
@@ -210,6 +212,7 @@ impl Worker {
                 None => bench.with_keeper(|keeper, _| keeper.acknowledge(exit.attempt)),
             }
         }
+
         let coordinators: Vec<u32> = (0..bench.world.scenario.cluster.coordinators).collect();
         self.search.set_coordinators(&coordinators);
         self.look_for_leader(bench);
@@ -226,8 +229,10 @@ impl Worker {
         let attempt = work.launch.attempt;
         self.nodes.get_mut(node)?.machine.on_adopted(work, *started);
         let machine = AttemptMachine::adopt(plan_of(&work.launch), started.ms, self.now(bench).ms);
+
         self.attempts.insert(attempt, Box::new(Running { context, machine, idle: None }));
         bench.world.counts.adopted += 1;
+
         self.set_attempt_timer(bench, attempt);
         self.wait_for_coordination(bench, attempt);
         self.watch_idleness(bench, attempt);
@@ -251,6 +256,7 @@ impl Worker {
 
     pub fn dialled(&mut self, bench: &mut WorkerEnvironment, session: Option<SessionId>) {
         let Some(session) = session else { return self.over(bench, SessionEnd::Failed) };
+
         self.connection = Some(session);
         (self.welcomed, self.heard_parts, self.acks) = (false, 0, Acks::default());
         bench.in_ms(self.patience_ms, Timer::Patience { session, heard: 0 });
@@ -266,6 +272,7 @@ impl Worker {
     fn over(&mut self, bench: &mut WorkerEnvironment, why: SessionEnd) {
         let peer = self.coordinator;
         self.connection = None;
+
         match why {
             _ if std::mem::take(&mut self.welcomed) => {
                 self.search.welcomed(peer);
@@ -278,6 +285,7 @@ impl Worker {
             SessionEnd::Slow => self.search.slow(peer),
             SessionEnd::Failed | SessionEnd::Silence => self.search.failed(peer),
         }
+
         self.look_for_leader(bench);
     }
 
@@ -298,6 +306,7 @@ impl Worker {
         if self.connection != Some(session) {
             return;
         }
+
         match packet {
             Packet::Resume(answer) => self.resumed(bench, session, answer),
             Packet::Elsewhere(leader) => self.close(bench, SessionEnd::Elsewhere(leader)),
@@ -342,9 +351,11 @@ impl Worker {
         if self.session.on_answer(answer).is_err() {
             return self.hang_up(bench);
         }
+
         let inventory = self.nodes.iter().flat_map(|(key, node)| {
             node.machine.inventory().into_iter().map(move |attempt| (*key, attempt))
         });
+
         let capacity = bench.world.scenario.capacity(bench.host.number);
         let hello = Hello {
             name: format!("host-{}", bench.host.number),
@@ -356,6 +367,7 @@ impl Worker {
             attempts: inventory.collect(),
             machine: String::new(),
         };
+
         self.hello_ms = bench.clock_ms();
         self.heard_parts = 1;
         bench.in_ms(self.patience_ms, Timer::Patience { session, heard: 1 });
@@ -365,6 +377,7 @@ impl Worker {
     fn welcome(&mut self, bench: &mut WorkerEnvironment, session: SessionId, welcome: Welcome) {
         self.welcomed = true;
         self.lease_ms = welcome.lease_ms;
+
         // Start the first lease at the time of the `Hello` message, as the leader does. Without
         // this lease, a host that is cut off before its first ping is answered would run tasks for
         // ever.
@@ -373,11 +386,13 @@ impl Worker {
             bench,
             Lease { sent_ms: self.hello_ms, lease_ms: welcome.lease_ms, now: welcome.now },
         );
+
         let now = self.now(bench);
         let granted: BTreeSet<NodeKey> = welcome.grants.iter().map(|grant| grant.node).collect();
         for grant in welcome.grants {
             self.granted(bench, grant);
         }
+
         let keep: BTreeSet<AttemptRef> = welcome.keep.into_iter().collect();
         let forgets = bench.world.is_sabotaged(Sabotage::ForgetReports);
         for node in self.nodes.keys().copied().collect::<Vec<_>>() {
@@ -389,6 +404,7 @@ impl Worker {
                 effects
             });
         }
+
         self.ping(bench, session);
         self.wait_for_lease(bench, session);
         self.want_file(bench);
@@ -417,6 +433,7 @@ impl Worker {
         memory
             .or_insert_with(|| SavedNodeState { grant: grant.clone(), notes: Vec::new() })
             .grant = grant.clone();
+
         let effects = match self.nodes.get_mut(&node) {
             Some(known) => known.machine.on_grant(now, grant),
             None => {
@@ -432,6 +449,7 @@ impl Worker {
         if self.connection != Some(session) || !self.welcomed {
             return;
         }
+
         let sent_ms = bench.clock_ms();
         self.lease.asked(sent_ms);
         bench.world.send(session, Side::Host, Packet::FromHost(Box::new(Frame::Ping { sent_ms })));
@@ -453,6 +471,7 @@ impl Worker {
         if self.connection != Some(session) {
             return;
         }
+
         if let Some(up_to) = self.acks.take(now_ms) {
             bench.world.send(session, Side::Host, Packet::FromHost(Box::new(Frame::Ack { up_to })));
         } else if let Some(due_ms) = self.acks.due_ms() {
@@ -470,9 +489,11 @@ impl Worker {
                 ended.entry(*node).or_default().extend(ends);
             }
         }
+
         if self.session.outbox.ack(up_to).is_err() {
             return self.hang_up(bench);
         }
+
         for (node, attempts) in ended {
             attempts.iter().for_each(|attempt| bench.world.oracle.acknowledged(*attempt));
             self.with_node(bench, node, |machine, now| machine.on_acknowledged(now, &attempts));
@@ -620,6 +641,7 @@ impl Worker {
                 }
             }
         }
+
         self.set_node_timer(bench, node);
     }
 
@@ -629,6 +651,7 @@ impl Worker {
         let Some(due_ms) = known.machine.next_time_ms(now).map(|due_ms| due_ms.max(now.ms)) else {
             return;
         };
+
         if known.timer_ms.is_none_or(|set_ms| due_ms < set_ms) {
             known.timer_ms = Some(due_ms);
             bench.at(due_ms, Timer::NodeTime(node));
@@ -707,12 +730,15 @@ impl Worker {
         let Some(Running { context, .. }) = self.attempts.get(&attempt).map(Box::as_ref) else {
             return;
         };
+
         if !matches!(context.work.launch.part, Part::Coordination { .. }) {
             return;
         }
+
         if bench.world.is_sabotaged(Sabotage::CoordinatedTooEarly) {
             return self.attempt_input(bench, attempt, Input::Coordinated);
         }
+
         let returns_ms = context.started.ms + coordination_ms(bench.world.random, attempt);
         bench.at(returns_ms.max(bench.clock_ms()), Timer::Returned(attempt));
     }

@@ -28,6 +28,7 @@ fn in_the_way(cluster: &Cluster, task: &WaitingTask, node: &PlannedNode) -> Vec<
             borrowers.push(holder.attempt_ref());
         }
     }
+
     if task.fits_in(node, &free) { borrowers } else { Vec::new() }
 }
 
@@ -45,6 +46,7 @@ impl Borrowers {
         let reconnected = cluster.hosts().map(|host| host.changed).max().unwrap_or_default();
         let forecast = Forecast::of(cluster, now);
         let waiting = view.jobs_by_age().flat_map(|ready| view.first_tasks(ready.job));
+
         for task in waiting.filter(|task| !task.is_preemptible && task.machines == 1) {
             let job = task.record.job;
             let is_open = |node: &PlannedNode| {

@@ -27,6 +27,7 @@ impl Pauses {
         let allows = |may_end: &Range<Timestamp>| {
             may_end.start <= ended.plus_ms(EARLY_MS) && ended <= may_end.end.plus_ms(LATE_MS)
         };
+
         let processes = self.0.get(&task.attempt_ref());
         if *failure == FailureInfo::idle() && !processes.is_some_and(|all| all.iter().all(allows)) {
             return Err(format!(

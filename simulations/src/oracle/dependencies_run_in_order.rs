@@ -35,6 +35,7 @@ impl Dependencies {
     pub fn born(&self, task: TaskKey) -> Result<(), String> {
         let Some(number) = self.numbers.get(&task) else { return Ok(()) };
         let Some(asked) = self.asked.get(number) else { return Ok(()) };
+
         let ranges = asked.ranges.iter().flat_map(|range| range.start..=range.end);
         let mut all = ranges.chain(asked.ids.iter().filter_map(|id| id.number()));
         match all.find(|other| self.completed.get(other) != Some(&true)) {

@@ -78,6 +78,7 @@ impl Gangs {
                 attempt
             }
         };
+
         let is_earlier =
             |other: &AttemptRef| other.task == whole.task && other.attempt < whole.attempt;
         match self.parts.iter().find(|(part, of)| is_earlier(of) && runs(**part)) {

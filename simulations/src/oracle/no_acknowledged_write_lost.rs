@@ -47,6 +47,7 @@ impl Acknowledged {
         let mut there: Vec<&str> = cluster.all_tasks().map(|task| task.id.as_str()).collect();
         there.sort_unstable();
         self.tasks.sort_unstable_by(|one, other| one.as_str().cmp(other.as_str()));
+
         let mut there = there.into_iter().peekable();
         let is_gone = |id: &&TaskId| {
             while there.next_if(|other| *other < id.as_str()).is_some() {}

@@ -41,10 +41,12 @@ impl LiveProcesses {
         if self.find(attempt).is_some() {
             return Err(format!("{attempt} was started again on host {host} while it runs"));
         }
+
         let process =
             Process { attempt: attempt.attempt, host, slots, still: false, outlives_lease };
         of_number(&mut self.of_task, attempt.task.0 as usize).push(process);
         self.count += 1;
+
         let used = of_number(&mut self.slots_used, host as usize);
         *used += u32::from(slots);
         if *used > host_slots {
@@ -61,6 +63,7 @@ impl LiveProcesses {
         else {
             return;
         };
+
         let process = processes.remove(at);
         self.count -= 1;
         self.slots_used[process.host as usize] -= u32::from(process.slots);
@@ -76,6 +79,7 @@ impl LiveProcesses {
         let Some(process) = processes.find(|process| process.attempt == attempt.attempt) else {
             return Ok(());
         };
+
         process.still = false;
         let host = process.host;
         if process.outlives_lease { Ok(()) } else { self.alone(attempt, host) }

@@ -29,6 +29,7 @@ fn oldest_overdue(cluster: &Cluster) -> Option<&JobRecord> {
         .filter_map(|(account, person)| cluster.overdue_job(account, person, cluster.clock()))
         .min()?;
     let job = cluster.job(job)?;
+
     let mut firsts = cluster.planned_pools().filter_map(|view| view.jobs_by_age().next());
     firsts.all(|first| first.priority <= job.spec.priority).then_some(job)
 }
@@ -51,12 +52,14 @@ impl Promise {
                 && cluster.all_nodes().all(|node| cluster.node_accepts(node.key))
         };
         let Some(job) = oldest_overdue(cluster).filter(|_| is_whole()) else { return Ok(()) };
+
         let holds = |given: &Given| {
             given.job == job.key && cluster.hosts().all(|host| host.changed <= given.at)
         };
         let give =
             || Some(Given { job: job.key, at: now, until: last_limit(cluster)?.plus_ms(SLACK_MS) });
         self.0 = given.filter(holds).or_else(give);
+
         match self.0 {
             Some(Given { at, until, .. }) if now > until => Err(format!(
                 "job `{}` has been the oldest overdue job since {at}, and was to start by {until}",
@@ -87,6 +90,7 @@ pub fn check_claims(cluster: &Cluster) -> Result<(), String> {
         let running = only_node
             .and_then(|node| cluster.node((*node)?))
             .map_or(claims.len(), |node| node.slots.into());
+
         let claimed = Resources {
             cores: sum_of_largest(running, claims.iter().map(|claim| claim.cores)),
             memory_mib: sum_of_largest(running, claims.iter().map(|claim| claim.memory_mib)),

@@ -26,6 +26,7 @@ impl Shares {
                 *got_ms += job.counts.running_slots * passed_ms;
             }
         }
+
         let waits = cluster.all_pools().any(|pool| {
             let has_room = |node| {
                 cluster.node_accepts(node) && {
@@ -40,6 +41,7 @@ impl Shares {
             self.empty_since_ms = None;
             return Ok(());
         }
+
         let since_ms = *self.empty_since_ms.get_or_insert(at_ms);
         if at_ms - since_ms > EMPTY_MAX_MS {
             Err(format!("a slot is empty since {since_ms} ms while tasks wait"))

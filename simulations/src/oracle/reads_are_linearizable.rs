@@ -30,6 +30,7 @@ impl Reads {
         if seen.tasks < before.tasks || seen.completed < before.completed {
             return Err(format!("a read saw {seen:?} after {before:?} had been answered"));
         }
+
         self.known.tasks = self.known.tasks.max(seen.tasks);
         self.known.completed = self.known.completed.max(seen.completed);
         Ok(())

@@ -29,6 +29,7 @@ impl Replicas {
             }
             return Ok(true);
         }
+
         match self.entries.get(&index) {
             Some((first, who)) if *first != written => Err(format!(
                 "entry {index} came to something else on coordinator {by} than on {who}"
@@ -56,6 +57,7 @@ pub fn check<'a>(replicas: impl Iterator<Item = (u64, &'a Cluster)>) -> Result<(
             others.push(cluster);
         }
     }
+
     for (index, clusters) in by_index.into_iter().filter(|(_, clusters)| clusters.len() > 1) {
         let mut digests = clusters.into_iter().map(Cluster::digest);
         let first = digests.next();

@@ -66,8 +66,10 @@ impl Restarts {
         if !outlives_lease && !runs_once {
             return Ok(());
         }
+
         let latest = Latest { attempt, host, born_ms: at_ms, outlives_lease, is_over: false };
         let Some(before) = self.latest.insert(attempt.task, latest) else { return Ok(()) };
+
         let leases = self.hosts.get(&before.host).copied().unwrap_or_default();
         let was_silent =
             at_ms - leases.renewed_ms >= silence_ms || leases.returned_ms > before.born_ms;

@@ -25,6 +25,7 @@ impl Results {
         let Some(task) = task else {
             return Err(format!("task {key} was removed and nobody asked for it"));
         };
+
         let completed = of_number(&mut self.completed, key.0 as usize);
         let attempt = task.attempt_ref();
         let result = match (task.place, *completed) {
@@ -45,11 +46,13 @@ impl Results {
             }
         };
         *completed = Some(attempt.attempt);
+
         let exits = std::mem::take(of_number(&mut self.exits, key.0 as usize));
         let exit =
             exits.iter().rfind(|(of, _)| *of == attempt.attempt).map(|(_, exit_code)| *exit_code);
         let success = result == TaskResult::Success;
         let code = task.exit_code;
+
         if success && exit != Some(0) {
             return Err(format!(
                 "task {key} succeeded, but the process of {attempt} ended with {exit:?}"

@@ -148,6 +148,7 @@ impl RaftLogStorage<TypeConfig> for Adapter {
         } else {
             saving.await?;
         }
+
         self.world.voted(self.member, vote);
         Ok(())
     }

@@ -82,6 +82,7 @@ impl Clients {
         let (member, running) = self.somebody(chance).await;
         let asked =
             running.engine.propose_command(Command { account, key: IdempotencyKey(key), action });
+
         match tokio::time::timeout(TIMEOUT, asked).await {
             Ok(Ok(reply)) => Some(reply),
             Ok(Err(unavailable)) => {
@@ -129,6 +130,7 @@ impl Clients {
         let mut chance = self.stream("writer", writer);
         self.insist(&mut chance, ACCOUNT, Action::JobAdd { spec: Box::new(job_spec(writer)) })
             .await;
+
         let mut etag = loop {
             match self.read(&mut chance, writer).await {
                 Some((_, etag)) => break etag,
@@ -136,10 +138,12 @@ impl Clients {
                 None => return,
             }
         };
+
         for value in 1.. {
             if self.is_over.load(Ordering::Relaxed) || !world.is_content() {
                 return;
             }
+
             self.registers.lock().entry(writer).or_default().most = value;
             let mut is_first = true;
             loop {
@@ -159,6 +163,7 @@ impl Clients {
                         let Some((found, found_etag)) = self.read(&mut chance, writer).await else {
                             continue;
                         };
+
                         if found != value {
                             let what = format!(
                                 "writer {writer} wrote {} and then {value}, and finds {found}",
@@ -182,6 +187,7 @@ impl Clients {
                     }
                 }
             }
+
             world.count(|counts| counts.writes += 1);
             world.note(Source::Client, "acknowledged", &value.to_le_bytes(), || {
                 format!("{value} of writer {writer}")
@@ -205,12 +211,14 @@ impl Clients {
         if !matches!(reading, Ok(Ok(()))) || running.process.is_dead() {
             return None;
         }
+
         let found = running.engine.read(|cluster| {
             cluster
                 .job_by_id(ACCOUNT, &job(writer))
                 .map(|job| (job.spec.priority, job.version.etag_text()))
         });
         let value = found.as_ref().map_or(0, |(value, _)| *value);
+
         let most = self.registers.lock().get(&writer).copied().unwrap_or_default().most;
         let world = &self.site.world;
         world.note(Source::Client, "read", &value.to_le_bytes(), || {
@@ -222,6 +230,7 @@ impl Clients {
             );
             world.violated("reads_are_linearizable", what);
         }
+
         self.found(writer, value);
         world.count(|counts| counts.reads += 1);
         found

@@ -126,11 +126,13 @@ impl Cluster {
             Fault::Isolate => chance.between(10, 9_000),
             _ => chance.between(10, 1_500) + chance.exponential(1_200).min(12_000),
         });
+
         let world = self.site.world.clone();
         world.count(|counts| counts.faults += 1);
         world.note(Source::World, "fault", &[fault as u8], || {
             format!("{fault:?} of {victim} for {lasts:?}")
         });
+
         match fault {
             Fault::LosePower | Fault::KillProcess => {
                 self.crash(victim, fault == Fault::LosePower);
@@ -204,8 +206,10 @@ impl Cluster {
         let Some(old) = self.hosts.keys().copied().find(|number| self.leads(*number)) else {
             return;
         };
+
         let slow_ms = chance.below(200);
         self.hosts.values().for_each(|host| host.hardware.lock().slow_ms = slow_ms);
+
         let mut votes = self.site.world.votes();
         votes.mark_unchanged();
         self.isolate(old);
@@ -214,6 +218,7 @@ impl Cluster {
         });
         let voted =
             tokio::time::timeout(ELECTED_WITHIN, voted).await.ok().and_then(|voted| *voted.ok()?);
+
         if let Some(Voted { member, candidate }) = voted {
             // Give the vote time to arrive.
             tokio::time::sleep(Duration::from_millis(chance.between(2, 6))).await;
@@ -224,6 +229,7 @@ impl Cluster {
             self.start(member);
             tokio::time::sleep(Duration::from_millis(chance.between(3_000, 8_000))).await;
         }
+
         self.hosts.values().for_each(|host| host.hardware.lock().slow_ms = 0);
         self.site.weather.clear();
     }
@@ -245,6 +251,7 @@ impl Cluster {
     async fn replace(&mut self, old: MemberId) {
         self.add();
         self.site.roster.lock().remove(&old);
+
         for _ in 0..300 {
             tokio::time::sleep(Duration::from_millis(100)).await;
             let is_out = |number: &MemberId| {
@@ -292,6 +299,7 @@ impl Cluster {
         let mut first = None;
         for (number, host) in &self.hosts {
             let Some(running) = &host.running else { continue };
+
             let mut hasher = blake3::Hasher::new();
             let store = running.engine.store();
             for (key, value) in lote_coordinator::store::rows(&**store).flatten() {
@@ -299,6 +307,7 @@ impl Cluster {
                 hasher.update(&(value.len() as u64).to_le_bytes()).update(&value);
             }
             let rows = hasher.finalize();
+
             let (other, expected) = *first.get_or_insert((*number, rows));
             if rows != expected {
                 let what = format!("members {other} and {number} have other rows at the end");

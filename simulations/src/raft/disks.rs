@@ -87,6 +87,7 @@ impl Disks for Mounted {
         let disk = bug::disk(self.bug, self.hardware.lock().log.clone());
         let (log, hand) = Log::open_by_hand(disk, options)?;
         self.hardware.lock().hand = Some(hand.clone());
+
         let hardware = self.hardware.clone();
         let mut chance = self.chance.clone();
         self.process.spawn(async move {
@@ -95,6 +96,7 @@ impl Disks for Mounted {
                     hand.settle();
                     hand.wanted().await;
                 }
+
                 // Make 1% of the syncs slow.
                 let sync_ms =
                     if chance.chance(10_000) { chance.below(400) } else { chance.below(5) };
@@ -111,6 +113,7 @@ impl Disks for Mounted {
         // renamed, the store starts empty.
         let is_new = !path.is_dir();
         std::fs::create_dir_all(path).map_err(|error| store::Error::Io(error.to_string()))?;
+
         let stores = &mut self.hardware.lock().stores;
         if is_new {
             stores.remove(path);
@@ -153,6 +156,7 @@ impl LaggingStore {
         let survive = chance.between(0, lagging.unflushed.len() as u64) as usize;
         lagging.flush(survive);
         let durable = std::mem::take(&mut lagging.durable);
+
         let live = MemoryStore::new();
         let rows: Vec<Write> =
             durable.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect();

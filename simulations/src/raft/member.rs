@@ -114,8 +114,10 @@ impl Host {
         if self.running.is_some() {
             return;
         }
+
         self.lives += 1;
         self.note("starts");
+
         let site = self.site.clone();
         let process = Process::new(site.world.random, self.number, self.lives);
         let draw = Mutex::new(site.world.random.stream("network", &[self.number, self.lives]));
@@ -126,6 +128,7 @@ impl Host {
         let (engine, queue) = Engine::new(Cluster::new(), store.clone());
         let machine = EngineMachine::new(&engine, store);
         let machine = Arc::new(Watched { machine, member: self.number, site: site.clone() });
+
         let config = Config {
             snapshot_entries: Some(80),
             keep_entries: 10,
@@ -138,12 +141,14 @@ impl Host {
             chance: site.world.random.stream("disk", &[self.number, self.lives]),
             bug: site.bug,
         });
+
         let start = match self.number {
             1 => Start::Found { me: identity(1) },
             member => Start::Join { member },
         };
         let life =
             Life { config, start, network: Some(network), queue, time: self.clock.clone(), disks };
+
         let (tell, replica) = watch::channel(None);
         let (landlord, is_told_to_end) = Default::default();
         let running =
@@ -159,6 +164,7 @@ impl Host {
         running.process.kill();
         self.site.weather.thaw(self.number);
         self.site.fabric.leave(peer(self.number), !power);
+
         let mut hardware = self.hardware.lock();
         if power {
             hardware.lose_power(&mut self.chance);
@@ -172,6 +178,7 @@ impl Host {
         let Some(running) = &self.running else { return };
         self.note("is stopped");
         running.is_told_to_end.store(true, Ordering::Relaxed);
+
         let replica = running.replica.borrow().clone();
         if let Some(replica) = replica {
             // Kill the process if its shutdown hangs, as a service manager would.
@@ -213,6 +220,7 @@ async fn run(
         Ok(opened) => opened,
         Err(error) => return failed(&error),
     };
+
     if site.bug == Some(Bug::LoseTail)
         && let Some(last) = log
             .state()
@@ -221,12 +229,14 @@ async fn run(
     {
         let _ = log.truncate(last.index, Box::new(drop));
     }
+
     let state_machine = StateMachine::inline(applier);
     let (end, ended) = watch::channel(false);
     let store = LogStore::of_member(log.clone(), member);
     let log_store = Adapter { store, member: number, world: site.world.clone(), bug: site.bug };
     let parts = Parts { member, log: log.clone(), log_store, state_machine, clock, ended };
     let (started, starting) = oneshot::channel();
+
     process.spawn({
         let machine = machine.clone();
         async move {
@@ -236,9 +246,11 @@ async fn run(
             }
         }
     });
+
     let landlord = running.landlord.clone();
     let chance = site.world.random.stream("landlord", &[number, site.world.now_ms()]);
     process.spawn(async move { landlord.watch(chance).await });
+
     process.spawn({
         let site = site.clone();
         async move {
@@ -260,7 +272,9 @@ async fn run(
             site.world.violated("members_go_on", format!("member {number} stopped: {why}"));
         }
     });
+
     life::live::<TypeConfig, _, _>(life, parts, started).await;
+
     let _ = machine.store().flush();
     log.close();
     drop(folder);
@@ -277,6 +291,7 @@ async fn watch_over(
 ) {
     let roster = site.clone();
     replica.keep_membership(move || Some(roster.roster.lock().clone()));
+
     let mut leadership = replica.leadership();
     let mut led = None;
     loop {
@@ -291,6 +306,7 @@ async fn watch_over(
             }
         }
         led = leads;
+
         if leadership.changed().await.is_err() {
             return;
         }
@@ -324,8 +340,10 @@ impl Machine for Watched {
             }
             more
         };
+
         let commands = bug::commands(self.site.bug, stamp.index, commands);
         let replies = self.machine.apply(stamp, &commands, &mut watch)?;
+
         if commands.iter().any(|command| matches!(command.action, Action::HostLost { .. })) {
             self.site.tenant.lost(stamp.index);
         }

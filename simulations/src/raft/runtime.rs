@@ -118,10 +118,12 @@ impl<F: Future> Future for Task<F> {
                 return Poll::Pending;
             }
         }
+
         if self.order.chance(GIVE_WAY_PER_MILLION) {
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
+
         let before = CURRENT.replace(Some(self.process.clone()));
         let polled = match &mut self.future {
             Some(future) => future.as_mut().poll(context),

@@ -63,8 +63,10 @@ impl Tenant {
                 let any = chance.below(open.len().max(1) as u64) as usize;
                 open.iter().nth(any).map(|(member, running)| (*member, running.clone()))
             });
+
             let sent_ms = self.world.now_ms();
             self.inner.lock().clock.asked(sent_ms);
+
             let way = Duration::from_millis(chance.between(1, 3));
             let asking = async {
                 let (member, asked) = asked?;
@@ -76,6 +78,7 @@ impl Tenant {
                 tokio::time::sleep(way).await;
                 Some((member, asked, lease_ms))
             };
+
             let patience = Duration::from_millis(LEASE_MS / 2);
             let mut pause_ms = 100;
             if let Ok(Some((member, asked, lease_ms))) =
@@ -85,6 +88,7 @@ impl Tenant {
                 leader = Some((member, asked));
                 pause_ms = LeaseClock::ping_interval_ms(LEASE_MS);
             }
+
             tokio::time::sleep(Duration::from_millis(pause_ms)).await;
         }
     }
@@ -100,6 +104,7 @@ impl Tenant {
         self.world.note(Source::Host(1), "lease", &at_ms.to_le_bytes(), || {
             format!("until {at_ms} by member {by}")
         });
+
         let mut effects = inner.keeper.set_deadline(at_ms);
         if inner.keeper.attempts().next().is_none() {
             inner.attempts += 1;
@@ -108,6 +113,7 @@ impl Tenant {
             effects.extend(inner.keeper.spawn(now_ms, attempt, (), lifetime));
         }
         drop(inner);
+
         self.follow(effects);
     }
 
@@ -118,6 +124,7 @@ impl Tenant {
             if timer == keeper::Timer::Deadline && self.bug == Some(Bug::IgnoreDeadline) {
                 continue;
             }
+
             let tenant = self.clone();
             tokio::spawn(async move {
                 let wait_ms = at_ms.saturating_sub(tenant.world.now_ms());
@@ -135,6 +142,7 @@ impl Tenant {
         if !inner.losses.insert(index) {
             return;
         }
+
         self.world.count(|counts| counts.hosts_lost += 1);
         if let Some(attempt) = inner.keeper.attempts().next() {
             let until_ms = inner.clock.deadline_ms().unwrap_or(0);
@@ -183,6 +191,7 @@ impl LeaseGranter {
         if bug != Some(Bug::LeaseWithoutQuorum) {
             engine.linearize().await.ok()?;
         }
+
         let mut reign = self.0.lock();
         reign.as_mut().filter(|reign| !reign.is_losing)?.book.renew(HOST, world.now_ms(), asked_ms)
     }
@@ -205,6 +214,7 @@ impl LeaseGranter {
                 }
                 reign.engine.clone()
             };
+
             let command =
                 Command { account: keys::CLUSTER, key, action: Action::HostLost { host: HOST } };
             // On failure the next tick proposes again, unless this member no longer leads.

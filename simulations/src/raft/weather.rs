@@ -77,6 +77,7 @@ impl Conditions for Weather {
         let random = inner.random;
         let lost = inner.lost_per_million;
         let slow_ms = inner.slow_ms;
+
         let new = || {
             let mut name = from.to_bytes();
             name.extend(to.to_bytes());
@@ -86,6 +87,7 @@ impl Conditions for Weather {
             random.stream("delay", &[number])
         };
         let stream = inner.delays.entry((from, to)).or_insert_with(new);
+
         let mut delay_ms = stream.between(1, 3) + stream.below(slow_ms + 1);
         while stream.chance(lost) {
             delay_ms += SENT_AGAIN_MS;

@@ -94,11 +94,13 @@ impl World {
             format!("entry {:?} at {} ms", applied.id, applied.now.0)
         });
         self.count(|counts| counts.applied += 1);
+
         let (other, before) = {
             let mut inner = self.inner.lock();
             let before = inner.applied.range(..index).next_back().map(|(_, applied)| applied.now);
             (inner.applied.entry(index).or_insert_with(|| applied.clone()).clone(), before)
         };
+
         if other != *applied {
             let what = format!(
                 "entry {index} of member {member} is {applied:?}, and was {other:?} elsewhere"
@@ -117,6 +119,7 @@ impl World {
             format!("in term {term}")
         });
         self.count(|counts| counts.leaders += 1);
+
         let other = *self.inner.lock().leaders.entry(term).or_insert(member);
         if other != member {
             self.violated(
@@ -134,6 +137,7 @@ impl World {
         self.note(Source::Member(member), "votes", &payload, || {
             format!("for {candidate} in term {term}")
         });
+
         if candidate != member && !vote.committed {
             self.votes.send_replace(Some(Voted { member, candidate }));
         }

@@ -184,6 +184,7 @@ impl<M> Network<M> {
         if self.is_cut(ends[0], ends[1]) {
             return None;
         }
+
         let on_the_way = [VecDeque::new(), VecDeque::new()];
         self.sessions.push(Some(Session { ends, open: [true; 2], on_the_way }));
         Some(SessionId(self.sessions.len() as u64 - 1))
@@ -202,6 +203,7 @@ impl<M> Network<M> {
         let to = from.other();
         let session =
             session_of(&mut self.sessions, id).filter(|session| session.open[from as usize])?;
+
         let due = (now_ms + delay).max(session.not_before(to));
         session.on_the_way[to as usize].push_back((due, message));
         Some((due, Arrival { session: id, to }))
@@ -215,6 +217,7 @@ impl<M> Network<M> {
         if is_cut || !session.open[to as usize] {
             return None;
         }
+
         let way = &mut session.on_the_way[to as usize];
         let due = way.front().is_some_and(|(due, _)| *due <= now_ms);
         if due { way.pop_front().map(|(_, message)| message) } else { None }
@@ -246,11 +249,13 @@ impl<M> Network<M> {
         let lost = if reset { self.stream.number() } else { 0 };
         let to = by.other();
         let session = self.end(id, by)?;
+
         let way = &mut session.on_the_way[to as usize];
         if reset {
             let kept = way.len() - (lost % (way.len() as u64 + 1)) as usize;
             way.truncate(kept);
         }
+
         let due = (now_ms + delay).max(session.not_before(to));
         Some((due, Notice { session: id, to, why: Why::Closed }))
     }
@@ -285,6 +290,7 @@ impl<M> Network<M> {
             Why::Cut(number) => cut == Some(number),
         };
         let open = session.open[notice.to as usize];
+
         if learns && open {
             self.end(notice.session, notice.to);
         }
@@ -297,9 +303,11 @@ impl<M> Network<M> {
             cut.depth += 1;
             return Vec::new();
         }
+
         let number = self.next_cut;
         self.next_cut += 1;
         self.cuts.insert(way, Cut { number, depth: 1 });
+
         let at_ms = now_ms + self.settings.silence_ms;
         let notice = |(id, to)| (at_ms, Notice { session: id, to, why: Why::Cut(number) });
         self.sessions_on(way).map(notice).collect()
@@ -326,6 +334,7 @@ impl<M> Network<M> {
             return (arrivals, notices);
         }
         self.cuts.remove(&way);
+
         for (id, side) in self.sessions_on(way).collect::<Vec<_>>() {
             let Some(session) = session_of(&mut self.sessions, id) else { continue };
             let mut due_before = now_ms;
@@ -336,6 +345,7 @@ impl<M> Network<M> {
                 due_before = *due;
                 arrivals.push((*due, Arrival { session: id, to: side }));
             }
+
             if !session.open[side.other() as usize] {
                 let at_ms = due_before + self.settings.delay_max_ms;
                 notices.push((at_ms, Notice { session: id, to: side, why: Why::Closed }));

@@ -98,6 +98,7 @@ impl<E> Queue<E> {
         if self.now == EMPTY {
             self.move_on()?;
         }
+
         let number = self.now.first;
         let slot = self.slots.get_mut(number as usize)?;
         self.now = if slot.next == NONE { EMPTY } else { Line { first: slot.next, ..self.now } };
@@ -110,6 +111,7 @@ impl<E> Queue<E> {
         let mut coming = self.now_ms + 1..self.now_ms + NEAR_MS;
         let near_ms = coming.find(|at_ms| self.near[line_of(*at_ms)] != EMPTY);
         self.now_ms = later_ms.into_iter().chain(near_ms).min()?;
+
         // Events from `later` come first, because they were scheduled before the events in `near`.
         if later_ms == Some(self.now_ms) {
             self.now = self.later.pop_first()?.1;

@@ -117,9 +117,11 @@ impl Trace {
             self.hasher.update(&self.piece);
             self.piece.clear();
         }
+
         if self.keep == 0 && self.listener.is_none() {
             return;
         }
+
         let line =
             Line { at_ms, source, kind, detail: detail().chars().take(DETAIL_MAX).collect() };
         if let Some(listener) = &mut self.listener {

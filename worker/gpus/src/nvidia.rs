@@ -57,6 +57,7 @@ fn fault_of(error: &NvmlError, has_module: bool) -> Option<MachineFault> {
             .to_owned(),
         error => format!("fails ({error}); see `nvidia-smi` and `dmesg` there"),
     };
+
     Some(MachineFault::fatal(
         FaultSubject::Gpus,
         &format!("no GPU is handed out, because NVIDIA's driver {cause}"),

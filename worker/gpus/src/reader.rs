@@ -41,6 +41,7 @@ pub fn serve() -> io::Result<()> {
     {
         look.fault = Some(fault);
     }
+
     Ok(serde_json::to_writer(io::stdout().lock(), &look)?)
 }
 

@@ -115,6 +115,7 @@ pub async fn connect_with_boot(
     let mut pause = Duration::from_millis(2);
     let mut starts = 0;
     let mut child: Option<std::process::Child> = None;
+
     loop {
         if let Ok(stream) = open(config).await {
             let left = ANSWER_WITHIN.saturating_sub(started.elapsed()).max(Duration::from_secs(1));
@@ -145,6 +146,7 @@ pub async fn connect_with_boot(
             reap_in_time(child);
             return Err(Error::NoAnswer(config.directory.clone()));
         }
+
         sleep(pause).await;
         pause = (pause * 2).min(Duration::from_millis(100));
     }
@@ -182,6 +184,7 @@ fn start(
         let words: Vec<_> = config.command.iter().map(|w| w.to_string_lossy()).collect();
         Error::Start { command: words.join(" "), source }
     };
+
     let (program, arguments) =
         config.command.split_first().ok_or_else(|| failed(io::ErrorKind::InvalidInput.into()))?;
 
@@ -221,6 +224,7 @@ async fn greet(stream: UnixStream) -> Result<KeeperConnection, Error> {
     let mut told = Vec::new();
     let mut is_shutting_down = false;
     let mut features = KeeperFeatures::default();
+
     loop {
         let Some(batch) = read(&mut reading).await? else { return Err(Error::Gone) };
         let mut batch = batch.into_iter();
@@ -268,6 +272,7 @@ async fn read(stream: &mut BufReader<OwnedReadHalf>) -> Result<Option<Vec<Event>
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
         other => other?,
     };
+
     let mut body = vec![0; wire::frame_length(prefix)?];
     stream.read_exact(&mut body).await?;
     Ok(Some(wire::decode(&body)?))

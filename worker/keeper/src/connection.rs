@@ -31,11 +31,13 @@ impl Keeper {
             reader.run_reader(number, reading);
             reader.disconnected(number);
         });
+
         let writer = Arc::clone(self);
         let write = thread::Builder::new().name("writer".into()).spawn(move || {
             writer.run_writer(number, stream);
             writer.disconnected(number);
         });
+
         if read.is_err() || write.is_err() {
             self.disconnected(number);
         }
@@ -85,6 +87,7 @@ impl Keeper {
                 if state.table.connection != number || !state.table.connected {
                     return;
                 }
+
                 let count = state.table.outbox.len().min(EVENTS_PER_FRAME_MAX);
                 state.table.outbox.drain(..count).collect()
             };

@@ -25,6 +25,7 @@ fn set_of(cores: &[u32]) -> CpuSet {
     if cores.is_empty() {
         return sched_getaffinity(None).unwrap_or_default();
     }
+
     let mut set = CpuSet::new();
     cores
         .iter()
@@ -39,11 +40,13 @@ pub(super) fn on_cores<T>(cores: &[u32], start: impl FnOnce() -> T) -> T {
     if cores.is_empty() {
         return start();
     }
+
     let before = sched_getaffinity(None);
     // An offline core must not prevent a task from running.
     if let Err(error) = sched_setaffinity(None, &set_of(cores)) {
         tracing::warn!(%error, cores = list(cores), "could not bind a task to its cores; it may use all cores");
     }
+
     let started = start();
     if let Ok(before) = before {
         let _ = sched_setaffinity(None, &before);
@@ -71,14 +74,17 @@ pub(super) fn run_mover(keeper: &Arc<Keeper>) {
                 moves.push((key.clone(), std::mem::replace(cores, wanted.clone())));
             }
         }
+
         if moves.is_empty() {
             keeper.mover.wait(&mut state);
             continue;
         }
         drop(state);
+
         moves.retain(|(key, _)| {
             !keeper.groups.as_ref().is_some_and(|groups| groups.move_to(key, &wanted))
         });
+
         // Scan twice, to catch processes that were forked during the first scan.
         for _ in 0..if moves.is_empty() { 0 } else { 2 } {
             let processes = tree::processes();
@@ -94,6 +100,7 @@ pub(super) fn run_mover(keeper: &Arc<Keeper>) {
                     .for_each(|(process, _)| move_threads(*process, &before, &wanted));
             }
         }
+
         std::thread::sleep(MOVE_PAUSE);
     }
 }

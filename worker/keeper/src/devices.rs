@@ -56,6 +56,7 @@ fn program(denied: &[(u32, u32)]) -> Vec<Instruction> {
     let load = |to, offset| with(LOAD_WORD, (to, 1), offset, 0);
     let unless = |register, value, skipped| with(SKIP_UNLESS_EQUAL, (register, 0), skipped, value);
     let answer = |value| [with(SET, (0, 0), 0, value), with(EXIT, (0, 0), 0, 0)];
+
     let mut all = vec![load(2, 0), with(AND, (2, 0), 0, 0xffff), load(3, 4), load(4, 8)];
     for (major, minor) in denied {
         all.extend([unless(2, CHARACTER_DEVICE, 4), unless(3, *major, 3), unless(4, *minor, 2)]);
@@ -74,6 +75,7 @@ pub fn deny(group: BorrowedFd<'_>, denied: &[(u32, u32)]) -> io::Result<()> {
         instructions: instructions.as_ptr() as u64,
         licence: c"Apache-2.0".as_ptr() as u64,
     };
+
     // SAFETY: each structure is the start of `bpf_attr` for its command, and what it points to
     // outlives the call. The first call returns a new descriptor.
     unsafe {

@@ -123,6 +123,7 @@ impl Keeper {
         if state.unrecorded.is_empty() {
             return;
         }
+
         let held = state.unrecorded.iter().filter_map(|key| state.table.exited.get(key));
         let exits: Vec<Exit> = held.map(|(exit, _)| exit.clone()).collect();
         if state.records.append(&exits).is_ok() {

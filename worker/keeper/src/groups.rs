@@ -76,15 +76,18 @@ impl Groups {
         let name = format!("lote-{id}");
         let above = place(&mounts, &own)?;
         let directory = above.join(&name);
+
         let earlier = fs::read_to_string(record).ok().and_then(|group| place(&mounts, &group));
         for folder in earlier.map(|above| above.join(&name)).iter().chain([&directory]) {
             let left =
                 fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
             left.filter(|path| path.is_dir()).for_each(|group| clear(&group));
         }
+
         // Ignore a full disk: the next keeper can also identify the processes without their control
         // groups.
         let _ = fs::write(record, &own);
+
         let is_root = rustix::process::geteuid().is_root();
         let mut groups = Groups {
             directory,
@@ -97,6 +100,7 @@ impl Groups {
             all_cores: cores::allowed(),
             processes_max: processes_max(),
         };
+
         if is_root {
             let probe = groups.make(0);
             groups.support.has_controllers &= probe.is_ok();
@@ -120,6 +124,7 @@ impl Groups {
             fs::write(path.join("pids.max"), self.processes_max.to_string())?;
             fs::write(path.join("cpuset.cpus"), cores::list(&self.all_cores))?;
         }
+
         Ok(Group {
             number,
             directory: Arc::new(File::open(path)?),
@@ -166,6 +171,7 @@ impl Groups {
                 );
             }
         }
+
         if !denied.is_empty() {
             devices::deny(directory.as_fd(), denied)?;
         }
@@ -276,6 +282,7 @@ fn clear(group: &Path) {
             let members = members.lines().filter_map(|id| Pid::from_raw(id.parse().ok()?));
             members.for_each(|process| _ = kill_process(process, Signal::KILL));
         }
+
         if fs::remove_dir(group).is_ok() {
             return;
         }

@@ -51,6 +51,7 @@ pub fn ask(directory: &Path, key: &str) -> Result<UnixStream, String> {
         let refusals = wire::read_frame::<String>(&mut stream)?;
         Ok::<_, wire::Error>((stream, refusals))
     };
+
     match exchange() {
         Ok((stream, Some(mut refusals))) => refusals.pop().map_or(Ok(stream), Err),
         _ => Err("the keeper of the job's machine is of an earlier release, or does not answer"
@@ -80,6 +81,7 @@ fn start(keeper: &Keeper, key: &str, stream: &UnixStream) -> Result<(), String> 
         entry.has_guests = true;
         entry.guest_template.clone().ok_or(NO_GUESTS)
     };
+
     let GuestTemplate { main, handles } = &*admit()?;
     let guest = main.guest_process().ok_or(NO_GUESTS)?;
 

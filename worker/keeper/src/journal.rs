@@ -34,6 +34,7 @@ impl<T: Serialize + DeserializeOwned> Journal<T> {
         // Make the file private: it holds secrets of tasks, and an older build may have left it
         // readable for others.
         file.set_permissions(PermissionsExt::from_mode(0o600))?;
+
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes)?;
         let (records, length) = parse(&bytes);
@@ -52,9 +53,11 @@ impl<T: Serialize + DeserializeOwned> Journal<T> {
             frames.extend_from_slice(&check(&body));
             frames.extend_from_slice(&body);
         }
+
         if self.torn {
             self.file.set_len(self.length)?;
         }
+
         // Mark the file as torn until the write succeeds: a partial write on a full disk would hide
         // all later records.
         self.torn = true;
@@ -62,6 +65,7 @@ impl<T: Serialize + DeserializeOwned> Journal<T> {
             self.torn = self.file.set_len(self.length).is_err();
             return Err(error);
         }
+
         self.torn = false;
         self.length += frames.len() as u64;
         Ok(())
@@ -99,6 +103,7 @@ fn parse<T: DeserializeOwned>(bytes: &[u8]) -> (Vec<T>, u64) {
         if length > RECORD_LIMIT_BYTES || check(body) != hash {
             break;
         }
+
         let Ok(record) = codec::decode(VERSION, body, u64::from(RECORD_LIMIT_BYTES)) else { break };
         records.push(record);
         rest = next;

@@ -38,6 +38,7 @@ pub fn ask(directory: &Path, keys: &[String]) -> Result<Measured, String> {
         wire::write_frame(&mut stream, keys)?;
         wire::read_frame::<Measured>(&mut stream)
     };
+
     let answer = exchange().map_err(|error| {
         format!("its keeper is of an earlier release, or does not answer: {error}")
     })?;
@@ -62,11 +63,13 @@ fn measure(keeper: &Keeper, keys: &[String]) -> Option<Measured> {
         let cpu_ms: u64 = processes.iter().filter_map(|process| tree::cpu_ms(*process)).sum();
         Some((processes, cpu_ms, sys::boottime_ms()))
     };
+
     let (_, cpu_before_ms, before_ms) = sample()?;
     thread::sleep(WINDOW);
     let (processes, cpu_ms, now_ms) = sample()?;
     let cpu_percent =
         (cpu_ms.saturating_sub(cpu_before_ms) * 100).checked_div(now_ms - before_ms)?;
+
     let of_groups: Option<u64> =
         keys.iter().map(|key| keeper.groups.as_ref()?.memory_mib(key)).sum();
     let memory_mib = of_groups.unwrap_or_else(|| meter::taken_mib(&processes));
@@ -84,9 +87,11 @@ fn processes_of(keeper: &Keeper, keys: &[String]) -> Vec<u32> {
                 .any(|key| table.entries.get(key).is_some_and(|entry| entry.clean_up.is_some())),
         )
     };
+
     let members = keeper.members(&all, &owners).by_key;
     let mut found: BTreeSet<u32> =
         keys.iter().filter_map(|key| members.get(key)).flatten().map(|(id, _)| *id).collect();
+
     // Find a container's processes by their marker variable: under docker they descend from its
     // daemon, not from the keeper.
     if has_container {

@@ -76,17 +76,21 @@ pub(super) fn run(keeper: &Arc<Keeper>) {
                 keeper.meter.wait(&mut state);
             }
         };
+
         limited.retain(|(key, _)| !keeper.ask_kernel_about_memory(&mut keeper.lock(), key));
         if limited.is_empty() {
             thread::sleep(KERNEL_PAUSE);
             continue;
         }
+
         let is_known = |key: &String| limited.iter().any(|(known, _)| known == key);
         weighed.lock().retain(|key, weighing| *weighing == Weighing::UnderWay || is_known(key));
+
         let began_ms = sys::boottime_ms();
         let processes = tree::processes();
         let owners = warden::owners(&keeper.lock().table);
         let mut members = keeper.members(&processes, &owners);
+
         let mut pause = *PAUSE_MS.end();
         for (key, limit_mib) in limited {
             let found = members.by_key.remove(&key).unwrap_or_default();
@@ -101,6 +105,7 @@ pub(super) fn run(keeper: &Arc<Keeper>) {
                 wait.unwrap_or(0)
             });
         }
+
         let took_ms = sys::boottime_ms() - began_ms;
         thread::sleep(Duration::from_millis(pause.max(*PAUSE_MS.start()).max(took_ms * REST)));
     }
@@ -116,6 +121,7 @@ impl Keeper {
         else {
             return false;
         };
+
         if is_over && entry.ending.as_ref().is_none_or(|ending| ending.cause == Cause::Itself) {
             note_excess(entry, OverMemory { used_mib: limit_mib, limit_mib });
             self.end_over_memory(state);
@@ -160,6 +166,7 @@ fn weigh(
 ) {
     let all = Arc::clone(&weighed);
     let name = key.clone();
+
     let work = move || {
         priorities::run_behind();
         let began_ms = sys::boottime_ms();
@@ -175,10 +182,12 @@ fn weigh(
             }
             keeper.end_over_memory(&mut state);
         }
+
         let now_ms = sys::boottime_ms();
         let pause = pause_ms(limit_mib.saturating_sub(used_mib), now_ms - began_ms);
         weighed.lock().insert(key, Weighing::Again(now_ms + pause));
     };
+
     if thread::Builder::new().name("weigher".into()).spawn(work).is_err() {
         all.lock().remove(&name);
     }

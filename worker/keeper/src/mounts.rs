@@ -127,10 +127,12 @@ impl NamespacePlan {
         let permit = MOUNTERS
             .try_acquire()
             .map_err(|_| io::Error::other("too many earlier mounts hang on this machine"))?;
+
         let plan = self.clone();
         let within = within.map(|within| within.mount.try_clone()).transpose()?;
         let user =
             user.map(|(credentials, groups)| (credentials, [groups, &[credentials.also]].concat()));
+
         let mount_all = move || {
             let _permit = permit;
             if let Some(within) = within {
@@ -197,6 +199,7 @@ impl NamespacePlan {
             }),
             errno => Err(io::Error::from_raw_os_error(errno)),
         };
+
         ours.shutdown(std::net::Shutdown::Both)?;
         // Ignore errors: the keeper's reaper thread may reap the child first.
         let _ = rustix::process::waitpid(Some(child), WaitOptions::empty());
@@ -211,6 +214,7 @@ impl NamespacePlan {
         for (options, target) in &self.overlays {
             mount::mount(c"lote", target, c"overlay", HARMLESS, options.as_c_str())?;
         }
+
         if let Some((credentials, groups)) = user {
             // SAFETY: plain system calls on numbers and a list of them. They take away root's
             // rights to files, and leave the right to mount.
@@ -220,6 +224,7 @@ impl NamespacePlan {
                 libc::setfsuid(credentials.user);
             }
         }
+
         self.steps.iter().try_for_each(|step| match step {
             MountStep::Bind { source, target, is_optional } => {
                 mount::mount_bind_recursive(source, target)

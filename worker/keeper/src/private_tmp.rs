@@ -29,6 +29,7 @@ pub fn make(keeper: &Path, key: &str, needed: &[PathBuf]) -> io::Result<File> {
     fs::create_dir_all(all_in(keeper))?;
     fs::create_dir(&own)?;
     fs::set_permissions(&own, Permissions::from_mode(0o1777))?;
+
     // Create the namespace on a temporary thread, because a thread cannot leave it again.
     thread::scope(|scope| {
         let making = thread::Builder::new().spawn_scoped(scope, || mount_all(&own, needed))?;
@@ -40,6 +41,7 @@ fn mount_all(own: &Path, needed: &[PathBuf]) -> io::Result<File> {
     mounts::unshare(libc::CLONE_NEWNS)?;
     // Let later mounts on the machine, such as automounted homes, propagate into the namespace.
     mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?;
+
     for below in needed.iter().filter_map(|path| path.strip_prefix(TMP).ok()) {
         let Some(Component::Normal(name)) = below.components().next() else {
             return Err(io::Error::other(
@@ -48,6 +50,7 @@ fn mount_all(own: &Path, needed: &[PathBuf]) -> io::Result<File> {
         };
         keep(&Path::new(TMP).join(name), &own.join(name))?;
     }
+
     mount_bind_recursive(own, TMP)?;
     mount("shm", "/dev/shm", "tmpfs", MountFlags::NOSUID | MountFlags::NODEV, c"mode=1777")?;
     File::open("/proc/thread-self/ns/mnt")
@@ -60,12 +63,14 @@ fn keep(path: &Path, target: &Path) -> io::Result<()> {
     let Ok(found) = rustix::fs::open(path, flags, Mode::empty()).map(File::from) else {
         return Ok(());
     };
+
     match found.metadata()?.file_type() {
         _ if target.exists() => return Ok(()),
         kind if kind.is_dir() => fs::create_dir(target)?,
         kind if kind.is_file() => drop(File::create(target)?),
         _ => return Ok(()),
     }
+
     Ok(mount_bind_recursive(format!("/proc/thread-self/fd/{}", found.as_raw_fd()), target)?)
 }
 

@@ -26,6 +26,7 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
             "the path names no directory in another",
         ));
     };
+
     let parent = match openat(
         CWD,
         parent,
@@ -44,6 +45,7 @@ pub fn remove_in(parent: BorrowedFd<'_>, name: &CStr) -> Result<()> {
     if removed == Ok(true) {
         return Ok(());
     }
+
     // Empty the directory even if the directory itself cannot be removed.
     let top = open(parent, name).map_err(|error| removed.err().unwrap_or(error))?;
     let cleared = clear(top.as_fd());
@@ -61,6 +63,7 @@ fn clear(top: BorrowedFd<'_>) -> Result<()> {
         }
         Ok(())
     });
+
     while let Some(name) = left.pop() {
         // Continue after an error, because only this loop knows which directories were moved up.
         outcome = outcome.and(remove_level(top, &name, &mut left));
@@ -73,6 +76,7 @@ fn remove_level(parent: BorrowedFd<'_>, name: &CStr, left: &mut Vec<CString>) ->
     if is_removed(parent, name)? {
         return Ok(());
     }
+
     let directory = open(parent, name)?;
     each(directory.as_fd(), |child| {
         if !is_removed(directory.as_fd(), child)? {
@@ -80,6 +84,7 @@ fn remove_level(parent: BorrowedFd<'_>, name: &CStr, left: &mut Vec<CString>) ->
         }
         Ok(())
     })?;
+
     // Fails if a process has written to the directory since it was emptied.
     if is_removed(parent, name)? { Ok(()) } else { Err(Errno::NOTEMPTY) }
 }
@@ -105,6 +110,7 @@ fn is_removed(parent: BorrowedFd<'_>, name: &CStr) -> Result<bool> {
         Ok(()) | Err(Errno::NOENT) => return Ok(true),
         Err(refusal) => refusal,
     };
+
     match unlinkat(parent, name, AtFlags::REMOVEDIR) {
         Ok(()) | Err(Errno::NOENT) => Ok(true),
         Err(Errno::NOTEMPTY | Errno::EXIST) => Ok(false),

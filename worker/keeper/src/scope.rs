@@ -54,6 +54,7 @@ pub(super) fn command(program: &OsStr, longest_grace: Duration) -> Option<Comman
     if !needed.iter().all(|path| Path::new(path).exists()) {
         return None;
     }
+
     let cores = cores::allowed();
     let usable = std::thread::available_parallelism().ok()?.get();
     let mut properties = vec![
@@ -69,6 +70,7 @@ pub(super) fn command(program: &OsStr, longest_grace: Duration) -> Option<Comman
         Some(allowed_mib()).filter(|mib| *mib < u64::MAX).map(|mib| format!("MemoryMax={mib}M")),
     );
     properties.extend((usable < cores.len()).then(|| format!("CPUQuota={}%", usable * 100)));
+
     let mut command = Command::new(SYSTEMD_RUN);
     command.args(["--scope", "--quiet", "--collect", "--description=Tasks of a Lote worker"]);
     command.arg(format!("--unit=lote-tasks-{:08x}", rand::random::<u32>()));

@@ -146,6 +146,7 @@ impl PreparedSetup {
                 Path::new(path).ancestors().skip(1).filter_map(Path::to_str).map(CString::new);
             let mut folders = folders.collect::<Result<Vec<_>, NulError>>()?;
             folders.reverse();
+
             let wanted = [(1, &to.stdout), (2, &to.stderr)].into_iter();
             let descriptors =
                 wanted.filter(|(_, to)| to.as_deref() == Some(path)).map(|(number, _)| number);
@@ -169,6 +170,7 @@ impl PreparedSetup {
             .as_ref()
             .map(|path| CString::new(format!("TMPDIR={path}")))
             .transpose()?;
+
         let last =
             own_id.iter().map(|pair| pair.as_ptr().cast::<libc::c_char>()).chain([ptr::null()]);
         let kept = environment.iter().filter(|pair| !pair.as_bytes().starts_with(b"TMPDIR="));
@@ -263,6 +265,7 @@ impl PreparedSetup {
                 if let Some(earlier) = earlier.as_ref().filter(|_| is_plain_file(&file.path)) {
                     libc::rename(file.path.as_ptr(), earlier.as_ptr());
                 }
+
                 let mut descriptor =
                     libc::open(file.path.as_ptr(), self.output_flags | libc::O_NOCTTY, 0o666);
                 if descriptor == -1 {
@@ -277,6 +280,7 @@ impl PreparedSetup {
                     }
                     descriptor = self.open(file, self.output_flags, 0o666);
                 }
+
                 replace(descriptor, descriptors);
             }
 
@@ -304,6 +308,7 @@ impl PreparedSetup {
     unsafe fn execute(&self, environment: *const *const libc::c_char) -> ! {
         let with_shell = self.arguments.as_ptr().cast::<*const libc::c_char>();
         let mut reason = libc::ENOENT;
+
         // SAFETY: a `Cell` has the layout of its content. The list has at least three elements, and
         // ends in null.
         unsafe {
@@ -327,11 +332,13 @@ impl PreparedSetup {
                     }
                 }
             }
+
             if self.falls_back_to_sh {
                 self.arguments[1].set(SHELL.as_ptr());
                 libc::execve(SHELL.as_ptr(), own, environment);
             }
         }
+
         self.fail(
             SetupStep::Program,
             &self.program_failure,
@@ -352,6 +359,7 @@ impl PreparedSetup {
         let reason = usize::try_from(errno).ok().and_then(|errno| self.reasons.get(errno));
         write_all(2, what.as_bytes());
         write_all(2, reason.map_or("\n", String::as_str).as_bytes());
+
         // SAFETY: a plain system call on a string. The forked child must not return into the
         // keeper's code.
         unsafe {

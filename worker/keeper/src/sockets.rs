@@ -12,6 +12,7 @@ pub fn socket_path(directory: &Path, name: &str) -> io::Result<(PathBuf, Option<
     if path.as_os_str().len() < 100 {
         return Ok((path, None));
     }
+
     let open = File::open(directory)?;
     let descriptor = std::os::fd::AsRawFd::as_raw_fd(&open);
     Ok((PathBuf::from(format!("/proc/self/fd/{descriptor}/{name}")), Some(open)))

@@ -47,6 +47,7 @@ pub fn spawn(
         .map_err(launch_failure("stdout.txt cannot be created"))?;
     let stderr = create_output(spec, &spec.stderr)
         .map_err(launch_failure("stderr.txt cannot be created"))?;
+
     let terminal = handles.terminal.as_ref().map(AsFd::as_fd);
     if let (Some(terminal), Some(owner)) = (terminal, spec.credentials) {
         // Give the terminal to the task's user, or programs like `tmux` could not open it by its
@@ -219,6 +220,7 @@ fn find_program(spec: &ProcessSpec, name: Option<&String>) -> Result<PathBuf, Sp
         }
         denied = Some(path);
     }
+
     match denied {
         Some(path) => Err((SpawnError::Launch, format!("`{}` is not executable", path.display()))),
         None => Err((SpawnError::NotFound, format!("there is no program `{name}` in `{search}`"))),

@@ -47,6 +47,7 @@ pub fn run(directory: &Path) -> Result<(), Error> {
     if rustix::thread::gettid() != rustix::process::getpid() {
         return Err(Error::NotMainThread);
     }
+
     let lock = lock_directory(directory)?;
     set_up_own_process()?;
 

@@ -126,6 +126,7 @@ fn own_peak_kib() -> i64 {
 fn transferred(process: u32) -> Usage {
     let text = tree::read_closed(process, "io").unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
+
     let mut usage = Usage::default();
     for (name, value) in text.lines().filter_map(|line| line.split_once(": ")) {
         let value = value.parse().unwrap_or(0);
@@ -151,6 +152,7 @@ pub fn read_as(user: u32, group: u32, path: &str) -> io::Result<Vec<u8>> {
             libc::setfsuid(user);
         }
     };
+
     become_reader(user, group);
     let read = std::fs::read(path);
     become_reader(geteuid().as_raw(), getegid().as_raw());
@@ -260,6 +262,7 @@ fn by_posix_spawn(call: &ExecCall<'_>, add_directory: AddDirectory) -> io::Resul
     let arguments = pointers(call.arguments);
     let environment = pointers(call.environment);
     let mut pid: libc::pid_t = 0;
+
     // SAFETY: attributes and actions are initialised before use and destroyed by their guards;
     // every pointer handed over (strings, argument vectors) outlives the call, which copies what it
     // keeps; the vectors end in null as the C interface asks.
@@ -286,6 +289,7 @@ fn by_posix_spawn(call: &ExecCall<'_>, add_directory: AddDirectory) -> io::Resul
             check(libc::posix_spawn_file_actions_adddup2(&raw mut actions.0, from, to))?;
         }
         check(add_directory(&raw mut actions.0, call.directory.as_ptr()))?;
+
         check(libc::posix_spawn(
             &raw mut pid,
             call.program.as_ptr(),

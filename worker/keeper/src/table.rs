@@ -150,6 +150,7 @@ impl Table {
         if self.shutdown.is_some() || is_used {
             return false;
         }
+
         let entry = Entry { context, started_ms: now_ms, leave_children, ..Entry::default() };
         self.entries.insert(key.to_owned(), entry);
         self.starting += 1;
@@ -165,12 +166,14 @@ impl Table {
         if self.starting == 0 {
             self.early.clear();
         }
+
         let entry = self.entries.get_mut(key)?;
         entry.main = Some(main);
         let Some(end) = early else {
             self.by_main.insert(main, key.to_owned());
             return None;
         };
+
         entry.main_exit.get_or_insert((end.exit_code, now_ms));
         let orphans = end.orphans;
         self.ends.entry(key.to_owned()).or_insert(end);
@@ -206,6 +209,7 @@ impl Table {
             }
             return Reaped::Other;
         };
+
         if let Some(entry) = self.entries.get_mut(&key) {
             entry.main_exit.get_or_insert((end.exit_code, now_ms));
             self.ends.entry(key.clone()).or_insert(end);
@@ -222,6 +226,7 @@ impl Table {
             }
             return;
         }
+
         match &mut entry.ending {
             Some(ending) => {
                 ending.grace_ms = ending.grace_ms.min(grace_ms);
@@ -243,6 +248,7 @@ impl Table {
         if cause.is_none() && exit_code != 128 + 9 {
             return None;
         }
+
         entry.closing = Some(cause.unwrap_or(Cause::Itself));
         entry.ending = None;
         self.starting += 1;
@@ -273,6 +279,7 @@ impl Table {
         if entry.lingering {
             return None;
         }
+
         let (exit_code, ended_ms) = entry.main_exit.unwrap_or((128 + 9, now_ms));
         let exit = Exit {
             key: key.to_owned(),
@@ -287,6 +294,7 @@ impl Table {
             ended_ms,
             survivors,
         };
+
         if entry.spared_until_ms.is_some() {
             self.awaited.insert(key.to_owned());
         }
@@ -356,6 +364,7 @@ impl Table {
         let Some(MainEnd { usage, peak_mib, members, .. }) = self.ends.get(key).cloned() else {
             return;
         };
+
         let key = key.to_owned();
         if self.tells_peaks {
             self.outbox.push_back(Event::UsedAtMost { key: key.clone(), usage, peak_mib });

@@ -67,6 +67,7 @@ fn answer(keeper: &Keeper, mut stream: UnixStream) -> Result<(), wire::Error> {
     let keys: Vec<String> = wire::read_frame(&mut stream)?.unwrap_or_default();
     let Some(key) = keys.first().filter(|key| key.len() <= KEY_LENGTH_MAX) else { return Ok(()) };
     let Some(terminal) = keeper.lock().terminals.get(key).cloned() else { return Ok(()) };
+
     let descriptors = [terminal.as_fd()];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = SendAncillaryBuffer::new(&mut space);
@@ -83,6 +84,7 @@ pub fn find(directory: &Path, key: &str) -> io::Result<Option<OwnedFd>> {
     let mut stream = UnixStream::connect(path)?;
     stream.set_read_timeout(Some(REQUEST_WITHIN))?;
     wire::write_frame(&mut stream, &[key]).map_err(io::Error::other)?;
+
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     recvmsg(&stream, &mut [IoSliceMut::new(&mut [0])], &mut control, RecvFlags::CMSG_CLOEXEC)?;

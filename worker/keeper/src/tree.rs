@@ -62,6 +62,7 @@ pub fn processes() -> BTreeMap<u32, Process> {
             return found;
         }
     };
+
     for entry in entries.flatten() {
         let Some(id) = entry.file_name().to_str().and_then(|name| name.parse::<u32>().ok()) else {
             continue;
@@ -86,6 +87,7 @@ fn parse_stat(stat: &str) -> Option<Process> {
     if matches!(state, "Z" | "X" | "x") {
         return None;
     }
+
     let mut number = || fields.next()?.parse::<u32>().ok();
     let parent = number()?;
     let group = number()?;
@@ -189,6 +191,7 @@ pub fn attribute(
     let by_main: BTreeMap<u32, &Owner> =
         owners.iter().filter_map(|owner| Some((owner.main?, owner))).collect();
     let keys: BTreeSet<&str> = owners.iter().map(|owner| owner.key.as_str()).collect();
+
     let mut members = Members::default();
     for root in children.get(&keeper).into_iter().flatten() {
         let tree = subtree(*root, &children);
@@ -205,6 +208,7 @@ pub fn attribute(
                     Some(owner.key.clone())
                 })
             });
+
         let tree = tree.into_iter().filter_map(|id| Some((id, processes.get(&id)?.clone())));
         let key = key.or_else(|| {
             let started_ms = processes.get(root)?.start_ticks * TICK_MS;
@@ -216,6 +220,7 @@ pub fn attribute(
                 (None, _) => None,
             }
         });
+
         match key {
             // Several attempts could own the process, so it stays unassigned for now.
             Some(key) if key.is_empty() => {}
@@ -255,6 +260,7 @@ pub fn signal(id: u32, process: &Process, signal: Signal) -> bool {
         // unless it is reused between the next two lines.
         Err(_) => None,
     };
+
     let same = read_process(id).is_some_and(|now| now.start_ticks == process.start_ticks);
     same && match descriptor {
         Some(descriptor) => pidfd_send_signal(&descriptor, signal).is_ok(),
@@ -275,11 +281,13 @@ pub fn kill_left(prefix: &str, mains: &[Main]) -> usize {
         // Session ids stay valid across rounds: the kernel does not reuse an id while its session
         // has processes.
         sessions.extend(processes.iter().filter(is_main).map(|(id, _)| *id));
+
         let is_marked = |id| marker(id).is_some_and(|value| value.starts_with(prefix));
         let left = left_behind(std::process::id(), &processes, &sessions, is_marked);
         if left.is_empty() {
             break;
         }
+
         for id in left {
             killed += usize::from(
                 processes.get(&id).is_some_and(|process| signal(id, process, Signal::KILL)),

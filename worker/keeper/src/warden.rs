@@ -48,12 +48,14 @@ pub(super) fn run(keeper: &Arc<Keeper>) {
         if !keeper.directory.join("lock").exists() {
             state.table.shutdown.get_or_insert(UNATTENDED);
         }
+
         begin_endings(&mut state, now_ms);
         for exit in state.table.resolve_doubts(now_ms) {
             keeper.record(&mut state, &exit);
         }
         keeper.record_again(&mut state);
         keeper.replace_stuck_spawners(&mut state, now_ms);
+
         let dying: BTreeMap<String, bool> = state
             .table
             .entries
@@ -67,6 +69,7 @@ pub(super) fn run(keeper: &Arc<Keeper>) {
             if state.table.shutdown.is_some() && state.table.entries.is_empty() {
                 return farewell(keeper, state);
             }
+
             // A past deadline has already been handled, so wait a full round instead of spinning.
             let deadline_ms = state.table.deadline_ms.filter(|at_ms| *at_ms > now_ms);
             let due = deadline_ms.into_iter().chain(state.table.next_doubt_ms());
@@ -75,6 +78,7 @@ pub(super) fn run(keeper: &Arc<Keeper>) {
             keeper.warden.wait_for(&mut state, Duration::from_millis(wait_ms));
             continue;
         }
+
         drop(state);
         let processes = tree::processes();
         let owners = owners(&keeper.lock().table);
@@ -82,6 +86,7 @@ pub(super) fn run(keeper: &Arc<Keeper>) {
         for (id, process) in &members.ownerless {
             tree::signal(*id, process, Signal::KILL);
         }
+
         let mut state = keeper.lock();
         for (key, main_gone) in dying {
             let found = members.by_key.get(&key).map_or(&[][..], Vec::as_slice);
@@ -94,9 +99,11 @@ pub(super) fn run(keeper: &Arc<Keeper>) {
                 }
                 continue;
             }
+
             clean.remove(&key);
             step(keeper, &mut state, &key, found, now_ms);
         }
+
         keeper.warden.wait_for(&mut state, Duration::from_millis(pause_ms));
         pause_ms = (pause_ms * 2).min(20);
     }
@@ -122,6 +129,7 @@ fn begin_endings(state: &mut State, now_ms: u64) {
     if abandoned(table, now_ms) {
         table.shutdown.get_or_insert(UNATTENDED);
     }
+
     let Some(shutdown) = table.shutdown else { return };
     let graces = table.entries.iter().map(|(key, entry)| match shutdown {
         Shutdown::OfKeeper { grace_ms } => (key.clone(), grace_ms),
@@ -150,11 +158,13 @@ fn step(
     let Some(Entry { ending: Some(ending), main, .. }) = state.table.entries.get_mut(key) else {
         return;
     };
+
     let send = |signal: Signal| {
         for (id, process) in found {
             tree::signal(*id, process, signal);
         }
     };
+
     match ending.asked_ms {
         None => {
             // The main process of a subtask is suspended, so it outlasts a SIGTERM that has ended
@@ -163,6 +173,7 @@ fn step(
             if is_request && main.is_some_and(tree::is_suspended_with_sigterm) {
                 ending.cause = Cause::Itself;
             }
+
             // Send SIGHUP too, because an interactive shell ignores SIGTERM.
             if state.terminals.contains_key(key) {
                 send(Signal::HUP);
@@ -186,9 +197,11 @@ fn farewell(keeper: &Arc<Keeper>, mut state: MutexGuard<'_, State>) {
     state.table.outbox.push_back(Event::Bye);
     keeper.writer.notify_all();
     MutexGuard::unlocked(&mut state, || std::thread::sleep(FAREWELL));
+
     state.finished = true;
     keeper.reaper.notify_all();
     MutexGuard::unlocked(&mut state, || std::thread::sleep(FAREWELL));
+
     // The main thread is still waiting for an unkillable process, so exit without it.
     keeper.close_groups();
     let _ = std::fs::remove_file(keeper.directory.join(super::SOCKET));

@@ -233,6 +233,7 @@ pub(crate) fn encode_as<T: Serialize>(version: u8, batch: &[T]) -> Result<Vec<u8
         .ok()
         .filter(|l| *l <= FRAME_LIMIT_BYTES)
         .ok_or(Error::TooLarge(body.len() as u64))?;
+
     let mut frame = Vec::with_capacity(body.len() + 4);
     frame.extend_from_slice(&length.to_le_bytes());
     frame.extend_from_slice(&body);

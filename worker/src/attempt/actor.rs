@@ -229,6 +229,7 @@ impl AttemptActor {
             }
             AttemptSubject::Start { run, .. } => (AttemptName::Start(*run), node.layout.startup()),
         };
+
         // A task's coordination command and its own command run as the same user.
         let whose = match &subject {
             AttemptSubject::Task(work) => Some(work.owner()),
@@ -240,6 +241,7 @@ impl AttemptActor {
             &node.grant,
             whose,
         );
+
         let transfer = None;
         let tick = None;
         Some(AttemptActor {
@@ -303,6 +305,7 @@ impl AttemptActor {
             let input = self.look_for_container(input, "");
             return self.step(input, ctx);
         }
+
         let place = traces::TraceSources {
             node_root: self.node.layout.root.clone(),
             directories: self.directories.clone(),
@@ -310,12 +313,14 @@ impl AttemptActor {
             reserved_disk_bytes: self.host.reserved_disk_bytes,
             output: self.written_output().map(|to| (to, self.user.clone().ok().flatten())),
         };
+
         let look = tokio::task::spawn_blocking(move || traces::look(&place));
         let look = tokio::time::timeout(TRACES_WITHIN, look);
         ctx.spawn(look.into_actor(self).map(move |found, actor, ctx| {
             if actor.done {
                 return;
             }
+
             let traces = found.ok().and_then(Result::ok).unwrap_or_default();
             let input = actor.look_for_container(input, traces.words());
             let (input, said) = traces.judge(input);
@@ -323,6 +328,7 @@ impl AttemptActor {
             if !matches!(input, Input::NoRoom { .. }) {
                 return actor.step(input, ctx);
             }
+
             // The task will rerun elsewhere or later, so delete its files here to free disk space
             // for other tasks.
             let directories = actor.directories.clone();
@@ -387,6 +393,7 @@ impl AttemptActor {
                 Effect::Finish { outcome, survivors } => self.finish(outcome, survivors, ctx),
             }
         }
+
         self.arm(ctx);
     }
 
@@ -560,6 +567,7 @@ impl AttemptActor {
         if let Some(tick) = self.tick.take() {
             ctx.cancel_future(tick);
         }
+
         let Some(at) = self.machine.next_tick_ms() else { return };
         let wait_ms = at.saturating_sub(self.host.clock.now().ms);
         self.tick =
@@ -629,6 +637,7 @@ impl Actor for AttemptActor {
             let reason = "a GPU of its machine, or the driver, has failed".to_owned();
             return self.finish(AttemptOutcome::Lost { reason }, 0, ctx);
         }
+
         if first.is_empty() {
             // Resume polling: an adopted attempt may have written its marker file before the worker
             // restarted.
@@ -643,6 +652,7 @@ impl Actor for AttemptActor {
         {
             tracing::info!(job = %work.job.job_id, task = %work.launch.spec.id, restarts, "a task starts again because {cause}");
         }
+
         match self.subject.identity() {
             UserIdentity::Person(person)
                 if !person.is_root() && self.user.is_ok() && !first.is_empty() =>

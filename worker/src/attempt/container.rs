@@ -156,15 +156,18 @@ impl ResourceLimits {
         let gpus = self.gpus.as_ref().map(|gpus| gpus.replace(own, here.is_podman)).transpose()?;
         take(own, &["--memory", "-m"], |_| self.memory_mib > 0);
         take(own, &["--cpuset-cpus"], |_| !self.cores.is_empty());
+
         let of_gpus = self.gpus.iter().flat_map(|gpus| &gpus.groups);
         let groups =
             self.job_group.iter().chain(of_gpus).map(|group| format!("--group-add={group}"));
+
         let cores: Vec<String> = self.cores.iter().map(u32::to_string).collect();
         let memory = (self.memory_mib > 0).then(|| format!("--memory={}m", self.memory_mib));
         // Without this option the container inherits the cores of the process that starts it,
         // unless the runtime overrides them.
         let cores = (here.has_cores && !cores.is_empty())
             .then(|| format!("--cpuset-cpus={}", cores.join(",")));
+
         Ok(memory
             .into_iter()
             .chain(cores)
@@ -241,16 +244,19 @@ pub fn command(
     (trust, held): (Trust, &ResourceLimits),
 ) -> Result<(Vec<String>, BTreeMap<String, String>), String> {
     let runtime = runtime().ok_or(NO_RUNTIME_HERE)?;
+
     // The leader normally sets these variables, but a user could too: keep them only if they point
     // to this job's directories.
     environment.retain(|name, value| {
         !OF_THE_JOB.contains(&name.as_str()) || places.is_of_job(Path::new(value))
     });
+
     let mut volumes = volumes(container.mounts.as_deref(), trust, &mut environment, places.node);
     if let Some(shared) = environment.get_mut(SHARED_VARIABLE) {
         volumes.extend(["--volume".to_owned(), format!("{shared}:{SHARED}")]);
         SHARED.clone_into(shared);
     }
+
     let (variables, environment) = hand_in(environment, places.private, trust)?;
     let mut command = vec![text(runtime)];
     match role {
@@ -265,6 +271,7 @@ pub fn command(
             let login = log_in(&container.registries, places.private, docker_settings().as_deref());
             let login = login
                 .map_err(|error| format!("the login for the registry cannot be kept: {error}"))?;
+
             let here = Here::look(runtime);
             let mut access = authorities::Access::default();
             match login {
@@ -274,16 +281,19 @@ pub fn command(
                 Some(directory) => access.config = format!("--config={}", text(directory)),
                 None => {}
             }
+
             command.extend(Some(access.config.clone()).filter(|option| !option.is_empty()));
             command.extend(["run", "--rm", "--label"].map(str::to_owned));
             let label = format!("{LABEL}={}", places.label);
             command.push(label.clone());
             command.push(format!("--label={}={}", orphans::BOOT_LABEL, places.boot));
+
             // Remove any old id file, because runtimes refuse to overwrite it.
             make_place(places.id)
                 .map_err(|error| format!("the container's id cannot be kept: {error}"))?;
             command.extend(["--cidfile".to_owned(), text(places.id)]);
             command.extend(Some(access.login.clone()).filter(|option| !option.is_empty()));
+
             if places.authorities.is_some() {
                 command.extend(authorities::options(places.private));
             }
@@ -292,10 +302,12 @@ pub fn command(
                 command.extend(["--workdir".to_owned(), text(&places.directories.working())]);
             }
             command.extend(variables);
+
             let mut options = words(&container.settings.run_options)
                 .ok_or("containerRunOptions has a quote that is not closed")?;
             command.extend(held.options(here, &mut options)?);
             command.extend(confine(options.clone(), trust, here)?);
+
             // `--` goes before the image, so that a final user option without a value cannot
             // consume the image name.
             let image = container.settings.image.clone();
@@ -308,6 +320,7 @@ pub fn command(
                 command.extend(["--".to_owned(), image.clone()]);
             }
             command.extend(arguments);
+
             if let Some(authorities) = places.authorities {
                 make_place(&places.private.join(authorities::LIST)).map_err(|error| {
                     format!("the container's authorities cannot be kept: {error}")
@@ -317,6 +330,7 @@ pub fn command(
             }
         }
     }
+
     Ok((command, environment))
 }
 
@@ -331,6 +345,7 @@ fn hand_in(
     let mut environment = of_the_runtime();
     let mut options = vec!["--env".to_owned(), MARKER.to_owned()];
     let mut file = String::new();
+
     for (name, value) in variables {
         let is_trusted = !matches!(trust, Trust::OnlyMember(_)) || name.starts_with("AZ_BATCH_");
         if is_trusted && name != "PATH" && !OF_THE_RUNTIME.contains(&name.as_str()) {
@@ -345,12 +360,14 @@ fn hand_in(
             file.push_str(&format!("{name}={value}\n"));
         }
     }
+
     if !file.is_empty() {
         let path = private.join("variables");
         write_private(&path, &file)
             .map_err(|error| format!("the variables cannot be handed in: {error}"))?;
         options.extend(["--env-file".to_owned(), text(&path)]);
     }
+
     Ok((options, environment))
 }
 
@@ -377,9 +394,11 @@ fn volumes(
             return vec!["--volume".to_owned(), format!("{root}:{root}")];
         }
     };
+
     let mut volumes = Vec::new();
     let is_own_mounted = mounts.iter().any(|mount| mount.source == MountSource::Task);
     let own = environment.get("AZ_BATCH_TASK_DIR").filter(|_| is_own_mounted).cloned();
+
     for source in MountSource::ALL {
         let (names, place) = match source {
             MountSource::Shared => (&["AZ_BATCH_NODE_SHARED_DIR"][..], None),
@@ -396,6 +415,7 @@ fn volumes(
             }
             MountSource::Applications => (&[][..], Some(text(&node.root.join("applications")))),
         };
+
         let place = place.or_else(|| environment.get(*names.first()?).cloned());
         match (mounts.iter().find(|mount| mount.source == source), place) {
             // For a start task or preparation task, this directory is already mounted as its task
@@ -415,6 +435,7 @@ fn volumes(
             }),
         }
     }
+
     volumes
 }
 
@@ -424,12 +445,14 @@ pub fn failure(exit_code: i32, said: &str, id: &Path) -> Option<FailureInfo> {
     if exit_code != RUNTIME_FAILED || id.exists() {
         return None;
     }
+
     // Newer runtimes remove the id file with the container, so only an error message shows that
     // such a runtime failed.
     let is_theirs = |line: &str| line.starts_with("Error: ") || line.starts_with("docker: ");
     if !said.lines().any(is_theirs) {
         return None;
     }
+
     let mut message = format!("the container could not be made: {}", said.trim());
     let says = |words: &[&str]| words.iter().any(|word| said.contains(word));
     let lacks_gpus = says(&["nvidia.com/gpu"]);
@@ -437,6 +460,7 @@ pub fn failure(exit_code: i32, said: &str, id: &Path) -> Option<FailureInfo> {
         message += ". Podman knows its host's GPUs after `nvidia-ctk cdi generate \
                     --output=/etc/cdi/nvidia.yaml` there, from version 4.1 on";
     }
+
     Some(
         if lacks_gpus
             || says(&[

@@ -58,6 +58,7 @@ fn make(task: &TaskLayout) -> io::Result<()> {
             Err(error) => return Err(error),
         }
     }
+
     fs::create_dir(task.working())
 }
 
@@ -77,6 +78,7 @@ fn empty(directory: &Path) -> io::Result<()> {
             "the task directory is not a directory",
         ));
     }
+
     let us = rustix::process::geteuid().as_raw();
     if metadata.uid() != us {
         lchown(directory, Some(us), None)?;

@@ -55,6 +55,7 @@ pub fn environment(sources: &Sources<'_>) -> BTreeMap<String, String> {
         "AZ_BATCH_TASK_RESERVED_EPHEMERAL_DISK_SPACE_BYTES",
         sources.reserved_disk_bytes.to_string(),
     );
+
     let mut users: Vec<&EnvironmentSetting> = Vec::new();
     if let Some((job_id, task_id, job_settings)) = sources.task {
         service.insert("AZ_BATCH_JOB_ID", job_id.to_owned());
@@ -62,6 +63,7 @@ pub fn environment(sources: &Sources<'_>) -> BTreeMap<String, String> {
         users.extend(job_settings);
     }
     users.extend(sources.settings);
+
     // The leader sends some `AZ_BATCH_…` variables as environment settings whose values refer to
     // the variables above.
     let of_service = |setting: &&&EnvironmentSetting| setting.name.starts_with("AZ_BATCH_");
@@ -88,12 +90,14 @@ pub fn environment(sources: &Sources<'_>) -> BTreeMap<String, String> {
     let defaults = defaults.into_iter().flatten();
     let mut all: BTreeMap<String, String> =
         defaults.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+
     for setting in users {
         let value = expand(&setting.value, |name| {
             service.get(name).or_else(|| said.get(name)).map(String::as_str)
         });
         all.insert(setting.name.clone(), value);
     }
+
     all.extend(service.into_iter().map(|(name, value)| (name.to_owned(), value)));
     all
 }
@@ -103,6 +107,7 @@ pub fn environment(sources: &Sources<'_>) -> BTreeMap<String, String> {
 pub fn expand<'a>(text: &str, lookup: impl Fn(&str) -> Option<&'a str>) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
+
     while let Some(at) = rest.find('$') {
         out.push_str(&rest[..at]);
         let after = &rest[at + 1..];
@@ -116,6 +121,7 @@ pub fn expand<'a>(text: &str, lookup: impl Fn(&str) -> Option<&'a str>) -> Strin
                 after.split_at(length)
             }
         };
+
         match lookup(name) {
             Some(value) => {
                 out.push_str(value);
@@ -127,6 +133,7 @@ pub fn expand<'a>(text: &str, lookup: impl Fn(&str) -> Option<&'a str>) -> Strin
             }
         }
     }
+
     out.push_str(rest);
     out
 }

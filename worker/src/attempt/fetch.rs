@@ -65,10 +65,12 @@ pub async fn fetch_all(
                 return Err(FailureInfo::user("ResourceContainerAccessDenied", message));
             }
         };
+
         fetch_run(source, std::mem::take(&mut run), working, retries).await?;
         fetch_container(source, (container, prefix), &path, file.file_mode, working, retries)
             .await?;
     }
+
     fetch_run(source, run, working, retries).await
 }
 
@@ -86,6 +88,7 @@ async fn fetch_container(
         let page = retrying(retries, || source.list(container, prefix, marker.as_deref()))
             .await
             .map_err(|error| list_failure(&error, container))?;
+
         let mut run = BTreeMap::new();
         for blob in page.blobs.into_iter().filter(|blob| blob.name.starts_with(prefix)) {
             let path =
@@ -95,6 +98,7 @@ async fn fetch_container(
                 make_directory(&working.join(below).join(path)).await?;
                 continue;
             }
+
             names.add(&path, blob.length);
             let url = source
                 .blob_url(container, &blob.name)
@@ -104,6 +108,7 @@ async fn fetch_container(
                 Item { file: FileToFetch { url, content: blob.content }, mode },
             );
         }
+
         for directory in names.directories() {
             let directory = below.join(directory);
             if run.remove(&directory).is_none() {
@@ -113,6 +118,7 @@ async fn fetch_container(
             }
             make_directory(&working.join(directory)).await?;
         }
+
         fetch_run(source, run, working, retries).await?;
         match page.next {
             // Stop if the server repeats the marker, or this loop would never end.
@@ -154,10 +160,12 @@ async fn fetch_run(
     let (places, files): (Vec<_>, Vec<_>) =
         run.into_iter().map(|(path, item)| ((path, item.mode), item.file)).unzip();
     let files = source.gather(files).await;
+
     let parents: BTreeSet<&Path> = places.iter().filter_map(|(path, _)| path.parent()).collect();
     for parent in parents {
         make_directory(&working.join(parent)).await?;
     }
+
     let fetches = places.into_iter().zip(files).map(|((path, mode), file)| async move {
         let target = working.join(&path);
         let fetched = retrying(retries, || source.fetch(&file, &target, mode)).await;
@@ -167,6 +175,7 @@ async fn fetch_run(
         }
         fetched.map(drop).map_err(|error| fetch_failure(&error, &file.url, &path))
     });
+
     let mut fetches = stream::iter(fetches).buffer_unordered(FETCHES_AT_ONCE);
     while let Some(result) = fetches.next().await {
         result?;

@@ -23,6 +23,7 @@ pub fn parse_key(key: &str) -> Option<(NodeKey, AttemptName)> {
     let (node, rest) = key.split_once('/')?;
     let (task, number) = rest.split_once('#')?;
     let number = number.parse().ok()?;
+
     let name = match task {
         "start" => AttemptName::Start(number),
         task => AttemptName::Task(AttemptRef {

@@ -31,6 +31,7 @@ pub fn log_in<'a>(
         if !registry.has_good_name() {
             return Err(io::Error::other(format!("`{}` cannot be a registry", registry.server)));
         }
+
         let login = BASE64.encode(format!("{}:{}", registry.username, registry.password));
         let login = serde_json::json!({ "auth": login });
         if registry.server == Registry::DEFAULT_SERVER {
@@ -39,9 +40,11 @@ pub fn log_in<'a>(
         }
         logins.insert(registry.server.clone(), login);
     }
+
     if logins.is_empty() {
         return Ok(None);
     }
+
     let mut all = serde_json::json!({ "auths": logins });
     let known = settings.and_then(|settings| std::fs::read(settings.join(LOGIN_FILE)).ok());
     let known: serde_json::Value =
@@ -52,6 +55,7 @@ pub fn log_in<'a>(
         make_place(&contexts)?;
         std::os::unix::fs::symlink(settings.join("contexts"), contexts)?;
     }
+
     write_private(&directory.join(LOGIN_FILE), &all.to_string())?;
     Ok(Some(directory))
 }

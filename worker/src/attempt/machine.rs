@@ -398,6 +398,7 @@ impl AttemptMachine {
         if self.next_tick_ms().is_none_or(|at| now_ms < at) {
             return Effects::new();
         }
+
         if let Step::Uploading { result, survivors, .. } = self.step {
             let failure =
                 FailureInfo::server("FileUploadTimedOut", "the uploads took longer than an hour");
@@ -405,13 +406,16 @@ impl AttemptMachine {
             effects.extend(self.finish(uploaded(result, Some(failure)), survivors));
             return effects;
         }
+
         if self.requeue_ms.is_some() {
             return self.end(Ending::Killed, self.plan.grace_ms);
         }
+
         if self.end_ms().is_none_or(|at| now_ms < at) {
             self.is_warned = true;
             return smallvec![Effect::Warn];
         }
+
         self.end(Ending::WallClock, self.plan.grace_ms)
     }
 
@@ -420,6 +424,7 @@ impl AttemptMachine {
     fn end(&mut self, ending: Ending, grace_ms: u64) -> Effects {
         let before = self.ending.replace(ending);
         let is_only_warned = self.requeue_ms.take().is_some();
+
         match self.step {
             // While the directories are being created, the attempt ends when that step returns.
             Step::Preparing | Step::Done => Effects::new(),
@@ -438,6 +443,7 @@ impl AttemptMachine {
                     Ended::WallClock(exit_code) => exit_code,
                     Ended::OverMemory { .. } => Some(KILLED),
                 };
+
                 let mut effects = smallvec![Effect::CancelTransfer];
                 effects.extend(self.finish(outcome_of(ending, exit_code), survivors));
                 effects
@@ -471,6 +477,7 @@ impl AttemptMachine {
             ProcessEnd::NoContainer(failure) => return self.finish_early(failure),
             ProcessEnd::KeeperLost => return self.finish(lost("the keeper of the host died"), 0),
         };
+
         let ending = match (cause, self.ending) {
             // The request came from the previous worker process.
             (Cause::Asked, None) if self.plan.is_subtask => Some(Ending::Killed),
@@ -478,6 +485,7 @@ impl AttemptMachine {
             (_, Some(Ending::Killed)) if self.plan.is_subtask && cause != Cause::Asked => None,
             (_, ending) => ending,
         };
+
         let result = match (cause, ending) {
             (_, Some(ending @ (Ending::Killed | Ending::HostStopping)))
             | (Cause::Asked, Some(ending @ Ending::ShutDown)) => {
@@ -503,10 +511,12 @@ impl AttemptMachine {
             // The process exited on its own, perhaps just as its time ran out.
             (Cause::Itself, _) => Ended::Exited(exit_code),
         };
+
         let uploads = self.uploads(result);
         if uploads.is_empty() {
             return self.finish(uploaded(result, None), survivors);
         }
+
         self.step =
             Step::Uploading { result, limit_ms: now_ms.saturating_add(UPLOAD_LIMIT_MS), survivors };
         smallvec![Effect::Upload(uploads)]
@@ -520,11 +530,13 @@ impl AttemptMachine {
             Ended::OverMemory { .. } => self.plan.last_try && !self.plan.has_more_memory_to_come,
             Ended::Exited(_) => success || self.plan.last_try,
         };
+
         let due = |condition: &UploadCondition| match condition {
             UploadCondition::TaskSuccess => success,
             UploadCondition::TaskFailure => !success,
             UploadCondition::TaskCompletion => true,
         };
+
         let all = self.plan.uploads.iter().enumerate();
         all.filter(|(_, condition)| is_final && due(condition)).map(|(index, _)| index).collect()
     }

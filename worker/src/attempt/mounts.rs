@@ -22,18 +22,21 @@ pub fn show(root: &Path, share: &str, path: &Path) -> Result<(), FailureInfo> {
             .with("Source", share)
             .with("Path", path.display().to_string())
     };
+
     if let Some(container) = share.strip_prefix("blobfuse:") {
         return Err(failed(format!(
             "the container `{container}` cannot be mounted; name it in resource files and output \
              files, or let tasks use it (`lote pool create --containers`)"
         )));
     }
+
     let table = fs::read_to_string(MOUNTS).map_err(|error| failed(format!("{MOUNTS}: {error}")))?;
     let there = find(&table, share).ok_or_else(|| {
         failed(format!(
             "this machine has not mounted `{share}`; mount it there, then reboot the node"
         ))
     })?;
+
     let link = root.join("fsmounts").join(path);
     let place = || {
         fs::create_dir_all(link.parent().unwrap_or(root))?;
@@ -49,6 +52,7 @@ pub fn show(root: &Path, share: &str, path: &Path) -> Result<(), FailureInfo> {
 /// Finds a share's mount point in the kernel's mount table. The latest mount wins.
 fn find(table: &str, share: &str) -> Option<PathBuf> {
     let wanted = plain(share);
+
     let place = |line: &str| {
         let (mount, of_system) = line.split_once(" - ")?;
         let source = of_system.split(' ').nth(1)?;
@@ -58,6 +62,7 @@ fn find(table: &str, share: &str) -> Option<PathBuf> {
         let at = fields.next()?;
         (part == "/" && plain(&unescaped(source)) == wanted).then(|| PathBuf::from(unescaped(at)))
     };
+
     table.lines().rev().find_map(place)
 }
 
@@ -70,6 +75,7 @@ fn plain(share: &str) -> String {
         Some(rest) => (rest, true),
         None => (text, false),
     };
+
     let kept =
         if text.len() > 1 && !text.ends_with(":/") { text.trim_end_matches('/') } else { text };
     // Host names and Windows share names are case-insensitive.
@@ -100,6 +106,7 @@ fn unescaped(text: &str) -> String {
             }
         }
     }
+
     String::from_utf8_lossy(&out).into_owned()
 }
 

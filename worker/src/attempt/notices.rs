@@ -49,6 +49,7 @@ impl RunEnd<'_> {
             ),
             _ => return None,
         };
+
         Some(format!("lote: error: {text}\n"))
     }
 
@@ -75,6 +76,7 @@ impl RunEnd<'_> {
             (_, Some(KillReason::Requeued)) => (&[Event::Requeue], "Requeued".into()),
             _ => (&[Event::Requeue, Event::Fail], "Interrupted".into()),
         };
+
         (events, format!("{state}, Run time {}", duration(self.run_ms)))
     }
 }

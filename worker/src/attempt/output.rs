@@ -34,6 +34,7 @@ pub fn check_user(user: Option<&User>) -> Result<(), FailureInfo> {
 /// Makes the files, and empties them unless the output is to be appended.
 pub async fn prepare(to: OutputTo, user: Option<User>) -> Result<(), FailureInfo> {
     check_user(user.as_ref())?;
+
     let paths: Vec<String> = to.paths().map(str::to_owned).collect();
     let opened = tokio::task::spawn_blocking(move || {
         paths.iter().find_map(|path| {
@@ -41,6 +42,7 @@ pub async fn prepare(to: OutputTo, user: Option<User>) -> Result<(), FailureInfo
             Some(format!("the output cannot go to `{path}`, whose folder has to be there: {error}"))
         })
     });
+
     let why = match tokio::time::timeout(OPEN_WITHIN, opened).await {
         Ok(Ok(None)) => return Ok(()),
         Ok(Ok(Some(why))) => why,

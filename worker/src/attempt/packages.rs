@@ -38,17 +38,20 @@ pub async fn deploy(
     let reference =
         PackageReference { application: application.clone(), version: Some(version.clone()) };
     let target = root.join(package_directory(application, version));
+
     let _turn = TURNS.of(target.clone()).lock_owned().await;
     let failed =
         |error: String| failure(&reference, format!("the package could not be laid down: {error}"));
     if tokio::fs::try_exists(&target).await.map_err(|error| failed(error.to_string()))? {
         return Ok(());
     }
+
     let parent = target.parent().unwrap_or(root).to_owned();
     let name = version.folded();
     let zip = parent.join(format!(".{name}.zip"));
     let unpacked = parent.join(format!(".{name}.new"));
     tokio::fs::create_dir_all(&parent).await.map_err(|error| failed(error.to_string()))?;
+
     let file = FileToFetch::at(url);
     let fetched = retrying(retries, || source.fetch(&file, &zip, 0o600)).await;
     let result = match fetched {
@@ -63,11 +66,13 @@ pub async fn deploy(
                 syncfs(File::open(&to)?).map_err(io::Error::from)?;
                 Ok(fs::rename(&to, &target)?)
             };
+
             let done = tokio::task::spawn_blocking(work).await;
             done.unwrap_or_else(|error| Err(Error::Io(io::Error::other(error))))
                 .map_err(|error| failed(error.to_string()))
         }
     };
+
     // Delete the zip even after a failure, because it may have filled the disk.
     let _ = tokio::fs::remove_file(&zip).await;
     if result.is_err() {
@@ -81,6 +86,7 @@ pub fn clear_unfinished(root: &Path) {
     let inside = |folder: &Path| {
         fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path())
     };
+
     for path in inside(&root.join("applications")).flat_map(|application| inside(&application)) {
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         if name.starts_with('.') && (name.ends_with(".new") || name.ends_with(".zip")) {

@@ -40,6 +40,7 @@ pub fn add_slurm_variables(
     environment: &mut BTreeMap<String, String>,
 ) {
     let Some(order) = direct_order(process) else { return };
+
     let here = Here { now_s, ..Here::read(|name| environment.get(name).cloned()) };
     // Remove inherited job variables: the submitter may have been inside another job.
     environment.retain(|name, _| !variables::is_of_a_job(name));

@@ -157,6 +157,7 @@ fn best(end: &str, least: Weight, directories: &TaskLayout) -> String {
     // Strip terminal escape sequences.
     let end = anstream::adapter::strip_str(end).to_string();
     let lines = lines(&end);
+
     let mut found: Option<(usize, Weight)> = None;
     let mut texts_after = 0;
     for (at, line) in lines.iter().enumerate().rev() {
@@ -171,6 +172,7 @@ fn best(end: &str, least: Weight, directories: &TaskLayout) -> String {
             break;
         }
     }
+
     let Some((at, _)) = found.filter(|(_, weight)| *weight >= least) else { return String::new() };
     let mut reason = lines[at].text.to_owned();
     if reason == "Caused by:" {
@@ -182,6 +184,7 @@ fn best(end: &str, least: Weight, directories: &TaskLayout) -> String {
     {
         reason = format!("{reason} {}", next.text);
     }
+
     shortened(&reason, directories)
 }
 
@@ -199,6 +202,7 @@ fn lines(end: &str) -> Vec<Line<'_>> {
             Some((_, last)) => (true, behind_bar(last)),
             None => (false, line),
         };
+
         let text = line.trim();
         let is_indented = line.starts_with(char::is_whitespace);
         let part;
@@ -207,6 +211,7 @@ fn lines(end: &str) -> Vec<Line<'_>> {
             lines.push(Line { text, is_indented, is_bar, part });
         }
     }
+
     lines
 }
 
@@ -214,6 +219,7 @@ fn follow(text: &str, is_indented: bool, within: Within) -> (Part, Within) {
     if text.ends_with("Traceback (most recent call last):") {
         return (Part::Frame, Within::Traceback);
     }
+
     match within {
         Within::Traceback | Within::Trace if is_indented => return (Part::Frame, within),
         Within::Traceback => return (Part::Exception, Within::Nothing),
@@ -221,6 +227,7 @@ fn follow(text: &str, is_indented: bool, within: Within) -> (Part, Within) {
         Within::Launcher if !text.starts_with("-----") => return (Part::Frame, within),
         _ => {}
     }
+
     if text.starts_with("goroutine ") && text.ends_with("]:") {
         (Part::Frame, Within::Goroutine)
     } else if TRACES.iter().any(|trace| text.eq_ignore_ascii_case(trace)) {
@@ -238,6 +245,7 @@ impl Line<'_> {
         let begins = |with: &[&str]| with.iter().any(|with| self.text.starts_with(with));
         let has = |parts: &[&str]| parts.iter().any(|part| self.text.contains(part));
         let is_label = |label: &&str| is_before_colon(self.text, label);
+
         let is_aside =
             begins(&ASIDE) || has(&[": note: "]) || (self.is_indented && begins(&FRAMES));
         let weight = if self.part == Part::Frame || (self.part == Part::Text && is_aside) {
@@ -255,6 +263,7 @@ impl Line<'_> {
         } else {
             Weight::Text
         };
+
         Some(weight).filter(|weight| !self.is_bar || *weight == Weight::Error)
     }
 }
@@ -291,6 +300,7 @@ fn shortened(reason: &str, directories: &TaskLayout) -> String {
     let reason = reason
         .replace(&format!("{}/", directories.working().display()), "")
         .replace(&format!("{}/", directories.directory.display()), "../");
+
     let mut parts = reason.split("0x");
     let mut short = parts.next().unwrap_or_default().to_owned();
     for part in parts {
@@ -299,6 +309,7 @@ fn shortened(reason: &str, directories: &TaskLayout) -> String {
         short.push_str(if is_address { "0x…" } else { "0x" });
         short.push_str(if is_address { rest } else { part });
     }
+
     both_ends(&short.replace(char::is_control, " "), LENGTH_MAX)
 }
 

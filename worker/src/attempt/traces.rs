@@ -66,26 +66,31 @@ pub fn look(place: &TraceSources) -> Traces {
         };
         end.unwrap_or_default()
     };
+
     // Read the default stderr file first: a process that failed before it redirected its output
     // wrote the reason there.
     let mut stderr = end(None, place.directories.stderr());
     if let Some(path) = to.and_then(|to| to.stderr.as_ref()).filter(|_| stderr.is_empty()) {
         stderr = end(Some(path), place.directories.stderr());
     }
+
     let disk = Disk::of(&place.node_root, place.reserved_disk_bytes).ok().filter(Disk::is_low);
     // A disk whose usage cannot be read is ignored.
     let low = disk.map(|disk| (disk, taken(&place.directories.directory) + taken(&place.stage)));
+
     let mut reason = reason(&stderr, &place.directories);
     if reason.is_empty() {
         let stdout = end(to.and_then(|to| to.stdout.as_ref()), place.directories.stdout());
         reason = error(&stdout, &place.directories);
     }
+
     let mut letter = [0];
     let mark = open_below(&place.node_root, &place.directories.working().join(SETUP_MARK));
     let failed_step = mark
         .and_then(|mut mark| mark.read_exact(&mut letter))
         .ok()
         .and_then(|()| SetupStep::of(letter[0]));
+
     Traces { end: stderr, reason, low, failed_step }
 }
 
@@ -109,8 +114,10 @@ impl Traces {
             ) => disk.is_spent(),
             _ => false,
         };
+
         let cause =
             self.low.as_ref().filter(|(disk, _)| has_met(disk)).map(|(disk, own)| disk.cause(*own));
+
         match (cause, input) {
             (Some(Cause::Others(why)), Input::Process(ProcessEnd::Exited { survivors, .. })) => {
                 (Input::NoRoom { why, survivors }, line)

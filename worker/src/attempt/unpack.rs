@@ -27,6 +27,7 @@ fn unpack(working: &Path) -> io::Result<()> {
         opened => opened?,
     };
     fs::remove_file(working.join(TREE_FILE))?;
+
     let (index, _) = archive::open(&mut tree)?;
     for item @ (entry, _) in index.with_offsets() {
         let path = working.join(as_path(&entry.path));

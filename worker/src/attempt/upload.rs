@@ -88,6 +88,7 @@ pub async fn upload_all(
     let logging = place.clone();
     let logs = tokio::task::spawn_blocking(move || Logs::open(&logging)).await;
     let mut logs = logs.unwrap_or_default();
+
     let mut first = None;
     let mut uploaded = Uploaded::default();
     for file in files {
@@ -106,6 +107,7 @@ pub async fn upload_all(
                 OutputMatches { items: Vec::new(), obstacles: vec![obstacle] }
             }
         };
+
         if items.is_empty() && obstacles.is_empty() {
             logs.out(&format!("no file matches `{looked}`"));
         }
@@ -117,6 +119,7 @@ pub async fn upload_all(
                 missing(&obstacle.path, &what).with("FilePattern", looked.as_str())
             });
         }
+
         let uploads = uploaded.last_of_each(items).into_iter().map(|item| async move {
             let result = match open(&item.file, place).await {
                 Err(error) => Err(Error::Read(error)),
@@ -131,6 +134,7 @@ pub async fn upload_all(
             };
             (item, result)
         });
+
         let mut uploads = stream::iter(uploads).buffered(UPLOADS_AT_ONCE);
         while let Some((item, result)) = uploads.next().await {
             let what = format!("`{}` to `{}/{}`", item.file.display(), shown(container), item.blob);
@@ -148,6 +152,7 @@ pub async fn upload_all(
             }
         }
     }
+
     for Item { file, blob } in uploaded.lost() {
         let what = format!(
             "another file has replaced `{}` as the blob `{blob}`; give each a `path` of its own",
@@ -156,6 +161,7 @@ pub async fn upload_all(
         logs.err(&what);
         first.get_or_insert_with(|| missing(&file, &what));
     }
+
     first
 }
 
@@ -192,6 +198,7 @@ async fn open(path: &Path, place: &UploadContext) -> io::Result<File> {
             }
         }
     };
+
     let opened = tokio::task::spawn_blocking(open).await;
     opened.unwrap_or_else(|fault| Err(io::Error::other(fault)))
 }
@@ -242,6 +249,7 @@ fn find(file: &OutputFile, place: &UploadContext) -> OutputMatches {
     let text = expand(&file.pattern, |name| place.environment.get(name).map(String::as_str));
     let pattern =
         Pattern::parse(&text, &place.folder.clone().unwrap_or_else(|| place.directories.working()));
+
     // Any file that the task could read may match, even through symlinks. A container sees a
     // different file system from the worker's, so a container's matches are confined to the
     // directories shared with the node. Files elsewhere are not even named in errors.
@@ -252,11 +260,13 @@ fn find(file: &OutputFile, place: &UploadContext) -> OutputMatches {
         },
         Reader::Worker | Reader::Task(_) => None,
     };
+
     let is_lost = |path: &Path| {
         shared.is_some() && std::fs::read_link(path).is_ok_and(|target| target.is_absolute())
     };
     let found = pattern.find(&is_lost);
     let mut wanted = OutputMatches::default();
+
     for found in found.matches {
         let is_shared =
             |root: &PathBuf| found.path.canonicalize().is_ok_and(|real| real.starts_with(root));
@@ -270,6 +280,7 @@ fn find(file: &OutputFile, place: &UploadContext) -> OutputMatches {
             wanted.obstacles.push(Obstacle { path: found.path, why });
         }
     }
+
     // Report unreadable paths only inside these folders. Elsewhere they are common, and are not the
     // task's output.
     let own =

@@ -50,17 +50,20 @@ pub fn open_without_magic(path: &Path, flags: OFlags) -> Result<OwnedFd> {
 fn walk(root: BorrowedFd<'_>, path: &Path, flags: OFlags, beneath: bool) -> Result<OwnedFd> {
     let flags = flags | OFlags::CLOEXEC;
     let look = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+
     // The parent directories, for resolving `..`.
     let mut above: Vec<OwnedFd> = Vec::new();
     let mut left = names(path.as_os_str().as_bytes());
     if beneath && path.is_absolute() {
         return Err(Errno::XDEV);
     }
+
     let mut links = 0;
     while let Some(name) = left.pop() {
         if name == "." {
             continue;
         }
+
         let here = above.last().map_or(root, AsFd::as_fd);
         if name == ".." {
             if above.pop().is_none() && beneath {
@@ -68,6 +71,7 @@ fn walk(root: BorrowedFd<'_>, path: &Path, flags: OFlags, beneath: bool) -> Resu
             }
             continue;
         }
+
         let found = openat(here, &name, look, Mode::empty())?;
         let kind = FileType::from_raw_mode(fstat(&found)?.st_mode);
         let is_link = kind == FileType::Symlink;
@@ -75,6 +79,7 @@ fn walk(root: BorrowedFd<'_>, path: &Path, flags: OFlags, beneath: bool) -> Resu
             // Use `NOFOLLOW`, because a symlink may have replaced the entry since the check.
             return openat(here, &name, flags | OFlags::NOFOLLOW, Mode::empty());
         }
+
         if kind == FileType::Directory {
             above.push(found);
             continue;
@@ -82,13 +87,16 @@ fn walk(root: BorrowedFd<'_>, path: &Path, flags: OFlags, beneath: bool) -> Resu
         if !is_link {
             return Err(Errno::NOTDIR);
         }
+
         if left.is_empty() && flags.contains(OFlags::NOFOLLOW) {
             return openat(here, &name, flags, Mode::empty());
         }
+
         links += 1;
         if links > LINKS_MAX || fstatfs(&found)?.f_type == PROC_SUPER_MAGIC {
             return Err(Errno::LOOP);
         }
+
         let target = readlinkat(&found, "", Vec::new())?.into_bytes();
         if target.starts_with(b"/") {
             if beneath {
@@ -98,6 +106,7 @@ fn walk(root: BorrowedFd<'_>, path: &Path, flags: OFlags, beneath: bool) -> Resu
         }
         left.extend(names(&target));
     }
+
     openat(above.last().map_or(root, AsFd::as_fd), ".", flags, Mode::empty())
 }
 

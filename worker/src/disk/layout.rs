@@ -95,6 +95,7 @@ pub fn set_aside(directory: &Path, aside: &Path) -> Option<PathBuf> {
         })?;
         fs::rename(directory, &place)
     });
+
     let left = match moved {
         Ok(()) => Some(place),
         Err(error) if error.kind() == ErrorKind::NotFound => None,
@@ -102,6 +103,7 @@ pub fn set_aside(directory: &Path, aside: &Path) -> Option<PathBuf> {
         // it.
         Err(_) => return Some(directory.to_owned()),
     };
+
     for parent in directory.ancestors().skip(1).take(2) {
         if fs::remove_dir(parent).is_err() {
             break;

@@ -31,6 +31,7 @@ pub fn ask(place: impl AsFd, bytes: u64) -> io::Result<()> {
     if free >= kept.saturating_add(bytes) {
         return Ok(());
     }
+
     let why = format!(
         "{} MiB more do not fit on the disk: {} MiB are free, of which {} MiB are kept",
         bytes.div_ceil(MIB),

@@ -52,6 +52,7 @@ fn copy(directory: &Path, wanted: &Path) -> io::Result<()> {
         if log.metadata()?.len() == 0 {
             continue;
         }
+
         let to = match &made {
             Some(to) => to,
             None => made.insert(make_free(wanted)?),

@@ -97,6 +97,7 @@ impl NodeFiles<'_> {
             Some(waiting) => waiting,
             None => self.children(&base, "")?,
         };
+
         let mut entries: Vec<Entry> = Vec::new();
         while let Some((name, is_directory)) = waiting.pop_first() {
             // A symlink shows its target's properties. Deleted files and symlinks out of the root
@@ -112,6 +113,7 @@ impl NodeFiles<'_> {
                 }
                 entries.push(Entry { name: name.clone(), properties });
             }
+
             if is_directory && wanted.descends(&name) {
                 // A directory that has just been deleted counts as empty.
                 waiting.extend(self.children(&base, &name).unwrap_or_default());
@@ -132,15 +134,18 @@ impl NodeFiles<'_> {
             .entries(&path, flags)
             .and_then(|found| found.map(|entry| entry.map(named)).collect());
         let mut found: Vec<(String, bool)> = or_packed(found, || self.packs.children(&path))?;
+
         let is_job =
             |path: &PathBuf| path.starts_with("workitems") && path.iter().count() == TASK_DEPTH - 1;
         if let Some(job) = inside(&path).filter(is_job) {
             found.extend(self.packs.tasks(&job)?.into_iter().map(|task| (task.into(), true)));
         }
+
         let shared = self.packs.shared_below(&path, usize::MAX)?;
         found.extend(
             shared.iter().filter_map(|task| Some((task.split('/').next()?.to_owned(), true))),
         );
+
         found.retain(|(name, _)| name != packs::FOLDER || !packs::is_of_packs(&join(&path, name)));
         Ok(found
             .into_iter()
@@ -188,6 +193,7 @@ impl Root {
             });
             Some(entry.map_err(refuse))
         });
+
         Ok(entries.filter(|entry| !matches!(entry, Ok((name, _)) if name == "." || name == "..")))
     }
 }

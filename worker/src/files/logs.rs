@@ -125,6 +125,7 @@ pub(crate) fn directories(root: &Path) -> Vec<PathBuf> {
 /// Returns the logs that were written to in this period, relative to the node's root.
 fn find(node: &Served, (from, until): (Timestamp, Timestamp)) -> Vec<PathBuf> {
     let Ok(files) = NodeFiles::open(&node.packs) else { return Vec::new() };
+
     let logs = |directory: PathBuf| NAMES.map(|name| directory.join(name));
     let is_wanted = |name: &PathBuf| {
         let Ok(log) = fs::symlink_metadata(node.root.join(name)) else { return false };
@@ -132,11 +133,13 @@ fn find(node: &Served, (from, until): (Timestamp, Timestamp)) -> Vec<PathBuf> {
         let begun = log.created().map_or(Timestamp(0), timestamp);
         log.is_file() && log.modified().map_or(Timestamp(0), timestamp) >= from && begun <= until
     };
+
     // Filter packed logs by modification time only, because a pack does not record creation times.
     let is_wanted_packed = |name: &PathBuf| {
         let log = files.properties(&name.to_string_lossy());
         log.is_ok_and(|log| !log.directory && (from..=until).contains(&log.modified))
     };
+
     let jobs = jobs(&node.root);
     let packed = files.packed_tasks(&jobs).flat_map(logs).filter(is_wanted_packed);
     directories(&node.root)

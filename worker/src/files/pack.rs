@@ -76,15 +76,18 @@ pub fn tasks(pack: &File) -> io::Result<Vec<(SmolStr, Slot)>> {
     let mut found = Vec::new();
     let mut at = 0;
     let mut head = [0; SIZE_BYTES + 1 + u8::MAX as usize];
+
     loop {
         let read = pack.read_at(&mut head, u64::from(at))?;
         let Some((size, rest)) = head[..read].split_first_chunk::<SIZE_BYTES>() else {
             return Ok(found);
         };
+
         let slot = Slot { at: at + SIZE_BYTES as u32, size: u32::from_le_bytes(*size) };
         if !(1..=SLOT_BYTES_MAX.min(length.saturating_sub(slot.at))).contains(&slot.size) {
             return Ok(found);
         }
+
         found.extend(
             split_id(rest).filter(|(id, _)| !id.is_empty()).map(|(id, _)| (id.into(), slot)),
         );

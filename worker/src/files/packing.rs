@@ -65,6 +65,7 @@ impl Packs {
             .filter(|name| name != FOLDER);
         let tasks: Vec<Loose> =
             names.map(|name| Loose { job: job.into(), name: name.into() }).collect();
+
         if is_of_slurm && (1..TASKS_MIN).contains(&tasks.len()) {
             let below = &directory[JOBS.len() + 1..];
             self.of_small_jobs.lock().extend(
@@ -74,6 +75,7 @@ impl Packs {
             );
             return Ok(());
         }
+
         let packed =
             if tasks.len() < TASKS_MIN { Ok(()) } else { self.pack_all(&directory, &tasks) };
         self.stop(job);
@@ -105,6 +107,7 @@ impl Packs {
         if tasks.is_empty() {
             return Ok(Vec::new());
         }
+
         let root = Root::at(&self.root)?;
         let _moving = self.moving.write();
         let mut bytes = Vec::new();
@@ -114,14 +117,17 @@ impl Packs {
                 slots.push((task, pack::append(&mut bytes, &task.name, &items)?));
             }
         }
+
         if slots.is_empty() {
             return Ok(Vec::new());
         }
+
         self.with_index(Path::new(directory), |index| {
             index.add(
                 &bytes,
                 slots.iter().map(|(task, slot)| (task.name.clone(), *slot)).collect(),
             )?;
+
             let mut replaced = Vec::new();
             for (Loose { job, name }, _) in slots {
                 let real = self.root.join(directory).join(name.as_str());
@@ -136,6 +142,7 @@ impl Packs {
                     None => index.erase(name)?,
                 }
             }
+
             Ok(replaced)
         })
     }
@@ -148,11 +155,13 @@ impl Root {
         let mut items = Vec::new();
         let mut waiting = vec![String::new()];
         let mut room = BYTES_MAX;
+
         while let Some(name) = waiting.pop() {
             let path = format!("{task}/{name}");
             let path = path.trim_end_matches('/');
             let stat = fstat(self.open(path, OFlags::PATH | OFlags::NOFOLLOW).ok()?).ok()?;
             let properties = properties(&stat);
+
             let mut content = Vec::new();
             room = room.checked_sub(properties.length.saturating_add(name.len() as u64))?;
             match FileType::from_raw_mode(stat.st_mode) {
@@ -174,6 +183,7 @@ impl Root {
                 }
                 _ => return None,
             }
+
             if content.len() as u64 != properties.length || items.len() + waiting.len() >= ITEMS_MAX
             {
                 return None;

@@ -88,6 +88,7 @@ impl Index {
             }
             Err(error) => return Err(error),
         };
+
         let mut index =
             Index { folder, own_directories, tasks: BTreeMap::new(), counts: BTreeMap::new() };
         for number in numbers {
@@ -118,6 +119,7 @@ impl Index {
         if tasks.is_empty() {
             return fs::remove_file(self.path(number));
         }
+
         self.counts.insert(number, tasks.len());
         for (task, slot) in tasks {
             self.erase(&task)?;
@@ -133,6 +135,7 @@ impl Index {
             Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
             _ => {}
         }
+
         let number = self.counts.last_key_value().map_or(1, |(last, _)| last.saturating_add(1));
         let mut file = self.open(number, true)?;
         let mut folders = self.folder.ancestors().take(2);
@@ -143,6 +146,7 @@ impl Index {
             self.remove_pack(number)?;
             return Err(error);
         }
+
         self.enter(number, tasks)
     }
 
@@ -230,11 +234,13 @@ impl Packs {
             .iter()
             .position(|index| index.folder == folder)
             .and_then(|at| indexes.remove(at));
+
         // Discard the cached index if its folder is gone: an operator or a file request may have
         // removed the job's directory.
         let mut index = known
             .filter(|_| folder.exists())
             .map_or_else(|| Index::load(folder, job.iter().count()), Ok)?;
+
         let result = work(&mut index)?;
         if !index.tasks.is_empty() {
             indexes.push_front(index);
@@ -296,10 +302,12 @@ impl Packs {
             // real directory.
             return Ok(Vec::new());
         }
+
         let path = TaskPath::of(path).ok_or(Error::NotFound)?;
         let (items, _) = Some(self.find(&path)?)
             .filter(|(items, at)| items[*at].properties.directory)
             .ok_or(Error::NotFound)?;
+
         let child = |item| {
             Some((
                 path.rest_of(item).filter(|rest| !rest.contains('/'))?.to_owned(),
@@ -318,11 +326,13 @@ impl Packs {
         if !self.shared_below(path, 1)?.is_empty() {
             return self.erase(path).map_err(failed);
         }
+
         let path = TaskPath::of(path).ok_or(Error::NotFound)?;
         let (items, _) = self.find(&path)?;
         if !recursive && items.iter().any(|item| path.rest_of(item).is_some()) {
             return Err(Error::NotEmpty);
         }
+
         self.with_task(&path, |index, name| {
             if path.below.is_empty() {
                 return index.erase(name);
@@ -346,6 +356,7 @@ impl Packs {
                 names.iter().try_for_each(|name| index.erase(name))
             });
         }
+
         let Some(path) = TaskPath::of(directory).filter(|path| path.below.is_empty()) else {
             return Ok(());
         };

@@ -24,6 +24,7 @@ pub fn send(
     let to_step = |step: u64| {
         write(&root, &format!("{directory}/{}", steps::signal_pipe(step)), signal).is_some()
     };
+
     let sent = match to {
         SignalTarget::All => by_keeper(signal.into()),
         SignalTarget::Main => by_keeper(-i32::from(signal)),

@@ -223,6 +223,7 @@ impl Changes {
             }
             LayerEntry::Deleted | LayerEntry::Moved(_) => return Ok(None),
         };
+
         self.remarks.note(remark, path);
         Ok(None)
     }
@@ -263,6 +264,7 @@ impl Changes {
             if !stage.upper(number).try_exists()? {
                 continue;
             }
+
             let layer = Arc::new(Layer::at(&stage.upper(number))?);
             let names = tree.path.split('/').filter(|name| !matches!(*name, "" | "."));
             let prefix =
@@ -280,6 +282,7 @@ impl Changes {
                     seen => self.add_outside(&layer, (&prefix, &path), seen)?,
                 }
             }
+
             if has_dropped {
                 self.dropped.push(tree.path.clone());
             }

@@ -63,6 +63,7 @@ pub(super) fn new_output(
         if *sent >= Some(found.len()) {
             continue;
         }
+
         let from = sent.unwrap_or(0).saturating_sub(OVERLAP);
         let length = PIECE_MAX.min(found.len() - from);
         *sent = Some(from + length);

@@ -56,6 +56,7 @@ impl Layer {
         if path.len() > PATH_MAX {
             return Err(Errno::NAMETOOLONG.into());
         }
+
         let path = as_path(if path.is_empty() { b"." } else { path });
         let opened = open_beneath(self.root.as_fd(), path, flags | OFlags::NOFOLLOW)
             .map_err(io::Error::from);
@@ -121,6 +122,7 @@ impl Layer {
                 }
                 all.insert(path, entry);
             }
+
             if all.len() > ENTRIES_MAX {
                 return Err(invalid(format!("the task has changed more than {ENTRIES_MAX} files")));
             }

@@ -117,6 +117,7 @@ impl Layout {
         for (origin, content) in &self.delivered {
             merge.note_delivered(&archive::open(&mut open(*content))?.0, origin);
         }
+
         // Results without origins count as one attempt's, so the later version wins, as in release
         // 7732dae.
         let unknown = unknown_origin(TaskId::of_number(0));
@@ -184,6 +185,7 @@ impl Layout {
                 Permissions::from_mode(folder.mode),
             )?;
         }
+
         fs::write(own.join(INDEX), index.encode()?)?;
         fs::write(
             own.join(SIZE),

@@ -274,6 +274,7 @@ impl NeededMounts {
                     named.display()
                 )));
             }
+
             if nearest != path {
                 incomplete.insert(nearest);
             }

@@ -43,6 +43,7 @@ pub fn prepare(
         if planned.points.contains_key(Path::new(&points_of(number))) {
             lower.push(points_of(number));
         }
+
         // The task's `fsync` has to work where its changes come back. An environment's changes are
         // discarded.
         let is_volatile = record.environments.contains(&number);
@@ -56,6 +57,7 @@ pub fn prepare(
             None => make_folder(&folder, 0o700)?,
         }
     }
+
     Ok(NamespacePlan { stage: c_path(&stage.0)?, overlays, steps: planned.steps })
 }
 

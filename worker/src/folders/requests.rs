@@ -92,6 +92,7 @@ impl FolderRequests {
         match (action, found) {
             (Action::Look { marker }, found) => {
                 let Ok(place) = LOOKS.try_acquire() else { return Response::Seen(Sight::Unknown) };
+
                 let own = rustix::process::geteuid();
                 let writer = found
                     .as_ref()
@@ -99,6 +100,7 @@ impl FolderRequests {
                     .map(|user| user.as_ref().map_or(own.as_raw(), |user| user.credentials.user));
                 let reader = found
                     .unwrap_or_else(|_| own.is_root().then(|| user(NOBODY, NOBODY, Vec::new())));
+
                 let sight = blocking(move || {
                     let _place = place;
                     as_user(reader.as_ref(), || Ok(look(Path::new(&folder), marker, writer)))

@@ -183,6 +183,7 @@ impl RoundMemory {
             Some(round) if !open.is_empty() => closed_versions(round)?,
             _ => BTreeMap::new(),
         };
+
         for path in open {
             let Some(mut change) = changes.inside.remove(&path) else { continue };
             self.open.insert(path.clone(), None);
@@ -249,6 +250,7 @@ pub(super) fn check_unchanged(changes: &Changes, written: &Index) -> io::Result<
         else {
             continue;
         };
+
         let now = layer
             .file(path)
             .and_then(|file| file.metadata())

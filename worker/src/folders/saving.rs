@@ -37,6 +37,7 @@ impl Folders {
             }
             Err(error) => (StageEnding::Unsent(kind), reason(&error)),
         };
+
         let kept = blocking(move || {
             let noted = stage.write_ending(ending).and_then(|()| unsent::show(&stage, &shown_at));
             self.set_aside(&stage.0);
@@ -61,6 +62,7 @@ impl Folders {
             }
             return Ok(None);
         }
+
         if fallback.snapshot.sync.is_empty() && !stage.may_have_changes() {
             self.remove_untouched(stage);
             return Ok(None);

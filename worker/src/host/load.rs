@@ -66,12 +66,14 @@ impl LoadReporter {
         let available = available_mib(&text)
             .ok_or_else(|| std::io::Error::other("/proc/meminfo has no MemAvailable"))?;
         let memory = Part { used_mib: all_mib.saturating_sub(available), all_mib };
+
         let disk = rustix::fs::statvfs(&self.data_dir)?;
         let mib = |blocks: u64| blocks.saturating_mul(disk.f_frsize) / MIB;
         let disk = Part {
             used_mib: mib(disk.f_blocks.saturating_sub(disk.f_bavail)),
             all_mib: mib(disk.f_blocks),
         };
+
         Ok(MachineLoad { cpu_percent, memory, disk })
     }
 
@@ -88,6 +90,7 @@ impl LoadReporter {
                 told = told.filter(|_| is_heard);
                 continue;
             }
+
             let cpu_percent =
                 CpuTicks::now().map(|now| now.percent_since(std::mem::replace(&mut since, now)));
             match cpu_percent.and_then(|percent| self.load(percent)) {

@@ -86,6 +86,7 @@ impl Host {
                     }
                 }
             }
+
             if self.inputs.is_keeper_gone {
                 until = until.min(Instant::now() + REPORT_WITHIN);
             }

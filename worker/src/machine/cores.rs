@@ -36,15 +36,18 @@ impl Cores {
         if count == 0 {
             return Vec::new();
         }
+
         let mut of_physical: BTreeMap<Place, u32> = BTreeMap::new();
         self.all.values().for_each(|(place, uses)| *of_physical.entry(*place).or_default() += uses);
         let mut room: BTreeMap<i64, u32> = BTreeMap::new();
         for (place, _) in self.all.values() {
             *room.entry(place.0).or_default() += u32::from(of_physical[place] == 0);
         }
+
         let fullest_that_fits =
             room.iter().filter(|(_, room)| **room >= count).min_by_key(|(_, room)| **room);
         let best = fullest_that_fits.map(|(socket, _)| *socket);
+
         let mut cores: Vec<u32> = self.all.keys().copied().collect();
         cores.sort_by_cached_key(|core| {
             let (place, uses) = self.all[core];

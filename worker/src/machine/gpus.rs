@@ -176,6 +176,7 @@ impl Gpus {
         if is_short && self.free().len() < count as usize {
             return None;
         }
+
         gpus.sort_by_key(|(_, gpu)| {
             (gpu.holders.len(), gpu.reading.has_foreign_process, gpu.reading.has_processes)
         });
@@ -209,6 +210,7 @@ impl Gpus {
         if self.offered.is_empty() && self.cards.is_empty() {
             return Vec::new();
         }
+
         let from_zero = numbers(names.len()).join(",");
         let list =
             if is_renumbered { from_zero.clone() } else { self.driver_names(names).join(",") };
@@ -221,6 +223,7 @@ impl Gpus {
                 (VISIBLE_GPUS, from_zero),
             ];
         }
+
         let order = std::env::var(ORDER_OF_GPUS).unwrap_or_else(|_| BY_PLACE.to_owned());
         vec![(VISIBLE_GPUS, list), (ORDER_OF_GPUS, order)]
     }

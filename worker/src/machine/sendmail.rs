@@ -35,11 +35,13 @@ pub async fn send(mail: Mail, user: Option<User>, subject: String, body: String)
         return MISSING
             .call_once(|| tracing::warn!("a job asks for mail, and this machine has no sendmail"));
     };
+
     let sent = async {
         mail.check().map_err(io::Error::other)?;
         let _waiting =
             WAITING.try_acquire().map_err(|_| io::Error::other("too many mails are waiting"))?;
         let _sending = SENDING.acquire().await;
+
         let mut command = Command::new(program);
         command
             .args(["-i", "--"])
@@ -50,8 +52,10 @@ pub async fn send(mail: Mail, user: Option<User>, subject: String, body: String)
         if let Some(User { credentials, .. }) = user {
             command.uid(credentials.user).gid(credentials.group);
         }
+
         tokio::time::timeout(SEND_WITHIN, run(command, &mail.message(&subject, &body))).await?
     };
+
     if let Err(error) = sent.await {
         tracing::warn!(%error, subject, "could not send a job's mail");
     }
@@ -63,6 +67,7 @@ async fn run(mut command: Command, message: &str) -> io::Result<()> {
     if let Some(mut input) = child.stdin.take() {
         input.write_all(message.as_bytes()).await?;
     }
+
     let status = child.wait().await?;
     if status.success() {
         Ok(())

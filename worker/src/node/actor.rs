@@ -139,6 +139,7 @@ impl NodeActor {
         let (machine, first) = made;
         let grant = machine.grant_of().clone();
         let layout = NodeLayout::new(host.node_directory(&grant.node_id).join("root"));
+
         NodeActor {
             machine,
             stop_grace_ms: None,
@@ -234,6 +235,7 @@ impl NodeActor {
                 }
             }
         }
+
         self.arm(ctx);
     }
 
@@ -250,12 +252,14 @@ impl NodeActor {
 
     fn start_task(&mut self, work: Arc<Work>, ctx: &mut Context<Self>) {
         self.packs.stop(&work.job.job_id);
+
         let attempt = work.launch.attempt;
         let parent = AttemptRecipients::of(&ctx.address());
         let host = Arc::clone(&self.host);
         let context = Arc::clone(&self.context);
         let now = self.host.clock.now();
         self.log.begins(now.time, attempt, &work.job.job_id, &work.launch.spec.id.to_string());
+
         match AttemptActor::new(host, context, AttemptSubject::Task(work), now, parent) {
             Some(actor) => {
                 if actor.defers_start() {
@@ -306,6 +310,7 @@ impl NodeActor {
         let has_people = self.host.task_users == TaskUsers::People;
         let work = tokio::task::spawn_blocking(move || make(&root, group, has_people));
         let work = async move { work.await.unwrap_or_else(|fault| Err(io::Error::other(fault))) };
+
         self.adopt(adopted, ctx);
         ctx.spawn(work.into_actor(self).map(|result, actor, ctx| {
             if result.is_ok() {
@@ -321,6 +326,7 @@ impl NodeActor {
                     },
                 );
             }
+
             let result = result.map_err(|error| NodeError {
                 code: "NodeDirectoriesFailed".into(),
                 message: format!("the node's directories cannot be made: {error}"),
@@ -345,10 +351,12 @@ impl NodeActor {
             else {
                 continue;
             };
+
             let actor = actor.start();
             if let Some(end) = end {
                 signal(&actor, AttemptInput(Input::Process(end)));
             }
+
             match subject {
                 AttemptSubject::Task(work) => {
                     self.machine.on_adopted(&work, started);
@@ -368,6 +376,7 @@ impl NodeActor {
         let tasks = places.iter().filter_map(|place| task_path(&place.job_id, &place.task_id));
         let directories: Vec<(Option<PathBuf>, String)> =
             tasks.map(|task| (set_aside(&root.join(&task), &aside), task)).collect();
+
         let packs = Arc::clone(&self.packs);
         let kept = self.host.kept_logs.clone();
         let node = self.context.grant.node_id.clone();
@@ -376,6 +385,7 @@ impl NodeActor {
                 if let Err(error) = packs.erase(&task) {
                     tracing::warn!(node, task, %error, "could not delete a task's archived files; they stay until the node is removed");
                 }
+
                 let Some(directory) = directory else { continue };
                 if let Some(folder) = &kept {
                     kept_logs::keep(&directory, Path::new(&task), &node, folder);
@@ -393,6 +403,7 @@ impl NodeActor {
         if self.host.kept_logs.is_some() {
             return;
         }
+
         self.packs.begin(&jobs);
         let packs = Arc::clone(&self.packs);
         let node = self.context.grant.node_id.clone();
@@ -412,6 +423,7 @@ impl NodeActor {
         self.packs.stop_all();
         self.roots.remove(self.node());
         self.journal = None;
+
         let directory = self.host.node_directory(&self.context.grant.node_id);
         let kept = self.host.kept_logs.clone();
         let context = Arc::clone(&self.context);
@@ -427,6 +439,7 @@ impl NodeActor {
                 };
                 let _ = tokio::task::spawn_blocking(keep).await;
             }
+
             for tries in 1.. {
                 let path = directory.clone();
                 let removed = tokio::task::spawn_blocking(move || remove_tree(&path)).await;
@@ -440,6 +453,7 @@ impl NodeActor {
                 }
             }
         };
+
         ctx.spawn(
             work.into_actor(self)
                 .map(|(), actor, ctx| actor.step(ctx, |machine, _| machine.on_wiped())),
@@ -467,6 +481,7 @@ impl NodeActor {
             }
             ctx.cancel_future(handle);
         }
+
         let wait = Duration::from_millis(at.saturating_sub(now.ms));
         let handle = ctx.run_later(wait, |actor, ctx| {
             actor.tick = None;
@@ -609,6 +624,7 @@ impl Handler<Done> for NodeActor {
                 self.attempts.remove(&attempt);
                 self.log.ended(self.host.clock.now().time, attempt, &done.outcome);
                 self.look_at_disk(ctx);
+
                 if let Some(members) = done.result {
                     self.step(ctx, |m, now| m.on_last_result(now, attempt, &members));
                 }
@@ -620,6 +636,7 @@ impl Handler<Done> for NodeActor {
             AttemptName::Start(run) => {
                 self.start = None;
                 self.forget(AttemptName::Start(run));
+
                 if !matches!(done.outcome, AttemptOutcome::Exited { exit_code: 0, .. }) {
                     // If the start task failed, end the background processes that it left.
                     let key = key(self.node(), AttemptName::Start(run));

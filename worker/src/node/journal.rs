@@ -73,16 +73,19 @@ impl NodeJournal {
         if !path.exists() {
             return Ok(None);
         }
+
         let (journal, records) = Journal::<Record>::open(&path)?;
         let mut records = records.into_iter();
         let Some(Record::Node { boot: written, grant }) = records.next() else { return Ok(None) };
         let grant = NodeGrant::from(grant);
+
         let same_boot = written == boot;
         let notes = condense(records.filter_map(|record| match record {
             Record::Note(Note::StartTask { .. }) if !same_boot => None,
             Record::Note(note) => Some(note),
             Record::Node { .. } => None,
         }));
+
         let node_journal = write(directory, written, boot, &grant, notes.clone()).unwrap_or_else(|error| {
             // On a full disk the node keeps using the old file: without a journal, the node's ended
             // tasks would run again.
@@ -94,6 +97,7 @@ impl NodeJournal {
             let boot = written;
             NodeJournal { journal, directory, boot, this_boot, grant, compacted_bytes, waiting: Vec::new() }
         });
+
         Ok(Some((node_journal, SavedNode { grant, notes, same_boot })))
     }
 
@@ -104,9 +108,11 @@ impl NodeJournal {
         if self.waiting.len() > WAITING_MAX {
             self.waiting = condense(std::mem::take(&mut self.waiting).into_iter());
         }
+
         let records: Vec<Record> = self.waiting.iter().cloned().map(Record::Note).collect();
         self.journal.append(&records)?;
         self.waiting.clear();
+
         if self.journal.length() > COMPACT_ABOVE_BYTES.max(2 * self.compacted_bytes)
             && let Some((node_journal, _)) =
                 NodeJournal::open(&self.directory.clone(), self.this_boot)?
@@ -162,11 +168,13 @@ fn write(
     let temporary = directory.join("state.new");
     let _ = std::fs::remove_file(&temporary);
     let (mut journal, _) = Journal::open(&temporary)?;
+
     let first = Record::Node { boot, grant: grant.clone().into() };
     let records: Vec<Record> =
         std::iter::once(first).chain(notes.into_iter().map(Record::Note)).collect();
     journal.append(&records)?;
     std::fs::rename(&temporary, directory.join(FILE))?;
+
     let compacted_bytes = journal.length();
     let directory = directory.to_owned();
     let grant = grant.clone();

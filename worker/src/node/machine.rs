@@ -174,11 +174,13 @@ impl NodeMachine {
                 }
             }
         }
+
         if let (Some(start), Some(run)) = (&mut machine.start, start_running) {
             start.info.state = StartTaskState::Running;
             start.run = run;
             start.active = true;
         }
+
         let effects = vec![machine.tell_phase(), Effect::MakeDirectories];
         (machine, effects)
     }
@@ -256,6 +258,7 @@ impl NodeMachine {
             let at = now.ms.saturating_add(expiry.since_ms(now.time));
             at.max(self.swept_ms + SWEEP_EVERY_MS)
         });
+
         // Recompute how many tasks to prefetch, because the running tasks may turn out longer than
         // earlier ones.
         let prefetching = self.told_slots > u32::from(self.grant.slots) && !self.running.is_empty();
@@ -265,6 +268,7 @@ impl NodeMachine {
             (Some(one), Some(other)) => Some(one.min(other)),
             (one, other) => one.or(other),
         };
+
         let reboot = self.reboots.due_ms().filter(|due_ms| *due_ms > now.ms);
         let jobs = self.unpacked.due_ms;
         let others =
@@ -281,6 +285,7 @@ impl NodeMachine {
         if is_ending {
             return self.out(now, Vec::new());
         }
+
         let bars = start.bars_tasks();
         let Some(verdict) = verdict else { return Vec::new() };
         match verdict {
@@ -289,9 +294,11 @@ impl NodeMachine {
             Verdict::Failed if bars => self.phase = NodePhase::StartTaskFailed,
             Verdict::Failed => {}
         }
+
         if start.is_completed() {
             self.notes.push(Note::StartTask { run: start.run, info: start.info.clone().into() });
         }
+
         let tell = self.tell_phase();
         self.out(now, vec![tell])
     }
@@ -301,9 +308,11 @@ impl NodeMachine {
         if self.leaving != Leaving::No {
             return Vec::new();
         }
+
         self.leaving = Leaving::Ending;
         self.queue.clear();
         self.start_again_ms = None;
+
         let kill =
             |attempt: &AttemptRef| Effect::Kill { attempt: *attempt, reason: KillReason::Requeued };
         let mut effects: Vec<Effect> = self.running.keys().map(kill).collect();
@@ -329,6 +338,7 @@ impl NodeMachine {
         restarted: bool,
     ) -> Vec<Effect> {
         self.queue.retain(|work| keep.contains(&work.launch.attempt));
+
         let mut effects = Vec::new();
         for (attempt, running) in self.running.iter_mut() {
             if !keep.contains(attempt) && !running.fenced {
@@ -340,12 +350,14 @@ impl NodeMachine {
                 self.starts_due.insert((now.ms, *attempt));
             }
         }
+
         let coordinated =
             self.running.iter().filter(|(_, running)| running.coordinated && !running.fenced);
         let coordinated: Vec<AttemptRef> = coordinated.map(|(attempt, _)| *attempt).collect();
         if restarted && !coordinated.is_empty() {
             self.tell_coordinated(coordinated, &mut effects);
         }
+
         if restarted {
             self.begin_inventory(now, &mut effects);
             let waiting: BTreeSet<AttemptRef> =
@@ -357,6 +369,7 @@ impl NodeMachine {
             self.told_slots = 0;
             effects.push(self.tell_phase());
         }
+
         self.out(now, effects)
     }
 
@@ -366,6 +379,7 @@ impl NodeMachine {
         let jobs: Vec<Arc<SharedJobData>> = chunk.jobs.into_iter().map(Arc::new).collect();
         let queued: BTreeSet<AttemptRef> =
             self.queue.iter().map(|work| work.launch.attempt).collect();
+
         for launch in chunk.tasks {
             let attempt = launch.attempt;
             // Skip duplicates: a new leader resends attempts whose delivery it cannot confirm.
@@ -376,11 +390,13 @@ impl NodeMachine {
             if is_known || self.leaving != Leaving::No {
                 continue;
             }
+
             let job = usize::try_from(launch.job).ok().and_then(|index| jobs.get(index));
             if self.is_ending() || (self.is_full() && launch.slots > 0) {
                 self.report_unstarted(now, attempt, AttemptOutcome::Killed { exit_code: None });
                 continue;
             }
+
             let refusal = match job {
                 None => Some("the task chunk is malformed"),
                 Some(_) if self.phase == NodePhase::Unusable && !self.is_full() => {
@@ -394,6 +410,7 @@ impl NodeMachine {
                 }
                 Some(_) => None,
             };
+
             match (job, refusal) {
                 // An attempt without slots goes first: it needs no free slot, and other attempts
                 // wait for it.
@@ -408,6 +425,7 @@ impl NodeMachine {
                 }
             }
         }
+
         self.out(now, Vec::new())
     }
 
@@ -459,11 +477,13 @@ impl NodeMachine {
         if !self.starts_due.remove(&(running.started.ms + SHORT_TASK_MS, attempt)) {
             self.starts_due.retain(|(_, due)| *due != attempt);
         }
+
         // Leave killed and lost attempts out of the estimate of task duration. Otherwise a host
         // with an expired lease, whose attempts end at once, would request hundreds of tasks.
         if !outcome.is_cut_short() {
             self.prefetch.observe(now.ms.saturating_sub(running.started.ms));
         }
+
         let mut effects = Vec::new();
         if running.clean {
             effects.push(Effect::RemoveDirectories(vec![running.place.clone()]));
@@ -477,6 +497,7 @@ impl NodeMachine {
             self.unpacked.add(now, &running.place.job_id);
             self.notes.push(Note::Kept(running.place, kept));
         }
+
         // Do not report a job preparation or release task that a shutdown or reboot killed, so that
         // it runs again when the node returns.
         let is_cut_off = self.is_ending() && running.is_chore && outcome.is_cut_short();
@@ -487,6 +508,7 @@ impl NodeMachine {
             let started = (!running.is_start_deferred).then_some(running.started.time);
             self.report(AttemptReport { attempt, started, end: Some(end) });
         }
+
         if survivors > 0 && self.phase != NodePhase::Unusable {
             self.phase = NodePhase::Unusable;
             self.errors.push(NodeError {
@@ -496,6 +518,7 @@ impl NodeMachine {
             });
             effects.push(self.tell_phase());
         }
+
         self.out(now, effects)
     }
 
@@ -504,6 +527,7 @@ impl NodeMachine {
         if self.starts_due.first().is_some_and(|(due, _)| *due + START_WAITS_MS <= now.ms) {
             self.report_starts(now);
         }
+
         if self.start_again_ms.is_some_and(|at| at <= now.ms) {
             self.start_again_ms = None;
             if let Some(start) = &mut self.start {
@@ -512,6 +536,7 @@ impl NodeMachine {
                 effects.push(self.tell_phase());
             }
         }
+
         if now.ms >= self.swept_ms + SWEEP_EVERY_MS {
             self.swept_ms = now.ms;
             let expired = self.retention.expired(now.time, SWEEP_MAX);
@@ -520,6 +545,7 @@ impl NodeMachine {
                 effects.push(Effect::RemoveDirectories(expired));
             }
         }
+
         self.ask_about_jobs(now, &mut effects);
         self.out(now, effects)
     }
@@ -598,11 +624,13 @@ impl NodeMachine {
         self.tell_gathered(now, &mut effects);
         self.tell_kept(now, &mut effects);
         self.ask(now, &mut effects);
+
         let start_active = self.start.as_ref().is_some_and(|start| start.active);
         if self.leaving == Leaving::Ending && self.running.is_empty() && !start_active {
             self.leaving = Leaving::Wiping;
             effects.push(Effect::Wipe);
         }
+
         self.come_back(now, &mut effects);
         effects
     }
@@ -617,12 +645,14 @@ impl NodeMachine {
         {
             return;
         }
+
         while let Some(work) = self.queue.front() {
             let slots = work.launch.slots;
             let is_too_much = self.slots_held + u32::from(slots) > u32::from(self.grant.slots);
             if is_too_much || (is_full && slots > 0) {
                 break;
             }
+
             // An earlier attempt of the same task may still be ending, and both use the same
             // directory.
             let place = work.place();
@@ -631,11 +661,13 @@ impl NodeMachine {
             {
                 break;
             }
+
             let Some(work) = self.queue.pop_front() else { break };
             self.slots_held += u32::from(slots);
             let attempt = work.launch.attempt;
             self.retention.forget(&place);
             self.starts_due.insert((now.ms + SHORT_TASK_MS, attempt));
+
             let running = Running {
                 slots,
                 started: now,
@@ -675,6 +707,7 @@ impl NodeMachine {
         if !due && self.pending.len() < FLUSH_AT_COUNT {
             return;
         }
+
         self.flushed_ms = now.ms;
         if !self.pending.is_empty() {
             self.report_starts(now);
@@ -682,6 +715,7 @@ impl NodeMachine {
         if !self.notes.is_empty() {
             effects.push(Effect::Remember(std::mem::take(&mut self.notes)));
         }
+
         let mut reports = std::mem::take(&mut self.pending);
         while !reports.is_empty() {
             let rest = reports.split_off(reports.len().min(FLUSH_AT_COUNT));
@@ -706,6 +740,7 @@ impl NodeMachine {
         } else {
             0
         };
+
         if worth_telling(self.told_slots, level, node_slots) {
             self.told_slots = level;
             effects.push(Effect::Tell(HostMessage::Ask { node: self.grant.node, slots: level }));

@@ -37,6 +37,7 @@ impl Prefetch {
         if average_us > ahead_us {
             return slots;
         }
+
         let mut youngest_us = None;
         for age_us in ages_ms.map(|age_ms| age_ms.saturating_mul(1_000)) {
             youngest_us = Some(youngest_us.map_or(age_us, |youngest: u64| youngest.min(age_us)));
@@ -44,6 +45,7 @@ impl Prefetch {
                 break; // The average now decides, so younger tasks cannot change the result.
             }
         }
+
         let length_us = average_us.max(youngest_us.unwrap_or(0)).max(1);
         let ahead = (ahead_us / length_us).min(PREFETCH_MAX);
         slots.saturating_add(u32::try_from(ahead).unwrap_or(u32::MAX))

@@ -37,17 +37,20 @@ pub fn remove(data: &Path, path: &Path) -> io::Result<()> {
         );
         io::Error::new(io::ErrorKind::InvalidInput, why)
     };
+
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(refused());
     };
     let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
     let path = parent.canonicalize()?.join(name);
+
     let roots = roots(&data.canonicalize()?);
     let root = roots.iter().find(|root| path.starts_with(root)).ok_or_else(refused)?;
     let below = path.strip_prefix(root).map_err(|_| refused())?;
     // The top-level directories are part of every node and must stay.
     let parent =
         below.parent().filter(|parent| !parent.as_os_str().is_empty()).ok_or_else(refused)?;
+
     let parent =
         open_beneath(File::open(root)?.as_fd(), parent, OFlags::RDONLY | OFlags::DIRECTORY)?;
     let stat = statat(&parent, name, AtFlags::SYMLINK_NOFOLLOW)?;
@@ -56,6 +59,7 @@ pub fn remove(data: &Path, path: &Path) -> io::Result<()> {
             open_beneath(parent.as_fd(), Path::new(name), OFlags::WRONLY | OFlags::NOFOLLOW)?;
         ftruncate(file, 0)?;
     }
+
     Ok(remove_in(parent.as_fd(), &CString::new(name.as_bytes())?)?)
 }
 

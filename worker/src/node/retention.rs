@@ -57,6 +57,7 @@ impl Retention {
         if let Some(expires) = kept.expires {
             self.expiring.insert((expires, place.clone()));
         }
+
         match self.kept.entry(key(place)) {
             Entry::Vacant(entry) => drop(entry.insert(kept)),
             Entry::Occupied(mut entry) => {
@@ -92,6 +93,7 @@ impl Retention {
                 Some((expires, _)) if *expires <= now => {}
                 _ => break,
             }
+
             let Some((_, place)) = self.expiring.pop_first() else { break };
             self.kept.remove(&key(place.clone()));
             found.push(place);
@@ -106,6 +108,7 @@ impl Retention {
             [TaskConstraints::KEPT_RETENTION, TaskConstraints::DEFAULT_RETENTION]
                 .map(|span| span.as_limit_ms().unwrap_or(0));
         let ends = now.plus_ms(kept_ms / 2)..=now.plus_ms(kept_ms - default_ms);
+
         let first = (*ends.start(), DirectoryName { job_id: "".into(), task_id: "".into() });
         let old = self.expiring.range(first..).take_while(|(expires, _)| ends.contains(expires));
         let found: Vec<DirectoryName> = old.take(max).map(|(_, place)| place.clone()).collect();

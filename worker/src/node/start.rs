@@ -86,6 +86,7 @@ impl StartTaskProgress {
             | AttemptOutcome::WallClock { .. }
             | AttemptOutcome::OverMemory { .. } => return None,
         };
+
         let result = if failure.is_none() { TaskResult::Success } else { TaskResult::Failure };
         self.info.state = StartTaskState::Completed;
         self.info.end_time = Some(now);

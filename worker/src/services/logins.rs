@@ -87,6 +87,7 @@ impl Logins {
             .unwrap_or_default()
             .to_string_lossy()
             .into_owned();
+
         let io = |error: io::Error| Error::Refused(error.to_string());
         let find = |name: &str| {
             self.list().map_err(io).map(|all| all.into_iter().find(|known| known.name == name))
@@ -96,6 +97,7 @@ impl Logins {
                 |known: &PasswdEntry| known.ours.as_ref().is_some_and(|(of, _)| *of == node);
             find(name)?.filter(of_node).ok_or(Error::LoginNotFound)
         };
+
         match login {
             Login::Add { name, is_admin, terms } => {
                 check_name(&name)?;
@@ -112,8 +114,10 @@ impl Logins {
                         return Err(Error::Refused(why));
                     }
                 }
+
                 let group = fs::metadata(root).map_err(io)?.gid();
                 self.add(&node, &name, group, is_admin, &terms).map_err(io)?;
+
                 let known = own(&name)?;
                 admit(&known, &terms).map_err(|error| {
                     // Roll back a partly created user.
@@ -148,6 +152,7 @@ impl Logins {
         let until = last_day(terms);
         let mut options = vec!["--badname", "--no-log-init", "--create-home", "--shell", "/bin/sh"];
         options.extend(["--comment", &comment, "--expiredate", &until, "--password", "*"]);
+
         if is_admin {
             let groups = fs::read_to_string("/etc/group")?;
             let is_there = |wanted: &&&str| {
@@ -161,6 +166,7 @@ impl Logins {
             })?;
             options.extend(["--groups", administrators]);
         }
+
         // Register the pool's group, which gives access to the node's root. There is no such group
         // if tasks run as the worker.
         if is_pool_id(group) {
@@ -169,6 +175,7 @@ impl Logins {
         } else {
             options.push("--user-group");
         }
+
         run("useradd", &options, &[name], None).inspect_err(|_| {
             // Delete the group only if it was created above. Any other group of this name is the
             // machine's, and may be why `useradd` failed.
@@ -193,12 +200,14 @@ impl Logins {
         else {
             return None;
         };
+
         let ours = match comment.split(' ').collect::<Vec<_>>()[..] {
             ["lote", worker, node, expires] if worker == self.worker => {
                 Some((node.to_owned(), Timestamp(expires.parse().ok()?)))
             }
             _ => None,
         };
+
         let user = user.parse().ok()?;
         let group = group.parse().ok()?;
         Some(PasswdEntry { name: name.to_owned(), user, group, home: home.into(), ours })
@@ -212,6 +221,7 @@ fn check_name(name: &str) -> Result<(), Error> {
     if begins && name.len() <= NAME_MAX && name.bytes().all(plain) {
         return Ok(());
     }
+
     let why = format!(
         "`{name}` cannot name a user: a letter or _, then up to {} letters, digits, - and _ can",
         NAME_MAX - 1
@@ -239,10 +249,12 @@ fn admit(known: &PasswdEntry, terms: &LoginTerms) -> io::Result<()> {
     if terms.password.as_ref().is_some_and(|password| password.contains('\n')) {
         return Err(io::Error::other("a password has no line breaks"));
     }
+
     match &terms.password {
         Some(password) => run("chpasswd", &[], &[], Some(&format!("{}:{password}\n", known.name)))?,
         None => run("usermod", &["--password", "*"], &[&known.name], None)?,
     }
+
     // Write as the user, who may have created symlinks there.
     let credentials = Credentials { user: known.user, group: known.group, also: known.group };
     let folder = known.home.join(".ssh");
@@ -252,6 +264,7 @@ fn admit(known: &PasswdEntry, terms: &LoginTerms) -> io::Result<()> {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
+
         let Some(key) = &terms.ssh_key else { return Ok(()) };
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&keys)?;
@@ -270,6 +283,7 @@ fn remove(known: &PasswdEntry) -> io::Result<()> {
             let _ = rustix::process::kill_process(process, rustix::process::Signal::KILL);
         }
     }
+
     run("userdel", &["--force", "--remove"], &[&known.name], None)
 }
 
@@ -281,12 +295,14 @@ fn run(program: &str, options: &[&str], names: &[&str], input: Option<&str>) -> 
         command.arg("--").args(names);
     }
     command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
+
     let failed =
         |why: String| io::Error::other(format!("`{program}` of the node's machine: {why}"));
     let mut child = command.spawn().map_err(|error| failed(error.to_string()))?;
     if let (Some(mut stdin), Some(input)) = (child.stdin.take(), input) {
         stdin.write_all(input.as_bytes())?;
     }
+
     let ended = child.wait_with_output()?;
     if ended.status.success() {
         Ok(())

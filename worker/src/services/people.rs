@@ -92,11 +92,13 @@ impl Desk {
         let folder = Path::new(SOCKETS);
         std::fs::create_dir_all(folder)?;
         std::fs::set_permissions(folder, PermissionsExt::from_mode(0o755))?;
+
         let path = folder.join(name);
         match std::fs::remove_file(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
+
         let listener = UnixListener::bind(&path)?;
         std::fs::set_permissions(&path, PermissionsExt::from_mode(mode))?;
         let task = tokio::spawn(serve(listener, service));
@@ -112,6 +114,7 @@ async fn serve(listener: UnixListener, service: Service) {
             tokio::time::sleep(Duration::from_millis(100)).await;
             continue;
         };
+
         let service = service.clone();
         tokio::spawn(async move {
             let _place = place;
@@ -123,6 +126,7 @@ async fn serve(listener: UnixListener, service: Service) {
                     let_in(stream, network, coordinators).await
                 }
             };
+
             if let Err(error) = served {
                 tracing::debug!(
                     %error,
@@ -138,6 +142,7 @@ async fn vouch(mut stream: UnixStream, identity: &Identity) -> io::Result<()> {
     timeout(TALK_MAX, stream.read_exact(&mut request))
         .await
         .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
+
     let person = person(&stream).await?;
     let answer = match refusal(&person).await {
         Some(why) => json!({ "refused": why }),
@@ -146,6 +151,7 @@ async fn vouch(mut stream: UnixStream, identity: &Identity) -> io::Result<()> {
                 .map_err(io::Error::other)?
         ),
     };
+
     stream.write_all(&serde_json::to_vec(&answer)?).await?;
     stream.shutdown().await
 }
@@ -156,6 +162,7 @@ async fn refusal(person: &Person) -> Option<String> {
     let why = Person::check(person.user, &person.name)
         .err()
         .filter(|_| person.user >= Person::FIRST_USER)?;
+
     let sources = tokio::fs::read_to_string("/etc/nsswitch.conf").await.unwrap_or_default();
     let sources = sources.lines().find_map(|line| line.strip_prefix("passwd:")).unwrap_or_default();
     let has_directory = sources
@@ -171,16 +178,19 @@ async fn let_in(
 ) -> io::Result<()> {
     let credentials = rustix::net::sockopt::socket_peercred(stream.as_fd())?;
     let user = credentials.uid.as_raw();
+
     let mut wish = String::new();
     let mut limited = (&mut stream).take(WISH_MAX as u64);
     let read = limited.read_to_string(&mut wish);
     timeout(TALK_MAX, read).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
+
     let request = Request { user, name: name(user).await, wish };
     let answer = ask(network, coordinators, &request).await;
     let answer = match answer.unwrap_or_else(Answer::Refused) {
         Answer::Granted(answer) => answer,
         Answer::Refused(why) => json!({ "refused": why }).to_string(),
     };
+
     let write = async {
         stream.write_all(answer.as_bytes()).await?;
         stream.shutdown().await
@@ -210,6 +220,7 @@ async fn ask(
             stream.send(request).await.map_err(|_| None)?;
             stream.receive::<Answer>().await.ok().flatten().ok_or(None)
         };
+
         match timeout(ANSWER_WITHIN, asked).await {
             Ok(Ok(answer)) => return Ok(answer),
             Ok(Err(Some(said))) => why = said,
@@ -244,6 +255,7 @@ fn groups(stream: &UnixStream) -> io::Result<Vec<u32>> {
                 &raw mut length,
             )
         };
+
         let count = length as usize / size_of::<libc::gid_t>();
         match io::Error::last_os_error() {
             _ if answer == 0 => {

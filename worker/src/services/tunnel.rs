@@ -52,6 +52,7 @@ enum TunnelEnd {
 async fn answer(mut stream: Stream, reach: &TunnelTargets) -> Result<(), StreamError> {
     let request = timeout(REQUEST_WITHIN, stream.receive::<Request>()).await;
     let Ok(Some(request)) = request.unwrap_or(Ok(None)) else { return Ok(()) };
+
     let opened = match reach.open(&request).await {
         Ok(opened) => opened,
         Err(why) => {
@@ -60,8 +61,10 @@ async fn answer(mut stream: Stream, reach: &TunnelTargets) -> Result<(), StreamE
             return Ok(());
         }
     };
+
     let from = if let TunnelEnd::Terminal(view) = &opened { view.from } else { 0 };
     stream.send(&Answer::Open { from }).await?;
+
     let (send, receive) = stream.split();
     match opened {
         TunnelEnd::Terminal(view) => show(view, send, receive).await,
@@ -78,6 +81,7 @@ impl TunnelTargets {
         if !self.roots.has(request.node) {
             return Err("the task's node is not on this machine".to_owned());
         }
+
         let key = key(request.node, AttemptName::Task(request.attempt));
         match request.to {
             To::Guest => {
@@ -111,6 +115,7 @@ async fn show(
     mut receive: ReceiveHalf,
 ) -> Result<(), StreamError> {
     let keyboard = view.keyboard();
+
     let writes = async {
         while let Some(bytes) = view.next().await {
             send.send(&Frame::Bytes(bytes)).await?;
@@ -118,6 +123,7 @@ async fn show(
         send.close().await;
         Ok(())
     };
+
     let reads = async {
         while let Some(frame) = receive.receive::<Frame>().await? {
             match frame {
@@ -129,6 +135,7 @@ async fn show(
         }
         Ok(())
     };
+
     tokio::select! { ended = writes => ended, left = reads => left }
 }
 
@@ -138,6 +145,7 @@ async fn connect(
     mut receive: ReceiveHalf,
 ) -> Result<(), StreamError> {
     let (mut from_port, mut to_port) = tokio::io::split(port);
+
     let writes = async {
         loop {
             let mut block = Vec::with_capacity(BLOCK_MAX);
@@ -149,6 +157,7 @@ async fn connect(
         send.close().await;
         Ok(())
     };
+
     let reads = async {
         while let Some(frame) = receive.receive::<Frame>().await? {
             match frame {
@@ -159,5 +168,6 @@ async fn connect(
         }
         Ok(())
     };
+
     tokio::select! { ended = writes => ended, left = reads => left }
 }

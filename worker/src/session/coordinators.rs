@@ -49,12 +49,14 @@ impl Coordinators {
             tracing::warn!(%error, "could not read the list of coordinators; using those given at the start");
             Vec::new()
         });
+
         let mut coordinators: BTreeMap<PeerId, Vec<Multiaddr>> = BTreeMap::new();
         for known in
             members::read(&written).into_iter().filter(|known| known.role == Role::Coordinator)
         {
             coordinators.insert(known.peer, known.addresses);
         }
+
         for (peer, addresses) in given {
             let known = coordinators.entry(*peer).or_default();
             known.extend(
@@ -65,6 +67,7 @@ impl Coordinators {
                     .collect::<Vec<_>>(),
             );
         }
+
         let state = State { coordinators, workers: Vec::new(), written };
         let this = Coordinators {
             directory: directory.to_owned(),
@@ -85,6 +88,7 @@ impl Coordinators {
         let (coordinators, workers): (Vec<ParsedMember>, Vec<ParsedMember>) =
             members::read(list).into_iter().partition(|known| known.role == Role::Coordinator);
         let is_whole = coordinators.iter().any(|known| known.peer == leader);
+
         let mut state = self.state.lock();
         if is_whole {
             state
@@ -96,6 +100,7 @@ impl Coordinators {
         }
         state.workers = workers;
         self.admit(&state);
+
         let new = to_members(&state);
         if state.written != new {
             match write(&self.directory, &new) {
@@ -120,6 +125,7 @@ impl Coordinators {
                 learn(&mut state, known);
             }
         }
+
         self.admit(&state);
     }
 
@@ -129,6 +135,7 @@ impl Coordinators {
         let coordinators = state.coordinators.keys().map(|peer| (*peer, Role::Coordinator));
         let all = workers.chain(coordinators).filter(|(peer, _)| *peer != own);
         self.network.set_allowed(all.collect());
+
         let workers = state.workers.iter().map(|known| (&known.peer, &known.addresses));
         for (peer, addresses) in state.coordinators.iter().chain(workers) {
             // Add in reverse to keep the order, because the address book puts the newest address
@@ -163,22 +170,26 @@ fn read(path: &Path) -> io::Result<Vec<Member>> {
         }
         Ok(_) => fs::read(path)?,
     };
+
     let damaged = || io::Error::other(format!("`{}` is damaged", path.display()));
     let (check, body) = bytes.split_at_checked(CHECK_BYTES).ok_or_else(damaged)?;
     if blake3::hash(body).as_bytes() != check {
         return Err(damaged());
     }
+
     codec::decode(VERSION, body, FILE_MAX).map_err(io::Error::other)
 }
 
 /// Writes a temporary file and renames it, so that the file is always complete.
 fn write(directory: &Path, list: &[Member]) -> io::Result<()> {
     let body = codec::encode(VERSION, &list).map_err(io::Error::other)?;
+
     let temporary = directory.join("coordinators.new");
     let mut file = File::create(&temporary)?;
     file.write_all(blake3::hash(&body).as_bytes())?;
     file.write_all(&body)?;
     file.sync_all()?;
+
     fs::rename(&temporary, directory.join(FILE))?;
     File::open(directory)?.sync_all()
 }

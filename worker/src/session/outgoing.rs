@@ -105,6 +105,7 @@ impl Outgoing {
             (_, HostMessage::Boot(_) | HostMessage::Survey(_)) => return,
             (_, message) => message,
         };
+
         match state.leader {
             LeaderBuild::Current { protocol } if protocol >= FAULTS_PROTOCOL => {
                 state.queue(message)
@@ -121,6 +122,7 @@ impl Outgoing {
                 parts.into_iter().for_each(|part| state.queue(part.into()));
             }
         }
+
         state.fill();
         drop(state);
         self.wake.notify_one();
@@ -162,11 +164,13 @@ impl Outgoing {
                 state.finals.clear();
                 state.leader = LeaderBuild::Unknown;
                 state.sent = 0;
+
                 let waiting: Vec<HostMessage> =
                     unacknowledged.into_iter().chain(std::mem::take(&mut state.overflow)).collect();
                 for report in waiting.iter().filter(|message| is_of_hook(message)) {
                     state.hold_back(report.clone());
                 }
+
                 let gone =
                     waiting.into_iter().filter(|m| matches!(m, HostMessage::NodeGone { .. }));
                 state.overflow = gone.collect();
@@ -194,6 +198,7 @@ impl Outgoing {
         let mut state = self.state.lock();
         state.session.outbox.ack(up_to)?;
         let acknowledged = state.acknowledged();
+
         let waited = !state.overflow.is_empty();
         state.fill();
         if waited {
@@ -312,6 +317,7 @@ fn weigh(message: &HostMessage) -> (u64, Option<(NodeKey, Vec<AttemptRef>)>) {
         }
         _ => return (MESSAGE_BYTES, None),
     };
+
     let finals: Vec<AttemptRef> = attempts
         .iter()
         .filter(|report| report.end.is_some())

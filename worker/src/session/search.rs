@@ -153,9 +153,11 @@ impl<P: Copy + PartialEq> Search<P> {
         let patience_ms =
             if is_only_one { PATIENCE_MAX_MS } else { PATIENCE_FIRST_MS << self.slow.min(8) };
         let patience_ms = patience_ms.min(PATIENCE_MAX_MS);
+
         if let Some(peer) = self.hint.take() {
             return Some(Try { peer, pause_ms: 0, patience_ms });
         }
+
         let peer = *self.turn.front()?;
         let pause_ms = if self.fresh > 0 { 0 } else { self.pause_ms };
         Some(Try { peer, pause_ms, patience_ms })

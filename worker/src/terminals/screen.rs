@@ -61,6 +61,7 @@ impl Screen {
             Some(after) => after.clamp(self.first(), self.written),
             None => self.written - self.last_lines() as u64,
         };
+
         self.last_viewer += 1;
         self.viewers.insert(self.last_viewer, Viewer { taken: from, seen: from });
         self.expected = None;
@@ -73,6 +74,7 @@ impl Screen {
         if self.written <= SHOWN_MAX as u64 {
             return self.kept.len();
         }
+
         let shown = self.kept.len().min(SHOWN_MAX);
         let begin = self.kept.len() - shown;
         let line = self.kept.range(begin..).position(|byte| *byte == b'\n');
@@ -99,6 +101,7 @@ impl Screen {
     pub fn take(&mut self, viewer: u64, most: usize) -> Vec<u8> {
         let first = self.first();
         let Some(viewer) = self.viewers.get_mut(&viewer) else { return Vec::new() };
+
         let begin = viewer.taken.saturating_sub(first);
         let begin = usize::try_from(begin).unwrap_or(usize::MAX).min(self.kept.len());
         let bytes: Vec<u8> = self.kept.range(begin..).take(most).copied().collect();

@@ -59,6 +59,7 @@ fn evictions(mut cached: Vec<Cached>, bytes_max: u64, before: SystemTime) -> Vec
     if bytes <= bytes_max {
         return Vec::new();
     }
+
     cached.sort_unstable_by_key(|chunk| (chunk.used, chunk.id));
     let goal = bytes_max - bytes_max / 10;
     let mut gone = Vec::new();
@@ -89,6 +90,7 @@ pub(crate) async fn keep_settled(cache: &ChunkStore) {
             busy += u32::from(cache.borrows());
             continue;
         }
+
         busy = 0;
         let cache = cache.clone();
         let (done, end) = oneshot::channel();
@@ -103,6 +105,7 @@ pub(crate) async fn keep_settled(cache: &ChunkStore) {
             }
             done.send(settle(&cache, is_due)).ok();
         });
+
         match (thread, end.await) {
             (Ok(_), Ok(Ok(()))) => {}
             (Ok(_), Ok(Err(error))) => {
@@ -127,12 +130,14 @@ fn settle(cache: &ChunkStore, is_due: bool) -> Result<(), chunks::Error> {
 pub(crate) fn sweep(cache: &ChunkStore, bytes_max: u64) -> Result<(), chunks::Error> {
     let age = cache.oldest_hold().unwrap_or(Duration::ZERO).saturating_add(MARGIN);
     let Some(before) = SystemTime::now().checked_sub(age) else { return Ok(()) };
+
     let mut cached = Vec::new();
     for byte in 0..=255_u8 {
         cache.list(byte, |chunk| {
             cached.push(Cached { used: chunk.written, id: chunk.id, bytes: taken(chunk.bytes) });
         })?;
     }
+
     let gone = evictions(cached, bytes_max, before);
     // A chunk that was touched since the listing stays.
     gone.into_iter().try_for_each(|id| cache.remove_older(id, before).map(drop))

@@ -74,6 +74,7 @@ impl HttpStore {
     pub fn new(limits: Limits) -> Result<HttpStore, Error> {
         // Fails only if a provider is already installed, which is fine.
         let _ = rustls::crypto::ring::default_provider().install_default();
+
         let redirects = redirect::Policy::custom(|attempt| {
             let downgrade = attempt.previous().last().is_some_and(|url| url.scheme() == "https")
                 && attempt.url().scheme() != "https";
@@ -85,6 +86,7 @@ impl HttpStore {
                 attempt.follow()
             }
         });
+
         let client = Client::builder()
             .redirect(redirects)
             .connect_timeout(limits.connect)
@@ -109,11 +111,13 @@ impl HttpStore {
         let digest = response.headers().get("content-md5").and_then(|value| {
             base64::engine::general_purpose::STANDARD.decode(value.as_bytes()).ok()
         });
+
         let file = create(target, mode).await?;
         let mut file = BufWriter::with_capacity(BUFFER_BYTES, file);
         let mut hash = digest.is_some().then(Md5::new);
         let mut length = 0_u64;
         room::ask(file.get_ref(), announced.unwrap_or(0)).map_err(Error::Write)?;
+
         while let Some(chunk) = response.chunk().await.map_err(failed)? {
             if let Some(hash) = &mut hash {
                 hash.update(&chunk);
@@ -125,6 +129,7 @@ impl HttpStore {
             file.write_all(&chunk).await.map_err(Error::Write)?;
         }
         file.flush().await.map_err(Error::Write)?;
+
         if announced.is_some_and(|announced| announced != length) {
             return Err(Error::Broken(format!(
                 "{length} bytes came instead of {}",
@@ -159,6 +164,7 @@ impl HttpStore {
                 query.append_pair("marker", marker);
             }
         }
+
         let mut response = self.get(url).await?;
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(failed)? {
@@ -167,6 +173,7 @@ impl HttpStore {
             }
             body.extend_from_slice(&chunk);
         }
+
         parse_list(&body)
     }
 
@@ -183,6 +190,7 @@ impl HttpStore {
         let mut file = File::open(path).await.map_err(Error::Read)?;
         file.seek(io::SeekFrom::Start(start)).await.map_err(Error::Read)?;
         let body = ReaderStream::with_capacity(file.take(length), BUFFER_BYTES);
+
         let mut request = self
             .client
             .request(Method::PUT, url)
@@ -195,6 +203,7 @@ impl HttpStore {
                 request = request.header(name, value);
             }
         }
+
         check(request.send().await.map_err(failed)?).await?;
         Ok(())
     }
@@ -212,6 +221,7 @@ impl HttpStore {
             self.put(url, path, (0, length), headers, false).await?;
             return Ok(length);
         }
+
         let block_bytes = self.limits.block_bytes.max(length.div_ceil(BLOCKS_MAX));
         let ids: Vec<String> = (0..length.div_ceil(block_bytes))
             .map(|n| base64::engine::general_purpose::STANDARD.encode(format!("{n:08}")))
@@ -225,8 +235,10 @@ impl HttpStore {
                 (url, (start, block_bytes.min(length - start)))
             })
             .collect();
+
         let blocks = blocks.into_iter().map(|(url, part)| self.put(url, path, part, &[], true));
         stream::iter(blocks).buffer_unordered(BLOCKS_AT_ONCE).try_collect::<()>().await?;
+
         let list: String = ids.iter().map(|id| format!("<Latest>{id}</Latest>")).collect();
         let mut commit = url;
         commit.query_pairs_mut().append_pair("comp", "blocklist");
@@ -264,6 +276,7 @@ impl Source for HttpStore {
 
     fn blob_url(&self, container: &str, name: &str) -> Result<String, Error> {
         parse(container)?;
+
         let bare = container.split('#').next().unwrap_or_default();
         let (address, query) = bare.split_once('?').unwrap_or((bare, ""));
         let mut text =
@@ -296,9 +309,11 @@ pub(super) async fn create(target: &Path, mode: u32) -> Result<File, Error> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(Error::Create(error)),
         _ => {}
     }
+
     let mut options = OpenOptions::new();
     options.write(true).create_new(true).mode(mode & 0o777);
     let file = options.open(target).await.map_err(Error::Create)?;
+
     // Set the mode again, because the umask may have cleared some bits.
     let permissions = std::os::unix::fs::PermissionsExt::from_mode(mode & 0o777);
     file.set_permissions(permissions).await.map_err(Error::Create)?;
@@ -338,6 +353,7 @@ async fn reason(mut response: Response) -> String {
         text.extend_from_slice(&part);
     }
     text.truncate(REASON_BYTES);
+
     let text = String::from_utf8_lossy(&text);
     let inside = |element: &str| {
         let (_, rest) = text.split_once(&format!("<{element}>"))?;
@@ -354,12 +370,14 @@ fn failed(error: reqwest::Error) -> Error {
     if error.is_timeout() {
         return Error::TimedOut;
     }
+
     let mut text = error.to_string();
     let mut cause: Option<&dyn std::error::Error> = std::error::Error::source(&error);
     while let Some(inner) = cause {
         text = format!("{text}: {inner}");
         cause = inner.source();
     }
+
     if error.is_redirect() || error.is_builder() {
         Error::Refused(text)
     } else {

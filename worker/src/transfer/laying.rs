@@ -61,6 +61,7 @@ pub fn create(path: &Path, mode: u32) -> Result<File, Error> {
     let mode = mode & 0o777;
     let mut options = File::options();
     options.write(true).mode(mode).custom_flags(libc::O_NOFOLLOW);
+
     let file = match options.create_new(true).open(path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
             if std::fs::symlink_metadata(path).is_ok_and(|file| file.is_file()) {
@@ -71,6 +72,7 @@ pub fn create(path: &Path, mode: u32) -> Result<File, Error> {
         file => file,
     };
     let file = file.map_err(Error::Create)?;
+
     // Set the mode again, because the umask may have cleared some bits.
     file.set_permissions(Permissions::from_mode(mode)).map_err(Error::Create)?;
     Ok(file)
@@ -96,6 +98,7 @@ pub fn lay_down(
     // Report cache errors as transient: the next try fetches any missing or damaged chunks.
     let broken = |error: chunks::Error| Error::Broken(format!("the cache of chunks: {error}"));
     room::ask(&file, manifest.length).map_err(Error::Write)?;
+
     let mut layer = Layer::new(cache, arriving, manifest, can_share(&file), (file, target));
     loop {
         // Read the flag before the cache, so that the last chunks of a finished download are not
@@ -182,6 +185,7 @@ impl<'a> Layer<'a> {
         if is_laid() {
             return Ok(());
         }
+
         // Every chunk is verified, either on arrival or when it is read from the cache.
         let came = match self.target {
             Some(_) => None,
@@ -194,6 +198,7 @@ impl<'a> Layer<'a> {
                 vec![bytes.map_err(Laying::Read)?.into()]
             }
         };
+
         // Check again: the download may just have written the chunk into the file.
         if is_laid() {
             return Ok(());
@@ -201,6 +206,7 @@ impl<'a> Layer<'a> {
         if self.shares && share(self.cache, piece, &self.file).is_ok() {
             return Ok(());
         }
+
         room::ask(&self.file, piece.length).map_err(Laying::Write)?;
         let mut at = piece.start;
         for unit in units {

@@ -106,9 +106,11 @@ impl Home {
         let mut home = self.told.lock();
         let (before, others) =
             home.take().map(|told| (told.endpoints, told.others)).unwrap_or_default();
+
         let before = before.into_iter().filter(|end| !endpoints.contains(end)).collect::<Vec<_>>();
         endpoints.extend(before);
         endpoints.truncate(ENDPOINTS_MAX);
+
         *home = Some(StorageRoutes { peer, others, endpoints });
         self.known.send_replace(true);
     }
@@ -128,6 +130,7 @@ impl Home {
     /// normalised URL.
     fn of(&self, url: &str) -> Option<(Vec<PeerId>, String)> {
         let url = String::from(Url::parse(url).ok()?);
+
         let home = self.told.lock();
         let routes = home.as_ref()?;
         let is_below =
@@ -178,6 +181,7 @@ impl OwnStore {
             let cache = self.cache.clone();
             blocking(move || Ok(cache::touch(&cache, &content)))
         };
+
         let peers = self.home.peers();
         if let Some(coordinator) = peers.first().filter(|_| content.length >= LEAST)
             && !is_here().await?
@@ -186,6 +190,7 @@ impl OwnStore {
         {
             tracing::info!(%error, "other hosts did not deliver a tree; fetching the rest from a coordinator");
         }
+
         if is_here().await? {
             return Ok(());
         }
@@ -210,6 +215,7 @@ impl OwnStore {
                 ),
             }
         }
+
         self.network.open(*last, protocol).await
     }
 
@@ -236,8 +242,10 @@ impl OwnStore {
             | OpenError::Busy => Error::Away(format!("no coordinator takes files: {error}")),
             error => Error::Broken(format!("no stream to a coordinator: {error}")),
         })?;
+
         let mut client = Client::new(Patient::new(stream, self.idle));
         let result = talk(&mut client).await;
+
         // Close cleanly only on success. After an error the stream may be mid-message, and dropping
         // the stream signals the error to the peer.
         if result.is_ok() {
@@ -258,6 +266,7 @@ impl OwnStore {
     /// as one bundle from the peer that the coordinator names, as a large file does.
     async fn gather_files(&self, mut files: Vec<FileToFetch>) -> Vec<FileToFetch> {
         let owned: Vec<_> = files.iter().map(|file| self.home.of(&file.url)).collect();
+
         // Check read access, since a signature may allow only listing. One check is enough: the
         // signature covers all listed blobs.
         let listed =
@@ -272,6 +281,7 @@ impl OwnStore {
             files.iter_mut().for_each(|file| file.content = None);
             return files;
         }
+
         let unknown = files.iter().zip(&owned).enumerate().filter_map(|(at, (file, own))| {
             let (peers, url) = own.as_ref().filter(|_| file.content.is_none())?;
             Some(async move { (at, self.resolve(peers, url).await.ok()) })
@@ -289,6 +299,7 @@ impl OwnStore {
         for (at, content) in resolved {
             files[at].content = content;
         }
+
         let small = files.iter().zip(&owned).filter(|(_, own)| own.is_some());
         let bundle = Bundle::of(small.filter_map(|(file, _)| file.content.as_ref()));
         let peers = owned.iter().flatten().next().map(|(peers, _)| peers.as_slice());
@@ -303,6 +314,7 @@ impl OwnStore {
                 tracing::info!(%error, "other hosts did not deliver all files; fetching the rest from a coordinator");
             }
         }
+
         files
     }
 
@@ -316,6 +328,7 @@ impl OwnStore {
     ) -> Result<u64, Error> {
         // This guard prevents eviction of the chunks from the cache until the file is written.
         let _hold = self.cache.hold();
+
         // A large file comes from the peer that the coordinator names. The stream is closed first,
         // so that it blocks no other transfer.
         let manifest = match content {
@@ -331,9 +344,11 @@ impl OwnStore {
                 self.converse(peers, find).await?
             }
         };
+
         if manifest.length >= LEAST && self.follow(peers, &manifest, target, mode).await? {
             return Ok(manifest.length);
         }
+
         if !self.lay_here(manifest, target, mode, false).await? {
             // Fetch the rest from a coordinator: peers did not deliver every chunk, or the cache
             // evicted a chunk.
@@ -343,6 +358,7 @@ impl OwnStore {
             self.converse(peers, fetch).await?;
             self.lay_here(manifest, target, mode, true).await?;
         }
+
         Ok(manifest.length)
     }
 
@@ -378,10 +394,12 @@ impl OwnStore {
         mode: u32,
     ) -> Result<bool, Error> {
         let Some(coordinator) = peers.first() else { return Ok(false) };
+
         // Writing occupies a thread for the whole download, so wait for a download slot first.
         let turn = self.swarm.turn(manifest.root).await?;
         let path = target.to_owned();
         let file = blocking(move || laying::create(&path, mode)).await?;
+
         let coming = Coming::new();
         let cache = self.cache.clone();
         let arriving = self.swarm.arriving.clone();
@@ -392,6 +410,7 @@ impl OwnStore {
         let laying = tokio::task::spawn_blocking(move || {
             lay_down(&cache, &arriving, &content, (file, direct.as_deref()), &seen)
         });
+
         let brought = turn.bring(*coordinator, manifest, target).await;
         if let Err(error) = &brought {
             tracing::info!(%error, "other hosts did not deliver a file; fetching the rest from a coordinator");
@@ -401,6 +420,7 @@ impl OwnStore {
             let manifest = *manifest;
             blocking(move || Ok(cache::touch(&cache, &manifest))).await?;
         }
+
         drop(coming);
         match laying.await.unwrap_or_else(|error| Err(Error::Broken(error.to_string()))) {
             Ok(()) => Ok(true),
@@ -429,6 +449,7 @@ impl OwnStore {
                 client.list(url, prefix, from, LIST_MAX).await.map_err(failed)
             })
             .await?;
+
         let listed = |(name, blob): (String, data::Blob)| Listed {
             name,
             length: blob.manifest.length,
@@ -446,6 +467,7 @@ impl OwnStore {
         producer: Option<Producer>,
     ) -> Result<u64, Error> {
         let (mut headers, metadata) = blob_headers(headers)?;
+
         let _hold = self.cache.hold();
         let cache = self.cache.clone();
         let file = file.to_owned();
@@ -463,6 +485,7 @@ impl OwnStore {
         })
         .await?;
         headers.content_md5.get_or_insert_with(|| digest.0.finalize().into());
+
         let _place =
             self.room.acquire().await.map_err(|_| Error::Broken("the worker stops".into()))?;
         let (stream, producer) = match producer {
@@ -474,6 +497,7 @@ impl OwnStore {
                 stream => (stream, Some(producer)),
             },
         };
+
         self.talk(stream, async |client| {
             client.give(&self.cache, &manifest).await.map_err(failed)?;
             client.commit(url, &manifest, headers, metadata, producer).await.map_err(failed)?;
@@ -540,6 +564,7 @@ impl Sink for OwnStore {
                     "no coordinator has said yet which storage is its own".into(),
                 ));
             }
+
             let own = self.blob_url(container, name).ok().and_then(|url| self.home.of(&url));
             match own {
                 Some((peers, url)) => self.upload_file(&peers, &url, file, headers, producer).await,
@@ -594,6 +619,7 @@ fn blob_headers(headers: &[(String, String)]) -> Result<(BlobHeaders, Metadata),
         };
         value(&format!("x-ms-blob-{name}")).or_else(|| value(name))
     };
+
     let digest = |text: String| {
         let bytes = base64::engine::general_purpose::STANDARD.decode(text).ok();
         bytes.and_then(|bytes| <[u8; 16]>::try_from(bytes).ok()).ok_or(Error::Status(400))
@@ -602,6 +628,7 @@ fn blob_headers(headers: &[(String, String)]) -> Result<(BlobHeaders, Metadata),
         let name = name.to_ascii_lowercase();
         Some((name.strip_prefix("x-ms-meta-")?.to_owned(), value.clone()))
     });
+
     let blob = BlobHeaders {
         content_type: find("content-type"),
         content_encoding: find("content-encoding"),

@@ -180,6 +180,7 @@ impl Bundle {
         let mut length = 0;
         let mut chunks = Vec::new();
         let mut seen = BTreeSet::new();
+
         for content in contents.filter(|content| (1..LEAST).contains(&content.length)) {
             // A file this small is a single chunk, unless it was composed from parts.
             if content.tree == Tree::Chunk && seen.insert(content.root) {
@@ -188,6 +189,7 @@ impl Bundle {
                 length += content.length;
             }
         }
+
         (length >= LEAST).then(|| Bundle {
             id: ChunkId(*hash.finalize().as_bytes()),
             length,
@@ -244,6 +246,7 @@ impl Turn<'_> {
             Err(OpenError::NotServed) => return Ok(false),
             Err(error) => return Err(Error::Broken(format!("no plan of a coordinator: {error}"))),
         };
+
         let expecting = swarm.arriving.transfer();
         let mut download = Download {
             swarm,
@@ -256,6 +259,7 @@ impl Turn<'_> {
             told: 0,
             failures: 0,
         };
+
         let addresses = swarm.reachable();
         download.ask(&Request::Want { content, length, have: 0, addresses }).await?;
         bring(&mut download).await.map_err(failed)?;
@@ -301,6 +305,7 @@ impl Download<'_> {
             plan.flush().await?;
             data::receive::<Response>(plan).await
         };
+
         let error = match exchange.await {
             Ok(Some(Response::Sources(sources))) => {
                 self.sources = sources.into_iter().take(SOURCES_MAX).collect();
@@ -320,10 +325,12 @@ impl Download<'_> {
             if ids.iter().all(|id| self.swarm.cache.contains(*id)) {
                 return Ok(());
             }
+
             if self.current.is_none() && !self.next_source().await? {
                 return Err(fetch::Error::Protocol);
             }
             let Some((source, puller)) = &mut self.current else { continue };
+
             let swarm = self.swarm;
             let have = match source {
                 Source::Host { .. } => &mut self.downloaded.from_workers,
@@ -340,6 +347,7 @@ impl Download<'_> {
                 Err(Leave::Broken(fetch::Error::Store(error))) => return Err(error.into()),
                 Err(why) => why,
             };
+
             tracing::info!(?source, %why, "a source of a file failed; trying the next one");
             let source = source.clone();
             let trouble = trouble(&why);
@@ -353,6 +361,7 @@ impl Download<'_> {
         if self.failures > FAILURES_MAX {
             return Err(fetch::Error::Protocol);
         }
+
         let source = match source {
             Source::Host { peer, .. } => Some(peer),
             Source::Coordinator => None,
@@ -381,6 +390,7 @@ impl Download<'_> {
                     (peer, SILENCE)
                 }
             };
+
             let open = self.swarm.network.open(peer, Protocol::Swarm);
             let within = if source == Source::Coordinator { OPEN_WITHIN * 3 } else { OPEN_WITHIN };
             match tokio::time::timeout(within, open).await.unwrap_or(Err(OpenError::Timeout)) {
@@ -406,6 +416,7 @@ impl Download<'_> {
         let Some(plan) = self.plan.as_mut().filter(|_| have >= self.told + TELL_EVERY) else {
             return;
         };
+
         self.told = have;
         let told = async {
             data::send(plan, &Request::Progress { have }).await?;
@@ -421,6 +432,7 @@ impl Download<'_> {
         if let Some((_, puller)) = self.current.take() {
             puller.end().await.into_inner().close().await;
         }
+
         let Some(mut plan) = self.plan else { return };
         if data::send(&mut plan, &Request::Done).await.is_ok() {
             let _ = plan.flush().await;

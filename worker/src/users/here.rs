@@ -44,6 +44,7 @@ impl People {
             all.retain(|(_, since_ms, _)| since_ms + KEPT_MS > now);
             all.iter().find(|(known, ..)| known == person).map(|(.., answer)| answer.clone())
         };
+
         let answer = match kept {
             Some(answer) => answer,
             None => {
@@ -53,6 +54,7 @@ impl People {
                     let why = format!("the machine's list of users cannot be read: {error}");
                     FailureInfo::server("CommandLaunchFailed", why)
                 })?;
+
                 let mut all = self.0.lock();
                 if all.len() == KEPT_MAX {
                     all.pop_front();
@@ -61,6 +63,7 @@ impl People {
                 answer
             }
         };
+
         answer.map_err(|why| FailureInfo::user("CommandLaunchFailed", why))
     }
 }
@@ -73,6 +76,7 @@ async fn ask(person: &Person) -> io::Result<Result<Person, String>> {
         Some(known) => text_of("id", &output_of("id", &["-G", "--", &known.name]).await?)?,
         None => String::new(),
     };
+
     let groups: Vec<u32> =
         groups.split_whitespace().filter_map(|group| group.parse().ok()).collect();
     Ok(meant(person, by_id.as_ref(), by_name.as_ref(), &groups))
@@ -134,6 +138,7 @@ fn meant(
             known.name
         ));
     }
+
     if let Some(known) = by_name.filter(|known| known.user != *user) {
         return Err(format!(
             "the task is to run as `{name}` with user id {user}, and `{name}` has {} on the \
@@ -141,6 +146,7 @@ fn meant(
             known.user
         ));
     }
+
     let is_of_people = |group: &u32| *group >= Person::FIRST_USER;
     let of_people = person.groups.iter().copied().filter(is_of_people);
     let of_system = groups.iter().copied().filter(|group| !is_of_people(group));

@@ -124,6 +124,7 @@ impl Claims {
             if self.has(small) || is_listed("passwd", small)? || is_listed("group", small)? {
                 continue;
             }
+
             std::os::unix::fs::symlink(usual.to_string(), self.folder.join(small.to_string()))?;
             self.ids.insert(usual, small);
             return File::open(&self.folder)?.sync_all();

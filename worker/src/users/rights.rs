@@ -65,6 +65,7 @@ pub fn obstacle(data_dir: &Path, somebody: u32) -> Option<String> {
     if let Err(error) = given {
         return Some(format!("files cannot be given to other users here: {error}"));
     }
+
     let is_closed = |path: &&Path| {
         fs::metadata(path).is_ok_and(|metadata| metadata.permissions().mode() & 0o001 == 0)
     };
@@ -98,6 +99,7 @@ pub fn open_node(root: &Path, group: u32, has_people: bool) -> io::Result<()> {
     if let Some(node) = root.parent() {
         set_mode(node, 0o711)?;
     }
+
     for (name, mode) in
         [("shared", if has_people { SHARED | STICKY } else { SHARED }), ("volatile", 0o1733)]
     {
@@ -105,6 +107,7 @@ pub fn open_node(root: &Path, group: u32, has_people: bool) -> io::Result<()> {
         chown(&path, Some(0), Some(group))?;
         set_mode(&path, mode)?;
     }
+
     chown(root, Some(0), Some(group))?;
     set_mode(root, OPEN)
 }
@@ -132,6 +135,7 @@ pub fn give(tree: &Path, owner: Owner) -> io::Result<()> {
             lchown(entry.path(), Some(user), Some(group))?
         }
     }
+
     chown(tree, Some(user), Some(group))?;
     set_mode(tree, mode)
 }

@@ -124,6 +124,7 @@ impl StepCourse {
             Input::Fault(why) => self.abort(now_ms, Exit::of_code(1), &why),
             Input::Tick => {}
         }
+
         if self.next_tick_ms().is_some_and(|at| at <= now_ms) {
             self.on_time(now_ms);
         }
@@ -136,6 +137,7 @@ impl StepCourse {
         if !self.rules.needs_pmix && *lack != PmixLack::Missing {
             self.say(format!("warning: {error}"));
         }
+
         self.pmix_error.get_or_insert(error);
         self.check_pmix(now_ms);
     }
@@ -153,6 +155,7 @@ impl StepCourse {
         if self.kill_ms.take().is_some() {
             return self.effects.push(Effect::Signal(SIGKILL));
         }
+
         if self.rules.limit_ms.is_some_and(|at| at <= now_ms) {
             self.end.cause = StepCause::TimeLimit;
             self.say(format!("error: *** STEP {} CANCELLED DUE TO TIME LIMIT ***", self.id));
@@ -182,6 +185,7 @@ impl StepCourse {
                 if end.exit.shell_code() > 0 && !self.rules.is_relay {
                     self.say(format!("error: {name}: {}", describe(end.exit)));
                 }
+
                 self.end.user_ms += end.user_ms;
                 self.end.kernel_ms += end.kernel_ms;
                 self.end.elsewhere_ms.0 += end.elsewhere_ms.0;
@@ -190,6 +194,7 @@ impl StepCourse {
                 self.on_exit(now_ms, rank, end.exit);
             }
         }
+
         if let Some(rank) = self.deserter.filter(|_| !self.is_ending)
             && self.tasks.iter().any(|task| task.is_in_mpi && task.exit.is_none())
         {
@@ -209,11 +214,13 @@ impl StepCourse {
         let task = &mut self.tasks[rank];
         let has_failed = exit.shell_code() > 0;
         task.exit = Some(exit);
+
         if !task.has_joined || (task.is_in_mpi && has_failed) {
             self.deserter.get_or_insert(rank);
         }
         self.first_end_ms.get_or_insert(now_ms);
         self.end.exit = std::cmp::max_by_key(self.end.exit, exit, |exit| exit.shell_code());
+
         if has_failed
             && self.rules.ends_on_failure
             && !self.is_ending
@@ -243,6 +250,7 @@ impl StepCourse {
     fn interrupt(&mut self, now_ms: u64) {
         let is_again =
             self.interrupted_ms.replace(now_ms).is_some_and(|at| now_ms - at < AGAIN_WITHIN_MS);
+
         if self.is_ending {
             self.say("forcing job termination".to_owned());
             self.terminate(now_ms, SIGKILL);

@@ -66,6 +66,7 @@ pub fn capture(mut variables: Variables, folder: PathBuf) -> PartSpec {
             is_of_machine(name) || is_of_a_rank(name) || name.starts_with(OF_SRUN)
         })
     });
+
     let own = umask(Mode::RWXG | Mode::RWXO);
     umask(own);
     let limits = Limit::ALL.map(|(limit, _)| (limit, passed_on(limit))).into();
@@ -91,6 +92,7 @@ pub fn exported(exports: &[String]) -> Variables {
         name.as_encoded_bytes().starts_with(b"SLURM_")
             || exports.iter().any(|export| export == "ALL" || name == export.as_str())
     };
+
     let set = exports
         .iter()
         .filter_map(|export| export.split_once('='))
@@ -102,6 +104,7 @@ pub fn exported(exports: &[String]) -> Variables {
 /// them. Returns the tasks' variables.
 pub fn enter(launch: &PartSpec) -> Variables {
     umask(Mode::from_bits_truncate(launch.umask));
+
     for (limit, wanted) in &launch.limits {
         // A login shell's few MiB of locked memory are too little for InfiniBand.
         if *limit == Limit::Memlock && launch.is_from_outside {
@@ -114,6 +117,7 @@ pub fn enter(launch: &PartSpec) -> Variables {
             Rlimit { current: wanted.iter().copied().chain(maximum).min(), maximum },
         );
     }
+
     let is_own = |name: &OsStr| {
         name.to_str().is_some_and(|name| {
             is_of_machine(name) || (launch.is_from_outside && is_of_a_job(name))
@@ -122,11 +126,13 @@ pub fn enter(launch: &PartSpec) -> Variables {
     let sent = launch.environment.iter().filter(|(name, _)| !is_own(name)).cloned();
     let mut all: Variables =
         sent.chain(std::env::vars_os().filter(|(name, _)| is_own(name))).collect();
+
     if let Some(folder) =
         all.get_mut(OsStr::new("TMPDIR")).filter(|folder| !Path::new(folder).is_dir())
     {
         *folder = TMPDIR.into();
     }
+
     if let Some(cores) =
         launch.cores.as_ref().map(|indexes| pick(CORES, indexes)).filter(|cores| !cores.is_empty())
     {
@@ -144,6 +150,7 @@ pub fn enter(launch: &PartSpec) -> Variables {
         }
         all.insert(CORES.into(), cores.into());
     }
+
     all
 }
 
@@ -161,6 +168,7 @@ pub fn of_gpus(indexes: Option<&[u32]>) -> Vec<(&'static str, String)> {
     let Some(indexes) = indexes else {
         return variable(GPUS).map(|all| ("SLURM_STEP_GPUS", all)).into_iter().collect();
     };
+
     let mut all = vec![(GPUS, pick(GPUS, indexes)), ("SLURM_STEP_GPUS", pick(GPUS, indexes))];
     if variable(ROCR).is_some() {
         // HIP applies the other two variables after AMD's variable has filtered the GPUs, so they

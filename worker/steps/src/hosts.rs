@@ -52,6 +52,7 @@ pub fn main(name: &str, words: &[String]) -> Option<ExitCode> {
         "part" => crate::part::main(words.first().map(String::as_str)),
         _ => return None,
     };
+
     Some(match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

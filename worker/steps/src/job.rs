@@ -40,6 +40,7 @@ impl EnclosingJob {
         let cores = variable("SLURM_CPUS_ON_NODE")
             .and_then(|cores| cores.parse().ok())
             .unwrap_or_else(of_machine);
+
         let members = hosts::members()?;
         // A node of an Azure size has no cores of its own, so assume this machine's core count.
         let first_cores = members

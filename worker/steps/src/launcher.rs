@@ -49,6 +49,7 @@ impl Launcher {
         let Launcher { mut course, signals, signal_pipe, outputs } = self;
         let mut exchange =
             connected.first().and_then(|part| part.launch.world.as_ref()).map(MpiExchange::new);
+
         let has_terminal = connected
             .iter()
             .flat_map(|part| &part.launch.tasks)

@@ -135,6 +135,7 @@ impl StepDemand {
                 "{count} tasks on one node; a step has at most {TASKS_PER_NODE_MAX}"
             ));
         }
+
         let most_cores = candidates.iter().map(|node| nodes[*node].cores).max().unwrap_or(0);
         let need = |(part, tasks): (usize, &u32)| {
             let gpus = match self.gpus {
@@ -143,15 +144,18 @@ impl StepDemand {
                 GpuDemand::PerNode(each) => each,
                 GpuDemand::PerTask(each) => each.saturating_mul(*tasks),
             };
+
             let usual =
                 self.job_cores_per_task.filter(|each| each.saturating_mul(*tasks) <= most_cores);
             let cores = self.cores_per_task.or(usual).unwrap_or(1).saturating_mul(*tasks);
             let cores = cores.max(self.cores_per_gpu.unwrap_or(0).saturating_mul(gpus));
             Need { cores: if self.overcommits || self.overlaps { 0 } else { cores }, gpus }
         };
+
         let needs: Vec<Need> = counts.iter().enumerate().map(need).collect();
         let lacks_cores = needs.iter().any(|need| need.cores > most_cores);
         let shape = StepShape { parts, needs, candidates, lacks_cores };
+
         if shape.place(nodes, &[]).is_none() {
             let wanted = shape.needs.iter().map(|need| need.gpus).max().unwrap_or(0);
             let has = shape.candidates.iter().map(|node| nodes[*node].gpus).min().unwrap_or(0);
@@ -172,9 +176,11 @@ impl StepDemand {
                 named.push(node);
             }
         }
+
         let mut all = if named.is_empty() { (self.relative..nodes.len()).collect() } else { named };
         all.retain(|node| !self.except.contains(&nodes[*node].host));
         all.sort_unstable();
+
         match self.nodes.map_or(1, |(least, _)| least as usize) {
             least if least > all.len() => Err(format!(
                 "{NO_NODES}: {least} nodes are more than the job has for this step ({})",
@@ -191,6 +197,7 @@ impl StepDemand {
             Distribution::Block => TASKS_MAX,
             Distribution::Plane(size) => size.get(),
         };
+
         let filled = self.tasks.zip(self.tasks_per_node).map(|(tasks, each)| tasks.div_ceil(each));
         let mut width = self
             .nodes
@@ -206,6 +213,7 @@ impl StepDemand {
             GpuDemand::PerNode(each @ 1..) => Some(each.saturating_mul(width)),
             _ => None,
         };
+
         let of_nodes = self.tasks_per_node.map(|each| each.saturating_mul(width));
         let of_gpus = self.tasks_per_gpu.zip(gpus).map(|(each, gpus)| each.saturating_mul(gpus));
         let tasks = self.tasks.or(of_nodes).or(of_gpus).or(self.job_tasks).unwrap_or(width);
@@ -284,6 +292,7 @@ impl StepDemand {
         let Some(GpuBinding { tasks, gpus }) = self.binding else {
             return self.gpus_of_part(claim);
         };
+
         let all = self.gpus_of_part(claim).unwrap_or_else(|| (0..node.gpus).collect());
         let each = all.len().min(gpus as usize);
         Some(all.iter().cycle().skip(local / tasks as usize * each).take(each).copied().collect())
@@ -317,6 +326,7 @@ impl StepShape {
             let cores = free(cores, need.cores.min(cores), |claim| &claim.cores)?;
             Some(NodeClaim { node, cores, gpus: free(gpus, need.gpus, |claim| &claim.gpus)? })
         };
+
         let mut chosen = self.candidates.clone();
         chosen.sort_by_cached_key(|node| {
             let unfit = self.needs.first().and_then(|need| claim(*node, need)).is_none();

@@ -41,32 +41,38 @@ impl LedgerEntry {
         let folder = task_directory.join(steps::FOLDER);
         let begun = Instant::now();
         fs::create_dir_all(&folder)?;
+
         // A loop may start thousands of identical steps, so only one step polls for resources while
         // the rest sleep.
         let mut hasher = DefaultHasher::new();
         shape.hash(&mut hasher);
         let queue = folder.join(format!("{:x}.queue", hasher.finish()));
         let _turn = (!overlaps && patience.is_none()).then(|| locked(&queue)).transpose()?;
+
         loop {
             let counter = locked(&folder.join("steps"))?;
             let taken = if overlaps { Vec::new() } else { taken(&folder)? };
             if let Some(claims) = shape.place(nodes, &taken) {
                 let number: u64 = io::read_to_string(&counter)?.trim().parse().unwrap_or(0);
                 counter.write_all_at((number + 1).to_string().as_bytes(), 0)?;
+
                 let mut entry = LedgerEntry {
                     number,
                     claims,
                     task_directory: task_directory.to_owned(),
                     lock: None,
                 };
+
                 if !overlaps {
                     let path = folder.join(format!("{number}.{CLAIMS}"));
                     let mut file = locked(&path)?;
                     file.write_all(&serde_json::to_vec(&entry.claims)?)?;
                     entry.lock = Some((path, file));
                 }
+
                 return Ok(Some(entry));
             }
+
             drop(counter);
             if patience.is_some_and(|patience| begun.elapsed() >= patience) {
                 return Ok(None);
@@ -115,6 +121,7 @@ fn taken(folder: &Path) -> io::Result<Vec<NodeClaim>> {
         if path.extension().is_none_or(|end| end != CLAIMS) {
             continue;
         }
+
         match File::open(&path) {
             Ok(file) if file.try_lock().is_ok() => drop(fs::remove_file(path)),
             Ok(file) => {

@@ -106,6 +106,7 @@ pub fn run(
     {
         serde_json::to_writer(mark, &excess).with_context(in_ledger)?;
     }
+
     let end = course.result();
     if let Err(error) =
         entry.record(&StepRecord { end: Some(StepEnd { at: clock::wall().0, ..end }), ..record })

@@ -90,6 +90,7 @@ impl MpiExchange {
 
     fn enter_fence(&mut self, from: usize, Fence { ranks, data }: Fence) -> Vec<MpiReply> {
         self.fences.entry((ranks.clone(), from)).or_default().push_back(data);
+
         let meant = (0..)
             .zip(&self.parts)
             .filter(|(rank, _)| ranks.is_empty() || ranks.binary_search(rank).is_ok());
@@ -98,6 +99,7 @@ impl MpiExchange {
         if !keys.iter().all(|key| self.fences.contains_key(key)) {
             return Vec::new();
         }
+
         let data =
             keys.iter().filter_map(|key| self.fences.get_mut(key)?.pop_front()).flatten().collect();
         self.fences.retain(|_, open| !open.is_empty());

@@ -204,6 +204,7 @@ impl<'a> Starter<'a> {
         if current.is_some_and(|files| files < (launch.tasks.len() as u64 + 4) * FILES_PER_TASK) {
             let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
         }
+
         let mut starter = Starter {
             launch,
             launcher,
@@ -212,6 +213,7 @@ impl<'a> Starter<'a> {
             emptied: BTreeSet::new(),
             tasks: Tasks::default(),
         };
+
         if let Some(Err(lack)) = launch.world.as_ref().map(|world| starter.start_pmix(world)) {
             launcher.send(report_lack(&lack));
         }
@@ -226,6 +228,7 @@ impl<'a> Starter<'a> {
             .join(&world.name);
         let programs: Vec<PathBuf> =
             self.launch.tasks.iter().filter_map(|task| task.program.clone()).collect();
+
         let library = match library::find(variable, &programs) {
             // Unlike a machine without any MPI, this deserves a warning.
             Err(PmixLack::Missing)
@@ -266,6 +269,7 @@ impl<'a> Starter<'a> {
         command
             .envs(environment::of_gpus(task.gpus.as_deref()))
             .envs(task.variables.iter().cloned());
+
         self.connect_streams(task, &mut command)?;
         let pmi = self
             .launch

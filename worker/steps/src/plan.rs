@@ -84,6 +84,7 @@ impl StepPlan<'_> {
             world: request.offers_mpi.then_some(world),
             ..self.template.clone()
         };
+
         launch.environment.extend(
             self.variables(part, &ranks)
                 .into_iter()
@@ -96,6 +97,7 @@ impl StepPlan<'_> {
         let request = self.request;
         let claim = &self.claims[self.parts[rank as usize] as usize];
         let (program, command) = self.commands[rank as usize].clone();
+
         // Set explicit exports per task, because the part would otherwise overwrite them with its
         // machine's variables.
         let exports = request.exports.iter().filter_map(|export| export.split_once('='));
@@ -109,6 +111,7 @@ impl StepPlan<'_> {
             gpus: request.demand.gpus_of_task(&self.job.nodes[claim.node], claim, local),
             ..RankSpec::default()
         };
+
         match self.terminal.filter(|_| request.wants_terminal) {
             // The terminal gets the GPUs of all tasks, so that steps started from it can use them.
             Some(size) if rank == 0 => RankSpec {
@@ -196,6 +199,7 @@ impl StepPlan<'_> {
         let nodes = self.claims.len().to_string();
         let counts = per_node(&counts(self.parts));
         let (cores, gpus) = self.size(claim);
+
         let mut all = vec![
             ("SLURMD_NODENAME", self.host(part).to_owned()),
             ("SLURM_CPUS_ON_NODE", cores.to_string()),
@@ -210,6 +214,7 @@ impl StepPlan<'_> {
             ("SLURM_STEP_NUM_TASKS", tasks.clone()),
             ("SLURM_STEP_TASKS_PER_NODE", counts.clone()),
         ];
+
         if !request.keeps_job_sizes {
             all.extend([
                 ("SLURM_NNODES", nodes),
@@ -218,6 +223,7 @@ impl StepPlan<'_> {
                 ("SLURM_TASKS_PER_NODE", counts),
             ]);
         }
+
         let mut add = |name, value: Option<String>| all.extend(value.map(|value| (name, value)));
         add("SLURM_JOB_NAME", request.name.clone());
         add("SLURM_CPUS_PER_TASK", request.demand.cores_per_task.map(|cores| cores.to_string()));

@@ -31,6 +31,7 @@ fn read(text: &str, tasks: usize) -> anyhow::Result<Vec<Vec<String>>> {
         let words = shell_words::split(line).with_context(|| format!("`{line}`"))?;
         let Some((ranks, command)) = words.split_first() else { continue };
         anyhow::ensure!(!command.is_empty(), "`{line}` names no program");
+
         let ranks: Vec<usize> = match ranks.as_str() {
             "*" => (0..tasks).filter(|rank| commands[*rank].is_none()).collect(),
             list => {
@@ -42,6 +43,7 @@ fn read(text: &str, tasks: usize) -> anyhow::Result<Vec<Vec<String>>> {
                 ranks.take(tasks + 1).map(|rank| rank as usize).collect()
             }
         };
+
         for (offset, rank) in ranks.into_iter().enumerate() {
             let fill = |word: &String| {
                 word.replace("%t", &rank.to_string()).replace("%o", &offset.to_string())
@@ -52,6 +54,7 @@ fn read(text: &str, tasks: usize) -> anyhow::Result<Vec<Vec<String>>> {
             })? = Some(command.iter().map(fill).collect());
         }
     }
+
     commands
         .into_iter()
         .enumerate()
@@ -64,6 +67,7 @@ fn find(program: &str, folder: &Path) -> PathBuf {
     if program.contains('/') {
         return folder.join(program);
     }
+
     let path = std::env::var_os("PATH").unwrap_or_default();
     let mut found = std::env::split_paths(&path)
         .chain([PathBuf::new()])

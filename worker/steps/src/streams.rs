@@ -83,6 +83,7 @@ pub fn copy(
     let mut block = vec![0; BLOCK_BYTES];
     let mut held = Vec::new();
     let mut late_reads = 0;
+
     loop {
         late_reads += u32::from(have_ended.load(Ordering::SeqCst));
         let is_ready = rustix::io::retry_on_intr(|| {
@@ -91,6 +92,7 @@ pub fn copy(
         // A terminal reports its end as a read error.
         let length = if is_ready { from.read(&mut block).unwrap_or(0) } else { 0 };
         held.extend_from_slice(&block[..length]);
+
         let is_over =
             (length == 0 && (is_ready || late_reads > 0)) || late_reads > READS_AFTER_END_MAX;
         let end = match (framing, held.iter().rposition(|byte| *byte == b'\n')) {
@@ -106,11 +108,13 @@ pub fn copy(
                 }
             }
         };
+
         match framing {
             Framing::Labelled(label) => to.write_all(&labelled(label, &held[..end]))?,
             _ => to.write_all(&held[..end])?,
         }
         held.drain(..end);
+
         if is_over {
             return Ok(());
         }
@@ -138,6 +142,7 @@ pub fn feed(
             .spawn(move || pieces.iter().try_for_each(|piece| reader.write_all(&piece)))?;
         queues.push(queue);
     }
+
     let (queue, pieces) = sync_channel::<Vec<u8>>(1);
     thread::Builder::new().spawn(move || {
         for piece in pieces.iter().take_while(|piece| !piece.is_empty()).map(Arc::new) {

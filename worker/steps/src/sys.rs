@@ -45,9 +45,11 @@ pub fn prepare(command: &mut Command, has_terminal: bool, kept: Option<RawFd>) {
             } else {
                 rustix::process::setpgid(None, None)?;
             }
+
             if let Some(kept) = kept {
                 libc::fcntl(kept, libc::F_SETFD, 0);
             }
+
             let mut none = MaybeUninit::uninit();
             libc::sigemptyset(none.as_mut_ptr());
             libc::pthread_sigmask(libc::SIG_SETMASK, none.as_ptr(), std::ptr::null_mut());
@@ -69,6 +71,7 @@ pub fn wait(child: &Child) -> StepEnd {
         }
         usage.assume_init()
     };
+
     let byte = |number: i32| number.to_le_bytes()[0];
     let ms = |time: libc::timeval| {
         time.tv_sec.unsigned_abs() * 1_000 + time.tv_usec.unsigned_abs() / 1_000
@@ -103,6 +106,7 @@ impl Signals {
                 libc::sigaddset(set.as_mut_ptr(), signal);
             }
             libc::pthread_sigmask(libc::SIG_BLOCK, set.as_ptr(), std::ptr::null_mut());
+
             // Reset the signals, because tasks would inherit an ignored disposition.
             for signal in signals {
                 libc::signal(signal, libc::SIG_DFL);

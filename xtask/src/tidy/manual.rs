@@ -63,6 +63,7 @@ pub(super) fn plain_words(files: &[File]) -> Vec<String> {
                     .push(format!("{}:{}: `{habit}`: write `{instead}`", file.path, found[0].0));
             }
         }
+
         for (index, line) in file.text.lines().enumerate() {
             if let Some(word) = clause_as_subject(line) {
                 let advice = "name the subject first";
@@ -110,6 +111,7 @@ pub(super) fn links(files: &[File]) -> Vec<String> {
             let path =
                 if path.is_empty() { PathBuf::from(&file.path) } else { plain(&folder.join(path)) };
             let page = files.iter().find(|page| Path::new(&page.path) == path);
+
             let is_there = match page {
                 Some(page) => {
                     heading.is_empty() || !page.path.ends_with(".md") || has_heading(page, heading)
@@ -165,11 +167,13 @@ pub(super) fn quoted_errors(files: &[File]) -> Vec<String> {
     let rows = lines
         .take_while(|line| !line.starts_with("## "))
         .filter_map(|line| line.strip_prefix("| `"));
+
     // Skip "command not found", which the shell prints.
     let quoted = rows
         .filter_map(|row| row.split('`').next())
         .filter(|text| !text.starts_with("lote: command"));
     let mut missing: BTreeSet<&str> = quoted.collect();
+
     for file in super::rust(files) {
         // Join string literals that continue on the next line after a backslash.
         let mut parts = file.text.split("\\\n");

@@ -67,6 +67,7 @@ pub fn sleeps(files: &[File]) -> Vec<String> {
         list.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once("  "));
     let allowed: BTreeSet<&str> = with_reason.map(|(place, _)| place).collect();
     let mut unused = allowed.clone();
+
     let mut complaints = Vec::new();
     let has_sleep = |line: &Line| {
         let mut words = line.text.split(|c: char| !c.is_alphanumeric());
@@ -82,6 +83,7 @@ pub fn sleeps(files: &[File]) -> Vec<String> {
             ));
         }
     }
+
     complaints
         .extend(unused.iter().map(|place| format!("{SLEEPS}: `{place}` has no sleep any more")));
     complaints

@@ -24,6 +24,7 @@ pub async fn run(client: &Client, request: &Request, plan: &Retried) -> anyhow::
         Err(_) if !plan.runs_as_person => return post(client, None, request).await,
         found => found?,
     };
+
     let user = Some(rustix::process::geteuid().as_raw());
     match post(client, person.as_ref(), &Request { user, ..request.clone() }).await {
         Err(error) if !plan.runs_as_person && is_not_accepted(&error) => {
@@ -47,6 +48,7 @@ async fn post(
     let body = crate::person::vouched_body(person, request).await?;
     let path = format!("/lote/jobs/{}/retry", part(&request.job));
     let answer = client.make(&path, &body, request.id.as_deref().unwrap_or_default()).await;
+
     let answer = answer.map_err(|error| match code_of(&error) {
         "InvalidUri" | "UnsupportedHttpVerb" => anyhow!(
             "the coordinator is older than this `lote` and cannot make the retry; upgrade the \
@@ -57,5 +59,6 @@ async fn post(
         }
         _ => error,
     })?;
+
     serde_json::from_slice(&answer).context("reading the cluster's answer")
 }

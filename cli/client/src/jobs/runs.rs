@@ -30,6 +30,7 @@ pub async fn rows(client: &Client, job: &str) -> anyhow::Result<Vec<TaskRow>> {
         rows.extend(page.tasks);
         query = page.next.map(|after| format!("?after={after}"));
     }
+
     rows.sort_by(|one, other| by_number(&one.id, &other.id));
     Ok(rows)
 }
@@ -58,12 +59,14 @@ impl Latest {
     pub async fn of(client: &Client, job: &str) -> anyhow::Result<Latest> {
         let runs: Vec<String> =
             [job.to_owned()].into_iter().chain(of(client, job).await?.retries).collect();
+
         let mut retried = BTreeMap::new();
         for (place, retry) in runs.iter().enumerate().skip(1) {
             let tasks =
                 client.list(&format!("/jobs/{}/tasks?$select=id", part(retry)), usize::MAX).await?;
             retried.extend(tasks.iter().map(|task| (cell(&task["id"]).to_lowercase(), place)));
         }
+
         Ok(Latest { runs, retried })
     }
 
@@ -88,6 +91,7 @@ impl Latest {
             let tasks = client.list(&path, most.saturating_add(self.retried.len())).await?;
             all.extend(tasks.into_iter().filter(|task| self.run(&cell(&task["id"])) == run));
         }
+
         all.truncate(most);
         Ok(all)
     }

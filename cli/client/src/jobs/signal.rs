@@ -29,6 +29,7 @@ pub async fn send<'a>(
             answer => Ok(usize::from(serde_json::from_slice::<Signalled>(&answer?)?.is_sent)),
         }
     };
+
     let results: Vec<anyhow::Result<usize>> =
         stream::iter(tasks).map(one).buffered(TASKS_AT_ONCE).collect().await;
     results.into_iter().sum()

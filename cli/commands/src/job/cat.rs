@@ -49,10 +49,12 @@ pub async fn main(cat: &Cat) -> anyhow::Result<()> {
     if cat.all || cat.tag {
         return all::print(&client, cat).await;
     }
+
     let job = &cat.job;
     let task = cat.task.as_deref().unwrap_or("1");
     let run = runs::of_task(&client, job, task).await?;
     let printed = Source { cat, run: &run, task }.print(&client, &mut std::io::stdout()).await;
+
     if cat.task.is_none()
         && let Ok(runs) = runs::of(&client, job).await
     {
@@ -64,6 +66,7 @@ pub async fn main(cat: &Cat) -> anyhow::Result<()> {
             );
         }
     }
+
     printed
 }
 
@@ -119,10 +122,12 @@ impl Source<'_> {
                 Err(error.context("reading what the completed task wrote"))
             });
         }
+
         let written = self.copy(client, out).await;
         if matches!(written, Ok(0)) && cat.file.is_none() {
             say_where(task, &client.get(&self.task_path()).await?);
         }
+
         if written.as_ref().is_err_and(|error| code_of(error) == "TaskFilesUnavailable")
             && client
                 .get(&self.task_path())
@@ -135,6 +140,7 @@ impl Source<'_> {
                  {task}` says why"
             );
         }
+
         written.map(drop)
     }
 }

@@ -126,6 +126,7 @@ pub async fn main(list: &List) -> anyhow::Result<()> {
     let with_overview = list.common.output == Output::Text && is_for_a_person();
     let filter = Filter { standing: list.state.clone(), with_overview, ..list.filter.clone() };
     let (mut jobs, more) = newest(&client, &filter, most).await?;
+
     if list.common.output == Output::Json {
         let is_part = filter.is_something() || list.limit.is_some();
         if more > 0 && list.limit.is_none_or(|limit| limit > SHOWN_MAX) {
@@ -135,6 +136,7 @@ pub async fn main(list: &List) -> anyhow::Result<()> {
         let jobs = whole(&client, &jobs, is_part).await?;
         return output::say(Output::Json, &json!({ "jobs": jobs }), "");
     }
+
     let listed = jobs.len() as u64;
     // Hide retries, because the row of the original job includes them.
     jobs.retain(|job| !job.is_retry);
@@ -145,6 +147,7 @@ pub async fn main(list: &List) -> anyhow::Result<()> {
     } else {
         println!("{}", table(&jobs));
     }
+
     if more > 0 {
         let all = listed + more;
         let next = if all <= SHOWN_MAX as u64 {
@@ -171,8 +174,10 @@ pub async fn newest(
         }
         found => found.context("listing jobs")?,
     };
+
     let NewestJobs { mut jobs, more } =
         NewestJobs::deserialize(&found).context("reading the job list")?;
+
     // A coordinator of an earlier build filters by state only.
     if found["jobs"].get(0).is_some_and(|job| job.get("owner").is_none()) {
         ensure!(!only.needs_people(), NO_PEOPLE);
@@ -189,12 +194,14 @@ async fn one_by_one(
     most: usize,
 ) -> anyhow::Result<(Vec<JobSummary>, u64)> {
     ensure!(!only.needs_people(), NO_PEOPLE);
+
     let mut jobs = client.list("/jobs", usize::MAX).await.context("listing jobs")?;
     jobs.sort_by_cached_key(|job| Reverse(job["creationTime"].as_str().and_then(Timestamp::parse)));
     let all = jobs.len();
     if !only.is_something() {
         jobs.truncate(most);
     }
+
     let asked = stream::iter(&jobs).map(|job| async move {
         let id = part(job["id"].as_str().unwrap_or_default());
         // A job that has been deleted since it was listed has no counts.
@@ -207,6 +214,7 @@ async fn one_by_one(
         };
         summary_of(job, &counts["taskCounts"], &details.unwrap_or_default().awaits)
     });
+
     let mut shown: Vec<JobSummary> = asked.buffered(CALLS_AT_ONCE).collect().await;
     shown.retain(|job| only.passes(job));
     let found = if only.is_something() { shown.len() } else { all };
@@ -220,6 +228,7 @@ fn summary_of(job: &Value, counts: &Value, awaits: &[String]) -> JobSummary {
     let counts = TaskCounts::deserialize(counts).ok();
     let TaskCounts { active, running, failed, .. } = counts.unwrap_or_default();
     let text = |value: &Value| value.as_str().map(str::to_owned);
+
     let facts = JobStatusInputs {
         state: job["state"].as_str().and_then(JobState::from_name).unwrap_or_default(),
         terminate_reason: info["terminateReason"].as_str().unwrap_or_default(),
@@ -248,12 +257,14 @@ async fn whole(client: &Client, shown: &[JobSummary], is_part: bool) -> anyhow::
         shown.iter().map(|job| (job.job.as_str(), job)).collect();
     let find = |job: &Value| shown.get(job["id"].as_str()?).copied();
     jobs.retain(|job| !is_part || find(job).is_some());
+
     for job in &mut jobs {
         let Some(JobSummary { counts: Some(counts), number, owner, queue, results_wait, .. }) =
             find(job)
         else {
             continue;
         };
+
         let place = queue.map(|queue| queue.place);
         let in_ms = queue.and_then(|queue| queue.in_ms);
         for (name, value) in
@@ -263,6 +274,7 @@ async fn whole(client: &Client, shown: &[JobSummary], is_part: bool) -> anyhow::
                 job[name] = value;
             }
         }
+
         if *number > 0 {
             job["number"] = json!(number);
         }
@@ -271,6 +283,7 @@ async fn whole(client: &Client, shown: &[JobSummary], is_part: bool) -> anyhow::
         }
         job["taskCounts"] = batch_counts(*counts);
     }
+
     Ok(jobs)
 }
 
@@ -281,12 +294,14 @@ pub fn table(jobs: &[JobSummary]) -> String {
     let mut rows: Vec<Vec<String>> = jobs.iter().map(row).collect();
     let turns: Vec<_> = jobs.iter().map(|job| job.queue.map(turn)).collect();
     let owners = jobs.iter().map(|job| job.owner.as_deref().map(one_line)).collect();
+
     for (at, heading, cells) in [(columns.len(), "QUEUE", turns), (1, "OWNER", owners)] {
         if cells.iter().any(Option::is_some) {
             columns.insert(at, Column::Words(heading));
             rows.iter_mut().zip(cells).for_each(|(row, text)| row.insert(at, or_dash(text)));
         }
     }
+
     output::table(&columns, &rows)
 }
 

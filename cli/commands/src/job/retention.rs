@@ -41,6 +41,7 @@ pub struct Retention {
 pub async fn main(retention: &Retention) -> anyhow::Result<()> {
     let Retention { keep, yes, common } = retention;
     let client = client(common)?;
+
     let Some(keep) = keep else {
         let found = client.get("/lote/retention").await?;
         return output::say(
@@ -49,6 +50,7 @@ pub async fn main(retention: &Retention) -> anyhow::Result<()> {
             &said(JobRetention::deserialize(&found)?.keep_ms),
         );
     };
+
     let keep_ms = match keep {
         Keep::Always => None,
         Keep::For(ms) => Some(*ms),
@@ -70,6 +72,7 @@ pub async fn main(retention: &Retention) -> anyhow::Result<()> {
             );
         }
     }
+
     let set = json!({ "keepMs": keep_ms });
     client.post("/lote/retention", &set).await?;
     output::say(common.output, &set, &said(keep_ms))

@@ -67,6 +67,7 @@ pub async fn main(retry: &Retry) -> anyhow::Result<ExitCode> {
         needs: retry.size.with_time_limit(retry.time_limit),
         ..Request::default()
     };
+
     let plan = plan(&client, &request).await?;
     if plan.tasks == 0 {
         output::say(
@@ -76,6 +77,7 @@ pub async fn main(retry: &Retry) -> anyhow::Result<ExitCode> {
         )?;
         return Ok(ExitCode::SUCCESS);
     }
+
     let Retried { job, tasks, waiting_again, .. } = if plan.parts.is_empty() {
         with_new_files(&client, request, &plan).await?
     } else {
@@ -88,9 +90,11 @@ pub async fn main(retry: &Retry) -> anyhow::Result<ExitCode> {
              files"
         );
     }
+
     if retry.wait {
         return follow::progress::wait(&client, &job, output).await;
     }
+
     let next =
         hints::next_step(format!("`lote job wait {job}` follows it"), &format!("tasks/{job}"));
     let text = format!("job {job}: {tasks} task(s) run again; {next}");
@@ -111,6 +115,7 @@ async fn by_parts(client: &Client, request: &Request, plan: &Retried) -> anyhow:
          choose tasks with --tasks",
         plan.parts.join(", ")
     );
+
     let mut all = Retried { job: request.job.clone(), ..Retried::default() };
     for part in &plan.parts {
         let one =
@@ -138,6 +143,7 @@ async fn with_new_files(
         Some(container) => Some(Changes::find(client, &name, container).await?),
         None => None,
     };
+
     for told in changes.iter().flat_map(Changes::told) {
         eprintln!("lote: {told}");
     }
@@ -147,10 +153,12 @@ async fn with_new_files(
              changed"
         );
     }
+
     if let Some(changes) = changes.as_mut().filter(|changes| !changes.is_empty()) {
         request.files = Some(changes.send(client).await?);
     }
     request.snapshot = lote_jobs::folder::renew(client, &name).await?;
+
     let retried = run(client, &request, plan).await?;
     if let Some(changes) = &changes {
         changes.remember(
@@ -159,6 +167,7 @@ async fn with_new_files(
             request.files.as_ref().map_or(changes.container(), |files| &files.container),
         );
     }
+
     for note in retried.notes() {
         eprintln!("lote: {}", output::plain(&note));
     }

@@ -164,6 +164,7 @@ async fn check_deadline(
              {OTHER_OPTION}",
             words::duration(age_ms)
         );
+
         let left = words::duration(left_ms);
         return Ok(Some(format!(
             "the whole job ends in {left}, {limit} after its creation, even if it still waits; \

@@ -85,16 +85,19 @@ impl JobAction {
                         ends => outcome = ends.map(|_| "ends")?,
                     }
                 }
+
                 Ok(outcome.to_owned())
             }
             JobAction::Delete => {
                 let found = client.get(&path).await.unwrap_or_default();
                 let details = lote_client::jobs::details(client, job).await.ok();
                 client.delete(&path).await?;
+
                 if let Some(container) = files::of_job(&found) {
                     let cleaned = files::clean_up(client, container).await;
                     cleaned.context("removing the files that were sent with the job")?;
                 }
+
                 if let Some(JobSummary { results_wait: true, number, .. }) =
                     details.and_then(|details| details.with_retries)
                 {
@@ -103,6 +106,7 @@ impl JobAction {
                          seven days: `lote job pull {number}` takes `--to FOLDER` or `--discard`"
                     );
                 }
+
                 Ok("is being removed".to_owned())
             }
             JobAction::Hold => {
@@ -130,6 +134,7 @@ impl JobAction {
 pub async fn cancel(cancel: &Cancel) -> anyhow::Result<ExitCode> {
     let client = client(&cancel.common)?;
     let output = cancel.common.output;
+
     let Some(job) = &cancel.job else {
         let (open, more) =
             newest(&client, &Filter { mine: cancel.mine, ..Filter::of(&OPEN) }, SHOWN_MAX).await?;
@@ -137,6 +142,7 @@ pub async fn cancel(cancel: &Cancel) -> anyhow::Result<ExitCode> {
         if names.is_empty() && output == Output::Text {
             println!("no job is left to end");
         }
+
         let code = each(&client, output, JobAction::Cancel, &names).await?;
         if more > 0 {
             bail!("{more} more jobs are not over; the same command ends them too");
@@ -148,6 +154,7 @@ pub async fn cancel(cancel: &Cancel) -> anyhow::Result<ExitCode> {
     let Some(first) = cancel.tasks.first() else {
         return one(&client, output, JobAction::Cancel, job).await;
     };
+
     if !first.starts_with('@') && is_task(&client, job, first).await? {
         return tasks(&client, output, job, &cancel.tasks).await;
     }
@@ -163,6 +170,7 @@ pub async fn release(Release { job, restored, common }: Release) -> anyhow::Resu
     let answer = client(&common)?.post(RELEASE_RESTORED_PATH, &json!({})).await?;
     let answer: ReleasedJobs =
         serde_json::from_slice(&answer).context("reading the released jobs")?;
+
     let lines: Vec<String> =
         answer.released.iter().map(|job| format!("job {job} is released")).collect();
     let text = if lines.is_empty() {
@@ -208,6 +216,7 @@ async fn each(
             Err(error) => (word.clone(), Err(error)),
         }
     });
+
     let mut answers = calls.buffered(CALLS_AT_ONCE);
     let mut done = Vec::new();
     let mut code = ExitCode::SUCCESS;
@@ -228,6 +237,7 @@ async fn each(
             }
         }
     }
+
     if output == Output::Json {
         output::say(output, &json!({ deed.name(): done }), "")?;
     }
@@ -240,10 +250,12 @@ async fn is_task(client: &Client, job: &str, word: &str) -> anyhow::Result<bool>
         Err(error) if ["TaskNotFound", "JobNotFound"].contains(&code_of(&error)) => Ok(false),
         found => found.map(|_| true),
     };
+
     let run = lote_client::jobs::runs::of_task(client, job, word).await?;
     if found(client.get(&format!("/jobs/{}/tasks/{}", part(&run), part(word))).await)? {
         return Ok(true);
     }
+
     if !found(client.get(&format!("/jobs/{}", part(word))).await)? {
         bail!(
             "`{word}` is neither a task of the job `{job}` nor a job; `lote job tasks {job}` and \
@@ -264,6 +276,7 @@ async fn tasks(
         let path = format!("/jobs/{}/tasks/{}/terminate", part(latest.run(task)), part(task));
         (task, client.post(&path, &json!({})).await)
     });
+
     let mut answers = calls.buffered(CALLS_AT_ONCE);
     let mut ended = Vec::new();
     let mut code = ExitCode::SUCCESS;
@@ -281,6 +294,7 @@ async fn tasks(
             Some(_) => drop(answer.with_context(|| format!("ending task {task}"))?),
         }
     }
+
     let text = format!("{} task(s) of job {job} end", ended.len());
     output::say(output, &json!({ "cancelled": ended }), &text)?;
     Ok(code)

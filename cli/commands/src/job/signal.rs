@@ -31,10 +31,12 @@ pub async fn main(options: &Signal) -> anyhow::Result<()> {
     let Signal { job: id, signal, task: named, common, .. } = options;
     let client = client(common)?;
     let id = &reference::exact(&client, id).await?;
+
     let query = JobFilter { ids: vec![id.clone()], ..JobFilter::default() }.with(TaskDetail::Open);
     let job = client.jobs_once_started(query, |_, _| true).await?.into_jobs().next();
     let job =
         job.with_context(|| format!("there is no job `{id}`; `lote job list` shows the jobs"))?;
+
     let running = job.tasks.iter().filter(|task| task.state == TaskState::Running);
     let tasks: Vec<_> =
         running.filter(|task| named.is_empty() || named.contains(&task.task)).collect();
@@ -44,6 +46,7 @@ pub async fn main(options: &Signal) -> anyhow::Result<()> {
             "task {name} of job {id} does not run"
         );
     }
+
     let to = if options.main { SignalTarget::Main } else { SignalTarget::All };
     let count = send(
         &client,
@@ -52,6 +55,7 @@ pub async fn main(options: &Signal) -> anyhow::Result<()> {
     )
     .await?;
     ensure!(count > 0, "no task of job {id} runs; `lote job tasks {id}` shows their states");
+
     output::say(
         common.output,
         &json!({ "tasks": count }),

@@ -63,6 +63,7 @@ pub async fn main(tasks: &Tasks) -> anyhow::Result<()> {
     if tasks.csv {
         return print_csv(tasks).await;
     }
+
     let filter = match tasks.state {
         None => "",
         Some(Which::Active) => "?$filter=state eq 'active'",
@@ -71,9 +72,11 @@ pub async fn main(tasks: &Tasks) -> anyhow::Result<()> {
         Some(Which::Succeeded) => "?$filter=executionInfo/result eq 'success'",
         Some(Which::Failed) => "?$filter=executionInfo/result eq 'failure'",
     };
+
     let client = client(&tasks.common)?;
     let job = reference::to_read(&client, &tasks.job).await?;
     let mut found = Latest::of(&client, &job).await?.tasks(&client, filter, SHOWN_MAX).await?;
+
     if tasks.common.output == Output::Json {
         output::say(Output::Json, &json!({ "tasks": found }), "")?;
     } else {
@@ -85,6 +88,7 @@ pub async fn main(tasks: &Tasks) -> anyhow::Result<()> {
             if rows.is_empty() { "no tasks".to_owned() } else { output::table(&columns, &rows) };
         println!("{text}");
     }
+
     if found.len() == SHOWN_MAX {
         eprintln!("lote: there may be more; --state narrows it down, and --csv prints all");
     }
@@ -95,6 +99,7 @@ async fn print_csv(tasks: &Tasks) -> anyhow::Result<()> {
     fn text(value: Option<impl ToString>) -> String {
         value.map(|value| value.to_string()).unwrap_or_default()
     }
+
     let client = client(&tasks.common)?;
     let job = reference::to_read(&client, &tasks.job).await?;
     let mut rows = runs::rows(&client, &job).await?;
@@ -103,6 +108,7 @@ async fn print_csv(tasks: &Tasks) -> anyhow::Result<()> {
         rows = runs::rows(&client, &job).await?;
     }
     rows.retain(|row| tasks.state.is_none_or(|wanted| wanted.includes(row.status)));
+
     let cells = |row: TaskRow| {
         vec![
             row.id.clone(),
@@ -124,6 +130,7 @@ async fn machines_of(client: &Client, tasks: &[Value]) -> BTreeMap<String, Strin
         tasks.iter().filter_map(|task| task["nodeInfo"]["poolId"].as_str()).collect();
     pools.sort_unstable();
     pools.dedup();
+
     let mut machines = BTreeMap::new();
     for pool in pools {
         machines.extend(node::machines(client, pool).await);
@@ -151,6 +158,7 @@ fn table(
     let have_why = tasks.iter().any(|task| !why(task).is_empty());
     // The display name of a task from a list is its input.
     let have_names = tasks.iter().any(|task| task["displayName"].is_string());
+
     let row = |task: &Value| {
         let info = &task["executionInfo"];
         let state =
@@ -161,6 +169,7 @@ fn table(
         // A requeued task still has the start time of its previous attempt.
         let has_begun = task["state"] != "active" && !info["startTime"].is_null();
         let time = |text: String| if has_begun { text } else { "-".to_owned() };
+
         let mut row = vec![
             cell(&task["id"]),
             status.word().to_owned(),
@@ -173,6 +182,7 @@ fn table(
         row.extend(have_names.then(|| cell(&task["displayName"])));
         row
     };
+
     let mut columns = vec![
         Column::Name("TASK"),
         Column::Whole("STATE"),

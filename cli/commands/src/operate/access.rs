@@ -89,5 +89,6 @@ pub async fn main(command: Token) -> anyhow::Result<ExitCode> {
             )?;
         }
     }
+
     Ok(ExitCode::SUCCESS)
 }

@@ -145,6 +145,7 @@ pub fn main(command: Account) -> anyhow::Result<ExitCode> {
                 return Ok(ExitCode::SUCCESS);
             }
         };
+
         match command {
             Key::Add { common } => {
                 let made = client(&common)?.post("/lote/account/keys", &json!({})).await?;
@@ -176,6 +177,7 @@ pub fn main(command: Account) -> anyhow::Result<ExitCode> {
                 say(common.output, &json!({ "removed": id }), &format!("key {id} is removed"))?;
             }
         }
+
         Ok(ExitCode::SUCCESS)
     })?
 }
@@ -188,6 +190,7 @@ async fn add(name: &str, folder: &Path, common: &ClientOptions) -> anyhow::Resul
         "{} is there already; choose another folder with --to",
         folder.display()
     );
+
     let is_https = client.batch_endpoint.starts_with("https:");
     let authority = common.data_dir.join(CA_FILE);
     let authority = is_https
@@ -195,11 +198,13 @@ async fn add(name: &str, folder: &Path, common: &ClientOptions) -> anyhow::Resul
             std::fs::read(&authority).with_context(|| format!("reading {}", authority.display()))
         })
         .transpose()?;
+
     // Create the folder before the account, because the cluster returns the key only once.
     std::fs::create_dir_all(folder.parent().unwrap_or(folder))
         .and_then(|()| std::fs::create_dir(folder))
         .with_context(|| format!("making {}", folder.display()))?;
     let folder = std::fs::canonicalize(folder)?;
+
     let path = format!("/lote/accounts/{}", lote_client::part(name));
     let made = async {
         keep_out_of_git(&folder)?;
@@ -213,6 +218,7 @@ async fn add(name: &str, folder: &Path, common: &ClientOptions) -> anyhow::Resul
         }
         written
     };
+
     let file = match made.await {
         Ok(file) => file,
         Err(error) => {
@@ -220,6 +226,7 @@ async fn add(name: &str, folder: &Path, common: &ClientOptions) -> anyhow::Resul
             return Err(error);
         }
     };
+
     let told = json!({ "name": name, "settings": file });
     say(
         common.output,
@@ -239,16 +246,19 @@ fn write_settings(
     let NewAccount { key, .. } =
         serde_json::from_slice(made).context("reading the new account's key")?;
     let account = data_dir::Account { name: name.to_owned(), key };
+
     let ca_file = authority.map(|_| folder.join(CA_FILE));
     if let Some((file, authority)) = ca_file.as_ref().zip(authority) {
         std::fs::write(file, authority).with_context(|| format!("writing {}", file.display()))?;
     }
+
     let endpoints = Endpoints {
         batch: client.batch_endpoint.clone(),
         blob: blob_of(&client.blob_endpoint, &client.account, name),
         ca_file,
         others: client.others(),
     };
+
     let pairs = env_file::settings(folder, &account, &endpoints)?;
     let file = folder.join(ENV_FILE);
     write_private(&file, env_text(&pairs).as_bytes())?;

@@ -48,9 +48,11 @@ pub fn main(mut arguments: Arguments) -> anyhow::Result<ExitCode> {
         if let Some(job) = &mut arguments.job {
             *job = reference::to_read(&client, job).await?;
         }
+
         if arguments.audit {
             return audit(&client, &arguments).await;
         }
+
         let mut after = arguments.after.clone();
         let mut kept = Vec::new();
         for _ in 0..PAGES_MAX {
@@ -62,11 +64,13 @@ pub fn main(mut arguments: Arguments) -> anyhow::Result<ExitCode> {
                 Err(error) => return Err(error),
             }
         }
+
         let first = arguments.tail.map_or(0, |tail| kept.len().saturating_sub(tail));
         print(arguments.common.output, &kept[first..])?;
         if !arguments.follow {
             return Ok(ExitCode::SUCCESS);
         }
+
         loop {
             match ask(&client, &arguments, &mut after, WAIT).await {
                 Ok(events) => print(arguments.common.output, &events)?,
@@ -87,6 +91,7 @@ async fn audit(client: &Client, arguments: &Arguments) -> anyhow::Result<ExitCod
     if let Some(job) = &arguments.job {
         path.push_str(&format!("&job={job}"));
     }
+
     let AuditLog { entries } = client.fetch(&path).await?;
     for entry in entries.iter().rev() {
         match arguments.common.output {
@@ -139,6 +144,7 @@ async fn ask(
             path.push_str(&format!("&{name}={value}"));
         }
     }
+
     let page: EventPage<Value> = client.fetch(&path).await?;
     if page.missed {
         eprintln!("lote: some events were missed");

@@ -112,6 +112,7 @@ fn history(details: &HostDetails) -> String {
         Some([]) => return "no events yet".to_owned(),
         Some(entries) => entries,
     };
+
     let rows: Vec<_> =
         entries.iter().map(|entry| vec![one_line(&entry.time), one_line(&entry.text)]).collect();
     output::table(&[Column::Whole("TIME"), Column::Whole("EVENT")], &rows)
@@ -141,6 +142,7 @@ pub async fn reboot(
     let after = wait_for_end(&client, &peer)
         .await
         .with_context(|| format!("waiting for the reboot of {host}"))?;
+
     let drain = after.summary.drain.map(|drain| one_line(&drain.reason));
     if after.reboots == before.reboots {
         bail!(
@@ -148,6 +150,7 @@ pub async fn reboot(
             drain.as_deref().unwrap_or("an operator has resumed or removed it")
         );
     }
+
     let text = match drain {
         None => format!("{host} has rebooted, and gets tasks again"),
         Some(reason) => format!("{host} has rebooted, and has another drain: {reason}"),

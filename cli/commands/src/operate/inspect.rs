@@ -110,6 +110,7 @@ async fn print_job(client: &Client, id: &str, output: Output) -> anyhow::Result<
         Err(error) if refused::NO_ROUTE.contains(&code_of(&error)) => None,
         found => Some(found?),
     };
+
     if output == Output::Json {
         answer["use"] = used;
         answer["overview"] = serde_json::to_value(overview)?;
@@ -159,10 +160,12 @@ async fn print_task(client: &Client, job: &str, task: &str, output: Output) -> a
 async fn add_retries(client: &Client, id: &str, job: &mut JobDetails) -> anyhow::Result<u64> {
     let Some(whole) = &job.with_retries else { return Ok(job.counts.active) };
     job.counts = whole.counts.unwrap_or(job.counts);
+
     let runs = runs::of(client, id).await?;
     if runs.retries.is_empty() {
         return Ok(job.counts.active);
     }
+
     let current = details(client, &runs.current).await?;
     (job.waiting, job.turn) = (current.waiting, current.turn);
     Ok(current.counts.active)
@@ -251,6 +254,7 @@ fn job_notes(job: &JobDetails, used: Option<JobUse>) -> Vec<String> {
             .flat_map(|report| report.sentences(&job.job))
             .map(|line| one_line(&line)),
     );
+
     for waiting in &job.waiting {
         if let Some(why) = &waiting.for_ever {
             lines.push(one_line(&format!("{} waits for ever: {why}", waiting.example)));
@@ -268,6 +272,7 @@ fn of_task(task: TaskDetails, command: &TaskCommand, machines: &[MachineUse]) ->
         ("since", one_line(&task.state_changed)),
         ("slots", task.required_slots.to_string()),
     ]);
+
     let waits_because = task.waits_because.as_deref().map(plain_sentence);
     let failure = task.failure.as_deref().map(plain_sentence);
     let optional = [
@@ -285,6 +290,7 @@ fn of_task(task: TaskDetails, command: &TaskCommand, machines: &[MachineUse]) ->
     lines.extend(
         machines.iter().flat_map(MachineUse::lines).map(|line| format!("uses on {}", plain(&line))),
     );
+
     if let Some(input) = &task.input {
         lines.push(format!("takes {} large files, {} bytes", input.files, input.bytes));
         lines.push(String::new());
@@ -297,6 +303,7 @@ fn of_task(task: TaskDetails, command: &TaskCommand, machines: &[MachineUse]) ->
                 .map(|held| vec![plain_sentence(&held.node), held.bytes.to_string()]),
         ));
     }
+
     lines.push(String::new());
     let more = (task.attempts_given as usize).saturating_sub(task.attempts.len());
     let attempts = task.attempts.into_iter().map(|one| {
@@ -315,6 +322,7 @@ fn of_task(task: TaskDetails, command: &TaskCommand, machines: &[MachineUse]) ->
     if more > 0 {
         lines.push(format!("{more} more: given back unstarted, or too long ago to be kept"));
     }
+
     lines.join("\n")
 }
 
@@ -341,6 +349,7 @@ fn of_pool(pool: &PoolDetails) -> String {
         ("target nodes", pool.target.to_string()),
         ("tasks ready", or_dash(pool.tasks_ready)),
     ]);
+
     lines.extend(pool.no_room.iter().map(|why| format!("gets no nodes: {why}")));
     lines.extend(
         pool.resize_errors.iter().map(|error| format!("resize error: {}", one_line(error))),

@@ -106,6 +106,7 @@ pub fn main(command: Limit) -> anyhow::Result<ExitCode> {
                     "--each of `{name}` is a number; only `{MEMORY_LIMIT}` and `storage` take a \
                      size"
                 );
+
                 let personal = each
                     .map(|each| each.number().map_or(PersonalLimit::All, PersonalLimit::Number));
                 let change = LimitChange { most, each: personal };
@@ -125,6 +126,7 @@ pub fn main(command: Limit) -> anyhow::Result<ExitCode> {
             Limit::List { common } => {
                 let found = client(&common)?.get("/lote/limits").await?;
                 let Limits { limits } = serde_json::from_value(found)?;
+
                 let row = |limit: &LimitUse| {
                     let memory =
                         limit.each.filter(|_| counts_mib(&limit.name) && limit.most.is_none());
@@ -149,6 +151,7 @@ pub fn main(command: Limit) -> anyhow::Result<ExitCode> {
                 )?;
             }
         }
+
         Ok(ExitCode::SUCCESS)
     })?
 }

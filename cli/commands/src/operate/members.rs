@@ -165,6 +165,7 @@ pub fn token(command: Token) -> anyhow::Result<ExitCode> {
                 });
                 let made: Value =
                     serde_json::from_slice(&client(&common)?.post("/lote/tokens", &body).await?)?;
+
                 match common.output {
                     Output::Json => show(&made)?,
                     // Print only the token, so that a script can capture it.
@@ -174,6 +175,7 @@ pub fn token(command: Token) -> anyhow::Result<ExitCode> {
             Token::List { common } => {
                 let found = client(&common)?.get("/lote/tokens").await?;
                 let Tokens { tokens } = Tokens::deserialize(&found)?;
+
                 let row = |token: TokenView| {
                     let [id, role, state, note] =
                         [token.id.clone(), token.admits(), token.state.to_string(), token.note]
@@ -187,6 +189,7 @@ pub fn token(command: Token) -> anyhow::Result<ExitCode> {
                         note,
                     ]
                 };
+
                 let columns = [
                     Column::Whole("TOKEN"),
                     Column::Whole("ROLE"),
@@ -195,6 +198,7 @@ pub fn token(command: Token) -> anyhow::Result<ExitCode> {
                     Column::Number("EXPIRES"),
                     Column::Words("NOTE"),
                 ];
+
                 let rows: Vec<_> = tokens.into_iter().map(row).collect();
                 let text = if rows.is_empty() {
                     "no tokens".to_owned()
@@ -211,6 +215,7 @@ pub fn token(command: Token) -> anyhow::Result<ExitCode> {
                 }
             }
         }
+
         Ok(ExitCode::SUCCESS)
     })?
 }
@@ -226,6 +231,7 @@ pub fn host(command: Host) -> anyhow::Result<ExitCode> {
                     Err(error) if lote_client::is_passing(&error) => return Err(error),
                     Err(error) => client.get("/lote/machines").await.map_err(|_| error)?,
                 };
+
                 output::say(
                     common.output,
                     &found,
@@ -240,6 +246,7 @@ pub fn host(command: Host) -> anyhow::Result<ExitCode> {
                     wait_until(&client, &peer, &host, |member| member.is_none_or(is_drained))
                         .await?;
                 }
+
                 let done = Maintained::deserialize(&answer)?;
                 let text = match done.busy_nodes {
                     _ if let Some(at) = at.filter(|_| !done.in_maintenance && !wait) => {
@@ -278,22 +285,26 @@ pub fn host(command: Host) -> anyhow::Result<ExitCode> {
                 let client = client(&common)?;
                 let found = members(&client).await?;
                 let peer = find(&found, &host, |peer| common.host_command("remove", peer))?;
+
                 let query = if force { "?force=true" } else { "" };
                 let answer = client.delete(&format!("/lote/members/{peer}{query}")).await?;
                 let mut answer: Value = serde_json::from_slice(&answer)?;
                 let removal = Removal::deserialize(&answer)?;
+
                 if let (Some(token), Output::Text) = (&removal.revoked_token, common.output) {
                     eprintln!(
                         "lote: token {token}, with which it joined, was good for more machines \
                          and is revoked: it could have come back with it"
                     );
                 }
+
                 if removal.draining.is_some() {
                     wait_until_gone(&client, &peer, &host, removal.nodes, common.output).await?;
                     let removed = Some(peer.clone());
                     let revoked_token = removal.revoked_token;
                     answer = json!(Removal { removed, revoked_token, ..Removal::default() });
                 }
+
                 match common.output {
                     Output::Json => show(&answer)?,
                     Output::Text if removal.leaving.is_some() => {
@@ -319,6 +330,7 @@ pub fn host(command: Host) -> anyhow::Result<ExitCode> {
                 }
             }
         }
+
         Ok(ExitCode::SUCCESS)
     })?
 }
@@ -330,6 +342,7 @@ async fn clock(common: &ClientOptions, sets: bool) -> anyhow::Result<()> {
     } else {
         client.get("/lote/clock").await?
     };
+
     let Clock { clock, ahead_ms } = Clock::deserialize(&answer)?;
     let how = match ahead_ms {
         0..1_000 => "not ahead of".to_owned(),
@@ -350,6 +363,7 @@ async fn lease(common: &ClientOptions, lease_ms: Option<u64>) -> anyhow::Result<
         )?,
         None => client.get("/lote/lease").await?,
     };
+
     let Lease { lease_ms, longest_ms } = Lease::deserialize(&answer)?;
     let [lease, longest] = [lease_ms, longest_ms].map(lote_types::words::duration);
     let text = if lease == longest {
@@ -366,9 +380,11 @@ async fn trust(common: &ClientOptions, host: &str, is_trusted: bool) -> anyhow::
     keep_workers(&mut found, host);
     let verb = if is_trusted { "trust" } else { "distrust" };
     let peer = find(&found, host, |peer| common.host_command(verb, peer))?;
+
     let answer = client
         .post(&format!("/lote/members/{peer}/trust"), &json!({ "isTrusted": is_trusted }))
         .await?;
+
     let text = if is_trusted {
         format!(
             "users of {host} can use the cluster under their own names; its administrator can use \
@@ -378,6 +394,7 @@ async fn trust(common: &ClientOptions, host: &str, is_trusted: bool) -> anyhow::
         format!("users of {host} can no longer use the cluster without a key or a token")
     };
     output::say(common.output, &serde_json::from_slice::<Value>(&answer)?, &text)?;
+
     let hosts = lote_client::members::hosts(&client).await?;
     let of_root = hosts.iter().filter(|host| matches!(host.user(), Some((0, _))));
     let of_root: Vec<String> = of_root.map(|host| one_line(&host.name)).collect();
@@ -408,6 +425,7 @@ async fn wait_until_gone(
             shown = Some(nodes);
         }
     };
+
     say(nodes);
     wait_until(client, peer, host, |member| {
         member.is_none_or(|member| {
@@ -437,6 +455,7 @@ async fn wait_until(
             }
             Err(error) => return Err(error.context(format!("{host} goes on draining"))),
         };
+
         failed = 0;
         if is_done(members.iter().find(|member| member.peer == peer)) {
             return Ok(());
@@ -449,8 +468,10 @@ fn listing(members: &[Member]) -> String {
     if members.is_empty() {
         return "no members".to_owned();
     }
+
     let (columns, row) = table(members);
     let mut text = output::table(&columns, &members.iter().map(row).collect::<Vec<_>>());
+
     let mut rooms = members.iter().filter_map(|member| member.public.room_for_nodes.as_ref());
     if rooms.any(|room| room.starts_with(ANY_SIZE)) {
         text +=
@@ -466,6 +487,7 @@ fn table(members: &[Member]) -> (Vec<Column<'static>>, impl Fn(&Member) -> Vec<S
     let mut names: Vec<_> = machines().map(|member| (member.role.as_str(), &member.name)).collect();
     names.sort_unstable();
     let have_namesakes = names.windows(2).any(|pair| pair[0] == pair[1]);
+
     let mut columns = vec![
         Column::Name("NAME"),
         Column::Whole("STATE"),
@@ -473,11 +495,13 @@ fn table(members: &[Member]) -> (Vec<Column<'static>>, impl Fn(&Member) -> Vec<S
         Column::Words("ROOM FOR NODES"),
         Column::Words("FREE FOR TASKS"),
     ];
+
     // Members of earlier builds do not report their load.
     let have_loads = machines().any(|member| member.load.is_some());
     if have_loads {
         columns.extend(["CPU", "MEMORY", "DISK"].map(Column::Number));
     }
+
     let notes = |member: &Machine| {
         let gpu_type = member.gpu_type.as_ref().map(|name| format!("gpu={name}"));
         let labels = member.labels.iter().flatten().map(|label| one_line(label));
@@ -496,10 +520,12 @@ fn table(members: &[Member]) -> (Vec<Column<'static>>, impl Fn(&Member) -> Vec<S
             .collect::<Vec<_>>()
             .join(", ")
     };
+
     // To save width, omit the size column if every machine's size equals its free capacity.
     let have_sizes =
         machines().any(|member| member.machine.is_some() && member.machine != member.free);
     let have_notes = machines().any(|member| !notes(member).is_empty());
+
     let limits = |member: &Machine| {
         let memory = if member.kernel_limits? { "kernel" } else { "meter" };
         Some(if member.gpu_filter == Some(true) {
@@ -509,10 +535,12 @@ fn table(members: &[Member]) -> (Vec<Column<'static>>, impl Fn(&Member) -> Vec<S
         })
     };
     let have_limits = machines().any(|member| limits(member).is_some());
+
     columns.extend(have_limits.then_some(Column::Words("LIMITS")));
     columns.extend(have_sizes.then_some(Column::Words("MACHINE")));
     columns.extend(have_notes.then_some(Column::Words("LABELS")));
     columns.extend(have_namesakes.then_some(Column::Whole("PEER")));
+
     let row = move |Member { public: member, peer, .. }: &Member| {
         // Drop the explanatory words, because a terminal has room only for the numbers.
         let short = |text: &Option<String>| {
@@ -535,6 +563,7 @@ fn table(members: &[Member]) -> (Vec<Column<'static>>, impl Fn(&Member) -> Vec<S
         row.extend(have_namesakes.then(|| or_dash(Some(peer).filter(|peer| !peer.is_empty()))));
         row
     };
+
     (columns, row)
 }
 

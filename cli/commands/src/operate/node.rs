@@ -124,6 +124,7 @@ pub fn main(command: Node) -> anyhow::Result<ExitCode> {
                 say(common.output, &body, text)?;
             }
         }
+
         Ok(ExitCode::SUCCESS)
     })?
 }
@@ -136,11 +137,13 @@ async fn change(one: &One, body: &Value, text: &str) -> anyhow::Result<()> {
     let client = client(&one.common)?;
     let node = id_of(&client, &one.pool, &one.node).await?;
     let path = format!("/lote/nodes/{}/{}", part(&one.pool), part(&node));
+
     match client.post(&path, body).await {
         // The node is already in the requested state.
         Err(error) if code_of(&error) == "NodeAlreadyInTargetSchedulingState" => {}
         changed => drop(changed?),
     }
+
     say(one.common.output, body, &format!("{} {text}", one.node))
 }
 
@@ -149,6 +152,7 @@ pub async fn id_of(client: &Client, pool: &str, name: &str) -> anyhow::Result<St
     if !name.starts_with("node-") {
         return Ok(name.to_owned());
     }
+
     let nodes = client.list(&format!("/pools/{}/nodes?$select=id", part(pool)), usize::MAX).await?;
     let found = nodes.iter().map(|node| cell(&node["id"])).find(|id| wording::node(id) == name);
     Ok(found.unwrap_or_else(|| name.to_owned()))
@@ -174,6 +178,7 @@ async fn list(common: &ClientOptions, pool: &str) -> anyhow::Result<()> {
         Output::Text => inspected(&client, pool).await,
         Output::Json => PoolDetails::default(),
     };
+
     let machines = machines_in(&inspected);
     let row = |node: &Value| {
         let kind = if node["isDedicated"] == false { "low priority" } else { "dedicated" };
@@ -183,6 +188,7 @@ async fn list(common: &ClientOptions, pool: &str) -> anyhow::Result<()> {
             ["state", "runningTasksCount", "totalTasksRun"].map(|name| cell(&node[name]));
         vec![plain_sentence(&id), state, machine, running, run, kind.to_owned()]
     };
+
     let columns = [
         Column::Name("NODE"),
         Column::Whole("STATE"),

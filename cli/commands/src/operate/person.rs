@@ -45,12 +45,14 @@ pub fn main(command: Person) -> anyhow::Result<ExitCode> {
                     .post(&format!("{PATH}/{}/remove", part(&user)), &json!({}))
                     .await?;
                 let removal: Removal = serde_json::from_slice(&answer)?;
+
                 let Removal { has_signed_in, logins, schedules, jobs, containers } = removal;
                 if !has_signed_in {
                     eprintln!(
                         "lote: `{user}` had never signed in; `lote person list` shows the names"
                     );
                 }
+
                 let text = format!(
                     "{user} is shut out. Ended: logins {logins}, schedules {schedules}, jobs \
                      {jobs}, containers' links {containers}"
@@ -66,6 +68,7 @@ pub fn main(command: Person) -> anyhow::Result<ExitCode> {
                 )?;
             }
         }
+
         Ok(ExitCode::SUCCESS)
     })?
 }
@@ -80,6 +83,7 @@ fn table(people: &[PersonView]) -> String {
             size(person.stored_bytes),
         ]
     };
+
     let headings = ["PERSON", "STATE", "OPEN JOBS", "WAITING TASKS", "STORAGE"];
     output::table(&headings, &people.iter().map(row).collect::<Vec<_>>())
 }

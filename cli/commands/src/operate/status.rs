@@ -50,6 +50,7 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
         }
         status => status?,
     };
+
     match output {
         Output::Json => {
             json["endpoints"] =
@@ -61,6 +62,7 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
         Output::Text if wait => println!("the next coordinator can be stopped or replaced"),
         Output::Text => print(&client, &status),
     }
+
     let is_wrong = check && status.health.is_good == Some(false);
     Ok(if is_wrong { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
@@ -72,6 +74,7 @@ async fn until_safe(data_dir: &Path, limit: Option<Seconds>) -> anyhow::Result<A
     if !data_dir.exists() || lote_client::data_dir::is_none(data_dir) {
         Client::of_one(data_dir)?;
     }
+
     let mut said = String::new();
     let waiting = async {
         loop {
@@ -84,6 +87,7 @@ async fn until_safe(data_dir: &Path, limit: Option<Seconds>) -> anyhow::Result<A
                 // being replaced.
                 Err(error) => format!("{error:#}"),
             };
+
             if said != waits_for {
                 eprintln!("lote: waiting: {waits_for}");
                 said = waits_for;
@@ -91,6 +95,7 @@ async fn until_safe(data_dir: &Path, limit: Option<Seconds>) -> anyhow::Result<A
             tokio::time::sleep(LOOK_EVERY).await;
         }
     };
+
     let Some(Seconds(seconds)) = limit else { return waiting.await };
     match tokio::time::timeout(Duration::from_secs(seconds), waiting).await {
         Ok(status) => status,
@@ -131,6 +136,7 @@ fn print(client: &Client, status: &Status) {
     println!("batch    {}", one_line(&client.batch_endpoint));
     println!("blob     {}", one_line(&client.blob_endpoint));
     println!("account  {}", one_line(&client.account));
+
     let replica = &status.replica;
     println!(
         "state    {}, {} of {} log entries applied",
@@ -141,18 +147,21 @@ fn print(client: &Client, status: &Status) {
     let backup = status.last_backup.as_deref().map(|at| crate::times::ago(&at.into()));
     println!("backup   {}", backup.as_deref().unwrap_or("none recorded"));
     println!("version  {}", crate::operate::upgrade::sentence(status));
+
     if let Some(trouble) = &replica.snapshot_trouble {
         println!("         no new snapshot, tried again: {}", one_line(trouble));
     }
     if let Some(trouble) = &replica.disk_trouble {
         println!("         it writes nothing: {trouble}");
     }
+
     println!("\n{}", coordinators(status));
     for line in
         status.clocks.off_ms.iter().filter_map(|(member, off_ms)| wrong_clock(member, *off_ms))
     {
         println!("\n{line}");
     }
+
     println!("\n{}", workers(status));
     for host in &status.hosts {
         if let Some(drain) = &host.drain {
@@ -162,6 +171,7 @@ fn print(client: &Client, status: &Status) {
             );
         }
     }
+
     println!("\n{}", pools(status));
     println!(
         "\n{}",
@@ -184,6 +194,7 @@ fn coordinators(status: &Status) -> String {
             (true, false) => format!("{role}, leaving"),
             (false, false) => role.to_owned(),
         };
+
         vec![
             raft.member.to_string(),
             one_line(&member.name),
@@ -194,6 +205,7 @@ fn coordinators(status: &Status) -> String {
             one_line(&member.addresses.join(" ")),
         ]
     };
+
     let columns = [
         Column::Whole("MEMBER"),
         Column::Name("COORDINATOR"),
@@ -217,6 +229,7 @@ fn workers(status: &Status) -> String {
             }
             _ => one_line(host.state.as_str()),
         };
+
         vec![
             one_line(&host.name),
             state,
@@ -225,6 +238,7 @@ fn workers(status: &Status) -> String {
             one_line(&host.software),
         ]
     };
+
     let rows: Vec<Vec<String>> = status.hosts.iter().map(row).collect();
     let columns = [
         Column::Name("WORKER"),
@@ -240,12 +254,14 @@ fn workers(status: &Status) -> String {
 fn pools(status: &Status) -> String {
     let have_disabled = status.pools.iter().any(|pool| pool.disabled > 0);
     let have_failed = status.pools.iter().any(|pool| pool.last_failure.is_some());
+
     let row = |pool: &Pool| {
         let state = if pool.state == PoolState::Active {
             pool.allocation.as_str()
         } else {
             pool.state.as_str()
         };
+
         let mut row = vec![
             one_line(&pool.pool),
             one_line(state),
@@ -255,6 +271,7 @@ fn pools(status: &Status) -> String {
         row.extend(have_failed.then(|| or_dash(pool.last_failure.as_ref())));
         row
     };
+
     let rows: Vec<Vec<String>> = status.pools.iter().map(row).collect();
     let mut columns = vec![Column::Name("POOL"), Column::Whole("STATE"), Column::Number("NODES")];
     columns.extend(have_disabled.then_some(Column::Number("DISABLED")));

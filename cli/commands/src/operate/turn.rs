@@ -44,6 +44,7 @@ pub fn main(command: Turn) -> anyhow::Result<ExitCode> {
             Turn::List { common } => {
                 let found = client(&common)?.get("/lote/turns").await?;
                 let FairShare { people, .. } = serde_json::from_value(found)?;
+
                 let columns = [
                     Column::Name("PERSON"),
                     Column::Number("CORE HOURS LATELY"),
@@ -62,9 +63,11 @@ pub fn main(command: Turn) -> anyhow::Result<ExitCode> {
                     asked.half_life_hours =
                         Some((seconds / HOUR).try_into().context("--half-life is too long")?);
                 }
+
                 let answer = client(&common)?.post("/lote/turns", &json!(asked)).await?;
                 let rules: Value = serde_json::from_slice(&answer)?;
                 let FairShare { half_life_hours, gpu_cores, .. } = FairShare::deserialize(&rules)?;
+
                 let text = format!(
                     "half of what people used is forgotten after {half_life_hours} hours, and a \
                      GPU counts as {gpu_cores} cores"
@@ -72,6 +75,7 @@ pub fn main(command: Turn) -> anyhow::Result<ExitCode> {
                 output::say(common.output, &rules, &text)?;
             }
         }
+
         Ok(ExitCode::SUCCESS)
     })?
 }

@@ -35,10 +35,12 @@ pub fn main(command: Upgrade) -> anyhow::Result<ExitCode> {
             Upgrade::Hold { common } => (common, Some("/lote/upgrade/hold")),
             Upgrade::Release { common } => (common, Some("/lote/upgrade/release")),
         };
+
         let client = client(common)?;
         if let Some(path) = order {
             client.post(path, &json!({})).await?;
         }
+
         let status: Status = client.fetch(PATH).await?;
         match common.output {
             Output::Json => show(&json!(status.version))?,
@@ -57,10 +59,12 @@ pub fn sentence(status: &Status) -> String {
         return "1 or unknown: the coordinator that answered is of a build without versions"
             .to_owned();
     };
+
     let mut text = current.cluster.to_string();
     if let Some(since) = &current.held_since {
         text.push_str(&format!(", held since {since}"));
     }
+
     let waits: Vec<String> = waits_for.iter().map(waits).collect();
     match next {
         None => {}

@@ -54,6 +54,7 @@ pub fn main(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     if let Some(Since(at)) = since {
         path.push_str(&format!("&since={at}"));
     }
+
     let client = client(common)?;
     let UsageReport { usage: lines, left, .. } =
         lote_client::runtime::block_on(client.fetch(&path))?.context("asking who used what")?;
@@ -74,6 +75,7 @@ pub fn main(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         columns.extend(numbers.map(Column::Number));
         output::list(common.output, "usage", &lines, &columns, row)?;
     }
+
     if left > 0 && (*csv || common.output == Output::Text) {
         eprintln!("lote: {left} more lines are not shown; --since and --by make it fewer");
     }
@@ -99,6 +101,7 @@ fn row(line: &UsageLine) -> Vec<String> {
         1..180 => "<0.1".to_owned(),
         _ => format!("{:.1}", seconds as f64 / 3_600.0),
     };
+
     // This can exceed 100 %, because tasks may use more cores than they requested.
     let used = match line.core_seconds {
         0 => "-".to_owned(),
@@ -108,6 +111,7 @@ fn row(line: &UsageLine) -> Vec<String> {
         0 => "-".to_owned(),
         mib => Mib(mib.into()).to_string(),
     };
+
     let numbers = [
         line.tasks.to_string(),
         line.failures.to_string(),

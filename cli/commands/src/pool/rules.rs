@@ -112,6 +112,7 @@ pub async fn main(set: Set) -> anyhow::Result<()> {
         if_cut_off: set.if_cut_off.map(|rule| rule.0),
         wait_s: set.wait_for_machine.map(|rule| rule.0),
     };
+
     let client = client(&set.common)?;
     let view: PoolView = if patch == PoolRulesPatch::default() {
         let views: Vec<PoolView> = serde_json::from_value(client.get(PATH).await?)?;
@@ -126,6 +127,7 @@ pub async fn main(set: Set) -> anyhow::Result<()> {
                 .await?,
         )?
     };
+
     say(set.common.output, &serde_json::to_value(&view)?, &text(&view))
 }
 

@@ -52,6 +52,7 @@ pub async fn below(
     let name = place.name.trim_end_matches('/');
     let blobs = client.blobs_from(&place.container, name).await?;
     let Some(blobs) = blobs else { return Ok(BTreeMap::new()) };
+
     let of_folder = |(blob, facts): (String, _)| {
         let rest = if name.is_empty() {
             Some(blob.as_str())
@@ -61,6 +62,7 @@ pub async fn below(
         // Blob names that end in a slash stand for empty folders.
         Some((rest.filter(|rest| !rest.is_empty())?.to_owned(), facts))
     };
+
     if let Some(facts) = blobs.get(name).filter(|_| !place.name.ends_with('/')) {
         return Ok([(String::new(), *facts)].into());
     }
@@ -88,6 +90,7 @@ fn bar(bytes: u64) -> anyhow::Result<ProgressBar> {
 /// Lists a local folder's files by relative name, except cluster keys.
 fn local(folder: &Path) -> anyhow::Result<BTreeMap<String, PathBuf>> {
     secrets::check_folder(folder, "copy the files that are needed one by one")?;
+
     let mut files = BTreeMap::new();
     let entries = WalkDir::new(folder).follow_links(true).min_depth(1).into_iter();
     for entry in entries.filter_entry(|entry| !secrets::keeps_back(entry)) {
@@ -118,6 +121,7 @@ async fn up(client: &Client, from: &Path, to: &Remote) -> anyhow::Result<Done> {
             .context("the file has no name in UTF-8")?;
         vec![(joined(&to.name, own), from.to_owned())]
     };
+
     client.ensure_container(&to.container).await?;
     let there = client.blobs_from(&to.container, "").await?.unwrap_or_default();
     let summed = tokio::task::spawn_blocking(move || {
@@ -125,6 +129,7 @@ async fn up(client: &Client, from: &Path, to: &Remote) -> anyhow::Result<Done> {
         files.into_iter().map(sum).collect::<anyhow::Result<Vec<(Listed, String, PathBuf)>>>()
     })
     .await??;
+
     let all = summed.len();
     let is_same = |facts: &Listed, name: &str| {
         there.get(name).is_some_and(|(_, known)| *known == Some(*facts))
@@ -133,6 +138,7 @@ async fn up(client: &Client, from: &Path, to: &Remote) -> anyhow::Result<Done> {
         summed.into_iter().filter(|(facts, name, _)| !is_same(facts, name)).collect();
     let bytes = missing.iter().map(|(facts, ..)| facts.length).sum();
     let done = Done { files: missing.len(), bytes, same: all - missing.len() };
+
     let bar = bar(bytes)?;
     let container = &to.container;
     let bar_ = &bar;
@@ -144,6 +150,7 @@ async fn up(client: &Client, from: &Path, to: &Remote) -> anyhow::Result<Done> {
         }
         .with_context(|| format!("copying {}", path.display()))
     });
+
     sent.buffer_unordered(AT_ONCE).try_collect::<Vec<()>>().await?;
     bar.finish_and_clear();
     Ok(done)
@@ -152,9 +159,11 @@ async fn up(client: &Client, from: &Path, to: &Remote) -> anyhow::Result<Done> {
 async fn down(client: &Client, from: &Remote, to: &Path) -> anyhow::Result<Done> {
     let found = below(client, from).await?;
     ensure!(!found.is_empty(), "there is no `{from}` on the cluster");
+
     let own = from.name.rsplit('/').next().unwrap_or_default().to_owned();
     let is_file = found.contains_key("");
     let is_into = to.is_dir() || to.as_os_str().as_encoded_bytes().ends_with(b"/");
+
     let mut files = Vec::new();
     for (name, (length, facts)) in found {
         let is_inside =
@@ -165,6 +174,7 @@ async fn down(client: &Client, from: &Remote, to: &Path) -> anyhow::Result<Done>
             true => to.to_owned(),
             false => to.join(&name),
         };
+
         // Write through a link, as `cp` does. Not when copying a folder, where two links could lead
         // to the same file.
         let target = if is_file { fs::canonicalize(&target).unwrap_or(target) } else { target };
@@ -172,6 +182,7 @@ async fn down(client: &Client, from: &Remote, to: &Path) -> anyhow::Result<Done>
             if is_file || from.name.is_empty() || from.name.ends_with('/') { "" } else { "/" };
         files.push((format!("{}{slash}{name}", from.name), target, length, facts));
     }
+
     let all = files.len();
     let same = |path: &Path, facts: Option<Listed>| {
         let has_length = fs::metadata(path)
@@ -186,8 +197,10 @@ async fn down(client: &Client, from: &Remote, to: &Path) -> anyhow::Result<Done>
         wanted.collect::<anyhow::Result<Vec<_>>>()
     })
     .await??;
+
     let bytes = missing.iter().map(|(_, _, length, _)| length).sum();
     let done = Done { files: missing.len(), bytes, same: all - missing.len() };
+
     let bar = bar(bytes)?;
     let container = &from.container;
     let bar_ = &bar;
@@ -196,6 +209,7 @@ async fn down(client: &Client, from: &Remote, to: &Path) -> anyhow::Result<Done>
             .await
             .with_context(|| format!("copying {container}/{name} to {}", target.display()))
     });
+
     brought.buffer_unordered(AT_ONCE).try_collect::<Vec<()>>().await?;
     bar.finish_and_clear();
     Ok(done)
@@ -216,6 +230,7 @@ async fn bring(
         "{} is there and is no file",
         target.display()
     );
+
     let mut part = target.as_os_str().to_owned();
     part.push(PART);
     let part = PathBuf::from(part);
@@ -224,12 +239,14 @@ async fn bring(
     if facts.is_none_or(|facts| have > facts.length) {
         have = 0;
     }
+
     let file = fs::OpenOptions::new().create(true).write(true).truncate(false).open(&part)?;
     if let Some(here) = &here {
         // Copy the old file's mode, so that a private file stays private. Keep it writable, so that
         // the download can resume.
         file.set_permissions(fs::Permissions::from_mode(here.mode() & 0o777 | 0o600))?;
     }
+
     file.set_len(have)?;
     let mut file = std::io::BufWriter::new(file);
     std::io::Seek::seek(&mut file, std::io::SeekFrom::Start(have))?;
@@ -237,6 +254,7 @@ async fn bring(
     client.get_blob_after(container, name, have, &mut file, bar).await?;
     std::io::Write::flush(&mut file)?;
     drop(file);
+
     let whole = facts;
     let part_ = part.clone();
     let sum = tokio::task::spawn_blocking(move || sum(&part_)).await??;
@@ -244,6 +262,7 @@ async fn bring(
         fs::remove_file(&part)?;
         anyhow::bail!("it has changed on the cluster while it was copied; copy it again");
     }
+
     if let Some(here) = here {
         replacing::inherit(&fs::File::open(&part)?, &here)?;
     }
@@ -257,6 +276,7 @@ async fn across(client: &Client, from: &Remote, to: &Remote) -> anyhow::Result<D
     client.ensure_container(&to.container).await?;
     let done =
         Done { files: found.len(), bytes: found.values().map(|(length, _)| length).sum(), same: 0 };
+
     let copied = stream::iter(found.into_keys()).map(|name| async move {
         let own = from.name.trim_end_matches('/');
         let (source, target) = if name.is_empty() {
@@ -269,6 +289,7 @@ async fn across(client: &Client, from: &Remote, to: &Remote) -> anyhow::Result<D
         };
         client.copy_blob((&from.container, &source), (&to.container, &target)).await
     });
+
     copied.buffer_unordered(AT_ONCE).try_collect::<Vec<()>>().await?;
     Ok(done)
 }

@@ -28,6 +28,7 @@ pub async fn list(client: &Client, place: Option<&str>, output: Output) -> anyho
             let place = remote(text)?;
             let found = below(client, &place).await?;
             ensure!(!found.is_empty(), "there is nothing at `{place}`");
+
             let mut level: BTreeMap<String, (u64, usize)> = BTreeMap::new();
             for (name, (length, _)) in found {
                 let own = match name.split_once('/') {
@@ -40,18 +41,21 @@ pub async fn list(client: &Client, place: Option<&str>, output: Output) -> anyho
                 let (bytes, files) = level.entry(own).or_default();
                 (*bytes, *files) = (*bytes + length, *files + 1);
             }
+
             let shown = level.into_iter().map(
                 |(name, (bytes, files))| json!({ "name": name, "bytes": bytes, "files": files }),
             );
             shown.collect()
         }
     };
+
     let row = |one: &Value| {
         let size =
             one["bytes"].as_u64().map_or_else(String::new, |bytes| BinaryBytes(bytes).to_string());
         let files = one["files"].as_u64().map_or_else(String::new, |files| files.to_string());
         vec![output::cell(&one["name"]), size, files]
     };
+
     match (output, place) {
         (Output::Json, _) => println!("{}", serde_json::to_string_pretty(&shown)?),
         (Output::Text, None) => {
@@ -70,6 +74,7 @@ fn agrees(question: &str) -> anyhow::Result<bool> {
     if !std::io::stdin().is_terminal() {
         return Ok(true);
     }
+
     eprint!("{question} [y/N] ");
     std::io::stderr().flush()?;
     let mut answer = String::new();
@@ -81,15 +86,18 @@ pub async fn remove(client: &Client, place: &str, is_sure: bool) -> anyhow::Resu
     let place = remote(place)?;
     let found = below(client, &place).await?;
     ensure!(!found.is_empty() || place.name.is_empty(), "there is nothing at `{place}`");
+
     let is_file = found.contains_key("");
     let count = found.len();
     if !is_file && !is_sure && !agrees(&format!("lote: delete {count} file(s) in `{place}`?"))? {
         bail!("nothing was deleted");
     }
+
     if place.name.is_empty() {
         client.delete_container(&place.container).await?;
         return Ok(format!("deleted container {place} with {count} file(s)"));
     }
+
     let folder = place.name.trim_end_matches('/');
     let deleted = stream::iter(found.into_keys()).map(|name| {
         let blob = if name.is_empty() { folder.to_owned() } else { format!("{folder}/{name}") };
@@ -104,6 +112,7 @@ pub async fn remove(client: &Client, place: &str, is_sure: bool) -> anyhow::Resu
 pub async fn link(client: &Client, place: &str, expires: Seconds) -> anyhow::Result<String> {
     let Remote { container, name } = remote(place)?;
     ensure!(!name.is_empty(), "`{place}` is a container; a link opens one file");
+
     let body = json!({ "container": container, "blob": name, "expiresInSeconds": expires.0 });
     let SignedLink { query } =
         serde_json::from_slice(&client.post("/lote/storage/links", &body).await?)?;

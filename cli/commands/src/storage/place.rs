@@ -59,6 +59,7 @@ pub async fn decide<F: Future<Output = anyhow::Result<bool>>>(
              {MARK}{text} for the other"
         )
     };
+
     let here = [from, to].map(is_surely_here);
     let there = [from, to].map(|text| text.starts_with(MARK));
     Ok(match (here, there) {
@@ -72,6 +73,7 @@ pub async fn decide<F: Future<Output = anyhow::Result<bool>>>(
                 Ok(remote) => is_there(remote).await?,
                 Err(_) => false,
             };
+
             match (is_found_here, is_found_there) {
                 (true, true) => return Err(unclear(from)),
                 (true, false) => Copy::Up(from.into(), remote(to)?),

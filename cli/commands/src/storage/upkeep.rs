@@ -128,6 +128,7 @@ fn text(status: &StorageStatus) -> String {
     let is_unknown =
         status.are_whole == Some(false) && status.under_replicated == 0 && status.lost == 0;
     let caveat = if is_unknown { "; not everything has been looked at yet" } else { "" };
+
     let mut lines = vec![
         format!("files    {}, {}", status.files, BinaryBytes(status.file_bytes)),
         format!(
@@ -181,6 +182,7 @@ fn row(coordinator: &CoordinatorStorage) -> Vec<String> {
     let Some(storage) = &coordinator.storage else {
         return vec![name(coordinator), "silent".to_owned()];
     };
+
     let mut cells =
         vec![name(coordinator), storage.chunks.to_string(), BinaryBytes(storage.bytes).to_string()];
     for (_, pass) in passes(storage) {

@@ -95,6 +95,7 @@ pub async fn check_snapshot(target: &Target<'_>) -> Outcome {
         Ok(trial) => trial,
         Err(error) => return NoAnswer::from(error).into(),
     };
+
     let mut job = target.job(&Probe::Folder);
     let outcome = round_trip(target, &mut trial, &mut job).await;
 

@@ -121,6 +121,7 @@ fn judge_connections(to: usize, peers: &[Peer], connections: &[Connections]) -> 
     let cause =
         |why: &str| format!("{} cannot connect to {address} port {port}: {why}", hosts.join(", "));
     let is_loopback = address.parse().is_ok_and(|address: IpAddr| address.is_loopback());
+
     match failures.first() {
         Some(Connection::Blocked(why)) if !is_loopback => Outcome::failed(
             cause(why),

@@ -123,6 +123,7 @@ pub async fn send_mail(target: &Target<'_>, mail: &Mail) -> Outcome {
         rare: Some(Box::new(RareOptions { mail: Some(mail.clone()), ..RareOptions::default() })),
         ..Order::default()
     };
+
     let mut job = target.job(&Probe::System);
     job.submission.command = vec!["mail".to_owned()];
     job.submission.process = Process {

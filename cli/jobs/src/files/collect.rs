@@ -56,8 +56,10 @@ pub async fn all(
     if patterns.is_empty() {
         return Ok(());
     }
+
     let found = client.get(&format!("/jobs/{}", part(job))).await?;
     let latest = Latest::of(client, job).await?;
+
     let mut sent = BTreeMap::new();
     for run in latest.runs() {
         let found = if run == job {
@@ -71,14 +73,17 @@ pub async fn all(
         };
         sent.insert(run.as_str(), files);
     }
+
     let made = || found["creationTime"].as_str().and_then(Timestamp::parse);
     let since = since.or_else(made).context("the answer does not say when the job was made")?;
     let of_run = |(job, sent)| (job, Collect { client, job, patterns, sent, since });
     let runs: &BTreeMap<&str, Collect> = &sent.into_iter().map(of_run).collect();
     let latest = &latest;
+
     let tasks = latest.tasks(client, "?$select=id", usize::MAX).await?;
     let tasks: Vec<&str> = tasks.iter().filter_map(|task| task["id"].as_str()).collect();
     let is_one = tasks.len() == 1;
+
     let brought = stream::iter(&tasks).map(|task| async move {
         let into = if is_one { into.to_owned() } else { into.join(task) };
         runs[latest.run(task)]
@@ -87,6 +92,7 @@ pub async fn all(
             .with_context(|| format!("bringing files of task {task}"))
     });
     let brought: Vec<Brought> = brought.buffer_unordered(AT_ONCE).try_collect().await?;
+
     let count: usize = brought.iter().map(|brought| brought.files).sum();
     eprintln!("lote: {count} file(s) brought to {}", into.display());
     for pattern in
@@ -97,6 +103,7 @@ pub async fn all(
              in wd/"
         );
     }
+
     let kept: Vec<String> = brought
         .iter()
         .flat_map(|brought| &brought.kept)
@@ -125,18 +132,21 @@ impl Collect<'_> {
                 usize::MAX,
             )
             .await?;
+
         let mut brought = Brought::default();
         for file in listed.iter().filter(|file| file["isDirectory"] != true) {
             let Some(name) = file["name"].as_str().and_then(|name| name.strip_prefix(WORKING))
             else {
                 continue;
             };
+
             let matching: Vec<&String> =
                 self.patterns.iter().filter(|pattern| is_wanted(pattern, name)).collect();
             if matching.is_empty() {
                 continue;
             }
             brought.matched.extend(matching.into_iter().cloned());
+
             let is_inside =
                 Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));
             ensure!(is_inside, "`{name}` would not be below {}", into.display());
@@ -157,17 +167,20 @@ impl Collect<'_> {
         let target = &fs::canonicalize(target).unwrap_or_else(|_| target.to_owned());
         let folder = target.parent().with_context(at)?;
         fs::create_dir_all(folder).with_context(at)?;
+
         let mut new = tempfile::Builder::new()
             .prefix(".lote-")
             .permissions(Permissions::from_mode(0o666))
             .tempfile_in(folder)
             .with_context(at)?;
         self.client.get_after(url, &mut 0, &mut new).await?;
+
         let sent = self.sent.get(name);
         let is_as_sent = |file: &Path| sent.map_or(Ok(false), |sent| sent.is_same(file));
         if is_as_sent(new.path())? {
             return Ok(Outcome::AsSent);
         }
+
         if let Ok(here) = fs::metadata(target) {
             ensure!(here.is_file(), "{} is there and is no file", target.display());
             if !is_untouched(&here, self.since) && !is_as_sent(target)? {
@@ -176,6 +189,7 @@ impl Collect<'_> {
             }
             replacing::inherit(new.as_file(), &here).with_context(at)?;
         }
+
         new.as_file()
             .set_times(FileTimes::new().set_modified(mark(clock::wall())))
             .with_context(at)?;

@@ -48,6 +48,7 @@ impl Origin {
             };
             Some((name.clone(), path?))
         };
+
         Origin { since: clock::wall().0, files: files.by_name.iter().filter_map(place).collect() }
     }
 
@@ -123,9 +124,11 @@ fn write(record: &impl Serialize, folder: &Path, name: &str) -> Option<()> {
         .filter_map(|entry| Some((entry.metadata().ok()?.modified().ok()?, entry.path())))
         .collect();
     known.sort();
+
     for (_, oldest) in known.iter().take((known.len() + 1).saturating_sub(JOBS_MAX)) {
         let _ = fs::remove_file(oldest);
     }
+
     fs::write(folder.join(name), serde_json::to_vec(record).ok()?).ok()
 }
 
@@ -173,6 +176,7 @@ impl Changes {
     ) -> anyhow::Result<Changes> {
         let mut here = BTreeMap::new();
         let mut gone = Vec::new();
+
         // Names that end in a slash are empty folders.
         let files = there.iter().filter(|(name, _)| !name.ends_with('/') && *name != SUMS_FILE);
         for (name, facts) in files.filter(|_| origin.is_some()) {
@@ -185,6 +189,7 @@ impl Changes {
             {
                 continue;
             }
+
             let content = if name == SCRIPT {
                 Content::Text(text::of_script(fs::read(path)?))
             } else {
@@ -192,6 +197,7 @@ impl Changes {
             };
             here.insert(name.clone(), content);
         }
+
         let mut changed = sum_up(here)?;
         changed.retain(|name, (_, facts)| there.get(name) != Some(&SentFile::Blob(*facts)));
         Ok(Changes { container, there, origin, changed, gone })
@@ -245,6 +251,7 @@ impl Changes {
             let sent = Content::Sent(self.container.clone(), facts);
             (name.clone(), here.map_or(sent, |(path, _)| Content::File(path.to_owned())))
         };
+
         let mut all: BTreeMap<String, Content> =
             self.there.iter().filter(|(name, _)| *name != SUMS_FILE).map(content).collect();
         let is_in_tree = |(name, sent): &(&String, &SentFile)| {
@@ -257,11 +264,13 @@ impl Changes {
                 .into_iter()
                 .map(|(name, (content, _))| (name, content)),
         );
+
         let mut all = Files::from(all);
         let sums = is_checked.then(|| all.add_sums()).transpose();
         let sums = sums.context(
             "the tasks check their files, so all of them must be here; submit the job again",
         )?;
+
         in_tree.iter().for_each(|name| _ = all.by_name.remove(*name));
         let tree = (!in_tree.is_empty()).then(|| (self.container.clone(), TREE_FILE.to_owned()));
         Ok(NewFiles {

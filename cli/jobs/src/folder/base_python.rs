@@ -53,6 +53,7 @@ pub fn unused_packages(prefix: &Path, named: &[PathBuf], others: &[Scan]) -> Vec
         .iter()
         .filter_map(|path| real(if path.is_dir() { path } else { path.parent()? }))
         .any(|folder| is_package(&folder) || Some(&folder) == programs.as_ref());
+
     let is_linked = others.iter().any(|scan| {
         let searched = added_search_paths(&scan.root).into_iter().filter_map(|path| real(&path));
         scan.links_out_of(others)

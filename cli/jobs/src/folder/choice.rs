@@ -66,6 +66,7 @@ impl JobNeeds {
         let gpu_types = size.gpu_type.as_ref().zip(self.demand.gpu_type.as_ref());
         let whole = self.demand.resources;
         let least = self.demand.ranks.map_or(whole, |ranks| ranks.part(&whole, 1));
+
         size.resources.is_none_or(|has| least.fit_in(&has))
             && size.slots.is_none_or(|slots| self.slots <= slots)
             && gpu_types.is_none_or(|(name, wanted)| is_gpu_type(name, wanted))
@@ -100,6 +101,7 @@ impl JobNeeds {
         if self.bring != Bring::Auto {
             return self.bring == Bring::Always;
         }
+
         // The results of a dependency in a snapshot may reach the folder only after this job has
         // started.
         if !sights.after.is_empty() {
@@ -110,6 +112,7 @@ impl JobNeeds {
         if !hosts().any(|host| shares(host) && !host.is_own) {
             return hosts().any(misses);
         }
+
         // The folder is shared, so the job stays on the hosts that have it, unless those are too
         // small.
         hosts().any(|host| misses(host) && self.fits(host))

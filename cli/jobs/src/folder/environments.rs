@@ -135,12 +135,14 @@ impl Needs {
                 .map(|folder| project.join(folder).join(name))
                 .find(|path| path.is_file())
         };
+
         for hop in found.iter().flat_map(|path| hops(path)) {
             if home().is_some_and(|home| hop.starts_with(home))
                 && let Some(folder) = installation_of(&hop)
             {
                 self.add(folder, &format!("has {name}"));
             }
+
             // A virtualenv that is sent brings as much of its Python as it needs.
             if is_python_of_virtualenv(&hop)
                 && self.folders.keys().any(|folder| hop.starts_with(folder))
@@ -175,6 +177,7 @@ impl Needs {
         if !is_python_environment(environment) {
             return;
         }
+
         if !is_conda(environment) {
             self.has_virtualenv = true;
             self.add_python_of(environment);

@@ -71,6 +71,7 @@ fn open(path: &Path) -> Option<File> {
         all.sort_by_cached_key(|entry| entry.metadata().map_or(0, |found| -found.mtime()));
         all.iter().skip(FOLDERS_MAX).for_each(|oldest| _ = fs::remove_file(oldest.path()));
     }
+
     File::options()
         .read(true)
         .write(true)
@@ -86,6 +87,7 @@ impl Hashes {
         let file = path_for(folder).and_then(|path| open(&path));
         let mut bytes = Vec::new();
         file.iter().for_each(|file| _ = file.take(BYTES_MAX).read_to_end(&mut bytes));
+
         let sound =
             bytes.split_first_chunk::<32>().filter(|(sum, rest)| blake3::hash(rest) == **sum);
         let known = sound.and_then(|(_, rest)| codec::decode(VERSION, rest, BYTES_MAX).ok());
@@ -98,6 +100,7 @@ impl Hashes {
             Some(known) => known.clone(),
             None => Content::of_file(File::open(path)?.take(found.len()))?,
         };
+
         self.used.extend((!is_recent).then(|| (stamp(found), content.clone())));
         Ok(content)
     }
@@ -111,6 +114,7 @@ impl Hashes {
                 file.write_all_at(&[blake3::hash(&bytes).as_bytes(), &bytes[..]].concat(), 0)
             });
         }
+
         self.known = std::mem::take(&mut self.used);
     }
 }

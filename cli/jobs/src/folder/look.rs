@@ -61,6 +61,7 @@ fn mark(submission: &Submission, folder: &str) -> (Look, Option<Marker>) {
     let number = rand::random();
     let path = Path::new(folder).join(marker_name(number));
     let marker = File::create_new(&path).ok().map(|_| Marker(path));
+
     let machine = match machine::hash() {
         id if id.is_empty() => vec![machine::kernel()],
         id => vec![machine::with_name(&id), id],

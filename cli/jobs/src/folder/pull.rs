@@ -56,11 +56,13 @@ pub async fn main(Pull { job, to, restore, discard, common }: &Pull) -> anyhow::
     let client = client(common)?;
     let named = RunResults::of_any_job(&client, job).await?;
     let job = &named.id.clone();
+
     ensure!(
         !named.listed.runs.is_empty(),
         "the folder of job `{job}` did not come along; `lote job collect` fetches files from \
          tasks' own folders"
     );
+
     if *discard {
         named.discard(&client).await?;
         return output::say(
@@ -73,6 +75,7 @@ pub async fn main(Pull { job, to, restore, discard, common }: &Pull) -> anyhow::
     if let Some(to) = to {
         std::fs::create_dir_all(to).with_context(|| format!("--to {}", to.display()))?;
     }
+
     let (sum, missing) = if restore.is_empty() {
         pull(&client, named, to.as_deref()).await?
     } else {
@@ -104,6 +107,7 @@ pub async fn finish(client: &Client, job: &str, is_quiet: bool) -> anyhow::Resul
     for line in summary.into_iter().chain(sum.differences()) {
         eprintln!("lote: {}", one_line(&line));
     }
+
     check_whole(job, missing)
 }
 
@@ -140,6 +144,7 @@ async fn pull(
         let is_meant = [&runs[0], id].iter().any(|id| id.eq_ignore_ascii_case(&named.id));
         sum.add(&RunResults::if_visible(client, id).await?.pull(client, to, is_meant).await?);
     }
+
     // Only now have the machines of every retry stored their files, or failed to.
     Ok((sum, page(client, &named.path, "").await?.unsaved))
 }
@@ -152,6 +157,7 @@ async fn page(client: &Client, path: &str, after: &str) -> anyhow::Result<Result
         if !page.is_busy {
             return Ok(page);
         }
+
         tokio::time::sleep(pause).await;
         pause = LOOK_EVERY.min(pause + pause / 4);
     }
@@ -233,6 +239,7 @@ impl RunResults {
             home: None,
             now: clock::wall(),
         };
+
         if let Some(to) = to {
             return Ok((to, target));
         }
@@ -271,6 +278,7 @@ impl RunResults {
                 _ => wanted.push(result),
             }
         }
+
         if wanted.is_empty() {
             return Ok(sum);
         }
@@ -296,6 +304,7 @@ impl RunResults {
             Some(snapshot) if self.listed.is_callers => sent::index(client, snapshot).await?,
             _ => None,
         };
+
         let mut ledger = LedgerCache::default();
         let mut destination = WriteBack::open(folder, target, snapshot.as_ref(), &mut ledger)?;
 
@@ -313,6 +322,7 @@ impl RunResults {
                 destination.sync()?;
                 client.post_repeatable(&path, &json!(delivery)).await?;
             }
+
             sum.add(&delivery);
         }
         Ok(sum)

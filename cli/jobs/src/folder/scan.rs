@@ -60,10 +60,12 @@ pub fn check(folder: &Path) -> anyhow::Result<()> {
     let real = folder.canonicalize().with_context(|| shown(folder))?;
     let name = shown(folder);
     ensure!(real.is_dir(), "{name} is no folder; name the folder that has it");
+
     let holds_home = home()
         .and_then(|home| home.canonicalize().ok())
         .is_some_and(|home| home.starts_with(&real));
     ensure!(!holds_home, "{name} has your whole home folder; change to a project's folder");
+
     ensure!(
         may_travel(folder) && may_travel(&real),
         "{name} is a folder of the system; change to a project's folder"
@@ -73,6 +75,7 @@ pub fn check(folder: &Path) -> anyhow::Result<()> {
         "{name} may have keys; change to a project's folder"
     );
     ensure!(folder.to_str().is_some(), "the name of {name} is not UTF-8; give it another");
+
     secrets::check_folder(folder, "change to a project's folder")
 }
 
@@ -103,6 +106,7 @@ impl Scan {
             unused,
             excludable: Vec::new(),
         };
+
         let splits_environments = purpose == Purpose::Snapshot && !is_python_environment(root);
         let mut rules = IgnoreRules::new(root);
         scan.read_rules(&mut rules, root)?;
@@ -115,6 +119,7 @@ impl Scan {
                 listed => listed
                     .with_context(|| format!("a file cannot be read; {}", purpose.remedy()))?,
             };
+
             if !scan.admit(&entry, &rules) {
                 if entry.file_type().is_dir() {
                     walk.skip_current_dir();
@@ -160,6 +165,7 @@ impl Scan {
             Purpose::Snapshot => exclusion.is_some(),
             Purpose::Copy => NEVER_COPIED.iter().any(|name| entry.file_name() == *name),
         };
+
         if is_left_out
             || self.unused.iter().any(|folder| folder == entry.path())
             || secrets::keeps_back(entry)
@@ -190,6 +196,7 @@ impl Scan {
                 .filter(|(_, why)| *why == kind)
                 .map(|(path, _)| path)
                 .collect();
+
             paths.sort();
             paths.dedup_by(|inner, outer| inner.starts_with(outer));
             if !paths.is_empty() {
@@ -215,6 +222,7 @@ impl Scan {
         if count <= USUAL_FILES_MAX && bytes <= USUAL_BYTES_MAX {
             return Ok(());
         }
+
         let mut parts = BTreeMap::<&[u8], (u64, u64)>::new();
         for (path, found) in &self.files {
             let part = parts
@@ -222,10 +230,12 @@ impl Scan {
                 .or_default();
             *part = (part.0 + found.len(), part.1 + 1);
         }
+
         let mut parts: Vec<_> = parts.into_iter().collect();
         parts.sort_by_key(|(_, (size, files))| {
             std::cmp::Reverse(if bytes > USUAL_BYTES_MAX { *size } else { *files })
         });
+
         let largest = some_of(parts.iter().take(3).map(|(name, (size, _))| {
             format!("{} ({})", shown(as_path(name)), DecimalBytes(*size))
         }));

@@ -36,6 +36,7 @@ pub async fn lacks_packages(
     else {
         return Ok(false);
     };
+
     let packages = packages.canonicalize()?;
     let Ok(below) = packages.strip_prefix(Path::new(&tree.path).canonicalize()?) else {
         return Ok(false);
@@ -77,6 +78,7 @@ pub async fn restore(
     (folder, target): (&Path, DeliveryTarget),
 ) -> anyhow::Result<Delivery> {
     let sent = index(client, snapshot).await?.context("the job's snapshot is no longer stored")?;
+
     let mut wanted = Vec::new();
     for path in paths {
         let below = path.strip_prefix(&snapshot.folder.path).unwrap_or(path);

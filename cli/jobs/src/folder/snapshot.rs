@@ -41,6 +41,7 @@ impl Listed {
         own.environments.iter().for_each(|inner| needs.add(inner, "environment"));
         needs.add_active(folder);
         program.into_iter().for_each(|program| needs.add_program(folder, program));
+
         let with: Vec<PathBuf> = with.iter().map(|path| environments::tidy(path)).collect();
         for path in &with {
             Scan::of(path, Purpose::Snapshot)
@@ -71,6 +72,7 @@ impl Listed {
                 } else {
                     Vec::new()
                 };
+
                 let scan = Scan::without(path, Purpose::Snapshot, unused)?;
                 if is_limited && !is_python_environment(path) && !with.contains(path) {
                     scan.check_size().with_context(|| format!("it needs {}", shown(path)))?;
@@ -78,6 +80,7 @@ impl Listed {
                 scans.push(scan);
             }
         }
+
         Ok(Listed { scans, needs })
     }
 
@@ -108,6 +111,7 @@ impl Listed {
         let needed = environments::active()
             .into_iter()
             .chain(of_program.map(|name| self.folder().join(name)));
+
         let is_left_out = |path: &PathBuf| {
             path.starts_with(self.folder())
                 && path.exists()
@@ -158,6 +162,7 @@ impl Listed {
         let outward_links = self.outward_links();
         let Listed { scans, needs } = self;
         let container = sights.container.as_deref().context("the cluster is not upgraded yet")?;
+
         let others = scans.iter().skip(1).filter_map(|scan| {
             let lack = if scan.unused.is_empty() { "" } else { ", without its own packages" };
             Some(format!("{} ({}{lack})", shown(&scan.root), needs.folders.get(&scan.root)?))
@@ -170,6 +175,7 @@ impl Listed {
                 outward_links,
             ),
         ];
+
         let mut trees = Vec::new();
         let mut bytes = 0;
         let mut new = 0;
@@ -181,6 +187,7 @@ impl Listed {
             (bytes, new) = (bytes + sent.bytes, new + sent.new_bytes);
             trees.push(SentTree { path, id: sent.id });
         }
+
         let new = match new {
             0 => "nothing".to_owned(),
             _ if new >= bytes => "all".to_owned(),
@@ -191,6 +198,7 @@ impl Listed {
             .filter(|(_, list)| !list.is_empty())
             .map(|(title, list)| format!("\nlote: {title}: {list}"));
         let told = format!("({}, {new} new){}", DecimalBytes(bytes), lists.collect::<String>());
+
         let snapshot = Snapshot {
             identity: std::fs::metadata(&trees[0].path).ok().as_ref().map(identity_of),
             folder: trees.remove(0),

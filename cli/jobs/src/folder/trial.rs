@@ -45,6 +45,7 @@ impl TrialFolder {
                 .tempdir_in(parent.canonicalize()?)?;
             scan::check(folder.path()).map(|()| folder)
         };
+
         let folder = create_in(".".into())
             .or_else(|_| create_in(std::env::temp_dir()))
             .context("creating a test folder")?;

@@ -106,10 +106,12 @@ fn read_piece(scan: &Scan, (entry, range): &Piece) -> io::Result<Vec<u8>> {
         if bytes.len() as u64 == entry.length() {
             return Ok(Some(Content::of_file(&bytes[..])?) == entry.content);
         }
+
         let is_untouched = scan.files.get(&entry.path).map(hashes::stamp)
             == Some(hashes::stamp(&file.metadata()?));
         Ok(is_untouched || Some(Content::of_file(file.take(entry.length()))?) == entry.content)
     });
+
     match is_same {
         Ok(true) => Ok(bytes),
         _ => Err(io::Error::new(
@@ -165,6 +167,7 @@ fn split_changed<'a>(blocks: Vec<Block<'a>>, stored: &BTreeSet<String>) -> Vec<B
             }
             _ => parts.push(block.clone()),
         }
+
         if stored.is_empty() || changed > SPLIT_BLOCKS_MAX {
             return blocks;
         }
@@ -185,6 +188,7 @@ fn index_of(scan: &Scan, hashes: &mut Hashes, mode: Option<u32>) -> anyhow::Resu
                 .map(|target| Content::Link { target: target.into_os_string().into_vec() }),
             _ => hashes.content(&path, found),
         };
+
         if !content.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
             let entry = Entry::new(
                 name.clone(),
@@ -194,6 +198,7 @@ fn index_of(scan: &Scan, hashes: &mut Hashes, mode: Option<u32>) -> anyhow::Resu
             index.entries.push(Entry { mode: mode.unwrap_or(entry.mode), ..entry });
         }
     }
+
     hashes.save();
     Ok(index)
 }
@@ -208,12 +213,14 @@ pub async fn send(
 ) -> anyhow::Result<Sent> {
     let mut hashes = Hashes::of(&scan.root);
     let mut tries = 1;
+
     let may_pass = |error: &anyhow::Error| {
         let has_changed = error
             .downcast_ref::<io::Error>()
             .is_some_and(|error| error.kind() == ErrorKind::Interrupted);
         has_changed || is_passing(error) || OVERTAKEN.contains(&code_of(error))
     };
+
     loop {
         match send_once(client, container, &scan, &index_of(&scan, &mut hashes, mode)?).await {
             Err(error) if tries < TRIES && may_pass(&error) => {
@@ -221,6 +228,7 @@ pub async fn send(
             }
             sent => return sent,
         }
+
         tries += 1;
         for (name, found) in scan.files.iter_mut().filter(|(_, found)| found.is_file()) {
             fs::metadata(scan.root.join(as_path(name))).into_iter().for_each(|now| *found = now);
@@ -247,6 +255,7 @@ async fn send_once(
         Some(_) => {}
         None => client.ensure_container(container).await?,
     }
+
     let working = &working_blob(&scan.root);
     let stored = client.block_ids(container, working).await?;
     let blocks = split_changed(blocks(index, &ending), &stored);
@@ -254,6 +263,7 @@ async fn send_once(
     let missing: BTreeMap<&String, &Block> =
         ids.iter().zip(&blocks).filter(|(id, _)| !stored.contains(*id)).collect();
     let new_bytes = missing.values().map(|block| block.length()).sum();
+
     let bar = &ProgressBar::new(new_bytes).with_style(ProgressStyle::with_template(
         "{bar:40} {binary_bytes} of {binary_total_bytes} sent",
     )?);
@@ -272,6 +282,7 @@ async fn send_once(
         });
     sent.await;
     bar.finish_and_clear();
+
     if let Some(error) = failure.into_inner() {
         if code_of(&error) == OVER_THE_LIMIT {
             // Drop the staged blocks, which would take the room that results need. If this fails,
@@ -303,10 +314,12 @@ pub async fn index_in(
                 &ProgressBar::hidden(),
             )
             .await?;
+
         let size = u64::from_le_bytes(*bytes.last_chunk().context("the blob is no tree")?);
         bytes.truncate(bytes.len() - 8);
         anyhow::Ok((bytes, size.min(BYTES_MAX)))
     };
+
     Ok(Index::decode(&last(last(8).await?.1 + 8).await?.0)?)
 }
 

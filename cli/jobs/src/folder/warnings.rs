@@ -56,11 +56,13 @@ fn outside_paths(submission: &Submission, listed: &Listed) -> Option<String> {
     for text in arguments.iter().chain(&script) {
         paths.extend(named_paths(text, folder, home.as_deref()));
     }
+
     // The user's shell has already replaced `~` in the arguments.
     let expanded = arguments.iter().map(|word| Path::new(word.rsplit('=').next().unwrap_or(word)));
     paths.extend(
         expanded.filter(|path| home.as_ref().is_some_and(|home| path.starts_with(home))).map(tidy),
     );
+
     paths.retain(|path| !listed.covers(path));
     if paths.is_empty() {
         return None;
@@ -112,12 +114,14 @@ fn outside_output(submission: &Submission, listed: &Listed) -> Option<String> {
         !path.starts_with("/dev/")
             && (!Path::new(path).starts_with(listed.folder()) || path.contains("/../"))
     };
+
     let output = submission.process.output_of("0").unwrap_or_default();
     let entries =
         if let Tasks::List { entries, .. } = &submission.tasks { &entries[..] } else { &[] };
     let of_entries =
         entries.iter().filter_map(|entry| entry.output.as_deref()).flat_map(|own| own.paths());
     let path = output.paths().chain(of_entries).find(is_outside)?;
+
     Some(format!(
         "{} is outside the folder, so the output does not come back there; name a file in the \
          folder",

@@ -29,11 +29,13 @@ pub async fn groups(client: &Client, job: &str) -> anyhow::Result<Vec<FailureSum
             Err(_) => break,
             Ok(found) => found,
         };
+
         let Failures { failed, groups } = serde_json::from_value(found)?;
         let counted: u64 = groups.iter().map(|group| group.count).sum();
         if look == LOOKS || counted >= failed {
             return named(client, job, groups).await;
         }
+
         tokio::time::sleep(LOOK_AGAIN).await;
     }
     Ok(Vec::new())
@@ -100,6 +102,7 @@ fn row(group: &FailureSummary) -> Vec<String> {
     };
     let named: Vec<String> = group.tasks.iter().map(name).collect();
     let tasks = named.join(",") + if group.count > named.len() as u64 { ",…" } else { "" };
+
     vec![
         group.count.to_string(),
         group.group.to_string(),
@@ -125,9 +128,11 @@ pub async fn json(client: &Client, job: &str, groups: &[FailureSummary]) -> anyh
                 .map(|task| (task, group.said.as_str())),
         );
     }
+
     let latest = Latest::of(client, job).await?;
     let failed =
         latest.tasks(client, "?$filter=executionInfo/result eq 'failure'", LISTED_MAX).await?;
+
     let shown = failed.iter().map(|task| {
         let info = &task["executionInfo"];
         let said = said.get(&cell(&task["id"])).copied();
@@ -144,6 +149,7 @@ pub async fn show(common: &ClientOptions, job: &str) -> anyhow::Result<()> {
     let client = client(common)?;
     let job = &reference::to_read(&client, job).await?;
     let groups = groups(&client, job).await?;
+
     output::list(common.output, "groups", &groups, &HEADINGS, row)?;
     if !groups.is_empty() && common.output == output::Output::Text {
         println!("`lote job retry {job} --group N` runs those of one again");

@@ -51,6 +51,7 @@ pub async fn wait_for_all(
     if let [job] = jobs {
         return wait(client, job, output).await;
     }
+
     let mut code = ExitCode::SUCCESS;
     for job in jobs {
         match watch(client, job, output).await {
@@ -69,6 +70,7 @@ pub async fn wait_for_all(
 async fn watch(client: &Client, job: &str, output: Output) -> anyhow::Result<Followed> {
     let bar = ProgressBar::new(0);
     bar.set_style(ProgressStyle::with_template("{bar:40} {pos}/{len} tasks completed{msg}")?);
+
     let ended = async {
         let counts = follow(client, job, &bar).await;
         // Pull the results even if the job was cancelled; skip them only after a transient error.
@@ -85,6 +87,7 @@ async fn watch(client: &Client, job: &str, output: Output) -> anyhow::Result<Fol
             return Ok(Followed::Left);
         }
     };
+
     let failed = counts.failed;
     let groups = if failed > 0 { failures::groups(client, job).await? } else { Vec::new() };
     match output {
@@ -96,6 +99,7 @@ async fn watch(client: &Client, job: &str, output: Output) -> anyhow::Result<Fol
         Output::Text => {
             println!("job {job}: {} succeeded, {failed} failed", counts.succeeded);
             used::tell(client, job).await;
+
             if !groups.is_empty() {
                 println!("{}", failures::text(&groups));
                 let next = if groups
@@ -116,6 +120,7 @@ async fn watch(client: &Client, job: &str, output: Output) -> anyhow::Result<Fol
             }
         }
     }
+
     Ok(if failed > 0 { Followed::Failed } else { Followed::Succeeded })
 }
 
@@ -140,9 +145,11 @@ async fn progress(client: &Client, job: &str) -> anyhow::Result<Progress> {
             return Ok(Progress { run: current, state, terminate_reason, counts });
         }
     }
+
     // Read the job before its tasks, because the job may end with its last task at any moment.
     let found = client.get_patiently(&format!("/jobs/{}", part(job))).await?;
     let counts = client.get_patiently(&format!("/jobs/{}/taskcounts", part(job))).await?;
+
     let counts = TaskCounts::deserialize(&counts["taskCounts"])?;
     let terminate_reason = found["executionInfo"]["terminateReason"].as_str().map(str::to_owned);
     Ok(Progress {
@@ -164,11 +171,13 @@ async fn follow(client: &Client, job: &str, bar: &ProgressBar) -> anyhow::Result
         let completed = counts.succeeded + counts.failed;
         let all = counts.active + counts.running + completed;
         ensure!(all > 0, "the job `{job}` has no tasks");
+
         bar.set_length(all);
         bar.set_message(match counts.failed {
             0 => format!(", {} running", counts.running),
             failed => format!(", {} running, {failed} failed", counts.running),
         });
+
         if completed == all {
             bar.finish_and_clear();
             // Deleting a job removes its waiting tasks first, so a job that is being deleted can
@@ -180,18 +189,21 @@ async fn follow(client: &Client, job: &str, bar: &ProgressBar) -> anyhow::Result
             );
             return Ok(counts);
         }
+
         if state == JobState::Disabled && !awaits(client, &run).await {
             // The job's dependency may have ended a moment ago, so the state is read again.
             let now = client.get(&format!("/jobs/{run}")).await.unwrap_or_default();
             if now["state"] != "disabled" {
                 continue;
             }
+
             bar.finish_and_clear();
             bail!(
                 "the job `{job}` is held, {completed} of its {all} tasks are completed; `lote job \
                  release {job}` lets it continue"
             );
         }
+
         if matches!(
             state.known(),
             Some(JobState::Completed | JobState::Terminating | JobState::Deleting)
@@ -206,10 +218,12 @@ async fn follow(client: &Client, job: &str, bar: &ProgressBar) -> anyhow::Result
             };
             bail!("the job `{job}` {how}, {completed} of its {all} tasks are completed");
         }
+
         let has_moved = bar.position() != completed;
         let stands_still = counts.running == 0 && !has_moved;
         still = if stands_still { still + 1 } else { 0 };
         bar.set_position(completed);
+
         if still > 0
             && still % SAY_WHY_AFTER == 0
             && let Some(why) = why_it_waits(client, &run).await.filter(|why| *why != said)
@@ -217,6 +231,7 @@ async fn follow(client: &Client, job: &str, bar: &ProgressBar) -> anyhow::Result
             bar.suspend(|| eprintln!("lote: nothing runs: {why}"));
             said = why;
         }
+
         pause = if has_moved {
             // Poll again at the estimated end.
             bar.eta().clamp(LOOK_FIRST, LOOK_EVERY)

@@ -61,11 +61,13 @@ async fn until(
     let path = format!("/jobs/{}/tasks/{}", part(job), part(task));
     let mut news = TaskEvents::of(client, job);
     let mut waiting = Waiting::default();
+
     loop {
         let found = client.get_patiently(&path).await?;
         if found["state"].as_str().is_some_and(&is_reached) {
             return Ok(found);
         }
+
         waiting.say_why(client, (job, task), &found).await?;
         news.wait(LOOK_EVERY).await;
     }
@@ -80,6 +82,7 @@ pub async fn print(client: &Client, job: &str, task: &str) -> anyhow::Result<Val
         FollowedFile::new(file("stdout.txt"), &mut stdout),
         FollowedFile::new(file("stderr.txt"), &mut stderr),
     ];
+
     let (task, failed) = follow(client, job, task, &mut streams).await?;
     match failed {
         // A task that never started has no files.
@@ -132,6 +135,7 @@ pub async fn follow(
     let mut news = TaskEvents::of(client, job);
     let mut waiting = Waiting::default();
     let mut ended: Option<Instant> = None;
+
     loop {
         // Read the state before the files, so that the last read comes after the task's confirmed
         // end.
@@ -141,13 +145,16 @@ pub async fn follow(
             let is_late = ended.get_or_insert_with(Instant::now).elapsed() >= LAST_WORDS;
             is_completed = is_late || !may_write(client, job, task).await;
         }
+
         let started = &found["executionInfo"]["startTime"];
         if *started != run {
             // Each attempt starts with new files.
             run = started.clone();
             streams.iter_mut().for_each(|stream| stream.written = 0);
         }
+
         waiting.say_why(client, (job, task), &found).await?;
+
         let mut failed = None;
         // A waiting task may still have the files of its previous attempt, so they are not read.
         if is_completed || ended.is_some() || found["state"] == "running" {
@@ -162,6 +169,7 @@ pub async fn follow(
                 }
             }
         }
+
         if is_completed {
             last_reads += 1;
             match &failed {
@@ -171,6 +179,7 @@ pub async fn follow(
                 _ => return Ok((found, failed)),
             }
         }
+
         news.wait(LOOK_EVERY).await;
     }
 }
@@ -181,11 +190,13 @@ async fn may_come_back(client: &Client, task: &Value, error: &anyhow::Error) -> 
     if code_of(error) != "TaskFilesUnavailable" {
         return is_passing(error) && code_of(error) != "InternalError";
     }
+
     let (Some(pool), Some(node)) =
         (task["nodeInfo"]["poolId"].as_str(), task["nodeInfo"]["nodeId"].as_str())
     else {
         return false;
     };
+
     let node = client.get_patiently(&format!("/pools/{}/nodes/{}", part(pool), part(node))).await;
     node.is_ok_and(|node| node["state"] == "idle" || node["state"] == "running")
 }
@@ -213,6 +224,7 @@ impl Waiting {
         if found["state"] == "active" && self.since.elapsed() < SAY_WHY_AFTER {
             return Ok(());
         }
+
         self.since = Instant::now();
         if found["state"] == "active" {
             may_run(client, job, task).await?;
@@ -247,6 +259,7 @@ impl<'a> TaskEvents<'a> {
             let path = format!("/lote/events?wait={NEWS_WAIT_S}&job={}{after}", self.job);
             Box::pin(async move { client.fetch(&path).await })
         });
+
         let Ok(news) = tokio::time::timeout(most, asked).await else { return };
         self.asked = None;
         match news {
@@ -277,11 +290,13 @@ pub fn code_of_task(task: &Value) -> anyhow::Result<ExitCode> {
         if let Some(reason) = reason.filter(|_| info["failureInfo"]["code"] != "FailureExitCode") {
             eprintln!("lote: {reason}");
         }
+
         // Report a failure if the command's output files could not be uploaded.
         let lacks_files =
             info["failureInfo"]["code"].as_str().is_some_and(|why| why.starts_with("FileUpload"));
         return Ok(ExitCode::from(u8::try_from(code).unwrap_or(1).max(lacks_files.into())));
     }
+
     if info["result"] == "failure" {
         bail!("{}", reason.unwrap_or("it did not start"));
     }

@@ -15,6 +15,7 @@ pub async fn tell(client: &Client, job: &str) {
     if !std::io::stderr().is_terminal() {
         return;
     }
+
     let mut used = JobUse::default();
     for _ in 0..LOOKS {
         // Ignore errors, because the job's result does not depend on its usage figures.
@@ -25,6 +26,7 @@ pub async fn tell(client: &Client, job: &str) {
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }
+
     if used.measured > 0 {
         eprintln!("lote: job {job} {used}");
     }

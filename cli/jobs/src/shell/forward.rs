@@ -64,21 +64,25 @@ pub async fn main(forward: &Forward) -> anyhow::Result<()> {
     let client = Client::of(&forward.data_dir)?;
     let job = &reference::exact(&client, job).await?;
     let path = format!("/lote/jobs/{}/tasks/{}/ports/{there}", part(job), part(task));
+
     if forward.stdio {
         let mut typed = typed();
         let typed = futures::stream::poll_fn(move |context| typed.poll_recv(context));
         let read = StreamReader::new(typed.map(|piece| Ok::<Bytes, io::Error>(piece.into())));
         return carry(client.socket(&path).await?, read, tokio::io::stdout()).await;
     }
+
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, *here)).await.with_context(|| {
         format!(
             "listening on port {here} of this machine; `lote forward {job} OTHER:{there}` takes \
              another one"
         )
     })?;
+
     follow::task::started(&client, job, task).await?;
     let address = listener.local_addr()?;
     println!("http://{address} is port {there} of the machine of task {task}; Ctrl-C ends it");
+
     loop {
         let (connection, _) = listener.accept().await?;
         let client = client.clone();
@@ -112,6 +116,7 @@ pub async fn carry(
             }
         }
     };
+
     let writes = async {
         loop {
             match receiver.next().await? {
@@ -124,6 +129,7 @@ pub async fn carry(
         write.shutdown().await?;
         Ok(())
     };
+
     tokio::select! { sent = sends => sent, written = writes => written }
 }
 

@@ -19,6 +19,7 @@ pub fn typed() -> mpsc::Receiver<Vec<u8>> {
             }
         }
     };
+
     // If the thread cannot start, the receiver sees a closed standard input.
     let _ = std::thread::Builder::new().name("typed".to_owned()).spawn(read);
     typed

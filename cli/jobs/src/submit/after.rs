@@ -57,6 +57,7 @@ pub struct StartOptions {
 /// The start conditions of a job. The cluster refuses the job if it can never start.
 pub fn conditions(others: &[After], when: &StartOptions) -> anyhow::Result<StartConditions> {
     ensure!(!when.after_any || !others.is_empty(), "--after-any needs --after");
+
     let dependency = |After { id, task, until }: &After| {
         let job = JobId::new(id).map_err(|_| anyhow!("--after: there is no job `{id}`"))?;
         let task = task.as_deref().map(|task| {
@@ -67,6 +68,7 @@ pub fn conditions(others: &[After], when: &StartOptions) -> anyhow::Result<Start
             ..JobDependency::new(OtherJob::Id(job), *until)
         })
     };
+
     Ok(StartConditions {
         hold: Hold::of_job(when.hold),
         cluster_hold: None,
@@ -100,6 +102,7 @@ fn said(others: &[After], told: &str) -> String {
                 list` shows them"
             .to_owned();
     };
+
     let name = other.task.as_ref().map_or_else(|| id.to_owned(), |task| format!("{id}/{task}"));
     let (became, next) = match other.until {
         _ if end == "deleted" => {
@@ -119,6 +122,7 @@ fn said(others: &[After], told: &str) -> String {
             ),
         ),
     };
+
     format!("the job `{}` {became}, so this one does not run; {next}", cell(&id.into()))
 }
 

@@ -41,6 +41,7 @@ fn find(braced: &str, names: &[String]) -> Option<(Vec<usize>, &'static str)> {
         let mut columns: Vec<usize> = (0..names.len())
             .filter(|at| names[*at].trim().to_lowercase() == wanted.to_lowercase())
             .collect();
+
         if columns.iter().any(|at| names[*at] == wanted) {
             columns.retain(|at| names[*at] == wanted);
         }

@@ -23,11 +23,13 @@ pub fn read(
     let mut found = BTreeMap::new();
     let mut rest = text.trim_start();
     let mut left = BYTES_MAX;
+
     while !rest.is_empty() {
         let at = |why: String| {
             let line = text[..text.len() - rest.len()].matches('\n').count() + 1;
             anyhow!("line {line}: {why}")
         };
+
         let (pair, after) = entry(rest).map_err(at)?;
         if let Some((name, value)) = pair {
             let known = |name: &str| found.get(name).cloned().or_else(|| here(name));
@@ -37,6 +39,7 @@ pub fn read(
             left -= value.len();
             found.insert(name.to_owned(), value);
         }
+
         rest = after.trim_start();
     }
     Ok(found)
@@ -56,6 +59,7 @@ fn entry(text: &str) -> Result<(Option<Pair<'_>>, &str), String> {
     if text.starts_with('#') {
         return Ok((None, &text[line.len()..]));
     }
+
     let is_end = |c: char| c == '=' || c == '#' || c.is_whitespace();
     let (name, rest) = text.split_at(text.find(is_end).unwrap_or(text.len()));
     let rest = rest.trim_start_matches(is_blank).strip_prefix('=');
@@ -63,6 +67,7 @@ fn entry(text: &str) -> Result<(Option<Pair<'_>>, &str), String> {
         return Err(format!("`{line}` is no NAME=VALUE"));
     };
     let name = name.strip_prefix('\'').and_then(|name| name.strip_suffix('\'')).unwrap_or(name);
+
     let value = rest.trim_start_matches(is_blank);
     let (value, rest) = match value.chars().next() {
         Some('#') if value.len() < rest.len() => (String::new(), value),
@@ -73,6 +78,7 @@ fn entry(text: &str) -> Result<(Option<Pair<'_>>, &str), String> {
             (without_remark(line).to_owned(), rest)
         }
     };
+
     let rest = rest.trim_start_matches(is_blank);
     let behind = rest.split('\n').next().unwrap_or_default();
     if behind.is_empty() || behind.starts_with('#') {
@@ -130,11 +136,13 @@ fn expanded(value: &str, known: impl Fn(&str) -> Option<String>, most: usize) ->
                 out.push('}');
             }
         }
+
         rest = after;
         if out.len() > most {
             return None;
         }
     }
+
     out.push_str(rest);
     (out.len() <= most).then_some(out)
 }

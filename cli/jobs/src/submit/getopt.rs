@@ -110,6 +110,7 @@ pub fn read(table: &'static [OptionSpec], words: &[String], stops: bool) -> Vec<
             parts.extend(words.map(|word| ParsedArgument::Operand(word.clone())));
             return parts;
         }
+
         if let Some(long) = word.strip_prefix("--") {
             parts.push(of_long(table, word, long, &mut words));
         } else if let Some(letters) = word.strip_prefix('-').filter(|letters| !letters.is_empty()) {
@@ -134,6 +135,7 @@ pub fn pasted_letter(word: &str) -> String {
         }
         _ => None,
     });
+
     named.map_or_else(String::new, |(letter, name, instead)| {
         format!("; it has {name} (U+{:04X}), so type {instead} there", u32::from(letter))
     })
@@ -157,6 +159,7 @@ fn of_long<'a>(
         Ok(found) => found,
         Err(why) => return wrong(why),
     };
+
     let value = match (found.takes, value) {
         (Takes::Nothing, Some(_)) => {
             return wrong(format!("option '--{}' doesn't allow an argument", found.name));
@@ -174,6 +177,7 @@ fn find(table: &'static [OptionSpec], begin: &str) -> Result<&'static OptionSpec
     if let Some(exact) = table.iter().find(|option| option.name == begin) {
         return Ok(exact);
     }
+
     let candidates: Vec<&OptionSpec> =
         table.iter().filter(|option| option.name.starts_with(begin)).collect();
     match candidates.as_slice() {
@@ -200,6 +204,7 @@ fn of_letters<'a>(
             parts.push(wrong(format!("invalid option -- '{letter}'")));
             return;
         };
+
         let rest = &letters[at + letter.len_utf8()..];
         let value = match found.takes {
             Takes::Nothing => {
@@ -215,6 +220,7 @@ fn of_letters<'a>(
             },
             _ => rest.to_owned(),
         };
+
         parts.push(ParsedArgument::Option { name: name(found), value });
         return;
     }

@@ -104,6 +104,7 @@ fn starter(input: &Path) -> Starter {
         let of_status = |name: &str| {
             status.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default().trim()
         };
+
         let name = of_status("Name:");
         if name.starts_with(REMOTE) {
             return Starter::Remote;
@@ -111,6 +112,7 @@ fn starter(input: &Path) -> Starter {
         if !WRAPPERS.contains(&name) {
             return has_open(&folder, input);
         }
+
         process = of_status("PPid:").parse().ok().and_then(Pid::from_raw);
     }
     Starter::Remote
@@ -126,6 +128,7 @@ fn has_open(process: &Path, input: &Path) -> Starter {
         if name == "0" {
             return Starter::Reads;
         }
+
         // The flags are octal; the low two bits are 0 for read-only. A shell may still hold the
         // read end of our pipe.
         let flags = fact(process, &name, "flags").unwrap_or_default();
@@ -186,6 +189,7 @@ pub fn read() -> anyhow::Result<Vec<u8>> {
         .take(INPUT_BYTES_MAX + 1)
         .read_to_end(&mut all)
         .context("reading standard input")?;
+
     ensure!(
         all.len() as u64 <= INPUT_BYTES_MAX,
         "more than {} MiB come by standard input; send a file with --file",

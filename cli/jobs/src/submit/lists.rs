@@ -30,6 +30,7 @@ pub fn of_lines(
     let option = format!("--each {}", file.display());
     let (list, warnings) =
         table::read(&text, separator, header, command).context(option.clone())?;
+
     for warning in warnings {
         eprintln!("lote: {option}: {}", one_line(&warning));
     }
@@ -100,6 +101,7 @@ pub(super) fn null_terminated(file: &Path) -> anyhow::Result<Vec<String>> {
             .with_context(|| format!("-0: `{}` is not UTF-8", value.escape_ascii()))?;
         values.push(text.to_owned());
     }
+
     ensure!(!values.is_empty(), "-0: {} has no values", name_of(file));
     Ok(values)
 }
@@ -142,6 +144,7 @@ pub(super) fn of_words_with(
         let words = behind[..end].to_vec();
         ensure!(!words.is_empty(), "`{mark}` needs at least one argument after it");
         rest = &behind[end..];
+
         let sources = if mark.starts_with("::::") {
             words
                 .iter()
@@ -151,6 +154,7 @@ pub(super) fn of_words_with(
         } else {
             vec![words]
         };
+
         for source in sources {
             let group = match groups.pop_if(|_| mark.ends_with('+')) {
                 Some(before) => linked(before, source),
@@ -159,6 +163,7 @@ pub(super) fn of_words_with(
             groups.push(group);
         }
     }
+
     Ok(Some(List { command: command.to_vec(), entries: combined(&groups)?, is_plain: false }))
 }
 
@@ -167,11 +172,13 @@ pub(super) fn of_words_with(
 fn combined(groups: &[Vec<Vec<String>>]) -> anyhow::Result<Vec<Vec<String>>> {
     let count = groups.iter().map(Vec::len).fold(1, usize::saturating_mul);
     ensure!(count <= LIST_TASKS_MAX, "these are {count} tasks; at most {LIST_TASKS_MAX}");
+
     let values = count * groups.iter().map(|rows| rows[0].len()).sum::<usize>();
     ensure!(
         values <= VALUES_MAX,
         "these tasks have {values} values together; at most {VALUES_MAX}"
     );
+
     let entry = |number: usize| {
         let mut repeats = count;
         let rows = groups.iter().map(|rows| {

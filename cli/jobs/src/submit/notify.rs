@@ -43,6 +43,7 @@ pub fn of_job(notify: &str, other: &str) -> anyhow::Result<Notification> {
         id.len() <= 64,
         "the job's name is too long for one more, `{id}`; --id gives it a shorter one"
     );
+
     let (script, environment) = if is_url(notify) {
         (POST, vec![EnvironmentSetting { name: VARIABLE.to_owned(), value: quoted(notify)? }])
     } else {

@@ -73,6 +73,7 @@ impl FromStr for WarningSignal {
         let (signal, seconds) =
             rest.split_once('@').map_or((rest, None), |(signal, time)| (signal, Some(time)));
         let seconds = seconds.map_or(Ok(SECONDS), str::parse);
+
         match seconds {
             Ok(seconds)
                 if ["", "B", "R", "BR", "RB"].contains(&who)
@@ -153,6 +154,7 @@ impl OutputOptions {
             );
             return Ok(None);
         }
+
         if let Some(line) = self.line.as_ref().filter(|_| person.is_some() && !place.is_shared()) {
             eprintln!(
                 "lote: `{line}` is not followed without --here; `lote job cat` shows what the \
@@ -160,6 +162,7 @@ impl OutputOptions {
             );
             return Ok(None);
         }
+
         if person.is_none()
             && let Some(others) = Person::others(client).await
         {

@@ -142,6 +142,7 @@ impl PlaceOptions {
             let (secret, own): (Vec<_>, Vec<_>) =
                 own.partition(|(name, value)| secrets::is_variable(name, value, key));
             found.extend(own);
+
             let names = secret.into_iter().map(|(name, _)| name);
             // Lote's own variables are withheld without a note.
             let names: Vec<String> = names.filter(|name| !name.starts_with("LOTE_")).collect();
@@ -152,15 +153,18 @@ impl PlaceOptions {
                 );
             }
         }
+
         if self.here {
             found.extend(exported().filter(|(name, _)| ["HOME", "PATH"].contains(&name.as_str())));
         }
+
         if let Some(file) = &self.env_file {
             let read = env_file::read(&text::read(file)?, |name| std::env::var(name).ok());
             for (name, value) in read.with_context(|| format!("--env-file {}", file.display()))? {
                 found.insert(as_name(&name)?, value);
             }
         }
+
         for variable in &self.variables {
             let (name, value) = match variable.split_once('=') {
                 Some((name, value)) => (name, value.to_owned()),
@@ -172,6 +176,7 @@ impl PlaceOptions {
             };
             found.insert(as_name(name)?, value);
         }
+
         Ok(found)
     }
 

@@ -21,6 +21,7 @@ pub async fn only(client: &Client, data_dir: &Path) -> anyhow::Result<Value> {
     let pools = client.list("/pools", usize::MAX).await.context("looking for a pool")?;
     let mut there: Vec<Value> =
         pools.into_iter().filter(|pool| pool["state"] != "deleting").collect();
+
     match there.len() {
         1 => Ok(there.remove(0)),
         0 if data_dir::is_up(data_dir) => {
@@ -50,6 +51,7 @@ async fn first(client: &Client, may_grow: bool) -> anyhow::Result<Value> {
     } else {
         format!("for {} tasks at the same time", body["taskSlotsPerNode"])
     };
+
     // Default to the submitter's folder only if tasks run as the submitter: other users could not
     // read or write it.
     let place = if are_us(client).await {
@@ -58,6 +60,7 @@ async fn first(client: &Client, may_grow: bool) -> anyhow::Result<Value> {
     } else {
         "files that a command names go along with it"
     };
+
     match client.post("/pools", &body).await {
         // A concurrent command has created the pool.
         Err(error) if code_of(&error) == "PoolExists" => {}

@@ -132,6 +132,7 @@ impl PreparedJob {
         } else {
             None
         };
+
         let mut process = Process { start: program.start, ..place.process()? };
         if person.is_some() || submit.batch.is_some() {
             program.protect_inputs(&mut process)?;
@@ -203,6 +204,7 @@ impl PreparedJob {
             submission.inputs.insert(0, container.clone());
             submission.sent = Some(container);
         }
+
         Ok(PreparedJob { submission, origin, person })
     }
 }

@@ -104,6 +104,7 @@ impl ResourceOptions {
             memory_mib: memory.map_or(0, Memory::mib),
             gpus: self.gpu_count().unwrap_or(0),
         };
+
         let memory_growth = retry_memory.map_or(0, |growth| growth.0);
         let request = Demand {
             resources,

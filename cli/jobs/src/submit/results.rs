@@ -27,9 +27,11 @@ impl StoreOptions {
         if self.is_nothing() {
             return Ok(None);
         }
+
         let request = serde_json::to_value(StoreRequest { container: self.store_in.clone() })?;
         let answer = client.post("/lote/storage/results", &request).await.context("--store")?;
         let grant: StoreGrant = serde_json::from_slice(&answer)?;
+
         if self.store_in.is_none() && client.person().is_some() {
             eprintln!("lote: the results are stored in lote:{}", grant.container);
         }

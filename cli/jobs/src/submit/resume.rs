@@ -33,16 +33,19 @@ impl ResumedJob {
             Err(error) if code_of(&error) == "JobNotFound" => return Ok(None),
             answer => serde_json::from_value(answer?).context("reading the cluster's answer")?,
         };
+
         let rows = runs::rows(client, job).await?;
         let all = task_set.tasks.count();
         let mut earlier = Earlier::of(&rows);
         let ids = earlier.narrow(task_set).with_context(|| format!("resuming the job `{job}`"))?;
+
         let done = earlier.done;
         let left = task_set.tasks.count();
         eprintln!(
             "lote: resuming {job}: {done} done, {} waiting or running, {left} to run",
             all - done - left
         );
+
         let others = earlier.unmatched.values().filter(|row| must_run(row)).count();
         if others > 0 {
             eprintln!(
@@ -50,6 +53,7 @@ impl ResumedJob {
                  among these commands"
             );
         }
+
         Ok(Some(ResumedJob { run, resume: Resume { job: job.to_owned(), ids } }))
     }
 
@@ -94,6 +98,7 @@ impl<'a> Earlier<'a> {
         let script =
             if task_set.command.is_empty() { vec![SCRIPT_FILE.to_owned()] } else { Vec::new() };
         let command = [&script[..], &task_set.command].concat();
+
         match &mut task_set.tasks {
             Tasks::List { entries, .. } => return Ok(self.narrow_list(entries, &script)),
             Tasks::One if self.runs_as("1", &command)? => {}
@@ -121,6 +126,7 @@ impl<'a> Earlier<'a> {
             self.done += u64::from(row.status == TaskStatus::Done);
             return Ok(must_run(row));
         }
+
         ensure!(
             row.input.is_none(),
             "task {id} comes from a list; resume with --each or `:::`, or choose another --id"
@@ -145,6 +151,7 @@ impl<'a> Earlier<'a> {
                 settled.entry((row.input_or_id().to_owned(), words(row))).or_default().push(row)
             }
         }
+
         let mut highest =
             self.rows.iter().filter_map(|row| row.id.parse::<u64>().ok()).max().unwrap_or(0);
         let mut ids = Vec::new();
@@ -154,6 +161,7 @@ impl<'a> Earlier<'a> {
                 self.done += u64::from(row.status == TaskStatus::Done);
                 return false;
             }
+
             // A corrected command replaces the failed task with the same input, so that the job can
             // succeed.
             let replaced = failed.get_mut(entry.name.as_str()).and_then(VecDeque::pop_front);

@@ -22,6 +22,7 @@ pub async fn main(mut submit: Submit) -> anyhow::Result<ExitCode> {
     if !submit.stdin && !submit.no_stdin {
         submit.stdin = submit.program().is_some_and(|program| input::is_for(program));
     }
+
     submit.take_input()?;
     script_options::pass_over(&mut submit, "`lote run`");
     if submit.dry_run {
@@ -35,6 +36,7 @@ pub async fn main(mut submit: Submit) -> anyhow::Result<ExitCode> {
         ControlFlow::Continue(task) => task,
         ControlFlow::Break(code) => return Ok(code),
     };
+
     let job = submit.id.as_deref().unwrap_or_default();
     collect::all(&client, job, &submit.collect, Path::new("."), Some(begun)).await?;
     follow::used::tell(&client, job).await;
@@ -54,6 +56,7 @@ pub async fn attend(
         ControlFlow::Break(code) => return Ok(ControlFlow::Break(code)),
     };
     begins(submit);
+
     let mut printed = pin!(async {
         let task = follow::task::print(client, &job, "1").await?;
         crate::folder::pull::finish(client, &job, submit.batch.is_some()).await.map(|()| task)
@@ -84,11 +87,13 @@ pub async fn begin(
         .get_or_insert_with(|| submit.name.as_deref().map_or_else(new_name, named))
         .clone();
     submit.wait = true;
+
     // Catch signals from here on, because there may be a job to cancel.
     let mut ends = Interrupts::listen()?;
     let query = JobFilter { ids: vec![job.clone()], ..JobFilter::default() }.with(TaskDetail::Open);
     let started = async {
         make(client, submit).await?;
+
         if let Some(patience) = submit.batch.as_ref().and_then(|batch| batch.patience)
             && tokio::time::timeout(patience, follow::task::started(client, &job, "1"))
                 .await
@@ -105,9 +110,11 @@ pub async fn begin(
                 patience.as_secs()
             );
         }
+
         if submit.terminal.is_some() || submit.batch.is_some() {
             follow::task::started(client, &job, "1").await?;
         }
+
         // Wait for the real start: a multi-node task counts as running while its machines are still
         // connecting.
         if submit
@@ -120,6 +127,7 @@ pub async fn begin(
         }
         Ok(())
     };
+
     tokio::select! {
         started = started => started?,
         code = ends.next() => {

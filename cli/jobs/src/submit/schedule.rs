@@ -22,6 +22,7 @@ pub async fn send(
 
     submit.take_input()?;
     script_options::pass_over(submit, "a schedule");
+
     let mut destination = Destination::find(client, submit).await?;
     // A schedule takes no snapshot, so a pool's default of --here must not send a person's jobs to
     // a folder that the machines may lack.
@@ -29,6 +30,7 @@ pub async fn send(
         destination.person = Person::signed_in(client);
         destination.place = submit.place.clone();
     }
+
     let prepared = PreparedJob::make(client, submit, TaskSet::of(submit)?, &destination).await?;
     request.job = prepared.submission;
     if destination.place.is_here() {

@@ -115,6 +115,7 @@ impl SubmittedScript {
                  `lote job submit --help` has the options"
             );
         }
+
         Some(SubmittedScript {
             text,
             kind: ScriptKind::Plain,
@@ -157,6 +158,7 @@ pub fn follow(submit: &mut Submit) -> anyhow::Result<()> {
     if followed.last("export").is_some() {
         submit.place.export_nothing_by_default();
     }
+
     adopt_start(submit, &request.start)?;
     if let Some(directive) = followed.last("output").or(followed.last("error")) {
         submit.streams.follow(

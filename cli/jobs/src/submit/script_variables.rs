@@ -42,6 +42,7 @@ pub(super) fn add(
                 named.contains(name) || !misleads_launchers(name, submit)
             }
         };
+
         let is_set_by_user =
             environment.get(name).is_some_and(|set| !destination.place.is_inherited(name, set));
         if is_wanted && !is_set_by_user {

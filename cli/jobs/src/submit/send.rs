@@ -47,6 +47,7 @@ pub async fn all(
     let style = ProgressStyle::with_template("{bar:40} {pos}/{len} tasks added")?;
     let bar =
         if count > 1 { ProgressBar::new(count).with_style(style) } else { ProgressBar::hidden() };
+
     let mut receipt = Receipt::default();
     for request in submission.into_requests() {
         receipt = match one(client, person, &request).await {
@@ -58,15 +59,18 @@ pub async fn all(
                 return Err(of_part(client, &request, after::explain(error, others)).await);
             }
         };
+
         let name = if is_of_slurm { "warning" } else { "lote" };
         receipt.warnings.iter().for_each(|warning| {
             bar.suspend(|| eprintln!("{name}: {}", lote_terminal::output::plain(warning)))
         });
+
         if request.dry_run {
             break;
         }
         bar.inc(request.tasks.count().saturating_sub(receipt.tasks_to_come));
     }
+
     // The cluster adds the rest of an array by itself, so the job is submitted even if no answer
     // comes any more.
     if receipt.tasks_to_come > 0
@@ -79,11 +83,13 @@ pub async fn all(
                  command ends"
             )
         });
+
         // Callers of `sbatch` wait for the job's number.
         if !is_of_slurm {
             follow_array(client, &id, &bar).await;
         }
     }
+
     bar.finish_and_clear();
     Ok(receipt)
 }

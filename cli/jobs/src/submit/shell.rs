@@ -35,12 +35,14 @@ pub async fn main(shell: Shell) -> anyhow::Result<ExitCode> {
         "a container has no terminal; `lote run --image` runs a command in one"
     );
     LocalTerminal::look()?;
+
     let client = client(&submit.common)?;
     if let Some(job) = attach {
         let job = reference::exact(&client, &job).await?;
         follow::task::started(&client, &job, TASK).await?;
         return stay(&client, &job, false, Leaving::KeepsJob, &mut Interrupts::listen()?).await;
     }
+
     ensure!(!submit.is_many(), "`lote shell` is for one task; `lote job submit` makes many");
     ensure!(!submit.dry_run, "--dry-run is an option of `lote job submit` and `lote run`");
     if submit.program().is_none() {
@@ -51,6 +53,7 @@ pub async fn main(shell: Shell) -> anyhow::Result<ExitCode> {
         };
         submit.command = ["/bin/sh", "-c", START, "lote", &folder].map(str::to_owned).into();
     }
+
     submit.take_input()?;
     submit.resolve_jobs(&client).await?;
     open(&client, &mut submit, |_| {}).await
@@ -68,11 +71,13 @@ pub async fn open(
     submit.terminal = Some(Terminal { size, term: here.term });
     let name = submit.batch.as_ref().map_or("shell", |batch| batch.order.name.as_str());
     submit.id.get_or_insert_with(|| named(name));
+
     let (job, mut ends) = match begin(client, submit).await? {
         ControlFlow::Continue(begun) => begun,
         ControlFlow::Break(code) => return Ok(code),
     };
     begins(submit);
+
     // As in Slurm, a job from Slurm's commands ends as soon as its terminal closes.
     let leaving = if submit.batch.is_some() { Leaving::EndsJob } else { Leaving::KeepsJob };
     stay(client, &job, true, leaving, &mut ends).await

@@ -107,6 +107,7 @@ fn unknown_placeholder(submit: &Submit, sweep: &Sweep) -> anyhow::Result<Option<
     else {
         return Ok(None);
     };
+
     if submit.table.is_none() {
         return Ok(Some(format!(
             "`{text}` is not replaced; --table FILE fills in columns by their names"

@@ -68,12 +68,14 @@ pub fn read(
     };
     rows.retain(|row| row.filled() > 0);
     ensure!(!rows.is_empty(), "the file has no lines");
+
     let mut warnings = Vec::from_iter(skip_header(&mut rows, header)?);
     warnings.extend(match separator {
         Some(separator) => check_columns(&rows, command, &suggestion(text, separator))?,
         None => check_plain(command),
     });
     warnings.extend(check_values(&rows));
+
     let entries = rows.into_iter().map(|row| row.cells).collect();
     Ok((List { command: command.to_vec(), entries, is_plain: separator.is_none() }, warnings))
 }
@@ -144,6 +146,7 @@ fn skip_header(rows: &mut Vec<Row>, header: Header) -> anyhow::Result<Option<Str
     let has_names = starts_with_names(&sample[titles..]);
     let first = rows[0].shown();
     let names = rows[titles].shown();
+
     let (skipped, note) = match header {
         Header::Absent if titles > 0 => {
             let lines = titles + usize::from(has_names);
@@ -180,6 +183,7 @@ fn skip_header(rows: &mut Vec<Row>, header: Header) -> anyhow::Result<Option<Str
         ),
         Header::Lines(lines) => (lines, None),
     };
+
     ensure!(skipped < rows.len(), "the file has no lines below its header");
     rows.drain(..skipped);
     Ok(note)
@@ -207,6 +211,7 @@ fn starts_with_names(rows: &[Row]) -> bool {
         COLUMN_NAMES.contains(&cell.trim().to_lowercase().as_str())
             || (is_word && column.peek().is_some() && column.all(is_value))
     };
+
     !first.cells.iter().any(|cell| cell.parse::<f64>().is_ok())
         && first.cells.iter().enumerate().any(is_name)
 }
@@ -218,6 +223,7 @@ fn suggestion(text: &str, used: &str) -> String {
     let is_common = |separator: &str| {
         lines.iter().filter(|line| line.contains(separator)).count() * 2 > lines.len()
     };
+
     let likely = SEPARATORS
         .iter()
         .find(|(separator, _)| is_common(separator))
@@ -238,6 +244,7 @@ fn check_columns(
             "no line has the column `{placeholder}`: the longest has {width}{suggestion}"
         );
     }
+
     let first = &rows[0];
     let warnings = [
         (width == 1).then(|| format!("no line has the separator of --colsep{suggestion}")),
@@ -260,6 +267,7 @@ fn check_values(rows: &[Row]) -> impl Iterator<Item = String> {
         |test: fn(&str) -> bool| rows.iter().find(|row| row.cells.iter().any(|cell| test(cell)));
     let is_total =
         |row: &&Row| ["total", "sum"].contains(&row.cells[0].trim().to_lowercase().as_str());
+
     let found = [
         (has(|cell| cell.contains('\n')), "has a quoted cell that continues on the next line"),
         (has(|cell| cell.trim() != cell), "has spaces around a value, and the task gets them too"),
@@ -283,6 +291,7 @@ fn check_plain(command: &[String]) -> Vec<String> {
              parallel, use --shell or write `COMMAND :::: FILE`"
         )
     });
+
     let is_used = command.is_empty()
         || command.iter().any(|word| word.contains("{}") || word.contains("LOTE_ENTRY"));
     let unused = "the command has no `{}`, so each task runs the same command, with its line only \

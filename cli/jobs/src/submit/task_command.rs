@@ -46,6 +46,7 @@ impl TaskCommand {
                 shell::pasted(command)
             );
         }
+
         let is_here = program.starts_with("./") && Path::new(program).is_file();
         if is_here && text::has_foreign_first_line(Path::new(program)) {
             eprintln!(
@@ -59,6 +60,7 @@ impl TaskCommand {
                 files.add(file)?;
             }
         }
+
         let start = match &submit.input {
             Some(input) => {
                 files.add_text(INPUT_FILE, input.clone());
@@ -101,6 +103,7 @@ impl TaskCommand {
                 Err(error) => self.files.add_text(name, error.into_bytes()),
             }
         }
+
         if !self.files.is_empty() {
             process.sums = Some(self.files.add_sums()?);
         }
@@ -116,6 +119,7 @@ fn named_files<'a>(command: &'a [String], results: &[String], all: bool) -> Vec<
             file.components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir));
         is_below && file.is_file()
     };
+
     let words = command.get(1..).unwrap_or_default();
     let program = command.first().filter(|program| program.contains('/')).map(Path::new);
     let script = script(command).filter(|script| Some(*script) != program);

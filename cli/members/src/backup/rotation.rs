@@ -48,6 +48,7 @@ pub fn add<T>(
     while series.join(name(number)).exists() {
         number += 1;
     }
+
     let cluster = cluster_of(&partial)?;
     rustix::fs::syncfs(&lock).with_context(writing)?;
     fs::rename(&partial, series.join(name(number)))
@@ -91,6 +92,7 @@ pub fn backups(series: &Path) -> io::Result<Vec<(u32, PathBuf)>> {
             found.push((number, entry.path()));
         }
     }
+
     found.sort();
     Ok(found)
 }

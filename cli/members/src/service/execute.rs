@@ -124,6 +124,7 @@ fn check_settings(role: MemberRole) -> anyhow::Result<()> {
     let unit = layout::unit(role);
     let remedy = format!("`systemctl cat {unit}` shows the files that override Lote's own");
     let program = layout::program().display().to_string();
+
     ensure!(
         system::property(unit, "ExecStart")?.contains(&program),
         "{unit} does not run {program}; {remedy}"
@@ -168,6 +169,7 @@ fn create_cluster() -> anyhow::Result<()> {
 fn join(token: &Token) -> anyhow::Result<()> {
     let unit = layout::unit(token.role);
     let was_member = data_dir::is_member(layout::folder(token.role));
+
     claim_data_folder()?;
     systemctl(&["stop", unit])?;
 
@@ -193,12 +195,15 @@ fn start(role: MemberRole, restarts: bool) -> anyhow::Result<()> {
     if role == Coordinator {
         return wait_for(role, cluster_status).map(drop);
     }
+
     let peer = Identity::load_or_create(&layout::folder(Worker).join("identity"))?.peer();
     let socket = Path::new(SOCKETS).join(socket_of_people(&peer.to_string()));
+
     wait_for(role, || {
         ensure!(local_worker::is_listening(&socket), "the worker does not answer");
         Ok(())
     })?;
+
     check_connection()
 }
 
@@ -208,6 +213,7 @@ fn check_connection() -> anyhow::Result<()> {
         cluster::facts(layout::folder(Worker))?.context("the worker has not joined")?;
     let addresses = saved.coordinators.iter().flat_map(|coordinator| &coordinator.addresses);
     let places: Vec<String> = addresses.filter_map(|address| host_and_port(address)).collect();
+
     if !places.iter().any(|place| pass::connects(&format!("tcp://{place}"))) {
         eprintln!(
             "lote: warning: no coordinator answers at {}; the worker needs that port open (`lote \
@@ -243,6 +249,7 @@ fn create_pool() -> anyhow::Result<()> {
     if cluster_status()?.pools.is_empty() {
         run(as_service(Coordinator)?.args(["pool", "create", layout::POOL, "--machines"]))?;
     }
+
     wait_for(Worker, || {
         ensure!(
             cluster_status()?.hosts.iter().any(|host| host.nodes > 0),

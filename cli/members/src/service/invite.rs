@@ -35,6 +35,7 @@ pub fn token(data_dir: &Path, grants_trust: bool) -> anyhow::Result<Token> {
 pub fn print(data_dir: &Path, grants_trust: bool) -> anyhow::Result<()> {
     let token = token(data_dir, grants_trust)?;
     let line = format!("lote service install --join {}", token.text()?);
+
     if grants_trust {
         println!("Run this line as root on one machine, within an hour:\n\n  {line}\n");
         println!("Users of that machine can then submit jobs, and root there can act as any user.");
@@ -58,5 +59,6 @@ pub fn print(data_dir: &Path, grants_trust: bool) -> anyhow::Result<()> {
             token.addresses.join(", ")
         );
     }
+
     Ok(())
 }

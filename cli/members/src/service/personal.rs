@@ -21,6 +21,7 @@ pub fn install(arguments: &InstallArguments) -> anyhow::Result<()> {
         arguments.join.is_none() && arguments.advertise.is_none() && !arguments.no_slurm,
         "only root can set up a lab; run this command with sudo"
     );
+
     let queue = QueueService::new(&arguments.up_options)?;
     let line = shell_words::join(&queue.up);
     ensure!(
@@ -31,6 +32,7 @@ pub fn install(arguments: &InstallArguments) -> anyhow::Result<()> {
     let dry_run = arguments.dry_run;
     let unit = unit_name();
     let path = unit_path()?;
+
     announce("let your services run while you are logged out", dry_run, enable_linger)?;
     announce(format!("write {}, which runs `{line}`", path.display()), dry_run, || {
         system::write(&path, queue.unit_text().as_bytes(), 0o644)
@@ -42,6 +44,7 @@ pub fn install(arguments: &InstallArguments) -> anyhow::Result<()> {
     } else {
         announce("start your queue", dry_run, || systemctl(&["restart", &unit]))?;
     }
+
     if !dry_run {
         println!(
             "Your personal queue starts at boot. To set up a lab instead, run this command as \
@@ -83,6 +86,7 @@ impl QueueService {
         let parser = UpArguments::augment_args(clap::Command::new("lote up"));
         let words = ["up", "--detach"].into_iter().chain(options.iter().map(String::as_str));
         let parsed = UpArguments::from_arg_matches(&parser.clone().try_get_matches_from(words)?)?;
+
         for path in [&parsed.config, &parsed.data_dir, &parsed.ready_file].into_iter().flatten() {
             ensure!(
                 path.is_absolute(),
@@ -90,6 +94,7 @@ impl QueueService {
                 path.display()
             );
         }
+
         let folder = std::path::absolute(parsed.resolve()?.data_dir)?;
         ensure!(
             !data_dir::is_member(&folder),
@@ -106,6 +111,7 @@ impl QueueService {
                     .map(|name| format!("LOTE_{name}=0")),
             );
         }
+
         let names = parser.get_arguments().filter_map(|option| option.get_env()?.to_str());
         let names = names.chain(super::process::GPU_CHOICES);
         variables

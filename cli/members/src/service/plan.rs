@@ -53,6 +53,7 @@ pub fn install(survey: &Survey, request: &InstallRequest) -> anyhow::Result<Inst
     if let Some(token) = &request.token {
         check_token(survey, token)?;
     }
+
     let joins_as = request.token.as_ref().map(|token| token.role);
     let creates_cluster = joins_as.is_none() && needs_new_cluster(survey);
     ensure!(
@@ -89,6 +90,7 @@ pub fn install(survey: &Survey, request: &InstallRequest) -> anyhow::Result<Inst
         let has_new_settings = plan.configure(member, advertise)?;
         starts.extend(start(member, request, creates_cluster, is_upgrade || has_new_settings));
     }
+
     let restarts_coordinator = starts.iter().any(|step| {
         matches!(step, InstallStep::Start { role: MemberRole::Coordinator, restarts: true })
     });
@@ -110,6 +112,7 @@ pub fn install(survey: &Survey, request: &InstallRequest) -> anyhow::Result<Inst
         )),
         _ => {}
     }
+
     plan.steps.extend(has_coordinator.then_some(InstallStep::ScheduleBackups));
     if creates_cluster {
         plan.steps.extend([InstallStep::CreatePool, InstallStep::FinishCluster]);
@@ -136,6 +139,7 @@ fn check_token(survey: &Survey, token: &Token) -> anyhow::Result<()> {
             layout::BACKUPS
         );
     }
+
     ensure!(
         survey.coordinator.membership.is_none() || !must_join(&survey.coordinator, token),
         "this machine has a coordinator already; leave out --join"
@@ -162,6 +166,7 @@ impl InstallPlan {
         let is_new = member.membership.is_none() || self.creates_cluster;
         let are_options_lost =
             !is_new && member.settings.is_none() && member.process == MemberProcess::Stopped;
+
         if are_options_lost {
             ensure!(
                 role == MemberRole::Worker || advertise.is_some(),
@@ -252,6 +257,7 @@ fn start(
         }
         _ => {}
     }
+
     steps.push(InstallStep::Start { role, restarts });
     steps
 }

@@ -14,6 +14,7 @@ use lote_worker::users::TaskUsers;
 pub fn coordinator(arguments: CoordinatorArguments) -> anyhow::Result<()> {
     let token = arguments.join.as_deref().map(Token::parse).transpose()?;
     let mut settings = arguments.resolve()?;
+
     // This user may not be able to look into the folder of a coordinator that still runs as root.
     if matches!(settings.data_dir.join(data_dir::CLUSTER_FILE).try_exists(), Ok(false)) {
         settings.check_ports()?;
@@ -32,6 +33,7 @@ pub fn worker(arguments: WorkerArguments) -> anyhow::Result<()> {
 
     let folder = Folder::open(&settings.data_dir)?;
     TaskUsers::choose(settings.task_users, folder.path()).map_err(anyhow::Error::msg)?;
+
     let identity = Identity::load_or_create(&folder.path().join("identity"))?;
     let known = cluster::facts::<SavedWorker>(folder.path())?;
     crate::block_on(crate::worker::join(&settings, &folder, &identity, &token, known.as_ref()))?

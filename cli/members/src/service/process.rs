@@ -54,6 +54,7 @@ pub fn lock_holder(folder: &Path) -> anyhow::Result<Option<i32>> {
                 && is_same_file(&file.path(), &lock)
         })
     };
+
     Ok(all()?.find(holds_lock))
 }
 
@@ -62,6 +63,7 @@ pub fn keepers() -> anyhow::Result<Vec<i32>> {
     let worker = layout::folder(MemberRole::Worker);
     let worker =
         worker.canonicalize().with_context(|| format!("resolving {}", worker.display()))?;
+
     let is_keeper = |id: &i32| {
         let process = proc_folder(*id);
         neighbours::keeper_folder(&process).is_some_and(|folder| folder.starts_with(&worker))
@@ -92,6 +94,7 @@ pub fn options(id: i32, role: MemberRole) -> anyhow::Result<Variables> {
     let pair = |word: &String| {
         word.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()))
     };
+
     let environment: Variables = words("environ")?.iter().filter_map(pair).collect();
     ensure!(
         environment.get("SYSTEMD_EXEC_PID") != Some(&id.to_string()),
@@ -126,6 +129,7 @@ fn as_variables(
         MemberRole::Coordinator => CoordinatorArguments::augment_args(command),
         MemberRole::Worker => WorkerArguments::augment_args(command),
     };
+
     // A member hides its `--join`, which `--replace` requires.
     let parser = command
         .clone()
@@ -134,6 +138,7 @@ fn as_variables(
 
     let mut variables = environment.clone();
     variables.retain(|name, _| GPU_CHOICES.contains(&name.as_str()));
+
     for option in command.get_arguments() {
         let Some(name) = option.get_env().and_then(|name| name.to_str()) else { continue };
         let id = option.get_id().as_str();
@@ -149,6 +154,7 @@ fn as_variables(
             variables.insert(name.to_owned(), value.clone());
         }
     }
+
     variables.retain(|name, _| !NOT_KEPT.contains(&name.as_str()));
     Ok(variables)
 }

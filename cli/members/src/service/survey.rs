@@ -66,6 +66,7 @@ impl Survey {
         check_no_other_set_up()?;
         let has_run = layout::folder(MemberRole::Coordinator).join("coordinator").exists();
         let backups = Path::new(layout::BACKUPS);
+
         Ok(Survey {
             needs_program: needs_program()?,
             needs_user: system::id_of("passwd", layout::USER)?.is_none(),

@@ -25,6 +25,7 @@ pub fn lock() -> anyhow::Result<File> {
         "systemd does not run on this machine; `lote docs deploy/README` shows how to start a lab \
          without it"
     );
+
     let file = File::options().create(true).append(true).mode(0o600).open(LOCK).context(LOCK)?;
     file.try_lock().context("another `lote service` is running; wait for its end")?;
     Ok(file)
@@ -83,6 +84,7 @@ pub fn id_of(database: &str, name: &str) -> anyhow::Result<Option<u32>> {
     if output.status.code() == Some(NOT_FOUND) {
         return Ok(None);
     }
+
     let id =
         String::from_utf8_lossy(&output.stdout).split(':').nth(2).and_then(|id| id.parse().ok());
     id.map(Some).with_context(|| format!("`getent {database} {name}` prints no id"))

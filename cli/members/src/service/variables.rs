@@ -28,6 +28,7 @@ pub fn parse(mut text: &str) -> Variables {
 fn read_value(rest: &mut Chars) -> String {
     let mut quoted = String::new();
     let mut plain = String::new();
+
     while let Some(letter) = rest.next() {
         match letter {
             '\n' => break,
@@ -38,6 +39,7 @@ fn read_value(rest: &mut Chars) -> String {
             _ => plain.push(letter),
         }
     }
+
     quoted + plain.trim_end()
 }
 

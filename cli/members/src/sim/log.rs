@@ -55,6 +55,7 @@ impl<'a> Selection<'a> {
             };
             Ok((index.with_context(|| format!("it has no column `{name}`"))?, value))
         };
+
         lists
             .iter()
             .map(|list| list.split(',').map(condition).collect())
@@ -80,6 +81,7 @@ impl Log {
         let header = lines.next_if(|(_, line)| {
             line.trim_start_matches([' ', '"']).starts_with(char::is_alphabetic)
         });
+
         let columns = header.map(|(_, header)| Columns::read(header)).transpose()?;
         let preemptible = Selection::parse(marks.preemptible, columns.as_ref())?;
         let interactive = Selection::parse(marks.interactive, columns.as_ref())?;
@@ -89,6 +91,7 @@ impl Log {
             unread.filter(|(index, _)| !preemptible.reads(*index) && !interactive.reads(*index));
         let mut log =
             Log { ignored: ignored.map(|(_, name)| name.to_owned()).collect(), ..Log::default() };
+
         for (number, line) in lines {
             let fields = columns
                 .as_ref()
@@ -114,6 +117,7 @@ impl Log {
             marks.interactive.is_empty() || log.jobs.iter().any(|job| job.is_interactive),
             "no job matches --interactive"
         );
+
         let first = log
             .jobs
             .iter()
@@ -146,6 +150,7 @@ impl Log {
             }
             return Ok(None);
         }
+
         let [_, submit, _, run, given, _, _, asked, limit, kib_per_core, _, user, ..] = fields[..]
         else {
             bail!(
@@ -154,6 +159,7 @@ impl Log {
                 fields.len()
             );
         };
+
         let known = |field: &str| {
             let value = field.parse::<f64>().ok().filter(|value| *value < TIME_MAX_S);
             value
@@ -161,6 +167,7 @@ impl Log {
                 .with_context(|| format!("`{field}` is no number that a job log can have"))
         };
         let ms = |field: &str| known(field).map(|seconds| (seconds * 1_000.0) as u64);
+
         let cores = if known(asked)? > 0.0 { known(asked)? } else { known(given)? };
         let resources = Resources {
             cores: cores as u32,
@@ -168,6 +175,7 @@ impl Log {
             gpus: 0,
         };
         let limit_ms = Some(ms(limit)?).filter(|ms| *ms > 0);
+
         Ok(Some(LoggedJob {
             user: user.to_owned(),
             submit_ms: ms(submit)?,

@@ -68,6 +68,7 @@ pub fn of(summary: &Summary, jobs: &[Ran]) -> String {
     };
     let waiting =
         means(span_ms, jobs.iter().map(|job| (job.logged.submit_ms, job.replayed.start_ms, 1.0)));
+
     let page = html! {
         (DOCTYPE)
         html lang="en" {

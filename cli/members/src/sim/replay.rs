@@ -40,6 +40,7 @@ fn machines(text: &str) -> anyhow::Result<Vec<Resources>> {
                 .filter(|count| *count > 0 && amounts.next().is_none())?;
             Some((count, Resources { cores, memory_mib: memory.map_or(0, Memory::mib), gpus }))
         };
+
         let (count, machine) = read().with_context(|| {
             format!("--machines: `{part}` is no machine; write it like 32, 4x32 or 2x64:512G:8")
         })?;
@@ -49,6 +50,7 @@ fn machines(text: &str) -> anyhow::Result<Vec<Resources>> {
         );
         machines.extend(std::iter::repeat_n(machine, count));
     }
+
     let with_memory = machines.iter().filter(|machine| machine.memory_mib > 0).count();
     ensure!(
         with_memory == 0 || with_memory == machines.len(),
@@ -64,6 +66,7 @@ fn read(path: &Path, marks: Marks) -> anyhow::Result<Log> {
     file.take(FILE_MAX + 1).read_to_end(&mut bytes)?;
     ensure!(bytes.len() as u64 <= FILE_MAX, "it is larger than 1 GiB; replay a part of it");
     ensure!(!bytes.starts_with(&[0x1f, 0x8b]), "it is compressed; `gunzip` unpacks it");
+
     // Tolerate invalid UTF-8, because the headers of old logs have names in Latin-1.
     let is_utf16 = bytes.starts_with(&[0xff, 0xfe]) || bytes.starts_with(&[0xfe, 0xff]);
     let text = if is_utf16 {
@@ -100,10 +103,12 @@ pub fn main(path: &Path, options: &LogReplay, what_if: &WhatIf) -> anyhow::Resul
             output::one_line(&log.ignored.join(", "))
         );
     }
+
     ensure!(
         what_if.reclaim_idle.is_none() || log.jobs.iter().any(|job| job.busy_ms.is_some()),
         "--reclaim-idle needs a column `GpuBusy`, which says for how long each job used its GPUs"
     );
+
     if what_if.no_time_limits {
         log.jobs.iter_mut().for_each(|job| job.limit_ms = None);
     }
@@ -116,6 +121,7 @@ pub fn main(path: &Path, options: &LogReplay, what_if: &WhatIf) -> anyhow::Resul
              4x32:256G:2"
         ),
     };
+
     let has_memory = machines.iter().any(|machine| machine.memory_mib > 0);
     let needs_memory =
         what_if.memory_per_core.is_some() || what_if.each.iter().any(|(name, _)| name == "memory");
@@ -138,6 +144,7 @@ pub fn main(path: &Path, options: &LogReplay, what_if: &WhatIf) -> anyhow::Resul
         .zip(results)
         .filter_map(|(logged, replayed)| Some(Ran { logged, replayed: replayed.ok()? }))
         .collect();
+
     ensure!(
         !ran.is_empty(),
         "none of the log's {} jobs can run. {}",

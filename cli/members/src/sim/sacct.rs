@@ -99,6 +99,7 @@ impl Columns {
             self.names.len(),
             fields.len()
         );
+
         let field = |names| self.field(fields, names);
         let id = field(ID).unwrap_or_default();
         if id.contains('.') {
@@ -185,6 +186,7 @@ fn memory_mib(text: &str, cores: u32, nodes: u32) -> anyhow::Result<u64> {
         Some('n') => nodes,
         _ => 1,
     };
+
     match text.trim_end_matches(['c', 'n', '?']) {
         "0" => Ok(0),
         size => Ok(size

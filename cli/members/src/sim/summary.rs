@@ -52,6 +52,7 @@ impl Figures {
                 / job.replayed.run_ms.max(BOUND_MS) as f64)
                 .max(1.0)
         };
+
         Figures {
             name,
             jobs: jobs.len(),
@@ -150,6 +151,7 @@ impl Skipped {
             (self.too_long, "ask for more than --max-time"),
             (self.never_started, "never start under these rules and limits"),
         ];
+
         let found = reasons.iter().filter(|(count, _)| *count > 0);
         found.map(|(count, why)| format!("Left out, as they {why}: {count}.")).collect()
     }
@@ -160,6 +162,7 @@ fn lost_work(jobs: &[Ran]) -> f64 {
     let weight = |job: &Ran| {
         f64::from(if has_gpus { job.logged.resources.gpus } else { job.logged.resources.cores })
     };
+
     let lost: f64 = jobs.iter().map(|job| weight(job) * job.replayed.lost_ms as f64).sum();
     let useful: f64 = jobs.iter().map(|job| weight(job) * job.replayed.run_ms as f64).sum();
     lost / useful
@@ -205,9 +208,11 @@ impl Summary {
                 .sum();
             (total(amount) > 0).then(|| used / span_ms as f64 / total(amount) as f64)
         };
+
         let mut by_user = grouped(jobs, |job| job.logged.user.as_str(), str::to_owned);
         by_user.sort_by(|one, other| other.core_hours.total_cmp(&one.core_hours));
         let shells = || jobs.iter().filter(|job| job.logged.is_interactive);
+
         Summary {
             machines: machines.len(),
             cores: total(|has| has.cores),
@@ -244,6 +249,7 @@ impl Summary {
         } else {
             format!("{} machines", self.machines)
         };
+
         let mut sentences = vec![format!(
             "{} jobs ran on {machines} in {}. The {} cores were {:.0} % busy{}.",
             self.all.jobs,
@@ -253,6 +259,7 @@ impl Summary {
             gpus.unwrap_or_default()
         )];
         sentences.extend(self.skipped.sentences());
+
         if self.cut_short > 0 {
             sentences.push(format!("Ended early by the pool's time limit: {}.", self.cut_short));
         }
@@ -289,10 +296,12 @@ impl Summary {
                 .collect();
             output::table(&columns, &rows).trim_end().to_owned()
         };
+
         let sizes =
             table("SIZE", self.by_size.iter().chain([&self.all]).map(Figures::row).collect());
         let users =
             table("USER", self.by_user.iter().take(USERS_SHOWN).map(Figures::row).collect());
+
         [self.sentences().join("\n"), sizes, users]
             .into_iter()
             .chain(self.more_users())

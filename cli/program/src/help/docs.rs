@@ -29,12 +29,14 @@ fn answer(manual: &Manual, words: &str) -> Option<String> {
             pages.map(|(path, text)| format!("{:32} {}\n", name(path), title(text))).collect(),
         );
     }
+
     let is_wanted = |path: &str| {
         [name(path), path].contains(&words) || name(path).ends_with(&format!("/{words}"))
     };
     if let Some((_, text)) = manual.pages().find(|(path, _)| is_wanted(path)) {
         return Some(text.to_owned());
     }
+
     let found = manual.search(words);
     let shown = found
         .iter()

@@ -24,6 +24,7 @@ fn row(argument: &Arg) -> String {
         Some(long) => format!("--{long}"),
         None => values.join(" "),
     };
+
     let help = argument.get_help().unwrap_or_else(|| panic!("{name} has no help text"));
     let mut text = cell(&help.to_string());
     let possible: Vec<String> = argument
@@ -35,6 +36,7 @@ fn row(argument: &Arg) -> String {
     if !possible.is_empty() {
         write!(text, " ({})", possible.join(", ")).expect("text grows");
     }
+
     let default: Vec<&str> =
         argument.get_default_values().iter().filter_map(|value| value.to_str()).collect();
     let default = if takes && !default.is_empty() {
@@ -42,6 +44,7 @@ fn row(argument: &Arg) -> String {
     } else {
         String::new()
     };
+
     let variable =
         argument.get_env().and_then(|name| name.to_str()).map(|name| format!("`{name}`"));
     format!("| `{}` | {text} | {default} | {} |\n", cell(&name), variable.unwrap_or_default())
@@ -54,6 +57,7 @@ fn write_command(page: &mut String, command: &Command, path: &str, common: &[Str
     let own: Vec<&Arg> =
         command.get_arguments().filter(|argument| !argument.is_hide_set()).filter(named).collect();
     write!(page, "\n## `{path}`\n\n{}.\n", cell(&about).trim_end_matches('.')).expect("text grows");
+
     let is_like_submit =
         path != "lote job submit" && own.iter().any(|argument| argument.get_id() == "export_all");
     let (same, own): (Vec<&Arg>, Vec<&Arg>) = own.into_iter().partition(|argument| {
@@ -71,6 +75,7 @@ fn write_command(page: &mut String, command: &Command, path: &str, common: &[Str
         )
         .expect("text grows");
     }
+
     let headings =
         [None].into_iter().chain(super::OPTIONS.iter().map(|(heading, _)| Some(*heading)));
     for heading in headings.filter(|_| !command.has_subcommands()) {
@@ -80,6 +85,7 @@ fn write_command(page: &mut String, command: &Command, path: &str, common: &[Str
                 .map(|(name, _)| *name)
                 .find(|name| argument.get_help_heading() == Some(name))
         };
+
         let rows: String = own
             .iter()
             .filter(|argument| heading_of(argument) == heading)
@@ -94,6 +100,7 @@ fn write_command(page: &mut String, command: &Command, path: &str, common: &[Str
             .expect("text grows");
         }
     }
+
     for below in
         command.get_subcommands().filter(|below| !below.is_hide_set() && below.get_name() != "help")
     {

@@ -63,6 +63,7 @@ fn wanted(root: &Command, words: &[String]) -> Option<(String, BTreeMap<String, 
     let mut known = BTreeMap::new();
     let mut place = 0;
     let mut option: Option<&Arg> = None;
+
     for word in before {
         if let Some(named) = option.take() {
             known.insert(named.get_id().to_string(), word.clone());
@@ -81,6 +82,7 @@ fn wanted(root: &Command, words: &[String]) -> Option<(String, BTreeMap<String, 
             place += 1;
         }
     }
+
     // The name of a new resource cannot be completed.
     let is_made = ["create", "submit"].contains(&command.get_name()) && option.is_none();
     let id = match option {
@@ -107,6 +109,7 @@ async fn names(
     let ids = |found: Vec<Value>| {
         found.iter().filter_map(|one| one["id"].as_str().map(str::to_owned)).collect()
     };
+
     Ok(match id {
         "pool" => ids(client.list("/pools", SHOWN_MAX).await?),
         "schedule" => ids(client.list("/jobschedules", SHOWN_MAX).await?),
@@ -134,6 +137,7 @@ pub async fn main(root: Command, arguments: Arguments) -> anyhow::Result<()> {
     let Some((id, known)) = wanted(&root, &arguments.words) else { return Ok(()) };
     let client = client(&arguments.common)?;
     let found = tokio::time::timeout(ANSWER_WITHIN, names(&client, &id, &known)).await??;
+
     let begun = arguments.words.last().map_or("", String::as_str);
     found.iter().filter(|name| name.starts_with(begun)).for_each(|name| println!("{name}"));
     Ok(())

@@ -19,11 +19,13 @@ fn lines(command: &Command, path: &str) -> Vec<String> {
         let name = argument.get_id().as_str().to_uppercase();
         if argument.is_required_set() { format!(" <{name}>") } else { format!(" [{name}]") }
     });
+
     let options = command.get_arguments().filter(|argument| !argument.is_positional());
     // Skip `--help` and `--version`, which clap adds to every command.
     let options = options.filter(|option| !["help", "version"].contains(&option.get_id().as_str()));
     let options: String =
         options.flat_map(spellings).map(|spelling| format!(" {spelling}")).collect();
+
     let mut all = vec![format!("{path}{}:{options}", positionals.collect::<String>())];
     for below in command.get_subcommands().filter(|below| below.get_name() != "help") {
         for name in std::iter::once(below.get_name()).chain(below.get_all_aliases()) {
@@ -38,6 +40,7 @@ fn spellings(option: &Arg) -> Vec<String> {
     let longs = option.get_long().into_iter().chain(option.get_all_aliases().unwrap_or_default());
     let names = option.get_short().map(|short| format!("-{short}")).into_iter();
     let names = names.chain(longs.map(|long| format!("--{long}")));
+
     let values = option.get_possible_values();
     let values: Vec<&str> = values.iter().flat_map(|value| value.get_name_and_aliases()).collect();
     let with_value = option.get_action().takes_values().then(|| format!("={}", values.join(",")));
@@ -68,6 +71,7 @@ fn lacks(lote: &Command, line: &str) -> Vec<String> {
     let (head, options) = line.split_once(':').expect("a colon");
     let words: Vec<&str> = head.split(' ').skip(1).collect();
     let is_argument = |word: &&&str| word.starts_with(['<', '[', '-']);
+
     let mut command = lote;
     for word in words.iter().take_while(|word| !is_argument(word)) {
         match command.find_subcommand(word) {
@@ -75,6 +79,7 @@ fn lacks(lote: &Command, line: &str) -> Vec<String> {
             None => return vec![format!("{head}: there is no `{word}`")],
         }
     }
+
     let mut lacks = Vec::new();
     let positionals = words.iter().filter(|word| word.starts_with(['<', '['])).count();
     let obligatory = words.iter().filter(|word| word.starts_with('<')).count();
@@ -84,6 +89,7 @@ fn lacks(lote: &Command, line: &str) -> Vec<String> {
     {
         lacks.push(format!("{head}: takes other arguments"));
     }
+
     for option in options.split_whitespace() {
         let (name, values) =
             option.split_once('=').map_or((option, None), |(name, values)| (name, Some(values)));
@@ -91,11 +97,13 @@ fn lacks(lote: &Command, line: &str) -> Vec<String> {
             lacks.push(format!("{head}: there is no {name}"));
             continue;
         };
+
         let possible = argument.get_possible_values();
         let takes = |value: &str| {
             possible.is_empty() || possible.iter().any(|one| one.matches(value, false))
         };
         let values: Vec<&str> = values.into_iter().flat_map(|values| values.split(',')).collect();
+
         // A flag is recorded without `=`. An option with an optional value is recorded both with
         // and without `=`.
         let takes_values = argument.get_action().takes_values();
@@ -105,6 +113,7 @@ fn lacks(lote: &Command, line: &str) -> Vec<String> {
             lacks.push(format!("{head}: {name} takes other values"));
         }
     }
+
     let obligatory = command.get_opts().filter(|option| option.is_required_set());
     let is_known = |option: &&Arg| {
         option.get_long().is_some_and(|long| options.contains(&format!("--{long}=")))

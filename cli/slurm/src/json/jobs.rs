@@ -120,6 +120,7 @@ pub(super) fn memory_per_node(row: &Row) -> Value {
 fn allocation(row: &Row) -> Value {
     let mut nodes = Vec::new();
     let mut gpus = Vec::new();
+
     for (index, name) in row.hosts().iter().enumerate() {
         let part = row.on_host(index);
         nodes.push(json!({

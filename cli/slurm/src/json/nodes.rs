@@ -25,6 +25,7 @@ pub fn node(host: &Host, partitions: &[&str]) -> Value {
         "reason_changed_at": time(outage.map(|outage| outage.since)),
         "weight": 1,
     });
+
     let resources = json!({
         "boards": 1,
         "sockets": 1,
@@ -44,12 +45,14 @@ pub fn node(host: &Host, partitions: &[&str]) -> Value {
         "tres": host.configured_tres(),
         "tres_used": host.allocated_tres(),
     });
+
     joined([identity, resources])
 }
 
 pub fn partition(partition: &Partition) -> Value {
     let hosts = &partition.hosts;
     let state = if partition.state == PoolState::Active { "UP" } else { "DOWN" };
+
     json!({
         "name": partition.pool,
         "cluster": "lote",

@@ -85,10 +85,12 @@ async fn report(call: Call) -> anyhow::Result<String> {
              person` and `lote limit` make changes"
         ),
     };
+
     let (entity, usual) =
         ENTITIES.into_iter().find(|(name, _)| is(entity, name)).with_context(|| {
             format!("there is no list of `{entity}`; write sacctmgr {}", COMMAND.operands)
         })?;
+
     let mut with_all = entity == "associations" || call.has("associations");
     let mut format = None;
     let mut users = Vec::new();
@@ -109,8 +111,10 @@ async fn report(call: Call) -> anyhow::Result<String> {
             _ => bail!("Unknown condition: {word}; write sacctmgr {}", COMMAND.operands),
         }
     }
+
     let mut table =
         Table::new(&call, COLUMNS, format.unwrap_or(if with_all { ASSOCIATIONS } else { usual }))?;
+
     let client = call::client()?;
     let limits = machines::tres(&machines::ask(&client).await?.each);
     let all = if ["qos", "clusters"].contains(&entity) {
@@ -118,6 +122,7 @@ async fn report(call: Call) -> anyhow::Result<String> {
     } else {
         associations(&client, users).await?
     };
+
     let selected =
         all.iter().filter(|(_, account)| admits(&accounts, account) && admits(&qos, "normal"));
     let lines: BTreeSet<(&str, &str)> = selected
@@ -128,6 +133,7 @@ async fn report(call: Call) -> anyhow::Result<String> {
             _ => Some((&**user, &**account)),
         })
         .collect();
+
     for (user, account) in lines {
         let cell = |name: &str| match (name, entity) {
             ("Account", _) | ("Name", "accounts") => account,
@@ -152,12 +158,14 @@ async fn associations(
     let jobs = client
         .jobs(JobFilter { users: users.clone(), ..JobFilter::default() }.with(TaskDetail::Counts))
         .await?;
+
     let of_jobs = jobs
         .into_jobs()
         .filter_map(|job| job.slurm.map(|order| (job.owner.unwrap_or(order.user), order.account)));
     let own =
         Some((user::me(client), variable("SBATCH_ACCOUNT"))).filter(|(me, _)| admits(&users, me));
     let all: BTreeSet<(String, Option<String>)> = of_jobs.chain(own).collect();
+
     let has_account =
         |user: &String| all.iter().any(|(other, account)| other == user && account.is_some());
     let kept = all.iter().filter(|(user, account)| account.is_some() || !has_account(user));

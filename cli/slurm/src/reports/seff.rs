@@ -20,10 +20,12 @@ pub fn main(words: &[String]) -> ExitCode {
 async fn report(call: Call) -> anyhow::Result<String> {
     let mut selection = Selection::of_ids(call.operands.iter().map(String::as_str))?;
     ensure!(!selection.ids.is_empty(), "name a job: seff 12");
+
     let client = call::client()?;
     let queue = selection.queue(&client, TaskDetail::Usage).await?;
     let rows = selection.rows(queue, false);
     ensure!(!rows.is_empty(), "Job not found.");
+
     let steps = steps::of_rows(&client, &rows).await;
     Ok(rows
         .iter()
@@ -49,6 +51,7 @@ fn lines(row: &Row, steps: &[Step]) -> Vec<String> {
         format!("Nodes: {nodes}"),
         format!("Cores per node: {}", row.cpus() / nodes),
     ];
+
     let (Some(started), Some(ended), Some(_)) = (task.started, task.ended, task.cpu_ms) else {
         lines.push(
             "Efficiency not available: the job's usage is not reported. sstat measures a running \
@@ -57,6 +60,7 @@ fn lines(row: &Row, steps: &[Step]) -> Vec<String> {
         );
         return lines;
     };
+
     let percent = |part: u64, whole: u64| 100.0 * part as f64 / whole.max(1) as f64;
     let cpu_ms = steps::cpu_ms(row, steps).0;
     let core_ms = ended.saturating_sub(started) * u64::from(row.cpus());
@@ -69,6 +73,7 @@ fn lines(row: &Row, steps: &[Step]) -> Vec<String> {
         ),
         format!("Job Wall-clock time: {}", times::long(row.elapsed())),
     ]);
+
     let largest = steps
         .iter()
         .filter_map(|step| {
@@ -79,6 +84,7 @@ fn lines(row: &Row, steps: &[Step]) -> Vec<String> {
         lines.push("Memory Utilized: too little to measure".to_owned());
         return lines;
     };
+
     let times = if tasks > 1 { format!(", times {tasks} tasks") } else { String::new() };
     lines.push(format!("Memory Utilized: {} (the largest process{times})", amount(used_kib)));
     if row.memory_kib() > 0 {

@@ -62,6 +62,7 @@ async fn report(call: Call) -> anyhow::Result<String> {
     let format = call.get("format").unwrap_or(if call.has("long") { LONG } else { USUAL });
     let pieces = columns::of_format(format, field)
         .map_err(|letter| anyhow!("Invalid job format specification: {letter}"))?;
+
     let mut selection = Selection::of_call(&call, [])?;
     let client = call::client()?;
     (selection.filter.open, selection.states) = (true, Some(vec![State::Pending]));
@@ -69,6 +70,7 @@ async fn report(call: Call) -> anyhow::Result<String> {
     let shares = Shares::ask(&client).await?;
     let mut rows = selection.rows(queue, false);
     rows.dedup_by_key(|row| row.job.number);
+
     let cell = |row: &Row, (name, _): &(&str, &str)| match *name {
         "fairshare" => format!("{:.6}", shares.factor(row.job.owner.as_deref())),
         name => value(row, name, &Style::default()),
@@ -80,6 +82,7 @@ async fn report(call: Call) -> anyhow::Result<String> {
         cell,
     )
     .map_err(|key| anyhow!("Invalid sort specification: {key}"))?;
+
     let header =
         (!call.has("noheader")).then(|| columns::line(&pieces, |(_, header)| (*header).to_owned()));
     let lines = rows.iter().map(|row| columns::line(&pieces, |field| cell(row, field)));

@@ -45,6 +45,7 @@ async fn report(call: Call) -> anyhow::Result<String> {
     let mut table = Table::new(&call, COLUMNS, "ALL")?;
     let client = call::client()?;
     let shares = Shares::ask(&client).await?;
+
     let everyone: BTreeSet<_> =
         shares.people.iter().map(|share| share.person.clone()).chain([client.person()]).collect();
     let shown = match call.all("users") {
@@ -52,6 +53,7 @@ async fn report(call: Call) -> anyhow::Result<String> {
         _ if call.has("all") => everyone.clone(),
         _ => BTreeSet::from([client.person()]),
     };
+
     let total: u64 = shares.people.iter().map(|share| share.core_seconds).sum();
     for person in shown.iter().map(Option::as_deref) {
         table.add(|name| match name {

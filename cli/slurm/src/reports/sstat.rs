@@ -69,6 +69,7 @@ async fn report(call: Call) -> anyhow::Result<String> {
     if call.has("helpformat") {
         return Ok(table::names(COLUMNS));
     }
+
     let mut table = Table::new(&call, COLUMNS, USUAL)?;
     let units = Units::of(&call)?;
     let mut selection = Selection::of_call(&call, call.operands.iter().map(String::as_str))?;
@@ -80,6 +81,7 @@ async fn report(call: Call) -> anyhow::Result<String> {
             id.job
         );
     }
+
     selection.states = Some(vec![State::Running]);
     let client = call::client()?;
     let rows = selection.rows_once_started(&client, TaskDetail::Open).await?;
@@ -89,11 +91,13 @@ async fn report(call: Call) -> anyhow::Result<String> {
             id.job
         );
     }
+
     for row in &rows {
         let (job, task) = row.path_ids();
         let machines: Vec<MachineUse> = serde_json::from_value(
             client.get(&format!("/lote/jobs/{job}/tasks/{task}/use")).await?,
         )?;
+
         let mut cpu_ms = 0;
         let mut memory_kib = 0;
         let mut largest = (0, "");
@@ -102,6 +106,7 @@ async fn report(call: Call) -> anyhow::Result<String> {
             (cpu_ms, memory_kib) = (cpu_ms + used.cpu_ms, memory_kib + used.memory_mib * 1_024);
             largest = largest.max((used.peak_kib, &machine.machine));
         }
+
         table.add(|name| match name {
             "JobID" => format!("{}.batch", row.id()),
             "AveCPU" | "MinCPU" => times::long(cpu_ms / 1_000),

@@ -121,6 +121,7 @@ impl JobDraft {
         if let Some(distribution) = &size.order.rare().distribution {
             distribution.parse::<Distribution>().map_err(failed)?;
         }
+
         Ok(JobDraft {
             request,
             size,
@@ -193,6 +194,7 @@ impl JobDraft {
         } else {
             self.size_in_parts(partition, *self.node_counts.end())
         };
+
         if let Some(why) = divisible.as_ref().and_then(lack).or_else(|| lack(&self.size)) {
             let unavailable = failed(format!(
                 "Batch job submission failed: Requested node configuration is not available: {why}"
@@ -217,6 +219,7 @@ impl JobDraft {
         if machines::borrows(partitions, pool, &demand) {
             return Ok(());
         }
+
         match machines::exceeded_by(&partitions.each, &demand.resources, order.nodes) {
             Some(why) => Err(failed(format!(
                 "Batch job submission failed: Job violates accounting/QOS policy: {why}"

@@ -41,6 +41,7 @@ impl Script {
             if !call.operands.is_empty() {
                 return Err(failed("Script arguments not permitted with --wrap option"));
             }
+
             let text =
                 format!("#!/bin/sh\n# This script was made by sbatch --wrap.\n\n{command}\n");
             return Ok(Script {
@@ -51,6 +52,7 @@ impl Script {
                 program: "wrap".to_owned(),
             });
         }
+
         let (file, arguments) = match call.operands.split_first() {
             Some((file, arguments)) => (Some(file), arguments.to_vec()),
             None => (None, vec![]),
@@ -61,6 +63,7 @@ impl Script {
                 .ok_or_else(|| failed(format!("Unable to open file {file}{}", pasted_letter(file))))
         });
         let path = path.transpose()?;
+
         let mut bytes = Vec::new();
         let read = match &path {
             Some(path) => fs::File::open(path)
@@ -73,12 +76,14 @@ impl Script {
                 .map_or_else(|| "standard input".to_owned(), |path| path.display().to_string());
             failed(format!("Unable to open file {name}: {error}"))
         })?;
+
         if bytes.len() as u64 > SCRIPT_BYTES_MAX {
             return Err(failed(
                 "Batch job submission failed: Pathname of a file, directory or other parameter \
                  too long: the script has more than 4 MiB",
             ));
         }
+
         let content = text::of_script(bytes);
         if content.trim_ascii().is_empty() {
             return Err(failed("Batch script is empty!"));
@@ -89,6 +94,7 @@ impl Script {
                  followed by the path to an interpreter.\nFor instance: #!/bin/sh",
             ));
         }
+
         let name = path
             .as_deref()
             .and_then(Path::file_name)
@@ -109,6 +115,7 @@ fn find(file: &str) -> Option<PathBuf> {
     if here.is_file() || file.contains('/') {
         return here.exists().then_some(here);
     }
+
     let folders = std::env::var_os("PATH")?;
     std::env::split_paths(&folders).map(|folder| folder.join(file)).find(|path| path.is_file())
 }

@@ -29,6 +29,7 @@ fn of_partition(partition: &Partition) -> Vec<Vec<(&'static str, String)>> {
     let hosts = &partition.hosts;
     let cpus: u32 = hosts.iter().map(|host| host.cores).sum();
     let state = if partition.state == PoolState::Active { "UP" } else { "DOWN" };
+
     vec![
         vec![("PartitionName", partition.pool.clone())],
         vec![
@@ -136,6 +137,7 @@ fn of_node(host: &Host, partitions: &[&str]) -> Vec<Vec<(&'static str, String)>>
         vec![("AllocTRES", host.allocated_tres())],
         vec![fixed("CurrentWatts", "0"), fixed("AveWatts", "0")],
     ];
+
     if let Some(outage) = &host.outage {
         lines.push(vec![(
             "Reason",
@@ -149,6 +151,7 @@ pub async fn reboot(words: &[&str]) -> Result<String, End> {
     let mut drains = false;
     let mut reason = None;
     let mut hosts = Vec::new();
+
     for word in words {
         match word.split_once('=') {
             None if word.eq_ignore_ascii_case("asap") => drains = true,
@@ -164,6 +167,7 @@ pub async fn reboot(words: &[&str]) -> Result<String, End> {
             }
         }
     }
+
     if !drains || hosts.is_empty() {
         return Err(failed(
             "a reboot always drains its nodes first, so write `scontrol reboot ASAP NODES`",

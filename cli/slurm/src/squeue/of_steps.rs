@@ -21,6 +21,7 @@ pub fn table(
             if *name == "jobarrayid" { "STEPID" } else { header }.to_owned()
         }) + "\n");
     }
+
     for (row, step) in steps {
         text += &columns::line(pieces, |(name, _)| match *name {
             "jobarrayid" => step.id_in(row),

@@ -41,9 +41,11 @@ const VARIABLES: [(&str, &str); 5] = [
 
 pub fn run(mut call: Call, request: &StepRequest) -> Result<ExitCode, End> {
     call.add_defaults(&VARIABLES, variable);
+
     let is_of_step = |name: &str| OF_STEPS.contains(&name) || OF_BOTH.contains(&name);
     let mut script = Script::of_words("srun", STEP, COMMAND.words(&call.clone().only(is_of_step)));
     script.name = request.command[0].rsplit('/').next().unwrap_or_default().to_owned();
+
     let mode = match request.input {
         _ if request.wants_terminal && terminal_size().is_some() => Mode::Terminal,
         StreamTarget::None | StreamTarget::File(_) => Mode::Command(None),
@@ -56,6 +58,7 @@ pub fn run(mut call: Call, request: &StepRequest) -> Result<ExitCode, End> {
             .map_err(failed)?,
         ),
     };
+
     Allocation { command: "srun", call: call.only(|name| !OF_STEPS.contains(&name)), script, mode }
         .run()
 }
@@ -79,6 +82,7 @@ pub fn take_input(
         }
         _ => "standard input belongs to the script around this command",
     };
+
     eprintln!("{command}: warning: the program gets no input, because {why_not}; {remedy}");
     Ok(None)
 }

@@ -37,9 +37,11 @@ pub fn into_job(call: &Call, id: &str) -> anyhow::Result<u8> {
             .environment(&client.secret())?;
         anyhow::Ok((path_to(&client, id).await?, variables))
     })??;
+
     let variables =
         variables.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
     let launch = PartSpec { is_from_outside: true, ..launch(call, variables)? };
+
     let signals = Signals::hold();
     let host = format!("job {id}");
     lote_client::runtime::block_on_one(async {
@@ -47,6 +49,7 @@ pub fn into_job(call: &Call, id: &str) -> anyhow::Result<u8> {
         let (ours, theirs) = UnixStream::pair()?;
         theirs.set_nonblocking(true)?;
         let (read, write) = tokio::net::UnixStream::from_std(theirs)?.into_split();
+
         let mut step =
             tokio::task::spawn_blocking(move || follow(signals, host, ours.into(), launch));
         tokio::select! {
@@ -60,11 +63,13 @@ pub fn into_job(call: &Call, id: &str) -> anyhow::Result<u8> {
 async fn path_to(client: &Client, id: &str) -> anyhow::Result<String> {
     let refused = |why: &str| anyhow!("Unable to confirm allocation for job {id}: {why}");
     let unknown = || refused("Invalid job id specified; check --jobid and SLURM_JOB_ID");
+
     let rows = Selection::of_ids([id])
         .map_err(|_| unknown())?
         .rows_once_started(client, TaskDetail::Open)
         .await?;
     let running: Vec<_> = rows.iter().filter(|row| row.state == State::Running).collect();
+
     let (job, task) = match (&running[..], rows.first()) {
         ([row], _) => row.path_ids(),
         ([one, ..], _) => {
@@ -73,6 +78,7 @@ async fn path_to(client: &Client, id: &str) -> anyhow::Result<String> {
         (_, Some(row)) => bail!(refused(&format!("it is {}", row.state.long()))),
         (_, None) => bail!(unknown()),
     };
+
     let path = guest_path(&job, &task);
     // Send a local worker's proof of the user's identity if available, and let the coordinator
     // decide whether the job needs the proof.
@@ -91,12 +97,14 @@ async fn path_to(client: &Client, id: &str) -> anyhow::Result<String> {
 fn launch(call: &Call, variables: Variables) -> anyhow::Result<PartSpec> {
     let mut folder = std::env::current_dir().context("getcwd failed")?;
     folder.extend(call.get("chdir"));
+
     // Leave out ignored options, because this process has already warned about them.
     let words = super::COMMAND.words(
         &call
             .clone()
             .only(|name| !["jobid", "chdir"].contains(&name) && super::COMMAND.follows(name)),
     );
+
     let task = RankSpec {
         command: ["lote", "slurm", "srun"].map(str::to_owned).into_iter().chain(words).collect(),
         terminal: terminal_size().filter(|_| call.has("pty")),
@@ -123,6 +131,7 @@ fn follow(signals: Signals, host: String, socket: OwnedFd, launch: PartSpec) -> 
         signal_pipe: None,
         outputs: [streams::own(false)?, streams::own(true)?],
     };
+
     Ok(launcher
         .run(vec![ConnectedPart { host, is_local: false, socket, launch }])?
         .result()

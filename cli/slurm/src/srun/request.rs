@@ -125,6 +125,7 @@ fn demand(call: &Call, variable: impl Fn(&str) -> Option<String>) -> Result<Step
         hostlist::expand(list).ok_or_else(|| format!("Invalid node name specified: {list}"))
     };
     let of_job = |name: &str| variable(name)?.parse().ok().map(NonZeroU32::get);
+
     let mut demand = StepDemand {
         tasks: count(call, "ntasks")?,
         tasks_per_node: count(call, "ntasks-per-node")?,
@@ -146,6 +147,7 @@ fn demand(call: &Call, variable: impl Fn(&str) -> Option<String>) -> Result<Step
             || variable("SLURM_STEP_ID").is_some(),
         overcommits: call.has("overcommit"),
     };
+
     let binding = call.get("gpu-bind").unwrap_or_default().trim_start_matches("verbose,");
     let bound = |text| parse("gpu-bind", text).map(NonZeroU32::get);
     demand.binding = match (binding.split_once(':'), demand.gpus) {
@@ -164,6 +166,7 @@ fn gpus_of(call: &Call) -> Result<GpuDemand, String> {
     let Some((name, text)) = given.find(|(_, text)| !text.is_empty()) else {
         return Ok(GpuDemand::Shared);
     };
+
     let amount = match name {
         "gres" if text.eq_ignore_ascii_case("none") => Some("0"),
         "gres" => text.strip_prefix("gpu"),
@@ -172,6 +175,7 @@ fn gpus_of(call: &Call) -> Result<GpuDemand, String> {
     let (_, count) = amount
         .and_then(gpus)
         .ok_or_else(|| format!("Invalid generic resource (gres) specification: {text}"))?;
+
     Ok(match name {
         "gpus-per-task" => GpuDemand::PerTask(count),
         "gpus" => GpuDemand::Total(count),

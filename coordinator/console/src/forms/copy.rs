@@ -78,6 +78,7 @@ pub fn copy_of(ask: &PageRequest, id: &JobId) -> Result<Result<NewJob, NotCopyab
     for key in &original.tasks {
         tasks.extend(engine.task_spec(account, *key)?);
     }
+
     // The state sorts task ids as text, so restore the numeric order.
     tasks.sort_by_key(|task| task.id.as_str().parse::<u64>().ok());
     Ok(original.describe(&tasks))
@@ -116,6 +117,7 @@ impl Original {
         let (many, line) = self.array.or_else(|| many(tasks)).ok_or(NotCopyable::Differ)?;
         let variables =
             job.environment.iter().chain(&first.environment).filter(|one| !is_per_task(one));
+
         Ok(NewJob {
             id: String::new(),
             pool: job.pool.to_string(),
@@ -223,6 +225,7 @@ fn inputs(tasks: &[TaskSpec]) -> Result<Vec<String>, NotCopyable> {
     if inputs.iter().map(|input| input.replace("/{}", &suffix)).ne(inputs_of(last)?) {
         return Err(NotCopyable::Differ);
     }
+
     Ok(inputs)
 }
 
@@ -251,6 +254,7 @@ fn many(tasks: &[TaskSpec]) -> Option<(Many, String)> {
 fn template(tasks: &[(String, String)], is_plain: bool) -> Option<String> {
     let split = |(_, line): &(String, String)| shell::split(line);
     let all = tasks.iter().map(split).collect::<Option<Vec<Vec<String>>>>()?;
+
     // Derive the template from the task with the longest value, which is the least likely to match
     // unrelated text.
     let longest = (0..tasks.len()).max_by_key(|at| tasks[*at].0.len())?;
@@ -264,6 +268,7 @@ fn template(tasks: &[(String, String)], is_plain: bool) -> Option<String> {
             },
         )
         .collect();
+
     let entries = tasks.iter().map(|(value, _)| vec![value.clone()]).collect();
     let list = List { command, entries, is_plain };
     let is_same = all.len() == list.count()
@@ -282,6 +287,7 @@ fn ranges(numbers: impl Iterator<Item = String>) -> String {
             _ => found.push((number.clone(), number)),
         }
     }
+
     let texts = found
         .into_iter()
         .map(|(first, last)| if first == last { first } else { format!("{first}-{last}") });

@@ -26,6 +26,7 @@ pub fn begin(ask: &PageRequest, address: &Address) -> Typed {
     if let [only] = &pools[..] {
         typed.set("pool", only);
     }
+
     typed.set("many", "one");
     if let Ok(id) = JobId::new(address.get("like"))
         && let Some(job) = original(ask, &mut typed, &id)
@@ -50,11 +51,13 @@ fn fill(typed: &mut Typed, job: &NewJob) {
     let Demand { resources, limits, .. } = &job.request;
     let optional =
         |number: i64, usual: i64| if number == usual { String::new() } else { number.to_string() };
+
     typed.set("pool", &job.pool);
     if let Some(copied) = &job.copied {
         typed.set("starts_like", &copied.job);
     }
     typed.set("command", shell::typed(&job.words));
+
     match &job.many {
         Many::One => typed.set("many", "one"),
         Many::Numbers(numbers) => {
@@ -66,6 +69,7 @@ fn fill(typed: &mut Typed, job: &NewJob) {
             typed.set("lines", lines.join("\n"));
         }
     }
+
     typed.set("cores", optional(resources.cores.into(), 0));
     typed.set("gpus", optional(resources.gpus.into(), 0));
     if resources.memory_mib > 0 {
@@ -80,6 +84,7 @@ fn fill(typed: &mut Typed, job: &NewJob) {
         "time_limit",
         job.limit_s.map_or_else(String::new, |seconds| Seconds(seconds).to_string()),
     );
+
     typed.set("inputs", job.inputs.join(", "));
     typed.set("store", job.stores.0.join(", "));
     typed.set("store_in", &job.stores.1);
@@ -92,6 +97,7 @@ fn fill(typed: &mut Typed, job: &NewJob) {
 pub fn read(typed: &mut Typed) -> NewJob {
     let mut job = one(typed);
     job.id = typed.get("id").to_owned();
+
     job.many = match typed.get("many") {
         "numbers" => {
             typed.needed("numbers", "Which numbers? For example 1-100");
@@ -105,6 +111,7 @@ pub fn read(typed: &mut Typed) -> NewJob {
         }
         "lines" => {
             typed.needed("lines", "Write a line for each task");
+
             // Without a `{}` placeholder, a program gets the line as its last argument, but a shell
             // script would never see the line.
             let command = typed.get("command");
@@ -112,11 +119,13 @@ pub fn read(typed: &mut Typed) -> NewJob {
             {
                 typed.refuse("command", "write {} where the line belongs");
             }
+
             let lines = typed.get("lines").lines().map(str::trim).filter(|line| !line.is_empty());
             Many::Lines(lines.map(str::to_owned).collect())
         }
         _ => Many::One,
     };
+
     let inputs = typed.get("inputs").split(',').map(str::trim).filter(|input| !input.is_empty());
     job.inputs = inputs.map(str::to_owned).collect();
     let patterns =
@@ -152,6 +161,7 @@ pub fn one(typed: &mut Typed) -> NewJob {
     if words.is_none() {
         typed.refuse("command", "a quote is not closed");
     }
+
     let mut variables = Vec::new();
     for line in typed.get("variables").to_owned().lines().filter(|line| !line.trim().is_empty()) {
         match line.split_once('=') {
@@ -161,6 +171,7 @@ pub fn one(typed: &mut Typed) -> NewJob {
             _ => typed.refuse("variables", format!("`{line}` is not of the form NAME=VALUE")),
         }
     }
+
     let limit: Option<Seconds> = typed.read("time_limit");
     NewJob {
         pool: typed.needed("pool", "Which pool? It may be created later"),
@@ -190,6 +201,7 @@ fn containers(ask: &PageRequest) -> Vec<String> {
         let page = cluster.blobs().list_containers(account, "", "", CONTAINERS_SHOWN);
         page.items.iter().map(|one| one.name.to_string()).collect()
     });
+
     let is_own =
         |name: &String| !name.starts_with(FILES_PREFIX) && ask.has_container(Right::Read, name);
     names.into_iter().filter(is_own).collect()
@@ -218,6 +230,7 @@ fn list_files(ask: &PageRequest, typed: &mut Typed, job: &mut NewJob) {
     if typed.get("many") != "files" || typed.get("from").is_empty() {
         return;
     }
+
     let from = typed.get("from").to_owned();
     let (container, prefix) = from.split_once('/').unwrap_or((&from, ""));
     let files = stored(ask, container, prefix, None);
@@ -227,6 +240,7 @@ fn list_files(ask: &PageRequest, typed: &mut Typed, job: &mut NewJob) {
             format!("there are no files in `{from}`, or they belong to another person"),
         );
     }
+
     job.many = Many::Lines(files.into_iter().map(|(name, _)| name).collect());
     job.inputs.push(format!("{container}/{{}}"));
 }
@@ -297,6 +311,7 @@ pub fn fields(ask: &PageRequest, typed: &Typed) -> Markup {
         rows: Some(5),
         ..Field::default()
     };
+
     html! {
         (first_fields(ask, typed))
         @if !typed.get("starts_like").is_empty() {
@@ -331,6 +346,7 @@ async fn stores(ask: &PageRequest, typed: &mut Typed, job: &NewJob) -> Option<St
     if patterns.is_empty() {
         return None;
     }
+
     let caller = &ask.visitor.caller;
     let named = Some(container.as_str()).filter(|name| !name.is_empty());
     let granted = results::grant(&ask.console.api, caller, named).await;
@@ -341,10 +357,12 @@ async fn stores(ask: &PageRequest, typed: &mut Typed, job: &NewJob) -> Option<St
 pub async fn make(ask: &PageRequest, typed: &mut Typed) -> Result<Option<String>, Error> {
     let mut job = read(typed);
     expand(ask, typed, &mut job);
+
     let id = match job.id.as_str() {
         "" => format!("job-{}", &uuid::Uuid::new_v4().simple().to_string()[..8]),
         id => id.to_owned(),
     };
+
     let stores = if typed.is_good() { stores(ask, typed, &job).await } else { None };
     let new = match job.submission(&id, stores) {
         Ok(new) if typed.is_good() => {
@@ -358,6 +376,7 @@ pub async fn make(ask: &PageRequest, typed: &mut Typed) -> Result<Option<String>
             return Ok(None);
         }
     };
+
     for request in new.into_requests() {
         submission::submit(&ask.console.api, &ask.visitor.caller, &request, None).await?;
     }

@@ -61,6 +61,7 @@ impl NewJob {
     pub fn options(&self) -> Vec<String> {
         let Demand { resources, memory_growth, limits, .. } = &self.request;
         let number = |number: i64, usual: i64| (number != usual).then(|| number.to_string());
+
         let mut options = vec![
             ("--pool", Some(self.pool.clone())),
             ("--priority", number(self.priority.into(), 0)),
@@ -78,6 +79,7 @@ impl NewJob {
             self.variables.iter().map(|(name, value)| ("--env", Some(format!("{name}={value}")))),
         );
         options.extend(self.inputs.iter().map(|input| ("--input", Some(input.clone()))));
+
         let given = options.into_iter().filter_map(|(name, value)| Some([name.to_owned(), value?]));
         given.flatten().collect()
     }
@@ -101,6 +103,7 @@ impl NewJob {
         if let Many::Numbers(numbers) = &self.many {
             option("--array", numbers.clone());
         }
+
         let (patterns, container) = &self.stores;
         patterns.iter().for_each(|pattern| option("--store", pattern.clone()));
         if !patterns.is_empty() && !container.is_empty() && container != RESULTS {
@@ -109,6 +112,7 @@ impl NewJob {
         if let Some(most) = self.max_parallel {
             option("--max-parallel", most.to_string());
         }
+
         let mut words = ["lote", "job", "submit"].map(str::to_owned).to_vec();
         let options = self.options();
         // Put the pool option first on the command line.
@@ -120,6 +124,7 @@ impl NewJob {
             words.push(":::".to_owned());
             words.extend(lines.iter().cloned());
         }
+
         shell::pasted(&words)
     }
 
@@ -145,6 +150,7 @@ impl NewJob {
                 Tasks::List { first: 1, entries: list.entries().collect() }
             }
         };
+
         let variables = self.variables.iter().cloned();
         Ok(Submission {
             id: id.to_owned(),

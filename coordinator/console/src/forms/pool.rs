@@ -32,6 +32,7 @@ pub fn fields(typed: &Typed) -> Markup {
         rows: Some(3),
         ..Field::default()
     };
+
     html! {
         (field("id", "Name", ""))
         fieldset.choices {
@@ -49,6 +50,7 @@ pub fn fields(typed: &Typed) -> Markup {
 pub fn command(typed: &mut Typed) -> String {
     let mut words = ["lote", "pool", "create"].map(str::to_owned).to_vec();
     words.push(typed.needed("id", "What is it called?"));
+
     if typed.get("of") == "nodes" {
         typed.needed("nodes", "How many?");
         let nodes = typed.number("nodes", NODES, 0);
@@ -62,6 +64,7 @@ pub fn command(typed: &mut Typed) -> String {
     } else {
         words.push("--machines".to_owned());
     }
+
     if !typed.get("start").is_empty() {
         words.extend(["--start".to_owned(), start(typed)]);
     }
@@ -78,6 +81,7 @@ pub async fn make(ask: &PageRequest, typed: &mut Typed) -> Result<Option<String>
     if !typed.is_good() {
         return Ok(None);
     }
+
     let id = typed.get("id").to_owned();
     let mut pool = azure_pool::pool_of_machines(&id);
     if typed.get("of") == "nodes" {
@@ -91,6 +95,7 @@ pub async fn make(ask: &PageRequest, typed: &mut Typed) -> Result<Option<String>
     if !typed.get("start").is_empty() {
         pool["startTask"] = azure_pool::start_task(&start(typed));
     }
+
     ask.perform(Operation::PoolAdd, &[], &pool).await?;
     Ok(Some(link(&["pools", &id])))
 }

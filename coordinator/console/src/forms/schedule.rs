@@ -64,6 +64,7 @@ fn time(typed: &mut Typed, name: &'static str, now: Timestamp) -> Option<Timesta
 pub fn command(typed: &mut Typed, now: Timestamp) -> String {
     let job = job::one(typed);
     times(typed, now);
+
     let mut words = ["lote", "schedule", "create"].map(str::to_owned).to_vec();
     words.push(typed.needed("id", "What is it called?"));
     for (name, option) in TIME_OPTIONS {
@@ -71,6 +72,7 @@ pub fn command(typed: &mut Typed, now: Timestamp) -> String {
             words.extend([option.to_owned(), typed.get(name).to_owned()]);
         }
     }
+
     words.extend(job.options());
     words.push("--".to_owned());
     words.extend(job.words);
@@ -92,6 +94,7 @@ pub async fn make(ask: &PageRequest, typed: &mut Typed) -> Result<Option<String>
         ..job.submission("", None).unwrap_or_default()
     };
     let request = ScheduleSubmission { id, times, replaces: false, job };
+
     schedule::submit(&ask.console.api, &ask.visitor.caller, &request, None).await?;
     Ok(Some(link(&["schedules", &request.id])))
 }

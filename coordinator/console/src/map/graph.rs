@@ -35,6 +35,7 @@ fn name(id: &TaskId, single: bool) -> String {
     if single {
         return id.to_owned();
     }
+
     let name: String = id.chars().filter(|c| !c.is_ascii_digit()).collect();
     let name = name.trim_matches(['-', '_', '.', ' ']).to_owned();
     if name.is_empty() { "numbers".to_owned() } else { name }
@@ -66,6 +67,7 @@ async fn steps(console: &Console, job: JobKey) -> Option<BTreeMap<String, Step>>
     let mut steps: BTreeMap<String, Step> = BTreeMap::new();
     let mut last = None;
     let mut ties_drawn = 0;
+
     while let Some(part) = walk.next(console, seen).await {
         for (id, kind, ties) in part {
             let name = name(&id, single);
@@ -73,6 +75,7 @@ async fn steps(console: &Console, job: JobKey) -> Option<BTreeMap<String, Step>>
             step.tasks += 1;
             step.failed += u64::from(kind == Kind::Failed);
             step.done += u64::from(kind == Kind::Done);
+
             // Tasks of an array share their dependencies, so process the dependencies only once.
             let tied = ties.map(|ties| (name, ties));
             let is_known = |(name, ties): &(String, Arc<TaskTies>)| {
@@ -84,11 +87,13 @@ async fn steps(console: &Console, job: JobKey) -> Option<BTreeMap<String, Step>>
                 ties_drawn += step.on.len() - before;
                 last = Some((name, ties));
             }
+
             if steps.len() > STEPS_MAX || ties_drawn > TIES_MAX {
                 return None;
             }
         }
     }
+
     Some(steps)
 }
 
@@ -97,6 +102,7 @@ async fn steps(console: &Console, job: JobKey) -> Option<BTreeMap<String, Step>>
 fn places(steps: &BTreeMap<String, Step>) -> BTreeMap<&str, (usize, usize)> {
     let numbers: BTreeMap<&str, usize> =
         steps.keys().enumerate().map(|(at, name)| (name.as_str(), at)).collect();
+
     // For each step: the number of its dependencies, and the steps that depend on it.
     let mut waits = vec![0_usize; steps.len()];
     let mut next = vec![Vec::new(); steps.len()];
@@ -108,6 +114,7 @@ fn places(steps: &BTreeMap<String, Step>) -> BTreeMap<&str, (usize, usize)> {
             next[*before].push(at);
         }
     }
+
     let mut columns: Vec<usize> = vec![0; steps.len()];
     let mut is_placed = vec![false; steps.len()];
     let mut ready: VecDeque<usize> = (0..steps.len()).filter(|at| waits[*at] == 0).collect();
@@ -127,11 +134,13 @@ fn places(steps: &BTreeMap<String, Step>) -> BTreeMap<&str, (usize, usize)> {
                 }
             }
         }
+
         // If no step is ready, the remaining steps are blocked by a cycle. Break the cycle at the
         // first unplaced step.
         let Some(first) = all.find(|at| !is_placed[*at]) else { break };
         ready.push_back(first);
     }
+
     let mut places = BTreeMap::new();
     let mut rows = vec![0; steps.len()];
     for (name, column) in steps.keys().zip(columns) {
@@ -161,6 +170,7 @@ fn shown(steps: &BTreeMap<String, Step>) -> Markup {
     let place =
         |name: &str| places.get(name).map(|(column, row)| (column * width + 4, row * ROW + 4));
     let box_width = (width - 40).min(200);
+
     let lines = steps.iter().flat_map(|(name, step)| step.on.iter().map(move |on| (on, name)));
     let line = |((x1, y1), (x2, y2)): ((usize, usize), (usize, usize))| {
         let x1 = x1 + box_width;
@@ -173,6 +183,7 @@ fn shown(steps: &BTreeMap<String, Step>) -> Markup {
             format!("{x1},{y1} {x2},{y2}")
         }
     };
+
     let size = (columns * width, rows * ROW);
     html! {
         div.scrolled tabindex="0" role="group" aria-label="A drawing; the table below has the same" {

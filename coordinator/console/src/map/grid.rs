@@ -135,6 +135,7 @@ pub async fn write(console: &Console, job: JobKey) -> String {
             ids.add(&id);
         }
     }
+
     looks.write();
     ids.write();
     format!("{}\n{}", looks.text, ids.text)

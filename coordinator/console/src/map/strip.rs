@@ -64,6 +64,7 @@ impl Parts {
         let step = if are_apart { 8 } else { 1 };
         // No gap follows the last task.
         let width = (self.looks.len() * step).saturating_sub(are_apart.into());
+
         let mut drawn = Drawn { width, are_apart, ..Drawn::default() };
         let mut from = 0;
         for run in self.looks.chunk_by(|one, next| one == next) {
@@ -97,6 +98,7 @@ impl Strips {
             let is_same = (known.counts, known.has_ended) == (counts, has_ended);
             !is_same && (now >= known.again_at || has_ended)
         });
+
         if is_due {
             let drawn = known.and_then(|known| known.drawn.clone());
             strips.insert(job, Strip { counts, has_ended, again_at: now + EVERY, drawn });
@@ -120,6 +122,7 @@ pub async fn prepare(console: &Console, jobs: &[JobKey]) {
     if due.is_empty() {
         return;
     }
+
     due.sort_unstable();
     let console = console.clone();
     let making = rt::spawn(async move {
@@ -131,11 +134,13 @@ pub async fn prepare(console: &Console, jobs: &[JobKey]) {
             {
                 some.into_iter().for_each(|kind| parts.add(kind));
             }
+
             if let Some(strip) = console.strips.0.lock().get_mut(&job) {
                 strip.drawn = Some(Arc::new(parts.draw()));
             }
         }
     });
+
     let _ = tokio::time::timeout(WITHIN, making).await;
 }
 

@@ -54,6 +54,7 @@ async fn latest(console: &Console, job: JobKey) -> (Vec<Run>, usize) {
             latest.truncate(DRAWN);
         }
     }
+
     latest.sort_by_key(Run::age);
     (latest, all)
 }
@@ -62,6 +63,7 @@ pub async fn draw(ask: &PageRequest, job: JobKey, now: Timestamp) -> Markup {
     let console = &ask.console;
     let (latest, all) = latest(console, job).await;
     let hidden = all - latest.len();
+
     let mut machines: BTreeMap<String, Vec<(Run, TaskId)>> = BTreeMap::new();
     console.api.engine.read(|cluster| {
         for run in latest {
@@ -70,11 +72,13 @@ pub async fn draw(ask: &PageRequest, job: JobKey, now: Timestamp) -> Markup {
             machines.entry(host).or_default().push((run, task.id.clone()));
         }
     });
+
     let end = |run: &Run| run.ended.unwrap_or(now);
     let runs = || machines.values().flatten().map(|(run, _)| run);
     let from = runs().map(|run| run.began.0).min().unwrap_or(now.0);
     let until = runs().map(|run| end(run).0).max().unwrap_or(now.0).max(from + 1);
     let at = |time: u64| 120.0 + (time.saturating_sub(from)) as f64 * 870.0 / (until - from) as f64;
+
     let lanes = machines.into_iter().flat_map(|(host, runs)| {
         let spans: Vec<_> = runs.iter().map(|(run, _)| (run.began, end(run))).collect();
         let mut lanes = vec![(String::new(), Vec::new()); 1];
@@ -86,6 +90,7 @@ pub async fn draw(ask: &PageRequest, job: JobKey, now: Timestamp) -> Markup {
         lanes
     });
     let lanes: Vec<(String, Vec<(Run, TaskId)>)> = lanes.collect();
+
     let height = lanes.len().min(LANES) * LANE;
     html! {
         @if lanes.is_empty() { p { "None has run." } }

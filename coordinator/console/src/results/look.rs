@@ -93,6 +93,7 @@ pub async fn serve(
     let Ok(first) = first(&mut pieces, JUDGED_BY).await else {
         return guarded(HttpResponse::BadGateway()).body("The file could not be read.");
     };
+
     let mut response = guarded(HttpResponse::Ok());
     response.insert_header((header::CONTENT_SECURITY_POLICY, "default-src 'none'; sandbox"));
     match FileKind::of(&first) {
@@ -102,6 +103,7 @@ pub async fn serve(
             .content_type("application/octet-stream")
             .insert_header((header::CONTENT_DISPOSITION, attachment(path))),
     };
+
     response
         .body(SizedStream::new(length, futures::stream::once(async { Ok(first) }).chain(pieces)))
 }
@@ -119,6 +121,7 @@ pub async fn shown(ask: &PageRequest, made: &Made) -> Markup {
             open(ask, &made.place, &made.path, Some(SHOWN)).await.map_err(|error| error.text())?;
         first(&mut pieces, SHOWN as usize).await.map_err(|error| error.to_string())
     };
+
     let url = made.url();
     let inside = match read.await {
         Err(why) => html! { p.warning { (why) } },
@@ -130,6 +133,7 @@ pub async fn shown(ask: &PageRequest, made: &Made) -> Markup {
             FileKind::Other => html! { p { "It is neither a picture nor text." } },
         },
     };
+
     html! {
         div.head { h2 { (made.name()) } a.button href=(format!("{url}?whole=yes")) { "Download" } span.note { (size(made.length)) } }
         (inside)
@@ -140,10 +144,12 @@ fn text(made: &Made, text: &str) -> Markup {
     let is_cut = made.length > SHOWN;
     // Drop the incomplete last line of a truncated text.
     let text = if is_cut { text.rsplit_once('\n').map_or(text, |(whole, _)| whole) } else { text };
+
     let name = made.path.to_lowercase();
     let rows =
         if name.ends_with(".csv") || name.ends_with(".tsv") { table(text) } else { Vec::new() };
     let is_short = rows.len() > ROWS || rows.iter().any(|row| row.len() > COLUMNS);
+
     html! {
         @if let [head, rest @ ..] = &rows[..] {
             div.scrolled tabindex="0" role="group" aria-label=(made.name()) {
@@ -163,6 +169,7 @@ fn table(text: &str) -> Vec<Vec<String>> {
     let head = text.lines().next().unwrap_or_default();
     let between =
         [',', ';', '\t'].into_iter().max_by_key(|one| head.matches(*one).count()).unwrap_or(',');
+
     let mut rows = Vec::new();
     let mut row = Vec::new();
     let mut cell = String::new();
@@ -181,6 +188,7 @@ fn table(text: &str) -> Vec<Vec<String>> {
             letter => cell.push(letter),
         }
     }
+
     if !(cell.is_empty() && row.is_empty()) {
         row.push(cell);
         rows.push(row);

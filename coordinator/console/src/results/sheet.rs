@@ -119,12 +119,14 @@ impl Begin {
 async fn tasks(ask: &PageRequest, job: JobKey, begin: Begin) -> (Vec<Seen>, Option<Begin>) {
     let mut from = begin.task;
     let mut found = Vec::new();
+
     let looking = ask.console.api.engine.by_turns(|cluster, turn| {
         let all = cluster.task_count(job).saturating_sub(begin.before);
         for task in cluster.tasks_from(from) {
             if found.len() == all.min(TASKS) {
                 return ControlFlow::Break(found.len() < all);
             }
+
             from = TaskKey(task.key.0 + 1);
             if task.job == job {
                 found.push(Seen::of(task));
@@ -135,6 +137,7 @@ async fn tasks(ask: &PageRequest, job: JobKey, begin: Begin) -> (Vec<Seen>, Opti
         }
         ControlFlow::Break(false)
     });
+
     let has_more = looking.await;
     let next = Begin { task: from, before: begin.before + found.len() };
     (found, has_more.then_some(next))
@@ -148,10 +151,12 @@ async fn outcome(ask: &PageRequest, finder: &Finder<'_>, task: &Seen) -> Option<
     if let Some(outcome) = ask.console.made.0.lock().get(&task.key).and_then(known) {
         return Some(outcome);
     }
+
     let outcome = match finder.find(&task.id, ran, LOOKED_AT).await {
         Ok(found) => Ok(Sheet::of(ask, found, EACH).await),
         Err(error) => Err(error.text()),
     };
+
     let until = now + if outcome.is_ok() { KEPT_FOR } else { ASKED_AGAIN };
     let outcome = Arc::new(outcome);
     let mut known = ask.console.made.0.lock();
@@ -234,11 +239,13 @@ pub async fn shown(ask: &PageRequest, address: &Address, job: JobKey) -> Markup 
     let Some(job) = ask.console.api.engine.read(|cluster| cluster.job(job).cloned()) else {
         return html! {};
     };
+
     let first =
         || ask.console.api.engine.read(|cluster| cluster.first_task(job.key)).unwrap_or_default();
     let begin =
         Begin::parse(address.get("after")).unwrap_or_else(|| Begin { task: first(), before: 0 });
     let (mut tasks, mut next) = tasks(ask, job.key, begin).await;
+
     let finder = Finder::new(ask, job.id.as_str(), job.key);
     let outcomes = stream::iter(&tasks).map(|task| outcome(ask, &finder, task)).buffered(AT_ONCE);
     let outcomes: Vec<Option<Arc<Outcome>>> = outcomes.collect().await;
@@ -246,6 +253,7 @@ pub async fn shown(ask: &PageRequest, address: &Address, job: JobKey) -> Markup 
         next = Some(Begin { task: tasks[end].key.0, before: begin.before + end });
         tasks.truncate(end);
     }
+
     let mut sheets = Vec::new();
     let mut missing = Vec::new();
     for (task, outcome) in tasks.iter().zip(&outcomes) {
@@ -259,6 +267,7 @@ pub async fn shown(ask: &PageRequest, address: &Address, job: JobKey) -> Markup 
         };
         sheets.push((task, sheet));
     }
+
     let together = together(ask, &sheets).await;
     let made = || sheets.iter().filter_map(|(task, sheet)| Some((*task, (*sheet)?)));
     let has_pictures = made().any(|(_, sheet)| sheet.only(true).next().is_some());
@@ -269,6 +278,7 @@ pub async fn shown(ask: &PageRequest, address: &Address, job: JobKey) -> Markup 
         .engine
         .read(|cluster| cluster.runs(job.key).skip(1).map(|run| run.id.clone()).collect());
     let is_empty = !has_pictures && !has_others && together.is_empty();
+
     html! {
         div.head {
             h2 { "Result files" }
@@ -323,6 +333,7 @@ async fn together(ask: &PageRequest, sheets: &[(&Seen, Option<&Sheet>)]) -> Vec<
             *span = span.with(ran);
         }
     }
+
     let mut together = Vec::new();
     for ((container, prefix), span) in places {
         let files = stored(ask, container, prefix, Some(span)).into_iter();

@@ -66,12 +66,14 @@ async fn plan(ask: &PageRequest, job: &JobRecord) -> Plan {
     let mut plan = Plan::default();
     let mut shared = Shared::new();
     let mut ran_in_all = None::<Span>;
+
     let engine = &ask.console.api.engine;
     let (first, tasks) =
         engine.read(|cluster| (cluster.first_task(job.key), cluster.task_count(job.key)));
     plan.is_too_much = tasks > TASKS_MAX;
     let mut from = first.unwrap_or_default();
     let mut left = tasks;
+
     while left > 0 && !plan.is_too_much {
         let mut some = Vec::new();
         let looking = engine.by_turns(|cluster, turn| {
@@ -83,6 +85,7 @@ async fn plan(ask: &PageRequest, job: &JobRecord) -> Plan {
                     let ran = Span::of(task);
                     some.extend(ran.map(|ran| (task.id.to_string(), ran)));
                 }
+
                 if left == 0 || some.len() == AT_ONCE * 8 {
                     return ControlFlow::Break(());
                 }
@@ -90,10 +93,12 @@ async fn plan(ask: &PageRequest, job: &JobRecord) -> Plan {
                     return ControlFlow::Continue(());
                 }
             }
+
             left = 0;
             ControlFlow::Break(())
         });
         looking.await;
+
         let found = stream::iter(some).map(|(task, ran)| async move {
             let found = finder.find(&task, ran, FILES_OF_A_TASK).await;
             (task, ran, found)
@@ -107,6 +112,7 @@ async fn plan(ask: &PageRequest, job: &JobRecord) -> Plan {
                     continue;
                 }
             };
+
             let folder = if tasks == 1 { String::new() } else { format!("{task}/") };
             let named = found
                 .files
@@ -114,19 +120,23 @@ async fn plan(ask: &PageRequest, job: &JobRecord) -> Plan {
                 .map(|made| (inside(&format!("{folder}{}", made.name())), made));
             plan.files.extend(named);
             plan.is_too_much |= found.has_more;
+
             if !found.shared.is_empty() {
                 ran_in_all = Some(ran_in_all.map_or(ran, |span: Span| span.with(ran)));
                 shared.extend(found.shared);
             }
         }
+
         plan.is_too_much |= plan.files.len() > FILES_MAX;
     }
+
     for (container, prefix) in shared {
         for (path, length) in stored(ask, &container, &prefix, ran_in_all) {
             let made = Made::new(ResultLocation::Container(container.clone()), path, length);
             plan.files.insert(inside(&format!("{container}/{}", made.path)), made);
         }
     }
+
     plan
 }
 
@@ -138,18 +148,21 @@ pub async fn of_job(
     if let Err(why) = ask.check(Right::Read, &job) {
         return guarded(HttpResponse::Forbidden()).body(why.text());
     }
+
     let account = ask.visitor.caller.account;
     let find =
         |id: JobId| ask.console.api.engine.read(|cluster| cluster.job_by_id(account, &id).cloned());
     let Some(job) = JobId::new(&job).ok().and_then(find) else {
         return HttpResponse::NotFound().finish();
     };
+
     let plan = plan(&ask, &job).await;
     let is_agreed =
         plan.missing.is_empty() && plan.running == 0 || agreed.without == Some(plan.missing.len());
     if plan.is_too_much || plan.files.is_empty() || !is_agreed {
         return told(&job, &plan);
     }
+
     let name = format!("attachment; filename*=UTF-8''{}.zip", encoded(job.id.as_str()));
     let (sender, receiver) = mpsc::channel(AHEAD);
     rt::spawn(async move {
@@ -159,6 +172,7 @@ pub async fn of_job(
             let _ = sender.send(Err(error::ErrorInternalServerError(error))).await;
         }
     });
+
     let pieces =
         stream::unfold(receiver, |mut receiver| async { Some((receiver.recv().await?, receiver)) });
     guarded(HttpResponse::Ok())
@@ -173,6 +187,7 @@ fn told(job: &JobRecord, plan: &Plan) -> HttpResponse {
     let files = plan.files.len() as u64;
     let missing = plan.missing.len();
     let bytes: u64 = plan.files.values().map(|made| made.length).sum();
+
     let body = html! {
         h1 { "Files of " a href=(format!("{}?view=results", link(&["jobs", id]))) { (id) } }
         @if plan.is_too_much {
@@ -235,6 +250,7 @@ async fn write(
         let is_gone = |_| io::Error::new(io::ErrorKind::BrokenPipe, "the browser has gone");
         if piece.is_empty() { Ok(()) } else { sender.send(Ok(piece)).await.map_err(is_gone) }
     };
+
     let mut zip = ZipWriter::new_stream(written.clone());
     let opened = stream::iter(files).map(|(name, made)| async move {
         let pieces = open(ask, &made.place, &made.path, None).await;
@@ -243,6 +259,7 @@ async fn write(
         Ok::<_, io::Error>((name, made, pieces))
     });
     let mut opened = opened.buffered(AHEAD);
+
     while let Some((name, made, mut pieces)) = opened.try_next().await? {
         let (modified, mode) = made.on_disk.unwrap_or_else(|| (written_at(ask, &made), 0o644));
         let options = SimpleFileOptions::default()
@@ -251,12 +268,14 @@ async fn write(
             .last_modified_time(zip_time(modified))
             .unix_permissions(mode)
             .large_file(made.length >= LARGE);
+
         zip.start_file(&name, options)?;
         while let Some(piece) = pieces.try_next().await? {
             zip.write_all(&piece)?;
             send().await?;
         }
     }
+
     zip.finish()?;
     send().await
 }

@@ -111,6 +111,7 @@ impl Scale {
         let starts =
             rows.iter().filter_map(Row::reserved_from).map(|from| from.since_ms(now) / 3 * 4);
         let needed_ms = starts.chain(ends.get(ends.len() / 2).copied()).max().unwrap_or(0);
+
         let named = SPANS.into_iter().find(|(_, name)| *name == wanted);
         let span = named.or_else(|| SPANS.into_iter().find(|(ms, _)| *ms >= needed_ms));
         Scale { now, ahead_ms: span.unwrap_or(SPANS[SPANS.len() - 1]).0 }
@@ -131,15 +132,18 @@ pub fn rows(rows: &[Row], scale: Scale) -> Markup {
     for reserved in rows.iter().filter_map(|row| row.reserved.as_ref()) {
         cores.entry(reserved.holder.who()).or_default();
     }
+
     let mut owners: Vec<Who> = cores.keys().filter(|who| **who != Who::Others).cloned().collect();
     owners.sort_by_key(|who| Reverse(cores[who]));
     owners.truncate(COLORS);
     // Assign colours in name order, so that a user's colour stays the same when the usage ranking
     // changes.
     owners.sort();
+
     let painter = Painter { scale, owners };
     let others = (cores.len() > painter.owners.len()).then_some(&Who::Others);
     let step_ms = scale.ahead_ms / 4;
+
     html! {
         p.legend {
             @for who in painter.owners.iter().chain(others) { span { span.swatch.(painter.color(who)) {} (who.name()) } }
@@ -207,6 +211,7 @@ impl Painter {
                 blocks.push(Block { holder, bars: bars.to_vec(), is_reserved: false, label_until });
             }
         }
+
         blocks.sort_by_key(|block| Reverse(block.bars[0].until));
         blocks
     }
@@ -218,12 +223,14 @@ impl Painter {
         // Scale by the larger of capacity and use: pools with Azure's VM sizes can overcommit a
         // machine.
         let pixels = |bar: &Bar| bar.amounts[band] as f64 * height / has.max(used) as f64;
+
         let mut top = 0.0;
         let mut shapes = Vec::new();
         for block in self.blocks(row, band) {
             shapes.push(self.block(&block, top, &pixels));
             top += block.bars.iter().map(pixels).sum::<f64>();
         }
+
         if let Some(Reserved { holder, bar: Some(bar) }) = &row.reserved
             && bar.amounts[band] > 0
             && self.scale.x(bar.from) < 100.0
@@ -231,6 +238,7 @@ impl Painter {
             let block = Block { holder, bars: vec![*bar], is_reserved: true, label_until: 100.0 };
             shapes.push(self.block(&block, height - pixels(bar), &pixels));
         }
+
         html! {
             span.note { (amount(used)) " of " (counted(has / 1_000, BANDS[band])) }
             svg.band height=(height) {
@@ -247,6 +255,7 @@ impl Painter {
         let scale = self.scale;
         let longest = block.bars[0];
         let name = block.holder.name();
+
         let steps: Vec<Step> = block
             .bars
             .iter()
@@ -259,10 +268,12 @@ impl Painter {
         let height: f64 = steps.iter().map(|step| step.height).sum();
         let path = outline(&steps);
         let label_from = scale.x(longest.from).max(NOW);
+
         // Round up to whole minutes, so that most live updates need not resend the section.
         let left = duration(
             longest.until.since_ms(scale.now).div_ceil(MINUTE_MS).saturating_mul(MINUTE_MS),
         );
+
         html! {
             a.(self.color(&block.holder.who())).estimate[longest.is_estimate].reserved[block.is_reserved] href=[block.holder.page()] {
                 title {
@@ -304,6 +315,7 @@ fn outline(steps: &[Step]) -> String {
     let up = steps.iter().rev().map(|step| (step.left, -step.height));
     let edges: Vec<(f64, f64)> =
         down.chain(up).map(|(x, dy)| ((x * 10.0).round() / 10.0, dy)).collect();
+
     let mut path = format!("M{} 0", edges.last().map_or(0.0, |edge| edge.0));
     let mut y = 0.0;
     for run in edges.chunk_by(|one, next| one.0 == next.0 && (one.1 > 0.0) == (next.1 > 0.0)) {

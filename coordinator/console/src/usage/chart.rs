@@ -107,6 +107,7 @@ fn area(lower: &[u64], upper: &[u64]) -> String {
             }
         }
     };
+
     steps(&mut upper.iter().enumerate().map(|(x, y)| (x + 1, *y)));
     steps(&mut lower.iter().copied().enumerate().rev());
     path + "Z"
@@ -126,6 +127,7 @@ impl Chart {
         {
             *sums.entry(who).or_default() += amount.of(of);
         }
+
         let mut people: Vec<(&Who, u64)> =
             sums.into_iter().filter(|(who, sum)| *sum > 0 && **who != Who::Others).collect();
         people.sort_by_key(|(who, sum)| (Reverse(*sum), *who));
@@ -154,6 +156,7 @@ impl Chart {
             self.columns.iter().map(|column| Chart::split(&column.people, &shown, of)).collect();
         let most = columns.iter().map(|column| column.iter().sum()).max().unwrap_or(0);
         let (step, ticks) = ticks(most);
+
         let mut lower = vec![HEIGHT; columns.len()];
         let mut areas = Vec::new();
         for (rank, who) in shown.iter().chain([&Who::Others]).enumerate() {
@@ -165,11 +168,13 @@ impl Chart {
                 .zip(&lower)
                 .map(|(column, below)| below.saturating_sub(has(column)))
                 .collect();
+
             if upper != lower {
                 areas.push((color(rank, shown.len()), who.name(), area(&lower, &upper)));
             }
             lower = upper;
         }
+
         html! {
             @if most == 0 { p { "No usage was recorded in this time." } }
             @else {
@@ -197,10 +202,12 @@ impl Chart {
             let sum: u64 = part.iter().filter_map(|column| column.get(rank)).sum();
             sum / (part.len().max(1) as u64)
         };
+
         let has_others =
             columns.iter().any(|column| column.last().is_some_and(|others| *others > 0));
         let people = shown.iter().chain(has_others.then_some(&Who::Others));
         let people: Vec<&str> = people.map(Who::name).collect();
+
         html! {
             table {
                 thead { tr { th { "From" } @for name in &people { th.number { (name) } } } }

@@ -35,6 +35,7 @@ pub fn latest(ask: &PageRequest, account: AccountId, span: Span, now: Timestamp)
     let ran = ask.console.api.engine.read(|cluster| cluster.ran(account, now));
     let present = minute(now).saturating_add(1);
     let until = present.next_multiple_of(each);
+
     let column = |from: u32| {
         let mut people = People::new();
         let full = from + 1..=(from + each).min(present);
@@ -47,6 +48,7 @@ pub fn latest(ask: &PageRequest, account: AccountId, span: Span, now: Timestamp)
         }
         Column { from: time(from), people }
     };
+
     let begins = (until.saturating_sub(minutes)..until).step_by(each as usize);
     Chart {
         columns: begins.map(column).collect(),
@@ -75,6 +77,7 @@ pub async fn days(
     let past = Arc::clone(&ask.console.past);
     let today = Day::of(now);
     let open = Day::of(Timestamp(now.0.saturating_sub(SETTLED_MS)));
+
     let found = web::block(move || {
         let known = past
             .0
@@ -95,6 +98,7 @@ pub async fn days(
         Ok::<_, String>((over, by_day(&engine, account, open)?))
     });
     let (over, latest) = found.await.map_err(|error| error.to_string())??;
+
     let first = Day(today.0.saturating_sub(if span == Span::Week { 6 } else { KEPT - 1 }));
     let mut columns: BTreeMap<Day, People> =
         (first.0..=today.0).map(|day| (Day(day), People::new())).collect();
@@ -108,6 +112,7 @@ pub async fn days(
             people.entry(Who::of(owner.as_deref())).or_default().add(hours);
         }
     }
+
     let columns = columns.into_iter().map(|(day, people)| Column { from: day.begins(), people });
     Ok(Chart { columns: columns.collect(), together: 1, sums, since: None })
 }

@@ -35,6 +35,7 @@ pub(super) fn check(name: &str, arguments: usize) -> Result<(), String> {
     if (*least..=*most).contains(&arguments) {
         return Ok(());
     }
+
     let wanted = match *most {
         most if *least == most => least.to_string(),
         usize::MAX => format!("at least {least}"),
@@ -56,6 +57,7 @@ pub(super) fn constant(name: &str) -> Option<Value> {
     {
         return Some(Value::Option(option));
     }
+
     let (prefix, unit) = name.split_once('_')?;
     let units = [
         ("Zero", 0),
@@ -69,6 +71,7 @@ pub(super) fn constant(name: &str) -> Option<Value> {
         ("Week", 7 * 86_400 * TICKS_PER_SECOND),
         ("Year", 365 * 86_400 * TICKS_PER_SECOND),
     ];
+
     let unit = units.into_iter().find(|(known, _)| known.eq_ignore_ascii_case(unit));
     unit.filter(|_| prefix.eq_ignore_ascii_case("TimeInterval"))
         .map(|(_, ticks)| Value::Interval(ticks))
@@ -88,6 +91,7 @@ pub(super) fn of_all(name: &str, numbers: &[f64]) -> Option<Result<Value, String
             Ok(Value::Double(number))
         }
     };
+
     Some(match name {
         "avg" => of_some(sum() / count),
         "max" => of_some(largest()),
@@ -130,6 +134,7 @@ pub(super) fn percentile(mut numbers: Vec<f64>, percent: f64) -> Result<Value, S
     if !(0.0..=100.0).contains(&percent) || numbers.is_empty() {
         return Err("`percentile` takes some numbers and a share from 0 to 100".to_owned());
     }
+
     numbers.sort_by(f64::total_cmp);
     let rank = percent / 100.0 * (numbers.len() - 1) as f64;
     let below = numbers[rank.floor() as usize];

@@ -95,6 +95,7 @@ impl<'a> Lexer<'a> {
         if first == '"' {
             return self.text();
         }
+
         let begins = |character: char| character.is_ascii_alphabetic() || character == '_';
         let dollar = first == '$';
         if begins(first) || (dollar && after.is_some_and(begins)) {
@@ -103,6 +104,7 @@ impl<'a> Lexer<'a> {
                 self.take_while(|character| character.is_ascii_alphanumeric() || character == '_');
             return Ok(Token::Name { name: name.to_owned(), dollar });
         }
+
         let mark = MARKS.into_iter().find(|mark| self.rest.starts_with(mark));
         let mark = mark.ok_or_else(|| {
             if first.is_ascii_graphic() || first.is_alphanumeric() {
@@ -127,6 +129,7 @@ impl<'a> Lexer<'a> {
             let exponent = digits(&self.rest[end + 1 + sign..]);
             end += if exponent > 0 { 1 + sign + exponent } else { 0 };
         }
+
         let number = self.take(end);
         number.parse().map(Token::Number).map_err(|_| format!("`{number}` is no number"))
     }

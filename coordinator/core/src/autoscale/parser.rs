@@ -92,6 +92,7 @@ impl Statement {
 impl Expression {
     fn check(&self) -> Result<(), SyntaxError> {
         let all = |expressions: &[Expression]| expressions.iter().try_for_each(Expression::check);
+
         match &self.kind {
             Kind::Number(_) | Kind::Text(_) | Kind::Variable(_) => Ok(()),
             Kind::Vector(parts) => all(parts),
@@ -135,6 +136,7 @@ pub(super) fn parse(tokens: Vec<(SourcePosition, Token)>) -> Result<Vec<Statemen
         if statements.len() == STATEMENTS_MAX {
             return Err(parser.error(format!("there are more than {STATEMENTS_MAX} statements")));
         }
+
         statements.push(parser.statement()?);
         if *parser.peek() != Token::End && *parser.peek() != Token::Mark(";") {
             return Err(parser.error(format!("{} where a `;` was expected", parser.found())));
@@ -211,12 +213,14 @@ impl Parser {
                 _ => Statement::Bare(expression),
             });
         }
+
         let Kind::Variable(to) = expression.kind else {
             return Err(at(place, "only a variable can be assigned to"));
         };
         if functions::constant(&to.name).is_some() {
             return Err(at(place, format!("`{}` is a value, not a variable", to.name)));
         }
+
         self.expect("=")?;
         Ok(Statement::Assign { to, value: self.expression()? })
     }
@@ -230,6 +234,7 @@ impl Parser {
                 self.error(format!("there are more than {DEPTH_MAX} levels in one another"))
             );
         }
+
         self.depth += 1;
         let parsed = parse(self);
         self.depth -= 1;
@@ -252,6 +257,7 @@ impl Parser {
                         }
                     });
                 }
+
                 let then = parser.expression()?;
                 parser.expect(":")?;
                 branches.push((expression, then));
@@ -271,6 +277,7 @@ impl Parser {
             self.advance();
             rest.push((mark, self.row(rank + 1)?));
         }
+
         Ok(if rest.is_empty() {
             first
         } else {
@@ -302,6 +309,7 @@ impl Parser {
             let arguments = if self.takes("(") { Some(self.list(")")?) } else { None };
             members.push(Member { name, arguments });
         }
+
         Ok(if members.is_empty() {
             of
         } else {
@@ -338,6 +346,7 @@ impl Parser {
                 return Err(self.error(format!("{} where a value was expected", self.found())));
             }
         };
+
         self.advance();
         Ok(Expression { place, kind })
     }
@@ -348,6 +357,7 @@ impl Parser {
         if self.takes(end) {
             return Ok(list);
         }
+
         loop {
             list.push(self.expression()?);
             if self.takes(end) {

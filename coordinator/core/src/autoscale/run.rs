@@ -45,6 +45,7 @@ pub(super) fn run(statements: &[Statement], inputs: &Inputs<'_>) -> Run {
         random: inputs.seed,
         work: 0,
     };
+
     match runner.run(statements) {
         Ok(targets) => {
             Run { targets, option: runner.option, results: runner.results(targets), error: None }
@@ -118,6 +119,7 @@ impl Runner<'_> {
                 }
             }
         }
+
         let Targets { dedicated, low_priority } = self.inputs.targets;
         Ok(Targets {
             dedicated: self.target([Own::Dedicated, Own::DedicatedAlias], dedicated)?,
@@ -137,6 +139,7 @@ impl Runner<'_> {
                 format!("a number of nodes is a number, not {}", value.kind()),
             ));
         };
+
         // The target is rounded toward zero, and negative values become 0.
         if !number.is_finite() || number > f64::from(i32::MAX) {
             return Err(fault(*place, format!("{number} is no number of nodes")));
@@ -193,6 +196,7 @@ impl Runner<'_> {
                 let assigned = names.iter().find_map(|name| self.assigned.get(name));
                 assigned.map_or(Value::Double(f64::from(current)), |(_, value)| value.clone())
             };
+
             match own(name) {
                 Some(Own::Option) => return Ok(Value::Option(self.option)),
                 Some(Own::Dedicated | Own::DedicatedAlias) => {
@@ -203,11 +207,13 @@ impl Runner<'_> {
                 }
                 None => {}
             }
+
             if let Some(sampled) = sampling::variable(name) {
                 return sampling::newest(self.inputs, sampled)
                     .map_err(|lack| lacking(*place, name, lack));
             }
         }
+
         let own = self.variables.get(name).map(|(_, value)| value.clone());
         let undefined = || fault(*place, format!("`{name}` has no value yet"));
         functions::constant(name).or(own).ok_or_else(undefined)
@@ -292,6 +298,7 @@ impl Runner<'_> {
             }
             return Ok(Value::truth(!decides));
         }
+
         let mut left = self.value(first)?;
         for (operator, expression) in rest {
             let right = self.value(expression)?;
@@ -321,6 +328,7 @@ impl Runner<'_> {
                 break;
             }
         }
+
         self.count(place, numbers.len())?;
         Ok(numbers)
     }
@@ -333,6 +341,7 @@ impl Runner<'_> {
     ) -> Result<Value, RunError> {
         functions::check(name, arguments.len()).map_err(|why| fault(place, why))?;
         let name = name.to_ascii_lowercase();
+
         if let Some(function) = functions::of_each(&name) {
             // Evaluate the argument only once: otherwise each level of nested calls would double
             // the work.
@@ -346,6 +355,7 @@ impl Runner<'_> {
             };
             return Ok(Value::Vector(numbers.into_iter().map(function).collect()));
         }
+
         let done = match (name.as_str(), arguments) {
             ("rand", _) => Ok(Value::Double(self.draw())),
             ("time", []) => Ok(Value::of_time(self.inputs.now)),
@@ -373,6 +383,7 @@ impl Runner<'_> {
                     .unwrap_or_else(|| Err(format!("`{name}` gives no value")))
             }
         };
+
         done.map_err(|why| fault(place, why))
     }
 
@@ -395,6 +406,7 @@ impl Runner<'_> {
             }
             _ => (self.value(of)?, members),
         };
+
         for member in rest {
             value = part_of_time(&value, member).map_err(|why| fault(place, why))?;
         }
@@ -417,6 +429,7 @@ fn part_of_time(value: &Value, Member { name, arguments }: &Member) -> Result<Va
         return Err(format!("{} has no `{name}`", value.kind()));
     };
     let civil = value::civil(*ticks).ok_or("the time is out of range")?;
+
     let part = match name.to_ascii_lowercase().as_str() {
         "year" => i32::from(civil.year()),
         "month" => i32::from(civil.month()),
@@ -428,6 +441,7 @@ fn part_of_time(value: &Value, Member { name, arguments }: &Member) -> Result<Va
         "second" => i32::from(civil.second()),
         _ => return Err(format!("a timestamp has no `{name}`")),
     };
+
     match arguments {
         None => Ok(Value::Double(f64::from(part))),
         Some(_) => Err(format!("`{name}` is no method")),
@@ -447,6 +461,7 @@ fn operate(operator: &str, left: Value, right: Value) -> Result<Value, String> {
         // NaN is unequal to every value.
         return Ok(Value::truth(order.map_or(operator == "!=", compares)));
     }
+
     let number = |left: f64, right: f64| match operator {
         "+" => left + right,
         "-" => left - right,
@@ -454,6 +469,7 @@ fn operate(operator: &str, left: Value, right: Value) -> Result<Value, String> {
         _ => left / right,
     };
     let interval = |ticks: f64| Value::Interval(ticks.round() as i64);
+
     Ok(match (left, operator, right) {
         (Value::Double(left), _, Value::Double(right)) => Value::Double(number(left, right)),
         (Value::Vector(left), _, Value::Double(right)) => {

@@ -52,6 +52,7 @@ pub(super) fn variable(name: &str) -> Option<Sampled> {
         ("NetworkInBytes", Sampled::NetworkInBytes),
         ("NetworkOutBytes", Sampled::NetworkOutBytes),
     ];
+
     known
         .into_iter()
         .find(|(known, _)| known.eq_ignore_ascii_case(name))
@@ -73,6 +74,7 @@ pub(super) fn method(
 ) -> Result<Value, Lack> {
     let samples = inputs.samples.of(variable);
     let arguments: Vec<Value> = arguments.into_iter().map(Value::plain).collect();
+
     match (name.to_ascii_lowercase().as_str(), arguments.as_slice()) {
         ("getsample", [Value::Double(count)]) => {
             // Return the newest `count` samples, regardless of their age. A count below 1 returns
@@ -123,6 +125,7 @@ impl Window {
             Value::Interval(ago) => Ok(now.saturating_sub(*ago)),
             _ => Err(Lack::from("samples are asked for by timestamps or time intervals")),
         };
+
         let one = bound(from)?;
         let other = to.map_or(Ok(now), bound)?;
         Ok(Window { low: one.min(other), high: one.max(other) })
@@ -134,6 +137,7 @@ impl Window {
         let is_inside = |at: i64| self.low < at && at <= self.high;
         let inside = samples.iter().filter(|(at, _)| is_inside(ticks(*at)));
         let found: Vec<f64> = inside.map(|(_, value)| *value).collect();
+
         let possible = (self.high.saturating_sub(self.low) / PERIOD_TICKS).max(1);
         let share = (100.0 * found.len() as f64 / possible as f64).min(100.0);
         (found, share)

@@ -95,6 +95,7 @@ pub(super) fn read_time(text: &str) -> Option<i64> {
     if fraction.bytes().take_while(u8::is_ascii_digit).count() > 7 {
         return None;
     }
+
     let utc = |civil: jiff::civil::DateTime| {
         Some(civil.to_zoned(jiff::tz::TimeZone::UTC).ok()?.timestamp())
     };
@@ -124,6 +125,7 @@ fn write_time(ticks: i64) -> String {
 /// Formats an interval as an ISO 8601 duration, such as `PT59M45S`.
 fn write_interval(ticks: i64) -> String {
     let mut text = String::from(if ticks < 0 { "-P" } else { "P" });
+
     let mut rest = ticks.unsigned_abs();
     let second = TICKS_PER_SECOND.unsigned_abs();
     let mut take = |unit: u64| {
@@ -136,12 +138,14 @@ fn write_interval(ticks: i64) -> String {
     let minutes = take(60 * second);
     let seconds = take(second);
     let fraction = take(1);
+
     if days > 0 {
         let _ = write!(text, "{days}D");
     }
     if days > 0 && hours + minutes + seconds + fraction == 0 {
         return text;
     }
+
     text.push('T');
     for (count, unit) in [(hours, 'H'), (minutes, 'M')] {
         if count > 0 {
@@ -154,5 +158,6 @@ fn write_interval(ticks: i64) -> String {
     } else if seconds > 0 || text.ends_with('T') {
         let _ = write!(text, "{seconds}S");
     }
+
     text
 }

@@ -15,12 +15,14 @@ const TOGETHER_MAX: usize = 500;
 pub fn commands(now: Timestamp, cluster: &Cluster) -> Vec<(AccountId, Action)> {
     let mut commands: Vec<(AccountId, Action)> =
         cluster.cursors().map(|cursor| (CLUSTER, Action::Continue { cursor })).collect();
+
     let account_of = |job: JobKey| cluster.job(job).map_or(CLUSTER, |job| job.account);
     let mut retries = Vec::new();
     for (at, deadline) in deadlines(cluster) {
         if at > now || commands.len() > TOGETHER_MAX || retries.len() >= TOGETHER_MAX {
             break;
         }
+
         match deadline {
             Deadline::JobWallClock(job) => {
                 commands.push((account_of(job), Action::JobExpire { job }))
@@ -43,6 +45,7 @@ pub fn commands(now: Timestamp, cluster: &Cluster) -> Vec<(AccountId, Action)> {
             }
         }
     }
+
     if !retries.is_empty() {
         commands.push((CLUSTER, Action::RetryDue { tasks: retries }));
     }

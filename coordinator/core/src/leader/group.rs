@@ -92,11 +92,13 @@ impl Group {
         if self.assignments >= ASSIGNMENTS_MAX || self.is_looking_up {
             return None;
         }
+
         let unknown = self.locality.unknown(&self.dispatcher, cluster, holders);
         if !unknown.is_empty() {
             self.is_looking_up = true;
             return Some(Plan::LookUp(unknown));
         }
+
         Some(self.decide(now, cluster, holders))
     }
 
@@ -118,8 +120,10 @@ impl Group {
         self.dispatcher.on_near(self.locality.near(now.time, cluster, holders));
         let decisions = self.dispatcher.plan(now.time, cluster);
         self.next_plan_ms = now.ms + self.dispatcher.machines_read(cluster) / MACHINES_PER_PAUSE_MS;
+
         let is_assignment = |decision: &&Decision| matches!(decision, Decision::Assign { .. });
         self.assignments += decisions.iter().filter(is_assignment).count();
+
         let is_to_look_again = self.dispatcher.wants_room() && !self.is_to_look_again;
         self.is_to_look_again |= is_to_look_again;
         Plan::Do { decisions, is_to_look_again }

@@ -173,6 +173,7 @@ impl Handshake {
             return self
                 .enter(Stage::Resuming(host, commands), Request::Propose { account, action });
         }
+
         let plan = Box::new(Reconciliation::of(cluster, host, &self.hello.attempts));
         self.enter(Stage::Compared(host, plan), Request::CheckNewest { host })
     }

@@ -201,6 +201,7 @@ impl Hosts {
             revision: 0,
             settled_ms: None,
         };
+
         hosts.adopt_lease(now, cluster.lease_terms(lease_ms));
         hosts
     }
@@ -225,6 +226,7 @@ impl Hosts {
                 .map(|open| Effect::End { session: open.number })
                 .collect();
         }
+
         let is_settled = self.settled_ms.take_if(|settled_ms| *settled_ms <= now.ms).is_some();
         Vec::from_iter(
             is_settled
@@ -271,10 +273,12 @@ impl Hosts {
             effects.push(Effect::End { session });
             return effects;
         }
+
         self.unknown.remove(&host);
         self.leases.renew(host, now.ms, now.ms);
         let unheard = unheard(cluster, host, &known);
         effects.extend(unheard.into_iter().map(|message| Effect::Say { session, message }));
+
         for node in cluster.nodes_on_host(host).map(|node| node.key) {
             // Attempts assigned to the node since the inventory have not been sent yet.
             let unsent = cluster
@@ -287,16 +291,19 @@ impl Hosts {
                 // ending attempts.
                 effects.push(Effect::End { session });
             }
+
             let attempts: Vec<AttemptRef> = attempts.into_iter().map(|held| held.attempt).collect();
             if !attempts.is_empty() {
                 known.extend(&attempts);
                 effects.push(Effect::Launch { session, node, attempts });
             }
         }
+
         if let Some(old) = self.sessions.insert(host, Session { number: session, boot, known }) {
             effects.push(Effect::End { session: old.number });
         }
         effects.extend(self.end_unless_joined(cluster, host));
+
         for node in cluster.nodes_on_host(host) {
             // Revoke a node even if the host never heard of it: the host then reports it as gone.
             if nodes.contains(&node.key) || cluster.node_wants_revoke(node.key) {
@@ -307,6 +314,7 @@ impl Hosts {
                 effects.push(Effect::Grant { session, node: node.key });
             }
         }
+
         effects.extend(self.allocate(now, cluster));
         effects
     }
@@ -345,9 +353,11 @@ impl Hosts {
     /// leases as lost, and runs the allocator if due.
     pub fn on_tick(&mut self, now: Now, cluster: &Cluster) -> Vec<Effect> {
         let mut effects = self.follow_lease(now, cluster);
+
         // A frozen leader cannot hear hosts, so that time must not count as their silence.
         let passed_ms =
             now.ms.saturating_sub(std::mem::replace(&mut self.ticked_ms, now.ms)).min(TICK_MAX_MS);
+
         // Set the status of hosts to unknown if they had a session with the previous leader and
         // have not connected to this leader.
         for host in self.leases.silent(now.ms) {
@@ -358,14 +368,17 @@ impl Hosts {
                 effects.push(Effect::Propose(Proposal::HostUnknown { host }));
             }
         }
+
         let lost = self.leases.lost(now.ms);
         self.losing.retain(|host, is_under_way| *is_under_way || lost.contains(host));
         self.waited_ms.retain(|host, _| lost.contains(host));
         self.waited_ms.values_mut().for_each(|waited_ms| *waited_ms += passed_ms);
+
         for host in lost {
             effects
                 .extend(self.sessions.get(&host).map(|open| Effect::End { session: open.number }));
             effects.extend(self.forget(cluster, host));
+
             let waited_ms = self.waited_ms.get(&host);
             let left_ms = cluster
                 .wait_for_host_ms(host)
@@ -373,6 +386,7 @@ impl Hosts {
             if waited_ms.zip(left_ms).is_some_and(|(waited_ms, left_ms)| *waited_ms < left_ms) {
                 continue;
             }
+
             let is_to_wait = waited_ms.is_none() && left_ms.is_some();
             // Keep the expired lease until `HostLost` is applied, so that a failed proposal (full
             // disk, lost quorum) is retried. Otherwise the host's tasks would count as running for
@@ -387,12 +401,14 @@ impl Hosts {
                 }));
             }
         }
+
         let is_due =
             |every_ms: u64| self.looked_ms.is_none_or(|looked_ms| now.ms >= looked_ms + every_ms);
         if is_due(LOOK_FOR_GONE_MS) || (is_due(LOOK_FOR_IDLE_MS) && is_any_without_nodes(cluster)) {
             self.looked_ms = Some(now.ms);
             effects.extend(self.allocate(now, cluster));
         }
+
         if now.ms >= self.looked_for_reboots_ms + LOOK_FOR_REBOOTS_MS {
             self.looked_for_reboots_ms = now.ms;
             effects.extend(
@@ -401,6 +417,7 @@ impl Hosts {
                     .filter_map(|(host, reboot)| self.advance_reboot(now, cluster, host, reboot)),
             );
         }
+
         effects
     }
 
@@ -489,6 +506,7 @@ impl Hosts {
         let mut effects = Vec::new();
         let mut is_to_allocate = false;
         let mut cleaned: BTreeMap<NodeKey, Vec<TaskDirectory>> = BTreeMap::new();
+
         for event in events {
             match event {
                 Event::Kill { node, attempt, reason } => {
@@ -540,6 +558,7 @@ impl Hosts {
                 _ => {}
             }
         }
+
         for (node, directories) in cleaned {
             let clean =
                 |some: &[TaskDirectory]| LeaderMessage::Clean { node, directories: some.to_vec() };
@@ -549,6 +568,7 @@ impl Hosts {
                     .filter_map(|some| self.tell(cluster, node, clean(some))),
             );
         }
+
         if is_to_allocate {
             effects.extend(self.allocate(now, cluster));
         }
@@ -626,6 +646,7 @@ impl Hosts {
         if self.is_allocating {
             return None; // `on_answer` runs the allocator again.
         }
+
         let allocations = self.allocator.plan(now.time, cluster);
         self.is_allocating = !allocations.is_empty();
         self.is_allocating.then_some(Effect::Propose(Proposal::Allocate(allocations)))

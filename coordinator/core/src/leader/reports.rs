@@ -40,6 +40,7 @@ pub fn meaning(cluster: &Cluster, host: HostKey, message: HostMessage) -> Messag
     fn parts<T: Clone>(of: &[T], action: impl Fn(Vec<T>) -> Action) -> Vec<Action> {
         of.chunks(ATTEMPTS_PER_COMMAND).map(|part| action(part.to_vec())).collect()
     }
+
     let knows_faults = cluster.version() >= ClusterVersion::V11;
     let (node, actions) = match if knows_faults { message } else { message.without_causes() } {
         HostMessage::Failed { reason } => {
@@ -90,12 +91,14 @@ pub fn meaning(cluster: &Cluster, host: HostKey, message: HostMessage) -> Messag
         }
         HostMessage::HaveJobsEnded { node, mut jobs } => {
             jobs.retain(|job| cluster.has_job_ended(host, node, job));
+
             let is_of_slurm = |id: &str| {
                 cluster.job_on_node(node, id).is_some_and(|job| job.spec.slurm.is_some())
             };
             let is_new = cluster.host_speaks(host, PROCESS_PROTOCOL);
             let of_slurm: Vec<_> =
                 jobs.iter().filter(|_| is_new).filter(|id| is_of_slurm(id)).cloned().collect();
+
             return match (jobs.is_empty(), of_slurm.is_empty()) {
                 (true, _) => MessageHandling::Nothing,
                 (false, true) => MessageHandling::Answer(LeaderMessage::JobsEnded { node, jobs }),
@@ -117,6 +120,7 @@ pub fn meaning(cluster: &Cluster, host: HostKey, message: HostMessage) -> Messag
             for (_, facts) in &mut attempts {
                 facts.others.take_if(|others| others.as_str().len() > LARGE_RESULT_BYTES_MAX);
             }
+
             let lists: Vec<Vec<_>> = if cluster.version() < ClusterVersion::V10 {
                 FactList::split(&attempts).into_iter().map(Vec::from).collect()
             } else {
@@ -131,6 +135,7 @@ pub fn meaning(cluster: &Cluster, host: HostKey, message: HostMessage) -> Messag
                     .map(<[_]>::to_vec)
                     .collect()
             };
+
             let actions =
                 lists.iter().flat_map(|list| parts(list, |attempts| Action::Facts { attempts }));
             (node, actions.filter(|action| action.since() <= cluster.version()).collect())
@@ -147,6 +152,7 @@ pub fn meaning(cluster: &Cluster, host: HostKey, message: HostMessage) -> Messag
         HostMessage::NodeGone { node } => (node, vec![Action::NodeGone { node }]),
         HostMessage::Rebooted { node, asked } => (node, vec![Action::NodeRebooted { node, asked }]),
     };
+
     // Ignore reports about nodes that do not (or no longer) belong to this host.
     match cluster.node(node).filter(|record| record.host == host) {
         Some(record) if !actions.is_empty() => {
@@ -169,6 +175,7 @@ fn lasting_drain(cluster: &Cluster, host: HostKey, reason: &str) -> Option<Actio
     if cluster.stays_drained(host) {
         return None;
     }
+
     let with_reason = Action::HostFailed { host, reason: one_line(reason) };
     let plain = Action::HostMaintain { peer: cluster.host(host)?.peer.clone(), begins: true };
     [with_reason, plain].into_iter().find(|action| action.since() <= cluster.version())
@@ -182,10 +189,12 @@ fn of_hook(cluster: &Cluster, host: HostKey, mut report: HookReport) -> Option<A
     if cluster.version() < ClusterVersion::V12 {
         return lasting_drain(cluster, host, report.failure()?);
     }
+
     if let HookReport::Unhealthy { reason } | HookReport::PrologFailed { reason, .. } = &mut report
     {
         *reason = one_line(reason);
     }
+
     cluster.is_news(host, &report).then_some(Action::HostHook { host, report })
 }
 
@@ -197,6 +206,7 @@ fn of_boot(cluster: &Cluster, host: HostKey, mut report: BootReport) -> Option<A
         }
         BootReport::RebootFailed { reason, .. } => *reason = one_line(reason),
     }
+
     let is_wanted = cluster.version() >= ClusterVersion::V12 && cluster.is_boot_news(host, &report);
     is_wanted.then_some(Action::HostBoot { host, report })
 }

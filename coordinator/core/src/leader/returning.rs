@@ -38,6 +38,7 @@ pub(super) fn resumed(cluster: &Cluster, host: HostKey, hello: &Hello) -> Vec<(A
             .iter()
             .filter(|(at, attempt)| *at == node.key && cluster.may_resume(*at, *attempt));
         let attempts: Vec<AttemptRef> = held.map(|(_, attempt)| *attempt).collect();
+
         let resume = |part: &[AttemptRef]| Action::Resume {
             node: node.key,
             boot: hello.boot,
@@ -84,6 +85,7 @@ impl Reconciliation {
     ) -> Reconciliation {
         let inventory: BTreeSet<(NodeKey, AttemptRef)> = inventory.iter().copied().collect();
         let mut plan = Reconciliation::default();
+
         for record in cluster.nodes_on_host(host) {
             let node = record.key;
             let mut resend = Vec::new();
@@ -94,6 +96,7 @@ impl Reconciliation {
                     plan.keep.push(attempt);
                     continue;
                 }
+
                 match held.ending {
                     Some(Ending::Recall) => missing.push((attempt, MissingEnd::Recalled)),
                     Some(_) => missing.push((attempt, MissingEnd::Killed)),
@@ -105,18 +108,21 @@ impl Reconciliation {
                     None => resend.push(attempt),
                 }
             }
+
             if !resend.is_empty() {
                 plan.resend.push((node, resend));
             }
             if !missing.is_empty() {
                 plan.missing.push((node, missing));
             }
+
             // A node that is being revoked is not granted again: its host wipes it and reports it
             // gone.
             if !cluster.node_wants_revoke(node) {
                 plan.nodes.push(node);
             }
         }
+
         plan
     }
 
@@ -127,6 +133,7 @@ impl Reconciliation {
         for (node, missing) in &self.missing {
             let node = *node;
             let account = cluster.node(node).map_or(keys::CLUSTER, |node| node.account);
+
             let mut recalled = Vec::new();
             let mut ended = Vec::new();
             for (attempt, end) in missing {
@@ -143,6 +150,7 @@ impl Reconciliation {
                 let end = Some(AttemptEnd { at: now, outcome });
                 ended.push(AttemptReport { attempt: *attempt, started: None, end });
             }
+
             let recalled = recalled.chunks(ATTEMPTS_PER_COMMAND);
             let ended = ended.chunks(ATTEMPTS_PER_COMMAND);
             commands.extend(
@@ -154,6 +162,7 @@ impl Reconciliation {
                     .map(|action| (account, action)),
             );
         }
+
         commands
     }
 
@@ -194,6 +203,7 @@ fn limits_of(cluster: &Cluster, node: NodeKey, attempt: AttemptRef) -> Vec<Leade
     let Some(task) = cluster.task(attempt.task).filter(changed) else {
         return Vec::new();
     };
+
     let limits = task.constraints;
     let wall_clock_ms = limits.max_wall_clock.as_limit_ms();
     let retention_ms = limits.retention.as_limit_ms();

@@ -49,6 +49,7 @@ impl Scaling {
         let mut due =
             ScalingDue { count_all: self.counted != half_minute, ..ScalingDue::default() };
         self.counted = half_minute;
+
         for pool in cluster.scaling_due(now) {
             let settings = cluster
                 .pool_scaling(pool)
@@ -58,6 +59,7 @@ impl Scaling {
             else {
                 continue;
             };
+
             if situation.is_blank() {
                 due.uncounted.push(pool);
             } else {
@@ -65,6 +67,7 @@ impl Scaling {
                 due.formulas.push(Evaluation { pool, revision, formula, situation });
             }
         }
+
         due
     }
 }

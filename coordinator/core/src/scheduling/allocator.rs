@@ -116,6 +116,7 @@ pub fn node_name(pool: &PoolRecord, number: u32, now: Timestamp) -> String {
     hasher.update(pool.id.folded().as_bytes());
     let [a, b, c, d, ..] = *hasher.finalize().as_bytes();
     let hash = u32::from_be_bytes([a, b, c, d]);
+
     let time = now.to_string();
     let seconds = time.split(['.', 'Z']).next().unwrap_or_default();
     let compact: String = seconds.chars().filter(|c| !matches!(c, '-' | ':')).collect();
@@ -143,6 +144,7 @@ pub fn room(cluster: &Cluster) -> BTreeMap<HostKey, Resources> {
             Resources::default()
         }
     };
+
     allocator.free_capacity(cluster).into_iter().map(|(host, free)| (host, left(free))).collect()
 }
 
@@ -164,12 +166,14 @@ pub fn no_room(cluster: &Cluster, pool: &PoolRecord) -> Option<String> {
     if !is_growing || allocator.free_capacity(cluster).values().any(|free| free.fits(size)) {
         return None;
     }
+
     let node = format!("a node with {} core(s) and {} of memory", size.cores, Mib(size.memory_mib));
     let holds = |host: &HostRecord| {
         let whole =
             FreeCapacity { cores: host.capacity.cores, memory_mib: host.capacity.memory_mib };
         host.state == HostState::Joined && whole.fits(size)
     };
+
     Some(if cluster.hosts().any(holds) {
         format!(
             "no worker has room for {node}: the nodes that are there, also those of other \
@@ -200,6 +204,7 @@ fn leaves_before(cluster: &Cluster, node: &NodeRecord) -> LeaveOrder {
         NodeState::Idle => 6,
         NodeState::Running | NodeState::LeavingPool => 7,
     };
+
     let slots = cluster.node_load(node.key).slots();
     (rank, cluster.has_manager(node.key), slots, Reverse(node.allocated), Reverse(node.key))
 }
@@ -252,6 +257,7 @@ impl Allocator {
         if gone.is_empty() {
             return Vec::new();
         }
+
         let mut free = self.free_capacity(cluster);
         let mut out = Vec::new();
         for node in gone.into_iter().flat_map(|host| cluster.nodes_on_host(host)) {
@@ -262,6 +268,7 @@ impl Allocator {
             let Some(pool) = pool.filter(rests).filter(|_| node.leaving.is_none()) else {
                 continue;
             };
+
             let size = self.size_of(cluster, pool);
             let Some(room) = free.values_mut().find(|free| free.fits(size)) else { continue };
             room.take(size);
@@ -269,12 +276,14 @@ impl Allocator {
                 out.push(Allocation::Replace { node: node.key });
             }
         }
+
         out
     }
 
     fn resize(&mut self, now: Timestamp, cluster: &Cluster) -> Vec<Allocation> {
         let mut out = Vec::new();
         self.follow_machines(cluster, &mut out);
+
         let mut pools: Vec<_> = cluster
             .all_pools()
             .filter(|pool| {
@@ -285,6 +294,7 @@ impl Allocator {
         if pools.is_empty() && !giving_way::may_anyone_wait(cluster) {
             return out;
         }
+
         pools.sort_by_key(|pool| (pool.allocation_changed, pool.key));
         let mut free = self.free_capacity(cluster);
         // Serve dedicated nodes before low-priority nodes; within each kind, serve the oldest
@@ -302,6 +312,7 @@ impl Allocator {
                 self.bring_back(cluster, &mut free, &mut out);
             }
         }
+
         for pool in &pools {
             self.settle(now, cluster, pool, &mut out);
         }
@@ -318,6 +329,7 @@ impl Allocator {
                 (host.key, FreeCapacity { cores: capacity.cores, memory_mib: capacity.memory_mib })
             })
             .collect();
+
         let size_of = |pool: &PoolRecord| (pool.key, self.size_of(cluster, pool));
         let sizes: BTreeMap<PoolKey, Size> = cluster.all_pools().map(size_of).collect();
         for node in cluster.all_nodes().filter(|node| !cluster.has_no_host(node.key)) {
@@ -325,11 +337,13 @@ impl Allocator {
                 free.take(*size);
             }
         }
+
         for ((pool, host, _), count) in &self.granting {
             if let (Some(free), Some(size)) = (free.get_mut(host), sizes.get(pool)) {
                 (0..*count).for_each(|_| free.take(*size));
             }
         }
+
         free
     }
 
@@ -362,6 +376,7 @@ impl Allocator {
         if !pool.spec.image_servable || gives_up(pool).is_some_and(|at| at <= now) {
             return;
         }
+
         let (staying, mut granting) = self.have(cluster, pool.key, dedicated);
         let missing = target(pool, dedicated).saturating_sub(staying.saturating_add(granting));
         if missing == 0 {
@@ -370,6 +385,7 @@ impl Allocator {
         if cluster.is_of_machines(pool.key) {
             return self.grow_on_machines(now, cluster, pool, missing, out);
         }
+
         let size = self.size_of(cluster, pool);
         let mut here: BTreeMap<HostKey, u32> = BTreeMap::new();
         for node in cluster.nodes_of(pool.key, None) {
@@ -381,6 +397,7 @@ impl Allocator {
                 granting += if *kind == dedicated { 0 } else { *count };
             }
         }
+
         // Spread nodes over hosts, but pack nodes that communicate with each other onto as few
         // hosts as possible.
         let rank = |host: HostKey, free: FreeCapacity, count: u32| {
@@ -395,11 +412,13 @@ impl Allocator {
         let mut fitting: BTreeSet<_> = fitting
             .map(|(host, free)| rank(*host, *free, here.get(host).copied().unwrap_or(0)))
             .collect();
+
         for _ in 0..missing {
             if out.len() >= DECISIONS_MAX {
                 return;
             }
             let Some((_, _, host)) = fitting.pop_first() else { return };
+
             let count = here.entry(host).or_default();
             *count += 1;
             if let Some(free) = free.get_mut(&host) {
@@ -408,6 +427,7 @@ impl Allocator {
                     fitting.insert(rank(host, *free, *count));
                 }
             }
+
             *self.granting.entry((pool.key, host, dedicated)).or_default() += 1;
             let node_id = node_name(pool, pool.next_node_number.saturating_add(granting), now);
             granting += 1;
@@ -432,15 +452,18 @@ impl Allocator {
         if excess == 0 {
             return;
         }
+
         let mut nodes: Vec<_> = staying_nodes.collect();
         excess -= excess.min(nodes.iter().filter(|node| self.revoking.contains(&node.key)).count());
         nodes.retain(|node| !self.revoking.contains(&node.key));
+
         // Remove duplicate nodes of a machine first. They arise while only one of a machine's two
         // workers has reported a new machine id.
         let needed =
             if pool.spec.follows_machines { cluster.hosts_for(pool.key) } else { BTreeSet::new() };
         nodes
             .sort_by_cached_key(|node| (needed.contains(&node.host), leaves_before(cluster, node)));
+
         for node in nodes.into_iter().take(excess.min(DECISIONS_MAX.saturating_sub(out.len()))) {
             self.revoking.insert(node.key);
             out.push(Allocation::Revoke { node: node.key, option: pool.deallocation });
@@ -466,6 +489,7 @@ impl Allocator {
         if busy {
             return;
         }
+
         let mut errors = Vec::new();
         for dedicated in [true, false] {
             let (allocated, _) = self.have(cluster, pool.key, dedicated);
@@ -473,6 +497,7 @@ impl Allocator {
             if allocated == requested {
                 continue;
             }
+
             let Some((code, reason)) = self.obstacle(now, cluster, pool) else { return };
             let message = format!("The resize of {} nodes ended: {reason}", kind(dedicated));
             let value = |name: &str, value: String| (name.to_owned(), value);
@@ -486,6 +511,7 @@ impl Allocator {
                 ],
             });
         }
+
         self.settling.insert(pool.key);
         out.push(Allocation::Settle { pool: pool.key, errors });
     }
@@ -506,6 +532,7 @@ impl Allocator {
                 "the pool's image is for Windows, and nodes here run Linux only".to_owned(),
             ));
         }
+
         let size = self.size_of(cluster, pool);
         let mut hosts = cluster.present_hosts().peekable();
         // If no host has joined yet, that does not count as a lack of capacity.
@@ -525,6 +552,7 @@ impl Allocator {
             );
             return Some(("AllocationFailed", reason));
         }
+
         let late = gives_up(pool).is_some_and(|at| at <= now);
         late.then(|| {
             ("AllocationTimedout", "capacity was not free within the resize timeout".to_owned())

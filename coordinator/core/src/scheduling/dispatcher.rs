@@ -79,6 +79,7 @@ impl Decision {
     pub fn command(&self, cluster: &Cluster) -> Option<(AccountId, Action)> {
         let of_task = |task: TaskKey| cluster.task(task).map(|task| task.account);
         let of_node = |node: NodeKey| cluster.node(node).map(|node| node.account);
+
         match self.clone() {
             Decision::Assign { node, tasks } => {
                 Some((of_node(node)?, Action::Assign { node, tasks }))
@@ -281,6 +282,7 @@ impl Dispatcher {
                     self.slots_to_node.remove(&flight.node);
                 }
             }
+
             if let Some((count, slots)) = self.of_job.get_mut(&flight.job) {
                 *count = count.saturating_sub(1);
                 *slots = slots.saturating_sub(u64::from(flight.slots));
@@ -289,6 +291,7 @@ impl Dispatcher {
                 }
             }
         }
+
         self.dirty.insert(node);
     }
 
@@ -301,6 +304,7 @@ impl Dispatcher {
     /// Returns at most `max` tasks that may be assigned next, from any job with ready tasks.
     pub fn upcoming(&self, cluster: &Cluster, max: usize) -> Vec<TaskKey> {
         let Some(view) = cluster.pool_ready(self.pool) else { return Vec::new() };
+
         let of_job = |job: ReadyJob| {
             let waits = |task: &TaskKey| !self.flights.contains_key(task);
             let of_class =
@@ -332,21 +336,26 @@ impl Dispatcher {
     pub fn plan(&mut self, now: Timestamp, cluster: &Cluster) -> Vec<Decision> {
         let Some(view) = cluster.pool_ready(self.pool) else { return Vec::new() };
         let mut decisions = Vec::new();
+
         self.lacks = false;
         if view.pool.spec.follows_machines {
             self.plan_machines(now, cluster, &view, &mut decisions)
         } else {
             self.plan_slots(now, cluster, &view, &mut decisions)
         }
+
         if decisions.is_empty() && self.flights.is_empty() {
             self.make_room(now, cluster, &mut decisions);
         }
+
         if decisions.is_empty() && self.flights.is_empty() {
             self.evict(now, cluster, &view, &mut decisions);
         }
+
         if decisions.is_empty() && self.flights.is_empty() {
             self.rebalance(now, cluster, &mut decisions);
         }
+
         decisions
     }
 
@@ -385,6 +394,7 @@ impl Dispatcher {
             return;
         }
         self.resynced = Some(now);
+
         let next = (Bound::Excluded(self.resynced_to), Bound::Unbounded);
         let next: Vec<NodeKey> =
             self.asks.range(next).map(|(node, _)| *node).take(RESYNC_NODES).collect();
@@ -400,6 +410,7 @@ impl Dispatcher {
         } else {
             self.crowded.remove(&key);
         }
+
         let room = node.and_then(|(asked, node)| self.room_of(key, &node, asked));
         if self.rooms.get(&key) != room.as_ref() {
             self.forget_room(key);
@@ -415,6 +426,7 @@ impl Dispatcher {
         {
             return None;
         }
+
         let slots = node.record.slots;
         let in_flight = self.slots_to_node.get(&key).copied().unwrap_or(0);
         let held = node.load.slots().saturating_add(in_flight);
@@ -443,11 +455,13 @@ impl Dispatcher {
         if let Some((task, needs)) = walk.manager {
             return Some((task, needs.slots)).filter(|_| !self.flights.contains_key(&task));
         }
+
         let mut best: Option<(TaskKey, u16)> = None;
         for (slots, tasks) in &mut walk.classes {
             if u32::from(*slots) >= too_wide {
                 continue;
             }
+
             while tasks.next_if(|task| self.flights.contains_key(task)).is_some() {
                 self.looked_at += 1;
             }
@@ -458,6 +472,7 @@ impl Dispatcher {
                 best = Some((*task, *slots));
             }
         }
+
         best
     }
 
@@ -474,6 +489,7 @@ impl Dispatcher {
         if walk.manager.is_some() || most == 0 {
             return Vec::new();
         }
+
         let classes =
             walk.classes.iter().filter(|(slots, _)| only.is_none_or(|needs| needs.slots == *slots));
         let of_class = classes.map(|(slots, tasks)| {
@@ -486,6 +502,7 @@ impl Dispatcher {
             } else {
                 left.filter(|task| !self.flights.contains_key(task)).take(most).count()
             };
+
             UnplacedTasks { job, priority, needs: walk.needs(*slots), count }
         });
         of_class.filter(|wanting| wanting.count > 0).collect()
@@ -505,6 +522,7 @@ impl Dispatcher {
         if let Some(node) = preferred.first(&self.rooms, |_, room| has_free(room)) {
             return Some(node);
         }
+
         let takes = |place: &&(Reverse<i64>, NodeKey)| {
             self.rooms.get(&place.1).is_some_and(|room| room.takes(needs))
         };
@@ -515,12 +533,14 @@ impl Dispatcher {
                 return self.by_free.range(alike).find(takes).map(|place| place.1);
             }
         }
+
         let best = self.by_free.iter().find(takes)?.1;
         // If no node has free slots, the task may as well queue on a preferred node.
         let queued = self.rooms.get(&best).is_some_and(|room| room.free < i64::from(needs));
         if queued && !queues {
             return None;
         }
+
         let belongs = || preferred.first(&self.rooms, |_, room| room.takes(needs));
         queued.then(belongs).flatten().or(Some(best))
     }
@@ -536,6 +556,7 @@ impl Dispatcher {
                 self.rooms.remove(&node);
             }
         }
+
         *self.slots_to_node.entry(node).or_default() += u32::from(slots);
         let of_job = self.of_job.entry(job).or_default();
         *of_job = (of_job.0 + 1, of_job.1 + u64::from(slots));
@@ -580,6 +601,7 @@ impl ReadyTaskCursor<'_> {
             self.left = 0;
             return;
         }
+
         let class = self.classes.iter_mut().find(|(class, _)| *class == slots);
         if let Some((_, tasks)) = class {
             tasks.next();

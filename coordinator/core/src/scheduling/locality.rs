@@ -64,6 +64,7 @@ impl Locality {
         if holders.is_empty() {
             return Vec::new();
         }
+
         let upcoming = dispatcher.upcoming(cluster, UPCOMING_MAX);
         let mut before = std::mem::take(&mut self.known);
         let mut unknown = Vec::new();
@@ -90,6 +91,7 @@ impl Locality {
         if self.known.values().all(|inputs| inputs.is_empty()) {
             return NodesByLocality::default();
         }
+
         let count = cluster.nodes_of(self.pool, None).count() as u32;
         if self.nodes_at.is_none_or(|(at, then)| then != count || now.since_ms(at) >= NODES_FOR_MS)
         {
@@ -97,10 +99,12 @@ impl Locality {
                 (NodesOfHosts::of(cluster, self.pool), Some((now, count)));
             self.ranked_at = None;
         }
+
         if self.ranked_at.is_none_or(|at| now.since_ms(at) >= RANKED_FOR_MS) {
             self.ranked.clear();
             self.ranked_at = Some(now);
         }
+
         let nodes = &self.nodes;
         let ranked = &mut self.ranked;
         let with_inputs = self.known.iter().filter(|(_, inputs)| !inputs.is_empty());

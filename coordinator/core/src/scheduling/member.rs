@@ -43,14 +43,17 @@ impl GangMember {
         number: Option<u16>,
     ) -> Option<GangMember> {
         cluster.subtasks_of(task.key).next()?;
+
         let nodes = cluster.subtasks_of(task.key).filter_map(|subtask| cluster.node(subtask.node));
         let hosts = nodes.filter_map(|node| cluster.host(node.host));
         let primary = cluster.node(task.last_node?)?;
         let pool = &cluster.pool(primary.pool)?.spec;
+
         // In a pool with one node per machine, derive the port from the task: several tasks may
         // have the same primary node.
         let port_number = if pool.follows_machines { task.key.0 } else { primary.key.0.into() };
         let cores = cluster.grant_of(task.key, task.last_node).resources.cores.max(1);
+
         Some(GangMember {
             task: task.key,
             number,
@@ -73,28 +76,33 @@ impl GangMember {
     pub fn shape(&self, spec: &mut TaskSpec, catalogue: &Catalogue) -> Part {
         self.divide(spec);
         let Some(settings) = spec.multi_instance.take() else { return Part::Whole };
+
         let cores = self.cores.unwrap_or_else(|| catalogue.size(&self.vm_size).cores);
         let port = match self.meeting_port {
             Some(port) if settings.coordination_command == GATHER => port.into(),
             _ => self.port,
         };
+
         let told = self.told(cores, port);
         spec.environment.retain(|setting| told.iter().all(|(name, _)| *name != setting.name));
         let told = told
             .into_iter()
             .map(|(name, value)| EnvironmentSetting { name: name.to_owned(), value });
         spec.environment.extend(told);
+
         let Some(number) = self.number else {
             // The coordination step has already downloaded the files.
             spec.resource_files.clear();
             return Part::Application;
         };
+
         let own = std::mem::take(&mut spec.resource_files);
         spec.resource_files = settings.common_files;
         let common = u32::try_from(spec.resource_files.len()).unwrap_or(u32::MAX);
         if number == 0 {
             spec.resource_files.extend(own);
         }
+
         spec.output_files.clear();
         spec.command_line = settings.coordination_command;
         Part::Coordination { task: self.task, number, common }

@@ -62,6 +62,7 @@ impl NodesOfHosts {
                 }
             }
         }
+
         let mut ranked: Vec<Held> =
             bytes.into_iter().map(|(node, bytes)| Held { node, bytes }).collect();
         ranked.retain(|held| held.bytes > 0);

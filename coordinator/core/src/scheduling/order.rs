@@ -155,6 +155,7 @@ impl<'a> Order<'a> {
                 let user = self.user(&view, &None);
                 self.add_group(user, pool, Group::by_age(view));
             }
+
             for (person, shape, jobs) in view.shapes() {
                 let user = self.user(&view, person);
                 if !is_by_age {
@@ -169,6 +170,7 @@ impl<'a> Order<'a> {
                 self.users[user].turns.extend(overdue.map(Reverse));
             }
         }
+
         (0..self.users.len()).for_each(|user| self.line_up(user));
     }
 
@@ -179,6 +181,7 @@ impl<'a> Order<'a> {
         let pool = pools
             .iter()
             .position(|view| (view.pool.account, &view.pool.id) == (account, &spec.pool))?;
+
         Some(Turn {
             is_beyond_limit: false,
             priority: Reverse(spec.priority),
@@ -217,6 +220,7 @@ impl<'a> Order<'a> {
         let group = &mut self.groups[index];
         let Some(ReadyJob { job, priority, used_slots, turn }) = group.next_job() else { return };
         let is_preemptible = group.view.request(job).is_some_and(|demand| demand.is_preemptible);
+
         self.users[user].turns.push(Reverse(Turn {
             is_beyond_limit: false,
             priority: Reverse(priority),

@@ -80,6 +80,7 @@ impl LaunchBatch {
     pub fn of(cluster: &Cluster, attempts: &[AttemptRef]) -> LaunchBatch {
         let hot: Vec<AttemptLaunch> =
             attempts.iter().filter_map(|attempt| launch_of(cluster, *attempt)).collect();
+
         let mut parts: Vec<(JobPartKey, JobPartRef)> = Vec::with_capacity(1);
         for one in &hot {
             let key = (one.job, one.is_preparation);
@@ -87,6 +88,7 @@ impl LaunchBatch {
                 parts.extend(part(cluster, key.0, key.1).map(|part| (key, JobPartRef::Here(part))));
             }
         }
+
         LaunchBatch { hot, parts }
     }
 
@@ -102,6 +104,7 @@ impl LaunchBatch {
         let mut chunk = TaskChunk { node, jobs: Vec::new(), tasks: Vec::with_capacity(count) };
         for one in self.hot {
             let Some((mut spec, what)) = spec(&one) else { continue };
+
             forget_preparation(&mut spec.environment);
             if one.restarts > 0 {
                 let name = RESTARTS.to_owned();
@@ -109,6 +112,7 @@ impl LaunchBatch {
                 spec.environment.retain(|setting| setting.name != name);
                 spec.environment.push(EnvironmentSetting { name, value });
             }
+
             if let Some(order) =
                 spec.process.as_mut().and_then(|process| process.slurm.as_deref_mut())
             {
@@ -118,11 +122,13 @@ impl LaunchBatch {
                     *order = std::mem::take(order).with_size_of(resized);
                 }
             }
+
             let own = std::mem::replace(&mut spec.assignment, one.assignment);
             if let (Some(assignment), Some(own)) = (&mut spec.assignment, own) {
                 assignment.mounted = own.mounted;
                 assignment.needed_folder = own.needed_folder;
             }
+
             let key = (one.job, one.is_preparation);
             let Some((_, place)) = self.parts.iter_mut().find(|(known, _)| *known == key) else {
                 continue;
@@ -138,6 +144,7 @@ impl LaunchBatch {
                     job
                 }
             };
+
             chunk.tasks.push(TaskLaunch {
                 attempt: one.launch,
                 job,
@@ -150,6 +157,7 @@ impl LaunchBatch {
                 spec,
             });
         }
+
         (!chunk.tasks.is_empty()).then_some(LeaderMessage::Run(chunk))
     }
 }
@@ -164,6 +172,7 @@ fn part(cluster: &Cluster, job: JobKey, is_preparation: bool) -> Option<SharedJo
     let JobRecord { id, spec, .. } = cluster.job(job)?;
     let mut environment = spec.environment.clone();
     forget_preparation(&mut environment);
+
     if let Some(preparation) = spec.preparation.as_ref().filter(|_| !is_preparation) {
         // The node expands `$AZ_BATCH_NODE_ROOT_DIR`.
         let directory =
@@ -174,6 +183,7 @@ fn part(cluster: &Cluster, job: JobKey, is_preparation: bool) -> Option<SharedJo
             settings.map(|(name, value)| EnvironmentSetting { name: name.to_owned(), value }),
         );
     }
+
     Some(SharedJobData { job_id: id.as_str().into(), environment })
 }
 
@@ -197,6 +207,7 @@ fn task_launch(cluster: &Cluster, task: &TaskRecord, attempt: AttemptRef) -> Opt
         }
         _ => 0,
     };
+
     let restarts = restarts(cluster, task);
     Some(AttemptLaunch {
         launch: attempt,
@@ -262,6 +273,7 @@ fn assignment_of_job(cluster: &Cluster, job: JobKey, node: NodeKey) -> Option<As
     let spec = &cluster.job(job)?.spec;
     let pool = &cluster.pool(node.pool)?.spec;
     let owner = cluster.owner(job);
+
     let is_native = spec.faults.is_native();
     let gpus = if spec.slurm.is_some() || (owner.is_some() && (is_native || pool.follows_machines))
     {
@@ -271,6 +283,7 @@ fn assignment_of_job(cluster: &Cluster, job: JobKey, node: NodeKey) -> Option<As
     } else {
         VisibleGpus::All
     };
+
     let forbids_containers = owner.is_some() && !pool.has_container_configuration();
     Some(Assignment {
         job: job.0,
@@ -288,10 +301,12 @@ fn assignment_of_job(cluster: &Cluster, job: JobKey, node: NodeKey) -> Option<As
 fn subtask_launch(cluster: &Cluster, attempt: AttemptRef) -> Option<AttemptLaunch> {
     let subtask = cluster.subtask(attempt.task)?;
     let task = cluster.task(subtask.task)?;
+
     // A subtask waits for the prologs of the other machines, which do not count towards the time
     // limit.
     let spare_ms =
         if cluster.job(task.job)?.spec.faults.is_native() { TASK_HOOK_LIMIT_MS } else { 0 };
+
     Some(AttemptLaunch {
         launch: attempt,
         account: subtask.account,
@@ -317,6 +332,7 @@ fn subtask_launch(cluster: &Cluster, attempt: AttemptRef) -> Option<AttemptLaunc
 fn chore_launch(cluster: &Cluster, attempt: AttemptRef) -> Option<AttemptLaunch> {
     let chore = cluster.chore(attempt.task)?;
     let job = &cluster.job(chore.job)?.spec;
+
     let (spec, wall_clock, retention) = match chore.kind {
         // Tasks and the job release task may use the preparation task's files until the job is
         // deleted.
@@ -329,6 +345,7 @@ fn chore_launch(cluster: &Cluster, attempt: AttemptRef) -> Option<AttemptLaunch>
             (task.spec.clone(), task.max_wall_clock, task.retention)
         }
     };
+
     Some(AttemptLaunch {
         launch: attempt,
         account: chore.account,

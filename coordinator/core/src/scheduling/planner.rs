@@ -153,6 +153,7 @@ impl<'a> Planner<'a> {
             plan: Plan::default(),
             pools,
         };
+
         local.into_iter().for_each(|local| planner.book_proposed(local));
         planner
     }
@@ -162,6 +163,7 @@ impl<'a> Planner<'a> {
         let Some(pool) = self.pools.iter().position(|view| view.pool.key == local.pool) else {
             return;
         };
+
         for (key, nodes) in local.proposed {
             let Some(task) = self.pools[pool].waiting_task(*key) else { continue };
             self.ready.note_start(task.record);
@@ -182,6 +184,7 @@ impl<'a> Planner<'a> {
             self.plan.has_waiting = !self.pools.is_empty();
             return self;
         }
+
         self.order.fill(&self.pools);
         while self.starts_left > 0
             && let Some(turn) = self.order.next()
@@ -200,6 +203,7 @@ impl<'a> Planner<'a> {
         let Some(task) = self.ready.next(self.cluster, &view, turn.job) else {
             return Verdict::Finished;
         };
+
         let lacks = Verdict::Lacks(task.width());
         if task.is_typical && self.order.is_known_to_lack(turn, task.width()) {
             return self.wait(turn, &task, Verdict::Waits);
@@ -216,6 +220,7 @@ impl<'a> Planner<'a> {
         if sites.is_some() && !task.is_plain() && self.reserve_for_blocked() {
             sites = self.best_sites(turn, &task);
         }
+
         let Some(sites) = sites else { return self.block(turn, &task, lacks) };
         if !sites.iter().any(|site| self.machines.is_restricted(*site, &task)) {
             return self.start(turn, &task, &sites);
@@ -224,6 +229,7 @@ impl<'a> Planner<'a> {
         if let Some(sites) = self.backfill_sites(turn, &task) {
             return self.start(turn, &task, &sites);
         }
+
         let length = task.length(&self.cluster.estimate(turn.job, self.now));
         self.block(turn, &task, Verdict::TooLong(task.width(), length))
     }
@@ -268,6 +274,7 @@ impl<'a> Planner<'a> {
         ) {
             return self.wait(turn, task, verdict);
         }
+
         if task.is_plain() {
             self.machines.promise_next_slots(&view, turn.pool, task);
             return self.wait(turn, task, verdict);
@@ -283,6 +290,7 @@ impl<'a> Planner<'a> {
         if counts_slots && self.lacks_only_slots(turn, task) {
             self.plan.short_of_slots.insert(turn.job);
         }
+
         self.reservations.note_blocked(turn, *task);
         // The dispatcher must know reserved slots even if no later task fits, because it prefetches
         // tasks.
@@ -290,6 +298,7 @@ impl<'a> Planner<'a> {
         if self.purpose != Purpose::Dispatch || collects_slots {
             self.reserve_for_blocked();
         }
+
         self.wait(turn, task, verdict)
     }
 
@@ -311,6 +320,7 @@ impl<'a> Planner<'a> {
                 self.machines.suitable(&self.pools[turn.pool], turn.pool, &task.part(1)).next();
             self.charge(turn.pool, task, site);
         }
+
         self.ready.pass(task);
         if task.is_typical { verdict } else { Verdict::Waits }
     }
@@ -355,6 +365,7 @@ impl<'a> Planner<'a> {
         if self.local.is_none_or(|local| local.pool == pool) {
             self.starts_left -= 1;
         }
+
         let nodes = sites.iter().map(|site| self.machines.node(*site).record.key).collect();
         self.plan.starts.push(Start {
             pool,

@@ -150,6 +150,7 @@ pub fn replay(
         replay.now = now;
         replay.end_due()?;
         replay.report_idle_due()?;
+
         while let Some(elements) = arrivals.next_if(|elements| time_of(elements) <= now) {
             let job = &jobs[elements[0]];
             let is_too_long = rules.exceeded_by(rules.time_limit(job.time_limit())).is_some();
@@ -159,8 +160,10 @@ pub fn replay(
                 Err(why) => elements.iter().for_each(|index| replay.results[*index] = Err(why)),
             }
         }
+
         replay.dispatch()?;
     }
+
     Ok(replay.results)
 }
 
@@ -201,11 +204,14 @@ impl<'a> Replay<'a> {
             idle_reports: BTreeSet::new(),
             results: vec![Err(LeftOut::NeverStarted); jobs.len()],
         };
+
         replay.apply(Action::AccountAdd { name: "replay".to_owned(), keys: vec![vec![0]] })?;
         replay.apply(Action::VersionRaise { to: NEWEST, witnesses: Vec::new() })?;
+
         for (number, has) in machines.iter().enumerate() {
             replay.join(&format!("m{number}"), *has)?;
         }
+
         let spec = PoolSpec::new(replay.pool.clone(), WHOLE_MACHINE.to_owned());
         replay.apply(Action::PoolAdd {
             spec: Box::new(PoolSpec {
@@ -214,14 +220,17 @@ impl<'a> Replay<'a> {
                 ..spec
             }),
         })?;
+
         let pool = replay.cluster.pool_by_id(ACCOUNT, &replay.pool).ok_or(ReplayError::SetUp)?.key;
         replay.dispatcher = Dispatcher::new(pool);
+
         for host in replay.cluster.hosts_for(pool) {
             let grant =
                 Action::NodeGrant { pool, host, node_id: format!("node-{host}"), dedicated: true };
             let Outcome::NodeGranted(node) = replay.apply(grant)? else {
                 return Err(ReplayError::SetUp);
             };
+
             for phase in [NodePhase::Starting, NodePhase::Ready] {
                 replay.apply(Action::NodeReport {
                     node,
@@ -232,6 +241,7 @@ impl<'a> Replay<'a> {
             }
             replay.dispatcher.on_ask(node, SLOTS_MAX.into());
         }
+
         Ok(replay)
     }
 
@@ -242,6 +252,7 @@ impl<'a> Replay<'a> {
             pool: self.pool.clone(),
             patch: Box::new(policy.rules.clone()),
         })?;
+
         for (name, each) in &policy.limits {
             self.apply(Action::LimitEach { name: name.clone(), each: Some(*each) })?;
         }
@@ -252,6 +263,7 @@ impl<'a> Replay<'a> {
     fn next_time(&mut self, arrival: Option<Timestamp>) -> Option<Timestamp> {
         let end = self.ends.keys().next().map(|(at, ..)| *at);
         let event = arrival.into_iter().chain(end).min()?;
+
         self.protections.retain(|until| *until > self.now);
         if self.cluster.planned_pools().next().is_none() {
             return Some(event);
@@ -275,11 +287,13 @@ impl<'a> Replay<'a> {
             machine: String::new(),
             replaces: None,
         };
+
         self.apply(Action::MemberAdmit {
             token: None,
             admission: Box::new(admission),
             replacing: Replacing::AtOnce,
         })?;
+
         let labels = vec![Machine { id: name.clone(), has }.label()];
         let capacity =
             HostCapacity { cores: has.cores, memory_mib: has.memory_mib, disk_mib: 0, labels };
@@ -298,6 +312,7 @@ impl<'a> Replay<'a> {
         self.commands += 1;
         let command =
             Command { account: ACCOUNT, key: IdempotencyKey(self.commands.into()), action };
+
         let mut batch = Batch::default();
         let reply =
             self.cluster.apply(Stamp { index: self.commands, now: self.now }, &command, &mut batch);
@@ -326,6 +341,7 @@ impl<'a> Replay<'a> {
             ),
             ..JobSpec::new(id.clone(), self.pool.clone())
         };
+
         let gang = MultiInstance {
             instances: machines,
             coordination_command: String::new(),
@@ -432,6 +448,7 @@ impl<'a> Replay<'a> {
                     _ => {}
                 }
             }
+
             self.act_as_hosts()?;
             if self.ends.len() == running {
                 return Ok(());

@@ -89,6 +89,7 @@ impl Occupancy {
                 victims.push(victim);
             }
         }
+
         Some(Clearing { victims, freed })
     }
 

@@ -24,6 +24,7 @@ impl Cluster {
         if self.account_by_name(name).is_some() {
             return Ok(Outcome::Done);
         }
+
         self.meta.last_account = self.meta.last_account.next();
         let id = self.meta.last_account;
         let record = AccountRecord { name: name.to_owned(), keys: keys.to_vec() };
@@ -37,6 +38,7 @@ impl Cluster {
         let refuse = |why: String| {
             Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(why))
         };
+
         let Some((id, _)) = self.account_by_name(name) else {
             return Err(Refusal::new(RefusalCode::AccountNotFound)
                 .because(format!("There is no account `{name}`.")));
@@ -66,6 +68,7 @@ impl Cluster {
         if !has.is_empty() {
             return refuse(format!("`{name}` still has {has}; delete them first."));
         }
+
         for number in self.access_tokens(id).map(|token| token.number).collect::<Vec<_>>() {
             step.delete(keys::access_token(id, number));
         }
@@ -78,6 +81,7 @@ impl Cluster {
         {
             step.delete(keys::certificate(id, &thumbprint));
         }
+
         if let Some(account) = self.accounts.get(&id) {
             for (person, recent) in &account.people {
                 if recent.used() != Default::default() {
@@ -92,6 +96,7 @@ impl Cluster {
                 step.delete(keys::sample(id, *place));
             }
         }
+
         step.delete(keys::account(id));
         self.accounts.remove(&id);
         Ok(Outcome::Done)
@@ -107,6 +112,7 @@ impl Cluster {
         let refuse = |why: &str| {
             Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(why))
         };
+
         let record = &mut self.account_mut(id)?.record;
         match change {
             KeyChange::Add(key) if record.keys.contains(key) => return Ok(Outcome::Done),
@@ -122,6 +128,7 @@ impl Cluster {
             }
             KeyChange::Remove(key) => record.keys.retain(|known| known != key),
         }
+
         step.put(keys::account(id), &*record);
         Ok(Outcome::Done)
     }

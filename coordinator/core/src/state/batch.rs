@@ -82,6 +82,7 @@ impl Batch {
         else {
             return;
         };
+
         match self.counters_at.and_then(|at| self.writes.get_mut(at)) {
             Some((_, earlier)) => *earlier = Some(bytes),
             None => {

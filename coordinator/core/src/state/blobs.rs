@@ -287,6 +287,7 @@ impl Blobs {
     ) -> Reply {
         let space = self.spaces.entry(account).or_default();
         let reply = space.apply(account, stamp.now, action, batch);
+
         // Remove the entry of an account that never stored anything: it has no rows, and memory
         // must match the rows.
         if space.next == 0 && space.copies.is_none() && space.service.is_empty() {
@@ -307,6 +308,7 @@ impl Blobs {
         let space = self.spaces.entry(account).or_default();
         let (numbers, rest) = key.as_chunks::<8>();
         let numbers: Vec<u64> = numbers.iter().map(|bytes| u64::from_be_bytes(*bytes)).collect();
+
         match (table, numbers.as_slice(), rest) {
             (Table::Container, [], []) => {
                 space.next = records::decode(value)?;
@@ -433,6 +435,7 @@ impl Space {
                 return Err(format!("two containers are named `{}`", row.name));
             }
         }
+
         self.containers.insert(key, row.into());
         Ok(())
     }
@@ -453,6 +456,7 @@ impl Space {
         if container.blobs.get(&row.name).is_none_or(|blob| blob.key != key) {
             return Err("extras without blob".to_owned());
         }
+
         container.blobs.change(&row.name, |blob| blob.extras = row.extras.into());
         Ok(())
     }
@@ -466,6 +470,7 @@ impl Space {
             container.staged.insert(row.blob.clone(), key);
             self.by_age.insert((row.last, key));
         }
+
         self.sets.insert(key, row.into());
         Ok(())
     }

@@ -270,13 +270,16 @@ impl Cluster {
         let has_leapt = self.advance_clock(stamp.now);
         let mut step =
             Step::new(self.meta.clock, stamp.index, self.version(), command.account, batch);
+
         if has_leapt {
             self.note_leap(&mut step, before);
         }
+
         if let Some(reply) = self.answers.find(command, self.version()) {
             batch.put_counters(&self.meta);
             return reply;
         }
+
         let reply = self.act(&mut step, &command.action);
         self.settle(&mut step);
         self.tasks.tidy(self.meta.last_task);
@@ -287,6 +290,7 @@ impl Cluster {
 
     fn act(&mut self, step: &mut Step, action: &Action) -> Reply {
         self.check_since(action)?;
+
         match action {
             Action::AccountAdd { name, keys } => self.add_account(step, name, keys),
             Action::AccountKeys { change } => self.change_keys(step, change),
@@ -523,18 +527,22 @@ impl Cluster {
                 break;
             }
         }
+
         while let Some(node) = step.node_rows.pop_first() {
             if let Some(node) = self.nodes.get(node) {
                 step.put(keys::node(node.record.account, node.record.key), &node.record);
             }
         }
+
         self.write_stretches(step);
         self.write_people(step);
         self.write_spent(step);
+
         while let Some((node, pool)) = step.freed.pop_first() {
             step.event(Event::NodeFreed { pool, node });
             step.dispatch.insert(pool);
         }
+
         self.wake_planned_pools(step);
         while let Some(pool) = step.dispatch.pop_first() {
             step.event(Event::Dispatch(pool));
@@ -560,11 +568,14 @@ impl Cluster {
         change: impl FnOnce(&mut TaskRecord),
     ) {
         let Some(task) = self.tasks.get_mut(key) else { return };
+
         let before = TaskIndexEntry::of(task);
         let started = task.started;
         let place = task.place;
+
         change(task);
         task.note_retry(started);
+
         let after = TaskIndexEntry::of(task);
         let run = TaskRunTimes::of(task, started);
         let account = task.account;
@@ -573,23 +584,27 @@ impl Cluster {
         let has_moved =
             (before.shown, before.held.is_some()) != (after.shown, after.held.is_some());
         let followed = (has_moved && !self.followers.is_empty()).then(|| task.id.clone());
+
         step.put(keys::task(account, key), &*task);
         if let Some(first) =
             self.jobs.get_mut(&job).and_then(|job| job.arrays.allocated()?.set_apart(key))
         {
             step.stretches.insert((account, job, first));
         }
+
         if matches!(after.shown, ShownState::Succeeded | ShownState::Failed) {
             self.tasks.changed(key);
         }
         if before.dependent && !after.dependent {
             self.unwatch(job, key);
         }
+
         self.note_spent(step, run, &before, Some(&after));
         self.move_standing(key, job, Some(before), Some(after));
         if is_ready_anew && self.job(job).is_some_and(|job| job.spec.start.is_some()) {
             step.gates.insert(key);
         }
+
         if let Some(id) = followed {
             self.tell_of_task(step, job, &id);
         }
@@ -599,6 +614,7 @@ impl Cluster {
         if self.gangs.contains_key(&key) {
             step.gangs.insert(key);
         }
+
         self.touch_around(
             step,
             job,
@@ -617,6 +633,7 @@ impl Cluster {
     ) {
         step.jobs.insert(job);
         step.nodes.extend(came);
+
         let Some(node) = left else { return };
         step.nodes.insert(node);
         if left != came

@@ -70,6 +70,7 @@ impl Command {
             // that release accepted still fits.
             bytes = versions::command::encode_without_loss(self).unwrap_or(bytes);
         }
+
         let size = bytes.len() as u64;
         if size > SIZE_MAX {
             return Err(codec::Error::TooLarge { size, limit: SIZE_MAX });
@@ -81,6 +82,7 @@ impl Command {
         if codec::version_of(bytes) != Some(VERSION) {
             return versions::command::decode(bytes);
         }
+
         let command: Command = codec::decode(VERSION, bytes, SIZE_MAX)?;
         // In upgrade tests, a process that does not simulate the next release must reject this
         // command, as an older release would.
@@ -88,6 +90,7 @@ impl Command {
         if matches!(command.action, Action::Rehearse { .. }) && !version::is_next_build() {
             return Err(codec::Error::UnknownFormat(0));
         }
+
         Ok(command)
     }
 }

@@ -24,17 +24,20 @@ impl Condition {
                 None => Ok(()),
             };
         };
+
         let text = version.etag_text();
         let names =
             |tags: &[String]| tags.iter().any(|tag| tag == "*" || tag.eq_ignore_ascii_case(&text));
         if self.if_match.as_deref().is_some_and(|tags| !names(tags)) {
             return Err(Unmet::Changed);
         }
+
         // HTTP dates have a resolution of one second.
         let modified = version.modified.0 / 1000;
         if self.if_unmodified_since.is_some_and(|since| modified > since.0 / 1000) {
             return Err(Unmet::Changed);
         }
+
         match &self.if_none_match {
             // `If-Modified-Since` is ignored if `If-None-Match` is present (RFC 9110 §13.2.2).
             Some(tags) if names(tags) => Err(Unmet::NotChanged),

@@ -148,6 +148,7 @@ impl Cluster {
         if record.work != Work::Array {
             step.budget = step.budget.min(SLICE_MAX);
         }
+
         let done = match (record.key, record.work) {
             (CursorKey::Job(job), work) => self.job_slice(step, job, work, &mut record.position),
             (CursorKey::Pool(pool), work) => {
@@ -166,6 +167,7 @@ impl Cluster {
             (CursorKey::Holds(host), _) => self.release_held_slice(step, host),
             (CursorKey::Array(job), _) => self.array_slice(step, job, &mut record.position),
         };
+
         if done {
             self.drop_cursor(step, record.key);
             self.finish_cursor(step, record);
@@ -223,6 +225,7 @@ impl Cluster {
         {
             return false;
         }
+
         let Some(job) = self.jobs.get(&key) else { return true };
         // If release tasks are pending, the tasks are only ended now, and removed after the
         // releases have run.
@@ -241,6 +244,7 @@ impl Cluster {
             }
             return self.forget_satisfied(step, key) && self.forget_chores(step, key);
         }
+
         for task in Self::next_of(&job.held, *position, step.budget) {
             if !step.spend() {
                 return false;
@@ -260,6 +264,7 @@ impl Cluster {
             }
             *position = task.0;
         }
+
         true
     }
 
@@ -275,6 +280,7 @@ impl Cluster {
         let start = (Bound::Excluded(after), Bound::Unbounded);
         let nodes: Vec<_> =
             pool.nodes.range(start).take(step.budget.saturating_add(1)).copied().collect();
+
         for node in nodes {
             if !step.spend() {
                 return false;
@@ -285,6 +291,7 @@ impl Cluster {
             } else {
                 self.keep_node(step, node);
             }
+
             *position = u64::from(node.0);
         }
         true

@@ -46,6 +46,7 @@ impl Cluster {
     pub fn digest(&self) -> [u8; 32] {
         let mut sink = DigestWriter(BufWriter::with_capacity(PIECE_BYTES, blake3::Hasher::new()));
         sink.add(&self.meta);
+
         for (id, account) in &self.accounts {
             sink.add((id, &account.record, &account.pools, &account.pools_in_order, &account.jobs));
             sink.add((account.jobs_active, &account.schedules));
@@ -61,6 +62,7 @@ impl Cluster {
             if !account.certificates.is_empty() {
                 sink.add(&account.certificates);
             }
+
             for (person, recent) in &account.people {
                 if recent.used() != Default::default() {
                     sink.add((person, recent.used()));
@@ -75,6 +77,7 @@ impl Cluster {
             if !account.samples.all().is_empty() {
                 sink.add(account.samples.all());
             }
+
             for (pool, queue) in &account.queues {
                 sink.add((pool, &queue.by_age));
                 let jobs = queue.people().flat_map(|person| queue.jobs_of(person));
@@ -84,6 +87,7 @@ impl Cluster {
                 sink.add(by_use);
             }
         }
+
         for host in self.hosts.values() {
             sink.add((&host.record, &host.nodes));
             if let Some(drain) = &host.drain {
@@ -100,6 +104,7 @@ impl Cluster {
             }
         }
         sink.add(&self.peers);
+
         for pool in self.pools.values() {
             sink.add((&pool.record, &pool.released, &pool.nodes, &pool.by_name, &pool.in_order));
             sink.add((&pool.counts, &pool.leaving));
@@ -107,6 +112,7 @@ impl Cluster {
                 sink.add(&pool.scaling);
             }
         }
+
         for node in self.nodes.values() {
             sink.add((&node.record, &node.held, &node.load));
             // Fields that earlier versions lacked are omitted when empty, so that the hashes of
@@ -121,10 +127,12 @@ impl Cluster {
                 sink.add(renewal);
             }
         }
+
         if !self.audit.is_empty() {
             sink.add(self.audit.parts());
         }
         sink.add(&self.departed);
+
         for job in self.jobs.values() {
             sink.add(job.dependencies.shown());
             sink.add((job.times, &job.past_times));
@@ -147,9 +155,11 @@ impl Cluster {
                 sink.add((&job.gangs, &job.ready_gangs, &job.open_subtasks));
             }
         }
+
         for schedule in self.schedules.values() {
             sink.add((&schedule.record, &schedule.released, &schedule.jobs));
         }
+
         if !self.chores.is_empty() {
             sink.add(&self.chores);
         }
@@ -165,12 +175,14 @@ impl Cluster {
         if !self.containers.is_empty() {
             sink.add(&self.containers);
         }
+
         if let Some(stored) = self.supplies.stored() {
             sink.add(stored);
         }
         if let Some(job) = self.supplies.last_released_job {
             sink.add(job);
         }
+
         if !self.shares.is_empty() || self.turn_rules != Default::default() {
             sink.add((&self.shares, self.turn_rules));
         }
@@ -180,6 +192,7 @@ impl Cluster {
         if !self.retentions.is_empty() {
             sink.add(&self.retentions);
         }
+
         if let Some(stored) = self.failures.stored() {
             sink.add(stored);
         }
@@ -201,21 +214,25 @@ impl Cluster {
         if self.correction != Default::default() {
             sink.add(self.correction);
         }
+
         sink.add(self.last_schedule);
         if self.element_numbers.counted > 0 {
             sink.add(self.element_numbers.counted);
         }
+
         for task in self.tasks.values() {
             sink.add_row(task);
         }
         if self.reimage_allowed {
             sink.add("reimage");
         }
+
         sink.add((&self.membership, &self.upgrade));
         let (in_order, by_key, totals) = self.answers.parts();
         in_order.for_each(|answer| sink.add_row(&answer));
         by_key.for_each(|answer| sink.add_row(&answer));
         sink.add((totals, &self.cursors, &self.deadlines, &self.blobs));
+
         sink.finish()
     }
 }

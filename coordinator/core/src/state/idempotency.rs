@@ -94,6 +94,7 @@ impl ReplyCache {
         if command.action.is_repeatable() {
             return None;
         }
+
         let (_, answer) = self.by_key.get(&command.key)?;
         match (answer, command.action.bare()) {
             (Answer::Whole(reply), _) => Some(reply.clone()),
@@ -114,12 +115,14 @@ impl ReplyCache {
         if command.action.is_repeatable() {
             return;
         }
+
         for _ in 0..FORGET_MAX {
             let Some(&(sequence, (key, at, weight))) = self.in_order.front() else { break };
             let expired = step.now.since_ms(at) > KEPT_MS;
             if !expired && self.in_order.len() < ANSWERS_MAX && self.weight <= WEIGHT_MAX {
                 break;
             }
+
             self.in_order.pop_front();
             self.weight = self.weight.saturating_sub(weight);
             if self.by_key.get(&key).is_some_and(|(current, _)| *current == sequence) {
@@ -127,6 +130,7 @@ impl ReplyCache {
             }
             step.delete(keys::remembered(sequence));
         }
+
         let remembered =
             RememberedAnswer { key: command.key, at: step.now, answer: compact(reply) };
         let sequence = self.last + 1;
@@ -142,6 +146,7 @@ impl ReplyCache {
             _ => 0,
         };
         self.weight += weight;
+
         // Rows are loaded oldest first, so a key that was used twice keeps its latest reply.
         self.in_order.push_back((sequence, (remembered.key, remembered.at, weight)));
         self.by_key.insert(remembered.key, (sequence, remembered.answer));
@@ -182,6 +187,7 @@ fn expand<'a>(
     let mut version = first;
     let mut refused = refused.iter().peekable();
     let mut out = Vec::with_capacity(tasks.len());
+
     for (at, task) in (0_u32..).zip(tasks) {
         let result = match refused.next_if(|(index, _)| *index == at) {
             Some((_, refusal)) => Err(refusal.clone()),

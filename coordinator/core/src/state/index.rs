@@ -545,6 +545,7 @@ impl NodeLoad {
             Hold::Running => (&mut self.running, Some(&mut self.running_slots)),
             Hold::Closing => (&mut self.closing, None),
         };
+
         *tasks = if enter { tasks.saturating_add(1) } else { tasks.saturating_sub(1) };
         if let Some(needs) = needs {
             *needs = if enter { needs.saturating_add(slots) } else { needs.saturating_sub(slots) };

@@ -33,6 +33,7 @@ impl Intervals {
         if self.contains(number) {
             return None;
         }
+
         let start =
             number.checked_sub(1).and_then(|left| self.run_of(left)).map_or(number, |run| run.0);
         let right = number.checked_add(1).and_then(|right| self.run_of(right));
@@ -40,6 +41,7 @@ impl Intervals {
         if let Some(old) = swallowed {
             self.0.remove(&old);
         }
+
         let run = (start, right.map_or(number, |run| run.1));
         self.0.insert(run.0, run.1);
         Some(Grown { run, swallowed })
@@ -54,6 +56,7 @@ impl Intervals {
         if end < start || before {
             return Err(format!("the run {start} to {end} meets another or is empty"));
         }
+
         self.0.insert(start, end);
         Ok(())
     }

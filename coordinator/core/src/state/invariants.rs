@@ -198,6 +198,7 @@ impl Watch {
     pub fn look(&mut self, cluster: &Cluster) -> Result<(), Violation> {
         let Watch { before, seen, spare: tasks } = self;
         tasks.clear();
+
         let mut known = seen.iter().peekable();
         for task in cluster.all_tasks() {
             let was = next_of(&mut known, task.key);
@@ -206,13 +207,16 @@ impl Watch {
             }
             tasks.push(TaskSummary::of(task));
         }
+
         let look = Observation { before, cluster, tasks, seen };
         for (invariant, check) in OF_ALL_TASKS {
             check(&look).map_err(|what| Violation { invariant, what })?;
         }
+
         for (invariant, check) in OF_ALL {
             check(before, cluster).map_err(|what| Violation { invariant, what })?;
         }
+
         *before = PreviousState {
             clock: cluster.clock(),
             jobs: cluster.all_jobs().map(|job| (job.key, job.state)).collect(),

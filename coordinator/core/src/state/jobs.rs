@@ -107,6 +107,7 @@ impl JobRecord {
             managers::REASON_MANAGER,
             schedules::REASON_SCHEDULE,
         ];
+
         let reason = self.terminate_reason.as_deref()?;
         Some(
             if self.is_skipped() || own.contains(&reason) { reason } else { REASON_USER }
@@ -149,6 +150,7 @@ impl JobRecord {
         if self.state == state {
             return;
         }
+
         if matches!(self.state, JobState::Active | JobState::Disabled | JobState::Completed) {
             self.previous_state = Some((self.state, self.state_changed));
         }
@@ -181,6 +183,7 @@ impl Cluster {
             return Err(Refusal::new(RefusalCode::InvalidPropertyValue)
                 .because(format!("`{}` is a name that only a job schedule gives", spec.id)));
         }
+
         let account = self.account_mut(step.account)?;
         if let Some(existing) = account.jobs.get(&spec.id).copied() {
             let deleting =
@@ -188,17 +191,20 @@ impl Cluster {
             let code = if deleting { RefusalCode::JobBeingDeleted } else { RefusalCode::JobExists };
             return Err(code.into());
         }
+
         let taken =
             ScheduleId::new(spec.id.as_str()).is_ok_and(|id| account.schedules.contains_key(&id));
         if taken {
             return Err(RefusalCode::JobScheduleWithSameIdExists.into());
         }
+
         self.check_open_jobs(
             step.account,
             people::owner_of(spec).as_deref(),
             new.len() as u64 + 1,
         )?;
         self.check_manager(step.account, spec)?;
+
         let request =
             spec.request.as_deref().map(|request| self.read_request(request)).transpose()?;
         let start =
@@ -222,26 +228,31 @@ impl Cluster {
     ) -> (JobKey, Version) {
         self.meta.last_job = self.meta.last_job.next();
         let key = self.meta.last_job;
+
         let made = spec
             .auto_pool
             .as_ref()
             .map(|auto| self.make_auto_pool(step, account, auto, key, schedule));
         let (pool, failure) = made.unwrap_or_default();
         spec.pool = pool.unwrap_or(spec.pool);
+
         self.give_default_memory(account, &mut spec);
         self.give_element_numbers(step, &mut spec);
         let has_failed = failure.is_some();
         let manager = spec.manager.clone().filter(|_| !has_failed);
         step.jobs.extend(spec.start.as_ref().map(|_| key));
+
         let version = self.next_version(step);
         let record = JobRecord::new(key, account, spec, version);
         let mut job = Job::new(JobRecord { scheduling_error: failure.map(Box::new), ..record });
         job.store(step, JobChange::New);
         // Cannot fail: the caller has checked that the account exists.
         let _ = self.enter_job(Box::new(job));
+
         if let Some(manager) = manager {
             self.add_manager(step, key, *manager);
         }
+
         if has_failed {
             let now = step.now;
             self.change_job(step, key, |record| {
@@ -250,6 +261,7 @@ impl Cluster {
                 record.move_to(JobState::Completed, now);
             });
         }
+
         step.event(Event::JobChanged(key));
         (key, version)
     }
@@ -259,6 +271,7 @@ impl Cluster {
         job.owner = people::owner_of(&job.record.spec);
         job.wishes = JobHostsAndStart::of(&job.record.spec);
         let record = &job.record;
+
         let account = self.accounts.get_mut(&record.account);
         let account = account
             .ok_or_else(|| LoadError::Inconsistent(format!("job {} has no account", record.key)))?;
@@ -266,12 +279,14 @@ impl Cluster {
         account.note_queued(&job.owner, Queued::default(), job.queued());
         account.note_end(record.key, record.state);
         account.groups.note((record, &job.owner), None, Some(search::end_of(record)));
+
         self.deadlines.extend(deadlines(&job).into_iter().flatten());
         if let Some(schedule) = self.schedule_of(record.account, &record.id)
             && let Some(schedule) = self.schedules.get_mut(&schedule)
         {
             schedule.jobs.insert(record.key);
         }
+
         let key = record.key;
         self.element_numbers.enter(record);
         self.jobs.insert(key, job);
@@ -292,8 +307,10 @@ impl Cluster {
         let standing = |job: &Job| (deadlines(job), job.queued(), job.record.state);
         let before = standing(job);
         let end = search::end_of(&job.record);
+
         change(&mut job.record);
         job.store(step, JobChange::Record);
+
         let after = standing(job);
         let record = &job.record;
         if before.0 != after.0 {
@@ -302,6 +319,7 @@ impl Cluster {
             }
             self.deadlines.extend(after.0.into_iter().flatten());
         }
+
         if before.1 != after.1
             && let Some(account) = self.accounts.get_mut(&record.account)
         {
@@ -312,6 +330,7 @@ impl Cluster {
         {
             account.groups.note((record, &job.owner), Some(end), Some(search::end_of(record)));
         }
+
         if before.2 != after.2 {
             if let Some(account) = self.accounts.get_mut(&record.account) {
                 account.note_end(key, after.2);
@@ -325,6 +344,7 @@ impl Cluster {
                 self.tell_of_end(step, key);
             }
         }
+
         step.jobs.insert(key);
         step.event(Event::JobChanged(key));
     }
@@ -358,6 +378,7 @@ impl Cluster {
     ) -> Reply {
         let key = self.job_to_change(step, id, condition)?.key;
         self.hold_disabled(step, key);
+
         let record = &self.job_named(step, id)?.record;
         let option = match record.state {
             JobState::Disabled => return Ok(Outcome::Record(record.version)),
@@ -395,6 +416,7 @@ impl Cluster {
     ) -> Reply {
         let key = self.job_to_change(step, id, condition)?.key;
         self.lift_conditions(step, key);
+
         let record = &self.job_named(step, id)?.record;
         if matches!(record.state, JobState::Active | JobState::Enabling) {
             return Ok(Outcome::Record(record.version));
@@ -437,6 +459,7 @@ impl Cluster {
         force: bool,
     ) -> Version {
         self.stop_array(step, key);
+
         let version = self.next_version(step);
         let now = step.now;
         self.change_job(step, key, |record| {
@@ -462,12 +485,14 @@ impl Cluster {
         if record.state == JobState::Deleting {
             return Err(RefusalCode::JobBeingDeleted.into());
         }
+
         let key = record.key;
         Ok(Outcome::Record(self.begin_delete(step, key, force)))
     }
 
     pub(super) fn begin_delete(&mut self, step: &mut Step, key: JobKey, force: bool) -> Version {
         self.stop_array(step, key);
+
         let version = self.next_version(step);
         let now = step.now;
         self.change_job(step, key, |record| {
@@ -476,6 +501,7 @@ impl Cluster {
             record.empty_grace_until = None;
             record.move_to(JobState::Deleting, now);
         });
+
         self.requeue_job(key);
         if force {
             self.drop_cursor(step, CursorKey::Releases(key));
@@ -516,6 +542,7 @@ impl Cluster {
         if !opted_in || ended(job.record.state).is_err() {
             return;
         }
+
         match action {
             ExitJobAction::None => {}
             ExitJobAction::Terminate => {
@@ -537,6 +564,7 @@ impl Cluster {
         if self.settle_start(step, key) {
             return;
         }
+
         let Some(job) = self.jobs.get(&key) else { return };
         let working = self.cursors.contains_key(&CursorKey::Job(key));
         let record = &job.record;
@@ -591,12 +619,14 @@ impl Cluster {
             }
             _ => {}
         }
+
         let was_queued = self.jobs.get(&key).is_some_and(|job| job.queued.is_some());
         if !was_queued {
             self.note_eligible(step, key);
         }
         self.note_ready(step, key);
         self.requeue_job(key);
+
         let Some(job) = self.jobs.get(&key) else { return };
         if job.queued.is_some()
             && let Some(pool) = self.pool_by_id(job.record.account, &job.record.spec.pool)
@@ -614,6 +644,7 @@ impl Cluster {
         if self.jobs.get(&key).is_none_or(|job| job.record.state != JobState::Terminating) {
             return;
         }
+
         let version = self.next_version(step);
         let now = step.now;
         self.change_job(step, key, |record| {
@@ -621,9 +652,11 @@ impl Cluster {
             record.ended = Some(now);
             record.move_to(JobState::Completed, now);
         });
+
         if let Some(job) = self.jobs.get_mut(&key) {
             job.release_room();
         }
+
         // The job does not wait for these release tasks, but they must still start before its auto
         // pool is deleted.
         self.begin_releases(step, key);
@@ -635,15 +668,18 @@ impl Cluster {
         self.drop_cursor(step, CursorKey::Deliveries(key));
         self.drop_job_pool(step, key);
         self.drop_cursor(step, CursorKey::Gates(key));
+
         self.set_awaited(step, key, Vec::new());
         self.leave_follower(key);
         self.leave_retries(step, key);
         self.cluster_holds.remove(&key);
         self.change_unfit_hosts(step, key, |unfit| *unfit = Default::default());
+
         let Some(job) = self.jobs.remove(&key) else { return };
         for deadline in deadlines(&job).into_iter().flatten() {
             self.deadlines.remove(&deadline);
         }
+
         let record = &job.record;
         self.element_numbers.leave(record);
         if let Some(account) = self.accounts.get_mut(&record.account) {
@@ -654,18 +690,21 @@ impl Cluster {
             account.groups.note((record, &job.owner), Some(search::end_of(record)), None);
             account.leave_queue(key, &job.owner, job.queued.as_deref().cloned());
         }
+
         if let Some(schedule) = self.schedule_of(record.account, &record.id) {
             if let Some(schedule) = self.schedules.get_mut(&schedule) {
                 schedule.jobs.remove(&key);
             }
             step.schedules.insert(schedule);
         }
+
         job.delete_rows(step);
         job.forget_ready(step);
         self.forget_eligible(step, record);
         if !job.used.is_nothing() {
             step.delete(keys::job_usage(record.account, key));
         }
+
         step.event(Event::JobChanged(key));
     }
 

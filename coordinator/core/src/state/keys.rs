@@ -32,6 +32,7 @@ pub fn key(account: AccountId, table: Table, rest: &[u8]) -> RowKey {
     let (head, tail) = usual.split_at_mut(HEAD_BYTES);
     head[..4].copy_from_slice(&account.0.to_be_bytes());
     head[4] = table as u8;
+
     match tail.get_mut(..rest.len()) {
         Some(tail) => {
             tail.copy_from_slice(rest);
@@ -444,6 +445,7 @@ pub fn cursor(cursor: CursorKey) -> RowKey {
         CursorKey::Gates(job) => (7, job.0),
         CursorKey::Holds(host) => (8, host.0),
     };
+
     let mut rest = [tag; 5];
     rest[1..].copy_from_slice(&number.to_be_bytes());
     key(CLUSTER, Table::Cursor, &rest)

@@ -154,6 +154,7 @@ impl Cluster {
         for (key, value) in rows {
             cluster.read_row(&Row::new(&key, &value)?, &mut pending)?;
         }
+
         version::supported().check(version::software(), cluster.version())?;
 
         for application in pending.applications {
@@ -313,6 +314,7 @@ impl Cluster {
             | Table::ScheduleCold
             | Table::ScheduleExtras => {}
         }
+
         Ok(())
     }
 
@@ -339,6 +341,7 @@ impl Cluster {
             (22, []) => self.last_job_before_lending = Some(row.decode()?),
             _ => return Err(row.error("no such row")),
         }
+
         Ok(())
     }
 
@@ -357,9 +360,11 @@ impl Cluster {
                 || LoadError::Inconsistent(format!("node {key} is to come back and is not there"));
             self.nodes.get_mut(key).ok_or_else(missing)?.renewal = Some(renewal);
         }
+
         for node in self.nodes.values().map(|node| node.record.key).collect::<Vec<_>>() {
             self.enter_node(node)?;
         }
+
         Ok(())
     }
 
@@ -379,6 +384,7 @@ impl Cluster {
             job.ready_since = jobs.ready_since.remove(&job.record.key);
             self.enter_job(job)?;
         }
+
         Ok(())
     }
 
@@ -398,6 +404,7 @@ impl Cluster {
         for subtask in tasks.subtasks {
             self.load_subtask(subtask)?;
         }
+
         Ok(())
     }
 
@@ -421,9 +428,11 @@ impl Cluster {
             self.enter_some(tasks)?;
             self.tidy();
         }
+
         for job in self.jobs.keys().copied().collect::<Vec<_>>() {
             self.requeue_job(job);
         }
+
         Ok(())
     }
 
@@ -437,12 +446,14 @@ impl Cluster {
                     .insert_new(of_job.iter().map(|(key, _, id, ..)| (id.clone(), *key)).collect());
             }
         }
+
         for (key, job, id, created, standing) in tasks {
             let Some(record) = self.jobs.get_mut(&job) else {
                 return Err(LoadError::Inconsistent(format!(
                     "task {key} belongs to job {job}, which is missing"
                 )));
             };
+
             record.note_manager(&id, key, created);
             if standing.dependent {
                 self.enter_dependent(job, key)?;
@@ -450,6 +461,7 @@ impl Cluster {
             self.move_standing(key, job, None, Some(standing));
             self.tasks.changed(key);
         }
+
         Ok(())
     }
 }

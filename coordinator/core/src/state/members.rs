@@ -82,6 +82,7 @@ impl Membership {
             codec::decode(ROW_VERSION, value, codec::LIMIT_DEFAULT)
                 .map_err(|error| error.to_string())
         }
+
         match rest.first() {
             Some(0) => self.settings = Some(decode(value)?),
             Some(1) => self.last_member = decode(value)?,
@@ -111,6 +112,7 @@ impl Membership {
             }
             _ => return Err("no such row".to_owned()),
         }
+
         Ok(())
     }
 
@@ -180,6 +182,7 @@ impl Cluster {
         if tokens.contains_key(&token.id) {
             return Err(refuse(Code::TokenExists, format!("token {} exists", token.id)));
         }
+
         let forgettable = |old: &&TokenRecord| step.now.since_ms(old.expires) > TOKEN_KEPT_MS;
         let old: Vec<TokenId> =
             tokens.values().filter(forgettable).take(FORGET_MAX).map(|old| old.id).collect();
@@ -187,6 +190,7 @@ impl Cluster {
             let detail = format!("there are {TOKENS_MAX} tokens; they go a day after they expire");
             return Err(refuse(Code::TokenQuotaReached, detail));
         }
+
         for old in old {
             tokens.remove(&old);
             step.delete(keys::token(old));
@@ -194,6 +198,7 @@ impl Cluster {
                 step.delete(keys::trust_token(old));
             }
         }
+
         step.put(keys::token(token.id), &token);
         tokens.insert(token.id, token);
         Ok(Outcome::Done)
@@ -202,6 +207,7 @@ impl Cluster {
     pub(super) fn revoke_token(&mut self, step: &mut Step, id: TokenId) -> Reply {
         let unknown = || refuse(Code::TokenNotFound, format!("there is no token {id}"));
         let token = self.membership.tokens.get_mut(&id).ok_or_else(unknown)?;
+
         token.revoked = true;
         step.put(keys::token(id), &*token);
         Ok(Outcome::Done)
@@ -220,6 +226,7 @@ impl Cluster {
         let id = claim.token;
         let unknown = || refuse(Code::TokenNotFound, format!("token {id} is not known here"));
         let token = token.ok_or_else(unknown)?;
+
         if token.revoked {
             return Err(refuse(Code::TokenRevoked, format!("token {id} was revoked")));
         }
@@ -232,6 +239,7 @@ impl Cluster {
                 format!("token {id} is for a {}, not for a {}", token.role, admission.role);
             return Err(refuse(Code::TokenRoleMismatch, detail));
         }
+
         let repeated = self.membership.members.get(&admission.peer).is_some_and(|member| {
             member.token == Some(id)
                 && member.role == admission.role
@@ -243,6 +251,7 @@ impl Cluster {
                 format!("token {id} has been used as often as it may be"),
             ));
         }
+
         Ok(!repeated)
     }
 
@@ -256,6 +265,7 @@ impl Cluster {
         if let Some(member) = exact {
             return Ok(member.peer.clone());
         }
+
         let named: Vec<&MemberRecord> = others().filter(|member| member.name == text).collect();
         match named.as_slice() {
             [one] => Ok(one.peer.clone()),
@@ -284,6 +294,7 @@ impl Cluster {
             Some(claim) => self.judge_token(step, claim, admission)?,
             None => false,
         };
+
         let known = self.membership.members.get(&admission.peer).cloned();
         if let Some(known) = &known
             && known.role != admission.role
@@ -292,6 +303,7 @@ impl Cluster {
                 format!("{} is a member as {}; remove it there first", admission.peer, known.role);
             return Err(refuse(Code::MemberRoleMismatch, detail));
         }
+
         let replaced = match &admission.replaces {
             Some(_) if admission.role != MemberRole::Coordinator => {
                 return Err(refuse(
@@ -307,12 +319,14 @@ impl Cluster {
             },
             None => None,
         };
+
         if known.is_none() {
             self.check_room(admission.role, replaced.as_deref())?;
         }
         if let (Some(replaced), Replacing::InTwoSteps) = (&replaced, replacing) {
             self.check_leave(replaced, true)?;
         }
+
         let (number, admitted) = match &known {
             Some(known) => (known.member, known.admitted),
             None if admission.role == MemberRole::Coordinator => {
@@ -322,6 +336,7 @@ impl Cluster {
             }
             None => (None, step.now),
         };
+
         let record = MemberRecord {
             peer: admission.peer.clone(),
             role: admission.role,
@@ -336,11 +351,13 @@ impl Cluster {
             admitted,
             token: claim.map(|claim| claim.token).or(known.as_ref().and_then(|known| known.token)),
         };
+
         if known.as_ref() != Some(&record) {
             step.put(keys::member(&record.peer), &record);
             self.membership.members.insert(record.peer.clone(), record);
             step.event(Event::MembersChanged);
         }
+
         if uses
             && let Some(token) =
                 claim.and_then(|claim| self.membership.tokens.get_mut(&claim.token))
@@ -348,15 +365,18 @@ impl Cluster {
             token.uses_left = token.uses_left.saturating_sub(1);
             step.put(keys::token(token.id), &*token);
         }
+
         // A repeated join uses no token, so it cannot undo `lote host distrust`.
         if uses && claim.is_some_and(|claim| self.grants_trust(claim.token)) {
             self.set_trust(step, &admission.peer, true);
         }
+
         match (replaced, replacing) {
             (Some(peer), Replacing::AtOnce) => self.drop_member(step, &peer),
             (Some(peer), Replacing::InTwoSteps) => self.begin_leave(step, &peer),
             (None, _) => {}
         }
+
         Ok(Outcome::MemberAdmitted { member: number })
     }
 
@@ -376,11 +396,13 @@ impl Cluster {
                 "only a coordinator founds, and it replaces nobody",
             ));
         }
+
         let known = self.membership.members.get(peer).cloned();
         if let Some(known) = known.as_ref().filter(|known| known.role != MemberRole::Coordinator) {
             let detail = format!("{peer} is a member as {}; remove it there first", known.role);
             return Err(refuse(Code::MemberRoleMismatch, detail));
         }
+
         let keeps = known.as_ref().is_some_and(|known| known.member == Some(number));
         let last = self.membership.last_member;
         if !keeps && number <= last {
@@ -388,9 +410,11 @@ impl Cluster {
                 format!("number {number} cannot be {peer}'s: numbers up to {last} have been given");
             return Err(refuse(Code::MemberNumberGiven, detail));
         }
+
         if known.is_none() && self.membership.coordinators().next().is_none() {
             self.check_room(MemberRole::Coordinator, None)?;
         }
+
         let others = self.membership.coordinators().filter(|member| member.peer != *peer);
         let others: Vec<String> = others.map(|member| member.peer.clone()).collect();
         for other in others {
@@ -399,6 +423,7 @@ impl Cluster {
         if self.membership.leaving.remove(peer).is_some() {
             step.delete(keys::leaving(peer));
         }
+
         // Skip job numbers that the lost state may have used, so that new jobs do not overwrite
         // files such as `slurm-20.out`.
         if !keeps && self.meta.last_job.0 > 0 && self.version() >= super::ClusterVersion::V11 {
@@ -407,6 +432,7 @@ impl Cluster {
                 .saturating_mul(JOBS_SKIPPED);
             self.meta.last_job.0 = skipped.min(JOBS_SKIPPED_UP_TO).max(self.meta.last_job.0);
         }
+
         if !keeps {
             self.cancel_reboots(step);
         }
@@ -414,6 +440,7 @@ impl Cluster {
             self.membership.last_member = number;
             step.put(keys::last_member(), &number);
         }
+
         let record = MemberRecord {
             peer: peer.clone(),
             role: MemberRole::Coordinator,
@@ -428,11 +455,13 @@ impl Cluster {
             admitted: known.as_ref().map_or(step.now, |known| known.admitted),
             token: known.as_ref().and_then(|known| known.token),
         };
+
         if known.as_ref() != Some(&record) {
             step.put(keys::member(peer), &record);
             self.membership.members.insert(peer.clone(), record);
             step.event(Event::MembersChanged);
         }
+
         Ok(Outcome::MemberAdmitted { member: Some(number) })
     }
 
@@ -445,6 +474,7 @@ impl Cluster {
                 format!("there are {MEMBERS_MAX} members"),
             ));
         }
+
         let coordinators =
             self.staying().filter(|member| Some(member.peer.as_str()) != replaces).count();
         if role == MemberRole::Coordinator && coordinators >= COORDINATORS_MAX {
@@ -452,6 +482,7 @@ impl Cluster {
                 format!("there are {COORDINATORS_MAX} coordinators; remove or replace one");
             return Err(refuse(Code::MemberQuotaReached, detail));
         }
+
         Ok(())
     }
 
@@ -466,6 +497,7 @@ impl Cluster {
             );
             return Err(refuse(Code::LastCoordinator, detail));
         }
+
         self.drop_member(step, peer);
         Ok(Outcome::Done)
     }
@@ -484,6 +516,7 @@ impl Cluster {
         if let Some(host) = self.peers.get(peer).copied() {
             self.note_host_event(step, host, history::HostEvent::Removed);
         }
+
         if self.membership.leaving.remove(peer).is_some() {
             step.delete(keys::leaving(peer));
         }
@@ -498,6 +531,7 @@ impl Cluster {
         let Some(key) = self.peers.get(peer).copied() else { return };
         self.forget_draining(step, key);
         self.forget_hook_faults(step, key);
+
         let Some(host) = self.hosts.get_mut(&key) else { return };
         if host.record.state != HostState::Lost {
             host.record.state = HostState::Lost;
@@ -505,6 +539,7 @@ impl Cluster {
             step.put(keys::host(key), &host.record);
         }
         step.event(Event::HostsChanged);
+
         let nodes: Vec<_> = host.nodes.iter().copied().collect();
         for node in nodes {
             if let Some(node) = self.nodes.get(node) {
@@ -522,6 +557,7 @@ impl Cluster {
         {
             return;
         }
+
         pool.record.allocation = AllocationState::Resizing;
         pool.record.allocation_changed = step.now;
         pool.store(step, PoolChange::Status);
@@ -536,6 +572,7 @@ impl Cluster {
             let detail = format!("{peer} is no worker of this cluster; it joins with a token");
             return Err(refuse(Code::HostNotAdmitted, detail));
         };
+
         if !worker.machine.is_empty() && worker.machine != machine {
             let detail = format!(
                 "the identity of `{}` ({peer}) was admitted on another machine; give this one a \
@@ -544,6 +581,7 @@ impl Cluster {
             );
             return Err(refuse(Code::HostIdentityCopied, detail));
         }
+
         Ok(())
     }
 }

@@ -47,11 +47,13 @@ pub(super) fn take_difference(bytes: &mut &[u8], before: u64) -> Option<u64> {
 /// the differing bytes that follow.
 pub fn put_text(out: &mut Vec<u8>, before: &[u8], text: &[u8]) {
     put_number(out, text.len() as u64);
+
     let difference = |at: usize| text[at] ^ before.get(at).copied().unwrap_or(0);
     let run_end = |from: usize, are_equal: bool| {
         let most = text.len().min(from + RUN_MAX);
         (from..most).find(|at| (difference(*at) == 0) != are_equal).unwrap_or(most)
     };
+
     let mut at = 0;
     while at < text.len() {
         let others = run_end(at, true);
@@ -70,19 +72,23 @@ pub fn take_text(bytes: &mut &[u8], text: &mut Text) -> Option<()> {
     if length != text.len() {
         text.resize(length, 0);
     }
+
     let text = text.as_mut_slice();
     let mut at = 0;
     while at < length {
         let (run, rest) = bytes.split_first()?;
         let (others, rest) = rest.split_at_checked(usize::from(run & 15))?;
         at += usize::from(run >> 4);
+
         let place = text.get_mut(at..at + others.len())?;
         for at in 0..others.len() {
             place[at] ^= others[at];
         }
+
         at += others.len();
         *bytes = rest;
     }
+
     Some(())
 }
 

@@ -219,6 +219,7 @@ impl Cluster {
             millicores: if cores > 0 { cores } else { share },
             gpus: asked.gpus.into(),
         };
+
         let for_memory = claim.filter(|claim| claim.memory_mib > 0).and_then(|claim| {
             let has = self.supplies.has(node.record.host);
             claim
@@ -260,14 +261,17 @@ impl Cluster {
         let Some(TaskIndexEntry { held: Some((node, hold)), slots, .. }) = standing else { return };
         let Some(job) = self.jobs.get(&job) else { return };
         let Some(work) = self.work_of(task, job, node, slots) else { return };
+
         let counts = self.version() >= ClusterVersion::V10;
         let turns = self.turn_rules;
         let now = self.meta.clock;
         let Some(account) = self.accounts.get_mut(&job.record.account) else { return };
         let limits = job.limits();
+
         if hold == Hold::Running && counts {
             account.samples.note(now, &account.people);
         }
+
         let recent = match account.people.get_mut(&job.owner) {
             Some(recent) => recent,
             None => account.people.entry(job.owner.clone()).or_default(),
@@ -282,6 +286,7 @@ impl Cluster {
             recent.running =
                 if enter { recent.running.plus(work) } else { recent.running.minus(work) };
         }
+
         recent.sizes.shift(work, enter);
         if enter { recent.held.take(work, limits, 1) } else { recent.held.give_back(work, limits) }
     }
@@ -292,6 +297,7 @@ impl Cluster {
         let rules = self.turn_rules;
         let Some(job) = self.jobs.get(&job) else { return };
         let Some(account) = self.accounts.get_mut(&job.record.account) else { return };
+
         // Create the entry if it is missing: a coordinator restart drops users who have no stored
         // usage and no task on a node.
         let recent = account.people.entry(job.owner.clone()).or_default();
@@ -323,6 +329,7 @@ impl Cluster {
         for recent in self.accounts.values_mut().flat_map(|account| account.people.values_mut()) {
             recent.load(DecayingUsage::default());
         }
+
         for (account, person, used) in rows {
             if let Some(account) = self.accounts.get_mut(&account) {
                 account.people.entry(person).or_default().load(used);
@@ -352,6 +359,7 @@ impl Cluster {
     ) -> BTreeMap<(AccountId, Person), (HeldResources, Work, TaskSizes)> {
         let mut people: BTreeMap<(AccountId, Person), (HeldResources, Work, TaskSizes)> =
             BTreeMap::new();
+
         let held = self.nodes.values().flat_map(|node| node.held.iter());
         for task in held.filter_map(|task| self.tasks.get(task)) {
             let standing = TaskIndexEntry::of(task);
@@ -360,6 +368,7 @@ impl Cluster {
             };
             let Some(work) = self.work_of(task.key, job, node, standing.slots) else { continue };
             let limits = job.limits();
+
             let (held, running, sizes) =
                 people.entry((task.account, job.owner.clone())).or_default();
             held.take(work, limits, 1);
@@ -368,6 +377,7 @@ impl Cluster {
                 *running = running.plus(work);
             }
         }
+
         people
     }
 
@@ -378,6 +388,7 @@ impl Cluster {
         let people = self.accounts.iter().flat_map(|(key, account)| {
             account.people.iter().map(move |(person, recent)| ((*key, person.clone()), recent))
         });
+
         let has = |(_, recent): &(_, &RecentUsage)| !recent.held.is_nothing();
         people
             .filter(has)

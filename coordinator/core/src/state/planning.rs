@@ -186,6 +186,7 @@ impl<'a> ReadyPool<'a> {
                 self.cluster.readiness(task.job, found) != PreparationStatus::Barred
             }
         };
+
         task.fits_in(node, &node.has)
             && task.needs.slots <= node.record.slots
             && (node.record.dedicated || !task.needs.dedicated)
@@ -246,6 +247,7 @@ impl<'a> ReadyPool<'a> {
         let Some((ranks, demand)) = task.ranks.zip(task.job.request()) else {
             return Work::default();
         };
+
         let parts = parts.iter().map(|(_, count)| ranks.part(&demand.resources, *count));
         self.cluster.work_of_parts(task.job, first, parts)
     }
@@ -254,6 +256,7 @@ impl<'a> ReadyPool<'a> {
     pub(super) fn explain_ranks(&self, task: TaskKey) -> Option<WaitReason> {
         let task = self.waiting_task(task)?;
         let ranks = task.ranks?;
+
         let divide = |free: fn(&PlannedNode) -> Resources, is_too_large| {
             ranks.divide(self.rooms(&task, free)).ok_or_else(|| {
                 let mut rooms: Vec<u32> = self.rooms(&task, free).map(|(_, room)| room).collect();
@@ -321,6 +324,7 @@ impl Cluster {
         let job = self.jobs.get(&record.job)?;
         let needs = job.needs(record);
         let is_manager = job.manager.is_some_and(|manager| manager.task == task);
+
         Some(WaitingTask {
             record,
             needs,

@@ -60,6 +60,7 @@ impl Cluster {
         if account.pools.len() >= POOLS_MAX {
             return Err(RefusalCode::PoolQuotaReached.into());
         }
+
         self.meta.last_pool = self.meta.last_pool.next();
         let version = self.next_version(step);
         if spec.follows_machines {
@@ -68,6 +69,7 @@ impl Cluster {
                 spec.rules.if_cut_off.get_or_insert(IfCutOff::Run);
             }
         }
+
         spec.task_slots_per_node = spec.task_slots_per_node.max(1);
         let scaling = Scaling::new(spec.auto_scale.take(), version);
         let steady = spec.target_dedicated == 0 && spec.target_low_priority == 0;
@@ -86,11 +88,13 @@ impl Cluster {
             resize_errors: Vec::new(),
             next_node_number: 1,
         };
+
         let key = record.key;
         let mut pool = Pool { scaling, ..Pool::new(record) };
         pool.store(step, PoolChange::New);
         // Cannot fail: the account was found above.
         let _ = self.enter_pool(pool);
+
         step.event(Event::PoolAdded(key));
         step.dispatch.insert(key);
         Ok(Outcome::Record(version))
@@ -103,6 +107,7 @@ impl Cluster {
         let account = account.ok_or_else(|| {
             LoadError::Inconsistent(format!("pool {} has no account", record.key))
         })?;
+
         account.pools.insert(record.id.clone(), record.key);
         account.pools_in_order.insert(record.key);
         self.pools.insert(record.key, pool);
@@ -120,6 +125,7 @@ impl Cluster {
         let missing = || Refusal::new(RefusalCode::PoolNotFound);
         let key = self.account_mut(step.account)?.pools.get(id).copied().ok_or_else(missing)?;
         let pool = self.pools.get_mut(&key).ok_or_else(missing)?;
+
         condition.check(pool.record.version)?;
         if pool.record.state == PoolState::Deleting {
             return Err(RefusalCode::PoolBeingDeleted.into());
@@ -138,6 +144,7 @@ impl Cluster {
             .packages
             .iter()
             .try_for_each(|packages| self.check_packages(step.account, packages))?;
+
         let version = self.peek_version(step);
         let knows_images = self.version() >= ClusterVersion::V9;
         let pool = self.pool_to_change(step, id, condition)?;
@@ -146,12 +153,14 @@ impl Cluster {
             return Err(Refusal::new(RefusalCode::OperationNotValidOnPool)
                 .because("only a pool without nodes can be changed that way"));
         }
+
         let mut spec = pool.record.spec.patched(patch);
         spec.task_slots_per_node = spec.task_slots_per_node.max(1);
         // Mark the image as servable: a patch only ever names an image that hosts can serve.
         spec.image_servable |= knows_images && patch.others.as_ref().is_some_and(names_image);
         pool.record.spec = Arc::new(spec);
         pool.record.version = version;
+
         pool.store(step, PoolChange::Spec { has_packages: patch.packages.is_some() });
         step.event(Event::PoolChanged(pool.record.key));
         self.meta.last_etag = version.etag;
@@ -171,6 +180,7 @@ impl Cluster {
             return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState)
                 .because("the pool is scaled by its formula; disable that first"));
         }
+
         self.begin_resize(step, id, condition, (dedicated, low_priority), timeout, option)
     }
 
@@ -191,15 +201,18 @@ impl Cluster {
                  them",
             ));
         }
+
         let record = &mut pool.record;
         if record.allocation != AllocationState::Steady {
             return Err(RefusalCode::PoolBeingResized.into());
         }
+
         let dedicated = dedicated.unwrap_or(record.spec.target_dedicated);
         let low_priority = low_priority.unwrap_or(record.spec.target_low_priority);
         record.spec_mut().resize_timeout = timeout;
         record.begin_resize(version, Targets { dedicated, low_priority }, option);
         self.meta.last_etag = version.etag;
+
         let key = self.store_pool(step, id);
         step.pools.extend(key);
         Ok(Outcome::Record(version))
@@ -222,8 +235,10 @@ impl Cluster {
                 self.node_by_id(key, id).ok_or_else(|| Refusal::new(RefusalCode::NodeNotFound))?;
             Ok((node.key, node.dedicated))
         };
+
         let leaving =
             nodes.iter().map(find).collect::<Result<BTreeMap<NodeKey, bool>, Refusal>>()?;
+
         let of = |kind| leaving.values().filter(|dedicated| **dedicated == kind).count() as u32;
         let targets = self.pools.get(&key).map(|pool| {
             let dedicated = pool.record.spec.target_dedicated;
@@ -232,6 +247,7 @@ impl Cluster {
         });
         let (dedicated, low_priority) = targets.unwrap_or_default();
         let targets = (Some(dedicated), Some(low_priority));
+
         let reply = self.begin_resize(step, id, condition, targets, timeout, option)?;
         for node in leaving.into_keys() {
             self.revoke_node(step, node, option)?;
@@ -255,6 +271,7 @@ impl Cluster {
                 record.allocation_changed = step.now;
                 record.version = version;
                 let key = record.key;
+
                 self.meta.last_etag = version.etag;
                 self.store_pool(step, id);
                 self.start_pool_cursor(step, key, Work::PoolKeepNodes);
@@ -284,10 +301,12 @@ impl Cluster {
     fn empty_pool(&mut self, step: &mut Step, key: PoolKey) -> Version {
         let version = self.peek_version(step);
         let Some(pool) = self.pools.get_mut(&key) else { return version };
+
         let record = &mut pool.record;
         record.state = PoolState::Deleting;
         record.state_changed = step.now;
         record.begin_resize(version, Targets::default(), DeallocationOption::Requeue);
+
         pool.store(step, PoolChange::Status);
         step.event(Event::PoolChanged(key));
         self.meta.last_etag = version.etag;
@@ -310,6 +329,7 @@ impl Cluster {
         if !settles {
             return Err(RefusalCode::Fenced.into());
         }
+
         self.make_steady(step, key, errors.to_vec());
         Ok(Outcome::Done)
     }
@@ -333,6 +353,7 @@ impl Cluster {
             }
             return;
         }
+
         let reached = |dedicated| pool.current(dedicated) == pool.target(dedicated);
         if pool.record.allocation == AllocationState::Resizing
             && pool.leaving == [0, 0]
@@ -347,10 +368,12 @@ impl Cluster {
         self.drop_cursor(step, super::command::CursorKey::Pool(key));
         let Some(pool) = self.pools.remove(&key) else { return };
         let record = &pool.record;
+
         if let Some(account) = self.accounts.get_mut(&record.account) {
             account.pools.remove(&record.id);
             account.pools_in_order.remove(&key);
         }
+
         pool.delete_rows(step);
         pool.scaling.forget(step, record.account, key);
         step.dispatch.remove(&key);

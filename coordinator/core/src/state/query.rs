@@ -406,6 +406,7 @@ impl Cluster {
     pub fn explain_task(&self, key: TaskKey) -> Option<WaitReason> {
         let task = self.tasks.get(key)?;
         let job = self.jobs.get(&task.job)?;
+
         match task.place {
             TaskPlace::Coordinating { .. }
             | TaskPlace::Running { .. }
@@ -429,6 +430,7 @@ impl Cluster {
             }
             TaskPlace::Ready => {}
         }
+
         if let Some(node) = task.held_by() {
             return Some(WaitReason::PreviousRunEnding { node });
         }
@@ -438,6 +440,7 @@ impl Cluster {
         if !job.below_parallel_limit(0) {
             return Some(WaitReason::ParallelLimit { limit: job.record.spec.max_parallel_tasks });
         }
+
         if !job.offers(key) {
             return Some(if job.record.spec.is_partial {
                 WaitReason::Submitting
@@ -445,6 +448,7 @@ impl Cluster {
                 WaitReason::Manager
             });
         }
+
         let why = self.explain_place(job, task);
         Some(match (self.instances(key), &why) {
             (
@@ -473,6 +477,7 @@ impl Cluster {
     fn explain_place(&self, job: &Job, task: &TaskRecord) -> WaitReason {
         let wants = job.needs(task);
         let needs = wants.slots;
+
         let pool = self
             .accounts
             .get(&job.record.account)
@@ -480,6 +485,7 @@ impl Cluster {
         let Some(pool) = pool.and_then(|key| self.pools.get(key)) else {
             return WaitReason::NoPool { pool: job.record.spec.pool.clone() };
         };
+
         let mut largest = None;
         let mut free = 0;
         let mut accepting = 0_u32;
@@ -498,10 +504,12 @@ impl Cluster {
             is_prepared = is_prepared || self.readiness(job, node) != PreparationStatus::Barred;
             is_allowed = is_allowed || wants.allows(node.record.dedicated, node.load);
         }
+
         let Some(largest) = largest else {
             if pool.record.state == PoolState::Deleting {
                 return WaitReason::PoolDeleting;
             }
+
             let resizing = pool.record.allocation == AllocationState::Resizing;
             let target = pool
                 .record
@@ -515,14 +523,17 @@ impl Cluster {
                 resizing_to: resizing.then_some(target),
             };
         };
+
         if largest < needs {
             return WaitReason::TooLarge { needs, largest };
         }
+
         if !is_chosen {
             let mut nodes = pool.nodes.iter().filter_map(|key| self.nodes.get(*key));
             if nodes.clone().any(|node| self.start_failure(task.job, node.record.host).is_some()) {
                 return WaitReason::CannotStart;
             }
+
             let is_too_old = nodes.any(|node| self.accepts(node) && self.is_chosen(job, node));
             return match is_too_old {
                 true if job.record.spec.snapshot.is_some() => WaitReason::NoMounts,
@@ -530,6 +541,7 @@ impl Cluster {
                 false => WaitReason::NoChosenHost,
             };
         }
+
         if let Some(wanted) =
             job.request().and_then(|demand| demand.gpu_type.clone()).filter(|_| !has_type)
         {
@@ -538,26 +550,31 @@ impl Cluster {
         if !is_prepared {
             return WaitReason::PreparationFailed { nodes: accepting };
         }
+
         let is_exclusive = job.request().is_some_and(|demand| demand.is_exclusive);
         if !is_allowed && !is_exclusive {
             return WaitReason::NoNodeForManager;
         }
+
         let usable = || {
             let nodes = pool.nodes.iter().filter_map(|key| self.nodes.get(*key));
             nodes.filter(|node| {
                 self.accepts(node) && self.readiness(job, node) != PreparationStatus::Barred
             })
         };
+
         let of_machines = pool.record.spec.follows_machines;
         let nodes = self.instances(task.key).unwrap_or(1);
         // Check machine resources too: per-machine pools are not limited by slots, and nodes of
         // other pools may share a machine.
         let lack = self.explain_lack(job, task, if of_machines { nodes } else { 1 }, usable());
+
         if let Some(share) =
             usable().next().and_then(|node| self.owner_lacks_share(job, node, needs, nodes))
         {
             return self.explain_share(job, share, lack.is_none());
         }
+
         if matches!(lack, Some(WaitReason::MachineBusy { .. } | WaitReason::MachineTooSmall { .. }))
             && let Some(reason) =
                 (ReadyPool { cluster: self, pool: &pool.record }).explain_ranks(task.key)

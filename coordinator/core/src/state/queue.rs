@@ -127,6 +127,7 @@ impl Queue {
         let demand = entry.shape.demand.as_ref();
         self.by_age.insert((place.0, job));
         self.demands += usize::from(demand.is_some());
+
         let jobs = self.by_owner.entry(owner.clone()).or_default();
         jobs.by_use.insert(place);
 
@@ -141,6 +142,7 @@ impl Queue {
         let has_demand = entry.shape.demand.is_some();
         self.by_age.remove(&(place.0, job));
         self.demands = self.demands.saturating_sub(has_demand.into());
+
         let Some(jobs) = self.by_owner.get_mut(owner) else { return };
         jobs.by_use.remove(&place);
         if let Some(equal) = jobs.by_shape.get_mut(&entry.shape) {
@@ -151,6 +153,7 @@ impl Queue {
                 jobs.by_shape.remove(&entry.shape);
             }
         }
+
         if jobs.by_use.is_empty() {
             self.by_owner.remove(owner);
         }
@@ -240,6 +243,7 @@ impl Cluster {
             // Multi-node tasks are not sorted by width, so assume the least.
             (.., gang) => (gang, Width::on_one_node(1)),
         };
+
         let limit_ms = task.and_then(|task| self.tasks.get(task)?.time_limit_ms());
         Some(NextTask {
             width,
@@ -253,6 +257,7 @@ impl Cluster {
         let next = self.jobs.get(&key).and_then(|job| self.next_task(job));
         let Some(job) = self.jobs.get_mut(&key) else { return };
         let Some(account) = self.accounts.get_mut(&job.record.account) else { return };
+
         let stays =
             job.queued.as_ref().zip(next).is_some_and(|(entry, next)| entry.describes(job, next));
         // Fast path for when a task is assigned or ends: the job stays queued, so only update its
@@ -267,6 +272,7 @@ impl Cluster {
             }
             return;
         }
+
         let entry = next.map(|next| job.queue_entry(next));
         let old = std::mem::replace(&mut job.queued, entry.clone().map(Box::new));
         account.leave_queue(key, &job.owner, old.map(|old| *old));

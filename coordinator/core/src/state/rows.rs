@@ -94,6 +94,7 @@ impl Pool {
         if step.writes_released_rows() {
             return released::put_pool(step, self, change);
         }
+
         let record = &self.record;
         let replaced = self.released.take().map(|_| released::beside_pool(record));
         step.replace(keys::pool(record.account, record.key), record, replaced);
@@ -115,6 +116,7 @@ impl Job {
         if step.writes_released_rows() {
             return released::put_job(step, self, change);
         }
+
         let record = &self.record;
         let replaced = self.released.take().map(|_| released::beside_job(record));
         step.replace(keys::job(record.account, record.key), record, replaced);
@@ -133,6 +135,7 @@ impl Schedule {
         if step.writes_released_rows() {
             return released::put_schedule(step, self, change);
         }
+
         let record = &self.record;
         let replaced = self.released.take().map(|_| released::beside_schedule(record));
         step.replace(keys::schedule(record.account, record.key), record, replaced);
@@ -165,6 +168,7 @@ pub fn read_task_spec<Row: AsRef<[u8]>, Error: From<codec::Error>>(
     if !versions::load::is_released(row.as_ref()) {
         return Ok(Some(decode(row.as_ref())?));
     }
+
     let beside = read(&released::beside_task(account, task))?;
     Ok(Some(versions::load::task_spec(row.as_ref(), beside.as_ref().map(AsRef::as_ref))?))
 }

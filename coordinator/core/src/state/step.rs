@@ -114,6 +114,7 @@ impl<'a> Step<'a> {
             let detail = format!("{count} entries in one command; the limit is {RECORDS_MAX}");
             return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(detail));
         }
+
         self.budget = self.budget.saturating_sub(count);
         Ok(())
     }

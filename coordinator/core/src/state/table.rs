@@ -115,10 +115,12 @@ impl<K: Counted, T> Numbered<K, T> {
             self.pages.insert(at, (number, Page::default()));
             at
         });
+
         let page = &mut self.pages[at].1;
         if page.slots[leaf].is_none() {
             page.used += 1;
         }
+
         let leaf = page.slots[leaf].get_or_insert_default();
         if leaf.slots[slot].replace(Box::new(record)).is_none() {
             leaf.used += 1;
@@ -131,6 +133,7 @@ impl<K: Counted, T> Numbered<K, T> {
         let found = self.find(number).ok()?;
         let (_, page) = self.pages.get_mut(found)?;
         let leaf = page.slots[at].as_mut()?;
+
         let record = leaf.take(slot)?;
         self.len -= 1;
         if leaf.used == 0 {
@@ -139,6 +142,7 @@ impl<K: Counted, T> Numbered<K, T> {
         if page.used == 0 {
             self.pages.remove(found);
         }
+
         Some(record)
     }
 

@@ -37,11 +37,13 @@ impl Cluster {
         check_count(tasks.len())?;
         let key = self.job_takes_tasks(step, job)?;
         self.check_waiting_tasks(step.account, self.owner(key), tasks.len() as u64)?;
+
         let mut results = Vec::with_capacity(tasks.len());
         for task in tasks {
             let result = self.add_task(step, key, task);
             results.push((task.spec.id.clone(), result));
         }
+
         if results.iter().any(|(_, result)| result.is_ok()) {
             self.note_added_tasks(step, key);
         }
@@ -54,6 +56,7 @@ impl Cluster {
         if is_reserved || job.tasks.has(&task.spec.id) {
             return Err(RefusalCode::TaskExists.into());
         }
+
         job.check_task_id(&task.spec.id)?;
         self.check_packages(job.record.account, &task.spec.packages)?;
         self.check_request(job, &task.spec)?;
@@ -83,9 +86,11 @@ impl Cluster {
         let affinity = self.named_node(job_key, &task.spec.affinity_id);
         let now = step.now;
         let constraints = self.new_constraints(job_key, task);
+
         let job =
             self.jobs.get_mut(&job_key).ok_or_else(|| Refusal::new(RefusalCode::JobNotFound))?;
         let account = job.record.account;
+
         self.meta.last_task = self.meta.last_task.next();
         let key = self.meta.last_task;
         job.tasks.insert(&task.spec.id, key);
@@ -96,6 +101,7 @@ impl Cluster {
                 GangRecord { task: key, job: job_key, instances: settings.instances },
             );
         }
+
         let version = self.next_version(step);
         let place = self.tie_task(step, job_key, key, &task.ties);
         let record = TaskRecord {
@@ -105,8 +111,10 @@ impl Cluster {
             affinity,
             ..TaskRecord::new(key, account, job_key, task.spec.id.clone(), version)
         };
+
         step.put(keys::task(account, key), &record);
         step.put_task_spec(account, key, &task.spec);
+
         self.move_standing(key, job_key, None, Some(TaskIndexEntry::of(&record)));
         self.tasks.insert(key, record);
         self.note_run(step, job_key, &task.spec.id);
@@ -120,6 +128,7 @@ impl Cluster {
         if id.is_empty() {
             return None;
         }
+
         let job = &self.jobs.get(&job)?.record;
         let pool = self.pool_by_id(job.account, &job.spec.pool)?;
         self.pools.get(&pool.key)?.by_name.get(id).copied()
@@ -141,6 +150,7 @@ impl Cluster {
         if state == JobState::Deleting {
             return Err(RefusalCode::JobBeingDeleted.into());
         }
+
         let task = self.tasks.get(key.ok_or_else(missing)?).ok_or_else(missing)?;
         condition.check(task.version)?;
         Ok(task)
@@ -158,6 +168,7 @@ impl Cluster {
         if matches!(task.place, TaskPlace::Completed { .. }) {
             return Err(RefusalCode::TaskCompleted.into());
         }
+
         let key = task.key;
         let job = task.job;
         let attempt = task.attempt_ref();
@@ -165,6 +176,7 @@ impl Cluster {
         let node = task.held_by();
         let retry_count = task.retry_count;
         let started = task.started;
+
         let default =
             self.jobs.get(&job).map_or(0, |job| job.record.spec.constraints.max_task_retry_count);
         let version = self.next_version(step);
@@ -193,12 +205,14 @@ impl Cluster {
                     max_wall_clock.as_limit_ms().map(|ms| ms.saturating_sub(used_ms));
                 step.event(Event::WallClock { node, attempt, wall_clock_ms });
             }
+
             if (now.retention, now.max_retry_count) != (before.retention, before.max_retry_count) {
                 let retention_ms = retention.as_limit_ms();
                 let last_try = now.is_last_try(retry_count);
                 step.event(Event::Limits { node, attempt, retention_ms, last_try });
             }
         }
+
         Ok(Outcome::Record(version))
     }
 
@@ -213,6 +227,7 @@ impl Cluster {
         if matches!(task.place, TaskPlace::Completed { .. }) {
             return Err(RefusalCode::TaskCompleted.into());
         }
+
         let key = task.key;
         let version = self.next_version(step);
         self.change_task(step, key, |task| task.version = version);
@@ -236,12 +251,14 @@ impl Cluster {
             }
             _ => return Err(RefusalCode::TaskNotCompleted.into()),
         }
+
         let key = task.key;
         let job = task.job;
         // The task restarts; keep the time that it has taken so far.
         let took_ms = Times::of(task).took_ms;
         self.note_past_time(step, key, took_ms);
         self.forget_failure(step, (step.account, job, key));
+
         let version = self.next_version(step);
         let now = step.now;
         // A task that was terminated while waiting for dependencies waits for them again.
@@ -256,6 +273,7 @@ impl Cluster {
             task.failure = None;
             task.ended = None;
         });
+
         Ok(Outcome::Record(version))
     }
 
@@ -279,6 +297,7 @@ impl Cluster {
             );
             return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
         }
+
         if is_completed {
             let done = self.reactivate_task(step, job, task, condition)?;
             self.count_restart(step, key, RestartCause::Requeued);
@@ -289,6 +308,7 @@ impl Cluster {
             });
             return Ok(done);
         }
+
         let version = self.next_version(step);
         self.change_task(step, key, |task| task.version = version);
         self.want_back(step, key, Ending::Again);
@@ -319,6 +339,7 @@ impl Cluster {
             None,
         );
         self.move_standing(key, task.job, Some(TaskIndexEntry::of(&task)), None);
+
         if let Some(node) = held {
             step.event(Event::Kill {
                 node,
@@ -326,6 +347,7 @@ impl Cluster {
                 reason: KillReason::Fenced,
             });
         }
+
         if let Some(job) = self.jobs.get_mut(&task.job) {
             job.tasks.remove(&task.id);
             job.superseded.tasks.remove(key);
@@ -338,18 +360,21 @@ impl Cluster {
                 step.event(Event::Clean { node, directory });
             }
         }
+
         self.note_run(step, task.job, &task.id);
         self.tell_of_removal(step, task.job, &task.id);
         let rows = self.leave_array(step, &task);
         self.untie_task(step, task.job, task.account, key, rows == StoredTaskRows::All);
         self.forget_gang(step, &task);
         self.forget_idle(step, task.account, key);
+
         if rows != StoredTaskRows::None {
             step.delete(keys::task(task.account, key));
         }
         if rows == StoredTaskRows::All {
             step.delete_task_spec(task.account, key);
         }
+
         super::runs::past::forget(step, task.account, key, task.attempt.0);
         self.forget_past_time(step, &task);
         self.forget_restarts(step, task.account, key);
@@ -357,6 +382,7 @@ impl Cluster {
         self.forget_container(step, task.account, key);
         self.forget_grown(step, task.account, key);
         self.forget_failure(step, (task.account, task.job, key));
+
         let place = match task.place {
             TaskPlace::Preparing { node, .. } | TaskPlace::Coordinating { node, .. } => Some(node),
             _ => held,
@@ -370,6 +396,7 @@ pub(super) fn check_count(tasks: usize) -> Result<(), Refusal> {
     if tasks <= TASKS_PER_ADD_MAX {
         return Ok(());
     }
+
     let detail = format!("{tasks} tasks in one add; the limit is {TASKS_PER_ADD_MAX}");
     Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(detail))
 }
@@ -379,16 +406,19 @@ pub(super) fn check_ties(job: &JobRecord, ties: &TaskTies) -> Result<(), Refusal
     if !job.spec.uses_task_dependencies && !ties.depends_on.is_empty() {
         return Err(RefusalCode::TaskDependenciesNotSpecifiedOnJob.into());
     }
+
     let says = |what: fn(&ExitOptions) -> bool| {
         ties.exit_conditions.as_ref().is_some_and(|conditions| conditions.options().any(what))
     };
     let invalid =
         |detail: &str| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(detail));
+
     if !job.spec.uses_task_dependencies && says(|options| options.dependency.is_some()) {
         return invalid(
             "exitConditions with a dependencyAction need usesTaskDependencies = true on the job",
         );
     }
+
     if job.spec.on_task_failure == TaskFailureAction::NoAction
         && says(|options| options.job.is_some())
     {
@@ -397,5 +427,6 @@ pub(super) fn check_ties(job: &JobRecord, ties: &TaskTies) -> Result<(), Refusal
              the job",
         );
     }
+
     Ok(())
 }

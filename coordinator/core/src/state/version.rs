@@ -174,6 +174,7 @@ pub fn read_build(build: &Build) -> Option<(String, SupportedVersions)> {
         oldest: ClusterVersion(build.oldest),
         newest: ClusterVersion(build.newest),
     };
+
     let is_sane = supported.oldest.0 > 0
         && supported.oldest <= supported.newest
         && build.software.len() <= SOFTWARE_MAX
@@ -236,6 +237,7 @@ impl Upgrade {
             codec::decode(ROW_VERSION, value, codec::LIMIT_DEFAULT)
                 .map_err(|error| error.to_string())
         }
+
         match rest {
             [VERSION_ROW] => self.row = Some(decode(value)?),
             [HOLD_ROW] => self.held_since = Some(decode(value)?),
@@ -261,6 +263,7 @@ impl Action {
         while let Action::By { action: signed, .. } = action {
             (action, least) = (signed, ClusterVersion::V10);
         }
+
         least.max(action.own_since())
     }
 
@@ -278,6 +281,7 @@ impl Action {
             job.is_interactive || job.request.as_ref().is_some_and(|demand| demand.ranks.is_some())
         };
         let has_process = |tasks: &[TaskAdd]| tasks.iter().any(|task| task.spec.process.is_some());
+
         match self {
             Action::HostHook { .. }
             | Action::HostBoot { .. }
@@ -485,6 +489,7 @@ pub fn prospect<'a>(
     if Some(wanted) <= current {
         return UpgradePlan::Newest;
     }
+
     let is_complete = all.iter().all(|(_, supported)| supported.is_some());
     if !is_complete || Some(common) <= current || told().any(|supported| supported.oldest > common)
     {
@@ -494,9 +499,11 @@ pub fn prospect<'a>(
         let until = until.map(|(peer, supported)| ((*peer).to_owned(), *supported)).collect();
         return UpgradePlan::Waits { to: wanted, until };
     }
+
     if is_held {
         return UpgradePlan::Held(common);
     }
+
     let witness = |(peer, supported): &(&str, Option<SupportedVersions>)| {
         Some(VersionSupportReport { peer: (*peer).to_owned(), supported: (*supported)? })
     };
@@ -544,6 +551,7 @@ impl Cluster {
         if since <= version {
             return Ok(());
         }
+
         let detail = format!("this needs cluster version {since}; the cluster is at {version}");
         Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(detail))
     }
@@ -557,6 +565,7 @@ impl Cluster {
         if Some(to) <= self.version_said() {
             return Ok(Outcome::Done);
         }
+
         if let Some(since) = self.upgrade.held_since {
             let detail = format!(
                 "version {} is held since {since}; see `lote upgrade release`",
@@ -564,6 +573,7 @@ impl Cluster {
             );
             return Err(refuse(Code::VersionHeld, detail));
         }
+
         // Check every current coordinator: one may have joined, or changed its build, since the
         // reports (`witnesses`) were collected.
         for member in self.coordinators() {
@@ -576,9 +586,11 @@ impl Cluster {
                 return Err(refuse(Code::VersionNotSupported, detail));
             }
         }
+
         let counts = self.version() >= ClusterVersion::V10;
         let row = VersionRow { version: to, raised: step.now };
         self.upgrade.row = Some(row);
+
         if !counts && to >= ClusterVersion::V10 {
             self.begin_to_count();
         }
@@ -588,6 +600,7 @@ impl Cluster {
         if to >= ClusterVersion::V12 {
             self.begin_to_yield(step);
         }
+
         step.put(keys::upgrade(VERSION_ROW), &row);
         Ok(Outcome::Done)
     }

@@ -30,6 +30,7 @@ impl AccessProperties {
         if others.as_str().is_empty() {
             return AccessProperties { priority, ..AccessProperties::default() };
         }
+
         AccessProperties {
             owner: job.owner(),
             is_shared: others.get(SHARE).unwrap_or(false),
@@ -178,6 +179,7 @@ async fn found(
     if let Some(subject) = api.engine.read(&look) {
         return Ok(Some(subject));
     }
+
     api.engine.linearize().await?;
     Ok(api.engine.read(look))
 }
@@ -188,6 +190,7 @@ impl Call<'_> {
         let right = operation.right();
         let id = self.parameter(0).to_owned();
         let who = (&self.who, self.account);
+
         self.subject = match operation.is_about() {
             Some(Owned::Schedule) => {
                 let look =

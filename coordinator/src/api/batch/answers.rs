@@ -98,6 +98,7 @@ fn resource_files(object: &mut Object, files: &[ResourceFile]) {
             | ResourceSource::NoPackage { .. }
             | ResourceSource::Mount { .. } => "",
         };
+
         object.filled_text("blobPrefix", prefix);
         object.filled_text("filePath", &file.file_path);
         object.text("fileMode", &format!("{:04o}", file.file_mode));

@@ -56,6 +56,7 @@ impl Query {
             let error = Error::new(Code::MissingRequiredQueryParameter);
             return Err(error.with("QueryParameterName", "api-version"));
         };
+
         let known = VERSIONS.iter().find(|version| version.eq_ignore_ascii_case(text));
         known.copied().ok_or_else(|| {
             let reason = format!("supported versions are {}", VERSIONS.join(", "));
@@ -88,6 +89,7 @@ impl Query {
                 "it is not a number of seconds",
             )
         };
+
         text.trim()
             .parse::<u64>()
             .map_err(refused)
@@ -159,12 +161,14 @@ pub fn condition(headers: &HeaderMap) -> Result<Condition, Error> {
         };
         text(name).map(read).transpose()
     };
+
     let condition = Condition {
         if_match: tags("if-match"),
         if_none_match: tags("if-none-match"),
         if_modified_since: date("if-modified-since")?,
         if_unmodified_since: date("if-unmodified-since")?,
     };
+
     let given = [
         condition.if_match.is_some(),
         condition.if_none_match.is_some(),
@@ -174,6 +178,7 @@ pub fn condition(headers: &HeaderMap) -> Result<Condition, Error> {
     if given.into_iter().filter(|given| *given).count() > 1 {
         return Err(Code::MultipleConditionHeadersNotSupported.into());
     }
+
     Ok(condition)
 }
 

@@ -62,10 +62,12 @@ impl Object<'_> {
         if self.select.is_some_and(|select| !select.wants(name)) {
             return false;
         }
+
         if !self.empty {
             self.out.push(b',');
         }
         self.empty = false;
+
         write_text(self.out, name);
         self.out.push(b':');
         true
@@ -195,6 +197,7 @@ impl Object<'_> {
         if text.is_empty() {
             return;
         }
+
         let Ok(members) = serde_json::from_str::<serde_json::Map<String, serde_json::Value>>(text)
         else {
             return;

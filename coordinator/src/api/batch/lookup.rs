@@ -50,6 +50,7 @@ pub fn slice<R, T>(
     let mut last = None;
     let mut records = records.peekable();
     let mut turn = Turn::begin();
+
     while items.len() < most && !turn.is_over() {
         let Some(record) = records.next() else { break };
         if passes(&record) {
@@ -57,6 +58,7 @@ pub fn slice<R, T>(
         }
         last = Some(record);
     }
+
     let next = last.filter(|_| records.peek().is_some()).map(|record| position(&record));
     Slice { items, next }
 }
@@ -127,6 +129,7 @@ pub fn applications(
         .applications(account)
         .filter(|record| after.as_ref().is_none_or(|after| record.id > *after));
     let usable = rest.filter(|record| !record.packages.is_empty());
+
     Ok(slice(
         usable,
         most,
@@ -193,6 +196,7 @@ pub fn of_pools<T>(
             _ => Value::Absent,
         })
     };
+
     Ok(slice(
         cluster.pools(account, after),
         most,
@@ -215,6 +219,7 @@ pub fn node_record<'c>(
 fn node_view(cluster: &Cluster, pool: &PoolRecord, record: &NodeRecord) -> NodeView {
     let load = cluster.node_load(record.key);
     let host = cluster.host(record.host);
+
     let recent = record.recent.iter().filter_map(|recent| {
         let subtask = cluster.subtask(recent.task);
         let task = cluster.task(subtask.map_or(recent.task, |subtask| subtask.task))?;
@@ -224,6 +229,7 @@ fn node_view(cluster: &Cluster, pool: &PoolRecord, record: &NodeRecord) -> NodeV
         let subtask = subtask.map(|subtask| subtask.number);
         Some(RecentView { job, record: task.clone(), subtask, container })
     });
+
     NodeView {
         record: record.clone(),
         pool: pool.id.clone(),
@@ -295,6 +301,7 @@ pub fn nodes(
         Some((Timestamp(time.parse().ok()?), id.to_owned()))
     };
     let after = after.map(|text| position(text).ok_or_else(foreign_token)).transpose()?;
+
     Ok(slice(
         cluster.nodes_of(pool.key, after),
         most,
@@ -353,6 +360,7 @@ pub async fn account_stats(engine: &Engine, account: AccountId) -> Stats {
     let mut since = Timestamp::MAX;
     let mut sum = JobStatsSum::default();
     let mut seen = None;
+
     let adding = engine.by_turns(|cluster, turn| {
         let after = seen.take();
         since = since.min(cluster.clock());
@@ -367,6 +375,7 @@ pub async fn account_stats(engine: &Engine, account: AccountId) -> Stats {
         ControlFlow::Break(())
     });
     adding.await;
+
     sum.since(since)
 }
 
@@ -445,12 +454,14 @@ pub fn prepared(
         task: task.clone(),
         container: container(cluster, record.attempt_ref()),
     };
+
     let all =
         cluster.prepared_nodes(job.key, after).map(|(prepared, released)| PreparationStatusView {
             job: job.id.clone(),
             preparation: view(prepared, &preparation.spec.id),
             release: released.zip(release).map(|(record, task)| view(record, &task.spec.id)),
         });
+
     Ok(slice(
         all,
         most,
@@ -469,6 +480,7 @@ fn prepared_member<'a>(prepared: &'a PreparationStatusView, path: &str) -> Value
         }
         _ => (None, path),
     };
+
     match (member, chore) {
         ("poolId", None) => Value::Text(record.pool.as_str()),
         ("nodeId", None) => Value::Text(&record.node_id),
@@ -496,6 +508,7 @@ fn schedule_view(cluster: &Cluster, key: ScheduleKey) -> Option<ScheduleView> {
 pub async fn schedule_stats(engine: &Engine, schedule: &ScheduleRecord) -> Stats {
     let mut sum = JobStatsSum::default();
     let mut seen = None;
+
     let adding = engine.by_turns(|cluster, turn| {
         for job in cluster.jobs_of_schedule(schedule.key, seen) {
             sum.add(cluster, job);
@@ -507,6 +520,7 @@ pub async fn schedule_stats(engine: &Engine, schedule: &ScheduleRecord) -> Stats
         ControlFlow::Break(())
     });
     adding.await;
+
     sum.since(schedule.created)
 }
 
@@ -582,6 +596,7 @@ fn place(cluster: &Cluster, key: NodeKey) -> Option<LastNode> {
         let pool = cluster.pool(node.pool)?.id.clone();
         return Some(LastNode { pool, node: node.id.clone(), key: Some(key) });
     }
+
     let gone = cluster.departed_node(key)?;
     Some(LastNode { pool: gone.pool.clone(), node: gone.id.clone(), key: None })
 }
@@ -602,6 +617,7 @@ pub fn subtasks(
 ) -> Result<(TaskView, Vec<SubtaskView>), Error> {
     let task = task(cluster, account, job, id)?;
     let subtasks = cluster.subtasks_of(task.record.key).filter(|subtask| subtask.number > 0);
+
     let view = |record: &SubtaskRecord| SubtaskView {
         record: record.clone(),
         place: place(cluster, record.node),
@@ -655,6 +671,7 @@ pub fn tasks(
     if filter.is_some_and(|filter| nothing_can_pass(job, filter)) {
         return Ok(Slice::empty());
     }
+
     // Scan only unfinished tasks if the filter allows it: a job may have millions of completed
     // tasks and few unfinished ones.
     let wants_open = filter
@@ -662,6 +679,7 @@ pub fn tasks(
         .is_some_and(|states| states.iter().all(|state| state.as_str() != "completed"));
     let open = wants_open.then(|| cluster.open_tasks_of(job.key, after.as_ref())).flatten();
     let all = open.is_none().then(|| cluster.tasks_of(job.key, after.as_ref()));
+
     Ok(slice(
         open.into_iter().flatten().chain(all.into_iter().flatten()),
         most,
@@ -677,6 +695,7 @@ pub fn tasks(
 pub async fn task_totals(engine: &Engine) -> [u64; 4] {
     let mut totals = [0; 4];
     let mut seen = JobKey::default();
+
     let sum = engine.by_turns(|cluster, turn| {
         for job in cluster.jobs_after(seen) {
             let counts = &job.counts;
@@ -690,6 +709,7 @@ pub async fn task_totals(engine: &Engine) -> [u64; 4] {
         ControlFlow::Break(())
     });
     sum.await;
+
     totals
 }
 

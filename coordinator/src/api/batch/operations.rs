@@ -177,6 +177,7 @@ fn read(line: &'static str) -> Option<Route> {
     let path = parts.next()?;
     let name = parts.next()?;
     let success = parts.next()?.parse().ok()?;
+
     let segments = path.trim_start_matches('/').split('/').map(|segment| match segment {
         "{filePath}" => Segment::Rest,
         segment if segment.starts_with('{') => Segment::Parameter,
@@ -185,6 +186,7 @@ fn read(line: &'static str) -> Option<Route> {
             None => Segment::Fixed(segment),
         },
     });
+
     let operation = *Operation::ALL.iter().find(|operation| operation.name() == name)?;
     Some(Route { method, segments: segments.collect(), name, success, operation })
 }
@@ -194,6 +196,7 @@ fn read(line: &'static str) -> Option<Route> {
 pub fn find(method: &str, raw_path: &str) -> Match {
     let Some(path) = raw_path.strip_prefix('/') else { return Match::Nothing };
     let given: Vec<&str> = path.split('/').collect();
+
     let mut somewhere = false;
     for route in routes() {
         let Some(parameters) = parameters(&route.segments, &given) else { continue };
@@ -202,6 +205,7 @@ pub fn find(method: &str, raw_path: &str) -> Match {
         }
         somewhere = true;
     }
+
     if somewhere { Match::WrongMethod } else { Match::Nothing }
 }
 
@@ -210,6 +214,7 @@ fn parameters(segments: &[Segment], given: &[&str]) -> Option<Vec<String>> {
     if given.len() < segments.len() || (given.len() > segments.len() && !rest) {
         return None;
     }
+
     let mut parameters = Vec::new();
     for (index, segment) in segments.iter().enumerate() {
         let text = given.get(index)?;
@@ -222,6 +227,7 @@ fn parameters(segments: &[Segment], given: &[&str]) -> Option<Vec<String>> {
                 if !name.eq_ignore_ascii_case(fixed) {
                     return None;
                 }
+
                 for wanted in ["thumbprintAlgorithm", "thumbprint"] {
                     let mut pairs = inner.split(',').filter_map(|pair| pair.split_once('='));
                     let (_, value) =
@@ -239,6 +245,7 @@ fn parameters(segments: &[Segment], given: &[&str]) -> Option<Vec<String>> {
             _ => return None,
         }
     }
+
     Some(parameters)
 }
 

@@ -83,6 +83,7 @@ async fn guard_page(
     let Some(api) = request.app_data::<web::Data<BatchApi>>().cloned() else {
         return Ok(request.into_response(native::refuse(&Code::InternalError.into())));
     };
+
     match admit(request.request(), &api, rule).await {
         Ok(caller) => {
             let agent = caller.agent.clone();
@@ -94,6 +95,7 @@ async fn guard_page(
             if request.method() != Method::GET {
                 drain(&mut request.take_payload()).await;
             }
+
             let base = base(request.request());
             let stamp =
                 response::Stamp { base: &base, request: request.request(), now: (api.clock)() };
@@ -108,12 +110,14 @@ async fn guard_page(
 /// the job.
 async fn admit(request: &HttpRequest, api: &BatchApi, rule: For) -> Result<Caller, Error> {
     let caller = super::caller(request, api).await?;
+
     let is_unknown = |id: String| {
         api.engine.read(|cluster| AccessProperties::of_job(cluster, caller.account, &id)).is_none()
     };
     if job_of(request).is_some_and(is_unknown) {
         api.engine.linearize().await?;
     }
+
     judge(request, api, rule, &caller)?;
     Ok(caller)
 }
@@ -154,11 +158,13 @@ fn judge(request: &HttpRequest, api: &BatchApi, page: For, caller: &Caller) -> R
         }
         _ => {}
     }
+
     let (who, subject) = api.engine.read(|cluster| {
         let subject =
             job_of(request).and_then(|id| AccessProperties::of_job(cluster, caller.account, &id));
         (caller.who(cluster), subject)
     });
+
     match page {
         For::May(right) => match job_of(request) {
             Some(id) => access::check_found(&who, right, Thing::Job(&id), subject).map(drop),

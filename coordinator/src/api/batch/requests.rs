@@ -188,6 +188,7 @@ impl Members {
     pub fn changed_others(&mut self, names: &[&str]) -> Option<Others> {
         let blank = |name: &&&str| self.members.get(**name).is_some_and(is_blank);
         let removed: Vec<&str> = names.iter().filter(blank).copied().collect();
+
         let mut kept = self.others(names).members();
         kept.extend(removed.into_iter().map(|name| (name.to_owned(), Value::Null)));
         (!kept.is_empty()).then(|| Others::new(kept))

@@ -87,6 +87,7 @@ impl Stamp<'_> {
                 builder.insert_header((HeaderName::from_static(name), value));
             }
         }
+
         match answer.body {
             Body::Empty => builder.finish(),
             Body::Json(bytes) => builder.content_type(JSON).body(bytes),
@@ -98,6 +99,7 @@ impl Stamp<'_> {
     pub fn refuse(&self, error: &Error) -> HttpResponse {
         let id = request_id();
         let mut builder = self.begin(error.status, &id);
+
         if matches!(error.status, 401 | 403) {
             // Unauthenticated clients must not keep connections open.
             builder.force_close();
@@ -105,6 +107,7 @@ impl Stamp<'_> {
         if let Some(seconds) = error.retry_after_s() {
             builder.insert_header(("retry-after", seconds.to_string()));
         }
+
         if self.request.method() == Method::HEAD || error.status == 304 {
             return builder.finish();
         }
@@ -117,6 +120,7 @@ impl Stamp<'_> {
         builder
             .insert_header(("request-id", request_id))
             .insert_header(("dataserviceversion", "3.0"));
+
         let headers = self.request.headers();
         let wants_id = headers.get("return-client-request-id").is_some_and(|value| {
             value.to_str().is_ok_and(|text| text.trim().eq_ignore_ascii_case("true"))
@@ -124,6 +128,7 @@ impl Stamp<'_> {
         if let Some(id) = headers.get("client-request-id").filter(|_| wants_id) {
             builder.insert_header(("client-request-id", id.clone()));
         }
+
         builder
     }
 }

@@ -36,6 +36,7 @@ const PAGE_WAIT: Duration = Duration::from_secs(10);
 pub async fn run(operation: Operation, mut call: Call<'_>, success: u16) -> Result<Answer, Error> {
     call.judge(operation).await?;
     let call = &call;
+
     let done = match operation {
         Operation::ApplicationList => applications::list(call).await,
         Operation::ApplicationGet => applications::get(call).await,
@@ -124,6 +125,7 @@ pub async fn run(operation: Operation, mut call: Call<'_>, success: u16) -> Resu
         }
         Operation::TaskFileList => files::list(call, &files::of_task(call).await?).await,
     };
+
     let mut answer = done?;
     answer.status = success;
     Ok(answer)
@@ -181,6 +183,7 @@ async fn collect<T>(
     let wanted = call.query.max_results(most)?;
     let mut after = call.query.after()?;
     call.query.expands_stats()?;
+
     call.api.engine.linearize().await?;
     let began = clock::monotonic();
     let mut items = Vec::new();
@@ -191,12 +194,14 @@ async fn collect<T>(
             .read(|cluster| take(cluster, after.as_deref(), wanted - items.len()))?;
         items.extend(slice.items);
         after = slice.next;
+
         if after.is_none()
             || items.len() >= wanted
             || clock::monotonic().saturating_sub(began) > PAGE_WAIT
         {
             return Ok((items, after));
         }
+
         // Let other async tasks on this thread run, and let the engine take the lock to apply
         // commands.
         tokio::task::yield_now().await;

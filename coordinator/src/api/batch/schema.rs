@@ -68,11 +68,13 @@ impl Schema {
         let mut schema = Schema::default();
         let lines = text.lines().filter(|line| !line.starts_with('#'));
         let lines: Vec<_> = lines.filter_map(|line| line.split_once(" = ")).collect();
+
         for (name, values) in &lines {
             if let Some(name) = name.strip_prefix("enum ") {
                 schema.enums.insert(name, values.split(' ').collect());
             }
         }
+
         for (name, fields) in lines {
             if name.starts_with("enum ") {
                 continue;
@@ -81,6 +83,7 @@ impl Schema {
             let fields = fields.map(|(name, kind)| (name, schema.read_field(kind))).collect();
             schema.models.insert(name, fields);
         }
+
         schema
     }
 
@@ -141,6 +144,7 @@ impl Schema {
         let Some(fields) = self.models.get(model) else {
             return Err(Code::InternalError.into());
         };
+
         members.retain(|name, value| !value.is_null() && !name.starts_with("odata."));
         for (name, value) in members.iter_mut() {
             let here = Path::Member(path, name);
@@ -151,11 +155,13 @@ impl Schema {
             };
             self.normalise_value(&field.kind, value, &here)?;
         }
+
         for (name, field) in fields {
             if field.presence == Presence::Required && !members.contains_key(*name) {
                 return Err(Error::missing(&Path::Member(path, name).to_string()));
             }
         }
+
         Ok(())
     }
 
@@ -247,6 +253,7 @@ impl Schema {
                 self.normalise_members(name, members, path)?;
             }
         }
+
         Ok(())
     }
 }

@@ -30,6 +30,7 @@ pub async fn create(call: &Call<'_>, body: &mut Body) -> Result<HttpResponse, Er
         let why = "An append blob is made without content.";
         return Err(Error::new(Code::InvalidHeaderValue).because(why));
     }
+
     check_target(call, Some(&condition)).await?;
     let action = BlobAction::PutWith {
         container: call.container.clone(),
@@ -40,6 +41,7 @@ pub async fn create(call: &Call<'_>, body: &mut Body) -> Result<HttpResponse, Er
         metadata,
         extras: vec![BlobExtra::Append { blocks: 0 }],
     };
+
     let outcome = call.propose(action).await?;
     Ok(respond::written(StatusCode::CREATED, version_of(&outcome)))
 }
@@ -48,6 +50,7 @@ pub async fn append(call: &Call<'_>, body: &mut Body) -> Result<HttpResponse, Er
     let expected = Sums::of_body(call)?;
     call.api.storage.backend.linearize().await?;
     look(call)?;
+
     let stored = body.store(call, call.content_length(), BLOCK_MAX, expected.wanted()).await?;
     expected.check(&stored.sums)?;
     grow(call, stored).await
@@ -84,8 +87,10 @@ async fn grow(call: &Call<'_>, block: Stored) -> Result<HttpResponse, Error> {
     if length == 0 {
         return Err(Error::new(Code::InvalidHeaderValue).because("A block has at least one byte."));
     }
+
     let position = number(call, "x-ms-blob-condition-appendpos")?;
     let size_max = number(call, "x-ms-blob-condition-maxsize")?;
+
     let key = (call.account.id, call.container.clone(), call.blob.clone());
     let _turn = call.api.appending.of(key).lock_owned().await;
     for _ in 0..ATTEMPTS_MAX {
@@ -100,10 +105,12 @@ async fn grow(call: &Call<'_>, block: Stored) -> Result<HttpResponse, Error> {
         if known.blocks >= BLOCKS_MAX {
             return Err(Code::BlockCountExceedsLimit.into());
         }
+
         let chunks = call.api.storage.chunks.clone();
         let parts = [known.content, block.content].map(Part::whole);
         let composed = tokio::task::spawn_blocking(move || compose(&chunks, &parts)).await;
         let content = composed.map_err(|_| Error::new(Code::InternalError))??;
+
         let action = BlobAction::Append {
             container: call.container.clone(),
             blob: call.blob.clone(),
@@ -120,9 +127,11 @@ async fn grow(call: &Call<'_>, block: Stored) -> Result<HttpResponse, Error> {
             respond::set(headers, "x-ms-blob-committed-block-count", &blocks.to_string());
             return Ok(response);
         }
+
         // Another request wrote first, so catch up with the leader to see that write.
         call.api.storage.backend.linearize().await?;
     }
+
     Err(Error::new(Code::ServerBusy).because("The blob grew during every attempt to append to it."))
 }
 

@@ -22,6 +22,7 @@ pub async fn run(call: &Call<'_>, body: &mut Body) -> Result<HttpResponse, Error
             .because("Content-Type must be multipart/mixed with a boundary.")
     })?;
     let parts = parse(&boundary, &body.read(BODY_MAX).await?)?;
+
     let answers = futures::stream::iter(&parts).map(|part| async move {
         let mut answer = String::new();
         match perform(call, part).await {
@@ -42,6 +43,7 @@ pub async fn run(call: &Call<'_>, body: &mut Body) -> Result<HttpResponse, Error
                 for (name, value) in &error.headers {
                     header(&mut answer, name, value);
                 }
+
                 let request_id = uuid::Uuid::new_v4().to_string();
                 header(&mut answer, "x-ms-request-id", &request_id);
                 let text = respond::error_body(&error, &request_id, (call.api.storage.clock)());
@@ -51,8 +53,10 @@ pub async fn run(call: &Call<'_>, body: &mut Body) -> Result<HttpResponse, Error
                 line(&mut answer, &String::from_utf8_lossy(&text));
             }
         }
+
         (part.content_id.as_deref(), answer)
     });
+
     let mut answers = answers.buffered(TOGETHER);
     let mut all = String::new();
     while let Some((content_id, answer)) = answers.next().await {
@@ -65,6 +69,7 @@ pub async fn run(call: &Call<'_>, body: &mut Body) -> Result<HttpResponse, Error
         all.push_str(&answer);
     }
     line(&mut all, &format!("--{boundary}--"));
+
     let content_type = format!("multipart/mixed; boundary={boundary}");
     Ok(HttpResponse::build(StatusCode::ACCEPTED).content_type(content_type).body(all))
 }
@@ -78,11 +83,13 @@ async fn perform(batch: &Call<'_>, part: &Part) -> Result<HttpResponse, Error> {
         ..batch.head
     };
     let (operation, call) = Call::open(head, batch.api).await?;
+
     let invalid = |why: &str| Err(Error::new(Code::InvalidInput).because(why));
     let elsewhere = !batch.container.is_empty() && call.container != batch.container;
     if call.account.id != batch.account.id || elsewhere {
         return invalid("This blob does not belong to what the batch is for.");
     }
+
     match operation {
         Operation::DeleteBlob => blobs::delete(&call).await,
         Operation::SetBlobTier => labels::set_tier(&call).await,

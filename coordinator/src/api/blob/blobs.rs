@@ -47,14 +47,17 @@ pub async fn put(call: &Call<'_>, body: &mut Body) -> Result<HttpResponse, Error
     let condition = call.write_condition()?;
     let mut headers = call.stored_headers(true)?;
     let metadata = call.stored_metadata()?;
+
     let mut expected = Sums::of_body(call)?;
     // The blob's MD5 takes precedence over the transfer's MD5.
     expected.md5 = headers.content_md5.or(expected.md5);
     check_target(call, Some(&condition)).await?;
+
     let wanted = SumKinds { md5: true, ..expected.wanted() };
     let Stored { content, sums } = body.store(call, call.content_length(), PUT_MAX, wanted).await?;
     expected.check(&sums)?;
     headers.content_md5 = sums.md5;
+
     let action = whole(call, condition, content, headers, metadata);
     let outcome = call.propose(action).await?;
     let mut response = respond::written(StatusCode::CREATED, version_of(&outcome));
@@ -72,12 +75,15 @@ pub async fn put_file(
     if !is_blob_name(name) {
         return Err(Error::new(Code::InvalidResourceName).because(name));
     }
+
     api.storage.backend.linearize().await?;
     let found = api.storage.backend.read(|blobs| blobs.container(account, container).map(|_| ()));
     found.unwrap_or(Err(RefusalCode::ContainerNotFound))?;
+
     let wanted = SumKinds { md5: true, ..SumKinds::default() };
     let Stored { content, sums } =
         body.store_for(api, (account, container, name), length, PUT_MAX, wanted).await?;
+
     let action = BlobAction::Put {
         container: container.to_owned(),
         blob: name.to_owned(),
@@ -137,6 +143,7 @@ pub async fn find(call: &Call<'_>) -> Result<(BlobFacts, Manifest), Error> {
 
 pub async fn get(call: &Call<'_>) -> Result<HttpResponse, Error> {
     let (facts, content) = find(call).await?;
+
     let wanted = call.header("x-ms-range").or_else(|| call.header("range"));
     let size = facts.length;
     let range = range::resolve(wanted, size).map_err(|_| {
@@ -144,6 +151,7 @@ pub async fn get(call: &Call<'_>) -> Result<HttpResponse, Error> {
     })?;
     let part = range.is_some();
     let bytes = range.unwrap_or(0..size);
+
     let is_structured = call.header(structured::HEADER).is_some();
     if let Some(wanted) = sums_of_range(call) {
         if is_structured {
@@ -152,6 +160,7 @@ pub async fn get(call: &Call<'_>) -> Result<HttpResponse, Error> {
         }
         return summed_range(call, &facts, content, part.then_some(bytes), wanted).await;
     }
+
     let status = if part { StatusCode::PARTIAL_CONTENT } else { StatusCode::OK };
     let length = bytes.end - bytes.start;
     let stream = read::stream(call.api.storage.chunks.clone(), content, bytes.clone());
@@ -161,6 +170,7 @@ pub async fn get(call: &Call<'_>) -> Result<HttpResponse, Error> {
         |error| tracing::error!(%error, "could not read a blob; the download breaks off"),
     );
     let stream = stream.map_err(std::io::Error::other);
+
     let mut builder = HttpResponse::build(status);
     let mut response = if is_structured {
         let mut encoder = Encoder::new(length);
@@ -174,6 +184,7 @@ pub async fn get(call: &Call<'_>) -> Result<HttpResponse, Error> {
     } else {
         builder.body(SizedStream::new(length, stream))
     };
+
     let headers = response.headers_mut();
     if is_structured {
         respond::set(headers, structured::LENGTH_HEADER, &length.to_string());
@@ -213,12 +224,14 @@ async fn summed_range(
         let why = "Checksums of a range need a range of at most 4 MiB.";
         return Err(Error::new(Code::OutOfRangeInput).because(why));
     };
+
     let stream = read::stream(call.api.storage.chunks.clone(), content, bytes.clone());
     let body = stream.try_fold(Vec::new(), |mut all, piece| async move {
         all.extend_from_slice(&piece);
         Ok(all)
     });
     let body = body.await?;
+
     let sums = Sums::of(&body, wanted);
     let mut response = HttpResponse::PartialContent().body(body);
     let headers = response.headers_mut();
@@ -230,6 +243,7 @@ async fn summed_range(
 
 pub async fn properties(call: &Call<'_>) -> Result<HttpResponse, Error> {
     let (facts, _) = find(call).await?;
+
     // Report the blob's length without sending a body.
     let nothing = futures::stream::empty::<Result<Bytes, std::io::Error>>();
     let is_head = call.head.method == "HEAD";
@@ -237,6 +251,7 @@ pub async fn properties(call: &Call<'_>) -> Result<HttpResponse, Error> {
     let mut response = HttpResponse::Ok().body(SizedStream::new(length, nothing));
     let headers = response.headers_mut();
     facts.write(headers, call.overrides(), false);
+
     let tier = facts.labels.tier.as_deref();
     respond::set(headers, "x-ms-access-tier", tier.unwrap_or(respond::DEFAULT_TIER));
     if tier.is_none() {
@@ -245,6 +260,7 @@ pub async fn properties(call: &Call<'_>) -> Result<HttpResponse, Error> {
     if let Some(changed) = facts.labels.tier_changed {
         respond::set(headers, "x-ms-access-tier-change-time", &changed.to_http_date());
     }
+
     Ok(response)
 }
 
@@ -262,15 +278,18 @@ pub async fn delete(call: &Call<'_>) -> Result<HttpResponse, Error> {
             return Err(Error::new(Code::InvalidHeaderValue).because(why));
         }
     }
+
     if call.query("deletetype").is_some() {
         return Err(Error::not_implemented("deleting for good what was deleted"));
     }
+
     let action = BlobAction::Delete {
         container: call.container.clone(),
         blob: call.blob.clone(),
         condition: call.condition()?,
     };
     call.propose(action).await?;
+
     let mut response = respond::written(StatusCode::ACCEPTED, None);
     respond::set(response.headers_mut(), "x-ms-delete-type-permanent", "true");
     Ok(response)

@@ -45,6 +45,7 @@ pub async fn put(call: &Call<'_>, body: &mut Body) -> Result<HttpResponse, Error
     let id = block_id(call)?;
     let expected = Sums::of_body(call)?;
     check_target(call, None).await?;
+
     let stored = body.store(call, call.content_length(), BLOCK_MAX, expected.wanted()).await?;
     expected.check(&stored.sums)?;
     stage(call, id, stored).await
@@ -70,6 +71,7 @@ async fn stage(call: &Call<'_>, id: String, stored: Stored) -> Result<HttpRespon
     let container = call.container.clone();
     let blob = call.blob.clone();
     call.propose(BlobAction::Stage { container, blob, id, content: stored.content }).await?;
+
     let mut response = respond::written(StatusCode::CREATED, None);
     stored.sums.write(response.headers_mut());
     Ok(response)
@@ -95,10 +97,12 @@ pub async fn commit(call: &Call<'_>, body: &mut Body) -> Result<HttpResponse, Er
     let condition = call.write_condition()?;
     let headers = call.stored_headers(false)?;
     let metadata = call.stored_metadata()?;
+
     let expected = Sums::of_body(call)?;
     let text = body.read(LIST_BODY_MAX).await?;
     expected.check(&Sums::of(&text, expected.wanted()))?;
     let wanted = xml::parse_block_list(&text)?;
+
     check_target(call, Some(&condition)).await?;
     for _ in 0..ATTEMPTS_MAX {
         let to = (call.account.id, &*call.container, &*call.blob);
@@ -116,6 +120,7 @@ pub async fn commit(call: &Call<'_>, body: &mut Body) -> Result<HttpResponse, Er
             return Ok(respond::written(StatusCode::CREATED, version_of(&outcome)));
         }
     }
+
     Err(changed())
 }
 
@@ -151,6 +156,7 @@ pub async fn commit_for(
 ) -> Result<(), Error> {
     let wanted: Vec<_> = ids.into_iter().map(|id| (Source::Uncommitted, id)).collect();
     api.storage.backend.linearize().await?;
+
     for _ in 0..ATTEMPTS_MAX {
         let (content, composed) = compose_now(api, to, &wanted).await?;
         let action = BlobAction::Put {
@@ -167,6 +173,7 @@ pub async fn commit_for(
             reply => return reply.map(drop).map_err(Error::from),
         }
     }
+
     Err(changed())
 }
 
@@ -178,6 +185,7 @@ async fn compose_now(
 ) -> Result<(Manifest, Composed), Error> {
     let known = look(api, to, wanted)?;
     let generation = known.generation;
+
     let chunks = api.storage.chunks.clone();
     let list = wanted.to_vec();
     let composed = tokio::task::spawn_blocking(move || compose_list(&chunks, &list, known)).await;
@@ -200,11 +208,13 @@ fn look(
                 }
             }
         }
+
         let committed = blobs.blob(account, container, blob).ok().map(|blob| Committed {
             version: blob.version,
             content: blob.content,
             list: blob.blocks.as_deref().copied(),
         });
+
         Ok(CommitSources { generation: set.map_or(0, |set| set.generation), staged, committed })
     });
     found.unwrap_or_else(|| Err(Code::InternalError.into()))
@@ -221,6 +231,7 @@ fn compose_list(
     let mut ranges = None;
     let mut parts = Vec::with_capacity(wanted.len());
     let mut lengths = BlockLengths::with_capacity(wanted.len());
+
     for (source, id) in wanted {
         let staged = known.staged.get(id).filter(|_| *source != Source::Committed);
         let part = match (staged, &known.committed) {
@@ -239,6 +250,7 @@ fn compose_list(
         lengths.push((id.clone(), part.range.end - part.range.start));
         parts.push(part);
     }
+
     let content = compose(chunks, &parts)?;
     let bytes =
         codec::encode(LIST_VERSION, &lengths).map_err(|_| Error::new(Code::BlockListTooLong))?;
@@ -288,6 +300,7 @@ pub async fn list(call: &Call<'_>) -> Result<HttpResponse, Error> {
             );
         }
     };
+
     call.api.storage.backend.linearize().await?;
     let found = call.api.storage.backend.read(|blobs| {
         let account = call.account.id;
@@ -298,6 +311,7 @@ pub async fn list(call: &Call<'_>) -> Result<HttpResponse, Error> {
             Err(missing) if set.is_none() => return Err(Error::from(missing)),
             other => other.ok(),
         };
+
         let staged: BlockLengths = set
             .filter(|_| want_staged)
             .map(|set| {
@@ -310,10 +324,12 @@ pub async fn list(call: &Call<'_>) -> Result<HttpResponse, Error> {
         ))
     });
     let (blob, staged) = found.unwrap_or_else(|| Err(Code::InternalError.into()))?;
+
     let list = blob.and_then(|(_, _, list)| list).filter(|_| want_committed);
     let chunks = call.api.storage.chunks.clone();
     let read = tokio::task::spawn_blocking(move || committed_lengths(&chunks, list.as_ref()));
     let committed = read.await.map_err(|_| Error::new(Code::InternalError))??;
+
     let mut response = xml_body(xml::block_list(
         want_committed.then_some(committed.as_slice()),
         want_staged.then_some(staged.as_slice()),

@@ -81,6 +81,7 @@ impl Body {
             Error::new(Code::ServerBusy)
                 .because("It came too slowly while others waited for memory.")
         };
+
         if room.is_wanted() && room.is_slow(length) {
             return Err(slow());
         }
@@ -109,6 +110,7 @@ impl Body {
         if self.ended {
             return Ok(None);
         }
+
         let incomplete = |why: String| Error::new(Code::IncompleteBody).because(why);
         match tokio::time::timeout(PAUSE, self.bytes.next()).await {
             Ok(Some(Ok(bytes))) => Ok(Some(bytes)),
@@ -159,6 +161,7 @@ impl Body {
         if announced.is_some_and(|length| length > length_max) {
             return Err(Code::RequestBodyTooLarge.into());
         }
+
         let _reservation = match (&api.storage.quota, announced) {
             (Some(quota), Some(length)) if length > UNRESERVED_MAX => {
                 Some(quota.reserve_blob(target, length).await?)
@@ -175,11 +178,13 @@ impl Body {
             }
             upload.write(&bytes).await?;
         }
+
         let length = upload.length();
         if let Some(announced) = announced.filter(|announced| *announced != length) {
             let why = format!("{length} bytes came of the {announced} that were announced.");
             return Err(Error::new(Code::IncompleteBody).because(why));
         }
+
         let (content, running) = upload.finish().await?;
         Ok(Stored { content, sums: running.end() })
     }

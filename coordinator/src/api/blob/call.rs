@@ -86,6 +86,7 @@ impl<'a> Call<'a> {
         let level = named.level();
         let Named { account, container, blob, access, token, agent, person } = named;
         let access = access?;
+
         let query = auth::query_pairs_literal(head.query);
         let find =
             |name: &str| query.iter().find(|(found, _)| found == name).map(|(_, v)| v.as_str());
@@ -101,6 +102,7 @@ impl<'a> Call<'a> {
             past: find("snapshot").is_some() || find("versionid").is_some(),
             has_directories: find("action").is_some() || find("resource").is_some(),
         })?;
+
         let verdict = access.check(operation.needs(level))?;
         if container.as_deref().is_some_and(|name| !address::is_container_name(name)) {
             return Err(
@@ -111,6 +113,7 @@ impl<'a> Call<'a> {
             return Err(Error::new(Code::InvalidResourceName).because("This is no name of a blob."));
         }
         unusable::refuse(headers, operation)?;
+
         let mut call = Call {
             api,
             head,
@@ -125,6 +128,7 @@ impl<'a> Call<'a> {
             query,
             judged: None,
         };
+
         call.judged = call.judge_tags().await?;
         Ok((operation, call))
     }
@@ -209,12 +213,14 @@ impl<'a> Call<'a> {
             if_modified_since: plain.if_modified_since.or(prefixed.if_modified_since),
             if_unmodified_since: plain.if_unmodified_since.or(prefixed.if_unmodified_since),
         };
+
         if let Some(etag) = &self.judged {
             let is_met = |tags: &Vec<String>| tags.iter().any(|tag| tag == "*" || tag == etag);
             if condition.if_match.as_ref().is_none_or(is_met) {
                 condition.if_match = Some(vec![etag.clone()]);
             }
         }
+
         Ok(condition)
     }
 
@@ -224,6 +230,7 @@ impl<'a> Call<'a> {
             let why = "A condition on tags needs the permission `t`.";
             return Err(Error::new(Code::AuthorizationPermissionMismatch).because(why));
         }
+
         let expression = Expression::parse(text, Code::InvalidHeaderValue)?;
         self.api.storage.backend.linearize().await?;
         let judged = self.api.storage.backend.read(|blobs| {
@@ -250,6 +257,7 @@ impl<'a> Call<'a> {
                 tags.collect::<Vec<_>>()
             })
         };
+
         let time = |name: &str| match header(name) {
             None => Ok(None),
             Some(value) => Timestamp::parse(value).map(Some).ok_or_else(|| {
@@ -257,6 +265,7 @@ impl<'a> Call<'a> {
                     .because(format!("{prefix}{name} is not a date."))
             }),
         };
+
         Ok(Condition {
             if_match: tags("if-match"),
             if_none_match: tags("if-none-match"),
@@ -294,6 +303,7 @@ impl<'a> Call<'a> {
                 );
                 return Err(Error::new(Code::InvalidMetadata).because(why));
             }
+
             let value = String::from_utf8_lossy(value.as_bytes()).trim().to_owned();
             if value.contains(xml::IMPOSSIBLE) {
                 let why = format!("The value of `{name}` has a character that XML cannot hold.");
@@ -301,10 +311,12 @@ impl<'a> Call<'a> {
             }
             metadata.push((name.to_owned(), value));
         }
+
         let size: usize = metadata.iter().map(|(name, value)| name.len() + value.len()).sum();
         if size > METADATA_MAX {
             return Err(Code::MetadataTooLarge.into());
         }
+
         metadata.sort();
         Ok(metadata)
     }
@@ -327,6 +339,7 @@ impl<'a> Call<'a> {
                 value => Ok(value.map(str::to_owned)),
             }
         };
+
         let content_type = find("x-ms-blob-content-type", "content-type")?;
         Ok(Headers {
             content_type: content_type.filter(|value| value != respond::DEFAULT_TYPE),
@@ -365,6 +378,7 @@ impl<'a> Call<'a> {
         ) {
             return Err(Error::not_implemented("a structured body of this operation"));
         }
+
         if value.eq_ignore_ascii_case(structured::VALUE) {
             Ok(true)
         } else {

@@ -62,6 +62,7 @@ impl Expression {
             return Err(Error::new(code)
                 .because(format!("A condition on tags has at most {LENGTH_MAX} characters.")));
         }
+
         let mut reader = Reader { rest: text };
         let expression = reader.any(0).map_err(bad)?;
         match reader.peek() {
@@ -148,6 +149,7 @@ impl<'a> Reader<'a> {
             let inner = self.any(depth + 1)?;
             return if self.take(")") { Ok(inner) } else { Err("a `)` is missing".to_owned()) };
         }
+
         let key = self.key()?;
         let rest = self.peek();
         let Some((text, operator)) = OPERATORS.into_iter().find(|(text, _)| rest.starts_with(text))
@@ -155,6 +157,7 @@ impl<'a> Reader<'a> {
             return Err(format!("`=`, `<>`, `<`, `<=`, `>` or `>=` has to follow `{key}`"));
         };
         self.take(text);
+
         if self.peek().starts_with('\'') {
             Ok(Expression::Is { key, operator, value: self.quoted('\'')? })
         } else {
@@ -167,6 +170,7 @@ impl<'a> Reader<'a> {
         if rest.starts_with('"') {
             return self.quoted('"');
         }
+
         let end =
             rest.find(|c: char| !(c.is_alphanumeric() || "_@".contains(c))).unwrap_or(rest.len());
         let (key, rest) = rest.split_at(end);

@@ -45,11 +45,13 @@ pub async fn set_metadata(call: &Call<'_>) -> Result<HttpResponse, Error> {
     let mut condition = call.condition()?;
     let metadata = call.metadata()?;
     let (version, owner) = find(call, |container| container.owner()).await?;
+
     if owner.is_some() && condition.if_match.is_none() {
         // Require the version that was checked: the container may be recreated under the same name
         // by another owner.
         condition.if_match = Some(vec![version.etag_text()]);
     }
+
     let metadata = owners::own(metadata, owner.as_ref());
     let action = BlobAction::ContainerMetadata { name, condition, metadata };
     answer(StatusCode::OK, call.propose(action).await?)
@@ -75,10 +77,12 @@ pub async fn find<T>(
 pub async fn properties(call: &Call<'_>) -> Result<HttpResponse, Error> {
     let (version, (metadata, lease)) =
         find(call, |container| (owners::shown(&container.metadata), container.lease)).await?;
+
     let mut response = HttpResponse::Ok().finish();
     let headers = response.headers_mut();
     respond::version_headers(headers, version);
     respond::metadata_headers(headers, &metadata);
+
     let fixed = [
         ("x-ms-has-immutability-policy", "false"),
         ("x-ms-has-legal-hold", "false"),
@@ -94,6 +98,7 @@ pub async fn properties(call: &Call<'_>) -> Result<HttpResponse, Error> {
 pub async fn list(call: &Call<'_>) -> Result<HttpResponse, Error> {
     let query = list_query(call)?;
     let (prefix, marker, max) = page_of(&query)?;
+
     call.api.storage.backend.linearize().await?;
     let found = call.api.storage.backend.read(|blobs| {
         let page = blobs.list_containers(call.account.id, prefix, &marker, max);
@@ -109,6 +114,7 @@ pub async fn list(call: &Call<'_>) -> Result<HttpResponse, Error> {
         };
         (page.items.iter().filter(is_seen).map(entry).collect::<Vec<_>>(), page.next)
     });
+
     let (entries, next) = found.ok_or(Code::InternalError)?;
     let next = next.map(|name| URL_SAFE_NO_PAD.encode(name)).unwrap_or_default();
     Ok(xml_body(xml::containers(&call.account_url(), &query, &entries, &next)))
@@ -119,6 +125,7 @@ pub async fn list_blobs(call: &Call<'_>) -> Result<HttpResponse, Error> {
     let (prefix, marker, max) = page_of(&query)?;
     // Clients also send `startFrom` with the marker of a later page, so take the later position.
     let marker = marker.max(call.query_text("startFrom").unwrap_or_default());
+
     call.api.storage.backend.linearize().await?;
     let found = call.api.storage.backend.read(|blobs| {
         let delimiter = query.delimiter.as_deref();
@@ -130,6 +137,7 @@ pub async fn list_blobs(call: &Call<'_>) -> Result<HttpResponse, Error> {
         };
         Ok::<_, Error>((page.items.iter().map(entry).collect::<Vec<_>>(), page.next))
     });
+
     let (entries, next) = found.unwrap_or_else(|| Err(Code::InternalError.into()))?;
     let next = next.map(|name| URL_SAFE_NO_PAD.encode(name)).unwrap_or_default();
     Ok(xml_body(xml::blobs(&call.account_url(), &call.container, &query, &entries, &next)))
@@ -147,18 +155,21 @@ pub fn list_query(call: &Call) -> Result<ListQuery, Error> {
             }
         },
     };
+
     let include = call.query("include").unwrap_or_default();
     let include: Vec<String> =
         include.split(',').map(|what| what.trim().to_ascii_lowercase()).collect();
     if include.iter().any(|what| what == "uncommittedblobs") {
         return Err(Error::not_implemented("a listing of uncommitted blobs"));
     }
+
     // Refuse this option: clients use it to detect whether the account has a hierarchical
     // namespace.
     if include.iter().any(|what| what == "permissions") {
         let why = "include=permissions is for accounts with a hierarchical namespace.";
         return Err(Error::new(Code::InvalidQueryParameterValue).because(why));
     }
+
     // Other `include` values (snapshots, versions …) add nothing, because no blob has such data.
     let includes = |what: &str| include.iter().any(|included| included == what);
     Ok(ListQuery {
@@ -186,6 +197,7 @@ pub fn page_of(query: &ListQuery) -> Result<(&str, String, usize), Error> {
                 Error::new(Code::InvalidQueryParameterValue).because("This marker is not ours.")
             })?,
     };
+
     let max = query.max_results.unwrap_or(PAGE_MAX).min(PAGE_MAX);
     Ok((query.prefix.as_deref().unwrap_or_default(), start, max))
 }

@@ -55,14 +55,17 @@ pub async fn copy(call: &Call<'_>) -> Result<HttpResponse, Error> {
         Code::ConditionNotMet => Error { code: Code::TargetConditionNotMet, ..error },
         _ => error,
     };
+
     let condition = call.write_condition()?;
     check_target(call, Some(&condition)).await.map_err(on_target)?;
     let given = call.metadata()?;
     let mut labels = Labels::of(call)?;
+
     let source = bring(call, None, PUT_MAX).await?;
     if copies_tags(call) {
         labels.tags = source.tags;
     }
+
     let copied = Copied {
         id: uuid::Uuid::new_v4().to_string(),
         source: source_url(call)?.split('?').next().unwrap_or_default().to_owned(),
@@ -81,6 +84,7 @@ pub async fn copy(call: &Call<'_>) -> Result<HttpResponse, Error> {
         extras,
     };
     let outcome = call.propose(action).await.map_err(on_target)?;
+
     let mut response = respond::written(StatusCode::ACCEPTED, version_of(&outcome));
     let headers = response.headers_mut();
     source.stored.sums.write(headers);
@@ -95,10 +99,12 @@ pub async fn put(call: &Call<'_>) -> Result<HttpResponse, Error> {
     let given = call.stored_headers(false)?;
     let metadata = call.stored_metadata()?;
     check_target(call, Some(&condition)).await?;
+
     let source = bring(call, None, PUT_MAX).await?;
     let keeps = call.header("x-ms-copy-source-blob-properties") != Some("false");
     let of_source = if keeps { source.headers } else { Headers::default() };
     let sums = source.stored.sums;
+
     let headers = Headers {
         content_type: given.content_type.or(of_source.content_type),
         content_encoding: given.content_encoding.or(of_source.content_encoding),
@@ -107,6 +113,7 @@ pub async fn put(call: &Call<'_>) -> Result<HttpResponse, Error> {
         cache_control: given.cache_control.or(of_source.cache_control),
         content_md5: given.content_md5.or(sums.md5),
     };
+
     let action = whole(call, condition, source.stored.content, headers, metadata);
     let outcome = call.propose(action).await?;
     let mut response = respond::written(StatusCode::CREATED, version_of(&outcome));
@@ -139,6 +146,7 @@ pub async fn bring(call: &Call<'_>, range: Option<&str>, length_max: u64) -> Res
         Error::new(Code::InvalidHeaderValue)
             .because("x-ms-copy-source must be a URL of http or https.")
     })?;
+
     let expected = Sums::of_source(call)?;
     let source = if is_here(call, parts) {
         bring_own(call, parts, range, length_max, expected.wanted()).await?
@@ -185,6 +193,7 @@ async fn bring_own(
     let part = range::resolve(range, size).map_err(|_| {
         Error::new(Code::InvalidRange).because(format!("The source has {size} bytes."))
     })?;
+
     let is_whole = part.is_none();
     let part = Part { manifest: content, range: part.unwrap_or(0..size) };
     // Limit the size of ranges only: a whole blob shares the source's chunks, but a range may have
@@ -192,9 +201,11 @@ async fn bring_own(
     if !is_whole && part.range.end - part.range.start > length_max {
         return Err(Code::RequestBodyTooLarge.into());
     }
+
     let chunks = call.api.storage.chunks.clone();
     let composed = tokio::task::spawn_blocking(move || compose(&chunks, &[part])).await;
     let content = composed.map_err(|_| Error::new(Code::InternalError))??;
+
     let kept =
         transfer::bring(&call.api.storage.chunks, &content, &mut Keeping(&call.api.storage.chunks))
             .await;
@@ -205,11 +216,13 @@ async fn bring_own(
             Error::from(Code::InternalError)
         }
     })?;
+
     let sums = if wanted == SumKinds::default() {
         Sums { md5: facts.headers.content_md5.filter(|_| is_whole), crc64: None }
     } else {
         sum(&call.api.storage.chunks, content, wanted).await?
     };
+
     Ok(Source {
         stored: Stored { content, sums },
         headers: facts.headers,
@@ -229,6 +242,7 @@ async fn find(call: &Call<'_>, parts: Parts<'_>) -> Result<(BlobFacts, Manifest)
     let Parts { host, path, query, .. } = parts;
     let head =
         Head { method: "GET", path, query, headers: &headers, host: Some(host), ..call.head };
+
     let named = Named::of(head, api).await.map_err(|unnamed| match unnamed {
         Unnamed::Unavailable(unavailable) => unavailable.into(),
         other => unverified(other.to_string()),
@@ -236,6 +250,7 @@ async fn find(call: &Call<'_>, parts: Parts<'_>) -> Result<(BlobFacts, Manifest)
     let Named { account, container: Some(container), blob: Some(blob), access, .. } = named else {
         return Err(unverified("The source is no blob."));
     };
+
     let needs = Operation::GetBlob.needs(Level::Blob);
     let sees_tags = match access.and_then(|access| access.check(needs).map(|_| access.sees_tags()))
     {
@@ -253,17 +268,20 @@ async fn find(call: &Call<'_>, parts: Parts<'_>) -> Result<(BlobFacts, Manifest)
             return Err(denied(answer.status, Some(answer.code.name()), text));
         }
     };
+
     if copies_tags(call) && !sees_tags {
         let answer = Error::from(auth::Denied::Permission);
         let why = "To copy the tags, the signature of the source needs the permission `t`.";
         return Err(denied(answer.status, Some(answer.code.name()), why));
     }
+
     if auth::query_pairs_literal(parts.query)
         .iter()
         .any(|(name, _)| name == "snapshot" || name == "versionid")
     {
         return Err(Error::not_implemented("a snapshot or version of a blob"));
     }
+
     let condition = call.source_condition()?;
     api.storage.backend.linearize().await?;
     let found = api.storage.backend.read(|blobs| {
@@ -381,11 +399,13 @@ async fn fetch(
     if !is_owner && named.is_some_and(|address| !is_outside(address)) {
         return Err(unverified("The source is the coordinator itself."));
     }
+
     let client = if is_owner { &OF_OWNERS } else { &OF_GUESTS };
     let client = client.as_ref().map_err(|error| {
         tracing::error!(%error, "could not create the HTTP client; copies from other servers fail");
         Error::from(Code::InternalError)
     })?;
+
     let mut request = client.get(url);
     if let Some(range) = range {
         request = request.header("range", range);
@@ -402,6 +422,7 @@ async fn fetch(
             request = request.header(name, value);
         }
     }
+
     // Keep the URL out of the error, because the URL may contain a signature.
     let response =
         request.send().await.map_err(|error| unverified(root_cause(&error.without_url())))?;
@@ -422,6 +443,7 @@ async fn fetch(
             });
         }
     }
+
     let (headers, metadata) = described(&response);
     let length = response.content_length();
     let wanted = SumKinds { md5: true, ..wanted };
@@ -431,6 +453,7 @@ async fn fetch(
             Code::IncompleteBody => unverified(error.detail),
             _ => error,
         })?;
+
     let headers = Headers { content_md5: headers.content_md5.or(stored.sums.md5), ..headers };
     Ok(Source { stored, headers, metadata, tags: Tags::new(), appended: None })
 }
@@ -449,6 +472,7 @@ fn described(response: &reqwest::Response) -> (Headers, Metadata) {
         let value = response.headers().get(name)?.to_str().ok()?;
         (!value.is_empty() && value.len() <= super::call::HEADER_MAX).then(|| value.to_owned())
     };
+
     let headers = Headers {
         content_type: value("content-type").filter(|kind| kind != respond::DEFAULT_TYPE),
         content_encoding: value("content-encoding"),
@@ -457,6 +481,7 @@ fn described(response: &reqwest::Response) -> (Headers, Metadata) {
         cache_control: value("cache-control"),
         content_md5: None,
     };
+
     let named = response.headers().iter().filter_map(|(name, value)| {
         let name = name.as_str().strip_prefix("x-ms-meta-")?;
         Some((name.to_owned(), value.to_str().ok()?.to_owned()))
@@ -467,6 +492,7 @@ fn described(response: &reqwest::Response) -> (Headers, Metadata) {
     if size > super::call::METADATA_MAX {
         metadata.clear();
     }
+
     (headers, metadata)
 }
 

@@ -17,10 +17,12 @@ pub async fn make(call: &Call<'_>, body: &mut Body) -> Result<HttpResponse, Erro
     let now = (call.api.storage.clock)();
     let (start, expiry) = xml::parse_key_info(&body.read(BODY_MAX).await?)?;
     let start = start.unwrap_or(now);
+
     let bad = |why: String| Error::new(super::error::Code::InvalidXmlDocument).because(why);
     if expiry <= now || expiry.0 > now.plus_ms(DAYS_MAX * 24 * 60 * 60 * 1000).0 {
         return Err(bad(format!("Expiry `{expiry}` must be within the next {DAYS_MAX} days.")));
     }
+
     let parts = Delegation { number: call.token, start, expiry }.parts();
     let Some(key) = call.account.keys.first() else {
         return Err(bad("The account has no key.".to_owned()));

@@ -253,6 +253,7 @@ impl From<chunks::Error> for Error {
             tracing::warn!(%error, "the chunk store refused an upload; the client may try again");
             return Error::new(Code::ServerBusy).because(error.to_string());
         }
+
         tracing::error!(%error, "the chunk store refused a request");
         Code::InternalError.into()
     }

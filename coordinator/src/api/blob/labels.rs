@@ -85,12 +85,14 @@ impl Labels {
         metadata.extend(
             self.tier_changed.iter().map(|time| (TIER_CHANGED.to_owned(), time.to_string())),
         );
+
         if !self.tags.is_empty() {
             let encoded = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
             let tags =
                 self.tags.iter().map(|(key, value)| format!("{}={}", encoded(key), encoded(value)));
             metadata.push((TAGS.to_owned(), tags.collect::<Vec<_>>().join("&")));
         }
+
         metadata.sort();
         metadata
     }
@@ -112,6 +114,7 @@ fn checked(mut tags: Tags, code: Code) -> Result<Tags, Error> {
     if tags.len() > TAGS_MAX {
         return bad(format!("{} tags; a blob can have {TAGS_MAX}.", tags.len()));
     }
+
     let is_good = |c: char| c.is_ascii_alphanumeric() || " +-./:=_".contains(c);
     let mut keys = BTreeSet::new();
     for (key, value) in &tags {
@@ -130,6 +133,7 @@ fn checked(mut tags: Tags, code: Code) -> Result<Tags, Error> {
             return bad(format!("The tag `{key}` is there twice."));
         }
     }
+
     tags.sort();
     Ok(tags)
 }
@@ -148,6 +152,7 @@ pub async fn set_tier(call: &Call<'_>) -> Result<HttpResponse, Error> {
             format!("x-ms-access-tier must be one of {}, and not `{given}`.", TIERS.join(", "));
         return Err(Error::new(Code::InvalidHeaderValue).because(why));
     };
+
     let tier = Some(tier.to_owned());
     let tier_changed = Some((call.api.storage.clock)());
     let make =
@@ -183,6 +188,7 @@ async fn change(
         });
         let (version, before) = found.unwrap_or_else(|| Err(Code::InternalError.into()))?;
         call.check_write(&condition, Some(version))?;
+
         let (metadata, labels) = Labels::split(&before);
         let container = call.container.clone();
         let blob = call.blob.clone();
@@ -201,11 +207,13 @@ async fn change(
                 Condition { if_match: Some(vec![version.etag_text()]), ..Condition::default() };
             BlobAction::SetMetadata { container, blob, condition, metadata }
         };
+
         match call.propose(action).await {
             Err(error) if error.code == Code::ConditionNotMet => {}
             done => return done,
         }
     }
+
     Err(Error::new(Code::ServerBusy)
         .because("The blob changed during every attempt to change its metadata."))
 }

@@ -21,6 +21,7 @@ pub async fn change(call: &Call<'_>) -> Result<HttpResponse, Error> {
     let missing =
         |name: &str| Error::new(Code::MissingRequiredHeader).because(format!("{name} is missing."));
     let named = || id(call, NAMED)?.ok_or_else(|| missing(NAMED));
+
     let (change, status) =
         match call.header("x-ms-lease-action").unwrap_or_default().to_lowercase().as_str() {
             "acquire" => {
@@ -43,12 +44,14 @@ pub async fn change(call: &Call<'_>) -> Result<HttpResponse, Error> {
                 )));
             }
         };
+
     let blob = Some(call.blob.clone()).filter(|blob| !blob.is_empty());
     let condition = call.condition()?;
     let action = BlobAction::Lease { container: call.container.clone(), blob, condition, change };
     let Outcome::Leased { version, seconds } = call.propose_plain(action).await? else {
         return Err(Code::InternalError.into());
     };
+
     let mut response = respond::written(status, Some(version));
     let headers = response.headers_mut();
     match change {
@@ -60,6 +63,7 @@ pub async fn change(call: &Call<'_>) -> Result<HttpResponse, Error> {
         LeaseChange::Break { .. } => respond::set(headers, "x-ms-lease-time", &seconds.to_string()),
         LeaseChange::Release { .. } => {}
     }
+
     Ok(response)
 }
 
@@ -116,6 +120,7 @@ impl Call<'_> {
     /// Fails a read that names a lease which is no longer held.
     pub async fn check_lease_of_read(&self) -> Result<(), Error> {
         let Some(named) = id(self, NAMED)? else { return Ok(()) };
+
         self.api.storage.backend.linearize().await?;
         let now = (self.api.storage.clock)();
         let checked = self.api.storage.backend.read(|blobs| {

@@ -28,6 +28,7 @@ pub fn boundary(content_type: &str) -> Option<String> {
     if !kind.trim().eq_ignore_ascii_case("multipart/mixed") {
         return None;
     }
+
     let mut parameters = parameters.split(';').filter_map(|parameter| parameter.split_once('='));
     let (_, value) = parameters.find(|(name, _)| name.trim().eq_ignore_ascii_case("boundary"))?;
     let value = value.trim().trim_matches('"');
@@ -55,6 +56,7 @@ pub fn parse(boundary: &str, body: &[u8]) -> Result<Vec<Part>, Error> {
     let bad = |why: &str| Error::new(Code::InvalidInput).because(why);
     let text = std::str::from_utf8(body).map_err(|_| bad("The body is not UTF-8."))?;
     let mut lines = text.lines();
+
     // Ignore the text before the first delimiter.
     let mut found = lines.find_map(|line| delimiter(line, boundary));
     let mut parts = Vec::new();
@@ -62,6 +64,7 @@ pub fn parse(boundary: &str, body: &[u8]) -> Result<Vec<Part>, Error> {
         if parts.len() == PARTS_MAX {
             return Err(bad("The batch has more than 256 parts."));
         }
+
         found = None;
         let mut bytes = 0;
         let section = lines.by_ref().take_while(|line| {
@@ -73,11 +76,13 @@ pub fn parse(boundary: &str, body: &[u8]) -> Result<Vec<Part>, Error> {
         if bytes > PART_BYTES_MAX {
             return Err(bad("A part is longer than 128 KiB."));
         }
+
         parts.push(
             parse_part(&mut section.into_iter())
                 .ok_or_else(|| bad("A part is no request, or has more than 96 headers."))?,
         );
     }
+
     match found {
         None => Err(bad("The last delimiter is missing.")),
         Some(_) if parts.is_empty() => Err(bad("The batch has no parts.")),
@@ -88,12 +93,14 @@ pub fn parse(boundary: &str, body: &[u8]) -> Result<Vec<Part>, Error> {
 fn parse_part<'a>(lines: &mut impl Iterator<Item = &'a str>) -> Option<Part> {
     let outer = headers(lines)?;
     let content_id = outer.get("content-id").and_then(|id| id.to_str().ok()).map(str::to_owned);
+
     let mut words = lines.next()?.split_ascii_whitespace();
     let method = words.next()?;
     let target = words.next()?;
     if !words.next()?.starts_with("HTTP/") || !target.starts_with('/') {
         return None;
     }
+
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     Some(Part {
         content_id,

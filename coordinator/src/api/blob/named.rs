@@ -47,6 +47,7 @@ impl Named {
             by_token = check();
         }
         let bearer = by_token.as_ref().and_then(Option::as_ref);
+
         let claimed = bearer
             .map(|bearer| bearer.name.as_str())
             .or_else(|| auth::claimed_account(head.headers));
@@ -56,6 +57,7 @@ impl Named {
             address::locate(head.path, hints, is_account).map_err(|_| Unnamed::NotText)?;
         let unknown = || Unnamed::NoAccount(account.chars().take(64).collect());
         let keys = api.storage.backend.account(&account).ok_or_else(unknown)?;
+
         let credentials = auth::Request {
             method: head.method,
             path: head.path,
@@ -67,6 +69,7 @@ impl Named {
             secure: head.secure,
             peer: head.peer,
         };
+
         let is_over = || {
             Denied::Failed(
                 "the token behind the user delegation key has ended or was revoked".into(),
@@ -80,6 +83,7 @@ impl Named {
             }
             _ => Ok(()),
         });
+
         let person = bearer
             .filter(|bearer| bearer.account == keys.id)
             .and_then(|bearer| Some((bearer.person.as_ref()?, bearer.rights.user()?.id)));
@@ -94,6 +98,7 @@ impl Named {
                 auth::authorise(&credentials, &keys.keys, policy.as_ref(), now)
             }
         };
+
         let token = bearer.map_or(0, |bearer| bearer.number);
         let agent = bearer.map_or(Agent::Key, |bearer| bearer.agent.clone());
         Ok(Named {

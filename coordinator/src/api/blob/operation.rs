@@ -75,6 +75,7 @@ impl Operation {
     pub fn of(shape: Shape) -> Result<Operation, Error> {
         let restype = shape.restype.unwrap_or_default();
         let comp = shape.comp.unwrap_or_default();
+
         if !matches!(shape.method, "GET" | "HEAD" | "PUT" | "DELETE" | "POST" | "OPTIONS") {
             return Err(Code::UnsupportedHttpVerb.into());
         }
@@ -84,6 +85,7 @@ impl Operation {
         if shape.past {
             return Err(Error::not_implemented("a snapshot or version of a blob"));
         }
+
         match shape.level {
             Level::Service => match (shape.method, restype, comp) {
                 ("GET", "", "list") => Ok(Operation::ListContainers),
@@ -173,6 +175,7 @@ impl Operation {
         let needs =
             |level, letters| Needs { level, letters, create_if_new: false, account_only: false };
         let account = |needs| Needs { account_only: true, ..needs };
+
         match self {
             Operation::ListContainers => account(needs(Level::Service, "l")),
             // Any permission is enough.

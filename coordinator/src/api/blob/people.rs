@@ -23,11 +23,13 @@ pub async fn access(
 ) -> Result<Result<Access, Denied>, Unavailable> {
     let Some(name) = name else { return Ok(Ok(Access::limited("lf", "s"))) };
     let backend = &api.storage.backend;
+
     // If the container is unknown, catch up with the leader: another coordinator may have just
     // created it.
     if backend.read(|blobs| blobs.container(account, name).is_ok()) != Some(true) {
         backend.linearize().await?;
     }
+
     let judged = backend.read(|blobs| match blobs.container(account, name) {
         Err(_) => reserved::check_new(name, Some(user))
             .map(|()| Access::Container)

@@ -45,6 +45,7 @@ pub(crate) fn check_count(policies: usize) -> Result<(), String> {
 fn check(policies: &[AccessPolicy]) -> Result<(), Error> {
     let bad = |why: String| Err(Error::new(Code::InvalidXmlDocument).because(why));
     check_count(policies.len()).or_else(bad)?;
+
     let mut ids = BTreeSet::new();
     for policy in policies {
         let id = &policy.id;
@@ -54,10 +55,12 @@ fn check(policies: &[AccessPolicy]) -> Result<(), Error> {
         if !ids.insert(id) {
             return bad(format!("The Id `{id}` is there twice."));
         }
+
         let permissions = policy.permissions.as_deref().unwrap_or_default();
         if let Some(letter) = permissions.chars().find(|letter| !PERMISSIONS.contains(*letter)) {
             return bad(format!("Policy `{id}`: there is no permission `{letter}`."));
         }
     }
+
     Ok(())
 }

@@ -35,6 +35,7 @@ pub fn check_new(name: &str, user: Option<u32>) -> Result<(), String> {
     if is_own || !(name == RESULTS || name.starts_with(PREFIX)) {
         return Ok(());
     }
+
     Err(format!(
         "There is no container `{name}`, and people cannot create it: Lote uses `{RESULTS}` and \
          the names that begin with `{PREFIX}`. Choose another name."

@@ -35,6 +35,7 @@ impl Common {
             HeaderValue::from_str(&value).ok()
         };
         let version = request.headers().get("x-ms-version").cloned().or_else(sv);
+
         Common {
             request_id: uuid::Uuid::new_v4().to_string(),
             version: version.unwrap_or(HeaderValue::from_static(DEFAULT_VERSION)),
@@ -61,10 +62,12 @@ impl Common {
         for (name, value) in &error.headers {
             builder.insert_header((*name, value.as_str()));
         }
+
         if matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
             // Unauthenticated clients must not keep connections open.
             builder.force_close();
         }
+
         let empty = request.method() == Method::HEAD || status == StatusCode::NOT_MODIFIED;
         let response = if empty {
             builder.finish()
@@ -176,6 +179,7 @@ impl BlobFacts {
         if let Some(blocks) = self.appended {
             set(headers, "x-ms-blob-committed-block-count", &blocks.to_string());
         }
+
         if let Some(copied) = &self.copied {
             set(headers, "x-ms-copy-id", &copied.id);
             set(headers, "x-ms-copy-source", &copied.source);
@@ -183,6 +187,7 @@ impl BlobFacts {
             set(headers, "x-ms-copy-progress", &progress(copied));
             set(headers, "x-ms-copy-completion-time", &copied.completed.to_http_date());
         }
+
         set(headers, "x-ms-creation-time", &self.created.to_http_date());
         lease::headers(headers, self.lease.as_ref());
         set(headers, "x-ms-server-encrypted", "true");
@@ -190,11 +195,13 @@ impl BlobFacts {
         if !self.labels.tags.is_empty() {
             set(headers, "x-ms-tag-count", &self.labels.tags.len().to_string());
         }
+
         let none = Overrides::default();
         let over = overrides.unwrap_or(&none);
         let stored = &self.headers;
         let content_type = over.content_type.as_deref().or(stored.content_type.as_deref());
         set(headers, "content-type", content_type.unwrap_or(DEFAULT_TYPE));
+
         let others = [
             ("content-encoding", &over.content_encoding, &stored.content_encoding),
             ("content-language", &over.content_language, &stored.content_language),
@@ -206,6 +213,7 @@ impl BlobFacts {
                 set(headers, name, value);
             }
         }
+
         if let Some(md5) = stored.content_md5 {
             set(
                 headers,

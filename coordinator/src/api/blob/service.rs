@@ -118,6 +118,7 @@ impl Properties {
         if self.static_website.as_ref().is_some_and(|website| website.enabled) {
             return Err(Error::not_implemented("a static website (StaticWebsite)"));
         }
+
         let metrics = [&self.hour_metrics, &self.minute_metrics].into_iter().flatten();
         let policies = metrics.map(|metrics| &metrics.retention_policy);
         for policy in policies.chain(self.logging.iter().map(|logging| &logging.retention_policy)) {
@@ -127,6 +128,7 @@ impl Properties {
                 )));
             }
         }
+
         match self.cors.as_ref().map_or(0, |cors| cors.cors_rule.len()) {
             rules if rules > RULES_MAX => {
                 Err(bad(format!("{rules} CorsRules; there can be {RULES_MAX}.")))
@@ -181,11 +183,13 @@ pub async fn set(call: &Call<'_>, body: &mut Body) -> Result<HttpResponse, Error
 pub async fn get(call: &Call<'_>) -> Result<HttpResponse, Error> {
     call.api.storage.backend.linearize().await?;
     let stored = call.api.storage.backend.read(|blobs| blobs.service(call.account.id));
+
     let mut parts = Properties::initial().parts()?;
     for (name, xml) in stored.ok_or(Code::InternalError)? {
         parts.retain(|(known, _)| *known != name);
         parts.push((name, xml));
     }
+
     let parts: String = parts.into_iter().map(|(_, xml)| xml).collect();
     let body = format!("<?xml version=\"1.0\" encoding=\"utf-8\"?><{ROOT}>{parts}</{ROOT}>");
     Ok(xml_body(body.into_bytes()))

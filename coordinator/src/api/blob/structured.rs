@@ -74,6 +74,7 @@ impl Decoder {
     /// verified.
     pub fn push(&mut self, mut bytes: Bytes) -> Result<Vec<Bytes>, Error> {
         self.seen = self.seen.saturating_add(bytes.len() as u64);
+
         let mut content = Vec::new();
         while !bytes.is_empty() {
             let wanted = match self.next {
@@ -92,6 +93,7 @@ impl Decoder {
                 Next::SegmentSum | Next::MessageSum => SUM,
                 Next::Nothing => return Err(bad("There is more after its end.")),
             };
+
             let missing = wanted - self.held.len();
             self.held.extend_from_slice(&bytes.split_to(missing.min(bytes.len())));
             if self.held.len() == wanted {
@@ -99,6 +101,7 @@ impl Decoder {
                 self.read(&whole)?;
             }
         }
+
         Ok(content)
     }
 
@@ -112,6 +115,7 @@ impl Decoder {
                 if version != VERSION || properties != CRC64 {
                     return Err(bad("Its version or properties are unknown."));
                 }
+
                 self.next = if self.segments == 0 { Next::MessageSum } else { Next::SegmentHead };
             }
             Next::SegmentHead => {
@@ -133,6 +137,7 @@ impl Decoder {
             }
             Next::Content(_) | Next::Nothing => {}
         }
+
         Ok(())
     }
 
@@ -202,6 +207,7 @@ impl Encoder {
         head.extend(self.encoded_length().to_le_bytes());
         head.extend(CRC64.to_le_bytes());
         head.extend(self.segments.to_le_bytes());
+
         self.begin_segment(&mut head);
         if self.left == 0 {
             self.end_segment(&mut head);
@@ -221,12 +227,14 @@ impl Encoder {
             self.left_of_segment -= length as u64;
             self.left -= length as u64;
             body.push(piece);
+
             if self.left_of_segment == 0 {
                 let mut between = Vec::new();
                 self.end_segment(&mut between);
                 body.push(between.into());
             }
         }
+
         body
     }
 

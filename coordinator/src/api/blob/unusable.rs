@@ -35,6 +35,7 @@ fn refuse_unreadable(headers: &HeaderMap) -> Result<(), Error> {
                 && PARTS.iter().any(|part| name.contains(part)))
             || UNSUPPORTED.iter().any(|(unsupported, _)| *unsupported == name)
     };
+
     match headers.iter().find(|(name, value)| value.to_str().is_err() && guards(name.as_str())) {
         Some((name, _)) => {
             Err(Error::new(Code::InvalidHeaderValue).because(format!("{name} has to be ASCII.")))
@@ -63,6 +64,7 @@ fn refuse_unsupported(headers: &HeaderMap, operation: Operation) -> Result<(), E
     if text(headers, "x-ms-tags").is_some() && !operation.makes_blob() {
         return Err(Error::not_implemented("tags of a blob with this operation"));
     }
+
     // Refuse public access, as a new Azure account does.
     match text(headers, "x-ms-blob-public-access") {
         Some(_) => Err(Code::PublicAccessNotPermitted.into()),

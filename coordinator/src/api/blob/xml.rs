@@ -58,6 +58,7 @@ impl Document {
         let impossible =
             |c: char| (c < ' ' && !matches!(c, '\t' | '\n' | '\r')) || IMPOSSIBLE.contains(&c);
         let replaced = text.contains(impossible).then(|| text.replace(impossible, "\u{FFFD}"));
+
         self.open(name, &[]);
         self.event(Event::Text(BytesText::new(replaced.as_deref().unwrap_or(text))));
         self.close(name);
@@ -96,12 +97,14 @@ impl Document {
     pub fn tags(&mut self, tags: &[(String, String)]) {
         self.open("Tags", &[]);
         self.open("TagSet", &[]);
+
         for (key, value) in tags {
             self.open("Tag", &[]);
             self.leaf("Key", key);
             self.leaf("Value", value);
             self.close("Tag");
         }
+
         self.close("TagSet");
         self.close("Tags");
     }
@@ -123,6 +126,7 @@ pub fn error(code: &str, message: &str) -> Vec<u8> {
 pub fn policies(policies: &[AccessPolicy]) -> Vec<u8> {
     let mut document = Document::new();
     document.open("SignedIdentifiers", &[]);
+
     for policy in policies {
         document.open("SignedIdentifier", &[]);
         document.leaf("Id", &policy.id);
@@ -139,6 +143,7 @@ pub fn policies(policies: &[AccessPolicy]) -> Vec<u8> {
         document.close("AccessPolicy");
         document.close("SignedIdentifier");
     }
+
     document.close("SignedIdentifiers");
     document.finish()
 }
@@ -217,6 +222,7 @@ pub fn parse_key_info(body: &[u8]) -> Result<(Option<Timestamp>, Timestamp), Err
     let text = std::str::from_utf8(body).map_err(|error| bad(error.to_string()))?;
     let given: KeyInfo = quick_xml::de::from_str(text.trim_start_matches('\u{feff}'))
         .map_err(|error| bad(error.to_string()))?;
+
     let time =
         |text: &str| Timestamp::parse(text).ok_or_else(|| bad(format!("`{text}` is no time.")));
     let start = given.start.filter(|text| !text.is_empty());
@@ -256,6 +262,7 @@ pub fn parse_policies(body: &[u8]) -> Result<Vec<AccessPolicy>, Error> {
     if text.trim().is_empty() {
         return Ok(Vec::new());
     }
+
     // Check the root element: any other document would parse as an empty list and remove all
     // policies.
     if root(text).is_none_or(|root| root != "SignedIdentifiers") {
@@ -263,12 +270,14 @@ pub fn parse_policies(body: &[u8]) -> Result<Vec<AccessPolicy>, Error> {
     }
     let given: SignedIdentifiers =
         quick_xml::de::from_str(text).map_err(|error| bad(error.to_string()))?;
+
     let time = |name: &str, text: Option<String>| match text.filter(|text| !text.is_empty()) {
         None => Ok(None),
         Some(text) => Timestamp::parse(&text)
             .map(Some)
             .ok_or_else(|| bad(format!("{name} `{text}` is no time."))),
     };
+
     let policy = |given: SignedIdentifier| {
         let policy = given.access_policy.unwrap_or_default();
         Ok(AccessPolicy {
@@ -278,6 +287,7 @@ pub fn parse_policies(body: &[u8]) -> Result<Vec<AccessPolicy>, Error> {
             permissions: policy.permission.filter(|text| !text.is_empty()),
         })
     };
+
     given.signed_identifier.into_iter().map(policy).collect()
 }
 
@@ -319,10 +329,12 @@ pub fn containers(url: &str, query: &ListQuery, entries: &[ContainerEntry], next
     let mut document = Document::new();
     document.open("EnumerationResults", &[("ServiceEndpoint", url)]);
     query.echo(&mut document);
+
     document.open("Containers", &[]);
     for entry in entries {
         document.open("Container", &[]);
         document.leaf("Name", &entry.name);
+
         document.open("Properties", &[]);
         document.leaf("Last-Modified", &entry.version.modified.to_http_date());
         document.leaf("Etag", &format!("\"{}\"", entry.version.etag_text()));
@@ -331,11 +343,13 @@ pub fn containers(url: &str, query: &ListQuery, entries: &[ContainerEntry], next
         document.leaf("HasLegalHold", "false");
         document.leaf("ImmutableStorageWithVersioningEnabled", "false");
         document.close("Properties");
+
         if query.with_metadata {
             document.metadata(&entry.metadata);
         }
         document.close("Container");
     }
+
     document.close("Containers");
     document.leaf("NextMarker", next);
     document.close("EnumerationResults");
@@ -355,6 +369,7 @@ pub fn blobs(
     let mut document = Document::new();
     document.open("EnumerationResults", &[("ServiceEndpoint", url), ("ContainerName", container)]);
     query.echo(&mut document);
+
     document.open("Blobs", &[]);
     for (name, facts) in entries {
         match facts {
@@ -366,6 +381,7 @@ pub fn blobs(
             }
         }
     }
+
     document.close("Blobs");
     document.leaf("NextMarker", next);
     document.close("EnumerationResults");
@@ -375,11 +391,13 @@ pub fn blobs(
 fn blob(document: &mut Document, name: &str, facts: &BlobFacts, query: &ListQuery) {
     document.open("Blob", &[]);
     document.name("Name", name);
+
     document.open("Properties", &[]);
     document.leaf("Creation-Time", &facts.created.to_http_date());
     document.leaf("Last-Modified", &facts.version.modified.to_http_date());
     document.leaf("Etag", &facts.version.etag_text());
     document.leaf("Content-Length", &facts.length.to_string());
+
     let headers = &facts.headers;
     document.leaf("Content-Type", headers.content_type.as_deref().unwrap_or(DEFAULT_TYPE));
     document.leaf("Content-Encoding", headers.content_encoding.as_deref().unwrap_or_default());
@@ -389,6 +407,7 @@ fn blob(document: &mut Document, name: &str, facts: &BlobFacts, query: &ListQuer
     document.leaf("Cache-Control", headers.cache_control.as_deref().unwrap_or_default());
     document
         .leaf("Content-Disposition", headers.content_disposition.as_deref().unwrap_or_default());
+
     document.leaf("BlobType", facts.blob_type());
     let Labels { tier, tier_changed, tags } = &facts.labels;
     document.leaf("AccessTier", tier.as_deref().unwrap_or(DEFAULT_TIER));
@@ -401,6 +420,7 @@ fn blob(document: &mut Document, name: &str, facts: &BlobFacts, query: &ListQuer
     if !tags.is_empty() {
         document.leaf("TagCount", &tags.len().to_string());
     }
+
     document.lease(facts.lease.as_ref());
     document.leaf("ServerEncrypted", "true");
     if let Some(copied) = facts.copied.as_ref().filter(|_| query.with_copy) {
@@ -410,6 +430,7 @@ fn blob(document: &mut Document, name: &str, facts: &BlobFacts, query: &ListQuer
         document.leaf("CopyProgress", &progress(copied));
         document.leaf("CopyCompletionTime", &copied.completed.to_http_date());
     }
+
     document.close("Properties");
     if query.with_metadata {
         document.metadata(&facts.metadata);
@@ -425,6 +446,7 @@ pub fn found(url: &str, expression: &str, found: &[TaggedBlob], next: &str) -> V
     let mut document = Document::new();
     document.open("EnumerationResults", &[("ServiceEndpoint", url)]);
     document.leaf("Where", expression);
+
     document.open("Blobs", &[]);
     for blob in found {
         document.open("Blob", &[]);
@@ -433,6 +455,7 @@ pub fn found(url: &str, expression: &str, found: &[TaggedBlob], next: &str) -> V
         document.tags(&blob.tags);
         document.close("Blob");
     }
+
     document.close("Blobs");
     document.leaf("NextMarker", next);
     document.close("EnumerationResults");
@@ -445,6 +468,7 @@ pub fn block_list(
 ) -> Vec<u8> {
     let mut document = Document::new();
     document.open("BlockList", &[]);
+
     for (element, blocks) in [("CommittedBlocks", committed), ("UncommittedBlocks", uncommitted)] {
         let Some(blocks) = blocks else { continue };
         document.open(element, &[]);
@@ -456,6 +480,7 @@ pub fn block_list(
         }
         document.close(element);
     }
+
     document.close("BlockList");
     document.finish()
 }
@@ -474,11 +499,13 @@ pub fn parse_block_list(body: &[u8]) -> Result<Vec<(Source, String)>, Error> {
     let bad = |why: &str| Error::new(Code::InvalidXmlDocument).because(why);
     let mut reader = Reader::from_reader(body);
     reader.config_mut().trim_text(true);
+
     let mut blocks = Vec::new();
     let mut depth = 0;
     let mut rooted = false;
     let mut source = None;
     let mut id = String::new();
+
     loop {
         match reader.read_event().map_err(|error| bad(&error.to_string()))? {
             Event::Start(start) => {
@@ -519,6 +546,7 @@ pub fn parse_block_list(body: &[u8]) -> Result<Vec<(Source, String)>, Error> {
             Event::Decl(_) | Event::Comment(_) | Event::PI(_) | Event::DocType(_) => {}
         }
     }
+
     match depth {
         0 if rooted => Ok(blocks),
         _ => Err(bad("The document ends too early.")),

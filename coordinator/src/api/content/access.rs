@@ -41,6 +41,7 @@ pub async fn open(
         secure: true,
         peer,
     };
+
     let named = Named::of(head, api).await.map_err(|unnamed| match unnamed {
         Unnamed::NotText => Error::Invalid(unnamed.to_string()),
         Unnamed::NoAccount(_) => Error::NotOurs,
@@ -48,6 +49,7 @@ pub async fn open(
     })?;
     let level = named.level();
     let Named { account, container, blob, access, .. } = named;
+
     let denied = |denied: Denied| Error::Denied(denied.to_string());
     let access = access.map_err(denied)?;
     let needs = operation.needs(level);
@@ -58,6 +60,7 @@ pub async fn open(
     {
         return Err(Error::Invalid("the URL does not name what the operation is for".into()));
     }
+
     Ok(Target {
         account: account.id,
         container: container.unwrap_or_default(),

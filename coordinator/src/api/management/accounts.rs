@@ -17,6 +17,7 @@ const NONE: &str = "00000000-0000-0000-0000-000000000000";
 /// Lists the single placeholder subscription, or returns the subscription that the path names.
 pub fn subscriptions(ask: &Ask<'_>, path: &[String]) -> Result<Said, Error> {
     let shown = |id: &str| json!({ "id": format!("/subscriptions/{id}"), "subscriptionId": id, "tenantId": NONE, "displayName": ask.caller.name, "state": "Enabled" });
+
     match path {
         [_] => Ok(Said::ok(json!({ "value": [shown(NONE)] }))),
         [_, id] => Ok(Said::ok(shown(id))),
@@ -53,11 +54,13 @@ pub fn shown(ask: &Ask<'_>) -> Value {
     let base = batch::base(ask.request);
     // Strip the scheme, because clients prepend `https://`.
     let endpoint = base.split_once("://").map_or(base.as_str(), |(_, host)| host);
+
     let scope = if ask.scope.to_ascii_lowercase().contains("/resourcegroups/") {
         ask.scope.clone()
     } else {
         ask.scope.replacen("/providers/", "/resourceGroups/lote/providers/", 1)
     };
+
     json!({
         "id": format!("{scope}/batchAccounts/{name}"), "name": name, "type": "Microsoft.Batch/batchAccounts",
         "location": LOCATION, "identity": { "type": "None" }, "tags": {},
@@ -76,9 +79,11 @@ pub fn keys(ask: &Ask<'_>) -> Result<Said, Error> {
     if !ask.caller.holds_key {
         return Err(Code::InsufficientAccountPermissions.into());
     }
+
     let keys = ask.api.engine.read(|cluster| {
         cluster.account(ask.caller.account).map(|account| account.keys.clone()).unwrap_or_default()
     });
+
     let shown = |at: usize| keys.get(at).or(keys.first()).map(|key| STANDARD.encode(key));
     Ok(Said::ok(
         json!({ "accountName": ask.caller.name, "primary": shown(0), "secondary": shown(1) }),
@@ -96,6 +101,7 @@ pub fn sizes() -> Value {
             { "name": "vCPUs", "value": size.cores.to_string() }, { "name": "MemoryGB", "value": gib.to_string() },
         ] })
     };
+
     let sizes: Vec<Value> = catalogue.names().map(size).collect();
     json!({ "value": sizes })
 }

@@ -33,6 +33,7 @@ pub async fn answer(
         });
         return Ok(Said::ok(json!({ "value": all })));
     };
+
     let id = ApplicationId::new(name)
         .map_err(|error| Error::property("name", name, error.to_string()))?;
     let version = given.get(2).map(|text| {
@@ -40,6 +41,7 @@ pub async fn answer(
             .map_err(|error| Error::property("version", text, error.to_string()))
     });
     let version = version.transpose()?;
+
     match (method, names, version) {
         ("GET", [_], _) => Ok(Said::ok(shown(ask, &found(ask, &id)?))),
         ("PUT", [_], _) => {
@@ -52,6 +54,7 @@ pub async fn answer(
                 }
                 propose(ask, &id, PackageChange::Make).await?;
             }
+
             change(ask, &id, settings).await
         }
         ("PATCH", [_], _) => change(ask, &id, settings(ask)?.0).await,
@@ -86,6 +89,7 @@ pub async fn answer(
                 let why = "Its zip is not there yet: upload it to the package's storageUrl first.";
                 return Err(Error::new(Code::OperationInvalidForCurrentState).because(why));
             }
+
             let activate = PackageChange::Activate {
                 version: version.clone(),
                 container: APPLICATIONS.to_owned(),
@@ -136,6 +140,7 @@ fn settings(ask: &Ask<'_>) -> Result<(PackageChange, Option<PackageVersion>), Er
             ))
         }
     };
+
     let change = PackageChange::Settings {
         display_name: wanted["displayName"].as_str().map(|name| Some(name.to_owned())),
         allow_updates: wanted["allowUpdates"].as_bool(),
@@ -192,6 +197,7 @@ fn package_shown(ask: &Ask<'_>, record: &ApplicationRecord, version: &PackageVer
 fn storage_url(ask: &Ask<'_>, blob: &str, expiry: Timestamp) -> Option<String> {
     let account = ask.caller.account;
     let key = ask.api.engine.read(|cluster| cluster.account(account)?.keys.first().cloned())?;
+
     let name = &ask.caller.name;
     let permissions = if ask.is_read() { "r" } else { "rcw" };
     let query = sign_container(&ContainerSas {
@@ -202,6 +208,7 @@ fn storage_url(ask: &Ask<'_>, blob: &str, expiry: Timestamp) -> Option<String> {
         expiry,
         protocol: None,
     });
+
     let blobs = super::storage(ask.request, ask.api)?;
     Some(format!("{blobs}/{name}/{APPLICATIONS}/{blob}?{query}"))
 }

@@ -16,6 +16,7 @@ pub async fn get(
     let base = batch::base(&request);
     let storage = super::storage(&request, &api).unwrap_or_default();
     let storage = storage_suffix(&storage, api.domain.as_deref());
+
     let authentication = json!({
         "loginEndpoint": format!("{base}/adfs"), "audiences": [base, "https://management.azure.com/"],
         "tenant": "adfs", "identityProvider": "ADFS",
@@ -26,6 +27,7 @@ pub async fn get(
         "media": "", "sqlManagement": "", "vmImageAliasDoc": "",
         "suffixes": { "storage": storage, "keyVaultDns": "", "sqlServerHostname": "", "acrLoginServer": "" },
     });
+
     let version = query.get("api-version").map_or("", String::as_str);
     let body: Value = match version {
         "2015-01-01" => json!({

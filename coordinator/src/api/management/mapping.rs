@@ -109,12 +109,14 @@ fn spell(value: &mut Value, kind: &Type, to: To) {
             if to == To::Batch {
                 renamed().for_each(|(_, there, here)| rename(members, here, there));
             }
+
             let fields = schema().model(model);
             for (name, value) in members.iter_mut() {
                 if let Some(field) = fields.and_then(|fields| fields.get(name.as_str())) {
                     spell(value, &field.kind, to);
                 }
             }
+
             if to == To::Management {
                 renamed().for_each(|(_, there, here)| rename(members, there, here));
             }
@@ -128,6 +130,7 @@ fn spell(value: &mut Value, kind: &Type, to: To) {
                 To::Management if *name == SMALL => &[],
                 To::Management => &WORDS[..],
             };
+
             if !words.contains(&text.as_str())
                 && let Some(word) = words.iter().find(|word| word.eq_ignore_ascii_case(text))
             {
@@ -152,10 +155,12 @@ pub fn to_batch(body: &Value) -> Result<Value, Error> {
         Value::Null => Map::new(),
         _ => return Err(Error::property("properties", "", "it is no object")),
     };
+
     let mut out = Map::new();
     given.retain(|name, value| {
         !value.is_null() && !SAID.contains(&name.as_str()) && name != "resizeOperationStatus"
     });
+
     // Newer clients put a pool's tags at the top level, as for every other resource.
     if body["tags"].is_object() {
         out.insert("resourceTags".to_owned(), body["tags"].clone());
@@ -165,6 +170,7 @@ pub fn to_batch(body: &Value) -> Result<Value, Error> {
             out.insert(name.to_owned(), value);
         }
     }
+
     if let Some(identity) = body["identity"].as_object() {
         let assigned = identity.get("userAssignedIdentities").and_then(Value::as_object);
         let assigned: Vec<Value> =
@@ -175,20 +181,24 @@ pub fn to_batch(body: &Value) -> Result<Value, Error> {
         }
         out.insert("identity".to_owned(), identity);
     }
+
     if let Some(deployment) = given.remove("deploymentConfiguration") {
         let machine = deployment["virtualMachineConfiguration"].clone();
         out.insert("virtualMachineConfiguration".to_owned(), machine);
     }
+
     if let Some(between) = given.remove("interNodeCommunication") {
         let is_on = between.as_str().is_some_and(|text| text.eq_ignore_ascii_case("enabled"));
         out.insert("enableInterNodeCommunication".to_owned(), is_on.into());
     }
+
     if let Some(scale) = given.remove("scaleSettings") {
         let mut take = |from: &Value, name: &str, to: &str| {
             if !from[name].is_null() {
                 out.insert(to.to_owned(), from[name].clone());
             }
         };
+
         let fixed = &scale["fixedScale"];
         let formula = &scale["autoScale"];
         for name in [
@@ -203,6 +213,7 @@ pub fn to_batch(body: &Value) -> Result<Value, Error> {
         take(formula, "evaluationInterval", "autoScaleEvaluationInterval");
         out.insert("enableAutoScale".to_owned(), formula.is_object().into());
     }
+
     if let Some(Value::Array(packages)) = given.remove("applicationPackages") {
         let package = |mut package: Value| {
             if let Some(members) = package.as_object_mut() {
@@ -215,9 +226,11 @@ pub fn to_batch(body: &Value) -> Result<Value, Error> {
             }
             package
         };
+
         let packages: Vec<Value> = packages.into_iter().map(package).collect();
         out.insert("applicationPackageReferences".to_owned(), packages.into());
     }
+
     out.extend(given);
     let mut out = Value::from(out);
     spell(&mut out, &Type::Model("BatchPoolCreateOptions"), To::Batch);
@@ -228,27 +241,33 @@ pub fn to_batch(body: &Value) -> Result<Value, Error> {
 pub fn from_batch(scope: &str, pool: &Value) -> Value {
     let mut pool = pool.clone();
     spell(&mut pool, &Type::Model("BatchPool"), To::Management);
+
     let mut properties = Map::new();
     let mut set = |name: &str, value: Value| {
         if !value.is_null() {
             properties.insert(name.to_owned(), value);
         }
     };
+
     for name in SAME {
         set(name, pool[name].clone());
     }
     for name in SAID {
         set(name, pool[name].clone());
     }
+
     let provisioned = if pool["state"] == "deleting" { "Deleting" } else { "Succeeded" };
     set("provisioningState", provisioned.into());
     set("provisioningStateTransitionTime", pool["stateTransitionTime"].clone());
+
     let machine = &pool["virtualMachineConfiguration"];
     if machine.is_object() {
         set("deploymentConfiguration", json!({ "virtualMachineConfiguration": machine }));
     }
+
     let between = if pool["enableInterNodeCommunication"] == true { "Enabled" } else { "Disabled" };
     set("interNodeCommunication", between.into());
+
     let scale = if pool["enableAutoScale"] == true {
         json!({ "autoScale": {
             "formula": pool["autoScaleFormula"], "evaluationInterval": pool["autoScaleEvaluationInterval"],
@@ -260,6 +279,7 @@ pub fn from_batch(scope: &str, pool: &Value) -> Value {
         } })
     };
     set("scaleSettings", scale);
+
     if let Some(run) = pool["autoScaleRun"].as_object() {
         let error = run.get("error").map(error_shown);
         set(
@@ -267,6 +287,7 @@ pub fn from_batch(scope: &str, pool: &Value) -> Value {
             json!({ "evaluationTime": run["timestamp"], "results": run["results"], "error": error }),
         );
     }
+
     if pool["allocationState"] == "Resizing" || pool["resizeErrors"].is_array() {
         let errors: Vec<Value> =
             pool["resizeErrors"].as_array().into_iter().flatten().map(error_shown).collect();
@@ -278,6 +299,7 @@ pub fn from_batch(scope: &str, pool: &Value) -> Value {
             }),
         );
     }
+
     let packages =
         pool["applicationPackageReferences"].as_array().into_iter().flatten().map(|package| {
             let name = package["applicationId"].as_str().unwrap_or_default();
@@ -287,6 +309,7 @@ pub fn from_batch(scope: &str, pool: &Value) -> Value {
     if !packages.is_empty() {
         set("applicationPackages", packages.into());
     }
+
     let name = &pool["id"];
     let mut shown = json!({
         "id": format!("{scope}/pools/{}", name.as_str().unwrap_or_default()), "name": name,
@@ -296,6 +319,7 @@ pub fn from_batch(scope: &str, pool: &Value) -> Value {
     if pool["resourceTags"].is_object() {
         shown["tags"] = pool["resourceTags"].clone();
     }
+
     if pool["identity"].is_object() {
         let assigned = pool["identity"]["userAssignedIdentities"].as_array().into_iter().flatten();
         let assigned =

@@ -62,11 +62,13 @@ async fn list(ask: &Ask<'_>) -> Result<Said, Error> {
         let page = ask.perform_with(Operation::PoolList, &[], &Value::Null, query).await?;
         let found = page["value"].as_array().into_iter().flatten();
         pools.extend(found.map(|pool| mapping::from_batch(&scope(ask), pool)));
+
         match page["odata.nextLink"].as_str().and_then(|link| link.split_once('?')) {
             Some((_, rest)) => query = Query::parse(rest),
             None => break,
         }
     }
+
     Ok(Said::ok(json!({ "value": pools })))
 }
 
@@ -90,6 +92,7 @@ async fn put(ask: &Ask<'_>, name: &str) -> Result<Said, Error> {
                 members.remove(DEALLOCATION);
                 members.insert("id".to_owned(), name.into());
             }
+
             ask.perform(Operation::PoolAdd, &[], &wanted).await?;
             shown(ask, name).await
         }
@@ -103,9 +106,11 @@ async fn change(ask: &Ask<'_>, name: &str, current: &Value) -> Result<Said, Erro
     let wanted = mapping::to_batch(&ask.body)?;
     let kept = ask.api.engine.read(|cluster| lookup::pool(cluster, ask.caller.account, name))?;
     let current = &with_passwords(current, &kept);
+
     let members = wanted.as_object().cloned().unwrap_or_default();
     let (scale, rest): (serde_json::Map<_, _>, serde_json::Map<_, _>) =
         members.into_iter().partition(|(member, _)| SCALE.contains(&member.as_str()));
+
     let mut changed = serde_json::Map::new();
     for (member, value) in rest {
         let differs = match member.as_str() {
@@ -119,6 +124,7 @@ async fn change(ask: &Ask<'_>, name: &str, current: &Value) -> Result<Said, Erro
     if !changed.is_empty() {
         ask.perform(Operation::PoolPatch, &[name], &changed.into()).await?;
     }
+
     let differs = |member: &str| scale.get(member).is_some_and(|value| *value != current[member]);
     let has_formula = current["enableAutoScale"] == true;
     if scale.get("enableAutoScale") == Some(&true.into()) {
@@ -131,12 +137,14 @@ async fn change(ask: &Ask<'_>, name: &str, current: &Value) -> Result<Said, Erro
         if has_formula {
             ask.perform(Operation::PoolDisableAutoScale, &[name], &Value::Null).await?;
         }
+
         if has_formula || differs("targetDedicatedNodes") || differs("targetLowPriorityNodes") {
             let mut size = scale.clone();
             size.remove("enableAutoScale");
             ask.perform(Operation::PoolResize, &[name], &size.into()).await?;
         }
     }
+
     shown(ask, name).await
 }
 
@@ -155,11 +163,13 @@ fn with_passwords(pool: &Value, kept: &PoolView) -> Value {
     let shown =
         pool.pointer_mut("/virtualMachineConfiguration/containerConfiguration/containerRegistries");
     let shown = shown.and_then(Value::as_array_mut).into_iter().flatten();
+
     for (shown, registry) in shown.zip(&kept.record.spec.registries) {
         if let Some(shown) = shown.as_object_mut().filter(|_| !registry.password.is_empty()) {
             shown.insert("password".to_owned(), registry.password.as_str().into());
         }
     }
+
     pool
 }
 
@@ -169,6 +179,7 @@ async fn delete(ask: &Ask<'_>, name: &str) -> Result<Said, Error> {
         Err(error) if error.code == Code::PoolBeingDeleted => {}
         done => drop(done?),
     }
+
     Ok(under_way(ask, name))
 }
 
@@ -182,6 +193,7 @@ fn under_way(ask: &Ask<'_>, name: &str) -> Said {
         batch::base(ask.request),
         super::accounts::LOCATION,
     );
+
     Said {
         headers: vec![("location", address), ("retry-after", "1".to_owned())],
         ..Said::empty(202)

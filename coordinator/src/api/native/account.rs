@@ -125,6 +125,7 @@ async fn add_account(name: web::Path<String>, api: web::Data<BatchApi>) -> HttpR
     if let Err(error) = check_account_name(&name) {
         return refuse(&error);
     }
+
     let key = new_key();
     let add = Action::AccountAdd { name: name.clone(), keys: vec![key.clone()] };
     match api.engine.propose(keys::CLUSTER, add).await {
@@ -132,6 +133,7 @@ async fn add_account(name: web::Path<String>, api: web::Data<BatchApi>) -> HttpR
         Ok(Err(refusal)) => return refuse(&refusal.into()),
         Err(error) => return refuse(&error.into()),
     }
+
     // An existing account keeps its key, so the key shows whether the account is new.
     let is_new = api.engine.read(|cluster| {
         cluster
@@ -149,6 +151,7 @@ async fn remove_account(name: web::Path<String>, api: web::Data<BatchApi>) -> Ht
     if api.engine.read(|cluster| cluster.account_by_name(&name).is_none()) {
         return refuse(&Error::property("name", &name, "there is no such account"));
     }
+
     match api.engine.propose(keys::CLUSTER, Action::AccountRemove { name: name.clone() }).await {
         Ok(Ok(_)) => HttpResponse::Ok().json(json!({ "removed": *name })),
         Ok(Err(refusal)) => refuse(&refusal.into()),
@@ -174,6 +177,7 @@ async fn change_users(
     else {
         return refuse(&Error::property("name", name, "there is no such account"));
     };
+
     match api.engine.propose(account, Action::AccessChange { change }).await {
         Ok(Ok(_)) => {
             let users = api.engine.read(|cluster| {

@@ -79,6 +79,7 @@ fn shown(record: &ApplicationRecord, owner: Option<&str>) -> ApplicationSummary 
         last_activation_time: package.activated.to_string(),
         container: Some(package.container.clone()),
     };
+
     ApplicationSummary {
         id: record.id.to_string(),
         display_name: record.display_name.clone(),
@@ -97,6 +98,7 @@ async fn list(caller: Caller, api: web::Data<BatchApi>) -> HttpResponse {
         };
         cluster.applications(account).map(shown).collect()
     });
+
     HttpResponse::Ok()
         .json(ApplicationList { applications: all, container: Some(container_of(&caller)) })
 }
@@ -127,6 +129,7 @@ async fn change(
         Ok(made) => made,
         Err(error) => return refuse(&error),
     };
+
     match api.engine.propose(account, Action::ApplicationChange { application, change }).await {
         Ok(Ok(_)) => HttpResponse::Ok().json(json!({})),
         Ok(Err(refusal)) => refuse(&refusal.into()),
@@ -146,6 +149,7 @@ async fn activate(
         let container = container_of(caller);
         let blob = blob_name(application, &version);
         api.engine.read(|cluster| super::results::check_use(cluster, caller, &container))?;
+
         let is_there = api
             .engine
             .read(|cluster| cluster.blobs().blob(caller.account, &container, &blob).is_ok());
@@ -156,6 +160,7 @@ async fn activate(
             );
             return Err(Error::new(Code::OperationInvalidForCurrentState).because(why));
         }
+
         Ok(PackageChange::Activate { version, container, blob, is_default: body.is_default })
     })
     .await

@@ -47,12 +47,14 @@ impl Array {
         let Some(steps) = self.last.checked_sub(self.first).map(|range| range / self.step) else {
             return invalid("last", self.last, "it comes before `first`");
         };
+
         if self.task.insert("id".to_owned(), self.first.to_string().into()).is_some() {
             return Err(Error::new(Code::UnsupportedProperty)
                 .because("Tasks of an array have their numbers as ids.")
                 .with("PropertyName", "task.id"));
         }
         let task = task::add(Value::Object(self.task).to_string().as_bytes())?;
+
         let numbers =
             SteppedRange { first: self.first, step: self.step, count: steps.saturating_add(1) };
         Ok(TaskArray { numbers, task })
@@ -92,6 +94,7 @@ async fn tasks_left(api: &BatchApi, account: AccountId, job: &str) -> HttpRespon
     if let Err(error) = api.engine.linearize().await {
         return refuse(&error.into());
     }
+
     let left = api
         .engine
         .read(|cluster| lookup::job_key(cluster, account, job).map(|job| cluster.array_left(job)));

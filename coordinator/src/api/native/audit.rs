@@ -39,6 +39,7 @@ async fn list(
     if let Err(error) = api.engine.linearize().await {
         return refuse(&error.into());
     }
+
     let engine = api.engine.clone();
     let wanted = wanted.into_inner();
     match web::block(move || find(&engine, &caller, &wanted)).await {
@@ -53,14 +54,17 @@ fn find(engine: &Engine, caller: &Caller, wanted: &AuditQuery) -> Vec<AuditEntry
     let (who, numbers) = engine.read(|cluster| {
         (caller.who(cluster), cluster.audit_rows().take(KEPT_MAX).collect::<Vec<_>>())
     });
+
     let entries = numbers.into_iter().filter_map(|number| {
         let row = engine.cold(&keys::audit(number)).ok()??;
         codec::decode::<Noted>(ROW_VERSION, &row, ROW_BYTES_MAX).ok()
     });
+
     let of_job = |noted: &Noted| {
         let mut jobs = noted.deed.object.split(',').filter(|_| is_of_jobs(noted));
         wanted.job.as_ref().is_none_or(|wanted| jobs.any(|job| job.eq_ignore_ascii_case(wanted)))
     };
+
     let concerns = |noted: &Noted| match &who {
         Who::Operator => true,
         Who::Account => noted.account == caller.account,
@@ -74,6 +78,7 @@ fn find(engine: &Engine, caller: &Caller, wanted: &AuditQuery) -> Vec<AuditEntry
                 || (is_of_jobs(noted) && engine.read(owns) == Some(true))
         }
     };
+
     entries.filter(of_job).filter(concerns).take(most).map(|noted| shown(engine, &noted)).collect()
 }
 
@@ -89,6 +94,7 @@ fn shown(engine: &Engine, noted: &Noted) -> AuditEntry {
         Agent::Token(name) => (AgentKind::Token, Some(name)),
         Agent::Task(job) => (AgentKind::Task, Some(job)),
     };
+
     AuditEntry {
         time: noted.last.to_string(),
         first: noted.first.to_string(),
@@ -105,6 +111,7 @@ fn machine_name(cluster: &Cluster, noted: &Noted) -> Option<String> {
     if !noted.deed.action.ends_with(" machine") {
         return None;
     }
+
     let peer = &noted.deed.object;
     let of_host = cluster.host_by_peer(peer).map(|host| &host.name);
     of_host.or_else(|| Some(&cluster.member(peer)?.name)).cloned()

@@ -61,6 +61,7 @@ async fn taken(_: SignedJson<serde_json::Value>, admin: web::Data<Admin>) -> Htt
     if admin.engine.version() < ClusterVersion::V12 {
         return HttpResponse::Ok().json(false);
     }
+
     change(&admin, Action::BackupTaken, || true).await
 }
 
@@ -70,12 +71,14 @@ async fn snapshot(watch: web::Data<StatusSources>, sources: web::Data<Sources>) 
     if let Err(error) = watch.engine.linearize().await {
         return failed(error);
     }
+
     let wanted = watch.replica.status().applied;
     for look in 0..LOOKS_MAX {
         let status = watch.replica.status();
         if let Some(why) = status.stopped {
             return failed(why);
         }
+
         if status.snapshot >= wanted {
             let Some(path) = newest_snapshot(&sources.folder) else { continue };
             // A newer snapshot may have just replaced this file; the next iteration finds it.
@@ -84,9 +87,11 @@ async fn snapshot(watch: web::Data<StatusSources>, sources: web::Data<Sources>) 
                 .content_type("application/octet-stream")
                 .streaming(pieces(file));
         }
+
         if let Some(why) = status.snapshot_trouble {
             return failed(why);
         }
+
         if look % ASK_AGAIN_AFTER == 0
             && let Err(error) = watch.replica.snapshot().await
         {
@@ -94,6 +99,7 @@ async fn snapshot(watch: web::Data<StatusSources>, sources: web::Data<Sources>) 
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }
+
     failed("no snapshot was made in time")
 }
 
@@ -120,6 +126,7 @@ async fn chunk(path: web::Path<String>, sources: web::Data<Sources>) -> HttpResp
             .content_type("text/plain")
             .body("not the name of a chunk\n");
     };
+
     sources.upkeep.defer().await;
     // The store fetches the chunk from another coordinator if the local copy is missing or damaged.
     let store = sources.chunks.clone();

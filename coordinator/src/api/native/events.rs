@@ -74,6 +74,7 @@ impl RecentEvents {
             Event::Task(event) => Some(&**event),
             _ => None,
         });
+
         let before = self.events.len();
         for (event, number) in tasks.zip(0..) {
             let place = EventId { index: event.index, number };
@@ -83,6 +84,7 @@ impl RecentEvents {
             self.events.push_back((place, event.clone()));
         }
         let has_news = self.events.len() > before;
+
         while self.events.len() > KEPT_MAX {
             self.forgotten = self.events.pop_front().map_or(self.forgotten, |(place, _)| place);
         }
@@ -113,6 +115,7 @@ impl TaskEvents {
         let (tell, news) = watch::channel(());
         let kept = Arc::new(Mutex::new(RecentEvents::default()));
         let mut events = engine.events();
+
         let ours = Arc::clone(&kept);
         tokio::spawn(async move {
             loop {
@@ -129,6 +132,7 @@ impl TaskEvents {
                 }
             }
         });
+
         TaskEvents { kept, news }
     }
 
@@ -180,10 +184,12 @@ async fn list(
             );
         }
     };
+
     let is_wanted = |event: &TaskEvent| {
         event.account == account
             && asked.job.as_ref().is_none_or(|job| event.job.as_str().eq_ignore_ascii_case(job))
     };
+
     let look = || {
         let kept = events.kept.lock();
         let from =
@@ -191,6 +197,7 @@ async fn list(
         let found =
             kept.events.range(from..).filter(|(_, event)| is_wanted(event)).take(ANSWER_MAX);
         let found: Vec<(EventId, TaskEvent)> = found.cloned().collect();
+
         let last = match found.len() {
             // The response is full, so the client must resume after its last event.
             ANSWER_MAX => found.last().map(|(place, _)| *place),
@@ -201,6 +208,7 @@ async fn list(
         let next = last.max(after).max(is_missing.then_some(kept.forgotten));
         (found, next, is_missing)
     };
+
     let mut news = events.news.clone();
     let wait = async {
         loop {
@@ -213,6 +221,7 @@ async fn list(
     };
     let wait = tokio::time::timeout(Duration::from_secs(asked.wait.min(WAIT_MAX_S)), wait).await;
     let (found, next, is_missing) = wait.unwrap_or_else(|_| look());
+
     let told = api.engine.read(|cluster| {
         let told = found.iter().map(|(place, event)| {
             let mut told = shown(*place, event);
@@ -223,6 +232,7 @@ async fn list(
         });
         told.collect::<Vec<_>>()
     });
+
     HttpResponse::Ok().json(EventPage {
         events: told,
         next: next.map(|next| next.to_string()),
@@ -235,6 +245,7 @@ fn failure(failure: &FailureInfo) -> EventFailure {
         FailureCategory::UserError => "UserError",
         FailureCategory::ServerError => "ServerError",
     };
+
     EventFailure {
         category: category.to_owned(),
         code: failure.code.clone(),
@@ -253,6 +264,7 @@ fn shown(place: EventId, event: &TaskEvent) -> DiagnosticEvent {
         TaskEventKind::SpecialStart => "SpecialTaskStartEvent",
         TaskEventKind::SpecialComplete => "SpecialTaskCompleteEvent",
     };
+
     let kind = match event.kind {
         TaskKind::User => "User",
         TaskKind::JobManager => "JobManager",
@@ -276,6 +288,7 @@ fn shown(place: EventId, event: &TaskEvent) -> DiagnosticEvent {
             .instances
             .map(|number_of_instances| EventInstances { number_of_instances }),
     };
+
     DiagnosticEvent {
         id: place.to_string(),
         time: event.at.to_string(),
@@ -293,6 +306,7 @@ fn execution(event: &TaskEvent) -> EventExecution {
         start_time: event.started.map(|at| at.to_string()),
         ..EventExecution::default()
     };
+
     if matches!(event.happened, TaskEventKind::Start | TaskEventKind::SpecialStart) {
         return at_start;
     }

@@ -37,6 +37,7 @@ fn groups_of(cluster: &Cluster, job: JobKey) -> Failures {
             names: None,
         }
     });
+
     let mut groups: Vec<FailureSummary> = shown.collect();
     groups.sort_by_key(|group| std::cmp::Reverse(group.count));
     Failures { failed, groups }
@@ -74,10 +75,12 @@ async fn tasks(
         Ok(key) => key,
         Err(error) => return refuse(&error),
     };
+
     let found: Vec<(TaskKey, String)> = api.engine.read(|cluster| {
         let of_group = cluster.failed_alike(key, group, TaskKey(after.after));
         of_group.take(PAGE).map(|task| (task.key, task.id.as_str().to_owned())).collect()
     });
+
     let next = found.last().filter(|_| found.len() == PAGE).map(|(key, _)| key.0);
     let ids: Vec<String> = found.into_iter().map(|(_, id)| id).collect();
     HttpResponse::Ok().json(FailedTasks { tasks: ids, next })

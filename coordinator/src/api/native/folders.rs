@@ -52,6 +52,7 @@ pub(crate) async fn accept(
 ) -> Result<Snapshot, Error> {
     let mut snapshot =
         Snapshot { container: container(caller), person: person.cloned(), ..wanted.clone() };
+
     api.engine.linearize().await?;
     api.engine.read(|cluster| {
         // The `courier` is the worker that writes results into the submitter's folder. Without
@@ -63,6 +64,7 @@ pub(crate) async fn accept(
         snapshot
             .courier
             .take_if(|host| person.is_none() && caller.person.is_some() && !runs_tasks(host));
+
         results::check_use(cluster, caller, &snapshot.container)?;
         let checked = if cluster.version() >= ClusterVersion::V11 {
             snapshot.check().and_then(|()| cluster.trees_of(caller.account, &snapshot))
@@ -70,14 +72,17 @@ pub(crate) async fn accept(
             Err("no folder comes along until the cluster is upgraded (`lote upgrade status`)"
                 .to_owned())
         };
+
         // A coordinator of release 7732dae would drop the member, and so come to another state.
         if cluster.version() < ClusterVersion::V12 {
             snapshot.identity = None;
         }
+
         checked
             .and_then(|_| check_sync(cluster, &snapshot))
             .map_err(|why| Error::property("snapshot", "", why))
     })?;
+
     Ok(snapshot)
 }
 
@@ -85,12 +90,14 @@ fn check_sync(cluster: &Cluster, snapshot: &Snapshot) -> Result<(), String> {
     if snapshot.sync.is_empty() {
         return Ok(());
     }
+
     if cluster.version() < ClusterVersion::V12 {
         return Err("--sync works once the cluster is upgraded (`lote upgrade status`)".to_owned());
     }
     if snapshot.courier.is_some_and(|host| !cluster.host_speaks(host, RESULTS_PROTOCOL)) {
         return Err("--sync works once the worker of the submitting machine is upgraded".to_owned());
     }
+
     SyncPatterns::new(&snapshot.sync).map(drop)
 }
 
@@ -110,6 +117,7 @@ async fn with_job<T>(
     look: impl FnOnce(&Cluster, Option<&JobRecord>, Option<JobResults>) -> Option<T>,
 ) -> Result<T, Error> {
     let name = |part| request.match_info().get(part).map(|name| percent_decode(name, false));
+
     api.engine.linearize().await?;
     api.engine.read(|cluster| {
         let found = if let Some(name) = name("deleted") {
@@ -154,6 +162,7 @@ async fn list(
                 Some(job) => cluster.origin_of(job, &result),
                 None => ResultOrigin { facts: result.facts, ..unknown_origin(result.task.clone()) },
             };
+
             let delivery = result.outcome.and_then(Result::ok);
             page.results.push(TaskResult {
                 name: result.name,
@@ -163,6 +172,7 @@ async fn list(
                 delivery,
             });
         }
+
         page.has_more = page.results.len() == RESULTS_MAX;
         Some(page)
     });
@@ -201,6 +211,7 @@ async fn discard(request: HttpRequest, caller: Caller, api: web::Data<BatchApi>)
         let all = with_job(&api, &caller, &request, |_, _, stored| {
             Some(stored.into_iter().flat_map(JobResults::discarding).collect())
         });
+
         let all: Vec<Vec<_>> = all.await?;
         for some in all.chunks(RESULTS_MAX) {
             futures::future::try_join_all(
@@ -208,6 +219,7 @@ async fn discard(request: HttpRequest, caller: Caller, api: web::Data<BatchApi>)
             )
             .await?;
         }
+
         Ok::<_, Error>(())
     };
     discarded.await.map_or_else(|error| refuse(&error), |()| HttpResponse::Ok().finish())
@@ -260,6 +272,7 @@ async fn record(
                 .filter(|log| log.is_log() && log.name < result.name);
             Some(logs.flat_map(|log| log.removal()).chain(result.record(&Ok(delivery))).collect())
         });
+
         Ok::<_, Error>(propose(&api.engine, caller.account, actions.await?).await?)
     };
     recorded.await.map_or_else(|error| refuse(&error), |()| HttpResponse::Ok().finish())

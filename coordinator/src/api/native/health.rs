@@ -168,6 +168,7 @@ fn spare(coordinators: &[Coordinator]) -> Option<usize> {
 fn judge(facts: &Facts) -> Vec<Problem> {
     let mut wrong = Vec::new();
     let mut tell = |kind, is_risky, text: String| wrong.push(Problem { kind, text, is_risky });
+
     let spare = spare(&facts.coordinators);
     let staying = facts.coordinators.iter().filter(|coordinator| coordinator.stays).count();
     let cost = match spare {
@@ -176,6 +177,7 @@ fn judge(facts: &Facts) -> Vec<Problem> {
         Some(0) => "one more loss stops the cluster".to_owned(),
         Some(spare) => format!("{spare} more can be lost"),
     };
+
     // Do not name a sole coordinator: users of `lote up` do not know its name.
     let called = |coordinator: &Coordinator| match facts.coordinators.len() {
         1 => "the coordinator".to_owned(),
@@ -196,6 +198,7 @@ fn judge(facts: &Facts) -> Vec<Problem> {
         let text = format!("coordinator {names} {verb} not answer, and {cost}");
         tell(Kind::SilentCoordinator, true, text);
     }
+
     for (coordinator, full) in
         conditions().filter_map(|(one, told)| Some((one, told.full.as_ref()?)))
     {
@@ -204,6 +207,7 @@ fn judge(facts: &Facts) -> Vec<Problem> {
         let text = format!("the disk of {} is full, and {cost}{details}", called(coordinator));
         tell(Kind::FullDisk, true, text);
     }
+
     let voters = facts.coordinators.iter().filter(|coordinator| coordinator.votes);
     if spare == Some(0) && staying > 1 && voters.clone().all(Coordinator::works) {
         let text = format!(
@@ -212,11 +216,13 @@ fn judge(facts: &Facts) -> Vec<Problem> {
         );
         tell(Kind::FewVoters, true, text);
     }
+
     if !facts.is_current && spare.is_some() {
         let text = "this coordinator does not know the newest state: it has to catch up, or no \
                     leader is found";
         tell(Kind::Behind, true, text.to_owned());
     }
+
     for (coordinator, told) in conditions() {
         let off_ms = told.clock_off_ms;
         if off_ms.unsigned_abs() > CLOCK_OFF_MS {
@@ -228,6 +234,7 @@ fn judge(facts: &Facts) -> Vec<Problem> {
             tell(Kind::WrongClock, refuses, text);
         }
     }
+
     if facts.ahead_ms > AHEAD_MAX_MS {
         let text = format!(
             "the cluster's time is {} ahead of the clock; if the clock is right, `lote host clock \
@@ -236,6 +243,7 @@ fn judge(facts: &Facts) -> Vec<Problem> {
         );
         tell(Kind::WrongClock, false, text);
     }
+
     // Without a majority all writes fail, so refused uploads are not a separate problem.
     if spare.is_some() {
         let takes = |one: &&Coordinator| {
@@ -245,6 +253,7 @@ fn judge(facts: &Facts) -> Vec<Problem> {
         };
         let taking = facts.coordinators.iter().filter(takes).count();
         let wanted = staying.min(usize::from(facts.copies_wanted));
+
         let without_room =
             conditions().filter(|(_, told)| told.refuses_content && told.full.is_none());
         let names: Vec<String> = without_room.map(|(coordinator, _)| called(coordinator)).collect();
@@ -262,6 +271,7 @@ fn judge(facts: &Facts) -> Vec<Problem> {
             tell(Kind::RefusedUploads, true, text);
         }
     }
+
     let Copies { are_whole, missing, lost, .. } = facts.copies;
     if lost > 0 {
         let text = format!("{lost} chunks of files lie on no coordinator (`lote storage status`)");
@@ -278,6 +288,7 @@ fn judge(facts: &Facts) -> Vec<Problem> {
                     coordinators changed, or since an upgrade; this is being done";
         tell(Kind::MissingCopies, true, text.to_owned());
     }
+
     for account in facts.with_one_copy.iter().filter(|_| staying > 1) {
         let text = format!(
             "account {account} keeps one copy of each file, and the loss of any coordinator costs \
@@ -303,11 +314,13 @@ fn judge(facts: &Facts) -> Vec<Problem> {
             format!("worker {names} {verb} not answer; tasks may still run there"),
         );
     }
+
     for name in &facts.not_rebooted {
         let text =
             format!("worker {name} has not finished its reboot in time (`lote host show {name}`)");
         tell(Kind::LostWorker, false, text);
     }
+
     for (name, reason) in &facts.failed {
         let text = format!(
             "worker {name} is drained, as {reason} (`lote host resume {name}` after the repair)"
@@ -325,15 +338,18 @@ fn judge(facts: &Facts) -> Vec<Problem> {
         );
         tell(Kind::UnfitWorker, false, text);
     }
+
     for text in &facts.held {
         tell(Kind::HeldJobs, false, text.clone());
     }
+
     for name in &facts.full {
         let text = format!(
             "worker {name} takes no tasks, as its disk is full (`lote disk show` on that machine)"
         );
         tell(Kind::UnusableNodes, false, text);
     }
+
     for (pool, nodes) in &facts.unusable {
         let text =
             format!("{nodes} node(s) of pool {pool} cannot be used (`lote node list {pool}`)");
@@ -344,6 +360,7 @@ fn judge(facts: &Facts) -> Vec<Problem> {
             format!("{} node(s) of other accounts' pools cannot be used", facts.unusable_elsewhere);
         tell(Kind::UnusableNodes, false, text);
     }
+
     wrong
 }
 
@@ -382,6 +399,7 @@ pub fn obstacle(watch: &StatusSources) -> Option<String> {
     if refuses_clients(heard.own.clock_off_ms) {
         return Some("the clock of this coordinator is wrong, and it refuses clients".to_owned());
     }
+
     let coordinators = watch.engine.read(|cluster| heard.coordinators(cluster));
     let is_full =
         |one: &Coordinator| one.condition.as_ref().is_some_and(|told| told.full.is_some());
@@ -398,6 +416,7 @@ fn look(watch: &StatusSources, viewer: Viewer) -> Facts {
         let known = coordinators.iter().filter_map(|one| Some(one.condition.as_ref()?.copies));
         let copies = copies::together(known, keepers(cluster));
         let now = crate::clock::wall();
+
         let members = || cluster.hosts().filter(|host| cluster.member(&host.peer).is_some());
         // Do not report drained machines as lost: they may have been switched off on purpose.
         let (off, lost): (Vec<&HostRecord>, Vec<&HostRecord>) = members()
@@ -409,11 +428,13 @@ fn look(watch: &StatusSources, viewer: Viewer) -> Facts {
                 .nodes_failed(pool.key)
                 .saturating_sub(nodes.filter(|node| node.pool == pool.key).count())
         };
+
         let is_awaited = |host: &&HostRecord| {
             host.state == HostState::Unknown
                 && now.since_ms(host.changed) >= SILENT_AFTER_MS
                 && !cluster.is_in_maintenance(host.key)
         };
+
         let drained = members().filter(|host| host.state == HostState::Joined).filter_map(|host| {
             let drain = cluster.planned_drain(host.key).filter(|drain| drain.is_fault)?;
             let job = cluster
@@ -422,26 +443,31 @@ fn look(watch: &StatusSources, viewer: Viewer) -> Facts {
                 .map(|failure| format!(", for job {}", failure.job));
             Some((host.name.clone(), format!("{}{}", drain.reason, job.unwrap_or_default())))
         });
+
         let machine_faults = members().flat_map(|host| {
             let fatal = cluster.machine_faults(host.key).iter().filter(|fault| fault.is_fatal);
             fatal.map(|fault| (host.name.clone(), fault.message.clone()))
         });
+
         let unfit = cluster.proven_start_failures(now).filter_map(|(host, job, failure)| {
             let host = cluster
                 .host(host)
                 .filter(|host| host.state == HostState::Joined && !cluster.is_draining(host.key))?;
             Some((host.name.clone(), (job.0, viewer.is_operator.then(|| failure.reason.clone()))))
         });
+
         let (own, others): (Vec<_>, Vec<_>) = cluster
             .all_pools()
             .filter(|pool| failed(pool) > 0)
             .partition(|pool| Some(pool.account) == viewer.account);
+
         // `/metrics` has no account, and covers all accounts like the operator's status.
         let sees = |id| viewer.is_operator || viewer.account.is_none_or(|own| own == id);
         let blobs = cluster.blobs();
         let accounts = || cluster.accounts().filter(|(id, _)| sees(*id));
         let with_one_copy =
             accounts().filter(|(id, _)| blobs.copies(*id) == 1 && blobs.has_containers(*id));
+
         Facts {
             coordinators,
             is_current: true,
@@ -507,12 +533,14 @@ impl CoordinatorReports {
                 self.told.get(peer).map(|told| told.condition.clone())
             }
         };
+
         let mut voters: BTreeSet<MemberId> = self
             .raft
             .iter()
             .filter(|(_, known)| known.is_voter)
             .map(|(number, _)| *number)
             .collect();
+
         let mut all = Vec::new();
         for record in cluster.coordinators() {
             let number = record.member.unwrap_or_default();
@@ -523,6 +551,7 @@ impl CoordinatorReports {
                 all.push(Coordinator { name: record.name.clone(), votes, stays, condition });
             }
         }
+
         // Add the voters that the cluster state does not list yet, or no longer lists.
         all.extend(voters.into_iter().map(|number| Coordinator {
             name: format!("{number}, which is no member,"),
@@ -539,6 +568,7 @@ pub fn shown(problems: &[Problem]) -> Health {
         let shown = problems.iter().filter(|problem| problem.is_risky || !only_risky);
         shown.map(|problem| problem.text.clone()).collect()
     };
+
     Health {
         is_good: Some(problems.is_empty()),
         problems: texts(false),

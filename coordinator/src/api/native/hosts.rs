@@ -73,6 +73,7 @@ fn find<'a>(cluster: &'a Cluster, name: &str) -> Result<&'a HostRecord, String> 
                     coordinators"
             .to_owned());
     }
+
     meant.ok_or_else(|| {
         format!("no worker called `{name}` has connected; `lote host list` shows the workers")
     })

@@ -60,6 +60,7 @@ async fn managed(
             json!({ "statusCode": 401, "message": why, "error": "invalid_client", "error_description": why }),
         );
     };
+
     HttpResponse::Ok().json(json!({
         "access_token": token,
         "expires_on": expires.to_string(),
@@ -77,6 +78,7 @@ async fn directory(request: HttpRequest, tenant: web::Path<String>) -> HttpRespo
         Some(tenant) => (tenant, "/v2.0"),
         None => (tenant.as_str(), ""),
     };
+
     let base = format!("{}/{tenant}", batch::base(&request));
     HttpResponse::Ok().json(json!({
         "issuer": format!("{base}{generation}"),
@@ -100,12 +102,14 @@ async fn client(
     let refused = |error: &str, why: &str| {
         HttpResponse::BadRequest().json(json!({ "error": error, "error_description": why }))
     };
+
     if wanted.grant_type != "client_credentials" {
         return refused(
             "unsupported_grant_type",
             "Only programs sign in here, with a client's secret (grant_type=client_credentials).",
         );
     }
+
     let Some((token, expires)) = exchange(&api, &wanted.client_secret) else {
         return refused(
             "invalid_client",
@@ -113,6 +117,7 @@ async fn client(
              token issue` makes one.",
         );
     };
+
     let lasts = expires.saturating_sub((api.clock)().0 / 1000);
     HttpResponse::Ok().json(json!({
         "token_type": "Bearer", "expires_in": lasts, "ext_expires_in": lasts, "access_token": token,
@@ -125,6 +130,7 @@ fn lasts_ms(wanted: &AccessTokenRequest) -> Result<u64, Error> {
         (None, Some(seconds)) => ("seconds", seconds, 1_000),
         _ => return Err(Error::property("days", "", "either days or seconds must be given")),
     };
+
     let most = DAYS_MAX * DAY_MS / unit_ms;
     if (1..=most).contains(&given) {
         Ok(given * unit_ms)
@@ -148,6 +154,7 @@ async fn granted_rights(
             let id = JobId::new(job).map_err(|_| unknown())?;
             let key = api.engine.read(|cluster| cluster.job_by_id(account, &id).map(|job| job.key));
             let key = key.ok_or_else(unknown)?;
+
             // The token acts as the job's owner, so only a caller who may change the job may issue
             // it.
             let who = api.engine.read(|cluster| caller.who(cluster));
@@ -171,17 +178,20 @@ async fn issue(
         Ok(lasts_ms) => lasts_ms,
         Err(error) => return refuse(&error),
     };
+
     let account = caller.account;
     let rights = match granted_rights(&wanted, &api, &caller).await {
         Ok(rights) => rights,
         Err(error) => return refuse(&error),
     };
+
     let expires = Timestamp((api.clock)().plus_ms(lasts_ms).0 / 1000 * 1000);
     // Number 0 is reserved for the holder of the account's key.
     let number = rand::rng().next_u64().max(1);
     let token = AccessToken { number, name: wanted.name.clone(), rights, expires };
     let text = api.engine.read(|cluster| signed_token(cluster, account, number, expires));
     let Some(text) = text else { return refuse(&Code::InternalError.into()) };
+
     let change = AccessChange::Issue(token);
     let made = NewAccessToken { name: wanted.name, token: text, expires: expires.to_string() };
     propose(&api, account, change, json!(made)).await
@@ -213,10 +223,12 @@ async fn list(Caller { account, .. }: Caller, api: web::Data<BatchApi>) -> HttpR
             expires: token.expires.to_string(),
             person: token.rights.person().map(str::to_owned),
         };
+
         // Omit console sign-in links: users do not keep these single-use tokens.
         let kept = |token: &&AccessToken| now < token.expires && Door::of(token) != Door::Link;
         cluster.access_tokens(account).filter(kept).map(shown).collect()
     });
+
     HttpResponse::Ok().json(AccessTokens { tokens })
 }
 

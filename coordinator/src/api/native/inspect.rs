@@ -86,6 +86,7 @@ pub async fn whole_task(
         Some((of_task(cluster, caller, job, task), latest(cluster, task), task.key, task.attempt))
     });
     let Some((body, latest, key, attempt)) = found else { return Ok(None) };
+
     let first = attempt.0.saturating_sub(PAST_ATTEMPTS_MAX).max(1);
     let mut attempts = Vec::new();
     for number in first..attempt.0 {
@@ -99,6 +100,7 @@ pub async fn whole_task(
         );
     }
     attempts.extend(latest);
+
     for told in &mut attempts {
         let number = told.attempt;
         let row = watch.engine.cold(&keys::peak(account, key, Attempt(number)))?;
@@ -107,6 +109,7 @@ pub async fn whole_task(
         });
         told.peak_memory =
             peak.filter(|(of, _)| of.0 == number).map(|(_, mib)| Mib(mib.into()).to_string());
+
         let row = watch.engine.cold(&keys::result(account, key, Attempt(number)))?;
         let result = row.and_then(|row| {
             codec::decode::<(Attempt, Others)>(ROW_VERSION, &row, PAST_BYTES_MAX).ok()
@@ -118,6 +121,7 @@ pub async fn whole_task(
             add_result(told, &others);
         }
     }
+
     Ok(Some(TaskDetails { attempts, input: of_input(watch, key).await, ..body }))
 }
 
@@ -126,6 +130,7 @@ fn add_result(attempt: &mut AttemptDetails, result: &Others) {
     if let Some(signal) = result.get::<i32>("signal") {
         attempt.outcome = format!("{} (killed by signal {signal})", attempt.outcome);
     }
+
     // A worker chooses the result's property names, so drop names that would duplicate the
     // attempt's own JSON fields.
     let own = json!(attempt);
@@ -241,6 +246,7 @@ fn of_job(cluster: &Cluster, caller: &Caller, job: &JobRecord) -> JobDetails {
         because: reason(cluster, caller, Some(job), &waiting.reason),
         for_ever: waiting.never.as_ref().map(ToString::to_string),
     });
+
     JobDetails {
         job: job.id.to_string(),
         number: job.key.0,
@@ -267,6 +273,7 @@ pub fn results_report(
     if !caller.may_read(cluster, job.id.as_str()) {
         return None;
     }
+
     cluster.results_report(job.key, None, clock::wall())
 }
 
@@ -288,6 +295,7 @@ async fn of_input(watch: &StatusSources, task: TaskKey) -> Option<LargeInput> {
         let job = cluster.job(cluster.task(task)?.job)?;
         cluster.pool_by_id(job.account, &job.spec.pool).map(|pool| pool.key)
     });
+
     let found = web::block(move || {
         let files =
             inputs.of(&[task]).into_iter().next().map(|(_, files)| files).unwrap_or_default();
@@ -295,6 +303,7 @@ async fn of_input(watch: &StatusSources, task: TaskKey) -> Option<LargeInput> {
         (files, held)
     });
     let (files, held) = found.await.ok().filter(|(files, _)| !files.is_empty())?;
+
     let held_by = watch.engine.read(|cluster| {
         let of_node =
             |held: &Held| HeldInput { node: node_name(cluster, held.node), bytes: held.bytes };
@@ -330,6 +339,7 @@ fn latest(cluster: &Cluster, task: &TaskRecord) -> Option<AttemptDetails> {
         (TaskPlace::Completed { result: TaskResult::Success }, _) => "success",
         (TaskPlace::Completed { result: TaskResult::Failure }, _) => "failure",
     };
+
     let node = task.last_node?;
     let started = !matches!(task.place, TaskPlace::Assigned { .. } | TaskPlace::Preparing { .. });
     Some(AttemptDetails {
@@ -359,6 +369,7 @@ fn of_past(past: &PastAttempt, may_read: bool) -> AttemptDetails {
         PastOutcome::CannotStart { reason } => (format!("could not start there: {reason}"), None),
         PastOutcome::HostLost => ("its host was lost or restarted".to_owned(), None),
     };
+
     AttemptDetails {
         attempt: past.attempt.0,
         node: past.node.clone(),
@@ -379,6 +390,7 @@ async fn pool(
     let Some((key, mut body)) = whole_pool(&watch.engine, &caller, &path).await else {
         return not_found("pool", &path);
     };
+
     let group = groups.iter().find(|group| group.pool == key.0);
     body.group = group.map(|group| ActorGroup {
         generation: group.generation,
@@ -389,6 +401,7 @@ async fn pool(
         proposals_in_flight: group.dispatcher.as_ref().map(|status| status.proposals_in_flight),
         assigned_by_this_generation: group.dispatcher.as_ref().map(|status| status.assigned),
     });
+
     HttpResponse::Ok().json(body)
 }
 
@@ -419,6 +432,7 @@ pub async fn whole_pool(
         let pool = cluster.pool_by_id(caller.account, &id)?;
         Some((pool.key, of_pool(cluster, pool)))
     })?;
+
     let mut nodes = Vec::new();
     let mut seen = None;
     let listing = engine.by_turns(|cluster, turn| {
@@ -432,6 +446,7 @@ pub async fn whole_pool(
         ControlFlow::Break(())
     });
     listing.await;
+
     body.nodes = nodes;
     Some((pool, body))
 }
@@ -461,6 +476,7 @@ fn of_pool(cluster: &Cluster, pool: &PoolRecord) -> PoolDetails {
             .flat_map(|job| view.tasks(job.job).map(|(_, tasks)| tasks.len()))
             .sum::<usize>()
     });
+
     PoolDetails {
         pool: pool.id.to_string(),
         state: pool.state.into(),
@@ -501,6 +517,7 @@ pub fn of_node(cluster: &Cluster, caller: &Caller, pool: &str, name: &str) -> Op
     let node =
         cluster.node_by_id(pool.key, name).or_else(|| only_node_on(cluster, pool.key, name))?;
     let host = cluster.host(node.host);
+
     let held = cluster.attempts_on(node.key).take(HELD_MAX).filter_map(|held| {
         let subtask = cluster.subtask(held.attempt.task);
         let task = cluster.task(subtask.map_or(held.attempt.task, |subtask| subtask.task))?;
@@ -508,6 +525,7 @@ pub fn of_node(cluster: &Cluster, caller: &Caller, pool: &str, name: &str) -> Op
             Some(subtask) => format!("{}, subtask {}", task.id, subtask.number),
             None => task.id.to_string(),
         };
+
         Some(AttemptOnNode {
             job: cluster.job(task.job).map(|job| job.id.to_string()),
             task: name,
@@ -517,6 +535,7 @@ pub fn of_node(cluster: &Cluster, caller: &Caller, pool: &str, name: &str) -> Op
             ending: held.ending.map(|ending| format!("{ending:?}").to_lowercase()),
         })
     });
+
     Some(NodeDetails {
         pool: pool.id.to_string(),
         node: node.id.clone(),

@@ -35,6 +35,7 @@ pub fn standing(cluster: &Cluster, job: &JobRecord) -> JobStatus {
     if cluster.start_conditions(job).cluster_hold.is_some() {
         return JobStatus::Disabled;
     }
+
     let counts = job.counts;
     // Tasks that failed on their own are in failure groups; the remaining failed tasks were
     // terminated.
@@ -106,6 +107,7 @@ pub fn after(
         |are_over| place.filter(|(is_over, _)| *is_over == are_over || order == Order::Newest);
     let jobs =
         |are_over| cluster.newest_jobs(account, are_over, before(are_over).map(|(_, job)| job));
+
     match order {
         Order::OpenFirst if place.is_some_and(|(is_over, _)| is_over) => Box::new(jobs(true)),
         Order::OpenFirst => Box::new(jobs(false).chain(jobs(true))),
@@ -134,21 +136,25 @@ pub async fn find(
     let mut found = Vec::new();
     let mut seen = place;
     let mut looked_at = 0;
+
     let looking = engine.by_turns(|cluster, turn| {
         for job in after(cluster, account, order, seen) {
             if found.len() == most || looked_at == looked_at_max {
                 return ControlFlow::Break(true);
             }
+
             (seen, looked_at) = (Some((job.state == JobState::Completed, job.key)), looked_at + 1);
             if passes(cluster, job) {
                 found.push(job.key);
             }
+
             if turn.is_over() {
                 return ControlFlow::Continue(());
             }
         }
         ControlFlow::Break(false)
     });
+
     let has_more = looking.await;
     (found, seen.filter(|_| has_more))
 }
@@ -195,9 +201,11 @@ impl Filter {
         let standing = named.collect::<Result<Vec<JobStatus>, String>>();
         let standing = standing
             .map_err(|why| Error::query(Code::InvalidQueryParameterValue, "standing", text, why))?;
+
         let of_other = (!wanted.owner.is_empty()).then(|| Some(wanted.owner.clone()));
         let owner =
             if wanted.mine { Some(caller.person_name().map(str::to_owned)) } else { of_other };
+
         Ok(Filter {
             standing,
             owner,
@@ -212,6 +220,7 @@ impl Filter {
                 .into_iter()
                 .any(|name| name.to_lowercase().contains(&self.name))
         };
+
         job.created >= self.since
             && self.owner.as_ref().is_none_or(|owner| owner.as_deref() == cluster.owner(job.key))
             && (self.name.is_empty() || is_named())
@@ -228,10 +237,12 @@ async fn list(
         Ok(filter) => filter,
         Err(error) => return refuse(&error),
     };
+
     // Catch up with the leader, so that the list includes a job that was just created.
     if let Err(error) = api.engine.linearize().await {
         return refuse(&error.into());
     }
+
     let most = wanted.most.unwrap_or(SHOWN_MAX);
     let mut list = listed(&api.engine, &caller, &filter, most).await;
 
@@ -245,6 +256,7 @@ async fn list(
             tokio::task::yield_now().await;
         }
     }
+
     HttpResponse::Ok().json(list)
 }
 
@@ -254,6 +266,7 @@ async fn listed(engine: &Engine, caller: &Caller, filter: &Filter, most: usize) 
     let most = most.min(SHOWN_MAX);
     let (found, next) =
         find(engine, account, (Order::Newest, None), passes, most, usize::MAX).await;
+
     let more = match next {
         Some(_) => find(engine, account, (Order::Newest, next), passes, usize::MAX, usize::MAX)
             .await
@@ -261,9 +274,11 @@ async fn listed(engine: &Engine, caller: &Caller, filter: &Filter, most: usize) 
             .len(),
         None => 0,
     };
+
     let turns = turn::of_jobs(engine, account, &found).await;
     let mut jobs = Vec::with_capacity(found.len());
     let mut rest = found.into_iter();
+
     let showing = engine.by_turns(|cluster, turn| {
         for key in rest.by_ref() {
             // Skip a job that was deleted in the meantime.
@@ -276,6 +291,7 @@ async fn listed(engine: &Engine, caller: &Caller, filter: &Filter, most: usize) 
         ControlFlow::Break(())
     });
     showing.await;
+
     NewestJobs { jobs, more: more as u64 }
 }
 

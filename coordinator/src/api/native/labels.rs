@@ -47,6 +47,7 @@ async fn set(api: &BatchApi, caller: &Caller, job: &str, label: Label) -> Result
                 .clone(),
         )
     })?;
+
     if let Label::Qos(qos) = &label {
         api.engine.read(|cluster| check_qos(cluster, account, &spec, qos.as_deref()))?;
     }
@@ -54,6 +55,7 @@ async fn set(api: &BatchApi, caller: &Caller, job: &str, label: Label) -> Result
     let Some(patch) = patch(&spec, label.clone())?.map(Box::new) else {
         return needs::resize(api, account, job, |_| vec![label.clone()]).await.map(drop);
     };
+
     let who = api.engine.read(|cluster| caller.who(cluster));
     access::check_job(&who, &access::AccessProperties::of(&spec), patch.priority, false)?;
     api.engine
@@ -75,6 +77,7 @@ fn check_qos(
     let Some(pool) = cluster.pool_by_id(account, &spec.pool) else { return Ok(()) };
     let names = &pool.spec.rules.preemptible_qos;
     let is_preemptible = spec.request.as_ref().is_some_and(|demand| demand.is_preemptible);
+
     if !names.is_empty() && is_qos_among(qos, names) != is_preemptible {
         return Err(Error::new(Code::OperationInvalidForCurrentState).because(
             "A job cannot change whether it is preemptible; submit it again with this QOS.",
@@ -90,6 +93,7 @@ fn patch(spec: &JobSpec, label: Label) -> Result<Option<JobPatch>, Error> {
         spec.slurm_order().map_or_else(|| Order::of_other_job(resources), Cow::into_owned);
     let mut display_name = None;
     let mut priority = None;
+
     match label {
         Label::Comment(text) => order.comment = text,
         Label::Account(text) => order.account = text,
@@ -116,6 +120,7 @@ fn patch(spec: &JobSpec, label: Label) -> Result<Option<JobPatch>, Error> {
         | Label::CpusPerTask(_)
         | Label::Gpus(_) => return Ok(None),
     }
+
     Ok(Some(JobPatch { display_name, priority, ..spec.patch_of_order(order) }))
 }
 
@@ -125,6 +130,7 @@ async fn script(caller: Caller, job: web::Path<String>, api: web::Data<BatchApi>
         let task = api.engine.read(|cluster| {
             lookup::job_key(cluster, caller.account, &job).map(|job| cluster.first_task(job))
         })?;
+
         let spec =
             task.map(|task| api.engine.task_spec(caller.account, task)).transpose()?.flatten();
         spec.and_then(|spec| spec.process.filter(|process| process.start.is_script())?.text)
@@ -135,5 +141,6 @@ async fn script(caller: Caller, job: web::Path<String>, api: web::Data<BatchApi>
                 )
             })
     };
+
     found.await.map_or_else(|error| refuse(&error), |text| HttpResponse::Ok().json(text))
 }

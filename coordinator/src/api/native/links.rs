@@ -55,11 +55,13 @@ async fn make(
 async fn link(api: &BatchApi, caller: &Caller, wanted: &LinkRequest) -> Result<String, Error> {
     let LinkRequest { container, blob, expires_in_seconds } = wanted;
     let account = caller.account;
+
     let mut policies = policies(api, caller, container).await?;
     if api.engine.read(|cluster| cluster.blobs().blob(account, container, blob).is_err()) {
         let why = format!("There is no file `{blob}` in `{container}`.");
         return Err(Error::new(Code::InvalidRequestBody).because(why));
     }
+
     if !policies.iter().any(|policy| policy.id == POLICY) {
         policies.push(AccessPolicy {
             id: POLICY.to_owned(),
@@ -69,6 +71,7 @@ async fn link(api: &BatchApi, caller: &Caller, wanted: &LinkRequest) -> Result<S
         });
         set(api, account, container, policies).await?;
     }
+
     let record =
         api.engine.read(|cluster| cluster.account(account).cloned()).ok_or(Code::InternalError)?;
     let sas = ContainerSas {
@@ -92,6 +95,7 @@ async fn remove(
         policies.retain(|policy| policy.id != POLICY);
         set(&api, caller.account, &container, policies).await
     };
+
     match removed.await {
         Ok(()) => HttpResponse::Ok().json(Value::Null),
         Err(error) => refuse(&error),
@@ -105,12 +109,14 @@ async fn policies(api: &BatchApi, caller: &Caller, name: &str) -> Result<Vec<Acc
     if !caller.holds_key && caller.person.is_none() {
         return Err(Code::InsufficientAccountPermissions.into());
     }
+
     api.engine.linearize().await?;
     api.engine.read(|cluster| {
         let Ok(container) = cluster.blobs().container(caller.account, name) else {
             let why = format!("There is no container `{name}`.");
             return Err(Error::new(Code::InvalidRequestBody).because(why));
         };
+
         if caller.person.is_some() {
             let owner = container.owner();
             let subject = AccessProperties { owner, ..AccessProperties::default() };
@@ -128,6 +134,7 @@ async fn set(
 ) -> Result<(), Error> {
     crate::api::blob::policies::check_count(policies.len())
         .map_err(|why| Error::new(Code::InvalidRequestBody).because(why))?;
+
     let change = BlobAction::ContainerPolicies {
         name: container.to_owned(),
         condition: Condition::default(),

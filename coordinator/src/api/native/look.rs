@@ -57,6 +57,7 @@ async fn look(
             );
             (Candidates::of(cluster, &caller, &look), cluster.clock(), after)
         });
+
         if let Some(marker) = look.marker {
             let is_patient = http.query_string().split('&').any(|pair| pair == PATIENT_QUERY);
             let request = Request { folder: look.folder, person, action: Action::Look { marker } };
@@ -70,6 +71,7 @@ async fn look(
         let is_courier_silent =
             courier.is_none() && hosts.iter().any(|host| host.is_own && host.is_silent);
         hosts.retain(|host| usable.contains(&host.key));
+
         // Results delivered before this moment are already in the folder.
         Ok::<_, Error>(Sights {
             hosts,
@@ -82,6 +84,7 @@ async fn look(
             after,
         })
     };
+
     answer.await.map_or_else(|error| refuse(&error), |sights| HttpResponse::Ok().json(sights))
 }
 
@@ -117,6 +120,7 @@ impl Candidates {
             let is_in_pool =
                 slots.is_empty() || slots.contains_key(&host.key) || coming.contains(&host.key);
             let is_admitted = look.hosts.admits(&host.name, &host.capacity);
+
             if host.state == HostState::Lost {
                 found.lost.extend(is_admitted.then_some(sight));
             } else if is_in_pool && is_admitted {
@@ -126,6 +130,7 @@ impl Candidates {
                 found.hosts.push(sight);
             }
         }
+
         found
     }
 }
@@ -155,6 +160,7 @@ async fn ask(files: &HostFiles, hosts: &mut [HostSight], request: &Request, is_p
     // Tracks whether a first answer is still missing from the other hosts (index 0) and from the
     // submitter's own host (index 1).
     let mut is_awaited = [false, true].map(|is_own| hosts.iter().any(|host| host.is_own == is_own));
+
     let asked = hosts.iter_mut().filter(|host| !host.is_old).map(|host| async move {
         loop {
             match files.ask_about_folder(host.key, request.clone()).await {

@@ -81,12 +81,14 @@ pub async fn of_task(
         }
         Ok::<_, Error>((task.key, parts))
     })?;
+
     let measure = async |(node, attempts)| {
         let host = engine.read(|cluster| {
             let host = cluster.host(cluster.node(node)?.host)?;
             Some((host.name.clone(), cluster.host_speaks(host.key, FAULTS_PROTOCOL)))
         });
         let (machine, can_measure) = host.unwrap_or_default();
+
         let used = if can_measure {
             match tokio::time::timeout(MEASURE_WITHIN, hosts.measure(node, key, attempts)).await {
                 Ok(Err(files::Error::NodeUnavailable)) | Err(_) => {
@@ -99,6 +101,7 @@ pub async fn of_task(
         };
         MachineUse { machine, failure: used.as_ref().err().cloned(), used: used.ok() }
     };
+
     Ok(stream::iter(parts).map(measure).buffered(MACHINES_AT_ONCE).collect().await)
 }
 
@@ -111,6 +114,7 @@ fn idle_warnings(cluster: &Cluster, job: JobKey) -> Vec<String> {
     let is_of_job = |task: &TaskRecord| {
         task.job == job || cluster.job(task.job).is_some_and(|run| run.first_run() == job)
     };
+
     let idle = cluster.idle_tasks().filter(|(task, _)| is_of_job(task)).take(WARNINGS_MAX);
     idle.map(|(task, span)| {
         let when = if span.until > now {
@@ -135,6 +139,7 @@ pub fn of_job(engine: &Engine, account: AccountId, id: &str) -> Result<JobUse, E
         let tasks = cluster.latest_tasks(job.key, None).take(TASKS_MAX);
         let tasks = tasks
             .filter(|task| task.state() == TaskState::Completed && run_ms(task) >= NOTABLE_RUN_MS);
+
         let asked = job.spec.request.as_ref().map(|demand| demand.resources).unwrap_or_default();
         let used = JobUse {
             asked,
@@ -144,21 +149,25 @@ pub fn of_job(engine: &Engine, account: AccountId, id: &str) -> Result<JobUse, E
         };
         Ok::<_, Error>((used, tasks.cloned().collect::<Vec<_>>()))
     })?;
+
     let mut gpu_loads = Vec::new();
     for task in tasks {
         // Skip container tasks: their figures measure only the container runtime.
         if engine.task_spec(account, task.key)?.is_none_or(|spec| spec.container.is_some()) {
             continue;
         }
+
         let Some(usage) = row::<Usage>(engine, &keys::usage(account, task.key, task.attempt))
         else {
             used.awaited += u64::from(has_just_ended(&task));
             continue;
         };
+
         used.measured += 1;
         used.run_ms += run_ms(&task);
         used.cpu_ms = used.cpu_ms.saturating_add(usage.user_ms.saturating_add(usage.kernel_ms));
         used.peak_mib = used.peak_mib.max(peak_mib(engine, account, task.key, task.attempt));
+
         let result =
             row::<(Attempt, Others)>(engine, &keys::result(account, task.key, task.attempt));
         let load = result
@@ -166,6 +175,7 @@ pub fn of_job(engine: &Engine, account: AccountId, id: &str) -> Result<JobUse, E
             .and_then(|(_, result)| result.get::<u32>(GPU_PERCENT));
         gpu_loads.extend(load.map(u64::from));
     }
+
     used.gpu_percent = gpu_loads.iter().sum::<u64>().checked_div(gpu_loads.len() as u64);
     Ok(used)
 }
@@ -196,6 +206,7 @@ pub(super) fn row<T: DeserializeOwned>(engine: &Engine, key: &[u8]) -> Option<T>
 pub fn notes(cluster: &Cluster, caller: &Caller) -> Vec<String> {
     let is_operator = caller.who(cluster) == Who::Operator;
     let mut notes = Vec::new();
+
     if cluster.hosts_after(HostKey::default()).next().is_none() {
         notes.push(
             "the cluster has no worker, so no task can run; `lote token create` shows how to add \
@@ -203,10 +214,12 @@ pub fn notes(cluster: &Cluster, caller: &Caller) -> Vec<String> {
             .to_owned(),
         );
     }
+
     for host in cluster.hosts_after(HostKey::default()) {
         let (Some(condition), name) = (cluster.host_condition(host.key), &host.name) else {
             continue;
         };
+
         if condition.has_old_keeper && is_operator {
             let remedy = if cluster.host_speaks(host.key, SHUTDOWN_PROTOCOL) {
                 format!(
@@ -222,10 +235,12 @@ pub fn notes(cluster: &Cluster, caller: &Caller) -> Vec<String> {
                  folder snapshots, and ends its tasks in an outage); {remedy}"
             ));
         }
+
         if is_operator {
             let warnings = cluster.machine_faults(host.key).iter().filter(|fault| !fault.is_fatal);
             notes.extend(warnings.map(|fault| format!("worker {name}: {}", fault.message)));
         }
+
         notes.extend(condition.gpu_troubles.iter().filter_map(|(gpu, trouble)| match trouble {
             GpuTrouble::Lost => is_operator.then(|| {
                 format!("GPU {gpu} of {name} has fallen off the bus, and is not handed out")
@@ -250,5 +265,6 @@ pub fn notes(cluster: &Cluster, caller: &Caller) -> Vec<String> {
             }
         }));
     }
+
     notes
 }

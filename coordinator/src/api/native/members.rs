@@ -117,6 +117,7 @@ fn refused(refusal: &Refusal) -> HttpResponse {
         }
         code => (StatusCode::INTERNAL_SERVER_ERROR, format!("{code:?}")),
     };
+
     refuse(status, &code, &refusal.detail)
 }
 
@@ -136,6 +137,7 @@ pub async fn make_token(admin: &Admin, wanted: NewToken) -> HttpResponse {
     if doors.is_embedded && wanted.role == MemberRole::Coordinator {
         return refuse(StatusCode::CONFLICT, "NotJoinable", crate::join::server::ONLY_WORKERS);
     }
+
     let good = (1..=USES_MAX).contains(&wanted.uses)
         && (1..=LIFETIME_MAX_SECONDS).contains(&wanted.expires_seconds)
         && wanted.note.len() <= NOTE_MAX;
@@ -146,17 +148,20 @@ pub async fn make_token(admin: &Admin, wanted: NewToken) -> HttpResponse {
         );
         return refuse(StatusCode::BAD_REQUEST, "InvalidPropertyValue", &message);
     }
+
     if wanted.grants_trust && (wanted.role != MemberRole::Worker || wanted.uses != 1) {
         let message =
             "a token that grants trust admits exactly one worker; create one for each machine";
         return refuse(StatusCode::BAD_REQUEST, "InvalidPropertyValue", message);
     }
+
     let authority = match doors.authority.fingerprint() {
         Ok(authority) => authority,
         Err(error) => {
             return refuse(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", &error.to_string());
         }
     };
+
     let mut secret = [0; 32];
     rand::rng().fill_bytes(&mut secret);
     let id = TokenId(rand::rng().next_u64());
@@ -167,6 +172,7 @@ pub async fn make_token(admin: &Admin, wanted: NewToken) -> HttpResponse {
             return refuse(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", &error.to_string());
         }
     };
+
     let expires = clock::wall().plus_ms(wanted.expires_seconds.saturating_mul(1000));
     let secret_hash = token::hash(&secret);
     let action = if wanted.grants_trust {
@@ -181,6 +187,7 @@ pub async fn make_token(admin: &Admin, wanted: NewToken) -> HttpResponse {
             note: wanted.note,
         }
     };
+
     let shown = MadeToken {
         id: id.to_string(),
         token: text,
@@ -226,6 +233,7 @@ pub fn tokens(cluster: &Cluster) -> Vec<TokenView> {
         token if token.uses_left == 0 => TokenState::Used,
         _ => TokenState::Valid,
     };
+
     let shown = cluster.tokens().map(|token| TokenView {
         id: token.id.to_string(),
         role: token.role.into(),
@@ -257,6 +265,7 @@ pub(super) fn members_of(cluster: &Cluster, farewells: &Farewells) -> Vec<Member
     let room = room(cluster);
     let sharing = sharing_hosts(cluster);
     let forecast = Forecast::of(cluster, clock::wall());
+
     let shown = cluster.members().map(|member| {
         let host = cluster.host_by_peer(&member.peer);
         let machine = host.and_then(|host| cluster.machine_of(host.key));
@@ -267,6 +276,7 @@ pub(super) fn members_of(cluster: &Cluster, farewells: &Farewells) -> Vec<Member
         } else {
             host.map(|host| host_state(cluster, host))
         };
+
         let public = Machine {
             role: member.role.into(),
             name: member.name.clone(),
@@ -292,6 +302,7 @@ pub(super) fn members_of(cluster: &Cluster, farewells: &Farewells) -> Vec<Member
             no_snapshots: host.and_then(|host| host.capacity.mount_obstacle()).map(str::to_owned),
             load: host.and_then(|host| cluster.machine_load(host.key)).map(Load::from),
         };
+
         Member {
             public,
             peer: member.peer.clone(),
@@ -341,12 +352,14 @@ async fn remove_member(
                 return refuse(StatusCode::BAD_REQUEST, "InvalidQueryParameterValue", &message);
             }
         };
+
     let role = admin.engine.read(|cluster| cluster.member(&peer).map(|member| member.role));
     if forced && role == Some(MemberRole::Coordinator) {
         let message = "a coordinator is not drained and cannot be forced: it leaves as soon as \
                        the others can do without";
         return refuse(StatusCode::BAD_REQUEST, "InvalidQueryParameterValue", message);
     }
+
     remove(&admin, peer, forced).await
 }
 
@@ -372,6 +385,7 @@ async fn maintain(
     } else {
         Action::HostMaintain { peer: peer.clone(), begins: wanted.begins }
     };
+
     change(&admin, action, || {
         let nodes = admin.engine.read(|cluster| {
             let host = cluster.host_by_peer(&peer);
@@ -405,6 +419,7 @@ async fn set_lease(
         let message = "The lease of `lote up` is a setting: start it with --lease-seconds.";
         return refuse(StatusCode::BAD_REQUEST, "InvalidPropertyValue", message);
     }
+
     change(&admin, Action::LeaseSet { lease_ms }, || shown_lease(&admin)).await
 }
 
@@ -455,6 +470,7 @@ async fn remove_worker(admin: &Admin, peer: String, forced: bool) -> HttpRespons
     {
         return unavailable(&error);
     }
+
     let answer =
         Removal { revoked_token: token.map(|token| token.to_string()), ..Removal::default() };
     let drain = Action::HostDrain { peer: peer.clone(), forced };
@@ -463,6 +479,7 @@ async fn remove_worker(admin: &Admin, peer: String, forced: bool) -> HttpRespons
         Ok(Err(refusal)) => return refused(&refusal),
         Err(error) => return unavailable(&error),
     }
+
     let (is_member, nodes) = admin.engine.read(|cluster| {
         let host = cluster.host_by_peer(&peer);
         (
@@ -493,6 +510,7 @@ async fn remove_coordinator(admin: &Admin, peer: String) -> HttpResponse {
         Ok(Err(refusal)) => return refused(&refusal),
         Err(error) => return unavailable(&error),
     }
+
     // A coordinator cannot wait for its own removal, because it never receives that log entry.
     let is_own = peer == admin.peer;
     let is_gone = |cluster: &Cluster| cluster.member(&peer).is_none();
@@ -500,6 +518,7 @@ async fn remove_coordinator(admin: &Admin, peer: String) -> HttpResponse {
     if is_removed {
         return HttpResponse::Ok().json(Removal { removed: Some(peer), ..Removal::default() });
     }
+
     let chunks = needed(&admin.farewells, &peer);
     HttpResponse::Accepted().json(Removal {
         leaving: Some(peer),

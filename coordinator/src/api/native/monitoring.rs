@@ -75,9 +75,11 @@ async fn metrics(
     watch: Option<web::Data<status::StatusSources>>,
 ) -> HttpResponse {
     const TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
     if let Some(watch) = &watch {
         monitoring.metrics.update_gauges(watch).await;
     }
+
     match monitoring.metrics.text(&monitoring.engine).await {
         Ok(text) => HttpResponse::Ok().content_type(TYPE).body(text),
         Err(error) => HttpResponse::InternalServerError()

@@ -45,6 +45,7 @@ async fn post(
 ) -> HttpResponse {
     let agent = caller.agent.clone();
     let work = async move { change(&api, &caller, &job, &wanted).await };
+
     // Spawn the work, so that it continues if the connection closes.
     match actix_web::rt::spawn(audit::on_behalf(agent, work)).await {
         Ok(changed) => {
@@ -72,10 +73,12 @@ pub async fn change(
         Some(limit) => Some(NewTimeLimit::checked(&api.engine, caller, job, limit, wanted).await?),
         None => None,
     };
+
     let warnings = resize(api, caller.account, job, |spec| labels(&wanted.needs, spec)).await?;
     if let Some(time_limit) = time_limit {
         time_limit.apply(&api.engine, caller.account).await?;
     }
+
     Ok(ChangedNeeds { warnings })
 }
 
@@ -94,6 +97,7 @@ pub(crate) fn labels(needs: &TaskNeeds, spec: &JobSpec) -> Vec<Label> {
     } else {
         Label::CpusPerNode
     };
+
     let labels = [
         needs.cores.map(cores),
         needs.memory_mib.map(Label::MemoryPerNode),
@@ -129,6 +133,7 @@ pub(crate) fn size_patch(
     let old_demand = spec.request.clone().unwrap_or_default();
     let old_order =
         spec.slurm.as_deref().cloned().unwrap_or_else(|| Order::of_other_job(old_demand.resources));
+
     let mut demand = old_demand.clone();
     let mut order = old_order.clone();
     for label in labels {
@@ -150,6 +155,7 @@ pub(crate) fn size_patch(
     if demand == old_demand && (order == old_order || spec.slurm.is_none()) {
         return Ok(None);
     }
+
     // Early releases wrote the size of a Slurm job into its tasks' commands.
     if spec.slurm.is_none() && spec.slurm_order().is_some_and(|order| !order.user.is_empty()) {
         return Err(refusal("This job cannot change its size; submit it again.".to_owned()));
@@ -186,6 +192,7 @@ pub(super) async fn resize(
                      --cores, --memory or --gpus."
                 )));
             }
+
             patches.push((run, patch));
         }
         Ok(patches)
@@ -196,6 +203,7 @@ pub(super) async fn resize(
         patch_unstarted(api, &run, patch).await?;
         warnings.extend(api.engine.read(|cluster| submission::warnings(cluster, run.key)));
     }
+
     Ok(warnings)
 }
 
@@ -218,10 +226,12 @@ async fn patch_unstarted(api: &BatchApi, run: &JobRecord, patch: JobPatch) -> Re
         condition: Condition::default(),
         patch: Box::new(patch),
     };
+
     let patched = api.engine.propose(run.account, action).await;
     if let Some(conditions) = before_pause {
         begin_at(conditions.not_before).await?;
     }
+
     patched??;
     Ok(())
 }
@@ -235,6 +245,7 @@ async fn open_tasks(
 ) -> Vec<TaskKey> {
     let mut found = Vec::new();
     let mut seen = None;
+
     let looking = engine.by_turns(|cluster, turn| {
         let after = seen.take();
         for task in cluster.latest_tasks(job, after.as_ref()) {
@@ -242,6 +253,7 @@ async fn open_tasks(
             if may_run && task.state() != TaskState::Completed && matches(task) {
                 found.push(task.key);
             }
+
             if found.len() == most {
                 break;
             }
@@ -253,6 +265,7 @@ async fn open_tasks(
         ControlFlow::Break(())
     });
     looking.await;
+
     found
 }
 
@@ -279,6 +292,7 @@ pub(crate) async fn check_move(
     {
         return Ok(());
     }
+
     let max = duration(u64::from(max_s) * 1_000);
     Err(refusal(format!(
         "Pool `{pool}` allows a time limit of at most {max}; lower the limit first, or ask an \
@@ -332,10 +346,12 @@ impl NewTimeLimit {
             engine.read(|cluster| may(&caller.who(cluster), Right::Operate, None, false));
         let change =
             NewTimeLimit { limit, tasks, is_operator, may_end_tasks: wanted.may_end_tasks };
+
         for some in change.tasks.chunks(TASKS_AT_ONCE) {
             engine.read(|cluster| change.actions(cluster, some))?;
             tokio::task::yield_now().await;
         }
+
         Ok(change)
     }
 
@@ -387,6 +403,7 @@ impl NewTimeLimit {
                 max_retry_count: Some(task.constraints.max_retry_count),
             });
         }
+
         Ok(actions)
     }
 }

@@ -15,6 +15,7 @@ pub(crate) fn of_node(cluster: &Cluster, caller: &Caller, node: &NodeRecord) -> 
             end(exit_code, failure, &format!("{pool} {}", node.id), caller.may_read_pools(cluster));
         return Some(format!("its start task failed: {end}"));
     }
+
     let failed = [NodeState::StartTaskFailed, NodeState::Unusable].contains(&node.state);
     node.errors.first().filter(|_| failed).map(|error| format!("{}: {}", error.code, error.message))
 }

@@ -76,6 +76,7 @@ async fn propose(
         Ok(action) => action,
         Err(error) => return refuse(&error),
     };
+
     match api.engine.propose(account, action).await {
         Ok(Ok(_)) => HttpResponse::Ok().json(json!({})),
         Ok(Err(refusal)) => refuse(&refusal.into()),
@@ -98,6 +99,7 @@ async fn change(
         Change::Deallocate { tasks } => NodeChange::Deallocate(tasks.into()),
         Change::Start => NodeChange::Start,
     };
+
     let pool = PoolId::new(&pool).map_err(|_| Code::PoolNotFound.into());
     propose(account, &api, pool.map(|pool| Action::NodeChange { pool, node, change })).await
 }

@@ -51,6 +51,7 @@ pub fn of_job(engine: &Engine, caller: &Caller, key: JobKey) -> Result<JobOvervi
             overview.exit_code = task.exit_code;
             overview.last_error = error_of(cluster, job, task);
         }
+
         Ok((overview, first_tasks(cluster, key).next().map(|task| task.key)))
     })?;
 
@@ -60,6 +61,7 @@ pub fn of_job(engine: &Engine, caller: &Caller, key: JobKey) -> Result<JobOvervi
         overview.command = Some(command(&spec));
         overview.folder = spec.process.and_then(|process| process.folder);
     }
+
     Ok(overview)
 }
 
@@ -77,6 +79,7 @@ fn command(spec: &TaskSpec) -> String {
         .map(|order| &order.command)
         .filter(|text| !text.is_empty())
         .unwrap_or(&spec.command_line);
+
     match whole.char_indices().nth(COMMAND_MAX) {
         Some((end, _)) => format!("{}…", &whole[..end]),
         None => whole.clone(),
@@ -111,6 +114,7 @@ fn public_facts(cluster: &Cluster, job: &JobRecord, now: Timestamp) -> JobOvervi
                 .map(|(limit, used)| limit.saturating_sub(used));
         }
     }
+
     overview
 }
 
@@ -146,6 +150,7 @@ fn running_tasks(cluster: &Cluster, run: JobKey) -> impl Iterator<Item = &TaskRe
 fn run_ms(cluster: &Cluster, run: &JobRecord, now: Timestamp) -> Option<u64> {
     let tasks = first_tasks(cluster, run.key).chain(running_tasks(cluster, run.key));
     let start = tasks.filter_map(|task| task.started).min()?;
+
     // A job of Azure's interface can stay open long after its last task.
     let is_busy = run.counts.active + run.counts.running > 0;
     Some(run.ended.or(is_busy.then_some(now))?.since_ms(start))
@@ -165,6 +170,7 @@ fn machines(cluster: &Cluster, run: &JobRecord) -> Vec<String> {
         nodes.extend(task.last_node);
         nodes.extend(cluster.subtasks_of(task.key).map(|subtask| subtask.node));
     }
+
     let names = nodes.into_iter().map(|node| wording::node(&inspect::machine_name(cluster, node)));
     names.collect::<BTreeSet<_>>().into_iter().collect()
 }

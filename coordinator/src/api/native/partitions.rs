@@ -27,6 +27,7 @@ async fn partitions(Caller { account, .. }: Caller, api: web::Data<BatchApi>) ->
     for pool in pools {
         shown.extend(of_pool(&api.engine, pool).await);
     }
+
     let each = api.engine.read(|cluster| {
         let each = |name: &str| {
             cluster.shares().find(|(known, _)| *known == name).map(|(_, each)| u64::from(each))
@@ -37,6 +38,7 @@ async fn partitions(Caller { account, .. }: Caller, api: web::Data<BatchApi>) ->
             memory_mib: each(MEMORY).filter(|_| cluster.is_memory_limit(MEMORY)),
         }
     });
+
     HttpResponse::Ok().json(Partitions { partitions: shown, each })
 }
 
@@ -69,6 +71,7 @@ async fn of_pool(engine: &Engine, pool: PoolKey) -> Option<Partition> {
         for node in cluster.nodes_of(pool.key, None) {
             totals.entry(node.host).or_default().add(cluster, node);
         }
+
         let shown = Partition {
             pool: pool.id.to_string(),
             state: pool.state.into(),
@@ -89,6 +92,7 @@ async fn of_pool(engine: &Engine, pool: PoolKey) -> Option<Partition> {
         };
         Some((shown, totals))
     })?;
+
     // A pool may have thousands of hosts, so read them in batches and release the lock between
     // batches.
     let mut left = totals.into_iter();
@@ -103,12 +107,14 @@ async fn of_pool(engine: &Engine, pool: PoolKey) -> Option<Partition> {
         ControlFlow::Break(())
     };
     engine.by_turns(some).await;
+
     Some(Partition { hosts, ..shown })
 }
 
 fn of_host(cluster: &Cluster, key: HostKey, on: &HostTotals) -> Option<Host> {
     let host = cluster.host(key)?;
     let (has, free) = cluster.machine_of(key).unwrap_or_default();
+
     Some(Host {
         host: host.name.clone(),
         address: host.address.clone(),

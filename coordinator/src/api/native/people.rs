@@ -53,6 +53,7 @@ async fn whose(
         let tasks = ids.filter_map(|id| cluster.task_by_id(job, &id));
         Ok(tasks.map(|task| (task.id.to_string(), task.key)).collect::<Vec<_>>())
     });
+
     let people = found.and_then(|found| {
         let mut people = Map::new();
         for (id, key) in found {
@@ -64,6 +65,7 @@ async fn whose(
         }
         Ok(people)
     });
+
     match people {
         Ok(people) => HttpResponse::Ok().json(json!({ "people": people })),
         Err(error) => refuse(&error),
@@ -119,6 +121,7 @@ impl VouchedRequest {
         voucher
             .check(clock::wall(), request.as_bytes(), api.is_alone)
             .map_err(|why| refused(format!("The voucher: {why}.")))?;
+
         let (role, may_vouch) = api.engine.read(|cluster| {
             (
                 cluster.member(&voucher.peer).map(|member| member.role),
@@ -132,6 +135,7 @@ impl VouchedRequest {
             let why = "The voucher is of a worker that no operator trusts (`lote host trust`).";
             return Err(refused(why.to_owned()));
         }
+
         let person = &voucher.person;
         let (owner, is_removed) = api.engine.read(|cluster| {
             (cluster.as_owner(&person.name, person.user), cluster.is_removed(&person.name))
@@ -163,12 +167,14 @@ pub(crate) fn run_as(add: &mut TaskAdd, person: &Person, who: &Who) -> Result<()
              a voucher.",
         ));
     }
+
     if !spec.packages.is_empty() && who.person().is_none() {
         return Err(invalid(
             "With a key, a task that runs as a person has no packages: every holder of the key \
              could change them.",
         ));
     }
+
     add.spec.user_identity = UserIdentity::Person(Box::new(person.clone()));
     Ok(())
 }
@@ -213,6 +219,7 @@ async fn propose(
 ) -> Result<Value, Error> {
     let person = vouched.person(api, who)?;
     may_add(api, (who, account), id, Some(person)).await?;
+
     let version = api.engine.version();
     if version < ClusterVersion::V9 {
         let why = format!(
@@ -220,24 +227,28 @@ async fn propose(
         );
         return Err(Error::new(Code::NotImplemented).because(why));
     }
+
     let (job, body) = vouched
         .request
         .split_once('\n')
         .filter(|(job, _)| *job == id)
         .ok_or_else(|| invalid("What was vouched for is of another job."))?;
     let job = JobId::new(job).map_err(|_| Code::JobNotFound)?;
+
     if let Ok(array) = serde_json::from_str::<Array>(body) {
         let mut array = array.into_tasks()?;
         run_as(&mut array.task, person, who)?;
         api.engine.propose(account, Action::ArrayAdd { job, array: Box::new(array) }).await??;
         return Ok(json!({}));
     }
+
     let mut tasks = Vec::new();
     for item in task::collection(body.as_bytes())? {
         let mut task = item.task?;
         run_as(&mut task, person, who)?;
         tasks.push(task);
     }
+
     match api.engine.propose(account, Action::TasksAdd { job, tasks }).await?? {
         Outcome::TasksAdded(results) => {
             let refused = results

@@ -54,6 +54,7 @@ async fn set(
         api.engine
             .propose(account, Action::PoolRulesSet { pool: id.clone(), patch: Box::new(patch) })
             .await??;
+
         let found = api.engine.read(|cluster| {
             Some(view(
                 cluster.pool_by_id(account, &id)?,
@@ -62,6 +63,7 @@ async fn set(
         });
         found.ok_or_else(missing)
     };
+
     changed.await.map_or_else(|error: Error| refuse(&error), |view| HttpResponse::Ok().json(view))
 }
 
@@ -84,6 +86,7 @@ async fn set_may_idle(
         }
         Ok(())
     };
+
     changed
         .await
         .map_or_else(|error: Error| refuse(&error), |()| HttpResponse::NoContent().finish())
@@ -101,6 +104,7 @@ pub fn needs_an_operator(
     let old_ms = task.constraints.max_wall_clock.as_limit_ms()?;
     let new_ms = limit.as_limit_ms().unwrap_or(u64::MAX);
     let job = cluster.job(task.job).filter(|_| new_ms > old_ms)?;
+
     let rules = &cluster.pool_by_id(job.account, &job.spec.pool)?.spec.rules;
     if let Some(max_ms) = rules.exceeded_by(limit) {
         return Some(format!(
@@ -112,6 +116,7 @@ pub fn needs_an_operator(
 
     // A task that is on no machine delays nothing.
     task.last_node?;
+
     let now = clock::wall();
     let end = task.running_since().unwrap_or(now).plus_ms(new_ms);
     let forecast = forecast.get_or_init(|| Forecast::of(cluster, now));
@@ -121,6 +126,7 @@ pub fn needs_an_operator(
     });
     let drained =
         cluster.hosts().filter_map(|host| Some((host.key, cluster.planned_drain(host.key)?.at)));
+
     let mut kept = reserved.chain(drained).filter(|(_, from)| end > *from);
     let (host, from) = kept.find(|(host, _)| {
         cluster.claims_on_machine(*host).any(|(holder, _)| holder.key == task.key)

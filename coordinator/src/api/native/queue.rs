@@ -71,10 +71,12 @@ async fn jobs(
             ));
         }
     };
+
     // Catch up with the leader, so that the response includes a job that was just submitted.
     if let Err(error) = api.engine.linearize().await {
         return refuse(&error.into());
     }
+
     HttpResponse::Ok().json(page(&api.engine, &caller, &query).await)
 }
 
@@ -85,6 +87,7 @@ pub(crate) async fn page(engine: &Engine, caller: &Caller, query: &JobQuery) -> 
     let unfinished = after.filter(|after| after.task.is_some()).cloned();
     let mut page =
         JobPage { next: found.last().filter(|_| has_more).cloned(), ..JobPage::default() };
+
     let mut room = if query.tasks == TaskDetail::Usage { USAGE_ROWS_MAX } else { ROWS_MAX };
     let mut places = unfinished.into_iter().chain(found).peekable();
     let forecast = OnceLock::new();
@@ -99,6 +102,7 @@ pub(crate) async fn page(engine: &Engine, caller: &Caller, query: &JobQuery) -> 
             } else {
                 job
             };
+
             let mut view = shown(cluster, caller, &cluster.with_retries(job));
             if view.active > 0 {
                 let forecast = forecast.get_or_init(|| Forecast::of(cluster, clock::wall()));
@@ -109,18 +113,21 @@ pub(crate) async fn page(engine: &Engine, caller: &Caller, query: &JobQuery) -> 
             Some((job.key, view, caller.may_read(cluster, job.id.as_str())))
         };
         let Some((key, mut job, may_read)) = engine.read(look) else { continue };
+
         page.continues |= place.task.is_some();
         let mut seen = place.task.as_deref().and_then(|id| TaskId::new(id).ok());
         if query.tasks != TaskDetail::Counts {
             seen =
                 add_tasks(engine, (caller.account, key), &mut job, query.tasks, (seen, room)).await;
         }
+
         if !may_read {
             for task in &mut job.tasks {
                 task.steps = None;
                 task.results = None;
             }
         }
+
         room =
             room.saturating_sub(job.tasks.iter().map(rows_of).sum::<usize>() + job.waiting.len());
         page.jobs.push(job);
@@ -132,6 +139,7 @@ pub(crate) async fn page(engine: &Engine, caller: &Caller, query: &JobQuery) -> 
             break;
         }
     }
+
     JobPage { now: clock::wall().0, ..page }
 }
 
@@ -210,6 +218,7 @@ async fn add_tasks(
         detail == TaskDetail::Open && view.active + view.running + view.succeeded + view.failed > 1;
     let mut attempts = Vec::new();
     let mut waiting = Ranges::default();
+
     let looking = engine.by_turns(|cluster, turn| {
         let after = seen.take();
         // Cache the wait reason: it is the same for most tasks of a job, and slow to compute.
@@ -219,6 +228,7 @@ async fn add_tasks(
             if matches!(task.place, TaskPlace::Assigned { .. } | TaskPlace::Coordinating { .. }) {
                 view.starting.extend(number_of(task).map(u64::from));
             }
+
             match (number_of(task), task.state()) {
                 (Some(number), TaskState::Active) if task.ending.is_none() => {
                     let is_usual = task.place == TaskPlace::Ready;
@@ -240,6 +250,7 @@ async fn add_tasks(
                     view.tasks.push(of_task(cluster, task));
                 }
             }
+
             let is_full = view.tasks.len() + waiting.0.len() >= room;
             if (is_full || turn.is_over()) && tasks.peek().is_some() {
                 seen = Some(task.id.clone());
@@ -249,6 +260,7 @@ async fn add_tasks(
         ControlFlow::Break(())
     });
     looking.await;
+
     view.waiting = waiting.0.into_values().collect();
     if detail == TaskDetail::Usage {
         let mut rows = 0;
@@ -260,6 +272,7 @@ async fn add_tasks(
             }
         }
     }
+
     seen
 }
 
@@ -282,6 +295,7 @@ fn add_usage(
     let usage = row::<Usage>(engine, &keys::usage(account, task, attempt));
     view.cpu_ms = usage.map(|usage| usage.user_ms.saturating_add(usage.kernel_ms));
     view.kernel_ms = usage.map(|usage| usage.kernel_ms);
+
     let result = row::<(Attempt, Others)>(engine, &keys::result(account, task, attempt));
     if let Some((_, result)) = result.filter(|(of, _)| *of == attempt) {
         (view.signal, view.steps) = (result.get(ENDING_SIGNAL), result.get(ReportedSteps::MEMBER));
@@ -298,6 +312,7 @@ impl Ranges {
         let is_continued = self.0.get(&(number + 1)).is_some_and(|next| next.why == why);
         let next = is_continued.then(|| self.0.remove(&(number + 1))).flatten();
         let last = next.map_or(number, |next| next.last);
+
         match self.0.range_mut(..=number).next_back() {
             Some((_, range)) if range.last + 1 == number && range.why == why => range.last = last,
             // A range may already contain the number: the tasks `7` and `007` have the same number.
@@ -325,11 +340,13 @@ fn of_task(cluster: &Cluster, task: &TaskRecord) -> TaskView {
         .subtasks_of(task.key)
         .filter(|subtask| node.is_some_and(|first| first != subtask.node));
     let nodes: Vec<_> = node.into_iter().chain(others.map(|subtask| subtask.node)).collect();
+
     let is_exclusive =
         job.and_then(|job| job.spec.request.as_ref()).is_some_and(|demand| demand.is_exclusive);
     let cores_on = |node: &_| cluster.grant_of(task.key, Some(*node)).resources.cores;
     let is_over = task.state() == TaskState::Completed;
     let failure = task.failure.as_deref();
+
     TaskView {
         task: task.id.to_string(),
         state: task.state(),

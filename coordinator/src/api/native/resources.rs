@@ -111,6 +111,7 @@ async fn list(api: web::Data<BatchApi>) -> HttpResponse {
             in_use,
             each: each.get(name).copied(),
         };
+
         let of_all =
             cluster.limits().map(|(name, most, taken)| shown(name, Some(most), Some(taken)));
         // Limits on machine resources have only a per-person value, and no total.
@@ -119,6 +120,7 @@ async fn list(api: web::Data<BatchApi>) -> HttpResponse {
         let of_machines = each.iter().filter(is_alone).map(|(name, _)| shown(name, None, None));
         of_all.chain(of_machines).collect()
     });
+
     HttpResponse::Ok().json(Limits { limits })
 }
 
@@ -138,12 +140,14 @@ async fn set(
         };
         return propose(&api, account, action, good).await;
     };
+
     if let Some(action) = set_most {
         let answer = propose(&api, account, action, Value::Null).await;
         if !answer.status().is_success() {
             return answer;
         }
     }
+
     let each = match each {
         PersonalLimit::Number(each) => Some(each),
         PersonalLimit::All => None,
@@ -166,5 +170,6 @@ async fn remove(
     } else {
         Action::LimitSet { name: name.clone(), most: None }
     };
+
     propose(&api, account, action, json!({ "removed": *name })).await
 }

@@ -47,6 +47,7 @@ pub async fn grant(
     let user = caller.rights.user();
     let default = reserved::results_of(user.map(|user| user.id));
     let container = named.unwrap_or(&default).to_owned();
+
     if !is_container_name(&container) {
         let why = format!(
             "`{container}` is no name of a container: 3 to 63 small letters, digits and single \
@@ -54,11 +55,13 @@ pub async fn grant(
         );
         return Err(Error::new(Code::InvalidRequestBody).because(why));
     }
+
     api.engine.linearize().await?;
     if api.engine.read(|cluster| cluster.blobs().container(account, &container).is_err()) {
         if let Some(user) = user.filter(|_| container != default) {
             reserved::check_new(&container, Some(user.id)).map_err(forbidden)?;
         }
+
         let metadata = owners::own(Vec::new(), caller.person.as_ref());
         let create = BlobAction::ContainerCreate { name: container.clone(), metadata };
         match api.engine.propose(account, Action::Blob(Box::new(create))).await? {
@@ -68,10 +71,12 @@ pub async fn grant(
             _ => {}
         }
     }
+
     api.engine.read(|cluster| {
         check_use(cluster, caller, &container)?;
         let record = cluster.account(account).ok_or(Code::InternalError)?;
         let key = record.keys.first().ok_or(Code::InternalError)?;
+
         // Use the owner's access policy only from cluster version 11 on, because older coordinators
         // do not know it.
         let owner = caller.person.as_ref().filter(|_| cluster.version() >= ClusterVersion::V11);
@@ -87,6 +92,7 @@ pub(crate) fn check_use(cluster: &Cluster, caller: &Caller, name: &str) -> Resul
     if caller.person.is_none() {
         return reserved::check_owner(name, container.owner_name()).map_err(forbidden);
     }
+
     let subject = AccessProperties { owner: container.owner(), ..AccessProperties::default() };
     access::check(&caller.who(cluster), Right::Change, Thing::Container(name), &subject)
 }

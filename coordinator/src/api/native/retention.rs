@@ -46,6 +46,7 @@ async fn look(
     let is_own = |(of, _): &(_, u64)| *of == account;
     let now =
         api.engine.read(|cluster| cluster.retentions().find(is_own)).map(|(_, keep_ms)| keep_ms);
+
     let mut answer = JobRetention { keep_ms: now, would_go: None };
     if let Some(keep_ms) = asked.keep_ms {
         let gone = outdated(&api.engine, account, keep_ms, usize::MAX).await;
@@ -53,6 +54,7 @@ async fn look(
         let oldest = gone.iter().rev().take(NAMED_MAX).map(|id| id.as_str().to_owned()).collect();
         answer.would_go = Some(OutdatedJobs { jobs: gone.len(), oldest });
     }
+
     HttpResponse::Ok().json(answer)
 }
 

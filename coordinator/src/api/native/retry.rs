@@ -28,6 +28,7 @@ async fn post(
 ) -> HttpResponse {
     let agent = caller.agent.clone();
     let work = async move { retry(&api, &caller, &job, body).await };
+
     // Spawn the work, so that it continues if the connection closes.
     match actix_web::rt::spawn(audit::on_behalf(agent, work)).await {
         Ok(Ok(retried)) => HttpResponse::Ok().json(retried),
@@ -42,6 +43,7 @@ async fn retry(api: &BatchApi, caller: &Caller, job: &str, body: Value) -> Resul
     if request.job != job {
         return Err(invalid("The body names another job than the path.".to_owned()));
     }
+
     retries::retry(api, caller, &request, person.as_ref()).await
 }
 
@@ -51,6 +53,7 @@ async fn runs(caller: Caller, job: web::Path<String>, api: web::Data<BatchApi>) 
             .job(lookup::job_key(cluster, caller.account, &job)?)
             .ok_or(Code::JobNotFound)?;
         let whole = cluster.with_retries(job);
+
         Ok::<_, Error>(Runs {
             retries: cluster.runs(job.key).skip(1).map(|run| run.id.to_string()).collect(),
             current: cluster.current_run(job).id.to_string(),
@@ -66,6 +69,7 @@ async fn runs(caller: Caller, job: web::Path<String>, api: web::Data<BatchApi>) 
             failed: whole.counts.failed,
         })
     });
+
     match runs {
         Ok(runs) => HttpResponse::Ok().json(runs),
         Err(error) => refuse(&error),

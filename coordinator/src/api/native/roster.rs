@@ -58,6 +58,7 @@ async fn list(api: web::Data<BatchApi>, storage: web::Data<Storage>) -> HttpResp
             }
         }
     }
+
     HttpResponse::Ok().json(people)
 }
 
@@ -78,6 +79,7 @@ async fn remove(name: web::Path<String>, api: web::Data<BatchApi>) -> HttpRespon
 async fn shut_out(api: &BatchApi, name: &str) -> Result<Removal, Error> {
     let action = Action::PersonChange { name: name.to_owned(), change: PersonChange::Remove };
     api.engine.propose(keys::CLUSTER, action).await??;
+
     let has_signed_in = api.engine.read(|cluster| {
         cluster.roster().any(|(known, record)| known == name && record.first_id.is_some())
     });
@@ -91,6 +93,7 @@ async fn shut_out(api: &BatchApi, name: &str) -> Result<Removal, Error> {
         if left.is_empty() {
             return Ok(removal);
         }
+
         let end = async |(account, action): (AccountId, Action)| {
             (api.engine.propose(account, action.clone()).await, action)
         };
@@ -104,8 +107,10 @@ async fn shut_out(api: &BatchApi, name: &str) -> Result<Removal, Error> {
             };
             *count += usize::from(reply?.is_ok());
         }
+
         tokio::time::sleep(ROUND_PAUSE).await;
     }
+
     let why = format!(
         "`{name}` can no longer sign in, but some jobs or links could not be ended yet; repeat \
          the command."
@@ -118,6 +123,7 @@ fn endings(cluster: &Cluster, account: AccountId, name: &str) -> impl Iterator<I
     let logins =
         (cluster.access_tokens(account).filter(move |token| token.rights.person() == Some(name)))
             .map(|token| Action::AccessChange { change: AccessChange::Revoke(token.name.clone()) });
+
     let links = cluster
         .blobs()
         .containers_of(account, name)
@@ -131,6 +137,7 @@ fn endings(cluster: &Cluster, account: AccountId, name: &str) -> impl Iterator<I
             policies: Vec::new(),
         }))
     });
+
     let schedules = cluster.schedules(account, None).filter(move |schedule| {
         matches!(schedule.state, ScheduleState::Active | ScheduleState::Disabled)
             && schedule.spec.job.owner().is_some_and(|owner| owner.name == name)
@@ -140,6 +147,7 @@ fn endings(cluster: &Cluster, account: AccountId, name: &str) -> impl Iterator<I
         condition: Condition::default(),
         change: ScheduleChange::Terminate { force: false },
     });
+
     let jobs = cluster.jobs_in(account, JobFilter::Of(Some(name)), NOT_YET, None).filter(
         move |(_, job)| {
             cluster.owner(job.key) == Some(name)
@@ -152,5 +160,6 @@ fn endings(cluster: &Cluster, account: AccountId, name: &str) -> impl Iterator<I
         reason: None,
         force: false,
     });
+
     logins.chain(links).chain(schedules).chain(jobs)
 }

@@ -29,6 +29,7 @@ pub(super) fn reachable_node(cluster: &Cluster, task: &TaskRecord) -> Result<Nod
         TaskPlace::Completed { .. } => return Err(Code::TaskCompleted.into()),
         _ => return Err(not_now("The task does not run yet.")),
     };
+
     if cluster.node(node).is_some_and(|node| cluster.host_speaks(node.host, FAULTS_PROTOCOL)) {
         Ok(node)
     } else {
@@ -47,6 +48,7 @@ async fn post(
         let number = signal.to_string();
         signal_number(&number)
             .ok_or_else(|| Error::property("signal", &number, "signals are 1 to 31"))?;
+
         api.engine.linearize().await?;
         let (node, operation) = api.engine.read(|cluster| {
             let task = lookup::task(cluster, caller.account, &path.0, &path.1)?.record;
@@ -56,11 +58,13 @@ async fn post(
                 Operation::Signal { attempt: task.attempt_ref(), directory, signal, to };
             Ok::<_, Error>((reachable_node(cluster, &task)?, operation))
         })?;
+
         let sent = hosts.signal(node, operation).await;
         sent.map_err(|error| {
             not_now(format!("The task's machine has not confirmed the signal: {error}."))
         })
     };
+
     sent.await.map_or_else(
         |error| refuse(&error),
         |is_sent| HttpResponse::Ok().json(Signalled { is_sent }),

@@ -33,6 +33,7 @@ async fn release_restored(api: &BatchApi, account: AccountId) -> Result<Released
         let held = cluster.jobs_held_by_cluster().filter(|job| job.is_held_after_restore());
         held.map(|job| (job.key, job.id.to_string())).unzip()
     });
+
     for action in restored::actions(&keys, false) {
         api.engine.propose(account, action).await??;
     }
@@ -62,6 +63,7 @@ pub(crate) async fn change(
     let (job, before, others, releases) = api.engine.read(|cluster| {
         let job = cluster.job(lookup::job_key(cluster, account, job)?).ok_or(Code::JobNotFound)?;
         let run = cluster.current_run(job);
+
         // A resumed job can have several open runs. Release only held runs: releasing any other run
         // would remove its dependencies.
         let is_meant = |other: &&JobRecord| match &change {
@@ -72,6 +74,7 @@ pub(crate) async fn change(
         };
         let others: Vec<JobId> =
             cluster.runs(job.key).filter(is_meant).map(|other| other.id.clone()).collect();
+
         Ok::<_, Error>((
             run.id.clone(),
             cluster.start_conditions(run).into_owned(),
@@ -79,6 +82,7 @@ pub(crate) async fn change(
             releases_by_run(cluster, job, &change),
         ))
     })?;
+
     let version = api.engine.version();
     let actions = match version >= ClusterVersion::V11 {
         true if let Some(releases) = releases => releases,
@@ -94,6 +98,7 @@ pub(crate) async fn change(
             ))
         })?,
     };
+
     for action in actions {
         api.engine.propose(account, action).await??;
     }
@@ -125,6 +130,7 @@ fn releases_by_run(
                 .push(Action::JobStart { job: run.id.clone(), change: StartChange::Release(own) });
         }
     }
+
     (!releases.is_empty()).then_some(releases)
 }
 
@@ -143,9 +149,11 @@ fn in_released_form(
         || Action::JobDisable { job: job(), condition: condition(), tasks: DisableTasks::Wait };
     let enable_if =
         |is_set: bool| is_set.then(|| Action::JobEnable { job: job(), condition: condition() });
+
     let is_held = before.hold.all;
     let has_time = before.not_before.is_some();
     let waits = !before.after.is_empty();
+
     let awaited = |dependency: &JobDependency| {
         let id = match &dependency.on {
             OtherJob::Id(id) => id.clone(),
@@ -158,6 +166,7 @@ fn in_released_form(
         let end = ends.into_iter().find(|end| Until::from(*end) == dependency.until)?;
         dependency.task.is_none().then_some((id, end))
     };
+
     Some(match change {
         StartChange::Hold(tasks) if tasks.is_empty() && !has_time && !waits => vec![disable()],
         StartChange::Release(tasks) if tasks.is_empty() => Vec::from_iter(enable_if(is_held)),

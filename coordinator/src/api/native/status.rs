@@ -69,6 +69,7 @@ pub async fn facts(watch: &StatusSources, account: AccountId, is_operator: bool)
     let disk_trouble = replica.disk_trouble.map(|full| {
         if is_operator { format!("the disk is full, {}", full.details()) } else { full.to_string() }
     });
+
     let (pools, jobs) = watch.engine.read(|cluster| {
         let newest = jobs::after(cluster, account, jobs::Order::Newest, None).take(JOBS_MAX);
         (pools(cluster, account, &groups), newest.map(|job| jobs::shown(cluster, job)).collect())
@@ -76,6 +77,7 @@ pub async fn facts(watch: &StatusSources, account: AccountId, is_operator: bool)
     let hosts = hosts(&watch.engine, &facts).await;
     let told = watch.versions.told();
     let clocks = watch.replica.clocks();
+
     Status {
         health: health::shown(&problems),
         software: version::software().to_owned(),
@@ -176,6 +178,7 @@ async fn hosts(engine: &Engine, facts: &[HostSessionStatus]) -> Vec<view::Host> 
     let mut hosts = Vec::new();
     let mut seen = HostKey::default();
     let sharing = engine.read(sharing_hosts);
+
     let looking = engine.by_turns(|cluster, turn| {
         for host in cluster.hosts_after(seen) {
             if cluster.is_present(host) {
@@ -189,6 +192,7 @@ async fn hosts(engine: &Engine, facts: &[HostSessionStatus]) -> Vec<view::Host> 
         ControlFlow::Break(())
     });
     looking.await;
+
     hosts
 }
 
@@ -202,6 +206,7 @@ fn of_host(
         host.capacity.labels.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.clone())
     };
     let cores = host.capacity.real_cores();
+
     view::Host {
         host: host.key.0,
         peer: host.peer.clone(),

@@ -68,6 +68,7 @@ async fn copies(
     let copies = wanted.copies;
     let action = Action::Blob(Box::new(BlobAction::Copies { copies }));
     let answer = change_of(&admin, account, action, || json!({ "copies": copies })).await;
+
     if answer.status().is_success() {
         // Repair now, so that under-replicated content does not wait for the next scheduled repair.
         begin_everywhere(&stores, Work::Repair).await;
@@ -99,6 +100,7 @@ async fn begin(account: AccountId, stores: &Stores, work: Work) -> HttpResponse 
     for coordinator in &mut before.coordinators {
         coordinator.begun = Some(begun.iter().any(|peer| coordinator.peer == peer.to_string()));
     }
+
     HttpResponse::Accepted().json(before)
 }
 
@@ -106,6 +108,7 @@ async fn begin(account: AccountId, stores: &Stores, work: Work) -> HttpResponse 
 /// support the work.
 pub async fn begin_everywhere(stores: &Stores, work: Work) -> Vec<PeerId> {
     stores.upkeep.begin(work);
+
     let others = (stores.others)().all();
     let answers =
         join_all(others.iter().map(|peer| ask(&stores.network, *peer, Request::Begin(work)))).await;
@@ -128,6 +131,7 @@ pub async fn shown(stores: &Stores, account: AccountId) -> StorageStatus {
     let known = (stores.others)();
     let staying = known.staying.len() + usize::from(!known.own_leaves);
     let others = known.all();
+
     let answers =
         join_all(others.iter().map(|peer| ask(&stores.network, *peer, Request::Status))).await;
     let mut all = vec![(own, Some(stores.upkeep.status()))];
@@ -135,6 +139,7 @@ pub async fn shown(stores: &Stores, account: AccountId) -> StorageStatus {
         Some(Response::Status(status)) => (*peer, Some(*status)),
         _ => (*peer, None),
     }));
+
     // Refresh first: findings from before a change of coordinators are stale.
     stores.versions.refresh().await;
     let told = stores.versions.told().into_values().map(|told| told.condition.copies);
@@ -143,10 +148,12 @@ pub async fn shown(stores: &Stores, account: AccountId) -> StorageStatus {
         let found = copies::together(told.chain([stores.known.get()]), keepers(cluster));
         (files, bytes, cluster.blobs().copies(account), found)
     });
+
     let name = |peer: &PeerId| {
         let peer = peer.to_string();
         stores.engine.read(|cluster| cluster.member(&peer).map(|member| member.name.clone()))
     };
+
     let known: Vec<&Status> = all.iter().filter_map(|(_, status)| status.as_ref()).collect();
     // Every coordinator counts all references, so use the most recent count.
     let newest = known.iter().max_by_key(|status| status.repair.finished_ms);
@@ -155,6 +162,7 @@ pub async fn shown(stores: &Stores, account: AccountId) -> StorageStatus {
         (status.sampled * 100 / status.sampled_distinct) as f64 / 100.0
     });
     let sum = |of: fn(&Status) -> u64| known.iter().map(|status| of(status)).sum::<u64>();
+
     StorageStatus {
         files: files as u64,
         file_bytes: bytes,

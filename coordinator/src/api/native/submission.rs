@@ -64,6 +64,7 @@ async fn post(
         let (submission, person) = VouchedRequest::open(body, &api, &caller)?;
         submit(&api, &caller, &submission, person.as_ref()).await
     };
+
     // Spawn the work, so that it continues if the connection closes.
     match actix_web::rt::spawn(audit::on_behalf(agent, work)).await {
         Ok(Ok(receipt)) => HttpResponse::Ok().json(receipt),
@@ -97,6 +98,7 @@ pub async fn submit(
             specs.set_tree()?;
         }
     }
+
     let resumed = api.engine.read(|cluster| {
         check_image(cluster, caller.account, submission, &specs.job)?;
         let resumes = submission.resumes.as_ref();
@@ -136,6 +138,7 @@ pub async fn submit(
         tasks_to_come: cluster.array_left(job),
         warnings: if submission.has_more { Vec::new() } else { warnings(cluster, job) },
     });
+
     // Warn instead of refusing, because earlier releases accepted scripts with this option.
     if submission.no_requeue && !submission.has_more && version < ClusterVersion::V11 {
         let why =
@@ -145,6 +148,7 @@ pub async fn submit(
     if let Some(job) = resumed.filter(|_| !submission.has_more) {
         receipt.warnings.extend(retries::revive(api, &who, &job, person).await.notes());
     }
+
     Ok(receipt)
 }
 
@@ -202,6 +206,7 @@ pub(crate) fn warnings(cluster: &Cluster, key: JobKey) -> Vec<String> {
     else {
         return Vec::new();
     };
+
     let pool = cluster
         .pool_by_id(job.account, &job.spec.pool)
         .filter(|pool| !cluster.knows_gpu_types(pool.key));
@@ -212,6 +217,7 @@ pub(crate) fn warnings(cluster: &Cluster, key: JobKey) -> Vec<String> {
             pool.id
         )
     });
+
     let is_about_demand = |reason: &WaitReason| {
         use WaitReason::{MachineTooSmall, NoGpuType, Share, TooFewNodes};
         matches!(
@@ -234,6 +240,7 @@ async fn propose_once(
     let key = IdempotencyKey(
         hash.as_bytes().first_chunk().map_or(0, |bytes| u128::from_le_bytes(*bytes)),
     );
+
     let action = audit::signed(action, || api.engine.version());
     Ok(api.engine.propose_command(Command { account, key, action }).await??)
 }
@@ -284,6 +291,7 @@ impl JobWriter<'_> {
     async fn create(&self, specs: &Specs<'_>) -> Result<(), Error> {
         let mut arrays = specs.arrays().peekable();
         let mut singles = specs.singles().peekable();
+
         let mut room = COMMAND_BYTES.saturating_sub(weigh(&specs.job));
         let mut notification = specs.notification.clone();
         let together = notification.take_if(|job| weigh(job) <= room);
@@ -296,6 +304,7 @@ impl JobWriter<'_> {
             FirstTasks::Array(_) => (1, 0),
             FirstTasks::Few(tasks) => (0, tasks.len()),
         };
+
         let is_whole = arrays.peek().is_none() && singles.peek().is_none();
         let ends = !specs.submission.has_more;
         let spec = if is_whole && ends {
@@ -310,10 +319,12 @@ impl JobWriter<'_> {
             .into_iter()
             .chain(together)
             .collect();
+
         if specs.submission.dry_run {
             return self.propose(Action::JobsCheck { jobs }).await.map(drop);
         }
         self.propose(Action::JobsMake { jobs }).await?;
+
         let rest = async {
             if let Some(job) = notification {
                 self.propose(Action::JobsMake { jobs: vec![job] }).await?;
@@ -321,6 +332,7 @@ impl JobWriter<'_> {
             if is_whole {
                 return Ok(());
             }
+
             let singles = specs.singles().skip(singles_sent).peekable();
             match self.add(specs.arrays().skip(arrays_sent), singles, ends).await {
                 // Ignore the refusal: the job was just skipped or cancelled, so its remaining tasks
@@ -333,6 +345,7 @@ impl JobWriter<'_> {
                 added => added,
             }
         };
+
         self.or_delete(rest.await, specs).await
     }
 
@@ -367,6 +380,7 @@ impl JobWriter<'_> {
     ) -> Result<(), Error> {
         let job = &self.job;
         let key = self.number()?;
+
         for array in arrays {
             // Wait until the previous array is added, because a job accepts one array at a time.
             while self.api.engine.read(|cluster| cluster.array_left(key)) > 0 {
@@ -375,6 +389,7 @@ impl JobWriter<'_> {
             }
             self.propose(Action::ArrayAdd { job: job.clone(), array: Box::new(array) }).await?;
         }
+
         let commands = std::iter::from_fn(|| {
             let first = singles.next()?;
             let mut tasks = fitting(
@@ -385,6 +400,7 @@ impl JobWriter<'_> {
             tasks.insert(0, first);
             Some(self.propose(Action::TasksAdd { job: job.clone(), tasks }))
         });
+
         let check = |outcome| async move {
             let Outcome::TasksAdded(results) = outcome else { return Ok(()) };
             let refused = results.into_iter().find_map(|(id, result)| Some((id, result.err()?)));
@@ -393,6 +409,7 @@ impl JobWriter<'_> {
             })
         };
         stream::iter(commands).buffered(COMMANDS_AT_ONCE).try_for_each(check).await?;
+
         if ends {
             let patch = JobPatch {
                 on_all_tasks_complete: Some(AllTasksAction::TerminateJob),
@@ -405,6 +422,7 @@ impl JobWriter<'_> {
             })
             .await?;
         }
+
         Ok(())
     }
 }

@@ -59,6 +59,7 @@ fn page(
     let as_id =
         |id| TaskId::new(id).map_err(|error| Error::property("after", id, error.to_string()));
     let after = after.map(as_id).transpose()?;
+
     let tasks: Vec<(TaskRecord, TaskRow)> = engine.read(|cluster| {
         let job = lookup::job_key(cluster, caller.account, job)?;
         let who = caller.who(cluster);
@@ -70,9 +71,11 @@ fn page(
                 &AccessProperties::of(&run.spec),
             )?;
         }
+
         let tasks = cluster.latest_tasks(job, after.as_ref()).take(TASKS_MAX + 1);
         Ok::<_, Error>(tasks.map(|task| (task.clone(), of_record(cluster, task))).collect())
     })?;
+
     let mut page = TaskPage::default();
     let mut bytes = 0;
     for (task, mut row) in tasks {
@@ -80,21 +83,25 @@ fn page(
             page.next = page.tasks.last().map(|last| last.id.clone());
             break;
         }
+
         let spec = engine.task_spec(caller.account, task.key)?.ok_or(Code::TaskNotFound)?;
         // Skip container tasks: their figures measure only the container runtime.
         if row.run_ms.is_some() && spec.container.is_none() {
             row.peak_mib = measured::peak_mib(engine, caller.account, task.key, task.attempt);
             row.awaits_usage = row.peak_mib.is_none() && measured::has_just_ended(&task);
         }
+
         row.is_redirected = spec.output_to().is_some();
         // Prefer the input in the environment variable, because the display name truncates a long
         // input.
         let entry = spec.environment.into_iter().rfind(|setting| setting.name == ENTRY);
         row.input = spec.display_name.map(|name| entry.map_or(name, |entry| entry.value));
         row.command = spec.command_line;
+
         bytes += row.command.len() + row.input_or_id().len();
         page.tasks.push(row);
     }
+
     Ok(page)
 }
 

@@ -138,6 +138,7 @@ fn check_guest(
     let spec =
         api.engine.task_spec(caller.account, tunnel.attempt.task)?.ok_or(Code::TaskNotFound)?;
     let UserIdentity::Person(owner) = spec.user_identity else { return Ok(()) };
+
     let query = web::Query::<GuestQuery>::from_query(request.query_string()).ok();
     let vouched =
         query.and_then(|query| serde_json::from_str::<VouchedRequest>(&query.voucher).ok());
@@ -147,6 +148,7 @@ fn check_guest(
             return Ok(());
         }
     }
+
     Err(Error::new(Code::OperationInvalidForCurrentState).because(format!(
         "The job runs as `{}`. Only that person starts a step in it, from a machine with a \
          trusted worker.",
@@ -179,11 +181,13 @@ async fn open(
     let quota = if matches!(to, To::Port(_)) { Quota::Connections } else { Quota::Shells };
     let take = |person| api.engine.read(|cluster| hosts.tunnels.take(cluster, person, quota));
     let counted = caller.person_name().map(take).transpose()?;
+
     let no_socket = |error: ws::HandshakeError| {
         Error::new(Code::InvalidHeaderValue).because(format!("This page is a WebSocket: {error}."))
     };
     let mut response = ws::handshake(request.head()).map_err(no_socket)?;
     let revoked = revoked(request.clone(), api.clone(), (api.clock)());
+
     api.engine.linearize().await?;
     let tunnel = api.engine.read(|cluster| place(cluster, account, task, to))?;
     if to == To::Guest {
@@ -196,9 +200,11 @@ async fn open(
         let why = "The task has no terminal; `lote job cat` shows what it writes.";
         return Err(Error::new(Code::ResourceNotFound).because(why));
     }
+
     let not_now =
         |why: String| Error::new(Code::OperationInvalidForCurrentState).because(sentence(&why));
     let (from, stream) = hosts.reach(&tunnel).await.map_err(not_now)?;
+
     let (sender, messages) = mpsc::channel(WAITING_MAX);
     actix_web::rt::spawn(async move {
         tokio::select! {
@@ -207,6 +213,7 @@ async fn open(
         }
         drop(counted);
     });
+
     let body = BoxBody::new(BodyStream::new(messages.map(Ok::<Bytes, Infallible>)));
     let response = response.message_body(body).map_err(|error| {
         tracing::warn!(%error, "could not open a WebSocket to a task; the request fails");
@@ -242,6 +249,7 @@ fn place(
     if to == To::Guest {
         signals::reachable_node(cluster, &task.record)?;
     }
+
     let is_over = matches!(task.record.place, TaskPlace::Completed { .. });
     let node = task
         .place
@@ -251,6 +259,7 @@ fn place(
         let why = if is_over { "The task has ended." } else { "The task does not run yet." };
         Error::new(Code::OperationInvalidForCurrentState).because(why)
     })?;
+
     Ok(Request { node, attempt: task.record.attempt_ref(), to })
 }
 
@@ -275,6 +284,7 @@ async fn carry(payload: web::Payload, mut client: mpsc::Sender<Bytes>, from: u64
     let payload = StreamReader::new(payload.map_err(|error| io::Error::other(error.to_string())));
     let mut messages = Box::pin(FramedRead::new(payload, ws::Codec::new().max_size(BLOCK_MAX)));
     let mut pongs = client.clone();
+
     let writes = async {
         let mut message = Message::Text(json!(StreamStart { from }).to_string().into());
         let code = loop {
@@ -290,6 +300,7 @@ async fn carry(payload: web::Payload, mut client: mpsc::Sender<Bytes>, from: u64
         };
         let _ = client.send(encoded(Message::Close(Some(code.into())))).await;
     };
+
     let reads = async {
         let mut fragments = lote_api::fragments::Fragments::default();
         while let Ok(Some(Ok(message))) = timeout(SILENT_MAX, messages.next()).await {
@@ -309,11 +320,13 @@ async fn carry(payload: web::Payload, mut client: mpsc::Sender<Bytes>, from: u64
                 ws::Frame::Pong(_) => continue,
                 ws::Frame::Close(_) | ws::Frame::Continuation(_) => return,
             };
+
             // Ignore a failed send: the task's side has ended, and `writes` reports that to the
             // client.
             let _ = to_task.send(&frame).await;
         }
     };
+
     let mut reads = pin!(reads);
     tokio::select! {
         // Closing with unread input would lose data that is on its way to the client, so let the

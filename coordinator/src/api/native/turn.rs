@@ -45,6 +45,7 @@ pub async fn of_jobs(
     let mut waiting = Vec::new();
     let mut pools: BTreeMap<PoolId, (BTreeMap<JobKey, u64>, CompletionRate)> = BTreeMap::new();
     let mut planned = BTreeSet::new();
+
     engine.read(|cluster| {
         for job in jobs.iter().filter_map(|job| cluster.job(*job)).filter(waits) {
             waiting.push(job.key);
@@ -52,6 +53,7 @@ pub async fn of_jobs(
                 .pool_by_id(account, &job.spec.pool)
                 .and_then(|pool| cluster.pool_ready(pool.key));
             planned.extend(view.filter(|view| view.requests(job.key)).map(|_| job.key));
+
             if let Some(pool) = cluster
                 .pool_by_id(account, &job.spec.pool)
                 .filter(|_| !pools.contains_key(&job.spec.pool))
@@ -66,6 +68,7 @@ pub async fn of_jobs(
     if pools.is_empty() {
         return BTreeMap::new();
     }
+
     let mut seen = None;
     let looking = engine.by_turns(|cluster, turn| {
         for job in cluster.newest_jobs(account, false, seen) {
@@ -83,17 +86,20 @@ pub async fn of_jobs(
         ControlFlow::Break(())
     });
     looking.await;
+
     let of_pool = |(places, pace): (BTreeMap<JobKey, u64>, CompletionRate)| {
         places
             .into_iter()
             .map(move |(job, place)| (job, QueuePosition { place, in_ms: pace.until(place) }))
     };
     let turns: BTreeMap<JobKey, QueuePosition> = pools.into_values().flat_map(of_pool).collect();
+
     let forecast = if planned.is_empty() {
         Forecast::default()
     } else {
         engine.read(|cluster| Forecast::of(cluster, now))
     };
+
     let position = |job: JobKey| {
         let position = *turns.get(&job)?;
         let reserved = || Some(forecast.reservation(job)?.start?.since_ms(now));

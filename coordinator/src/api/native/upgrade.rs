@@ -47,6 +47,7 @@ pub fn shown(engine: &Engine, versions: &Versions) -> Version {
         UpgradePlan::Held(to) | UpgradePlan::Raise { to, .. } => (Some(to), Vec::new()),
         UpgradePlan::Waits { to, until } => (Some(to), until),
     };
+
     let name =
         |peer: &str| engine.read(|cluster| cluster.member(peer).map(|member| member.name.clone()));
     let waits = waits.iter().map(|(peer, supported)| Awaited {

@@ -86,6 +86,7 @@ impl Sums {
         if entry.day < self.since {
             return;
         }
+
         let Entry { day, key, job, owner, pool, spent } = entry;
         let line = match self.by {
             GroupBy::Person => self.lines.entry(Key::Person(owner)).or_default(),
@@ -108,6 +109,7 @@ impl Sums {
                 Reverse((line.spent.core_us, line.spent.gpu_ms, line.spent.tasks))
             });
         }
+
         let left = lines.len().saturating_sub(SHOWN_MAX);
         (lines.into_iter().take(SHOWN_MAX).map(shown).collect(), left)
     }
@@ -123,6 +125,7 @@ fn shown((key, Line { spent, job }): (Key, Line)) -> UsageLine {
             UsageGroup::Job { number: number.0, job, person, pool }
         }
     };
+
     UsageLine {
         tasks: spent.tasks,
         failures: spent.failures,
@@ -158,10 +161,12 @@ impl UsageQuery {
                 )?
             }
         };
+
         let first = today.first_kept();
         if self.since.is_empty() {
             return Ok((by, first));
         }
+
         let time = Timestamp::parse(&self.since)
             .or_else(|| Timestamp::parse(&format!("{}T00:00:00Z", self.since)));
         let time =
@@ -179,6 +184,7 @@ async fn usage(
         Ok(asked) => asked,
         Err(error) => return refuse(&error),
     };
+
     let engine = api.engine.clone();
     let found = web::block(move || sums(&engine, account, by, since)).await;
     let (lines, left) = match found {
@@ -186,6 +192,7 @@ async fn usage(
         Ok(Err(why)) => return refuse(&Error::new(Code::InternalError).because(why)),
         Err(error) => return refuse(&Error::new(Code::InternalError).because(error.to_string())),
     };
+
     HttpResponse::Ok().json(UsageReport {
         by: by.as_str().to_owned(),
         since: date(since),
@@ -277,6 +284,7 @@ async fn change_turns(
         half_life_hours: asked.half_life_hours.unwrap_or(old.half_life_hours),
         gpu_cores: asked.gpu_cores.unwrap_or(old.gpu_cores),
     };
+
     let good = json!({ "halfLifeHours": rules.half_life_hours, "gpuCores": rules.gpu_cores });
     super::resources::propose(&api, account, Action::TurnsSet { rules }, good).await
 }

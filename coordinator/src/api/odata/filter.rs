@@ -183,6 +183,7 @@ impl Filter {
             let what = format!("the filter has more than {LENGTH_MAX} characters");
             return Err(Error { what, position: LENGTH_MAX });
         }
+
         let mut parser =
             Parser { tokens: tokens(text)?, next: 0, end: text.len(), fields, comparisons: 0 };
         let expression = parser.or(0)?;
@@ -207,6 +208,7 @@ impl Filter {
                 },
             }
         }
+
         holds(&self.0, member)
     }
 
@@ -227,6 +229,7 @@ impl Filter {
                 _ => None,
             }
         }
+
         pinned(&self.0, path)
     }
 
@@ -308,6 +311,7 @@ fn time_or_text(
     if !is_time {
         return Ok(Token::Text(content));
     }
+
     tokens.pop();
     let what = "a DateTime is neither ISO 8601 nor RFC 1123";
     Timestamp::parse(&content).map(Token::Time).ok_or(Error { what: what.into(), position: at })
@@ -378,6 +382,7 @@ impl Parser<'_> {
             self.take(&Token::Close, "`)`")?;
             return Ok(inner);
         }
+
         self.comparisons += 1;
         if self.comparisons > COMPARISONS_MAX {
             return Err(Error {
@@ -385,6 +390,7 @@ impl Parser<'_> {
                 position: begin,
             });
         }
+
         let prefixed = matches!(self.peek(), Some(Token::Word(word)) if word.eq_ignore_ascii_case("startswith"))
             && matches!(self.tokens.get(self.next + 1), Some((Token::Open, _)));
         if prefixed { self.starts_with() } else { self.comparison() }
@@ -400,6 +406,7 @@ impl Parser<'_> {
                 position: begin,
             });
         }
+
         self.take(&Token::Comma, "`,`")?;
         let Some(Token::Text(prefix)) = self.peek().cloned() else {
             return Err(self.unexpected("a quoted text"));
@@ -413,6 +420,7 @@ impl Parser<'_> {
         let Some(Token::Word(path)) = self.peek() else {
             return Err(self.unexpected("the name of a property"));
         };
+
         let field = self.fields.iter().find(|field| field.path == path);
         let field = *field.ok_or_else(|| Error {
             what: format!("`{path}` is not a property that this list can be filtered by"),
@@ -424,6 +432,7 @@ impl Parser<'_> {
 
     fn comparison(&mut self) -> Result<Expression, Error> {
         let field = self.field()?;
+
         let at = self.position();
         let operator = match self.peek() {
             Some(Token::Word(word)) => Operator::parse(word),
@@ -432,6 +441,7 @@ impl Parser<'_> {
         let Some(operator) = operator else {
             return Err(self.unexpected("one of eq, ne, gt, ge, lt, le"));
         };
+
         let allowed = match field.operators {
             Operators::Equal => operator == Operator::Eq,
             Operators::Equality => matches!(operator, Operator::Eq | Operator::Ne),
@@ -443,6 +453,7 @@ impl Parser<'_> {
             return Err(Error { what, position: at });
         }
         self.next += 1;
+
         let at = self.position();
         let literal = match self.peek() {
             Some(Token::Text(text)) => Some(Literal::Text(text.clone())),
@@ -456,6 +467,7 @@ impl Parser<'_> {
             Some(Token::Word(word)) => word.parse().ok().map(Literal::Number),
             _ => None,
         };
+
         match literal {
             Some(literal) if literal.kind() == field.kind => {
                 self.next += 1;

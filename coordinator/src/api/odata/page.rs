@@ -24,6 +24,7 @@ pub fn position(token: &str) -> Option<String> {
     if token.len() > POSITION_MAX * 2 {
         return None;
     }
+
     let bytes = URL_SAFE_NO_PAD.decode(token.trim_end_matches('=')).ok()?;
     String::from_utf8(bytes).ok().filter(|text| text.len() <= POSITION_MAX)
 }

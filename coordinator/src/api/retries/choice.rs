@@ -96,6 +96,7 @@ impl Choice {
         };
         tasks.sort_unstable_by_key(|task| task.key);
         tasks.dedup_by_key(|task| task.key);
+
         let pieces = pieces(&tasks);
         let can_be_reactivated = tasks.iter().all(|task| task.can_be_reactivated);
         let mut choice = Choice { tasks, can_be_reactivated, ..Choice::default() };
@@ -105,6 +106,7 @@ impl Choice {
             }
             tokio::task::yield_now().await;
         }
+
         Ok(Choice { pieces, ..choice })
     }
 
@@ -119,10 +121,12 @@ impl Choice {
         let text =
             spec.process.as_ref().and_then(|process| process.text.as_ref()).or_else(in_variable);
         self.has_text |= text.is_some();
+
         let (UserIdentity::Person(person), false) = (&spec.user_identity, spec.is_person_optional)
         else {
             return;
         };
+
         if !self.people.iter().any(|(known, _)| known.user == person.user) {
             self.people.push(((**person).clone(), Commands::default()));
         }
@@ -131,6 +135,7 @@ impl Choice {
         else {
             return;
         };
+
         // Keep the command's lines unchanged, because the user has to review them.
         let command = text.map_or_else(
             || spec.command_line.clone(),
@@ -186,6 +191,7 @@ async fn named(
                         .because(format!("the job {} has no task `{id}`", job.id))
                 };
                 let task = task.ok_or_else(missing)?;
+
                 if task.job != part {
                     continue;
                 }
@@ -193,12 +199,14 @@ async fn named(
                     return Err(Error::new(Code::TaskNotCompleted)
                         .because(format!("task {id} has not ended yet")));
                 }
+
                 tasks.push(chosen(cluster, task));
             }
             Ok(())
         })?;
         tokio::task::yield_now().await;
     }
+
     Ok(tasks)
 }
 
@@ -235,6 +243,7 @@ async fn matching(
             }
         }
     };
+
     let mut tasks = Vec::new();
     let mut seen = None;
     let looking = engine.by_turns(|cluster, turn| {
@@ -253,6 +262,7 @@ async fn matching(
         ControlFlow::Break(())
     });
     looking.await;
+
     tasks
 }
 
@@ -262,6 +272,7 @@ fn pieces(tasks: &[Chosen]) -> Vec<Piece> {
             && (one.array, one.key.next(), one.constraints)
                 == (next.array, next.key, next.constraints)
     };
+
     let number = |task: &Chosen| task.id.as_str().parse::<u32>().ok();
     let array = |some: &[Chosen]| {
         let [first, second, ..] = some else { return None };
@@ -270,9 +281,11 @@ fn pieces(tasks: &[Chosen]) -> Vec<Piece> {
         (some.len() > FEW_MAX)
             .then_some(Piece::Array(first.key, SteppedRange { first: number(first)?, step, count }))
     };
+
     let of_some = |some: &[Chosen]| match array(some) {
         Some(array) => vec![array],
         None => some.iter().map(|task| Piece::One(task.key)).collect(),
     };
+
     tasks.chunk_by(are_neighbours).flat_map(of_some).collect()
 }

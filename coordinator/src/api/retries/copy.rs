@@ -70,6 +70,7 @@ impl<'a> Copier<'a> {
             spec.set_owner(None);
         }
         access::take(who, &mut spec)?;
+
         if let Some(old) = spec.snapshot.take() {
             spec.snapshot = Some(Box::new(self.snapshot(*old, &spec)?));
         }
@@ -81,6 +82,7 @@ impl<'a> Copier<'a> {
                 item.value.clone_from(&files.container);
             }
         }
+
         Ok(spec)
     }
 
@@ -101,6 +103,7 @@ impl<'a> Copier<'a> {
                        can run it again.";
             return Err(Error::new(Code::OperationInvalidForCurrentState).because(why));
         }
+
         Ok(Snapshot { person: old.person.and(person.cloned()), sync: old.sync, ..wanted })
     }
 
@@ -118,6 +121,7 @@ impl<'a> Copier<'a> {
                 .engine
                 .read(|cluster| on.found.and_then(|job| cluster.job(job)).is_some())
         };
+
         match wanted {
             Wanted::Skipped(run) => {
                 let start = run.spec.start.as_deref()?;
@@ -158,6 +162,7 @@ impl<'a> Copier<'a> {
         let ids: Vec<&str> = unmet
             .filter_map(|on| if let OtherJob::Id(id) = &on.on { Some(id.as_str()) } else { None })
             .collect();
+
         spec.environment.retain_mut(|setting| {
             if setting.name != AFTER_VARIABLE {
                 return true;
@@ -174,6 +179,7 @@ impl<'a> Copier<'a> {
         if self.choice.tasks.len() > TASKS_PER_COMMAND {
             return Ok(None);
         }
+
         let tasks = self.singles().collect::<Result<Vec<_>, _>>()?;
         Ok((weigh(&tasks) + weigh(job) <= COMMAND_BYTES).then_some(tasks))
     }
@@ -216,6 +222,7 @@ impl<'a> Copier<'a> {
             ))
         });
         let (slots, limits, ties) = stored.ok_or(Code::TaskNotFound)?;
+
         let mut task = TaskAdd {
             spec,
             slots,
@@ -227,6 +234,7 @@ impl<'a> Copier<'a> {
         task.ties.depends_on = self.ids.among(&task.ties.depends_on);
         // Remove the terminal setting: no terminal is connected to a retry.
         task.spec.others.set(Terminal::MEMBER, Value::Null);
+
         if let UserIdentity::Person(stored) = &task.spec.user_identity {
             // `check_authors` skips tasks with `is_person_optional`, so such a task must not run as
             // any user but its author.
@@ -235,6 +243,7 @@ impl<'a> Copier<'a> {
             task.spec.user_identity = UserIdentity::default();
             person.map_or(Ok(()), |person| people::run_as(&mut task, person, who))?;
         }
+
         if let Some(files) = &request.files {
             let before = self
                 .old
@@ -250,6 +259,7 @@ impl<'a> Copier<'a> {
                     container.clone_from(&files.container);
                 }
             }
+
             if let Some(process) = task
                 .spec
                 .process
@@ -260,6 +270,7 @@ impl<'a> Copier<'a> {
                 process.check().map_err(|why| Error::property("files", "", why))?;
             }
         }
+
         Ok(task)
     }
 }
@@ -291,6 +302,7 @@ impl Ids {
                 }
             }
         }
+
         DependsOn {
             ids: on.ids.iter().filter(|id| self.ids.contains(*id)).cloned().collect(),
             ranges,

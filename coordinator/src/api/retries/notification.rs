@@ -61,12 +61,15 @@ impl Retrier<'_> {
         let is_of_job = notifier.key > submitted.key
             && owner == submitted.spec.owner()
             && notifier.spec.metadata.iter().any(|item| item.name == NOTIFY_METADATA);
+
         // A notification that still waits for the job also waits for its retries.
         let run = cluster.current_run(notifier);
         let covers_retry =
             self.belongs && run.takes_tasks().is_ok() && !cluster.awaited_jobs(run).is_empty();
+
         // The address is its owner's secret, even if the job is shared.
         let is_allowed = may(self.who, Right::Change, owner.as_ref(), false);
+
         (is_of_job && is_allowed && !covers_retry).then_some(notifier)
     }
 }

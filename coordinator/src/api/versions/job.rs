@@ -13,6 +13,7 @@ pub fn as_released(engine: &Engine, job: &JobRecord) -> Option<JobSpec> {
     let mut spec = JobSpec::clone(&job.spec);
     spec.metadata.retain(|item| item.name != METADATA);
     spec.metadata.push(metadata_item(&order));
+
     match engine.slurm_variables(job.key) {
         Ok(variables) => drop(spec.environment.splice(..0, variables)),
         Err(error) => {

@@ -67,9 +67,11 @@ async fn whole_queue(
         since,
         ..JobFilter::default()
     };
+
     if let Err(error) = api.engine.linearize().await {
         return refuse(&error.into());
     }
+
     let mut query = filter.with(if used { TaskDetail::Usage } else { TaskDetail::All });
     let mut list = JobList::default();
     let mut jobs = 0;
@@ -80,6 +82,7 @@ async fn whole_queue(
         jobs += page.jobs.len();
         tasks += page.jobs.iter().map(|job| job.tasks.len()).sum::<usize>();
         query.after = list.add(page);
+
         let Some(after) = query.after.as_mut() else { break };
         if jobs >= JOBS_MAX {
             is_cut = true;
@@ -93,6 +96,7 @@ async fn whole_queue(
             break;
         }
     }
+
     HttpResponse::Ok().json(Queue {
         now: list.now,
         jobs: list.into_jobs().map(as_released).collect(),
@@ -108,8 +112,10 @@ fn as_released(mut job: JobView) -> JobView {
     if is_disabled && job.starts_at.is_some() && job.after.is_empty() {
         job.standing = JobStatus::Disabled;
     }
+
     job.metadata
         .extend(job.slurm.take().as_ref().map(metadata_item).map(|item| (item.name, item.value)));
+
     for range in &mut job.waiting {
         range.why = match range.why {
             WaitCause::HeldByCluster => WaitCause::Held,

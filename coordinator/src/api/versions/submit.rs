@@ -62,6 +62,7 @@ impl NewJob {
         let NewJob { job, after, resources, tasks, array } = self;
         let mut spec = job::add(Value::Object(job).to_string().as_bytes())?;
         access::take(who, &mut spec)?;
+
         let tasks = match array {
             Some(_) if !tasks.is_empty() => {
                 let why = "a job is made with `tasks` or with an `array`; more can be added later";
@@ -82,6 +83,7 @@ impl NewJob {
                 FirstTasks::Few(few)
             }
         };
+
         let after = after.into_iter().map(Other::read).collect::<Result<_, _>>()?;
         spec.request = resources.map(|resources| Box::new(resources.into()));
         Ok(WholeJob { spec, after, tasks })
@@ -101,6 +103,7 @@ async fn propose(
         );
         return Err(Error::new(Code::NotImplemented).because(why));
     }
+
     let invalid =
         |error: serde_json::Error| Error::new(Code::InvalidRequestBody).because(error.to_string());
     let (jobs, person) = match &request {
@@ -110,6 +113,7 @@ async fn propose(
             (serde_json::from_str(&vouched.request).map_err(invalid)?, Some(person))
         }
     };
+
     let jobs: Vec<WholeJob> =
         jobs.jobs.into_iter().map(|job| job.read(who, person)).collect::<Result<_, _>>()?;
     api.engine.propose(account, Action::JobsMake { jobs }).await??;

@@ -73,6 +73,7 @@ impl Grant {
             Scope::Blob if needs.level != Level::Blob => return Err(Denied::Permission),
             Scope::Container | Scope::Blob => {}
         }
+
         if self.permissions.chars().any(|letter| needs.letters.contains(letter)) {
             return Ok(Verdict::Allowed);
         }
@@ -114,12 +115,14 @@ pub(super) fn check_signature(
             "signatures that name headers or parameters of the request are not known here",
         ));
     }
+
     let version = fields.get("sv");
     if !is_version(version) {
         return Err(failed("sv is not a date"));
     }
     let signature = decode_signature(fields.get("sig"))
         .ok_or_else(|| failed("sig is not base64 of 32 bytes"))?;
+
     let (scope, texts) = match fields.find("sr") {
         None => {
             let scope = Scope::Account { resource_types: fields.get("srt").to_owned() };
@@ -127,11 +130,13 @@ pub(super) fn check_signature(
         }
         Some(kind) => service_texts(request, &fields, kind)?,
     };
+
     let is_signed = |key: &[u8]| texts.iter().any(|text| verifies(key, text, &signature));
     let is_good = match delegation::parts(&fields) {
         None => keys.iter().any(|key| is_signed(key)),
         Some(parts) => keys.iter().any(|key| is_signed(&delegation::key(key, &parts))),
     };
+
     if is_good {
         Ok(scope)
     } else {
@@ -160,6 +165,7 @@ pub(super) fn verify(
 ) -> Result<Grant, Denied> {
     let scope = check_signature(request, query, keys)?;
     let fields = Fields(query);
+
     // An account SAS does not sign `si`, so ignore that parameter there.
     let name = Some(fields.get("si")).filter(|name| !name.is_empty() && scope.is_of_service());
     let policy = match name {
@@ -168,6 +174,7 @@ pub(super) fn verify(
             Denied::Failed(format!("the container has no stored access policy `{name}`"))
         })?),
     };
+
     check_times(&fields, policy, now)?;
     if let Some(parts) = delegation::parts(&fields) {
         delegation::check_times(&parts, now)?;
@@ -176,6 +183,7 @@ pub(super) fn verify(
     if matches!(scope, Scope::Account { .. }) && !fields.get("ss").contains('b') {
         return Err(Denied::Service);
     }
+
     // Ignore header overrides in an account SAS, which does not sign them. Otherwise the
     // signature's holder could serve a stored file as a web page with `rsct=text/html`.
     let signed = |name: &str| fields.owned(name).filter(|_| scope.is_of_service());
@@ -186,6 +194,7 @@ pub(super) fn verify(
         content_language: signed("rscl"),
         content_type: signed("rsct"),
     };
+
     let stored = policy.and_then(|policy| policy.permissions.as_deref());
     let permissions = once("sp", Some(fields.get("sp")).filter(|text| !text.is_empty()), stored)?;
     Ok(Grant { permissions: permissions.unwrap_or_default().to_owned(), scope, overrides })
@@ -224,6 +233,7 @@ fn check_times(
     let expiry = once("se", parse("se")?, policy.and_then(|policy| policy.expiry))?;
     let start = once("st", parse("st")?, policy.and_then(|policy| policy.start))?;
     let expiry = expiry.ok_or_else(|| Denied::Failed("se is missing".to_owned()))?;
+
     if now >= expiry {
         return Err(Denied::Failed("the signature has expired".to_owned()));
     }
@@ -239,10 +249,12 @@ fn check_source(request: &Request, fields: &Fields) -> Result<(), Denied> {
     if !protocols.is_empty() && !protocols.split(',').any(|allowed| allowed == protocol) {
         return Err(Denied::Protocol);
     }
+
     let range = fields.get("sip");
     if range.is_empty() {
         return Ok(());
     }
+
     let (low, high) = range.split_once('-').unwrap_or((range, range));
     let bounds = (low.trim().parse::<IpAddr>(), high.trim().parse::<IpAddr>());
     match (bounds, request.peer.map(|peer| peer.to_canonical())) {
@@ -258,6 +270,7 @@ fn account_text(account: &str, fields: &Fields) -> String {
         text.push_str(value);
         text.push('\n');
     }
+
     if fields.get("sv") >= "2020-12-06" {
         text.push_str(fields.get("ses"));
         text.push('\n');
@@ -281,6 +294,7 @@ fn service_texts(
         ("c" | "b", _, _) => return Err(Denied::ResourceType),
         _ => return Err(Denied::Failed("sr must be c or b".to_owned())),
     };
+
     let texts = match fields.find("skoid") {
         None => vec![join_service(fields, &canonical)],
         Some(_) => join_delegated(fields, &canonical),
@@ -307,6 +321,7 @@ fn join_delegated(fields: &Fields, canonical: &str) -> Vec<String> {
         parts.extend(["rscc", "rscd", "rsce", "rscl", "rsct"].map(|name| fields.get(name)));
         parts.join("\n")
     };
+
     vec![form(5, 2), form(5, 0), form(3, 0), form(0, 0)]
 }
 
@@ -374,10 +389,12 @@ fn sign_with(sas: &ContainerSas, blob: Option<&str>, more: &[(&str, &str)]) -> S
     ];
     query.extend(sas.protocol.map(|protocol| ("spr".into(), protocol.to_owned())));
     query.extend(more.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())));
+
     let mut canonical = format!("/blob/{}/{}", sas.account, sas.container);
     canonical.extend(blob.into_iter().flat_map(|blob| ["/", blob]));
     let signature = sign(sas.key, &join_service(&Fields(&query), &canonical));
     query.push(("sig".into(), encode_signature(&signature)));
+
     let pairs: Vec<_> = query
         .iter()
         .map(|(name, value)| format!("{name}={}", utf8_percent_encode(value, QUERY)))

@@ -45,6 +45,7 @@ pub fn verify(request: &Request, keys: &[Vec<u8>]) -> Result<(), Denied> {
             shorten(scheme)
         )));
     }
+
     let (account, signature) = rest
         .trim()
         .split_once(':')
@@ -54,6 +55,7 @@ pub fn verify(request: &Request, keys: &[Vec<u8>]) -> Result<(), Denied> {
     }
     let signature = decode_signature(signature)
         .ok_or_else(|| failed("the signature is not base64 of 32 bytes"))?;
+
     for order in [Order::Collated, Order::Bytes] {
         for plus_is_space in [false, true] {
             let text = string_to_sign(request, order, plus_is_space);
@@ -65,6 +67,7 @@ pub fn verify(request: &Request, keys: &[Vec<u8>]) -> Result<(), Denied> {
             }
         }
     }
+
     let expected = string_to_sign(request, Order::Collated, false);
     Err(Denied::Failed(format!("the signature does not match; the server signed `{expected}`")))
 }
@@ -89,15 +92,18 @@ pub fn string_to_sign(request: &Request, order: Order, plus_is_space: bool) -> S
         }
         text.push('\n');
     }
+
     for (name, value) in ms_headers(request, order) {
         text.push_str(&name);
         text.push(':');
         text.push_str(&value);
         text.push('\n');
     }
+
     text.push('/');
     text.push_str(request.account);
     text.push_str(request.path);
+
     let pairs =
         if plus_is_space { query_pairs(request.query) } else { query_pairs_literal(request.query) };
     let mut by_name: BTreeMap<String, Vec<String>> = BTreeMap::new();
@@ -111,6 +117,7 @@ pub fn string_to_sign(request: &Request, order: Order, plus_is_space: bool) -> S
         text.push(':');
         text.push_str(&values.join(","));
     }
+
     text
 }
 
@@ -123,6 +130,7 @@ fn ms_headers(request: &Request, order: Order) -> Vec<(String, String)> {
             found.entry(name).or_default().push(value);
         }
     }
+
     let mut list: Vec<_> =
         found.into_iter().map(|(name, values)| (name, values.join(","))).collect();
     if order == Order::Collated {

@@ -81,6 +81,7 @@ async fn answer(mut stream: Stream, upkeep: &Upkeep) -> Result<(), Error> {
             .await
             .map_err(|_| Error::Late)?;
         let Some(request) = next.map_err(|error| broken(error.to_string()))? else { break };
+
         let response = match request {
             Request::Holds { ids } if ids.len() > HOLDS_MAX => Response::TooMany,
             Request::Holds { ids } => {
@@ -105,8 +106,10 @@ async fn answer(mut stream: Stream, upkeep: &Upkeep) -> Result<(), Error> {
                 Response::Begun
             }
         };
+
         stream.send(&response).await.map_err(|error| broken(error.to_string()))?;
     }
+
     stream.close().await;
     Ok(())
 }

@@ -67,19 +67,23 @@ pub(super) async fn collect(
         // Without this wait, a chunk that was just written would be too young for the first pass.
         tokio::time::sleep(Duration::from_millis(MARGIN_MS + 50)).await;
     }
+
     loop {
         let began_ms = Clock::now().monotonic_ms;
         let (sum, held) = pass(upkeep, collector, pace).await?;
         let now_ms = Clock::now().monotonic_ms;
         let took = Duration::from_millis(now_ms - began_ms);
         *busy += took;
+
         if pace == Pace::Usual || sum.unreferenced == 0 {
             return Ok(());
         }
+
         let end_ms = *end_ms.get_or_insert(now_ms + collector.grace_ms(pace));
         if began_ms >= end_ms || upkeep.deferred().is_some() {
             return kept(upkeep, &sum, &held, collector.grace_ms(pace));
         }
+
         let next_ms = end_ms.min(now_ms + rest(took).as_millis() as u64);
         while Clock::now().monotonic_ms < next_ms {
             tokio::time::sleep(LOOK_EVERY).await;
@@ -95,17 +99,20 @@ pub(super) async fn collect(
 fn kept(upkeep: &Upkeep, sum: &Sum, held: &Held, grace_ms: u64) -> Result<(), String> {
     let size = Mib(sum.unreferenced_bytes.div_ceil(1 << 20));
     let minutes = |duration: Duration| duration.as_secs().div_ceil(60);
+
     if let Some(left) = upkeep.deferred() {
         return Err(format!(
             "{size} that nothing refers to stay for {} more min, as a backup may read them",
             minutes(left)
         ));
     }
+
     if held.has_jumped {
         return Err(format!(
             "{size} that nothing refers to stay for the grace period, as the clock here has jumped"
         ));
     }
+
     if held.silent > 0 {
         return Err(format!(
             "{size} that nothing refers to stay for the grace period: {} coordinator(s) do not \
@@ -113,6 +120,7 @@ fn kept(upkeep: &Upkeep, sum: &Sum, held: &Held, grace_ms: u64) -> Result<(), St
             held.silent
         ));
     }
+
     match held.oldest_ms.filter(|age| *age > grace_ms) {
         Some(age) => Err(format!(
             "{size} that nothing refers to stay until an upload ends that began {} min ago, as it \
@@ -132,6 +140,7 @@ async fn held_anywhere(upkeep: &Upkeep) -> Held {
         tokio::time::timeout(ANSWER_WITHIN, asked)
     };
     let answers = join_all(others.into_iter().map(ask)).await;
+
     let own = upkeep.inner.storage.chunks.oldest_hold();
     let mut held = Held { oldest_ms: own.map(|age| age.as_millis() as u64), ..Held::default() };
     for answer in answers {
@@ -155,6 +164,7 @@ async fn pass(
     let mut sum = Sum::default();
     let mut held = Held::default();
     let mut next = Some(0_u8);
+
     while let Some(first) = next {
         let now = Clock::now();
         held = held_anywhere(upkeep).await;
@@ -163,8 +173,10 @@ async fn pass(
         if upkeep.deferred().is_some() {
             slice = slice.map(Slice::sparing);
         }
+
         let work = upkeep.clone();
         let (folders, mut found) = blocking(move || list(&work, first)).await?;
+
         // Bring the local state up to date, because the mark phase must see every acknowledged
         // write.
         let backend = &upkeep.inner.storage.backend;
@@ -173,8 +185,10 @@ async fn pass(
             Pace::Soon => backend.settle().await,
         };
         applied.map_err(|error| error.to_string())?;
+
         let work = upkeep.clone();
         found = blocking(move || mark(&work, found)).await?;
+
         for chunk in &found {
             sum.chunks += 1;
             sum.bytes += u64::from(chunk.bytes);
@@ -183,6 +197,7 @@ async fn pass(
                 sum.unreferenced_bytes += u64::from(chunk.bytes);
             }
         }
+
         next = folders.end().checked_add(1);
         if let Some(slice) = slice {
             let removals = collector.decide(slice, Clock::now(), folders, &found);
@@ -193,8 +208,10 @@ async fn pass(
             (sum.chunks, sum.bytes) =
                 (sum.chunks.saturating_sub(count), sum.bytes.saturating_sub(bytes));
         }
+
         upkeep.inner.status.lock().collection.done = sum.chunks;
     }
+
     let mut status = upkeep.inner.status.lock();
     (status.chunks, status.bytes) = (sum.chunks, sum.bytes);
     (status.unreferenced, status.unreferenced_bytes) = (sum.unreferenced, sum.unreferenced_bytes);
@@ -229,12 +246,14 @@ fn list(upkeep: &Upkeep, first: u8) -> Result<(RangeInclusive<u8>, Vec<ScannedCh
             }
         });
         listed.map_err(|error| error.to_string())?;
+
         last = byte;
         // Stop if another sub-folder of the same size would not fit.
         if found.len() + (found.len() - before) > SLICE_MAX {
             break;
         }
     }
+
     found.sort_unstable_by_key(|chunk: &ScannedChunk| chunk.id);
     Ok((first..=last, found))
 }
@@ -244,11 +263,13 @@ fn mark(upkeep: &Upkeep, mut found: Vec<ScannedChunk>) -> Result<Vec<ScannedChun
     if found.is_empty() {
         return Ok(found);
     }
+
     let mut each = |id: ChunkId| {
         if let Ok(at) = found.binary_search_by_key(&id, |chunk| chunk.id) {
             found[at].referenced = true;
         }
     };
+
     let storage = &upkeep.inner.storage;
     let stopping = || upkeep.is_stopping();
     // Fail the pass if a blob's chunk list is unreadable, because that list could refer to any
@@ -266,6 +287,7 @@ fn remove(upkeep: &Upkeep, slice: Slice, removals: &[Removal]) -> Result<(u64, u
         if upkeep.is_stopping() || upkeep.deferred().is_some() || !slice.stands(Clock::now()) {
             break;
         }
+
         let before = UNIX_EPOCH + Duration::from_millis(removal.before_ms);
         if upkeep
             .inner
@@ -280,10 +302,12 @@ fn remove(upkeep: &Upkeep, slice: Slice, removals: &[Removal]) -> Result<(u64, u
             status.collected += 1;
             status.collected_bytes += u64::from(removal.bytes);
         }
+
         if at % BREATH == BREATH - 1 {
             std::thread::sleep(PAUSE);
         }
     }
+
     Ok((count, bytes))
 }
 

@@ -38,6 +38,7 @@ pub(super) fn copy(
     let next = AtomicUsize::new(0);
     let copied = Mutex::new(Copied::default());
     let take = || ids.get(next.fetch_add(1, Ordering::Relaxed)).copied().filter(|_| goes_on());
+
     let work = || {
         let mut group = store.group();
         let mut brought = Vec::new();
@@ -50,12 +51,14 @@ pub(super) fn copy(
             if brought.len() == GROUP {
                 keep(&mut group, &mut brought, &copied);
             }
+
             let took = clock::monotonic().saturating_sub(began);
             let is_written_to = store.oldest_hold().is_some();
             std::thread::sleep(if is_written_to { took.clamp(PAUSE, PAUSE_MAX) } else { PAUSE });
         }
         keep(&mut group, &mut brought, &copied);
     };
+
     std::thread::scope(|scope| {
         for _ in 0..TOGETHER.min(ids.len()) {
             scope.spawn(work);

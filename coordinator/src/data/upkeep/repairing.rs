@@ -38,9 +38,11 @@ pub(super) async fn pass(
         // Skip repair: this coordinator is leaving, so copies made here would not count.
         return Ok(());
     }
+
     // Bring the local state up to date first: a stale state would refer to chunks that were
     // collected long ago.
     upkeep.inner.storage.backend.linearize().await.map_err(behind)?;
+
     let work = upkeep.clone();
     let mut silent = std::mem::take(silence);
     let runtime = Handle::current();
@@ -49,6 +51,7 @@ pub(super) async fn pass(
         let result = Pass::new(&work, others, &runtime, &mut silent, &mut copying).run();
         (result, silent, copying)
     });
+
     let (result, silent, copied_for) = task.await.map_err(|error| error.to_string())?;
     *silence = silent;
     *copying += copied_for;
@@ -117,6 +120,7 @@ impl Unreadable {
             }
             _ => self.unclear += 1,
         }
+
         if self.named.len() < NAMED_MAX {
             self.named.push(error.to_string());
         }
@@ -162,6 +166,7 @@ impl<'a> Pass<'a> {
         if !self.suspects.is_empty() || !unreadable.named.is_empty() {
             unreadable = self.look_again()?;
         }
+
         if !self.leaving.is_empty()
             && (unreadable.unclear > 0 || self.may_be_somewhere(&unreadable.lists))
         {
@@ -174,10 +179,12 @@ impl<'a> Pass<'a> {
                 }
             }
         }
+
         for (_, asked) in std::mem::take(&mut self.open) {
             self.runtime.block_on(asked.close());
         }
         self.check_end()?;
+
         self.found.lost += unreadable.useless;
         self.found.unclear += unreadable.unclear;
         if let Some(chunk) =
@@ -186,8 +193,10 @@ impl<'a> Pass<'a> {
             let lost = self.found.lost;
             tracing::error!(%chunk, lost, "no coordinator has this chunk of a stored file");
         }
+
         self.learn(true);
         self.upkeep.inner.farewells.set(self.leaving);
+
         let mut status = self.upkeep.inner.status.lock();
         status.references = self.references;
         (status.sampled, status.sampled_distinct) = self.sample.counts();
@@ -204,12 +213,14 @@ impl<'a> Pass<'a> {
         let storage = &upkeep.inner.storage;
         let is_outdated = Rc::clone(&self.is_outdated);
         let stopping = || upkeep.is_stopping() || is_outdated.get();
+
         let mut unreadable = Unreadable::default();
         // An unreadable list must not stop the repair of other files.
         let note = |error: references::Error| {
             unreadable.note(&error);
             Ok(())
         };
+
         let each = |id, copies| each(self, id, copies);
         // Do not keep a local copy of a chunk list fetched from another coordinator: only `judge`
         // decides where copies go.
@@ -238,6 +249,7 @@ impl<'a> Pass<'a> {
     fn look_again(&mut self) -> Result<Unreadable, String> {
         let backend = self.upkeep.inner.storage.backend.clone();
         self.runtime.block_on(backend.linearize()).map_err(behind)?;
+
         let suspects = std::mem::take(&mut self.suspects);
         let mut still: BTreeMap<ChunkId, u8> = BTreeMap::new();
         let unreadable = self.walk(|_, id, copies| {
@@ -246,6 +258,7 @@ impl<'a> Pass<'a> {
                 *most = copies.max(*most);
             }
         })?;
+
         self.believes = true;
         for (id, copies) in still {
             self.batch.push((id, copies));
@@ -301,12 +314,14 @@ impl<'a> Pass<'a> {
         if !self.is_of_use() {
             return;
         }
+
         let mut wanted: BTreeMap<ChunkId, u8> = BTreeMap::new();
         for (id, copies) in std::mem::take(&mut self.batch) {
             let most = wanted.entry(id).or_default();
             *most = copies.max(*most);
         }
         let ids: Vec<ChunkId> = wanted.keys().copied().collect();
+
         let store = self.upkeep.inner.storage.chunks.clone();
         let mut peers = Vec::new();
         let mut answers = Vec::new();
@@ -322,9 +337,11 @@ impl<'a> Pass<'a> {
                 answers.push(said);
             }
         }
+
         let leaving: Vec<PeerId> = self.leaving.keys().copied().collect();
         let leaving: Vec<(PeerId, Vec<Holding>)> =
             leaving.into_iter().filter_map(|peer| Some((peer, self.ask(peer, &ids)?))).collect();
+
         let names: Vec<&[u8]> = peers.iter().map(Vec::as_slice).collect();
         let mut copied = Vec::new();
         for (at, (id, copies)) in wanted.iter().enumerate() {
@@ -333,6 +350,7 @@ impl<'a> Pass<'a> {
             let left: Vec<Holding> =
                 leaving.iter().filter_map(|(_, said)| said.get(at).copied()).collect();
             let verdict = judge(*id, *copies, &names, &said, &left);
+
             match &verdict {
                 Verdict::Enough => {
                     let holding = said.iter().filter(|said| **said == Holding::Holds).count();
@@ -355,13 +373,16 @@ impl<'a> Pass<'a> {
             }
             self.need(&leaving, &verdict, &left);
         }
+
         if self.found.missing > 0 {
             self.learn(false);
         }
+
         for some in copied.chunks(COPIED_MAX) {
             if !self.is_of_use() {
                 return;
             }
+
             let ids: Vec<ChunkId> = some.iter().map(|(id, ..)| *id).collect();
             let made = self.copy(&ids);
             for (id, is_last, left) in some {
@@ -373,6 +394,7 @@ impl<'a> Pass<'a> {
                 }
             }
         }
+
         let mut status = self.upkeep.inner.status.lock();
         status.repair.done = self.references;
         status.repair.total = status.references.max(self.references);
@@ -395,6 +417,7 @@ impl<'a> Pass<'a> {
         let began = clock::monotonic();
         let copied = copying::copy(&upkeep.inner.storage.chunks, ids, &|| !upkeep.is_stopping());
         *self.copying += clock::monotonic().saturating_sub(began);
+
         if let Some((id, error)) = copied.failed {
             self.trouble = Some(format!("chunk {id} was not copied: {error}"));
         }
@@ -408,6 +431,7 @@ impl<'a> Pass<'a> {
         if self.quiet.contains(&peer) {
             return self.silent(peer, ids, "it did not answer before");
         }
+
         let request = Request::Holds { ids: ids.to_vec() };
         match self.runtime.block_on(self.answer(peer, &request)) {
             Ok(held) if held.len() == ids.len() => {
@@ -431,6 +455,7 @@ impl<'a> Pass<'a> {
         if self.quiet.insert(peer) {
             self.trouble = Some(format!("{peer} does not say what it holds: {why}"));
         }
+
         let longest = self.upkeep.inner.settings.silent_max.as_millis() as u64;
         let gone = self.silence.is_gone(peer, Clock::now().monotonic_ms, longest);
         (!gone).then(|| vec![Holding::Silent; ids.len()])
@@ -477,8 +502,10 @@ impl Sample {
         if u128::from_be_bytes(name).leading_zeros() < self.bits {
             return;
         }
+
         self.references += 1;
         *self.met.entry(name).or_default() += 1;
+
         while self.met.len() > SAMPLE_MAX {
             self.bits += 1;
             let bits = self.bits;

@@ -21,6 +21,7 @@ fn verify(upkeep: &Upkeep, pause: Duration) -> Result<(), String> {
         status.verification.total = status.chunks;
         status.chunks
     };
+
     let mut done = 0;
     let mut trouble = Ok(());
     for byte in 0..=255_u8 {
@@ -30,6 +31,7 @@ fn verify(upkeep: &Upkeep, pause: Duration) -> Result<(), String> {
             if upkeep.is_stopping() {
                 return Err("the coordinator stops".to_owned());
             }
+
             match store.read(id) {
                 // Ignore a missing chunk: garbage collection may have removed it during the pass.
                 Ok(_) | Err(Error::Missing(_)) => {}
@@ -39,6 +41,7 @@ fn verify(upkeep: &Upkeep, pause: Duration) -> Result<(), String> {
                 // Continue with the remaining chunks.
                 Err(error) => trouble = Err(format!("chunk {id} cannot be read: {error}")),
             }
+
             done += 1;
             let mut status = upkeep.inner.status.lock();
             (status.verification.done, status.verification.total) = (done, total.max(done));
@@ -46,6 +49,7 @@ fn verify(upkeep: &Upkeep, pause: Duration) -> Result<(), String> {
             std::thread::sleep(pause);
         }
     }
+
     trouble
 }
 

@@ -89,6 +89,7 @@ impl Applied {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&self.hash);
         hasher.update(&index.to_le_bytes());
+
         for (key, value) in &batch.writes {
             hasher.update(&(key.len() as u64).to_le_bytes());
             hasher.update(key);

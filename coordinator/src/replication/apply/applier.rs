@@ -218,6 +218,7 @@ impl<M: Machine> Applier<M> {
         if self.applied.index().is_some_and(|applied| index <= applied) {
             return Ok(Replies::new());
         }
+
         let failed = |why: String| Error::Entry { index, why };
         let mut next = Applied { id: Some(id), ..self.applied.clone() };
         let mut content = None;
@@ -234,6 +235,7 @@ impl<M: Machine> Applier<M> {
                 content = Some(decoded);
             }
         }
+
         let stamp = Stamp { index, now: next.now };
         let mut unstorable = None;
         let build = &mut self.build;
@@ -244,6 +246,7 @@ impl<M: Machine> Applier<M> {
                 unstorable = Some(error.into());
                 Vec::new()
             });
+
             if let Some(build) = build {
                 let keys = batch.writes.iter().chain(&more).map(|(key, _)| key.as_slice());
                 match build.before_write(keys, view) {
@@ -254,6 +257,7 @@ impl<M: Machine> Applier<M> {
             }
             more
         };
+
         let commands = content.as_ref().map_or(&[][..], |content| &content.commands);
         let apply = || self.machine.apply(stamp, commands, &mut position);
         let replies = catch_unwind(AssertUnwindSafe(apply))
@@ -261,6 +265,7 @@ impl<M: Machine> Applier<M> {
         if let Some(error) = unstorable {
             return Err(error);
         }
+
         let count = replies.len();
         let answers = content.map_or(Some(Replies::new()), |content| content.answers(replies));
         let answers = answers
@@ -341,6 +346,7 @@ impl<M: Machine> Applier<M> {
                 (snapshot::load(file, &*fresh)?, fresh)
             }
         };
+
         if position.name() != expected {
             return Err(Error::OtherSnapshot {
                 found: position.name(),
@@ -348,11 +354,13 @@ impl<M: Machine> Applier<M> {
             });
         }
         check_position(&*fresh, &position)?;
+
         self.snapshots.adopt(position.clone(), file)?;
         self.build = None;
         self.view.set_pressed(false);
         self.machine.load(fresh)?;
         self.home.adopt()?;
+
         // Pass the voters to the newly loaded state, which does not know them yet.
         self.machine.set_voters(position.membership.voters());
         self.set_applied(position);

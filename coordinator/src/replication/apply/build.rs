@@ -116,6 +116,7 @@ impl<M: Machine> Applier<M> {
         {
             return Ok(None);
         }
+
         let create = Box::new(self.snapshots().writer(&position));
         let (number, store) = self.start_build();
         Ok(Some(SnapshotBuild { number, position, store, create }))
@@ -171,6 +172,7 @@ pub async fn build<M: Machine>(machine: &StateMachine<M>) -> Result<Current, Err
             Err(error) => return Err(error),
         }
     }
+
     machine.call(|applier| Ok(applier.current_snapshot())).await
 }
 
@@ -183,6 +185,7 @@ fn is_passing(error: &Error) -> bool {
 async fn try_build<M: Machine>(machine: &StateMachine<M>) -> Result<(), Error> {
     let Some(begun) = machine.call(Applier::begin_build).await? else { return Ok(()) };
     let SnapshotBuild { number, position, store, create } = begun;
+
     let release = Release(machine.view());
     let written = write_slices(machine, number, store, create).await;
     let path = match written {
@@ -193,6 +196,7 @@ async fn try_build<M: Machine>(machine: &StateMachine<M>) -> Result<(), Error> {
         }
     };
     drop(release);
+
     let built = path.map(|path| (position, path));
     let old = machine.call(move |applier| Ok(applier.end_build(number, built))).await?;
     if let Some(old) = old {
@@ -220,9 +224,11 @@ async fn write_slices<M: Machine>(
                 return Ok(None);
             }
         };
+
         let write = move || writer.write(&rows).map(|()| writer);
         writer = machine.blocking(write).await??;
     }
+
     let finish = move || -> Result<PathBuf, Error> {
         // The log may be purged next, so the store must be durable first.
         store.flush().map_err(|error| match error {

@@ -110,6 +110,7 @@ pub(in crate::replication) fn load_cluster(store: &dyn Store) -> Result<Cluster,
         }
         Ok(None)
     };
+
     let hot = std::iter::from_fn(|| {
         next_hot().map_err(|why| failure = Some(LoadError::Inconsistent(why))).ok()?
     });

@@ -75,6 +75,7 @@ pub fn verify(file: &SnapshotFile) -> Result<Applied, Error> {
         input.inner.read_exact(&mut hash)?;
         Ok(input.hasher.finalize() == hash)
     };
+
     if is_whole().map_err(|error| short(&path, error))? {
         Ok(position)
     } else {
@@ -104,6 +105,7 @@ pub fn load_while(file: &SnapshotFile, into: &dyn Store, room: &Room) -> Result<
             bytes = 0;
         }
     }
+
     into.write(&batch)?;
     into.flush()?;
     Ok(reader.position)
@@ -150,12 +152,14 @@ impl Reader {
             inner: BufReader::with_capacity(1 << 20, file),
             hasher: blake3::Hasher::new(),
         };
+
         let mut magic = [0; 8];
         let mut head = || -> io::Result<(u32, u32)> {
             input.read_exact(&mut magic)?;
             Ok((input.read_u32()?, input.read_u32()?))
         };
         let (version, length) = head().map_err(|error| short(&path, error))?;
+
         let damaged = |why: &str| Error::Damaged { path: path.clone(), why: why.to_owned() };
         if magic != MAGIC {
             return Err(damaged("it does not start like a snapshot"));
@@ -166,6 +170,7 @@ impl Reader {
         if length > POSITION_MAX {
             return Err(damaged("its position is unreadable"));
         }
+
         let mut position = vec![0; length as usize];
         input.read_exact(&mut position).map_err(|error| short(&path, error))?;
         let position = Applied::decode(&position).map_err(|error| damaged(&error.to_string()))?;
@@ -179,6 +184,7 @@ impl Reader {
         if key_length == END {
             return self.check_trailer().map(|()| None);
         }
+
         let value_length = self.input.read_u32().map_err(|error| short(&path, error))?;
         if key_length > KEY_MAX || value_length > VALUE_MAX {
             return Err(Error::Damaged {
@@ -186,6 +192,7 @@ impl Reader {
                 why: format!("row {} has an impossible size", self.rows),
             });
         }
+
         let mut key = vec![0; key_length as usize];
         let mut value = vec![0; value_length as usize];
         self.input
@@ -204,6 +211,7 @@ impl Reader {
         let mut hash = [0; HASH_SIZE];
         self.input.inner.read_exact(&mut hash).map_err(short)?;
         let more = self.input.inner.read(&mut [0]).map_err(short)?;
+
         let damaged =
             |why: &str| Err(Error::Damaged { path: self.path.clone(), why: why.to_owned() });
         if hash != *expected.as_bytes() {

@@ -64,6 +64,7 @@ impl<M: Machine> StateMachine<M> {
         let view = applier.view();
         let room = applier.snapshots().room();
         let (queue, jobs) = mpsc::sync_channel::<Job<M>>(JOBS_MAX);
+
         let work = move || {
             let mut applier = applier;
             for job in jobs {
@@ -71,6 +72,7 @@ impl<M: Machine> StateMachine<M> {
             }
             applier
         };
+
         let thread = std::thread::Builder::new().name("lote-apply".to_owned()).spawn(work)?;
         Ok((StateMachine { way: Way::Thread(queue), view, room }, thread))
     }
@@ -96,6 +98,7 @@ impl<M: Machine> StateMachine<M> {
     /// cannot run out of space. openraft treats a failed install as fatal.
     pub async fn prepare(&self, file: SnapshotFile) -> Result<Applied, Error> {
         let fresh = self.call(Applier::fresh).await?;
+
         let store = fresh.clone();
         let room = self.room.clone();
         let filled = move || -> Result<Applied, Error> {
@@ -106,10 +109,12 @@ impl<M: Machine> StateMachine<M> {
             Ok(position)
         };
         let filled = self.blocking(filled).await?;
+
         let (position, failure) = match filled {
             Ok(position) => (Some(position), None),
             Err(error) => (None, Some(error)),
         };
+
         let given = position.clone();
         let give = move |applier: &mut Applier<M>| {
             match given {
@@ -122,6 +127,7 @@ impl<M: Machine> StateMachine<M> {
             Ok(())
         };
         self.call(give).await?;
+
         match (position, failure) {
             (Some(position), _) => Ok(position),
             (None, failure) => {
@@ -175,6 +181,7 @@ impl<M: Machine> StateMachine<M> {
                 let job: Job<M> = Box::new(move |applier| {
                     let _ = answer.send(job(applier));
                 });
+
                 let stopped = || Error::Stopped("the applying thread has ended".to_owned());
                 queue.send(job).map_err(|_| stopped())?;
                 wait.await.map_err(|_| stopped())?

@@ -14,6 +14,7 @@ impl<C: Types> Driver<C> {
         if let Some(reign) = self.settled {
             return Destination::Here(reign);
         }
+
         match metrics.current_leader {
             Some(leader) if leader != metrics.id => {
                 Destination::There((metrics.vote.leader_id.term, leader))
@@ -39,6 +40,7 @@ impl<C: Types> Driver<C> {
 
     pub(super) fn on_settled(&mut self, is_settled: bool, metrics: &Metrics) {
         let Some((reign, _)) = self.settling.take() else { return };
+
         // Announce the leadership only if this member still leads. Otherwise the next check of
         // Raft's metrics handles the change.
         if is_settled && reign_led(metrics) == Some(reign) {
@@ -57,6 +59,7 @@ impl<C: Types> Driver<C> {
             }),
             is_ours: self.settled.is_some(),
         };
+
         self.parts.leadership.send_if_modified(|current| {
             let is_new = *current != look;
             *current = look;

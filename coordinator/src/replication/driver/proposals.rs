@@ -32,10 +32,12 @@ impl<C: Types> Driver<C> {
         if place == Destination::Nowhere || self.waiting.is_empty() || self.due.len() >= DUE_MAX {
             return None;
         }
+
         let items = self.waiting.take();
         if items.is_empty() {
             return None;
         }
+
         let landing: BoxFuture<'static, BatchResult> = match place {
             Destination::Here(_) => {
                 let stamp = self.stamp();
@@ -59,11 +61,13 @@ impl<C: Types> Driver<C> {
                 })
             }
         };
+
         Some(BatchInFlight { place, items, landing })
     }
 
     pub(super) fn on_landed(&mut self, landed: BatchResult) {
         let Some(BatchInFlight { items, place, .. }) = self.flight.take() else { return };
+
         let count: usize = items.iter().map(|item| item.commands().len()).sum();
         let landed = landed.filter(|(_, replies)| replies.len() == count);
         let Some((index, replies)) = landed else {
@@ -74,6 +78,7 @@ impl<C: Types> Driver<C> {
             }
             return;
         };
+
         let mut replies = replies.into_iter();
         let mut own = Vec::new();
         for item in items {
@@ -85,6 +90,7 @@ impl<C: Types> Driver<C> {
                 }
             }
         }
+
         self.push_due(Due { index, deadline: self.give_up_at(), replies: own, reads: Vec::new() });
     }
 }

@@ -25,6 +25,7 @@ impl<C: Types> Driver<C> {
         {
             return None;
         }
+
         let answer: BoxFuture<'static, Option<u64>> = match place {
             Destination::Here(reign) => {
                 let raft = self.parts.raft.clone();
@@ -46,6 +47,7 @@ impl<C: Types> Driver<C> {
                 })
             }
         };
+
         let own = std::mem::take(&mut self.reads);
         let forwarded = std::mem::take(&mut self.forwarded_reads);
         Some(Question { place, own, forwarded, answer })
@@ -58,6 +60,7 @@ impl<C: Types> Driver<C> {
                 for answer in forwarded {
                     let _ = answer.send(EngineAnswer::Index(index));
                 }
+
                 let deadline =
                     own.iter().map(|read| read.deadline).max().unwrap_or_else(Instant::now);
                 self.push_due(Due { index, deadline, replies: Vec::new(), reads: own });

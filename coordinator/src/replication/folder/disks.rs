@@ -45,6 +45,7 @@ impl Disks for MachineDisks {
         let open = move || -> Result<Arc<dyn Store>, store::Error> {
             Ok(Arc::new(SledStore::open(&folder, cache_bytes)?))
         };
+
         let store = ReopeningStore::new(Box::new(open), Box::new(move || room.has(0)))?;
         Ok(Arc::new(BehindStore::new(Arc::new(store))?))
     }

@@ -62,6 +62,7 @@ pub(in crate::replication) fn found(
     remove(&draft)?;
     let raft = draft.join("raft");
     create_folder(&raft).map_err(io_error(&raft))?;
+
     let log_folder = raft.join("log");
     let open_log = |may_create| -> Result<Log, Error> {
         let disk = FolderDisk::open(&log_folder).map_err(io_error(&log_folder))?;
@@ -70,12 +71,14 @@ pub(in crate::replication) fn found(
             &log::Options { inline: true, may_create, ..log::Options::default() },
         )?)
     };
+
     let log = open_log(true)?;
     if let Some(id) = applied.id {
         let position = alone(applied, member);
         let row = position.encode().map_err(|error| Error::Raft(error.to_string()))?;
         store.write(&[(Applied::key(), Some(row))])?;
         Snapshots::open(&raft.join("snapshots"))?.build(&position, store)?;
+
         log.save_vote(
             Vote { term: term.max(id.term), node: member, committed: false },
             Box::new(drop),
@@ -83,6 +86,7 @@ pub(in crate::replication) fn found(
         log.purge(id, Box::new(drop))?;
     }
     log.close();
+
     // Read the log back, to check it as the next start will find it.
     let written = open_log(false)?.state();
     if written.purged != applied.id
@@ -93,9 +97,11 @@ pub(in crate::replication) fn found(
             "the new log does not say what was written to it: {written:?}"
         )));
     }
+
     write_member(&raft.join("member"), member)?;
     sync_folder(&raft).map_err(io_error(&raft))?;
     sync_folder(&draft).map_err(io_error(&draft))?;
+
     let ready = root.join(READY);
     fs::rename(&draft, &ready).map_err(io_error(&ready))?;
     sync_folder(root).map_err(io_error(root))?;
@@ -107,6 +113,7 @@ pub(in crate::replication) fn found(
 pub(in crate::replication) fn finish(root: &Path) -> Result<(), Error> {
     let ready = root.join(READY);
     let replaced = root.join(REPLACED);
+
     if ready.join("raft").exists() {
         if root.join("state").exists() || root.join("raft").exists() {
             if root.join("raft").exists() && root.join("state").exists() {
@@ -114,6 +121,7 @@ pub(in crate::replication) fn finish(root: &Path) -> Result<(), Error> {
             }
             create_folder(&replaced).map_err(io_error(&replaced))?;
         }
+
         for name in ["state", "raft"] {
             let from = root.join(name);
             let to = replaced.join(name);
@@ -123,8 +131,10 @@ pub(in crate::replication) fn finish(root: &Path) -> Result<(), Error> {
                 sync_folder(root).map_err(io_error(root))?;
             }
         }
+
         fs::rename(ready.join("raft"), root.join("raft")).map_err(io_error(&ready))?;
     }
+
     write_small(&root.join("format-version"), &format!("{}\n", FORMAT_VERSION))?;
     remove(&ready)?;
     sync_folder(root).map_err(io_error(root))

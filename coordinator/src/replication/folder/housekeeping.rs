@@ -27,8 +27,10 @@ pub async fn keep_log_short<C: Types, M: Machine>(
     // Set when the log is still too large after a snapshot, so that the few retained entries must
     // be purged too.
     let mut keeps_none = false;
+
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
+
         let applied = metrics.borrow_and_update().last_applied;
         let is_long = match log.size_bytes() {
             size if bytes.contains(&size) => size > snapshot_bytes(&machine).await,
@@ -41,6 +43,7 @@ pub async fn keep_log_short<C: Types, M: Machine>(
             }
             continue;
         };
+
         let shortened = async {
             raft.trigger().snapshot().await?;
             let snapshot = loop {
@@ -55,12 +58,14 @@ pub async fn keep_log_short<C: Types, M: Machine>(
                     Err(_) => raft.trigger().snapshot().await?,
                 }
             };
+
             match snapshot {
                 Some(snapshot) if keeps_none => raft.trigger().purge_log(snapshot.index).await,
                 Some(_) => Ok(()),
                 None => Err(Fatal::Stopped),
             }
         };
+
         if shortened.await.is_err() {
             return;
         }

@@ -192,6 +192,7 @@ fn open_writer(disk: Arc<dyn Disk>, options: &Options) -> Result<Writer, Error> 
         counters: Counters::default(),
         cache_bytes: options.cache_bytes,
     });
+
     let mut writer = Writer {
         disk,
         shared: shared.clone(),
@@ -200,6 +201,7 @@ fn open_writer(disk: Arc<dyn Disk>, options: &Options) -> Result<Writer, Error> 
         segments: recovered.segments,
         segment_bytes: options.segment_bytes,
     };
+
     // The records just read may be only in the page cache, so sync them before they count as
     // durable.
     writer.settle();
@@ -228,6 +230,7 @@ impl Log {
     pub fn open(disk: Arc<dyn Disk>, options: &Options) -> Result<Log, Error> {
         let writer = open_writer(disk, options)?;
         let shared = writer.shared.clone();
+
         let way = if options.inline {
             Way::Inline(Box::new(writer))
         } else {
@@ -243,6 +246,7 @@ impl Log {
                 .map_err(|error| io_error(".", "start the writer of", error))?;
             Way::Thread(Some(queue), Some(thread))
         };
+
         Ok(Log { shared, way: Mutex::new(way) })
     }
 
@@ -284,6 +288,7 @@ impl Log {
         {
             return Err(Error::TooLarge { size, limit });
         }
+
         self.submit(entries.into_iter().map(Record::Entry).collect(), true, Some(done))
     }
 
@@ -314,11 +319,13 @@ impl Log {
                 }
             }
         };
+
         // The log ends before `from`, so there is nothing to truncate.
         if self.state().last == last {
             done(Ok(()));
             return Ok(());
         }
+
         self.submit(vec![Record::Truncate { from, last }], true, Some(done))
     }
 
@@ -332,6 +339,7 @@ impl Log {
         if let Some(failure) = self.shared.failure() {
             return Err(failure);
         }
+
         let mut way = self.way.lock();
         {
             let mut index = self.shared.index.lock();
@@ -342,6 +350,7 @@ impl Log {
                 })?;
             }
         }
+
         way.send(Op { records, durable, done });
         Ok(())
     }
@@ -362,8 +371,10 @@ impl Log {
         let name = segment::file_name(place.segment);
         let file = self.shared.files.lock().get(&place.segment).cloned();
         let file = file.ok_or_else(|| Error::MissingSegment { file: name.clone() })?;
+
         let mut bytes = vec![0; place.size as usize];
         file.read_at(place.offset, &mut bytes).map_err(|error| io_error(&name, "read", error))?;
+
         let damaged = |why: String| Error::Damaged { file: name, offset: place.offset, why };
         match record::decode_entry(&Bytes::from(bytes)) {
             Ok(entry) if entry.id == id => Ok(entry),

@@ -74,6 +74,7 @@ async fn durable(
         let _ = answer.send(result);
     });
     start(done).map_err(write_error)?;
+
     let stopped = |_| log::Error::Failed("the writer has stopped".to_owned());
     wait.await.map_err(stopped).flatten().map_err(write_error)
 }
@@ -93,6 +94,7 @@ impl<C: Types> RaftLogReader<C> for LogStore {
             Bound::Excluded(end) => *end,
             Bound::Unbounded => u64::MAX,
         };
+
         self.read::<C>(start, end, usize::MAX)
     }
 
@@ -167,6 +169,7 @@ impl<C: Types> RaftLogStorage<C> for LogStore {
             let encoded = types::to_log::<C>(&entry);
             kept.push(encoded.map_err(|error| StorageIOError::write_logs(AnyError::error(error)))?);
         }
+
         let done: log::Done =
             Box::new(move |result| callback.log_io_completed(result.map_err(io::Error::other)));
         self.log.append(kept, done).map_err(write_error)

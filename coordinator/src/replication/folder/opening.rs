@@ -38,6 +38,7 @@ pub fn open<M: Machine>(
 ) -> Result<(Opened, Applier<M>), Error> {
     let folder = Folder::open(&config.folder)?;
     room::make_way(&config.folder);
+
     let known = folder.member()?;
     let member = match (known, start) {
         // Refuse a lower member number, which means that the folder predates this join. A higher
@@ -50,12 +51,14 @@ pub fn open<M: Machine>(
         (None, Start::Join { member }) => *member,
         (None, Start::Resume) => return Err(Error::NoMember { path: config.folder.clone() }),
     };
+
     let options = log::Options {
         segment_bytes: config.segment_bytes,
         may_create: known.is_none(),
         ..log::Options::default()
     };
     let log = Arc::new(disks.open_log(&folder, &options)?);
+
     if known.is_none() {
         // Refuse a non-empty log without a member number: the number's file was lost.
         if log.state() != log::State::default() {
@@ -63,18 +66,22 @@ pub fn open<M: Machine>(
         }
         folder.set_member(member)?;
     }
+
     let mut snapshots = folder.snapshots()?.with_room(Room::below(disks.clone(), &config.folder));
     let mut states = folder.states(disks.clone())?;
     let state = log.state();
     let snapshot = snapshots.current().and_then(|(applied, _)| applied.id);
+
     // If the snapshot is ahead of the log, its install was interrupted, so the state must reach the
     // snapshot. A received snapshot is stored before the state is replaced and the log is purged.
     let begin = if snapshot > state.last { snapshot } else { state.purged };
     states.open_state(begin, &snapshots, |store| Ok(machine.load(store)?))?;
     snapshots.drop_before(state.purged)?;
+
     // Record the cluster version, so that older builds refuse this folder. `versions` records later
     // upgrades.
     note_version(&config.folder, machine.version())?;
+
     let applier = Applier::open(machine, Box::new(states), snapshots)?;
     check_log(&state, applier.applied().id, snapshot)?;
     let clock = ClockCore::new(last_stamp(&log, &applier)?);
@@ -102,6 +109,7 @@ fn last_stamp<M: Machine>(log: &Log, applier: &Applier<M>) -> Result<Timestamp, 
     let applied = applier.applied();
     let first = applied.index().map_or(0, |index| index + 1);
     let end = log.state().last.map_or(0, |last| last.index + 1);
+
     for index in (first..end).rev() {
         for entry in log.read(index..index + 1, usize::MAX)? {
             let failed = |why: String| Error::Apply(applier::Error::Entry { index, why });

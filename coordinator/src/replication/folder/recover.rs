@@ -71,15 +71,18 @@ pub fn force_single(root: &Path) -> Result<Recovery, Error> {
     if !has_any && !found::is_unfinished(root) {
         return Err(Error::NoCoordinator { path: root.to_owned() });
     }
+
     let (folder, mut flaws) = Folder::open_damaged(root)?;
     if found::is_unfinished(root) {
         found::finish(root)?;
     }
+
     let scratch = Scratch::new(root)?;
     let known = folder.member();
     if let Err(error) = &known {
         flaws.push(error.to_string());
     }
+
     let log_folder = root.join("raft/log");
     let found_log = if log_folder.is_dir() {
         salvage(&FolderDisk::open(&log_folder).map_err(io_error(&log_folder))?)
@@ -91,6 +94,7 @@ pub fn force_single(root: &Path) -> Result<Recovery, Error> {
         flaws.push("the log is missing".to_owned());
     }
     flaws.extend(found_log.flaws.iter().cloned());
+
     // Open the log as a start would, because only that detects parts that are missing entirely.
     if found_log.found && found_log.flaws.is_empty() {
         let disk = FolderDisk::open(&log_folder).map_err(io_error(&log_folder))?;
@@ -99,12 +103,14 @@ pub fn force_single(root: &Path) -> Result<Recovery, Error> {
             flaws.push(error.to_string());
         }
     }
+
     let candidates = candidates(root, &found_log, &mut flaws);
     let best =
         candidates.into_iter().max_by_key(|candidate| (candidate.reach, candidate.applied.index()));
     let Some(best) = best else {
         return Err(Error::Raft("there is nothing to recover".to_owned()));
     };
+
     let source = best.source.clone();
     let (applied, store) = bring_forward(best, &found_log, &scratch.path, &mut flaws)?;
 
@@ -112,11 +118,13 @@ pub fn force_single(root: &Path) -> Result<Recovery, Error> {
     {
         return Err(Error::NothingLeft { path: root.to_owned() });
     }
+
     let greatest = found_log.greatest.map(|id| id.index);
     let members = found::members(&applied);
     let known = known.ok().flatten();
     let is_whole = flaws.is_empty() && greatest <= applied.index();
     let state_hash = applied.hash.iter().map(|byte| format!("{byte:02x}")).collect();
+
     let mut recovery = Recovery {
         member: known.unwrap_or_default(),
         index: applied.index(),
@@ -129,6 +137,7 @@ pub fn force_single(root: &Path) -> Result<Recovery, Error> {
     if is_whole && known.is_some_and(|known| members.iter().eq([&known])) {
         return Ok(recovery);
     }
+
     let voted = found_log.vote.map(|vote| vote.node);
     // Include the last member number recorded in the cluster state, which Raft may not know: an
     // admitted member may have left before Raft added it.
@@ -138,6 +147,7 @@ pub fn force_single(root: &Path) -> Result<Recovery, Error> {
     recovery.member =
         next.ok_or_else(|| Error::Raft("there is no number left for a new member".to_owned()))?;
     recovery.unchanged = false;
+
     let term =
         found_log.vote.map_or(0, |vote| vote.term).max(found_log.greatest.map_or(0, |id| id.term));
     found(root, recovery.member, term, &applied, &*store)?;
@@ -151,11 +161,13 @@ pub fn restore(snapshot: &Path, root: &Path) -> Result<Recovery, Error> {
     let store = SledStore::open(&scratch.path.join("state"), CACHE_BYTES)?;
     let applied = snapshot::load(&SnapshotFile { path: snapshot.to_owned() }, &store)?;
     applier::check_position(&store, &applied)?;
+
     let given = load_cluster(&store).map_err(load_error(snapshot))?.last_member();
     let greatest = found::members(&applied).into_iter().chain([given]).max().unwrap_or(0);
     let member = greatest.saturating_add(1);
     found(root, member, applied.id.map_or(0, |id| id.term), &applied, &store)?;
     drop(folder);
+
     Ok(Recovery {
         member,
         index: applied.index(),
@@ -192,12 +204,14 @@ fn candidates(root: &Path, log: &Salvage, flaws: &mut Vec<String>) -> Vec<Candid
         if !name.ends_with(".snapshot") && !name.ends_with(".damaged") {
             continue;
         }
+
         let file = SnapshotFile { path };
         match snapshot::verify(&file) {
             Ok(applied) => found.push((format!("snapshot {name}"), Rows::Snapshot(file), applied)),
             Err(error) => flaws.push(error.to_string()),
         }
     }
+
     match current_state(root) {
         Ok(Some((store, applied))) => {
             found.push(("the stored state".to_owned(), Rows::Store(store), applied));
@@ -206,6 +220,7 @@ fn candidates(root: &Path, log: &Salvage, flaws: &mut Vec<String>) -> Vec<Candid
         // Only warn: the snapshot and the log may be enough to rebuild the state.
         Err(why) => tracing::warn!(why, "the stored state cannot be used"),
     }
+
     let candidates = found.into_iter().map(|(source, rows, applied)| {
         let reach = reach(&applied, log);
         Candidate { source, rows, applied, reach }
@@ -223,6 +238,7 @@ fn current_state(root: &Path) -> Result<Option<Stored>, String> {
     if u64::from_str_radix(name.trim(), 16).is_err() || !folder.is_dir() {
         return Err("its folder is missing".to_owned());
     }
+
     let store: Arc<dyn Store> =
         Arc::new(SledStore::open(&folder, CACHE_BYTES).map_err(|error| error.to_string())?);
     let applied = applier::read_applied(&*store).map_err(|error| error.to_string())?;
@@ -236,6 +252,7 @@ fn reach(applied: &Applied, log: &Salvage) -> Option<u64> {
     if !applied.id.as_ref().is_none_or(same) {
         return applied.index(); // The log has a different history.
     }
+
     let mut next = applied.index().map_or(0, |index| index + 1);
     let mut term = applied.id.map_or(0, |id| id.term);
     while let Some(entry) = log.entries.get(&next).filter(|entry| entry.id.term >= term) {
@@ -261,12 +278,14 @@ fn bring_forward(
             Rows::Snapshot(file) => drop(snapshot::load(file, &*store)?),
             Rows::Store(from) => copy(&**from, &*store)?,
         }
+
         let switch = Arc::new(SwitchStore::new(store.clone()));
         let (engine, _queue) = Engine::new(Cluster::new(), switch.clone());
         let machine = Arc::new(EngineMachine::new(&engine, switch));
         machine.load(store.clone()).map_err(load_error(scratch))?;
         let snapshots = Snapshots::open(&scratch.join("snapshots"))?;
         let mut applier = Applier::open(machine, Box::new(MemoryHome), snapshots)?;
+
         let first = candidate.applied.index().map_or(0, |index| index + 1);
         let end = reach.map_or(0, |reach| reach + 1);
         let mut stuck = None;
@@ -290,6 +309,7 @@ fn bring_forward(
                 }
             }
         }
+
         match stuck {
             None => return Ok((applier.applied().clone(), store)),
             // Start over and stop before the failed entry, which may be partly applied in memory
@@ -302,6 +322,7 @@ fn bring_forward(
             }
         }
     }
+
     Err(Error::Raft("no state could be made".to_owned()))
 }
 

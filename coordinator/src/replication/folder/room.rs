@@ -152,6 +152,7 @@ impl Gate {
         if self.is_open() {
             return None;
         }
+
         Some(FullDisk {
             folder: self.folder.display().to_string(),
             free_mib: self.disks.measure(&self.folder).map_or(0, |(free, _)| free / MIB),
@@ -261,6 +262,7 @@ pub async fn watch_disk<C: Types>(
     let ballast = Ballast { path: ballast(&folder) };
     let mut is_laid = false;
     let metrics = raft.metrics();
+
     while metrics.has_changed().is_ok() {
         // A disk that cannot be measured does not count as full.
         if let Ok((free, total)) = disks.measure(&folder) {
@@ -271,6 +273,7 @@ pub async fn watch_disk<C: Types>(
                 tell(room, free, &folder);
                 has_room.send_replace(room);
             }
+
             if room && !is_laid && free >= limits.enough {
                 is_laid = ballast.lay(limits.ballast).is_ok();
             } else if !room && is_laid {
@@ -278,11 +281,13 @@ pub async fn watch_disk<C: Types>(
                 is_laid = false;
             }
         }
+
         let membership = metrics.borrow().membership_config.clone();
         let is_alone = membership.membership().voter_ids().count() < 2;
         let (room, duty) = (*has_room.borrow(), clocks.borrow().duty);
         raft.runtime_config().elect(is_alone || (room && duty.stands));
         raft.runtime_config().heartbeat(is_alone || (room && duty.leads));
+
         tokio::time::sleep(LOOK_EVERY).await;
     }
 }

@@ -73,6 +73,7 @@ pub async fn serve(stream: Stream, driver: mpsc::Sender<Forwarded>, has_lost: Ha
             EngineQuestion::ReadIndex => Ok(Forwarded::ReadIndex(answer)),
             EngineQuestion::HasLost(member) => Err(has_lost(member)),
         };
+
         // Send to the driver here and not in the future, to preserve the order of a peer's
         // proposals.
         let forwarded = forwarded.and_then(|forwarded| {
@@ -80,6 +81,7 @@ pub async fn serve(stream: Stream, driver: mpsc::Sender<Forwarded>, has_lost: Ha
                 .try_send(forwarded)
                 .map_err(|_| EngineAnswer::Refused("too much is waiting".to_owned()))
         });
+
         async move {
             match forwarded {
                 Ok(()) => wait.await.unwrap_or(EngineAnswer::NotLeading),
@@ -87,6 +89,7 @@ pub async fn serve(stream: Stream, driver: mpsc::Sender<Forwarded>, has_lost: Ha
             }
         }
     };
+
     if let Err(error) = super::link::answer_all(stream, AT_ONCE_MAX, answer).await {
         tracing::debug!(%peer, %error, "the stream of forwarded requests from a coordinator ended");
     }
@@ -97,6 +100,7 @@ fn check(commands: &[WireBytes]) -> Result<(), String> {
     if commands.is_empty() || commands.len() > COMMANDS_MAX || bytes > COMMAND_BYTES_MAX {
         return Err(format!("{} commands of {bytes} bytes at once", commands.len()));
     }
+
     for command in commands {
         Command::decode(&command.0).map_err(|error| format!("a command is unreadable: {error}"))?;
     }

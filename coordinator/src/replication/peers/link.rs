@@ -98,6 +98,7 @@ async fn keep_open<Q, A>(
             }
             Err(error) => Err(error.to_string()),
         };
+
         let Err(why) = broken else { return };
         tracing::debug!(
             %peer,
@@ -105,6 +106,7 @@ async fn keep_open<Q, A>(
             why,
             "the link to another coordinator is down; waiting requests fail, and the next one reconnects"
         );
+
         *failure.lock() = why;
         drop(first);
         // Fail the queued requests, since the peer is unreachable. The next request connects again.
@@ -122,6 +124,7 @@ async fn converse<Q: Serialize, A: DeserializeOwned>(
 ) -> Result<(), StreamError> {
     let (mut send, mut receive) = stream.split();
     let open: Open<A> = Mutex::default();
+
     let asking = async {
         let mut number = 0;
         loop {
@@ -133,6 +136,7 @@ async fn converse<Q: Serialize, A: DeserializeOwned>(
             if answer.is_closed() {
                 continue;
             }
+
             number += 1;
             {
                 let mut open = open.lock();
@@ -146,9 +150,11 @@ async fn converse<Q: Serialize, A: DeserializeOwned>(
             }
             send.send(&Numbered { number, body: question }).await?;
         }
+
         send.close().await;
         Ok(())
     };
+
     let listening = async {
         while let Some(Numbered { number, body }) = receive.receive().await? {
             if let Some(answer) = open.lock().remove(&number) {
@@ -157,6 +163,7 @@ async fn converse<Q: Serialize, A: DeserializeOwned>(
         }
         Err(StreamError::Cut { buffered: 0 })
     };
+
     tokio::select! {
         biased;
         ended = asking => ended,
@@ -178,6 +185,7 @@ where
 {
     let (mut send, mut receive) = stream.split();
     let (answers, mut ready) = mpsc::channel::<Numbered<A>>(QUEUE_MAX);
+
     let working = async move {
         let mut under_way = FuturesUnordered::new();
         loop {
@@ -197,6 +205,7 @@ where
         }
         Ok(())
     };
+
     let writing = async move {
         while let Some(answer) = ready.recv().await {
             send.send(&answer).await?;
@@ -204,5 +213,6 @@ where
         send.close().await;
         Ok(())
     };
+
     tokio::try_join!(working, writing).map(|_| ())
 }

@@ -94,16 +94,19 @@ async fn answer<C: Types>(
         tracing::warn!(%peer, member = from, "ignored a message in which one coordinator claimed to be another");
         return RaftAnswer::Refused(format!("peer `{peer}` is not member {from}"));
     }
+
     if !*guard.takes_part.borrow() && !matches!(question, RaftQuestion::Remembered { .. }) {
         return RaftAnswer::Refused(
             "it has just started and asks the others what they know of it".to_owned(),
         );
     }
+
     if matches!(&question, RaftQuestion::Append { entries, .. } if !entries.is_empty())
         && !guard.gate.is_open()
     {
         return RaftAnswer::Refused("its disk is full".to_owned());
     }
+
     let answered = match question {
         RaftQuestion::Append { vote, prev, committed, entries } => {
             match wire::append_request::<C>(vote, prev, committed, entries) {
@@ -128,6 +131,7 @@ async fn answer<C: Types>(
             return RaftAnswer::Appended;
         }
     };
+
     answered.unwrap_or_else(|error| RaftAnswer::Refused(error.to_string()))
 }
 
@@ -143,10 +147,12 @@ async fn accept_snapshots<C: Types, M: Machine>(
         if !*takes_part.borrow() {
             continue;
         }
+
         let Ok(turn) = turn.clone().try_acquire_owned() else {
             tracing::debug!(%peer, "refused a snapshot because another one is still being received");
             continue;
         };
+
         let raft = raft.clone();
         let machine = machine.clone();
         tokio::spawn(async move {

@@ -80,9 +80,11 @@ pub async fn send(
     let path = snapshot.path.clone();
     let open = move || File::open(path).and_then(|file| Ok((file.metadata()?.len(), file)));
     let (size_bytes, mut file) = place.run(open).await??;
+
     let mut stream = network.open(to, Protocol::Snapshot).await?;
     moving(stream.send(&SnapshotHead { vote: vote.into(), name: name.to_owned(), size_bytes }))
         .await?;
+
     let mut piece = vec![0; PIECE_BYTES];
     let mut left = size_bytes;
     while left > 0 {
@@ -96,6 +98,7 @@ pub async fn send(
         left -= take as u64;
     }
     moving(stream.flush()).await?;
+
     let answer = tokio::time::timeout(INSTALL_WITHIN, stream.receive::<SnapshotAnswer>()).await;
     match answer.map_err(|_| Error::Stalled)?? {
         Some(SnapshotAnswer::Done(vote)) => Ok(vote.into()),
@@ -117,6 +120,7 @@ pub async fn receive<C: Types, M: Machine>(
     } else {
         Err(Error::Refused(format!("this peer is not member {}", head.vote.member)))
     };
+
     let answer = match &result {
         Ok(vote) => SnapshotAnswer::Done((*vote).into()),
         Err(error) => SnapshotAnswer::Refused(error.to_string()),
@@ -135,15 +139,18 @@ async fn take_in<C: Types, M: Machine>(
     if head.size_bytes > SIZE_MAX {
         return Err(Error::TooLarge(head.size_bytes));
     }
+
     // Check for disk space before the transfer, so that the sender's retries do not resend the
     // whole file.
     if !machine.room().has(head.size_bytes.saturating_mul(ROOM_FACTOR)) {
         return Err(Error::NoRoom(head.size_bytes));
     }
+
     let file =
         raft.begin_receiving_snapshot().await.map_err(|error| Error::Raft(error.to_string()))?;
     let path = file.path.clone();
     let installed = fill_and_install(raft, machine, stream, head, file).await;
+
     // Discard the prepared store. This does nothing if the snapshot was installed.
     let _ = machine.discard().await;
     // Delete the file of an unneeded or invalid snapshot, if it exists. An installed snapshot was
@@ -162,6 +169,7 @@ async fn fill_and_install<C: Types, M: Machine>(
     let place = machine.place();
     let path = file.path.clone();
     let mut out = place.run(move || private_file::create(&path)).await??;
+
     let mut piece = vec![0; PIECE_BYTES];
     let mut left = head.size_bytes;
     let mut allowed = 0;
@@ -172,27 +180,32 @@ async fn fill_and_install<C: Types, M: Machine>(
             }
             allowed = LOOK_EVERY_BYTES;
         }
+
         let room = usize::try_from(left).unwrap_or(PIECE_BYTES).min(PIECE_BYTES);
         let taken = moving(stream.read(&mut piece[..room])).await?;
         if taken == 0 {
             return Err(Error::Ended);
         }
+
         let write = move || out.write_all(&piece[..taken]).map(|()| (out, piece));
         (out, piece) = place.run(write).await??;
         left -= taken as u64;
         allowed = allowed.saturating_sub(taken as u64);
     }
+
     let arrived = file.clone();
     let verify = move || {
         drop(out);
         snapshot::verify(&arrived)
     };
     let position = place.run(verify).await??;
+
     let meta = position.snapshot_meta();
     if meta.snapshot_id != head.name {
         let why = format!("`{}` was announced and `{}` arrived", head.name, meta.snapshot_id);
         return Err(Error::Refused(why));
     }
+
     machine.prepare((*file).clone()).await?;
     let snapshot = Snapshot { meta, snapshot: file };
     let installing = raft.install_full_snapshot(head.vote.into(), snapshot);

@@ -90,6 +90,7 @@ impl Links {
             if peer == self.network.peer() {
                 continue;
             }
+
             // The address added last is tried first, so add the preferred address last.
             self.elsewhere
                 .iter()
@@ -103,6 +104,7 @@ impl Links {
                 }
             }
         }
+
         self.raft.lock().retain(|peer, _| peers.contains(peer));
         self.engine.lock().retain(|peer, _| peers.contains(peer));
         self.missed.lock().retain(|peer| peers.contains(peer));
@@ -183,6 +185,7 @@ impl Connection {
         if let Ok(answered) = &asked {
             links.tell_of(peer, self.target, answered.as_ref().err());
         }
+
         match asked {
             // Report the member as unreachable, because openraft retries any other failure without
             // a pause.
@@ -235,8 +238,10 @@ impl<C: Types> RaftNetwork<C> for Connection {
         let vote = (request.vote.leader_id.term, request.vote.leader_id.node_id);
         let before = request.prev_log_id.as_ref().map(types::to_id);
         let last = request.entries.last().map(|entry| types::to_id(&entry.log_id)).or(before);
+
         let (question, cut) = RaftQuestion::append(request)
             .map_err(|error| RPCError::Network(NetworkError::new(&AnyError::error(error))))?;
+
         match self.ask(question, RPCTypes::AppendEntries, &option).await? {
             RaftAnswer::Appended => {
                 let confirmed = cut.as_ref().map(types::to_id).or(last);
@@ -255,6 +260,7 @@ impl<C: Types> RaftNetwork<C> for Connection {
                     "a coordinator has lost entries that it had confirmed; replace it"
                 );
                 self.tell_of_its_standing();
+
                 let why = format!(
                     "member {} lacks entry {before:?}, which it had confirmed",
                     self.target
@@ -293,11 +299,13 @@ impl<C: Types> RaftNetwork<C> for Connection {
         let name = snapshot.meta.snapshot_id.clone();
         let sending =
             transfer::send(links.network(), links.place, peer, vote, &name, &snapshot.snapshot);
+
         let sent = tokio::select! {
             biased;
             closed = cancel => return Err(StreamingError::Closed(closed)),
             sent = sending => sent,
         };
+
         match sent {
             Ok(vote) => Ok(SnapshotResponse { vote }),
             Err(transfer::Error::Stalled) => {

@@ -211,6 +211,7 @@ impl RaftQuestion {
             }
             entries.push(WireEntry { id: entry.log_id.into(), body: WireBytes(body) });
         }
+
         let question = RaftQuestion::Append {
             vote: request.vote.into(),
             prev: request.prev_log_id.map(WireId::from),
@@ -238,6 +239,7 @@ pub fn append_request<C: Types>(
     if entries.len() > APPEND_ENTRIES_MAX {
         return Err(Error::TooMany(entries.len()));
     }
+
     let mut next = prev.map_or(0, |prev| prev.2.saturating_add(1));
     let mut whole = Vec::with_capacity(entries.len());
     for WireEntry { id, body } in entries {
@@ -245,10 +247,12 @@ pub fn append_request<C: Types>(
             return Err(Error::Order(id.2));
         }
         next = next.saturating_add(1);
+
         let entry =
             log::Entry { id: EntryId { term: id.0, node: id.1, index: id.2 }, body: body.0 };
         whole.push(types::from_log::<C>(&entry).map_err(|why| Error::Entry { index: id.2, why })?);
     }
+
     Ok(AppendEntriesRequest {
         vote: vote.into(),
         prev_log_id: prev.map(LogId::from),

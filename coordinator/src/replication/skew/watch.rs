@@ -45,6 +45,7 @@ pub async fn watch_clocks<C: Types>(
     let mut keeper = Keeper::default();
     let mut heard: BTreeMap<MemberId, (u64, Offset)> = BTreeMap::new();
     let mut round: u64 = 0;
+
     while metrics.has_changed().is_ok() {
         let now = metrics.borrow().clone();
         let asking = voters(&now).into_iter().filter(|(member, _)| *member != now.id);
@@ -54,6 +55,7 @@ pub async fn watch_clocks<C: Types>(
             async move { Some((member, asked.await?)) }
         });
         let answers = join_all(asked).await;
+
         round += 1;
         heard.extend(
             answers.into_iter().flatten().map(|(member, offset)| (member, (round, offset))),
@@ -62,11 +64,13 @@ pub async fn watch_clocks<C: Types>(
         let now = metrics.borrow().clone();
         let voting = voters(&now);
         heard.retain(|member, (at, _)| *at + ROUNDS_KEPT > round && voting.contains_key(member));
+
         let mut known: BTreeMap<MemberId, Offset> =
             heard.iter().map(|(member, (_, offset))| (*member, *offset)).collect();
         // Include this member's clock even if it is not a voter, because it still serves clients.
         known.insert(now.id, Offset::default());
         let off_ms = judge(&known, voting.len() + usize::from(!voting.contains_key(&now.id)));
+
         let look = look(&now, &off_ms, time.read().monotonic_us / 1_000);
         let was_off = keeper.is_off();
         let duty = keeper.next(look);
@@ -80,11 +84,13 @@ pub async fn watch_clocks<C: Types>(
                  changed"
             );
         }
+
         if !duty.leads && clocks.borrow().duty.leads {
             tracing::warn!(
                 "this coordinator's clock is wrong; it stops leading so that another takes over"
             );
         }
+
         clocks.send_replace(Clocks { off_ms, is_off: keeper.is_off(), duty });
         tokio::time::sleep(ASK_EVERY).await;
     }
@@ -106,6 +112,7 @@ fn look(metrics: &Metrics, off_ms: &BTreeMap<MemberId, i64>, now_ms: u64) -> Clo
             .and_then(|replication| replication.get(member).copied()?);
         matched.is_some_and(|matched| matched.index.saturating_add(LAG_MAX) >= last)
     };
+
     let mut others = off_ms.iter().filter(|(member, _)| **member != metrics.id);
     let voters = metrics.membership_config.membership().voter_ids();
     ClockFacts {

@@ -44,11 +44,13 @@ impl Claim {
         if text.len() > LENGTH_MAX {
             return None;
         }
+
         let (said, mac) = text.rsplit_once('.')?;
         let mac = URL_SAFE_NO_PAD.decode(mac).ok()?.try_into().ok()?;
         let [PREFIX, account, number, expires] = said.split('.').collect::<Vec<_>>()[..] else {
             return None;
         };
+
         let claim = Claim {
             account: account.to_owned(),
             number: number.parse().ok()?,

@@ -74,6 +74,7 @@ impl Token {
         if text.len() > TEXT_MAX {
             return Err(Error::Damaged("it is too long"));
         }
+
         let bytes = URL_SAFE_NO_PAD
             .decode(body)
             .map_err(|_| Error::Damaged("a character does not belong there"))?;
@@ -82,6 +83,7 @@ impl Token {
         if blake3::hash(bytes).as_bytes()[..CHECK_BYTES] != check[..] {
             return Err(Error::Damaged("its check sum is wrong"));
         }
+
         let token: Token = codec::decode(VERSION, bytes, TEXT_MAX as u64)
             .map_err(|_| Error::Damaged("its contents cannot be read"))?;
         if token.addresses.is_empty() || token.addresses.len() > ADDRESSES_MAX {

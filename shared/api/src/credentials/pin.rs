@@ -50,6 +50,7 @@ impl ServerCertVerifier for Pinned {
                 hex(&self.fingerprint)
             )));
         };
+
         let mut roots = RootCertStore::empty();
         roots.add(authority.clone().into_owned())?;
         let algorithms = self.provider.signature_verification_algorithms.all;

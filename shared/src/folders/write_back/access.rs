@@ -51,12 +51,14 @@ pub fn inherit(new: &File, old: &File) -> io::Result<bool> {
     if attribute(new, ACCESS_ACL)?.is_some() {
         fs::fremovexattr(new, ACCESS_ACL)?;
     }
+
     // With an ACL the group's bits are its mask, so the mode alone would open the file to the
     // group.
     match attribute(old, ACCESS_ACL)? {
         Some(acl) => fs::fsetxattr(new, ACCESS_ACL, &acl, XattrFlags::empty())?,
         None => set_mode(new, wanted.mode() & 0o777)?,
     }
+
     if let Some(acl) = attribute(old, NFS4_ACL)? {
         return Ok(fs::fsetxattr(new, NFS4_ACL, &acl, XattrFlags::empty()).is_ok());
     }
@@ -70,5 +72,6 @@ pub fn change_mode(file: &File, change: ModeChange) -> io::Result<()> {
     if found.mode() & 0o777 == mode {
         return Ok(());
     }
+
     set_mode(file, if found.is_dir() { mode | (found.mode() & 0o3000) } else { mode })
 }

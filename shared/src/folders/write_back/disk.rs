@@ -56,6 +56,7 @@ impl<'a, R: Read + Seek> DiskFolder<'a, R> {
         let (folder, name) = split(path);
         let folder = &self.root.enter(folder)?;
         let draft = Draft::new(folder, name);
+
         if let Some(old) = old.take_if(|old| old.is_dir() || item.0.is_folder()) {
             draft.remove(&old)?;
         }
@@ -73,6 +74,7 @@ impl<'a, R: Read + Seek> DiskFolder<'a, R> {
             Some(Content::Link { target }) => draft.make_link(target)?,
             None | Some(Content::Folder) => return make_folder(folder, name, mode),
         }
+
         draft.publish(old.as_ref())
     }
 
@@ -97,6 +99,7 @@ impl<'a, R: Read + Seek> DiskFolder<'a, R> {
             if self.writers.has_writer(&present)? {
                 return Err(Errno::BUSY.into());
             }
+
             // A crash must not leave an empty file in place of the old version.
             file.sync_data()?;
             if !inherit(&file, &present)? {
@@ -132,6 +135,7 @@ impl<'a, R: Read + Seek> DiskFolder<'a, R> {
             file.set_len(from + present)?;
             return Err(error);
         }
+
         if from == 0 {
             self.root.note_written(&entry.path);
         }
@@ -143,6 +147,7 @@ fn make_folder(parent: &File, name: &[u8], mode: ModeChange) -> io::Result<()> {
     if follows_default_acl(parent, mode)? {
         return Ok(fs::mkdirat(parent, name, Mode::from_raw_mode(0o777))?);
     }
+
     fs::mkdirat(parent, name, Mode::RWXU)?;
     change_mode(&open_in(parent, name, OFlags::DIRECTORY)?, mode)
 }
@@ -201,6 +206,7 @@ impl<R: Read + Seek> Destination for DiskFolder<'_, R> {
     fn adjust(&mut self, entry: &Entry, mode: ModeChange) {
         let Ok(file) = self.root.open_file(&entry.path, OFlags::RDONLY) else { return };
         let Ok(found) = file.metadata() else { return };
+
         // Errors are expected on another user's files, whose mode the task could not have changed
         // in place either.
         if entry.is_folder() && found.is_dir() {

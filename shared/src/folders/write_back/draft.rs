@@ -50,6 +50,7 @@ impl<'a> Draft<'a> {
         let Some(old) = old else {
             return self.rename_to_free_name().inspect_err(|_| self.discard());
         };
+
         let replaced = match self.rename(RenameFlags::EXCHANGE) {
             Ok(()) if !self.holds(old) => {
                 self.rename(RenameFlags::EXCHANGE)?;
@@ -75,6 +76,7 @@ impl<'a> Draft<'a> {
         if !self.holds(old) {
             return self.rename_to_free_name().and(Err(Errno::EXIST.into()));
         }
+
         self.discard();
         Ok(())
     }

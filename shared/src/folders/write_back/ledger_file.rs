@@ -49,6 +49,7 @@ impl LedgerCache {
     fn open(&mut self, home: &Path, folder: &Path) -> io::Result<File> {
         let all = home.join(FOLDER);
         DirBuilder::new().recursive(true).mode(0o700).create(&all)?;
+
         let name = blake3::hash(folder.canonicalize()?.as_os_str().as_bytes()).to_hex();
         let file = File::options()
             .read(true)
@@ -99,6 +100,7 @@ impl LedgerCache {
             codec::encode_frame(&mut bytes, VERSION, &(path, self.ledger.get(path)), FRAME_MAX)
                 .map_err(io::Error::other)?;
         }
+
         file.write_all(&bytes)?;
         self.frames += changed.len();
         self.file_then = Some(file.metadata()?);

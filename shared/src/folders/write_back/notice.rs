@@ -22,6 +22,7 @@ pub fn edited_files(root: &Root, snapshot: &Index, ledger: &Ledger) -> Vec<Vec<u
                 (now.len(), modified_ns(&now)) != (sent.length(), sent.modified_ns)
             })
     };
+
     let is_edited = |sent: &&Entry| {
         let Ok((Found::Present(here), _)) = root.look(&sent.path, &writers) else { return false };
         // A file that is being written, such as the log of the submitting script, is no source.
@@ -29,6 +30,7 @@ pub fn edited_files(root: &Root, snapshot: &Index, ledger: &Ledger) -> Vec<Vec<u
             && Some(&here.content) != sent.content.as_ref()
             && !ledger.get(&sent.path).is_some_and(|record| record.describes(&here))
     };
+
     snapshot
         .entries
         .iter()

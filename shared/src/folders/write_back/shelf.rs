@@ -83,6 +83,7 @@ impl Shelf {
                 Err(error) => return Err(root.failed_at(&path, &error)),
             }
         }
+
         Err(io::Error::other(format!(
             "{top}/{} has no free place; move that folder away",
             self.job

@@ -82,11 +82,13 @@ pub fn unit_value(unit: &[u8], position: Position, index: usize, only: bool) -> 
         Position::Whole => start,
         Position::Part { offset } => offset + start,
     };
+
     if unit.is_empty() {
         // A part of a file is never empty. Return a hash that matches nothing, instead of
         // panicking.
         return ChunkId([0; 32]);
     }
+
     let mut hasher = blake3::Hasher::new();
     hasher.set_input_offset(offset).update(unit);
     ChunkId(hasher.finalize_non_root())
@@ -134,6 +136,7 @@ impl Folder {
         while self.stack.len() as u32 > self.count.count_ones() {
             self.merge(false);
         }
+
         self.stack.push(value);
         self.count += 1;
     }

@@ -35,6 +35,7 @@ impl PackageReference {
         };
         let name =
             |ids: &str| format!("AZ_BATCH_APP_PACKAGE_{}", ids.replace(['.', '-', '#'], "_"));
+
         let mut names = vec![name(&ids)];
         let lower = name(&ids.to_ascii_lowercase());
         if lower != names[0] {

@@ -38,6 +38,7 @@ impl HostCapacity {
                  and `.`, and not with `{OWN}` at the beginning"
             ));
         }
+
         self.labels.push((name.to_owned(), value.to_owned()));
         Ok(())
     }

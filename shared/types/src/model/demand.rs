@@ -55,6 +55,7 @@ pub fn is_gpu_type(name: &str, wanted: &str) -> bool {
     fn words(text: &str) -> impl Iterator<Item = &str> {
         text.split(|letter: char| !letter.is_alphanumeric()).filter(|word| !word.is_empty())
     }
+
     words(wanted).all(|word| words(name).any(|known| known.eq_ignore_ascii_case(word)))
 }
 

@@ -54,6 +54,7 @@ impl Span {
             Some(rest) => (true, rest),
             None => (false, text),
         };
+
         let rest = text.strip_prefix(['P', 'p'])?;
         let (date, time) = match rest.split_once(['T', 't']) {
             Some((date, time)) => (date, Some(time)),
@@ -62,6 +63,7 @@ impl Span {
         if rest.is_empty() || time.is_some_and(str::is_empty) {
             return None;
         }
+
         let mut seconds = 0.0_f64;
         let mut ticks = 0_i64;
         let units = components(
@@ -69,6 +71,7 @@ impl Span {
             &[('Y', 31_536_000), ('M', 2_592_000), ('W', 604_800), ('D', 86_400)],
         )?;
         let clock = components(time.unwrap_or(""), &[('H', 3_600), ('M', 60), ('S', 1)])?;
+
         for (number, unit_seconds) in units.into_iter().chain(clock) {
             let (whole, fraction) = number.split_once(['.', ',']).unwrap_or((&number, ""));
             let whole_value: f64 = whole.parse().ok()?;
@@ -76,6 +79,7 @@ impl Span {
             let whole_ticks = whole.parse::<i64>().ok().and_then(|n| n.checked_mul(unit_seconds));
             let whole_ticks = whole_ticks.and_then(|n| n.checked_mul(TICKS_PER_SECOND));
             ticks = ticks.saturating_add(whole_ticks.unwrap_or(i64::MAX));
+
             if !fraction.is_empty() {
                 if !fraction.bytes().all(|b| b.is_ascii_digit()) {
                     return None;
@@ -85,6 +89,7 @@ impl Span {
                 ticks = ticks.saturating_add(fraction_ticks);
             }
         }
+
         if seconds >= UNLIMITED_DAYS * 86_400.0 {
             return (!negative).then_some(Span::UNLIMITED);
         }
@@ -103,12 +108,14 @@ fn components(text: &str, units: &[(char, i64)]) -> Option<Vec<(String, i64)>> {
             number.push(c);
             continue;
         }
+
         let (_, seconds) = units.find(|(letter, _)| *letter == c.to_ascii_uppercase())?;
         if !number.starts_with(|c: char| c.is_ascii_digit()) {
             return None;
         }
         found.push((std::mem::take(&mut number), *seconds));
     }
+
     number.is_empty().then_some(found)
 }
 
@@ -120,11 +127,13 @@ impl fmt::Display for Span {
         if self.0 < 0 {
             f.write_str("-")?;
         }
+
         let ticks = self.0.unsigned_abs();
         let per_second = TICKS_PER_SECOND.unsigned_abs();
         let days = ticks / TICKS_PER_DAY.unsigned_abs();
         let seconds = ticks / per_second % 86_400;
         let fraction = ticks % per_second;
+
         f.write_str("P")?;
         if days > 0 {
             write!(f, "{days}D")?;
@@ -132,6 +141,7 @@ impl fmt::Display for Span {
         if seconds == 0 && fraction == 0 {
             return Ok(());
         }
+
         f.write_str("T")?;
         if seconds >= 3_600 {
             write!(f, "{}H", seconds / 3_600)?;
@@ -139,6 +149,7 @@ impl fmt::Display for Span {
         if seconds % 3_600 >= 60 {
             write!(f, "{}M", seconds % 3_600 / 60)?;
         }
+
         let seconds = seconds % 60;
         if fraction > 0 {
             let digits = format!("{fraction:07}");

@@ -39,6 +39,7 @@ fn check_name(text: &str, also_allowed: &[char]) -> Result<(), InvalidName> {
         let shown: String = text.chars().take(NAME_LENGTH_MAX + 1).collect();
         return Err(InvalidName::Length(shown));
     }
+
     let allowed =
         |c: &char| c.is_ascii_alphanumeric() || *c == '-' || *c == '_' || also_allowed.contains(c);
     match text.chars().find(|c| !allowed(c)) {
@@ -87,8 +88,10 @@ pub fn compare_names(mine: &[u8], theirs: &[u8]) -> std::cmp::Ordering {
                 return order;
             }
         }
+
         (mine, theirs) = (my_rest, their_rest);
     }
+
     if mine == theirs {
         return std::cmp::Ordering::Equal;
     }

@@ -49,6 +49,7 @@ impl Others {
     pub fn merge(&mut self, change: &Others) {
         let Ok(change) = serde_json::from_str::<Map<String, Value>>(&change.0) else { return };
         let mut members = self.members();
+
         for (name, value) in change {
             match value {
                 Value::Null => drop(members.remove(&name)),

@@ -63,6 +63,7 @@ impl Ranks {
         let mut rooms: Vec<(M, u32)> = rooms.filter(|(_, room)| *room > 0).collect();
         let mut parts = Vec::new();
         let mut left = self.count;
+
         while left > 0 && parts.len() < self.machines_max.into() {
             let (best, _) = rooms
                 .iter()
@@ -72,6 +73,7 @@ impl Ranks {
             parts.push((machine, room.min(left)));
             left = left.saturating_sub(room);
         }
+
         (left == 0).then_some(parts)
     }
 

@@ -113,6 +113,7 @@ impl fmt::Display for Resources {
         if self.gpus > 0 {
             parts.push(counted(self.gpus, "GPU"));
         }
+
         f.write_str(&if parts.is_empty() { "nothing".to_owned() } else { parts.join(", ") })
     }
 }

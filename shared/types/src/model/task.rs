@@ -128,6 +128,7 @@ impl FailureInfo {
 
     /// The code of a task that lost its machine and must not run twice.
     pub const INTERRUPTED: &str = "TaskInterrupted";
+
     pub fn user(code: &str, message: impl Into<String>) -> FailureInfo {
         Self::new(FailureCategory::UserError, code, message)
     }

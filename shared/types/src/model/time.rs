@@ -55,6 +55,7 @@ impl Timestamp {
             let ms = u64::try_from(exact.as_millisecond()).unwrap_or(0);
             return Some(Timestamp(ms.min(Self::MAX.0)));
         }
+
         let civil: jiff::civil::DateTime = text.trim_end_matches('Z').parse().ok()?;
         let zoned = civil.to_zoned(jiff::tz::TimeZone::UTC);
         let ms = zoned.map_or(Self::MAX.0, |zoned| {

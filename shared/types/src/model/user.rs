@@ -78,6 +78,7 @@ impl Person {
         if name.is_empty() || name == id.to_string() {
             return Err(format!("the machine has no name for user id {id} (`getent passwd {id}`)"));
         }
+
         Ok(())
     }
 

@@ -55,6 +55,7 @@ pub fn with_encoded<T: Serialize, R>(
     if encode_into(&mut usual, version, value).is_ok() {
         return Ok(look(&usual.bytes[..usual.used]));
     }
+
     Ok(look(&encode_within(version, value, LIMIT_DEFAULT)?))
 }
 
@@ -62,6 +63,7 @@ pub fn with_encoded<T: Serialize, R>(
 pub fn encode_within<T: Serialize>(version: u8, value: &T, limit: u64) -> Result<Vec<u8>, Error> {
     let mut out = Vec::with_capacity(2 * USUAL_BYTES);
     encode_into(&mut out, version, value)?;
+
     let size = out.len() as u64 - 2;
     if size > limit {
         return Err(Error::TooLarge { size, limit });
@@ -121,6 +123,7 @@ pub fn decode<T: DeserializeOwned>(version: u8, bytes: &[u8], limit: u64) -> Res
     if size > limit {
         return Err(Error::TooLarge { size, limit });
     }
+
     match bytes {
         [] | [_] => Err(Error::Empty),
         [FORMAT_BINCODE, found, body @ ..] => {
@@ -142,12 +145,14 @@ pub fn nested<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     thread_local! {
         static DEPTH: Cell<u8> = const { Cell::new(0) };
     }
+
     let depth = DEPTH.get();
     if depth == DEPTH_MAX {
         return Err(serde::de::Error::custom(format!(
             "more than {DEPTH_MAX} values are nested in each other"
         )));
     }
+
     DEPTH.set(depth + 1);
     let value = T::deserialize(deserializer);
     DEPTH.set(depth);
@@ -171,6 +176,7 @@ pub fn encode_frame<T: Serialize>(
     let body_start = start + FRAME_PREFIX_BYTES;
     out.extend_from_slice(&END_MARK);
     out.extend_from_slice(&[FORMAT_BINCODE, version]);
+
     // The header takes two bytes of the limit.
     let body_limit = u64::from(limit).saturating_sub(2);
     if let Err(error) = options(body_limit).serialize_into(&mut *out, value) {
@@ -183,6 +189,7 @@ pub fn encode_frame<T: Serialize>(
             _ => error.into(),
         });
     }
+
     let length = out.len() - body_start;
     debug_assert!(length <= limit as usize, "bincode kept to its limit");
     out[start..body_start].copy_from_slice(&(length as u32).to_be_bytes());

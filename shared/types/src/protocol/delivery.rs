@@ -104,6 +104,7 @@ impl ResultsReport {
         let mut sentences: Vec<String> =
             self.delay.iter().map(|delay| delay.sentence(job)).collect();
         sentences.extend(self.differences.differences());
+
         if self.has_more {
             sentences
                 .push(format!("further tasks have such notes; `lote job pull {job}` counts all"));
@@ -115,6 +116,7 @@ impl ResultsReport {
                     .to_owned(),
             );
         }
+
         sentences
     }
 }
@@ -166,6 +168,7 @@ impl Delivery {
         ] {
             sum.add(*count, path);
         }
+
         self.remarks.add(&other.remarks);
     }
 
@@ -186,16 +189,19 @@ impl Delivery {
                  the job's versions see {files}"
             ));
         }
+
         if let Some(files) = self.kept.files() {
             sentences.push(format!(
                 "conflict: kept {files}, changed or in use here and deleted by the job"
             ));
         }
+
         if let Some(files) = self.from_home.files() {
             sentences.push(format!(
                 "conflict: the job wrote to your home folder, which stays as it is; see {files}"
             ));
         }
+
         if let Tally(1.., path) = &self.dropped {
             sentences.push(format!(
                 "the job changed an environment, or deleted files of a --with folder, at {path}; \
@@ -295,6 +301,7 @@ impl Tally {
         if count == 0 {
             return;
         }
+
         let known = if self.0 == 0 { path } else { &self.1 };
         let mut length = 0;
         let shared =
@@ -302,6 +309,7 @@ impl Tally {
                 length += one.len();
                 one == other && length <= Tally::PATH_MAX
             });
+
         *self = Tally(self.0.saturating_add(count), shared.map(|(part, _)| part).collect());
     }
 

@@ -166,6 +166,7 @@ impl Snapshot {
                  jobs"
             ));
         }
+
         if self.sync.len() > SYNC_PATTERNS_MAX
             || self.sync.iter().any(|pattern| pattern.len() > SYNC_PATTERN_BYTES_MAX)
         {
@@ -174,6 +175,7 @@ impl Snapshot {
                  bytes"
             ));
         }
+
         let mut paths = self.trees().map(|tree| &tree.path).chain(&self.home);
         match paths.find(|path| !may_travel(Path::new(path))) {
             Some(path) => {

@@ -189,6 +189,7 @@ fn replace_members<S: Clone + Serialize + DeserializeOwned>(spec: &S, patch: &im
         }
         _ => None,
     };
+
     debug_assert!(patched.is_some(), "a member of a patch has another type than in its spec");
     patched.unwrap_or_else(|| spec.clone())
 }

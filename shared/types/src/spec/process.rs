@@ -164,6 +164,7 @@ impl Process {
     pub fn output_of(&self, id: &str) -> Option<OutputTo> {
         let to = self.output.clone()?;
         let Some(order) = &self.slurm else { return Some(to) };
+
         let index = order.index(id);
         let folder = Path::new(self.folder.as_deref().unwrap_or("/"));
         let name = |pattern: String| slurm::file_name(&pattern, order, order.number, index);
@@ -182,35 +183,42 @@ impl Process {
     /// Refuses settings that no worker could apply, and gives the reason.
     pub fn check(&self) -> Result<(), String> {
         let ensure = |holds: bool, why: &str| if holds { Ok(()) } else { Err(why.to_owned()) };
+
         let is_path =
             |path: &str| !path.is_empty() && path.len() <= PATH_MAX && !path.contains('\0');
         ensure(
             self.folder.as_deref().is_none_or(|folder| is_path(folder) && folder.starts_with('/')),
             "the folder must be an absolute path of at most 4095 bytes",
         )?;
+
         let is_file = |path: &str| is_path(path) && path.starts_with('/') && !path.ends_with('/');
         ensure(
             self.output_of("0").is_none_or(|to| to.paths().all(is_file)),
             "the output must go to the path of a file, with at most 4095 bytes",
         )?;
+
         let is_text = |text: &str| text.len() <= Process::TEXT_MAX && !text.contains('\0');
         ensure(
             self.text.as_deref().is_none_or(|text| is_text(text) && self.start.file().is_some()),
             "the text must be a script or an input of at most 100000 bytes, without NUL",
         )?;
+
         let is_hash =
             |hash: &str| hash.len() == 64 && hash.bytes().all(|digit| digit.is_ascii_hexdigit());
         ensure(
             self.sums.as_ref().is_none_or(|sums| is_hash(&sums.hash)),
             "the files' hash is no SHA-256 hash",
         )?;
+
         let mut mails = self
             .slurm
             .iter()
             .chain(&self.mails_about)
             .filter_map(|order| order.rare().mail.as_ref());
         mails.try_for_each(slurm::mail::Mail::check)?;
+
         ensure(self.umask.is_none_or(|umask| umask <= 0o777), "the umask must be at most 0777")?;
+
         let is_function = |EnvironmentSetting { name, value }: &EnvironmentSetting| {
             name.starts_with(FUNCTION_PREFIX)
                 && !name.contains(['=', '\0'])
@@ -220,6 +228,7 @@ impl Process {
             self.functions.iter().all(is_function),
             "a function must be a variable as bash exports it",
         )?;
+
         ensure(
             self.slurm.is_none() || self.start == Start::Script,
             "a job from Slurm's commands needs a script",

@@ -161,6 +161,7 @@ impl Order {
         if gpus == self.gpus {
             return;
         }
+
         self.gpus = gpus;
         self.gpus_asked = None;
         if let Some(rare) = &mut self.rare {
@@ -218,6 +219,7 @@ pub fn priority_of_nice(nice: i32) -> i16 {
         // by 20.
         Some(doublings) => LINEAR + 20 * doublings + ((size >> doublings) - LINEAR) / 25,
     };
+
     let size = i16::try_from(size).unwrap_or(i16::MAX);
     if nice < 0 { size } else { -size }
 }

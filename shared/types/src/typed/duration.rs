@@ -29,6 +29,7 @@ impl Display for Seconds {
         if rest == 0 {
             return f.write_str("0s");
         }
+
         for (letter, seconds) in [('d', 86_400), ('h', 3_600), ('m', 60), ('s', 1)] {
             if rest >= seconds {
                 write!(f, "{}{letter}", rest / seconds)?;
@@ -48,6 +49,7 @@ fn of_units(text: &str) -> Option<u64> {
     let mut rest = text;
     let mut last = u64::MAX;
     let mut sum = 0_u64;
+
     while !rest.is_empty() || last == u64::MAX {
         let end = rest.find(|c: char| !c.is_ascii_digit())?;
         let factor = match rest.as_bytes()[end] {
@@ -60,6 +62,7 @@ fn of_units(text: &str) -> Option<u64> {
         if factor >= last {
             return None;
         }
+
         sum = sum.checked_add(number(&rest[..end])?.checked_mul(factor)?)?;
         (rest, last) = (&rest[end + 1..], factor);
     }
@@ -92,12 +95,14 @@ pub fn slurm_seconds(text: &str) -> Option<u64> {
     if ["UNLIMITED", "INFINITE", "-1"].iter().any(|none| text.eq_ignore_ascii_case(none)) {
         return Some(0);
     }
+
     let number = |text: &str| text.parse::<u64>().ok().filter(|number| *number < 1 << 32);
     let (days, rest) = match text.split_once('-') {
         Some((days, rest)) => (Some(number(days)?), rest),
         None => (None, text),
     };
     let parts = rest.split(':').map(number).collect::<Option<Vec<u64>>>()?;
+
     let time = match (days, &parts[..]) {
         (None, [minutes]) => minutes * 60,
         (None, [minutes, seconds]) => minutes * 60 + seconds,

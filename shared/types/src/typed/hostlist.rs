@@ -13,6 +13,7 @@ pub fn expand(list: &str) -> Option<Vec<String>> {
     let mut hosts = Vec::new();
     let mut begin = 0;
     let mut depth = 0_u32;
+
     for (at, letter) in list.char_indices().chain([(list.len(), ',')]) {
         match letter {
             '[' => depth += 1,
@@ -30,6 +31,7 @@ pub fn expand(list: &str) -> Option<Vec<String>> {
             _ => {}
         }
     }
+
     (depth == 0).then_some(hosts)
 }
 
@@ -38,6 +40,7 @@ fn of_one(name: &str, hosts: &mut Vec<String>) -> Option<()> {
         hosts.push(name.to_owned());
         return (hosts.len() <= HOSTS_MAX && name.len() <= NAME_MAX).then_some(());
     };
+
     let (ranges, behind) = rest.split_once(']')?;
     for range in ranges.split(',') {
         let (first, last) = range.split_once('-').unwrap_or((range, range));
@@ -47,6 +50,7 @@ fn of_one(name: &str, hosts: &mut Vec<String>) -> Option<()> {
         if last.checked_sub(first)? >= HOSTS_MAX as u64 || width > DIGITS_MAX {
             return None;
         }
+
         for number in first..=last {
             of_one(&format!("{before}{number:0width$}{behind}"), hosts)?;
         }
@@ -100,6 +104,7 @@ fn ranges<'a>(numbers: impl Iterator<Item = &'a str>) -> String {
             _ => ranges.push((number, number)),
         }
     }
+
     let written = ranges.iter().map(|(first, last)| {
         if first == last { (*first).to_owned() } else { format!("{first}-{last}") }
     });

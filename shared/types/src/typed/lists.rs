@@ -36,6 +36,7 @@ impl List {
                 .command
                 .iter()
                 .any(|word| pieces(word).any(|piece| !matches!(piece, Piece::Text(_))));
+
         (1..).zip(&self.entries).map(move |(number, values)| {
             let name = values.join(" ");
             let words = self.command.iter();
@@ -102,6 +103,7 @@ fn marked(text: &str) -> Option<(Piece<'_>, usize)> {
     let digits =
         inside.len() - inside.trim_start_matches(|c: char| c.is_ascii_digit() || c == '-').len();
     let (number, part) = inside.split_at(digits);
+
     let piece = match (number, part) {
         ("", "#") => Piece::Number,
         ("", "" | "." | "/" | "//" | "/.") => Piece::Value(None, part),
@@ -123,6 +125,7 @@ fn part_of(value: &str, part: &str) -> String {
         Some((before, end)) if !end.contains('/') => before.to_owned(),
         _ => path.to_owned(),
     };
+
     match part {
         "." => without_end(value),
         "/" => name_of(value),
@@ -158,6 +161,7 @@ pub fn fill(word: &str, values: &[String], number: usize) -> Vec<String> {
     if let [Piece::Value(None, part)] = all[..] {
         return parts(part);
     }
+
     let text = |piece: Piece<'_>| match piece {
         Piece::Text(text) => text.to_owned(),
         Piece::Number => number.to_string(),
@@ -168,5 +172,6 @@ pub fn fill(word: &str, values: &[String], number: usize) -> Vec<String> {
             at.and_then(|at| values.get(at)).map_or_else(String::new, |value| part_of(value, part))
         }
     };
+
     vec![all.into_iter().map(text).collect()]
 }

@@ -27,6 +27,7 @@ impl FromStr for Memory {
         let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
         let (number, unit) = text.split_at(digits);
         let number: f64 = number.parse().map_err(|_| wrong())?;
+
         let mib = match unit.trim().to_ascii_lowercase().as_str() {
             "" | "m" | "mi" | "mb" | "mib" => number,
             "k" | "ki" | "kb" | "kib" => number / 1_024.0,
@@ -34,6 +35,7 @@ impl FromStr for Memory {
             "t" | "ti" | "tb" | "tib" => number * 1_048_576.0,
             _ => return Err(wrong()),
         };
+
         match mib.ceil() {
             mib if (1.0..1e12).contains(&mib) => Ok(Memory { mib: mib as u64 }),
             _ => Err(wrong()),

@@ -45,6 +45,7 @@ impl FromStr for Range {
         let (range, step) = parts(text);
         let (first, last) = range.split_once('-').unwrap_or((range, range));
         let range = Range { first: number(first)?, last: number(last)?, step: number(step)? };
+
         match range {
             Range { step: 0, .. } => Err("the step must be at least 1".to_owned()),
             Range { first, last, .. } if first > last => Err(format!("{first} comes after {last}")),
@@ -83,6 +84,7 @@ impl Numbers {
             if ranges.iter().map(|range| range.count()).sum::<u64>() > LISTED_MAX {
                 return Err(error);
             }
+
             let mut all: Vec<u64> = ranges.into_iter().flat_map(Range::numbers).collect();
             all.sort();
             let runs = all.chunk_by(|one, next| next - one <= 1);
@@ -130,6 +132,7 @@ impl FromStr for Numbers {
                 "write `--array {range} --max-parallel {most}` for at most {most} at once"
             ));
         }
+
         let mut ranges = text.split(',').map(str::parse).collect::<Result<Vec<Range>, String>>()?;
         ranges.sort_by_key(|range| range.first);
         if let Some(&[one, next]) =
@@ -146,9 +149,11 @@ impl FromStr for Numbers {
                 )
             });
         }
+
         let ends = text.split([',', '-']).map(|end| parts(end).0.trim());
         let padded = ends.filter(|end| end.len() > 1 && end.starts_with('0')).map(str::len);
         let numbers = Numbers { ranges, width: padded.max().unwrap_or(0) };
+
         match numbers.count() {
             _ if numbers.width > WIDTH_MAX => {
                 Err(format!("a number has {} digits; at most {WIDTH_MAX}", numbers.width))

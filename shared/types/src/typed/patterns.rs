@@ -9,6 +9,7 @@ pub fn fill(text: &str, value: impl Fn(char) -> Option<String>) -> String {
     if let Some(plain) = text.strip_prefix("\\\\") {
         return plain.to_owned();
     }
+
     let mut filled = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(at) = rest.find('%') {
@@ -17,11 +18,13 @@ pub fn fill(text: &str, value: impl Fn(char) -> Option<String>) -> String {
         let digits = after.len() - after.trim_start_matches(|c: char| c.is_ascii_digit()).len();
         let (width, tail) = after.split_at(digits);
         let letter = tail.chars().next();
+
         let found = match letter {
             Some('%') => Some("%".to_owned()),
             Some(letter) => value(letter),
             None => None,
         };
+
         let pattern = digits + letter.map_or(0, char::len_utf8);
         match found {
             Some(value) if value.bytes().all(|byte| byte.is_ascii_digit()) => {
@@ -33,6 +36,7 @@ pub fn fill(text: &str, value: impl Fn(char) -> Option<String>) -> String {
         }
         rest = &after[pattern..];
     }
+
     filled + rest
 }
 

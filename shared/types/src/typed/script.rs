@@ -54,6 +54,7 @@ impl<'a> ShellLine<'a> {
             }
             line += &words.join(" ");
         }
+
         assignments.concat() + &line
     }
 

@@ -57,6 +57,7 @@ pub fn needs_shell(command: &str) -> bool {
     {
         return true;
     }
+
     let mut quote = None;
     let mut before = ' ';
     let mut letters = command.chars().peekable();
@@ -82,6 +83,7 @@ pub fn needs_shell(command: &str) -> bool {
         }
         before = letter;
     }
+
     false
 }
 

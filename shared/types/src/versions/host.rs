@@ -257,6 +257,7 @@ impl TaskChunk {
         let parts: Vec<Part> = chunk.tasks.iter().map(|task| task.part).collect();
         let grants: Vec<Grant> = chunk.tasks.iter().map(|task| task.grant).collect();
         let chunk = TaskChunk { node: chunk.node, jobs: chunk.jobs, tasks: all(chunk.tasks) };
+
         if grants.iter().any(|grant| *grant != Grant::default()) {
             LeaderMessage::Granted { chunk, parts, grants }
         } else if parts.iter().any(|part| *part != Part::Whole) {
@@ -432,6 +433,7 @@ impl FactList {
                 .collect();
             (!list.is_empty()).then_some(list)
         }
+
         let lists = [
             of(attempts, |facts| facts.usage).map(FactList::Used),
             of(attempts, |facts| facts.container.clone()).map(FactList::Contained),
@@ -450,6 +452,7 @@ impl From<FactList> for Vec<(AttemptRef, AttemptFacts)> {
         ) -> Vec<(AttemptRef, AttemptFacts)> {
             list.into_iter().map(|(attempt, fact)| (attempt, facts(fact))).collect()
         }
+
         match list {
             FactList::Used(list) => each(list, AttemptFacts::of_usage),
             FactList::Contained(list) => each(list, AttemptFacts::of_container),

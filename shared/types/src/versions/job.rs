@@ -127,6 +127,7 @@ impl JobSpec {
             job.auto_pool.map(|auto| JobExtra::AutoPool(Box::new((*auto).into()))),
             job.request.map(|demand| JobExtra::Request(Box::new((*demand).into()))),
         ];
+
         let released = JobSpec {
             id: job.id,
             pool: job.pool,
@@ -144,6 +145,7 @@ impl JobSpec {
                 echo: job.others,
             },
         };
+
         (released, extras.into_iter().flatten().collect())
     }
 
@@ -162,6 +164,7 @@ impl JobSpec {
             others: self.cold.echo,
             ..spec::JobSpec::new(self.id, self.pool)
         };
+
         for extra in extras {
             match extra {
                 JobExtra::AutoPool(auto) => job.auto_pool = Some(Box::new((*auto).into())),

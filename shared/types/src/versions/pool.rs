@@ -62,6 +62,7 @@ impl PoolSpec {
                 interval_ms: it.interval_ms,
             }),
         ];
+
         let released = PoolSpec {
             id: pool.id,
             vm_size: pool.vm_size,
@@ -80,6 +81,7 @@ impl PoolSpec {
                 echo: pool.others,
             },
         };
+
         (released, extras.into_iter().flatten().collect())
     }
 
@@ -99,6 +101,7 @@ impl PoolSpec {
             others: self.cold.echo,
             ..spec::PoolSpec::new(self.id, self.vm_size)
         };
+
         for extra in extras {
             match extra {
                 PoolExtra::Packages(packages) => pool.packages = packages,

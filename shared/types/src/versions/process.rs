@@ -33,6 +33,7 @@ pub fn to_shell_line(task: &mut TaskSpec) {
     else {
         return;
     };
+
     let setting = |name: &str, value| EnvironmentSetting { name: name.to_owned(), value };
     let mut variables: Vec<_> = process.variables().collect();
     variables.extend(process.text.clone().map(|text| setting(TEXT_VARIABLE, text)));
@@ -40,8 +41,10 @@ pub fn to_shell_line(task: &mut TaskSpec) {
         let functions = process.functions.iter().map(|one| format!("{}={}", one.name, one.value));
         variables.push(setting(FUNCTIONS, shell_words::join(functions)));
     }
+
     task.environment.retain(|old| variables.iter().all(|new| new.name != old.name));
     task.environment.extend(variables);
+
     if process.folder.is_some() {
         for file in
             task.output_files.iter_mut().filter(|file| !file.pattern.starts_with(['/', '$']))
@@ -49,6 +52,7 @@ pub fn to_shell_line(task: &mut TaskSpec) {
             file.pattern = format!("${{{FOLDER_VARIABLE}}}/{}", file.pattern);
         }
     }
+
     // The name of a script becomes the shell's `$0`, so that only the arguments are in `$@`.
     let name = if process.start.is_script() { "" } else { " lote" };
     let line = shell::join(&["/bin/sh".to_owned(), "-c".to_owned(), script(&process, task)]);
@@ -65,6 +69,7 @@ fn script(process: &Process, task: &TaskSpec) -> String {
              {TEXT_VARIABLE}; "
         );
     }
+
     line.extend(process.umask.map(|umask| format!("umask {umask:03o}; ")));
     line.extend(process.folder.as_ref().map(|_| ENTER));
     line.extend(
@@ -76,6 +81,7 @@ fn script(process: &Process, task: &TaskSpec) -> String {
         line += "[ -d \"$TMPDIR\" ] || unset TMPDIR; ";
     }
     line.extend(process.limits.iter().map(|(limit, value)| ulimit(*limit, *value)));
+
     let (program, input) = match process.start {
         Start::Command => (String::new(), String::new()),
         Start::CommandWithInput => (String::new(), format!(" < {}", file(INPUT_FILE))),
@@ -87,6 +93,7 @@ fn script(process: &Process, task: &TaskSpec) -> String {
             (format!("\"$(command -v bash || echo sh)\" {} ", file(SCRIPT_FILE)), String::new())
         }
     };
+
     line + &if process.functions.is_empty() {
         format!("exec {program}\"$@\"{input}")
     } else {
@@ -113,6 +120,7 @@ fn compare(FileSums { hash, count }: &FileSums) -> String {
 fn redirect(to: &OutputTo, suffix: Option<&str>) -> String {
     let word = |path: &str| path.split("%N").map(quote).collect::<Vec<_>>().join(HOST);
     let mut line = String::new();
+
     for path in to.paths() {
         let folder =
             path.rsplit_once('/').map(|(folder, _)| folder).filter(|folder| !folder.is_empty());
@@ -126,6 +134,7 @@ fn redirect(to: &OutputTo, suffix: Option<&str>) -> String {
         line +=
             &format!("true {} {} || exit 126; ", if to.append { ">>" } else { ">" }, word(path));
     }
+
     line.extend(to.stdout.as_deref().map(|path| format!("exec >> {}; ", word(path))));
     line.extend(to.stderr.as_deref().map(|path| format!("exec 2>> {}; ", word(path))));
     line
@@ -144,6 +153,7 @@ fn ulimit(limit: Limit, value: Option<u64>) -> String {
         Limit::Rss => ('m', 1_024),
         Limit::Stack => ('s', 1_024),
     };
+
     let value = value.map_or_else(|| "unlimited".to_owned(), |value| (value / unit).to_string());
     let otherwise = match limit {
         // Fall back to `-p`, which is the option for this limit in dash.
@@ -159,6 +169,7 @@ pub(super) fn save(task: &mut TaskSpec) {
     if let Some(assignment) = task.assignment.take() {
         task.others.set(SAVED_ASSIGNMENT, serde_json::to_value(assignment).unwrap_or_default());
     }
+
     let Some(process) = task.process.take() else { return };
     // The process has already started, so save only the settings for its output locations and its
     // warning signal.

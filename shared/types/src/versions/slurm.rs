@@ -39,6 +39,7 @@ impl JobSpec {
         if self.slurm.is_some() && self.order_in_metadata().is_none() {
             return JobPatch { slurm: Some(Box::new(order)), ..JobPatch::default() };
         }
+
         let others = self.metadata.iter().filter(|item| item.name != METADATA).cloned();
         JobPatch {
             metadata: Some(others.chain([metadata_item(&order)]).collect()),

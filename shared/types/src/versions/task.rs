@@ -77,6 +77,7 @@ impl TaskSpec {
         if !task.packages.is_empty() {
             extras.push(TaskExtra::Packages(std::mem::take(&mut task.packages)));
         }
+
         extras.extend(task.container.take().map(|container| {
             if container.is_plain() {
                 TaskExtra::Container(Box::new(container.settings))
@@ -84,6 +85,7 @@ impl TaskSpec {
                 TaskExtra::ContainerWith(container)
             }
         }));
+
         extras.extend(task.multi_instance.take().map(|settings| {
             let spec::MultiInstance { instances, coordination_command, common_files, .. } =
                 *settings;
@@ -94,6 +96,7 @@ impl TaskSpec {
                 common_files,
             }))
         }));
+
         (task.into(), extras)
     }
 
@@ -228,6 +231,7 @@ fn without_container(
     use model::ResourceSource as Today;
     let mut real = Vec::with_capacity(files.len());
     let mut found = None;
+
     for ResourceFile { source, file_path, file_mode } in files {
         let source = match source {
             ResourceSource::HttpUrl(url) => Today::HttpUrl(url),
@@ -251,5 +255,6 @@ fn without_container(
         };
         real.push(model::ResourceFile { source, file_path, file_mode });
     }
+
     (real, found)
 }

@@ -55,6 +55,7 @@ impl Worker {
         if self.download.waiting.is_empty() || self.download.from.is_some() {
             return;
         }
+
         let length = u64::from(bench.world.scenario.file_mib()) * MIB;
         let have = u64::from(bench.world.links.held(bench.host.number)) * MIB;
         self.say_to_plan(
@@ -71,6 +72,7 @@ impl Worker {
 
     pub(super) fn on_sources(&mut self, bench: &mut WorkerEnvironment, response: &Response) {
         let (Response::Sources(sources), None) = (response, self.download.from) else { return };
+
         let coordinator = Machine::Coordinator(self.coordinator);
         let machine = |source: &wire::Source| match source {
             wire::Source::Coordinator => Some(coordinator),
@@ -88,8 +90,10 @@ impl Worker {
         else {
             return;
         };
+
         self.download.from = Some(from);
         self.download.pulls += 1;
+
         let host = bench.host.number;
         let worker = bench.host.workers;
         let coming = bench.world.links.pull(bench.world.queue.now_ms(), host, worker, from);
@@ -109,12 +113,14 @@ impl Worker {
             Some((silent_ms, true)) if silent_ms >= PATIENCE_MS => Trouble::Slow,
             _ => return bench.in_ms(LOOK_EVERY_MS, Timer::LookAtSource(pull)),
         };
+
         bench.world.counts.sources_left += 1;
         self.leave_source(bench);
         if self.connection.is_none() || !self.welcomed {
             // The leader cannot be asked, so try the remaining sources.
             return self.next_source(bench);
         }
+
         let source = match from {
             Machine::Host(host) => Some(peer(host.into()).to_string()),
             Machine::Coordinator(_) => None,
@@ -127,15 +133,18 @@ impl Worker {
         let now_ms = bench.world.queue.now_ms();
         let host = bench.host.number;
         let Some((from, coming)) = bench.world.links.came(now_ms, host, token) else { return };
+
         match from {
             Machine::Coordinator(_) => bench.world.counts.mib_from_coordinators += 1,
             Machine::Host(_) => bench.world.counts.mib_from_hosts += 1,
         }
         bench.world.pieces(coming);
+
         let held = bench.world.links.held(host);
         bench.world.note(Source::Host(host), "piece", &held.to_le_bytes(), || {
             format!("{held} from {from:?}")
         });
+
         if bench.world.links.has_all(host) {
             self.leave_source(bench);
             self.say_to_plan(bench, Request::Done);

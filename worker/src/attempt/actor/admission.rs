@@ -79,6 +79,7 @@ impl AttemptActor {
         let (AttemptSubject::Task(work), Some(job)) = (&self.subject, self.hook_job()) else {
             return;
         };
+
         let host = Arc::clone(&self.host);
         let key = self.key();
         let task = work.owner();
@@ -97,6 +98,7 @@ impl AttemptActor {
                 None => Ok(()),
             }
         };
+
         self.transfer = Some(self.spawn_step(async { Ok(checks.await) }, Input::Admitted, ctx));
     }
 

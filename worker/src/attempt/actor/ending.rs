@@ -18,6 +18,7 @@ impl AttemptActor {
         if std::mem::replace(&mut self.done, true) {
             return;
         }
+
         if let Some(mark) = self.mark() {
             let _ = std::fs::remove_file(mark);
         }
@@ -27,8 +28,10 @@ impl AttemptActor {
                 let _ = std::fs::remove_file(self.container_id());
             }
         }
+
         let outcome = self.look_at_setup(outcome);
         let outcome = self.over_memory_elsewhere(&outcome).unwrap_or(outcome);
+
         let closing = self.close_slurm_job(&outcome);
         let epilog = self.epilog();
         self.following.take().into_iter().for_each(|following| _ = ctx.cancel_future(following));
@@ -36,6 +39,7 @@ impl AttemptActor {
         if closing.is_none() && saving.is_none() && epilog.is_none() {
             return self.report(outcome, survivors, None, ctx);
         }
+
         let is_subtask = matches!(self.part(), Part::Coordination { .. });
         let work = async move {
             let result = OptionFuture::from(closing).await;
@@ -52,6 +56,7 @@ impl AttemptActor {
             OptionFuture::from(epilog).await;
             (outcome, result)
         };
+
         ctx.spawn(work.into_actor(self).map(move |(outcome, result), actor, ctx| {
             actor.report(outcome, survivors, result, ctx)
         }));
@@ -77,6 +82,7 @@ impl AttemptActor {
             Some(SetupStep::Folder | SetupStep::File) => SetupLack::Path,
             Some(SetupStep::Program) => SetupLack::Program,
         };
+
         let reason = self.said.strip_prefix("lote: ").unwrap_or(&self.said).to_owned();
         AttemptOutcome::SetupFailed(Box::new(SetupFailure { exit_code, upload, reason, lack }))
     }
@@ -91,6 +97,7 @@ impl AttemptActor {
         // Release the reserved resources before the leader learns of the end and assigns them to
         // another attempt.
         self.seat = None;
+
         let said = match outcome {
             AttemptOutcome::Exited { exit_code: 0, .. } | AttemptOutcome::Killed { .. } => None,
             AttemptOutcome::Interrupted { exit_code, cause } => {
@@ -107,6 +114,7 @@ impl AttemptActor {
             | AttemptOutcome::OverMemory { .. }
             | AttemptOutcome::Lost { .. } => Some(String::new()),
         };
+
         self.parent.done.do_send(Done { name: self.name, outcome, survivors, said, result });
         ctx.stop();
     }

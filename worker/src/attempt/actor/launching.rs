@@ -172,6 +172,7 @@ impl AttemptActor {
         {
             slurm_commands::add_to_path(path, &self.host.data_dir, self.host.program.as_ref());
         }
+
         if let Some(wanted) = &task.process {
             let local = process::LocalValues {
                 working: &self.directories.working(),
@@ -183,6 +184,7 @@ impl AttemptActor {
             process::add_setup(wanted, local, spec);
             process::add_slurm_variables(wanted, self.started.time.0 / 1_000, &mut environment);
         }
+
         spec.environment = environment.into_iter().collect();
         Ok(())
     }
@@ -266,6 +268,7 @@ impl AttemptActor {
         if !self.is_in_container() {
             return Ok(());
         }
+
         let refuse = |why: &str| Err(FailureInfo::user("ContainerInvalidSettings", why));
         match self.subject.assignment() {
             Some(Assignment { forbids_containers: true, .. }) => refuse(

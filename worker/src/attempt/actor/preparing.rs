@@ -35,6 +35,7 @@ impl AttemptActor {
                 // filled the directories.
                 return Ok(());
             }
+
             directories::prepare(&directories)?;
             packages
                 .map_or(Ok(()), |(folder, group)| directories::prepare_packages(&folder, group))?;
@@ -46,6 +47,7 @@ impl AttemptActor {
         let output = if self.mounted().is_some() { None } else { self.output_to() };
         let output = output.map(|to| (to, self.user.clone().ok().flatten()));
         let opens_itself = self.process().is_some();
+
         let work = async move {
             let prepared = work.await.map_err(|fault| fault.to_string())?;
             Ok(Input::Prepared(match (prepared, output) {
@@ -84,6 +86,7 @@ impl AttemptActor {
             let fetch = async |files: &[ResourceFile], to: &Path| {
                 fetch::fetch_all(&*host.source, files, (to, &root), host.retries).await
             };
+
             if let Err(failure) = fetch(&common, &directories.directory).await {
                 return Ok(Err(failure));
             }

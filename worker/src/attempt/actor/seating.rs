@@ -27,6 +27,7 @@ impl AttemptActor {
         if self.memory_mib() > 0 && !self.is_in_container() {
             spec.memory_mib = Some(self.memory_mib());
         }
+
         if self.subject.is_of_slurm() {
             spec.memory_grace_ms = self.host.slurm_grace_ms;
         }
@@ -52,6 +53,7 @@ impl AttemptActor {
         let machine = &self.host.machine;
         let node = self.node.grant.node;
         let launch = &work.launch;
+
         self.seat = match launch.part {
             Part::Application if !launch.grant.resources.is_nothing() => {
                 machine.shared_seat(node, work.owner())
@@ -59,6 +61,7 @@ impl AttemptActor {
             _ if launch.slots > 0 => find(machine, (node, work.owner()), launch).map(Arc::new),
             _ => None,
         };
+
         if let (Part::Coordination { task, .. }, Some(seat)) = (launch.part, &self.seat) {
             machine.share(node, task, seat);
         }
@@ -112,6 +115,7 @@ impl AttemptActor {
             }
             _ => None,
         };
+
         let of_gpus = names.map(|names| gpus.variables(&names, is_renumbered)).unwrap_or_default();
         let of_seat = self.seat.iter().flat_map(|seat| seat.settings());
         all.extend(of_seat.chain(of_gpus).map(|(name, value)| (name.to_owned(), value)));
@@ -127,6 +131,7 @@ impl AttemptActor {
         let is_fenced = self.visible_gpus() == VisibleGpus::Nothing || !self.gpus().is_empty();
         let has_own_group = self.host.task_users != TaskUsers::Worker
             && self.job_group() != group_of(&self.node.grant);
+
         ResourceLimits {
             memory_mib: self.memory_mib(),
             cores: self.cores(),
@@ -145,6 +150,7 @@ impl AttemptActor {
         // Skip containers, which already have private temporary folders.
         let wants_tmp = self.subject.assignment().is_some_and(|task| task.private_tmp)
             && !self.is_in_container();
+
         if wants_tmp
             && (!self.host.keeper_features.has_confinement()
                 || !rustix::process::geteuid().is_root())

@@ -36,6 +36,7 @@ impl AttemptActor {
     pub(super) fn over_memory_elsewhere(&self, outcome: &AttemptOutcome) -> Option<AttemptOutcome> {
         let AttemptOutcome::Exited { exit_code, .. } = *outcome else { return None };
         self.order().filter(|(order, _)| order.nodes > 1)?;
+
         let mark = files::open_below(&self.node.layout.root, &self.memory_mark()?).ok()?;
         let OverMemory { used_mib, limit_mib } =
             serde_json::from_reader(mark.take(OverMemory::BYTES_MAX)).ok()?;
@@ -55,6 +56,7 @@ impl AttemptActor {
         let Some(mail) = order.rare().mail.as_ref().filter(|mail| mail.is_for_any(events)) else {
             return;
         };
+
         let id = match order.array.as_ref().filter(|_| !mail.is_for_each_task) {
             None => order.id(task),
             Some(array) if events == [Event::Begin] && order.index(task) == Some(array.min) => {
@@ -63,6 +65,7 @@ impl AttemptActor {
             // Send nothing here: a separate job sends the mail when the whole array ends.
             Some(_) => return,
         };
+
         self.send_mail(
             order,
             format!("Slurm Job_id={id} {state}"),
@@ -84,6 +87,7 @@ impl AttemptActor {
         outcome: &AttemptOutcome,
     ) -> Option<impl Future<Output = Others> + use<>> {
         let (order, task) = self.order()?;
+
         let now = self.host.clock.now();
         let end = RunEnd {
             job: order.id(task),
@@ -96,28 +100,33 @@ impl AttemptActor {
         };
         let (events, state) = end.mail();
         self.mail(events, &state);
+
         let directory = &self.directories.directory;
         if matches!(outcome, AttemptOutcome::Exited { exit_code: 0, .. })
             && directory.join(steps::FOLDER).symlink_metadata().is_err()
         {
             return None;
         }
+
         let line = end
             .line()
             .zip(self.written_output().and_then(|to| to.stderr))
             .zip(self.user.clone().ok());
         let root = self.node.layout.root.clone();
         let log = directory.join(steps::LOG);
+
         let work = tokio::task::spawn_blocking(move || {
             if let Some(((line, path), user)) = line
                 && let Err(error) = output_files::append(&path, user.as_ref(), &line)
             {
                 tracing::debug!(%error, path, "could not say in a job's output why it ended");
             }
+
             let mut result = Others::default();
             result.set(ReportedSteps::MEMBER, serde_json::json!(reported_steps(&root, &log)));
             result
         });
+
         Some(async {
             tokio::time::timeout(TRACES_WITHIN, work)
                 .await

@@ -32,6 +32,7 @@ fn lack(snapshot: &Snapshot) -> Option<String> {
              uv or conda"
         ));
     }
+
     let (needed, own) = snapshot.libc.zip(libc_version()).filter(|(needed, own)| own < needed)?;
     Some(format!(
         "has glibc {}.{}, and the environment was made for {}.{}; submit from the oldest system, \
@@ -134,6 +135,7 @@ impl AttemptActor {
             let record =
                 record.ok_or_else(|| io::Error::other("only a task can run in a snapshot"))?;
             let record = StageRecord { contents: contents.map_err(io::Error::other)?, ..record };
+
             let needed = vec![host.data_dir.clone(), host.program.clone().into()];
             Arc::clone(&host.folders)
                 .prepare(stage, record, (user, needed), host.retries)
@@ -215,6 +217,7 @@ impl AttemptActor {
             unsaved,
             self.upload_retries(),
         );
+
         Some(async move {
             let why = format!(
                 "the task's files cannot be brought back, and {remedy}: {}",

@@ -60,6 +60,7 @@ impl AttemptActor {
             );
             all.extend(process.folder.clone().map(|folder| ("PWD".to_owned(), folder)));
         }
+
         if let Some(mounted) = self.mounted() {
             all.insert(SNAPSHOT_VARIABLE.to_owned(), mounted.snapshot.folder.id.clone());
             // Stop `uv run` from rebuilding editable packages, which fails offline.
@@ -73,11 +74,13 @@ impl AttemptActor {
             all.insert("LOTE_PROGRAM".to_owned(), self.host.program.clone());
             all.insert(PortRange::VARIABLE.to_owned(), self.host.step_ports.to_string());
         }
+
         if let Some(terminal) = self.terminal() {
             let term = Some(terminal.term).filter(|term| !term.is_empty());
             all.entry("TERM".to_owned())
                 .or_insert(term.unwrap_or_else(|| Terminal::TERM_USUAL.to_owned()));
         }
+
         all
     }
 }

@@ -105,6 +105,7 @@ pub fn before(
     let tls = option("--tls-verify");
     let platform = option("--platform");
     let names = trust::variables(authorities.known).map(|(name, _)| name).join(" ");
+
     let mut call = call.into_iter();
     let mut command = vec!["/bin/sh".to_owned(), "-c".to_owned(), LOOK.to_owned()];
     command.extend(call.next());

@@ -37,11 +37,13 @@ impl GpuAccess {
                         ask for GPUs"
                 .to_owned());
         }
+
         let names = self.names.join(",");
         if names.is_empty() || !self.amd_files.is_empty() || !(asks || self.are_found) {
             let files = self.amd_files.iter().map(|file| format!("--device={file}"));
             return Ok(files.chain([format!("--env={OF_RUNTIME}=void")]).collect());
         }
+
         let mut all = vec![format!("--env={OF_RUNTIME}={names}")];
         if is_podman {
             all.extend(self.names.iter().map(|name| format!("--device={GPU}{name}")))

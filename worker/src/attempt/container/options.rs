@@ -109,6 +109,7 @@ pub fn take(
     let mut taken = Vec::new();
     let mut others = Vec::new();
     let mut words = std::mem::take(options).into_iter().peekable();
+
     while let Some(word) = words.next() {
         let joined =
             word.split_once('=').filter(|(name, value)| names.contains(name) && is_wanted(value));
@@ -122,6 +123,7 @@ pub fn take(
             None => others.push(word),
         }
     }
+
     *options = others;
     taken
 }
@@ -164,6 +166,7 @@ fn cards(asked: &str) -> Option<Vec<String>> {
         "all" | "-1" => Some(vec!["all".to_owned()]),
         count => Some((0..count.parse::<u8>().ok()?).map(|card| card.to_string()).collect()),
     };
+
     let mut names = Vec::new();
     let mut setting = "count";
     for part in asked.split(',') {
@@ -182,6 +185,7 @@ fn cards(asked: &str) -> Option<Vec<String>> {
             _ => return None,
         }
     }
+
     Some(names)
 }
 
@@ -197,6 +201,7 @@ fn is_card(name: &str) -> bool {
 pub fn confine(mut options: Vec<String>, trust: Trust, here: Here) -> Result<Vec<String>, String> {
     let mut networks = take(&mut options, &["--network", "--net"], |_| true);
     let mounts = take(&mut options, &["--volume", "-v"], |mount| of_certificates(mount).is_some());
+
     let mut given =
         take(&mut options, &["--device"], |device| device.strip_prefix(GPU).is_some_and(is_card));
     given.iter_mut().for_each(|device| device.insert_str(0, "--device="));
@@ -205,6 +210,7 @@ pub fn confine(mut options: Vec<String>, trust: Trust, here: Here) -> Result<Vec
             given.extend(gpus(&asked)?);
         }
     }
+
     // Allow SELinux label options: disabling labels gives a container no more rights than any other
     // process has.
     let labels = take(&mut options, &["--security-opt"], |label| label.starts_with("label"));
@@ -214,6 +220,7 @@ pub fn confine(mut options: Vec<String>, trust: Trust, here: Here) -> Result<Vec
         // host's labels.
         given.push("--security-opt=label=disable".to_owned());
     }
+
     if let Trust::OnlyMember(_) = trust {
         let name = |option: &str| option.split('=').next().unwrap_or_default().to_owned();
         let is_harmful = |option: &&String| {
@@ -230,12 +237,14 @@ pub fn confine(mut options: Vec<String>, trust: Trust, here: Here) -> Result<Vec
             ));
         }
     }
+
     if networks.is_empty() {
         networks.push(NETWORKS[0].to_owned());
     }
     let mut all: Vec<String> =
         networks.iter().map(|network| format!("--network={network}")).collect();
     all.extend(certificates(&mounts, trust, |path| Path::new(path).exists()));
+
     if let Trust::OnlyMember(_) = trust {
         // Drop `NET_RAW` too, or a container on the host's network could sniff the host's traffic.
         let taken = ["--cap-drop=MKNOD", "--cap-drop=NET_RAW", "--security-opt=no-new-privileges"];
@@ -244,6 +253,7 @@ pub fn confine(mut options: Vec<String>, trust: Trust, here: Here) -> Result<Vec
     if let Trust::Member(group) | Trust::OnlyMember(group) = trust {
         all.push(format!("--group-add={group}"));
     }
+
     all.append(&mut given);
     all.append(&mut options);
     Ok(all)

@@ -31,6 +31,7 @@ pub async fn remove(data_dir: PathBuf, current: BootId) {
         }
         Ok(())
     });
+
     if let Err(error) = work.await.unwrap_or_else(|fault| Err(io::Error::other(fault))) {
         tracing::warn!(%error, "could not remove the containers of an earlier keeper");
     }

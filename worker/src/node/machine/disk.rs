@@ -20,6 +20,7 @@ impl NodeMachine {
                         .into(),
                     details: Vec::new(),
                 });
+
                 // Keep job preparation and release tasks queued, because a release task may free
                 // disk space.
                 let (chores, queued): (Vec<_>, Vec<_>) =
@@ -47,6 +48,7 @@ impl NodeMachine {
                 if old.is_empty() {
                     old = self.retention.give_up_kept(now.time, SWEEP_MAX);
                 }
+
                 self.notes.extend(old.iter().cloned().map(Note::Removed));
                 let effects =
                     Vec::from_iter((!old.is_empty()).then_some(Effect::RemoveDirectories(old)));
@@ -54,6 +56,7 @@ impl NodeMachine {
             }
             _ => return Vec::new(),
         }
+
         let tell = self.tell_phase();
         self.out(now, vec![tell])
     }

@@ -50,6 +50,7 @@ impl Unpacked {
         if self.due_ms.is_none_or(|due_ms| now.ms < due_ms) {
             return Vec::new();
         }
+
         let quiet_ms = self.last_end_ms + QUIET_MS;
         let due_ms =
             |job: &Job| quiet_ms.min(job.last_end_ms + BUSY_MS).max(job.ask_again_ms.unwrap_or(0));
@@ -60,6 +61,7 @@ impl Unpacked {
             job.ask_again_ms = Some(now.ms + (now.ms - job.last_end_ms).min(AGAIN_MS_MAX));
             asked.push(id.clone());
         }
+
         self.due_ms = self.jobs.values().map(due_ms).min();
         asked
     }
@@ -87,6 +89,7 @@ impl NodeMachine {
             let runs = self.running.values().any(|running| running.place.job_id == *id);
             was_asked && !runs && self.unpacked.jobs.remove(id).is_some()
         });
+
         let effects = if jobs.is_empty() { vec![] } else { vec![Effect::Pack { jobs, of_slurm }] };
         self.out(now, effects)
     }

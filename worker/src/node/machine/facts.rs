@@ -56,6 +56,7 @@ impl NodeMachine {
             let facts = self.gathered.of(now, attempt);
             facts.usage.get_or_insert_default().add(&usage);
             facts.peak_mib = facts.peak_mib.max(Some(peak_mib).filter(|peak_mib| *peak_mib > 0));
+
             // Report a long run's usage promptly, because a CLI command may be waiting to print it.
             if self
                 .running
@@ -65,6 +66,7 @@ impl NodeMachine {
                 self.gathered.due_ms = self.gathered.due_ms.min(now.ms + PROMPT_MS);
             }
         }
+
         self.out(now, Vec::new())
     }
 
@@ -105,6 +107,7 @@ impl NodeMachine {
             let attempts = std::mem::take(&mut gathered.failures);
             effects.push(Effect::Tell(HostMessage::Facts { node, attempts }));
         }
+
         let is_due =
             now.ms >= gathered.due_ms || gathered.measured.len() >= FLUSH_AT_COUNT || self.stopping;
         if is_due && !gathered.measured.is_empty() {

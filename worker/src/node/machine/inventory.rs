@@ -36,6 +36,7 @@ impl NodeMachine {
     /// Starts reporting all containers and directories to the leader of a new session.
     pub(super) fn begin_inventory(&mut self, now: Now, effects: &mut Vec<Effect>) {
         self.inventory = InventoryCursor { after: None, due_ms: now.ms + KEPT_NEXT_MS };
+
         let running = self.running.iter().filter(|(_, running)| !running.fenced);
         let attempts: Vec<_> = running
             .filter_map(|(attempt, running)| {
@@ -52,6 +53,7 @@ impl NodeMachine {
         let Some(running) = self.running.get_mut(&attempt) else { return Vec::new() };
         running.container = Some(id.clone());
         let attempts = vec![(attempt, AttemptFacts::of_container(id))];
+
         let tell = (!running.fenced)
             .then_some(Effect::Tell(HostMessage::Facts { node: self.grant.node, attempts }));
         self.out(now, tell.into_iter().collect())
@@ -64,6 +66,7 @@ impl NodeMachine {
             self.retention.forget(place);
             self.notes.push(Note::Removed(place.clone()));
         }
+
         let effects =
             if places.is_empty() { vec![] } else { vec![Effect::RemoveDirectories(places)] };
         self.out(now, effects)
@@ -79,11 +82,13 @@ impl NodeMachine {
         if now.ms < self.inventory.due_ms {
             return;
         }
+
         let (tasks, last) = self.retention.page(self.inventory.after.as_ref(), KEPT_MAX);
         let is_all = tasks.len() < KEPT_MAX;
         let pause_ms = if is_all { KEPT_AGAIN_MS } else { KEPT_NEXT_MS };
         self.inventory =
             InventoryCursor { after: last.filter(|_| !is_all), due_ms: now.ms + pause_ms };
+
         if !tasks.is_empty() {
             effects.push(Effect::Tell(HostMessage::Kept { node: self.grant.node, tasks }));
         }

@@ -54,6 +54,7 @@ impl NodeMachine {
             }
             !back
         });
+
         let tell = HostMessage::Recalled { node: self.grant.node, attempts: recalled };
         self.out(now, vec![Effect::Tell(tell)])
     }
@@ -75,6 +76,7 @@ impl NodeMachine {
                 self.report_unstarted(now, attempt, AttemptOutcome::Killed { exit_code: None });
             }
         }
+
         self.out(now, effects)
     }
 
@@ -87,6 +89,7 @@ impl NodeMachine {
         if let Some(work) = self.queue.iter_mut().find(|work| work.launch.attempt == attempt) {
             Arc::make_mut(work).launch.wall_clock_ms = wall_clock_ms;
         }
+
         let known = self.running.contains_key(&attempt);
         let effects = known.then_some(Effect::WallClock { attempt, wall_clock_ms });
         self.out(now, effects.into_iter().collect())
@@ -104,6 +107,7 @@ impl NodeMachine {
             let launch = &mut Arc::make_mut(work).launch;
             (launch.retention_ms, launch.last_try) = (retention_ms, last_try);
         }
+
         let running = self.running.get_mut(&attempt);
         let effects = running.map(|running| {
             running.retention_ms = retention_ms;
@@ -124,12 +128,14 @@ impl NodeMachine {
                 in_use = true;
                 running.clean |= running.owner == task;
             }
+
             if !in_use && self.retention.belongs_to(&place, task) {
                 self.retention.forget(&place);
                 self.notes.push(Note::Removed(place.clone()));
                 removed.push(place);
             }
         }
+
         let effects =
             if removed.is_empty() { vec![] } else { vec![Effect::RemoveDirectories(removed)] };
         self.out(now, effects)

@@ -58,9 +58,11 @@ impl NodeMachine {
             (reboot.grant, reboot.asked) = (grant, asked);
             return Vec::new();
         }
+
         let services = self.start.as_ref().is_some_and(|start| start.run > 0 && !start.active);
         let from_ms = now.ms + if services { SERVICES_END_MS } else { 0 };
         self.reboots.current = Some(Reboot { grant, asked, from_ms }.into());
+
         for work in std::mem::take(&mut self.queue).iter().filter(|work| !work.is_chore()) {
             self.report_unstarted(
                 now,
@@ -68,9 +70,11 @@ impl NodeMachine {
                 AttemptOutcome::Killed { exit_code: None },
             );
         }
+
         self.start_again_ms = None;
         // Clear the earlier errors, which the reboot may fix. Later errors are kept.
         self.errors.clear();
+
         let kill = |attempt| Effect::Kill { attempt, reason: KillReason::Requeued };
         let mut effects: Vec<Effect> = self.running.keys().copied().map(kill).collect();
         if self.start.is_some() {
@@ -91,9 +95,11 @@ impl NodeMachine {
         if !is_quiet || !is_due || self.stopping || self.leaving != Leaving::No {
             return;
         }
+
         let Some(reboot) = self.reboots.current.take() else { return };
         let Reboot { grant, asked, .. } = *reboot;
         self.reboots.last = Some(asked);
+
         self.reboots.runs = self.start.as_ref().map_or(self.reboots.runs, |start| start.run);
         self.start = grant.start_task.clone().map(|task| {
             let run = self.reboots.runs;
@@ -104,10 +110,12 @@ impl NodeMachine {
             // start task.
             self.notes.push(Note::StartTask { run: start.run, info: start.info.clone().into() });
         }
+
         self.grant = grant.clone();
         let is_broken = !self.errors.is_empty();
         self.phase = if is_broken { NodePhase::Unusable } else { NodePhase::Starting };
         self.missing = Missing { directories: !is_broken, grant: false };
+
         effects.push(Effect::Regrant(grant.into()));
         effects.push(Effect::Remember(std::mem::take(&mut self.notes)));
         effects.push(self.tell_rebooted(asked));

@@ -35,6 +35,7 @@ impl NodeMachine {
         if self.leaving != Leaving::No {
             return Vec::new();
         }
+
         match result {
             Ok(()) => self.set_out(now),
             Err(error) => {
@@ -55,6 +56,7 @@ impl NodeMachine {
             self.grant = grant;
             return self.set_out(now);
         }
+
         let start_task = self.grant.start_task.take();
         self.grant = NodeGrant { start_task, ..grant };
         self.out(now, Vec::new())
@@ -68,6 +70,7 @@ impl NodeMachine {
         {
             return self.out(now, Vec::new());
         }
+
         let mut effects = Vec::new();
         self.phase = match &self.start {
             None => NodePhase::Ready,
@@ -78,6 +81,7 @@ impl NodeMachine {
             Some(start) if start.task.wait_for_success => NodePhase::WaitingForStartTask,
             Some(_) => NodePhase::Ready,
         };
+
         if let Some(start) = &mut self.start
             && !start.is_completed()
             && !start.active
@@ -85,6 +89,7 @@ impl NodeMachine {
             let run = start.begin(now.time);
             effects.push(Effect::RunStartTask { run });
         }
+
         effects.push(self.tell_phase());
         self.out(now, effects)
     }

@@ -14,6 +14,7 @@ impl NodeMachine {
         if std::mem::replace(&mut self.stopping, true) {
             return Vec::new();
         }
+
         let queued: Vec<Arc<Work>> = self.queue.drain(..).collect();
         for work in queued.iter().filter(|work| !work.is_chore()) {
             self.report_unstarted(
@@ -22,6 +23,7 @@ impl NodeMachine {
                 AttemptOutcome::Killed { exit_code: None },
             );
         }
+
         self.start_again_ms = None;
         let stop = |attempt: &AttemptRef| Effect::HostStopping { attempt: *attempt };
         let mut effects: Vec<Effect> = self.running.keys().map(stop).collect();

@@ -40,6 +40,7 @@ impl OwnStore {
                 pack(&mut writer)?;
                 writer.finish().map_err(io::Error::other)
             });
+
             while let Some((id, bytes, seal)) = chunks.recv().await {
                 client.offer(id, &bytes, &seal).await.map_err(failed)?;
             }
@@ -48,6 +49,7 @@ impl OwnStore {
             client.tell(&commit(content)).await.map_err(failed)?;
             Ok(content)
         };
+
         self.converse(&self.home.peers(), send).await
     }
 

@@ -27,6 +27,7 @@ pub fn serve() -> io::Result<()> {
         let as_output = |answer: io::Result<String>| {
             ChildMessage::Output(answer.map_err(|error| error.to_string()))
         };
+
         let answer = match request {
             ChildRequest::Deliver { folder, order } => {
                 let outcomes = deliveries.write(&stream, Path::new(&folder), &order);

@@ -20,6 +20,7 @@ pub fn connect(agent: impl ToSocketAddrs + Display, launch: &PartSpec) -> anyhow
         Ok(stream) => stream,
         Err(error) => bail!("{} cannot reach {agent}: {error}; {}", own_name(), ports::remedy()?),
     };
+
     set_socket_keepalive(&stream, true)?;
     handshake::ask(&stream, &handshake::key()?, &launch.hash()?)?;
     Ok(stream.into())
@@ -40,6 +41,7 @@ pub fn serve(listener: &TcpListener) -> anyhow::Result<()> {
                 continue;
             }
         };
+
         std::thread::spawn(move || {
             if let Err(error) =
                 handshake::hear::<String>(&stream, &key).and_then(|hash| run(&hash, stream))

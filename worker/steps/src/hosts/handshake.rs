@@ -38,10 +38,12 @@ fn line(from: &TcpStream) -> anyhow::Result<String> {
 pub fn ask(stream: &TcpStream, key: &[u8; 32], wish: &impl Serialize) -> anyhow::Result<()> {
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(WITHIN))?;
+
     let nonce = line(stream)?;
     let body = serde_json::to_string(wish)?;
     let hash = sign(key, &nonce, &body).to_hex();
     (&mut &*stream).write_all(format!("{hash} {body}\n").as_bytes())?;
+
     stream.set_read_timeout(None)?;
     Ok(())
 }
@@ -50,12 +52,15 @@ pub fn ask(stream: &TcpStream, key: &[u8; 32], wish: &impl Serialize) -> anyhow:
 pub fn hear<T: DeserializeOwned>(stream: &TcpStream, key: &[u8; 32]) -> anyhow::Result<T> {
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(WITHIN))?;
+
     let nonce = blake3::Hash::from(random()?).to_hex();
     (&mut &*stream).write_all(format!("{nonce}\n").as_bytes())?;
+
     let said = line(stream)?;
     let (hash, body) = said.split_once(' ').context("no signature")?;
     // This comparison runs in constant time.
     ensure!(blake3::Hash::from_hex(hash)? == sign(key, &nonce, body), "the signature is wrong");
+
     stream.set_read_timeout(None)?;
     Ok(serde_json::from_str(body)?)
 }

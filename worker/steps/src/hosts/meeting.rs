@@ -85,6 +85,7 @@ pub fn members() -> anyhow::Result<Vec<JobHost>> {
                 ports::remedy()?
             );
         }
+
         std::thread::sleep(LOOK_EVERY);
     }
 }

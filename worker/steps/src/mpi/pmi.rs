@@ -49,6 +49,7 @@ impl Server {
             words.find(|(found, _)| *found == name).map_or("", |(_, value)| value)
         };
         let answer = |text: &str| Effect::Answer(rank, format!("cmd={text}"));
+
         let only = match word("cmd") {
             "init" if word("pmi_version") == "1" => {
                 return vec![
@@ -101,6 +102,7 @@ impl Server {
         if self.at_barrier.len() < self.size {
             return Vec::new();
         }
+
         let ranks = std::mem::take(&mut self.at_barrier).into_iter();
         ranks.map(|rank| Effect::Answer(rank, "cmd=barrier_out".to_owned())).collect()
     }

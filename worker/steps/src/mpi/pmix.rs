@@ -134,6 +134,7 @@ impl Server {
         LAUNCHER.get_or_init(|| Arc::clone(launcher));
         std::fs::create_dir_all(folder)?;
         let folder = folder.to_string_lossy();
+
         // Oversized, because later versions of PMIx have more callbacks.
         let callbacks = Box::leak(Box::new([null(); 128]));
         callbacks[..4].copy_from_slice(&[
@@ -142,12 +143,14 @@ impl Server {
             on_abort as _,
             on_fence as _,
         ]);
+
         let own = [
             Info::text("srvr.tmpdir", &folder),
             Info::text("hname", &world.hosts[world.own_part as usize]),
         ];
         let job = describe(world, &folder);
         let ranks = c_int::try_from(world.ranks_of(world.own_part).count())?;
+
         // SAFETY: the functions have these types in every version, and the arrays outlive the
         // calls.
         unsafe {
@@ -157,6 +160,7 @@ impl Server {
                 own.len(),
             );
             ensure!(status == SUCCESS, "PMIx_server_init has failed with {status}");
+
             let register = server.library.get::<Register>(b"PMIx_server_register_nspace")?;
             complete(|done, context| {
                 register(server.namespace.as_ptr(), ranks, job.as_ptr(), job.len(), done, context)
@@ -171,20 +175,24 @@ impl Server {
         type Register =
             unsafe extern "C" fn(&Process, u32, u32, Opaque, Completion, Opaque) -> Status;
         type SetUp = unsafe extern "C" fn(&Process, &mut *const *const c_char) -> Status;
+
         let process = Process { namespace: self.namespace, rank };
         let mut next = null();
         let mut all = Vec::new();
+
         // SAFETY: as in `start`. The library returns an array of strings that ends with null.
         unsafe {
             let register = self.library.get::<Register>(b"PMIx_server_register_client")?;
             complete(|done, context| {
                 register(&process, libc::geteuid(), libc::getegid(), null_mut(), done, context)
             })?;
+
             let status = self.library.get::<SetUp>(b"PMIx_server_setup_fork")?(&process, &mut next);
             ensure!(
                 status == SUCCESS && !next.is_null(),
                 "PMIx_server_setup_fork has failed with {status}"
             );
+
             while !(*next).is_null() {
                 let text = CStr::from_ptr(*next).to_string_lossy();
                 all.extend(
@@ -204,6 +212,7 @@ fn describe(world: &MpiWorld, folder: &str) -> Vec<Info> {
     let size = world.parts.len() as u32;
     let nodes = world.hosts.len() as u32;
     let own: Vec<u32> = world.ranks_of(world.own_part).collect();
+
     let mut all = vec![
         Info::text("jobid", &world.name),
         Info::text("tmpdir", folder),
@@ -220,6 +229,7 @@ fn describe(world: &MpiWorld, folder: &str) -> Vec<Info> {
         Info::text("lpeers", &listed(world.own_part)),
         Info::rank("lldr", own.first().copied().unwrap_or(0)),
     ];
+
     for (part, host) in (0..).zip(&world.hosts) {
         for (local, rank) in (0..).zip(world.ranks_of(part)) {
             let facts = vec![
@@ -244,6 +254,7 @@ fn complete(call: impl FnOnce(Completion, Opaque) -> Status) -> anyhow::Result<(
         // SAFETY: the context is the box from below, and the library calls back once.
         let _ = unsafe { Box::from_raw(context.cast::<SyncSender<Status>>()) }.send(status);
     }
+
     let (sender, result) = sync_channel::<Status>(1);
     let status = match call(done, Box::into_raw(Box::new(sender)).cast()) {
         SUCCESS => result.recv()?,
@@ -310,10 +321,12 @@ unsafe extern "C" fn on_fence(
             (0..length).map(|at| *data.add(at)).collect(),
         )
     };
+
     ranks.sort_unstable();
     if ranks.contains(&ALL_RANKS) {
         ranks.clear();
     }
+
     FENCES.lock().push((ranks.clone(), done, context.expose_provenance()));
     tell(FromPart::Fence(Fence { ranks, data }));
     SUCCESS
@@ -325,10 +338,12 @@ pub fn leave_fence(Fence { ranks, data }: Fence) {
         // SAFETY: this is the box from below, and the library releases it once.
         drop(unsafe { Box::from_raw(data.cast::<Vec<u8>>()) });
     }
+
     let Some((_, done, context)) = FENCES.lock().extract_if(.., |(open, ..)| *open == ranks).next()
     else {
         return;
     };
+
     let start = if data.is_empty() { null() } else { data.as_ptr() };
     let length = data.len();
     let context = std::ptr::with_exposed_provenance_mut(context);

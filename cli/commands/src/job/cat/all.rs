@@ -27,6 +27,7 @@ pub(super) async fn print(client: &Client, cat: &Cat) -> anyhow::Result<()> {
             cat.job
         );
     }
+
     let fetched =
         stream::iter(&rows).map(|row| async move { (row, short_output(client, cat, row).await) });
     let mut fetched = fetched.buffered(AHEAD);
@@ -39,10 +40,12 @@ pub(super) async fn print(client: &Client, cat: &Cat) -> anyhow::Result<()> {
             None => stream_output(client, cat, row, &mut out).await,
         };
         out.finish()?;
+
         let Err(error) = printed else { continue };
         if error.is::<io::Error>() {
             return Err(error);
         }
+
         missing += 1;
         if missing <= EXPLAINED_MAX {
             let task = format!("task {}", row.id);
@@ -55,6 +58,7 @@ pub(super) async fn print(client: &Client, cat: &Cat) -> anyhow::Result<()> {
             }
         }
     }
+
     ensure!(
         missing == 0,
         "the output of {missing} of {} tasks is missing or incomplete",
@@ -68,6 +72,7 @@ async fn short_output(client: &Client, cat: &Cat, row: &TaskRow) -> Option<Vec<u
     if row.run_ms.is_none() || row.is_redirected {
         return None;
     }
+
     let mut bytes = vec![0; AHEAD_BYTES];
     let source = Source { cat, run: &row.run, task: &row.id };
     let length = source.copy(client, &mut bytes.as_mut_slice()).await.ok()?;

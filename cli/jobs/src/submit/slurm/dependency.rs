@@ -117,6 +117,7 @@ pub fn tasks(index: &str) -> Result<Vec<TaskId>, String> {
     if numbers.count() > TASKS_MAX {
         return Err(format!("`{index}` names more than {TASKS_MAX} tasks; name the whole job"));
     }
+
     numbers
         .texts(numbers.ranges())
         .map(|id| TaskId::new(&id).map_err(|error| error.to_string()))
@@ -129,11 +130,13 @@ pub fn shown(start: &StartConditions) -> Option<String> {
         if dependency.on == OtherJob::Singleton {
             return "singleton(unfulfilled)".to_owned();
         }
+
         let kind =
             KINDS.iter().find(|(_, until)| *until == dependency.until).map_or("", |(name, _)| name);
         let task = dependency.task.as_ref().map_or_else(String::new, |task| format!("_{task}"));
         format!("{kind}:{}{task}(unfulfilled)", dependency.found.unwrap_or_default().0)
     };
+
     let all: Vec<String> = start.unmet().map(one).collect();
     (!all.is_empty()).then(|| all.join(if start.after_any { "?" } else { "," }))
 }

@@ -25,10 +25,12 @@ pub fn warning(items: &[String]) -> Option<String> {
         !item.starts_with(|first: char| first.is_ascii_digit())
             && item.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '_')
     };
+
     let name = items.windows(2).find_map(|pair| {
         let (name, _) = pair[0].split_once('=')?;
         (!pair[1].contains('=') && !is_name(&pair[1])).then_some(name)
     })?;
+
     Some(format!(
         "--export: the value of {name} ends at its first comma; write \"{name}='…'\" to keep \
          commas"

@@ -71,6 +71,7 @@ pub fn read(
         let text = text.unwrap_or_default();
         hostlist::expand(text).ok_or_else(|| format!("Invalid node name specified: {text}"))
     };
+
     let constraint = constraint.filter(|text| !text.trim().is_empty());
     let choice = HostChoice {
         names: list(names)?,

@@ -43,6 +43,7 @@ fn date_and_time(text: &str, today: NaiveDate) -> Option<NaiveDateTime> {
         let formats = ["%H:%M:%S", "%H:%M"];
         formats.iter().find_map(|format| NaiveTime::parse_from_str(text, format).ok())
     };
+
     let date = |text: &str| {
         let year = today.format("%Y");
         let formats = ["%Y-%m-%d", "%m/%d/%y", "%m%d%y"];
@@ -73,6 +74,7 @@ fn offset(text: &str) -> Option<Duration> {
     let (sign, rest) = text.split_at(1);
     let end = rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len());
     let (number, unit) = rest.split_at(end);
+
     let seconds = match unit.trim_end_matches('s') {
         "" | "second" | "sec" => 1,
         "minute" | "min" => 60,
@@ -81,6 +83,7 @@ fn offset(text: &str) -> Option<Duration> {
         "week" => 7 * 86_400,
         _ => return None,
     };
+
     let number: i64 = number.parse().ok()?;
     let seconds = number.checked_mul(if sign == "-" { -seconds } else { seconds })?;
     Duration::try_seconds(seconds)

@@ -103,6 +103,7 @@ pub(super) fn deadline_s(directives: &Directives, now: u64) -> Result<Option<u64
         .or(directives.value("time"))
         .and_then(slurm_seconds)
         .unwrap_or(0);
+
     match at.saturating_sub(now) / 1_000 {
         left_s if left_s < needed_s.max(1) => Err(format!(
             "the job cannot end before its --deadline={text}; give a later one, or less --time"

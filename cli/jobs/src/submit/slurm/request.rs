@@ -190,6 +190,7 @@ fn start_conditions(
         }
         None => (Vec::new(), false),
     };
+
     let if_never = match directives.value("kill-on-invalid-dep").map(str::to_lowercase).as_deref() {
         None | Some("yes") => IfNever::Skip,
         Some("no") => IfNever::Wait,

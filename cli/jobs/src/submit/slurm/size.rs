@@ -256,6 +256,7 @@ pub fn gpus(text: &str) -> Option<(&str, u32)> {
     if text.contains(',') {
         return None;
     }
+
     let (kind, count) = text.rsplit_once(':').unwrap_or(("", text));
     match count.parse() {
         Ok(count) => Some((kind, count)),

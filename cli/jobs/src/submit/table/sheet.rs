@@ -43,6 +43,7 @@ impl Sheet {
         let mut rows = split(text, separator)?;
         rows.retain(|row| row.filled() > 0);
         ensure!(!rows.is_empty(), "the file has no lines");
+
         for row in &mut rows {
             for (column, cell) in row.half_quoted.drain(..) {
                 row.cells[column] = cell;
@@ -73,6 +74,7 @@ impl Sheet {
         for row in &mut rows {
             row.cells.resize(width, String::new());
         }
+
         for template in templates {
             for (placeholder, column) in column_names::used_columns(template, &names, width)? {
                 let Some(column) = column else {
@@ -153,6 +155,7 @@ fn count_header_rows(
         Some(Header::Absent) => return Ok(0),
         Some(Header::Present) | None => {}
     }
+
     if let Some(at) = find_named_row(rows, templates) {
         if at > 0 {
             warnings.push(format!(

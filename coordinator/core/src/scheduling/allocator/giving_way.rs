@@ -46,9 +46,11 @@ fn enough(candidates: &[Candidate], mut room: FreeCapacity, size: Size) -> Optio
         room.give(candidate.size);
         chosen.push(*candidate);
     }
+
     if !room.fits(size) {
         return None;
     }
+
     // A later, larger candidate can make an earlier, small one unnecessary.
     chosen.retain(|candidate| {
         let mut without = room;
@@ -84,6 +86,7 @@ impl Allocator {
         if missing.is_empty() {
             return;
         }
+
         let sizes: BTreeMap<PoolKey, Size> =
             cluster.all_pools().map(|pool| (pool.key, self.size_of(cluster, pool))).collect();
         // Free capacity once the nodes that are already leaving are gone.
@@ -106,12 +109,14 @@ impl Allocator {
             }
         }
         candidates.values_mut().for_each(|nodes| nodes.sort_unstable_by_key(|one| one.order));
+
         for (size, missing) in missing {
             for _ in 0..missing {
                 if let Some(room) = later.values_mut().find(|room| room.fits(size)) {
                     room.take(size);
                     continue;
                 }
+
                 let of_host = |(host, nodes): (&HostKey, &Vec<Candidate>)| {
                     Some((*host, enough(nodes, *later.get(host)?, size)?))
                 };
@@ -127,6 +132,7 @@ impl Allocator {
                 else {
                     break;
                 };
+
                 let Some(room) = later.get_mut(&host) else { break };
                 for one in &go {
                     room.give(one.size);
@@ -139,6 +145,7 @@ impl Allocator {
                 }
             }
         }
+
         for (host, free) in free {
             if let Some(later) = later.get(host) {
                 *free = FreeCapacity {
@@ -162,6 +169,7 @@ impl Allocator {
             .filter(|node| cluster.waits_for_host(node.key) && !self.revoking.contains(&node.key))
             .collect();
         waiting.sort_unstable_by_key(|node| (!node.dedicated, node.state_changed, node.key));
+
         for node in waiting {
             let Some(pool) = cluster.pool(node.pool) else { continue };
             let size = self.size_of(cluster, pool);
@@ -171,6 +179,7 @@ impl Allocator {
             else {
                 continue;
             };
+
             if out.len() >= DECISIONS_MAX {
                 return;
             }

@@ -51,11 +51,13 @@ impl Allocator {
             cluster.nodes_of(pool.key, None).map(|node| node.host).collect();
         let of_pool = (pool.key, HostKey(0), false)..=(pool.key, HostKey(u32::MAX), true);
         taken.extend(self.granting.range(of_pool).map(|((_, host, _), _)| *host));
+
         let hosts = cluster.hosts_for(pool.key);
         for host in hosts.difference(&taken).take(missing as usize) {
             if out.len() >= DECISIONS_MAX {
                 return;
             }
+
             let number = pool.next_node_number.saturating_add(self.granting_to(pool.key));
             *self.granting.entry((pool.key, *host, true)).or_default() += 1;
             let node_id = node_name(pool, number, now);

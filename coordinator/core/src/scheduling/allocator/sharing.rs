@@ -60,6 +60,7 @@ impl Allocator {
                 (host.key, CapacityBalance(host.capacity.cores.into(), memory_mib))
             })
             .collect();
+
         let is_idle = |node: &NodeRecord, pool: &PoolRecord| {
             node.state == NodeState::Idle && pool.account != account && gives_way(pool)
         };
@@ -72,11 +73,13 @@ impl Allocator {
                 unused.add(self.size_of(cluster, pool), -1);
             }
         }
+
         for ((pool, host, _), count) in &self.granting {
             if let (Some(unused), Some(pool)) = (unused.get_mut(host), cluster.pool(*pool)) {
                 unused.add(self.size_of(cluster, pool), -i64::from(*count));
             }
         }
+
         unused
     }
 
@@ -95,6 +98,7 @@ impl Allocator {
             if !is_waiting || out.len() >= DECISIONS_MAX {
                 continue;
             }
+
             let size = self.size_of(cluster, pool);
             let unused = self.unused(cluster, pool.account);
             let fitting = unused.into_iter().filter(|(_, unused)| unused.fits(size));
@@ -102,6 +106,7 @@ impl Allocator {
             else {
                 continue;
             };
+
             *self.granting.entry((pool.key, host, true)).or_default() += 1;
             let node_id = node_name(pool, pool.next_node_number, now);
             out.push(Allocation::Grant { pool: pool.key, host, node_id, dedicated: true });

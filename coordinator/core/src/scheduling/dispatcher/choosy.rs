@@ -35,6 +35,7 @@ impl Dispatcher {
                 && needs.allows(kind, cluster.node_load(node))
                 && !view.is_barred(job, node)
         };
+
         let in_order =
             || self.by_free.iter().filter_map(|(_, node)| Some((*node, self.rooms.get(node)?)));
         let is_free = |node: NodeKey, room: &SpareSlots| fits(node, room, false);
@@ -42,6 +43,7 @@ impl Dispatcher {
         if wished.is_some() {
             return wished;
         }
+
         let is_free_and_prepared = |node: NodeKey, room: &SpareSlots| {
             fits(node, room, false) && view.is_prepared(job, node)
         };
@@ -53,12 +55,14 @@ impl Dispatcher {
             };
             best.map(|(node, _)| node)
         };
+
         let queued = || {
             in_order()
                 .filter(|_| queues)
                 .find(|(node, room)| fits(*node, room, true))
                 .map(|(node, _)| node)
         };
+
         preferred
             .first(&self.rooms, is_free_and_prepared)
             .or_else(|| by_fill_type(&is_free_and_prepared))

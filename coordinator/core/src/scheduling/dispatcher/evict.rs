@@ -36,6 +36,7 @@ impl Dispatcher {
         if self.next_eviction.is_some_and(|at| now < at) {
             return;
         }
+
         let began = |task: TaskKey| cluster.task(task).is_some_and(|task| task.started.is_some());
         let jobs = view
             .shapes()
@@ -44,8 +45,10 @@ impl Dispatcher {
         let managers = jobs.filter_map(|job| Some((job.job, view.manager(job.job)?)));
         let managers: Vec<_> =
             managers.filter(|(_, (task, _))| began(*task)).take(MANAGERS_MAX).collect();
+
         self.manager_waits = !managers.is_empty();
         self.next_eviction = Some(now.plus_ms(LOOK_MS));
+
         let mut taken = Vec::new();
         for (job, (manager, needs)) in managers {
             let Some(place) = self.place_of_another(now, cluster, view, (job, manager, needs))
@@ -55,6 +58,7 @@ impl Dispatcher {
             if taken.contains(&place.node) {
                 continue;
             }
+
             taken.push(place.node);
             if !place.queued.is_empty() {
                 decisions.push(Decision::Recall { node: place.node, attempts: place.queued });
@@ -83,6 +87,7 @@ impl Dispatcher {
             if view.is_barred(job, key) || needs.slots > node.slots {
                 continue;
             }
+
             let stays =
                 || cluster.attempts_on(key).filter(|held| held.ending.is_none() && held.slots > 0);
             let running: Vec<_> = stays().filter(|held| held.started).collect();

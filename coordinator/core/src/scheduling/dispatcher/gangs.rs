@@ -84,6 +84,7 @@ impl Dispatcher {
                     self.slots_to_node.remove(&node);
                 }
             }
+
             self.dirty.insert(node);
         }
     }
@@ -97,6 +98,7 @@ impl Dispatcher {
         if walk.left == 0 || walk.manager.is_some() {
             return None;
         }
+
         while walk.gangs.first().is_some_and(|task| self.gangs.is_in_flight(*task)) {
             walk.gangs.pop_first();
         }
@@ -113,6 +115,7 @@ impl Dispatcher {
     ) -> bool {
         let Some(task_record) = cluster.task(task) else { return true };
         let needs = usize::from(cluster.instances(task).unwrap_or(1));
+
         let is_free = |node: &NodeKey| !self.slots_to_node.contains_key(node);
         let mut nodes: Vec<NodeKey> = match cluster.open_subtask(task) {
             // Choose no nodes: the task's previous attempt has not ended on all nodes yet.
@@ -125,11 +128,13 @@ impl Dispatcher {
         if nodes.len() < needs {
             return false;
         }
+
         if let Some(at) =
             task_record.wish().and_then(|wish| nodes.iter().position(|node| *node == wish))
         {
             nodes.swap(0, at);
         }
+
         self.give_gang(task, nodes, Vec::new(), decisions);
         true
     }
@@ -146,6 +151,7 @@ impl Dispatcher {
             self.forget_room(*node);
             *self.slots_to_node.entry(*node).or_default() += 1;
         }
+
         self.gangs.waiting.remove(&task);
         self.gangs.flights.insert(task, nodes.clone());
 
@@ -176,6 +182,7 @@ impl Dispatcher {
         if self.gangs.waiting.is_empty() && self.gangs.gathering.is_none() {
             return;
         }
+
         if let Some(gathering) = self.gangs.gathering.take() {
             let still = self.gangs.waiting.contains_key(&gathering.task) && now < gathering.until;
             self.dirty.extend(&gathering.nodes);
@@ -190,6 +197,7 @@ impl Dispatcher {
                 None => {}
             }
         }
+
         if self.gangs.gathering.is_none() && self.gangs.rests_until.is_none_or(|until| now >= until)
         {
             let mut longest: Vec<(Timestamp, TaskKey)> = self
@@ -200,6 +208,7 @@ impl Dispatcher {
                 .map(|(task, since)| (*since, *task))
                 .collect();
             longest.sort();
+
             let found = longest
                 .into_iter()
                 .find_map(|(_, task)| Some((task, self.nearest(cluster, view, task)?)));
@@ -208,6 +217,7 @@ impl Dispatcher {
                 NodeReservation { task, nodes, until, recalled: BTreeSet::new() }
             });
         }
+
         let Some(NodeReservation { task, nodes, .. }) = &self.gangs.gathering else { return };
         let task: TaskKey = *task;
         let nodes: Vec<NodeKey> = nodes.iter().copied().collect();
@@ -219,6 +229,7 @@ impl Dispatcher {
             self.give_gang(task, nodes, Vec::new(), decisions);
             return;
         }
+
         for node in nodes {
             self.forget_room(node);
             let unstarted =
@@ -228,6 +239,7 @@ impl Dispatcher {
             if let Some(gathering) = &mut self.gangs.gathering {
                 attempts.retain(|attempt| gathering.recalled.insert(*attempt));
             }
+
             if !attempts.is_empty() {
                 decisions.push(Decision::Recall { node, attempts });
             }
@@ -249,6 +261,7 @@ impl Dispatcher {
         {
             return None;
         }
+
         let suiting = self.asks.keys().copied().filter_map(|node| {
             view.suits_gangs(job.key, node).then_some(())?;
             let load = cluster.node_load(node);
@@ -257,6 +270,7 @@ impl Dispatcher {
         });
         let mut suiting: Vec<_> = suiting.collect();
         suiting.sort();
+
         let needs = usize::from(cluster.instances(task)?);
         (suiting.len() >= needs)
             .then(|| suiting.into_iter().take(needs).map(|(_, _, node)| node).collect())

@@ -26,6 +26,7 @@ impl Dispatcher {
             .iter()
             .map(|(task, flight)| (*task, std::slice::from_ref(&flight.node), flight.slots));
         let gangs = self.gangs.flights.iter().map(|(task, nodes)| (*task, nodes.as_slice(), 1));
+
         let mut proposed = Vec::new();
         let mut slots_proposed = BTreeMap::<NodeKey, u32>::new();
         for (task, nodes, slots) in singles.chain(gangs).filter(|(task, ..)| is_unapplied(task)) {
@@ -34,6 +35,7 @@ impl Dispatcher {
                 .for_each(|node| *slots_proposed.entry(*node).or_default() += u32::from(slots));
             proposed.push((task, nodes));
         }
+
         let free_slots = |node: NodeKey| {
             let asked = self
                 .asks
@@ -44,6 +46,7 @@ impl Dispatcher {
             let held = carrier.load.slots() + slots_proposed.get(&node).copied().unwrap_or(0);
             Some(asked.min(carrier.record.slots.into()).saturating_sub(held))
         };
+
         let starts_max = IN_FLIGHT_MAX.saturating_sub(self.flights.len());
         plan(&LocalView {
             pool: self.pool,
@@ -61,6 +64,7 @@ impl Dispatcher {
         if !view.is_planned() {
             return Plan::default();
         }
+
         let mut plan = self.with_local_view(cluster, |local| planner::plan(now, cluster, local));
         // Plan again soon if a task starts in another pool: that start may change this pool's plan,
         // and no event reports it.
@@ -115,12 +119,14 @@ impl Dispatcher {
             if cluster.carrier(node).is_none_or(|carrier| beyond_slots(&carrier) == 0) {
                 continue;
             }
+
             let unstarted =
                 cluster.attempts_on(node).filter(|held| held.slots > 0 && held.is_to_start());
             let mut attempts: Vec<_> =
                 unstarted.map(|held| held.attempt).take(RECALL_MAX).collect();
             self.recalled_from_reserved.extend(&attempts);
             attempts.retain(|attempt| !recalled.contains(attempt));
+
             if !attempts.is_empty() {
                 decisions.push(Decision::Recall { node, attempts });
             }

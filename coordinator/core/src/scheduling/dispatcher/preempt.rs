@@ -58,6 +58,7 @@ fn best_clearing(
         tasks.needs.allows(node.dedicated, cluster.node_load(node.key))
             && !view.is_barred(tasks.job, node.key)
     };
+
     let suitable = nodes.iter().enumerate().filter(|(_, (node, _))| suits(node));
     let clearings = suitable.filter_map(|(index, (_, occupancy))| {
         Some((index, occupancy.clearing(needs, |victim| victim.priority < tasks.priority)?))
@@ -81,6 +82,7 @@ impl Dispatcher {
         {
             return;
         }
+
         let highest = wanting.iter().map(|wanting| wanting.priority).max();
         if !cluster
             .preemptible_jobs()
@@ -98,6 +100,7 @@ impl Dispatcher {
                 .filter(|node| *asked >= node.slots.into() && cluster.node_accepts(*key))
         });
         let mut nodes: Vec<_> = nodes.map(|node| (node, occupancy(now, cluster, node))).collect();
+
         let mut victims: BTreeMap<(NodeKey, i16), Vec<_>> = BTreeMap::new();
         let mut left = VICTIMS_MAX;
         for tasks in wanting {
@@ -108,6 +111,7 @@ impl Dispatcher {
                 else {
                     break; // The other tasks of this kind find no room either.
                 };
+
                 let (node, occupancy) = &mut nodes[index];
                 occupancy.replace(&clearing, Footprint::of_slots(tasks.needs.slots));
                 left -= clearing.victims.len();

@@ -53,11 +53,13 @@ impl Dispatcher {
         {
             return;
         }
+
         let free = self.rooms.iter().map(|(node, room)| (*node, Free::of(room)));
         let mut free = Free(free.filter(|(_, free)| *free > 0).collect());
         if free.0.is_empty() {
             return;
         }
+
         self.rebalanced = Some(now);
         let mut left = RECALL_MAX;
         for node in self.crowded.iter().copied() {
@@ -91,6 +93,7 @@ fn beyond_its_slots(
     if beyond == 0 {
         return attempts;
     }
+
     let waiting = cluster.attempts_on(key).filter(|held| !held.started && held.ending.is_none());
     let waiting = waiting.filter(|held| has_waited(now, cluster, held.attempt));
     for held in waiting.collect::<Vec<_>>().into_iter().rev() {
@@ -100,6 +103,7 @@ fn beyond_its_slots(
         if !free.take(held.slots) {
             continue; // A task that needs fewer slots may fit.
         }
+
         beyond -= u32::from(held.slots);
         attempts.push(held.attempt);
     }

@@ -16,10 +16,12 @@ impl Dispatcher {
         if self.lowest_given >= priority {
             return;
         }
+
         let mut lowest = i16::MAX;
         let mut still_out = BTreeSet::new();
         let mut wanted = slots;
         let mut count = 0;
+
         for node in self.asks.keys() {
             let mut attempts = Vec::new();
             let prefetched =
@@ -27,6 +29,7 @@ impl Dispatcher {
             for held in prefetched.collect::<Vec<_>>().into_iter().rev() {
                 let job = cluster.task(held.attempt.task).and_then(|task| cluster.job(task.job));
                 let Some(job) = job.filter(|job| job.spec.priority < priority) else { continue };
+
                 if self.recalls.contains(&held.attempt) {
                     still_out.insert(held.attempt);
                     wanted = wanted.saturating_sub(u64::from(held.slots));
@@ -39,11 +42,14 @@ impl Dispatcher {
                     lowest = lowest.min(job.spec.priority);
                 }
             }
+
             if !attempts.is_empty() {
                 decisions.push(Decision::Recall { node: *node, attempts });
             }
         }
+
         self.recalls = still_out;
+
         // Tasks in flight are not on their nodes yet; the next step considers them.
         let flying = self
             .flights

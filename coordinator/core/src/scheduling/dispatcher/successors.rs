@@ -131,6 +131,7 @@ impl Dispatcher {
                 order.settle(turn, Verdict::Holds { slots });
                 continue;
             }
+
             let Some(task) = self.next_candidate(view, job, &mut candidates) else {
                 order.settle(turn, Verdict::Finished);
                 continue;
@@ -181,6 +182,7 @@ impl Dispatcher {
                 && firsts.iter().all(|first| self.may_follow(cluster, view, *first, node));
             takes_all.then_some(count as usize)
         };
+
         let places = self
             .eager
             .iter()
@@ -226,6 +228,7 @@ impl Dispatcher {
             } else {
                 self.eager.remove(&node)
             };
+
             if beyond_slots(&carrier) > 0
                 && !self.successors.contains_key(&node)
                 && let Some(task) =
@@ -250,13 +253,16 @@ impl Dispatcher {
             self.slots_to_node.contains_key(node)
                 || cluster.carrier(*node).is_some_and(|node| beyond_slots(&node) > 0)
         });
+
         // Keep polling while nodes hold prefetched tasks: no event signals that they have waited
         // too long.
         self.lacks |= !self.successors.is_empty();
+
         let is_time_to_look = self.rebalanced.is_none_or(|at| now.since_ms(at) >= REBALANCE_MS);
         if is_time_to_look {
             self.rebalanced = Some(now);
         }
+
         for (node, sent) in &mut self.successors {
             let is_in_the_way = sent.pass_over(waiting);
             // Delay an urgent recall while assignments to the node are in flight, so that the
@@ -266,6 +272,7 @@ impl Dispatcher {
             if !is_urgent && !is_time_to_look {
                 continue;
             }
+
             // Recall every attempt that is not reported as started. The node returns only the
             // attempts that really have not started.
             let unstarted =

@@ -72,6 +72,7 @@ impl Dispatcher {
             decisions,
             unplaced: Unplaced::default(),
         };
+
         round.charge_in_flight();
         round.order.fill(&[*view]);
         round.run();
@@ -124,6 +125,7 @@ impl<'a> Round<'a, '_> {
         if let Some(gang) = self.dispatcher.next_gang(walk, next.map(|(task, _)| task)) {
             return self.serve_gang(turn, walk, gang);
         }
+
         let Some((task, slots)) = next else {
             self.note_unplaced(turn, walk, None, true);
             return Verdict::Finished;
@@ -136,6 +138,7 @@ impl<'a> Round<'a, '_> {
             walk.skip_from(slots);
             return Verdict::Lacks(Width::on_one_node(slots));
         }
+
         self.place(turn, walk, task, slots)
     }
 
@@ -144,6 +147,7 @@ impl<'a> Round<'a, '_> {
         if !self.dispatcher.place_gang(self.cluster, gang, self.decisions) {
             return Verdict::Waits;
         }
+
         walk.left = walk.left.saturating_sub(1);
         let nodes = self.cluster.instances(gang).unwrap_or(1);
         self.charge(turn.job, 1, nodes.into());
@@ -208,6 +212,7 @@ impl<'a> Round<'a, '_> {
         if walk.manager.is_some() {
             return;
         }
+
         let needs = walk.needs(slots);
         let has_node = self.dispatcher.some_node_will_do(self.cluster, &self.view, turn.job, needs);
         self.queues &= !has_node;
@@ -244,6 +249,7 @@ impl<'a> Round<'a, '_> {
         if !self.counts_usage {
             return;
         }
+
         for (job, (count, slots)) in self.dispatcher.of_job.clone() {
             let of_each = u16::try_from(slots / count.max(1)).unwrap_or(u16::MAX);
             self.charge(job, of_each, u32::try_from(count).unwrap_or(u32::MAX));

@@ -52,6 +52,7 @@ pub fn explain_turn(
     if view.pool.spec.job_order != JobOrder::None || view.people().nth(1).is_none() {
         return None;
     }
+
     let reason = cluster.explain_task(view.first_tasks(job).next()?.record.key)?;
     if reason.needs_a_change()
         || matches!(reason, WaitReason::Share { .. } | WaitReason::Limit { .. })
@@ -67,6 +68,7 @@ pub fn explain_turn(
     let people_before = firsts.iter().position(|first| cluster.person(*first) == owner)?;
     let other =
         firsts.iter().map(|first| cluster.person(*first)).find(|person| *person != owner)?;
+
     let first = match people_before {
         0 if firsts[0] == job => "this job is first".to_owned(),
         0 => format!("job `{}` is first", cluster.job(firsts[0])?.id),

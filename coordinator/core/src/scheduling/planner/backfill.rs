@@ -115,6 +115,7 @@ impl<'a> Planner<'a> {
         let ends_by = |drain: Timestamp| {
             task.record.time_limit_ms().is_some_and(|ms| start.plus_ms(ms) <= drain)
         };
+
         let mut rooms =
             self.machines.machine(site).reserved.iter().filter(|room| room.restricts(task, site));
         (task.is_plain() || self.machines.node(site).drains_at.is_none_or(ends_by))
@@ -192,6 +193,7 @@ impl<'a> Planner<'a> {
                 if !room.restricts(task, site) {
                     continue;
                 }
+
                 match self.permit(task, site, &room, self.now) {
                     Some(Permit::Spare) => {
                         let spare = room.spare.minus(

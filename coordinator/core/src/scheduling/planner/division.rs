@@ -24,6 +24,7 @@ impl<'a> Planner<'a> {
     ) -> Verdict {
         if self.divide(turn, task, |part, site| self.machines.fits_now(part, site)).is_some() {
             self.reserve_for_blocked();
+
             let may_start = |part: &WaitingTask<'a>, site| {
                 self.machines.fits_now(part, site) && self.may_start(part, site, self.now)
             };
@@ -118,6 +119,7 @@ impl<'a> Planner<'a> {
         let division: Division = parts
             .filter_map(|(node, ranks)| Some((self.machines.site_of(*node)?, *ranks)))
             .collect();
+
         for &(site, ranks) in &division {
             self.machines.book_claim(site, &task.part(ranks));
         }

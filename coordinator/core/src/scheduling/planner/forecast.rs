@@ -112,10 +112,12 @@ impl Forecast {
             .planned_pools()
             .filter(|view| view.pool.account == account)
             .flat_map(|view| view.people());
+
         // Skip the plan if no job is overdue, which is the usual case.
         if !people.any(|(person, _)| cluster.overdue_job(account, person, now).is_some()) {
             return Vec::new();
         }
+
         let describe = |reservation: &Reservation| {
             let job = cluster.job(reservation.job).filter(|job| job.account == account)?;
             Some(format!(
@@ -124,6 +126,7 @@ impl Forecast {
                 name(job, cluster, cluster.task(reservation.unlimited?)?.job)?
             ))
         };
+
         let reservations = Forecast::of(cluster, now).reservations;
         reservations
             .iter()
@@ -137,6 +140,7 @@ impl Forecast {
         let job = cluster.job(job)?;
         let pool = cluster.pool_by_id(job.account, &job.spec.pool)?.key;
         let hosts: BTreeSet<HostKey> = cluster.nodes_of(pool, None).map(|node| node.host).collect();
+
         let reserved = self
             .reservations
             .iter()
@@ -152,10 +156,12 @@ impl Forecast {
                 name(job, cluster, reservation.job)?
             ))
         });
+
         let drained = hosts.iter().filter_map(|host| {
             let drain = cluster.planned_drain(*host).filter(|drain| !drain.has_begun)?;
             Some(format!("{} drained at {}", are(cluster, &[*host]), minute(drain.at)))
         });
+
         let kept: Vec<String> = reserved.chain(drained).take(NAMED_MAX).collect();
         (!kept.is_empty()).then(|| {
             format!(
@@ -173,6 +179,7 @@ impl Reservation {
         let after = if self.start.is_some() { self.after } else { self.unlimited };
         let after = after.and_then(|task| cluster.task(task)).zip(cluster.job(self.job));
         let after = after.and_then(|(task, own)| name(own, cluster, task.job));
+
         match (self.start, after) {
             (None, Some(after)) => format!("{kept}, behind {after}, which has no time limit"),
             (Some(start), Some(after)) if self.is_estimate => {
@@ -198,6 +205,7 @@ fn kept_cores(cluster: &Cluster, job: JobKey) -> Option<String> {
     let view = cluster.pool_ready(cluster.pool_by_id(record.account, &record.spec.pool)?.key)?;
     let cores = view.pool.spec.rules.keep_cores_per_gpu?;
     let task = view.first_tasks(job).next()?.part(1);
+
     let suitable: Vec<_> = view.planned_nodes().filter(|node| view.suits(&task, node)).collect();
     let with_room = suitable.iter().filter(|node| task.fits_in(node, &node.has.minus(&node.taken)));
     if with_room.count() >= task.machines.into() {

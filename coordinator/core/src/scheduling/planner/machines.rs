@@ -113,16 +113,19 @@ impl<'a> Machines<'a> {
     pub fn new(pools: &[ReadyPool<'a>], local: Option<&LocalView>) -> Machines<'a> {
         let mut all = Machines::default();
         let mut by_host = BTreeMap::new();
+
         for view in pools {
             let first = all.sites.len();
             let mut open = Vec::new();
             let of_machines = view.pool.spec.follows_machines;
+
             for node in view.planned_nodes() {
                 let free_slots = match local.filter(|local| local.pool == view.pool.key) {
                     Some(local) => (local.free_slots)(node.record.key),
                     None => Some(u32::from(node.record.slots).saturating_sub(node.held_slots)),
                 };
                 let Some(free_slots) = free_slots else { continue };
+
                 let machine = *by_host.entry(node.machine).or_insert_with(|| {
                     all.machines.push(Machine {
                         host: node.machine,
@@ -132,6 +135,7 @@ impl<'a> Machines<'a> {
                     });
                     all.machines.len() - 1
                 });
+
                 if free_slots > 0 && (!of_machines || node.taken.cores < node.has.cores) {
                     open.push(all.sites.len());
                 }
@@ -144,9 +148,11 @@ impl<'a> Machines<'a> {
                     is_promised: false,
                 });
             }
+
             all.has_sized_pool |= !of_machines;
             all.pools.push((first..all.sites.len(), open));
         }
+
         all
     }
 
@@ -210,6 +216,7 @@ impl<'a> Machines<'a> {
         for (plain, slots) in slots {
             holders.extend(cluster.task(plain).map(|task| (task, Footprint::of_slots(slots))));
         }
+
         for &(task, on, holds) in &machine.booked {
             holders.push((task, if on == site { holds } else { Footprint { slots: 0, ..holds } }));
         }
@@ -313,6 +320,7 @@ impl<'a> Machines<'a> {
         if !has_slots || !self.has_resources(view, site, task, held) {
             return None;
         }
+
         let claim = task.claim(node);
         let spec = &view.pool.spec;
         let left = self.free(site).minus(&claim);
@@ -322,6 +330,7 @@ impl<'a> Machines<'a> {
             memory_mib: u64::from(left.gpus) * MEMORY_FOR_GPU_MIB,
             gpus: 0,
         };
+
         Some(Rank {
             is_restricted: self.is_restricted(site, task),
             is_unwished: true,
@@ -359,6 +368,7 @@ impl<'a> Machines<'a> {
                 .map(Reverse)
                 .collect()
         });
+
         let result = read(self, &mut ranking);
         self.rankings.extend(key.map(|key| (key, ranking)));
         result
@@ -388,6 +398,7 @@ impl<'a> Machines<'a> {
             ranking.extend(best.iter().copied().map(Reverse));
             best
         });
+
         if let [only] = &mut best[..]
             && needs == 1
         {
@@ -404,6 +415,7 @@ impl<'a> Machines<'a> {
                 .filter_map(|(node, distance)| Some(Rank { distance, ..rank(*node)? }));
             *only = near.chain(wished).fold(*only, Rank::min);
         }
+
         (best.len() == needs).then(|| best.into_iter().map(|rank| rank.site).collect())
     }
 

@@ -136,6 +136,7 @@ impl<'a> Planner<'a> {
                 leaving.push((holder.key, holds));
                 continue;
             }
+
             taken = taken.plus(holds);
             let victim = self.cluster.victim_for(holder.attempt_ref(), task.record.job);
             candidates.extend(victim.map(|victim| (victim, holds)));

@@ -189,6 +189,7 @@ impl<'a> Planner<'a> {
         candidates.sort_by_key(|candidate| candidate.opening.at);
         let start = candidates.get(needs - 1)?.opening.at;
         candidates.retain(|candidate| candidate.opening.at <= start);
+
         // Among the machines that are free in time, reserve the ones that become free last and are
         // smallest. The others can run more tasks until then.
         candidates.sort_by_key(|candidate| {
@@ -245,6 +246,7 @@ impl<'a> Planner<'a> {
         let mut needs = self.needs_free(task, site, Footprint::default());
         loop {
             let opening = timeline.opening(self.now, needs)?;
+
             // GPUs that are free by then may keep cores from the task.
             let needs_then = self.needs_free(task, site, timeline.free_at(opening.at));
             if needs_then.fits_in(needs) {

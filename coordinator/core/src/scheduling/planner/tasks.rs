@@ -66,6 +66,7 @@ impl<'a> ReadyTasks<'a> {
         if self.taken.is_at_parallel_limit(view, job) {
             return None;
         }
+
         let tasks = self.jobs.entry(job).or_insert_with(|| {
             let mut lines: Vec<_> =
                 view.tasks(job).map(|(_, tasks)| TaskLine::new(tasks.iter())).collect();
@@ -75,6 +76,7 @@ impl<'a> ReadyTasks<'a> {
             }
             JobTasks { lines, passed: 0 }
         });
+
         let oldest =
             tasks.lines.iter_mut().filter_map(|line| self.taken.first(cluster, line)).min()?;
         view.waiting_task(oldest)

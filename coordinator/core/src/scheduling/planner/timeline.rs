@@ -92,6 +92,7 @@ impl Timeline {
                 opening.unlimited = Some(release.task);
             }
         }
+
         needs.fits_in(self.has).then_some(opening)
     }
 }

@@ -93,10 +93,12 @@ impl Cluster {
     ) -> Reply {
         let refuse =
             |why: String| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
+
         let account = step.account;
         let now = step.now;
         let known = self.account_mut(account)?;
         let tokens = &mut known.tokens;
+
         match change {
             AccessChange::Issue(token) => {
                 let is_name = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
@@ -109,6 +111,7 @@ impl Cluster {
                         token.name
                     ));
                 }
+
                 let ended: Vec<u64> = tokens
                     .values()
                     .filter(|token| token.expires <= now)
@@ -118,6 +121,7 @@ impl Cluster {
                     tokens.remove(&number);
                     step.delete(keys::access_token(account, number));
                 }
+
                 if tokens.values().any(|known| known.name == token.name)
                     || tokens.contains_key(&token.number)
                 {
@@ -131,6 +135,7 @@ impl Cluster {
                         "The account has {TOKENS_MAX} tokens; revoke some first."
                     ));
                 }
+
                 step.put(keys::access_token(account, token.number), token);
                 tokens.insert(token.number, token.clone());
             }
@@ -140,6 +145,7 @@ impl Cluster {
                 let Some(number) = number else {
                     return refuse(format!("There is no token `{name}`."));
                 };
+
                 tokens.remove(&number);
                 step.delete(keys::access_token(account, number));
             }
@@ -148,6 +154,7 @@ impl Cluster {
                 if known.users.len() >= USERS_MAX && !known.users.contains(name) {
                     return refuse(format!("The account lists {USERS_MAX} users already."));
                 }
+
                 if known.users.insert(name.clone()) {
                     step.put(keys::account_user(account, name), &true);
                 }
@@ -159,6 +166,7 @@ impl Cluster {
                 return refuse(format!("The account does not list `{name}`."));
             }
         }
+
         Ok(Outcome::Done)
     }
 

@@ -49,6 +49,7 @@ impl Cluster {
                 {
                     return Err(RefusalCode::ApplicationNotFound.into());
                 }
+
                 record.display_name = display_name.clone().unwrap_or(record.display_name);
                 record.allow_updates = allow_updates.unwrap_or(record.allow_updates);
                 record.default_version = default_version.clone().unwrap_or(record.default_version);
@@ -106,10 +107,12 @@ impl Cluster {
         let full = |what: String| {
             Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(what))
         };
+
         let mut record = self.known_or_new(step, id)?;
         if is_default {
             record.default_version = Some(package.version.clone());
         }
+
         let known = record.packages.iter().position(|known| known.version == package.version);
         match known {
             Some(_) if !record.allow_updates => {
@@ -123,6 +126,7 @@ impl Cluster {
             }
             None => record.packages.push(package),
         }
+
         Ok(self.keep_application(step, record))
     }
 
@@ -141,6 +145,7 @@ impl Cluster {
                 format!("the packages of `{id}` cannot be deleted: its allowUpdates is false"),
             ));
         }
+
         record.packages.retain(|package| package.version != *version);
         if record.default_version.as_ref() == Some(version) {
             record.default_version = None;
@@ -154,6 +159,7 @@ impl Cluster {
             return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState)
                 .because(format!("`{id}` still has packages; delete them first")));
         }
+
         step.delete(keys::application(step.account, id));
         self.account_mut(step.account)?.applications.remove(id);
         Ok(Outcome::Done)
@@ -191,12 +197,14 @@ impl Cluster {
                 references.len()
             )));
         }
+
         let mut variables = BTreeSet::new();
         for reference in references {
             let record = self.application(account, &reference.application);
             let record = record.ok_or_else(|| {
                 bad_references(format!("there is no application `{}`", reference.application))
             })?;
+
             if record.meant(reference.version.as_ref()).is_none() {
                 let what = match &reference.version {
                     Some(version) => {
@@ -214,12 +222,14 @@ impl Cluster {
                 };
                 return Err(bad_references(what));
             }
+
             if !reference.variables().into_iter().all(|name| variables.insert(name)) {
                 return Err(bad_references(format!(
                     "two references have the variable of `{reference}`"
                 )));
             }
         }
+
         Ok(())
     }
 

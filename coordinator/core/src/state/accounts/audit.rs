@@ -93,6 +93,7 @@ impl Cluster {
         let now = step.now;
         let aged = self.age_clock();
         let log = &mut self.audit;
+
         if let (Some(latest), Some((number, last))) = (&mut log.latest, log.rows.back_mut())
             && latest.account == account
             && latest.deed == *deed
@@ -101,6 +102,7 @@ impl Cluster {
             step.put(keys::audit(*number), &*latest);
             return;
         }
+
         for _ in 0..FORGET_MAX {
             let Some(&(number, last)) = log.rows.front() else { break };
             if log.rows.len() < KEPT_MAX && aged.since_ms(last) <= KEPT_MS {
@@ -109,6 +111,7 @@ impl Cluster {
             log.rows.pop_front();
             step.delete(keys::audit(number));
         }
+
         // If all rows have expired, the last row number is unknown, so continue from the log index.
         let number =
             log.rows.back().map_or(step.index, |(number, _)| (*number).max(step.index)) + 1;
@@ -125,6 +128,7 @@ impl Cluster {
         let number = <[u8; 8]>::try_from(rest).map(u64::from_be_bytes);
         let number = number
             .map_err(|_| LoadError::Inconsistent("a row of the audit log has no number".into()))?;
+
         self.audit.load(number, noted);
         Ok(())
     }

@@ -51,9 +51,11 @@ impl Cluster {
         let (CertificateChange::Add { thumbprint, .. }
         | CertificateChange::Delete { thumbprint }
         | CertificateChange::Keep { thumbprint }) = change;
+
         let is_named = self.pools_with_certificate(account, thumbprint).next().is_some();
         let all = &mut self.account_mut(account)?.certificates;
         let known = all.get(thumbprint).cloned();
+
         let changed = match (change, known) {
             (CertificateChange::Add { .. }, Some(_)) => {
                 return Err(RefusalCode::CertificateExists.into());
@@ -83,6 +85,7 @@ impl Cluster {
                 Certificate { deletion_failed: None, ..known }
             }
         };
+
         step.put(keys::certificate(account, thumbprint), &changed);
         all.insert(thumbprint.clone(), changed);
         Ok(Outcome::Done)

@@ -55,6 +55,7 @@ impl Space {
         let before = self.next;
         let mut rows = Rows { account, batch };
         let reply = self.act(now, action, &mut rows);
+
         if self.next != before {
             rows.put(Table::Container, &[], &self.next);
         }
@@ -67,6 +68,7 @@ impl Space {
             action => (None, action),
         };
         self.check_lease(now, lease, action)?;
+
         match action {
             BlobAction::Holding { .. } => Err(RefusalCode::InternalError.into()),
             BlobAction::Lease { container, blob: Some(blob), condition, change } => {
@@ -111,6 +113,7 @@ impl Space {
                 let (_, container) = self.container_mut(container)?;
                 let found = container.blobs.get(blob.as_str()).ok_or(RefusalCode::BlobNotFound)?;
                 condition.check_blob(Some(found.version))?;
+
                 rows.remove_blob(found);
                 container.blobs.remove(blob.as_str());
                 Ok(Outcome::Done)
@@ -133,10 +136,12 @@ impl Space {
                 if found.version.etag != *base || found.metadata[..] != before[..] {
                     return Err(RefusalCode::ConditionNotMet.into());
                 }
+
                 let edit = |blob: &mut Blob| blob.metadata = metadata.clone().into();
                 if !keeps_etag {
                     return self.change(now, container, name, &Condition::default(), rows, edit);
                 }
+
                 let blob = holder.blobs.change(name, edit).ok_or(RefusalCode::BlobNotFound)?;
                 rows.put(Table::Blob, &[blob.key], &blob.row(key, name));
                 Ok(Outcome::Blob(blob.version))
@@ -173,6 +178,7 @@ impl Space {
                     let why = format!("copies is {copies}; it must be 1 to {COPIES_MAX}");
                     return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
                 }
+
                 self.copies = Some(copies);
                 rows.put_of_account(ACCOUNT_ROW, &copies);
                 Ok(Outcome::Done)
@@ -209,12 +215,14 @@ impl Space {
             | BlobAction::ContainerPolicies { name, .. } => (name, None, false),
             _ => return Ok(()),
         };
+
         // Skip the lease check if the container is missing: applying the action reports that error.
         let Ok((_, container)) = self.container_mut(container) else { return Ok(()) };
         let (lease, kind) = match blob {
             Some(blob) => (container.blobs.get(blob.as_str()).and_then(Blob::lease), Leased::Blob),
             None => (container.lease.as_ref(), Leased::Container),
         };
+
         leases::check(lease, named, (kind, needs_it), now)
             .map_err(|code| RefusalCode::Lease(code).into())
     }
@@ -230,10 +238,12 @@ impl Space {
         let (container_key, container) = self.container_mut(container)?;
         let found = container.blobs.get(name).ok_or(RefusalCode::BlobNotFound)?;
         condition.check_blob(Some(found.version))?;
+
         let (lease, seconds) =
             leases::change(found.lease().copied(), change, now).map_err(RefusalCode::Lease)?;
         let changed = container.blobs.change(name, |blob| blob.set_lease(lease));
         let blob = changed.ok_or(RefusalCode::BlobNotFound)?;
+
         if blob.extras.is_empty() {
             rows.remove(Table::Blob, &[blob.key, 0])
         } else {
@@ -252,9 +262,11 @@ impl Space {
     ) -> Reply {
         let (key, container) = self.container_mut(name)?;
         check_container(condition, container)?;
+
         let (lease, seconds) =
             leases::change(container.lease, change, now).map_err(RefusalCode::Lease)?;
         container.lease = lease;
+
         match &container.lease {
             Some(lease) => rows.put(Table::Container, &[key, 1], lease),
             None => rows.remove(Table::Container, &[key, 1]),
@@ -287,6 +299,7 @@ impl Space {
         edit: impl FnOnce(&mut Rows, u64, &mut Container),
     ) -> Reply {
         check_container(condition, self.container_mut(name)?.1)?;
+
         let version = self.new_version(now);
         let (key, container) = self.container_mut(name)?;
         edit(rows, key, container);
@@ -305,6 +318,7 @@ impl Space {
         if self.names.contains_key(name) {
             return Err(RefusalCode::ContainerAlreadyExists.into());
         }
+
         let key = self.draw();
         let version = self.new_version(now);
         let container = Container {
@@ -317,6 +331,7 @@ impl Space {
             blobs: ByName::default(),
             staged: BTreeMap::new(),
         };
+
         rows.put(Table::Container, &[key], &container.row(false));
         self.containers.insert(key, container);
         self.names.insert(name.into(), key);
@@ -326,6 +341,7 @@ impl Space {
     fn delete_container(&mut self, name: &str, condition: &Condition, rows: &mut Rows) -> Reply {
         let (key, container) = self.container_mut(name)?;
         check_container(condition, container)?;
+
         rows.put(Table::Container, &[key], &container.row(true));
         self.names.remove(name);
         self.dead_containers.insert(key);
@@ -350,6 +366,7 @@ impl Space {
         // An active lease survives its holder's write. Any other write clears the lease.
         let lease = old.and_then(Blob::lease).filter(|lease| lease.is_active(now)).copied();
         let staged = container.staged.get(name).copied();
+
         condition.check_blob(old_version)?;
         if let Some(composed) = new.composed {
             let generation =
@@ -360,6 +377,7 @@ impl Space {
                 return Err(RefusalCode::Fenced.into());
             }
         }
+
         let key = match old_key {
             Some(key) => key,
             None => self.draw(),
@@ -376,16 +394,19 @@ impl Space {
             other_headers: None,
             extras: new.extras.into(),
         };
+
         blob.set_headers(new.headers);
         if lease.is_some() {
             blob.set_lease(lease);
         }
+
         rows.put(Table::Blob, &[key], &blob.row(container_key, name));
         if !blob.extras.is_empty() {
             rows.put(Table::Blob, &[key, 0], &blob.extras_row(container_key, name));
         } else if had_extras {
             rows.remove(Table::Blob, &[key, 0]);
         }
+
         if let Some(container) = self.containers.get_mut(&container_key) {
             container.blobs.insert(name.into(), blob);
         }
@@ -407,10 +428,12 @@ impl Space {
         let found =
             self.container_mut(container)?.1.blobs.get(name).ok_or(RefusalCode::BlobNotFound)?;
         condition.check_blob(Some(found.version))?;
+
         let grows = found.appended().is_some() && found.content.length <= content.length;
         if found.version.etag != base || !grows {
             return Err(RefusalCode::Fenced.into());
         }
+
         let outcome = self.change(now, container, name, &Condition::default(), rows, |blob| {
             blob.content = *content;
             for extra in &mut blob.extras {
@@ -419,6 +442,7 @@ impl Space {
                 }
             }
         })?;
+
         let (container_key, container) = self.container_mut(container)?;
         if let Some(blob) = container.blobs.get(name) {
             rows.put(Table::Blob, &[blob.key, 0], &blob.extras_row(container_key, name));
@@ -438,10 +462,12 @@ impl Space {
         let found =
             self.container_mut(container)?.1.blobs.get(name).ok_or(RefusalCode::BlobNotFound)?;
         condition.check_blob(Some(found.version))?;
+
         // Allocate the new version (ETag) only after the checks, so that a refusal does not advance
         // the counter.
         let version = self.new_version(now);
         let (container_key, container) = self.container_mut(container)?;
+
         let mut had_lease = false;
         let changed = container.blobs.change(name, |blob| {
             edit(blob);
@@ -454,6 +480,7 @@ impl Space {
             }
         });
         let blob = changed.ok_or(RefusalCode::BlobNotFound)?;
+
         if had_lease {
             if blob.extras.is_empty() {
                 rows.remove(Table::Blob, &[blob.key, 0])
@@ -486,6 +513,7 @@ impl Space {
                 return Err(Refusal::from(RefusalCode::InvalidBlobOrBlock).because(detail));
             }
         }
+
         let set_key = match known {
             Some(key) => key,
             None => self.draw(),
@@ -496,6 +524,7 @@ impl Space {
         {
             container.staged.insert(name.into(), set_key);
         }
+
         let set = self.sets.entry(set_key).or_insert_with(|| BlockSet {
             container: container_key,
             blob: name.into(),
@@ -503,10 +532,12 @@ impl Space {
             last: now,
             blocks: BTreeMap::new(),
         });
+
         self.by_age.remove(&(set.last, set_key));
         set.last = now;
         set.generation = generation;
         self.by_age.insert((now, set_key));
+
         // A replaced block keeps its row key. A new block uses the generation number as its key,
         // because that number is never reused.
         let n = set.blocks.get(id).map_or(generation, |block| block.n);

@@ -106,6 +106,7 @@ pub(super) fn change(
     let known = |id: u128| {
         lease.filter(|lease| lease.id == id).ok_or(LeaseCode::IdMismatchWithLeaseOperation)
     };
+
     let next = match change {
         LeaseChange::Acquire { id, seconds } => match state {
             None | Some(LeaseState::Expired | LeaseState::Broken) => Lease::of(id, seconds, now),
@@ -141,11 +142,13 @@ pub(super) fn change(
                 (Some(one), None) | (None, Some(one)) => one,
                 (None, None) => 0,
             };
+
             let soon = now.plus_ms(u64::from(left) * 1_000);
             let ends = Some(lease.ends.map_or(soon, |ends| ends.min(soon)));
             return Ok((Some(Lease { ends, is_broken: true, ..lease }), left));
         }
     };
+
     Ok((Some(next), 0))
 }
 

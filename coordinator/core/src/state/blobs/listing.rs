@@ -72,6 +72,7 @@ impl Blobs {
     ) -> Page<&Container> {
         let mut page = Page { items: Vec::new(), next: None };
         let Some(space) = self.spaces.get(&account) else { return page };
+
         let start = Bound::Included(prefix.max(marker).max(FIRST_VISIBLE));
         for (name, key) in space.names.range::<str, _>((start, Bound::Unbounded)) {
             if !name.starts_with(prefix) {
@@ -100,10 +101,12 @@ impl Blobs {
     ) -> Page<(&Container, &str, &Blob)> {
         let mut page = Page { items: Vec::new(), next: None };
         let Some(space) = self.spaces.get(&account) else { return page };
+
         let start = Bound::Included(only.unwrap_or(first).max(FIRST_VISIBLE));
         let names = space.names.range::<str, _>((start, Bound::Unbounded));
         let names = names.take_while(|(name, _)| only.is_none_or(|only| ***name == *only));
         let containers = names.filter_map(|(_, key)| space.containers.get(key));
+
         for container in containers.filter(|container| is_seen(container)) {
             let from = if *container.name == *first { from } else { "" };
             for (name, blob) in
@@ -118,6 +121,7 @@ impl Blobs {
                 }
             }
         }
+
         page
     }
 
@@ -136,6 +140,7 @@ impl Blobs {
         let blobs = &self.container(account, container)?.blobs;
         let mut page = Page { items: Vec::new(), next: None };
         let mut start = prefix.max(marker).to_owned();
+
         'seek: loop {
             let from = Bound::Included(start.as_str());
             for (name, blob) in blobs.range::<str, _>((from, Bound::Unbounded)) {
@@ -144,14 +149,17 @@ impl Blobs {
                     .filter(|delimiter| !delimiter.is_empty())
                     .and_then(|delimiter| Some(rest.find(delimiter)? + delimiter.len()))
                     .map(|length| &name[..prefix.len() + length]);
+
                 if page.items.len() == max {
                     page.next = Some(folded.unwrap_or(name).to_owned());
                     return Ok(page);
                 }
+
                 let Some(folded) = folded else {
                     page.items.push(Item::Blob(name, blob));
                     continue;
                 };
+
                 page.items.push(Item::Prefix(folded));
                 match after_prefix(folded) {
                     Some(after) => start = after,

@@ -62,6 +62,7 @@ impl Blobs {
         let mut page = Page { left: max, copies: COPIES_DEFAULT, found: Vec::new() };
         let mut from = from.clone();
         let first = from.account.map_or(Bound::Unbounded, Bound::Included);
+
         for (account, space) in self.spaces.range((first, Bound::Unbounded)) {
             if from.account != Some(*account) {
                 from = ManifestCursor { account: Some(*account), ..ManifestCursor::default() };
@@ -92,6 +93,7 @@ impl Space {
             from =
                 ManifestCursor { account: from.account, stage: Stage::Blobs, key: 0, after: None };
         }
+
         for (key, container) in self.containers.range(from.key..) {
             let next = page.take(*key, (&container.name, None), &container.blobs, &from, |blob| {
                 [Some(blob.content), blob.blocks.as_deref().copied()]
@@ -100,6 +102,7 @@ impl Space {
                 return next;
             }
         }
+
         None
     }
 }
@@ -119,11 +122,13 @@ impl Page {
         if self.left == 0 {
             return Some(ManifestCursor { account: from.account, stage: from.stage, key, after });
         }
+
         self.left -= 1;
         let container = Arc::from(names.0);
         let staged_for = names.1.map(Arc::from);
         let account = from.account.unwrap_or_default();
         let bound = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+
         for (name, record) in records.range::<str, _>((bound, Bound::Unbounded)) {
             if self.left == 0 {
                 // The cursor stores the last listed name, so it stays valid when entries are added
@@ -135,6 +140,7 @@ impl Page {
                     after,
                 });
             }
+
             self.left -= 1;
             let copies = self.copies;
             let blob = staged_for.clone().unwrap_or_else(|| Arc::from(&**name));
@@ -146,6 +152,7 @@ impl Page {
             }));
             after = Some(name.clone());
         }
+
         None
     }
 }

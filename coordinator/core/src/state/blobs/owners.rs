@@ -155,6 +155,7 @@ impl Blobs {
         else {
             return None;
         };
+
         let staged = self.staged(account, container, blob).ok()?;
         let replaced = match action {
             BlobAction::Stage { id, .. } => staged
@@ -165,6 +166,7 @@ impl Blobs {
             }
             _ => self.bytes_under(account, container, blob),
         };
+
         Some((self.container(account, container).ok()?, content.length.saturating_sub(replaced)))
     }
 }

@@ -12,6 +12,7 @@ impl Space {
         if let Some(container) = self.containers.get_mut(&set.container) {
             container.staged.remove(&set.blob);
         }
+
         self.by_age.remove(&(set.last, key));
         self.dead_sets.insert(key);
         rows.put(Table::Block, &[key], &set.row(true));
@@ -64,6 +65,7 @@ impl Space {
             self.dead_containers.remove(&key);
             return;
         };
+
         if let Some((_, set)) = container.staged.pop_first() {
             self.detach_set(set, rows);
         } else if let Some((_, blob)) = container.blobs.pop_first() {
@@ -75,6 +77,7 @@ impl Space {
             if container.lease.is_some() {
                 rows.remove(Table::Container, &[key, 1]);
             }
+
             self.containers.remove(&key);
             self.dead_containers.remove(&key);
             rows.remove(Table::Container, &[key]);

@@ -54,6 +54,7 @@ impl TaskIndexEntry {
             failed: None,
             times: Times::of(task),
         };
+
         match task.place {
             TaskPlace::Ready => standing.ready = !closing,
             TaskPlace::Dependent => {}
@@ -78,6 +79,7 @@ impl TaskIndexEntry {
                 standing.failed = Some(task.ended.unwrap_or_default());
             }
         }
+
         standing.began |= matches!(task.place, TaskPlace::Completed { .. });
         standing
     }
@@ -91,6 +93,7 @@ impl TaskCounts {
             ShownState::Succeeded => (&mut self.succeeded, &mut self.succeeded_slots),
             ShownState::Failed => (&mut self.failed, &mut self.failed_slots),
         };
+
         if enter {
             *tasks += 1;
             *needs += u64::from(slots);
@@ -113,6 +116,7 @@ impl Job {
         if let Some(superseded) = self.superseded.allocated() {
             superseded.shift(key, standing, enter);
         }
+
         if standing.dependent {
             note(&mut self.dependent, key, enter);
         }
@@ -121,6 +125,7 @@ impl Job {
         } else {
             self.times.remove(&standing.times);
         }
+
         if let Some(manager) = self.manager.as_mut().filter(|manager| manager.task == key) {
             if enter {
                 let TaskIndexEntry { ready, began, .. } = *standing;
@@ -143,11 +148,13 @@ impl Job {
                 }
             }
         }
+
         match standing.failed {
             Some(at) if enter => drop(self.failed.insert((at, key))),
             Some(at) => drop(self.failed.remove(&(at, key))),
             None => {}
         }
+
         let Some((_, hold)) = standing.held else { return };
         let slots = u64::from(standing.slots);
         if !stays {
@@ -192,6 +199,7 @@ impl Cluster {
         if before == after {
             return;
         }
+
         let node = |standing: Option<TaskIndexEntry>| standing?.held.map(|(node, _)| node);
         let stays = node(before).is_some() && node(before) == node(after);
         let held = |standing: Option<TaskIndexEntry>| standing?.held;
@@ -203,16 +211,19 @@ impl Cluster {
             self.shift_taken(key, job, before, false);
             self.shift_taken(key, job, after, true);
         }
+
         self.note_run_time(key, job, before, after);
         if let Some(job) = self.jobs.get_mut(&job) {
             let queued = job.queued();
             let was_on_nodes = !job.held.is_empty();
+
             if let Some(before) = &before {
                 job.shift(key, before, false, stays);
             }
             if let Some(after) = &after {
                 job.shift(key, after, true, stays);
             }
+
             let is_on_nodes = !job.held.is_empty();
             if is_on_nodes != was_on_nodes
                 && let Some(account) = self.accounts.get_mut(&job.record.account)
@@ -229,6 +240,7 @@ impl Cluster {
                 account.note_queued(&job.owner, queued, job.queued());
             }
         }
+
         for (standing, enter) in [(before, false), (after, true)] {
             let Some(standing) = standing else { continue };
             if let Some((node, hold)) = standing.held

@@ -14,6 +14,7 @@ pub(super) fn check(
 ) -> Result<(), String> {
     let completed = seen.filter(|seen| matches!(seen.place, TaskPlace::Completed { .. }));
     let Some(seen) = completed else { return Ok(()) };
+
     let kept = task.place == seen.place && task.state_changed == seen.state_changed;
     ensure(kept || task.version != seen.version, || {
         let key = task.key;

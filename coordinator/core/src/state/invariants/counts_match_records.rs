@@ -40,6 +40,7 @@ pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result
     let mut jobs: BTreeMap<JobKey, JobIndexes> = BTreeMap::new();
     let mut loads: BTreeMap<NodeKey, (NodeLoad, TaskSet)> = BTreeMap::new();
     let mut due = BTreeSet::new();
+
     // Process the tasks in chunks per job, which is faster because a job's tasks are mostly
     // adjacent.
     for of_job in tasks.chunk_by(|one, next| one.job == next.job) {
@@ -47,6 +48,7 @@ pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result
         let job = jobs.entry(job_key).or_default();
         let manager = cluster.jobs.get(&job_key).and_then(|job| job.manager);
         job.tasks.extend(of_job.iter().map(|task| task.key));
+
         for task in of_job {
             count(&mut job.counts, task);
             if let Some(manager) = manager.filter(|manager| manager.task == task.key) {
@@ -60,6 +62,7 @@ pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result
             } else if task.ready {
                 job.ready.entry(task.slots).or_default().push(task.key);
             }
+
             due.extend(task.due.map(|at| (at, Deadline::Retry(task.key))));
             let Some((node, hold)) = task.held else { continue };
             job.held.push(task.key);
@@ -77,12 +80,14 @@ pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result
                 }
                 Hold::Closing => load.closing += 1,
             }
+
             if hold != Hold::Closing {
                 job.live += 1;
                 job.used_slots += u64::from(task.slots);
             }
         }
     }
+
     let mut subtasks: BTreeMap<NodeKey, BTreeSet<TaskKey>> = BTreeMap::new();
     for subtask in cluster.all_subtasks().filter(|subtask| subtask.is_open()) {
         let job = jobs.entry(subtask.job).or_default();
@@ -93,9 +98,11 @@ pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result
             job.used_slots += u64::from(hold != Hold::Closing);
         }
     }
+
     ensure(tasks.len() == cluster.tasks.len(), || {
         format!("{} tasks, counted {}", tasks.len(), cluster.tasks.len())
     })?;
+
     for (key, job) in &cluster.jobs {
         let expected = jobs.remove(key).unwrap_or_default();
         let mut tasks: Vec<TaskKey> = job.tasks.iter().map(|(_, task)| task).collect();
@@ -111,6 +118,7 @@ pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result
             live: job.live,
             used_slots: job.used_slots,
         };
+
         ensure(found == expected, || {
             format!("job {key} has {found:?}, its tasks give {expected:?}")
         })?;
@@ -119,6 +127,7 @@ pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result
         })?;
     }
     ensure(jobs.is_empty(), || format!("tasks of jobs that do not exist: {jobs:?}"))?;
+
     for node in cluster.nodes.values() {
         let key = &node.record.key;
         let expected = loads.remove(key).unwrap_or_default();
@@ -131,10 +140,12 @@ pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result
     }
     ensure(loads.is_empty(), || format!("tasks held by nodes that do not exist: {loads:?}"))?;
     ensure(subtasks.is_empty(), || format!("subtasks on nodes that do not exist: {subtasks:?}"))?;
+
     due.extend(cluster.all_chores().filter_map(|chore| match chore.place {
         ChorePlace::Waiting { until } => Some((until, Deadline::Retry(chore.key))),
         _ => None,
     }));
+
     check_chores(cluster)?;
     let retries: BTreeSet<_> = cluster
         .deadlines
@@ -143,6 +154,7 @@ pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result
         .copied()
         .collect();
     ensure(retries == due, || format!("retries due {retries:?}, tasks give {due:?}"))?;
+
     check_nodes(cluster)?;
     check_followers(cluster)?;
     check_quota_counts(cluster)
@@ -163,6 +175,7 @@ fn check_chores(cluster: &Cluster) -> Result<(), String> {
             of_nodes.entry(chore.node).or_default().insert(chore.key);
         }
     }
+
     for (key, job) in &cluster.jobs {
         let chores = (*job.chores).clone();
         let open = (*job.open_chores).clone();
@@ -173,6 +186,7 @@ fn check_chores(cluster: &Cluster) -> Result<(), String> {
         })?;
     }
     ensure(of_jobs.is_empty(), || format!("chores of jobs that do not exist: {of_jobs:?}"))?;
+
     for node in cluster.nodes.values() {
         let key = &node.record.key;
         let expected = of_nodes.remove(key).unwrap_or_default();
@@ -204,6 +218,7 @@ fn check_nodes(cluster: &Cluster) -> Result<(), String> {
             u32::from(node.leaving.is_some() && !cluster.is_renewed(node.key));
         nodes.insert(node.key);
     }
+
     for (key, pool) in &cluster.pools {
         let expected = pools.remove(key).unwrap_or_default();
         let found = (pool.counts, pool.leaving, pool.nodes.clone());
@@ -235,8 +250,10 @@ fn check_quota_counts(cluster: &Cluster) -> Result<(), String> {
     for schedule in cluster.schedules.values().filter(|schedule| schedule.record.is_counted()) {
         *active.entry(schedule.record.account).or_default() += 1;
     }
+
     for (id, account) in &cluster.accounts {
         let expected = active.remove(id).unwrap_or_default();
+
         let by_end = [false, true].map(|are_over| {
             let jobs = account.jobs.values().filter(|key| {
                 cluster.job(**key).is_some_and(|job| (job.state == JobState::Completed) == are_over)
@@ -246,11 +263,13 @@ fn check_quota_counts(cluster: &Cluster) -> Result<(), String> {
         ensure(account.jobs_by_end == by_end, || {
             format!("the jobs of account {id} by their ends")
         })?;
+
         let mut groups = JobSearchIndex::default();
         for job in account.jobs.values().filter_map(|key| cluster.jobs.get(key)) {
             groups.note((&job.record, &job.owner), None, Some(end_of(&job.record)));
         }
         ensure(account.groups == groups, || format!("the groups of the jobs of account {id}"))?;
+
         let mut queued: BTreeMap<_, Queued> = BTreeMap::new();
         let jobs = account.jobs.values().filter_map(|key| cluster.jobs.get(key));
         let schedules = cluster
@@ -265,6 +284,7 @@ fn check_quota_counts(cluster: &Cluster) -> Result<(), String> {
         ensure(account.queued == queued, || {
             format!("account {id} counts {:?}, has {queued:?}", account.queued)
         })?;
+
         let found = account.jobs_active;
         ensure(found == expected, || {
             format!("account {id} counts {found} active jobs, has {expected}")

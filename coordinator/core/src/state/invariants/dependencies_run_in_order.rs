@@ -12,6 +12,7 @@ pub(super) fn check(
     let Some(job) = cluster.jobs.get(&task.job) else { return Ok(()) };
     let open = job.dependencies.open_by_definition(task.key);
     let key = task.key;
+
     match task.place {
         // The task waits for a start condition; the invariant `start_conditions_are_kept` checks
         // this case.

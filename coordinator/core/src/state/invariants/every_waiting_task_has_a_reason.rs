@@ -16,6 +16,7 @@ pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result
             queued.extend(view.manager(job.job).map(|(task, _)| task));
         }
     }
+
     queued.sort_unstable();
     let mut queued = queued.into_iter().peekable();
     for task in tasks {
@@ -26,6 +27,7 @@ pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result
         if task.place == TaskPlace::Ready && queued.peek() == Some(key) {
             continue;
         }
+
         let waits = matches!(state, TaskState::Active | TaskState::Preparing);
         let reason = cluster.explain_task(*key);
         ensure(reason.is_some() == waits, || {
@@ -35,5 +37,6 @@ pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result
             format!("task {key} is in no queue")
         })?;
     }
+
     Ok(())
 }

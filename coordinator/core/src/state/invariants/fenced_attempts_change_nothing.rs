@@ -18,18 +18,22 @@ pub(super) fn check(
     let Some(seen) = seen else { return Ok(()) };
     let key = task.key;
     let attempt = task.attempt;
+
     ensure(attempt >= seen.attempt, || {
         format!("task {key} went back from attempt {} to {attempt}", seen.attempt)
     })?;
+
     if attempt != seen.attempt {
         return Ok(());
     }
+
     ensure(task.last_node == seen.last_node, || {
         format!(
             "attempt {attempt} of task {key} moved from {:?} to {:?}",
             seen.last_node, task.last_node
         )
     })?;
+
     let is_given = |place| {
         matches!(
             place,

@@ -18,6 +18,7 @@ pub(super) fn check(_: &PreviousState, cluster: &Cluster) -> Result<(), String> 
         let key = *key;
         let instances = gang.record.instances;
         let subtasks: Vec<&SubtaskRecord> = cluster.subtasks_of(key).collect();
+
         for subtask in &subtasks {
             ensure(!subtask.is_open() || subtask.attempt == task.attempt, || {
                 format!(
@@ -26,6 +27,7 @@ pub(super) fn check(_: &PreviousState, cluster: &Cluster) -> Result<(), String> 
                 )
             })?;
         }
+
         let are = |allowed: &[SubtaskPlace]| {
             subtasks.iter().all(|subtask| allowed.contains(&subtask.place))
         };
@@ -50,21 +52,25 @@ pub(super) fn check(_: &PreviousState, cluster: &Cluster) -> Result<(), String> 
             }
         };
         ensure(fits, || format!("task {key} is {:?}: {subtasks:?}", task.place))?;
+
         let nodes: BTreeSet<_> = subtasks.iter().map(|subtask| subtask.node).collect();
         ensure(nodes.len() == usize::from(instances), || {
             format!("task {key} needs {instances} nodes and has {nodes:?}")
         })?;
     }
+
     for (key, parts) in &cluster.divisions {
         let nodes: BTreeSet<_> = cluster.subtasks_of(*key).map(|subtask| subtask.node).collect();
         ensure(parts.keys().eq(&nodes), || {
             format!("task {key} has the nodes {nodes:?} and the parts {parts:?}")
         })?;
     }
+
     for subtask in cluster.all_subtasks() {
         ensure(cluster.task(subtask.task).is_some(), || {
             format!("subtask {} has no task", subtask.key)
         })?;
     }
+
     Ok(())
 }

@@ -12,6 +12,7 @@ pub(super) fn check(_: &PreviousState, cluster: &Cluster) -> Result<(), String> 
             tasks.map(|task| (task.id.clone(), TaskIndexEntry::of(task))).collect();
         let mut expected = TaskCounts::default();
         latest.values().for_each(|task| expected.shift(task.shown, task.slots, true));
+
         let found = cluster.latest_counts(job);
         ensure(found == expected, || {
             format!("job {} counts {found:?}, its runs give {expected:?}", job.key)

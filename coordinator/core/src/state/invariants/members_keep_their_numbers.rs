@@ -19,6 +19,7 @@ pub(super) fn check(before: &PreviousState, cluster: &Cluster) -> Result<(), Str
             })?;
             continue;
         };
+
         ensure(member.role == MemberRole::Coordinator, || {
             format!("worker {peer} has number {number}")
         })?;
@@ -27,6 +28,7 @@ pub(super) fn check(before: &PreviousState, cluster: &Cluster) -> Result<(), Str
         })?;
         let last = cluster.membership.last_member;
         ensure(number <= last, || format!("{peer} has number {number}, the last given is {last}"))?;
+
         match before.numbers.get(peer) {
             Some(old) if *old == number => {}
             // Allow a changed number: the coordinator may have been removed and readmitted between
@@ -44,6 +46,7 @@ pub(super) fn check(before: &PreviousState, cluster: &Cluster) -> Result<(), Str
             }
         }
     }
+
     let coordinators = seen.len();
     ensure(coordinators <= COORDINATORS_MAX, || format!("{coordinators} coordinators"))?;
     let members = cluster.members().count();

@@ -20,6 +20,7 @@ pub(super) fn check(look: &Observation) -> Result<(), String> {
             }
         }
     }
+
     // Check only the tasks that a node holds; they are a small minority.
     for task in tasks.iter().filter(|task| task.held_by.is_some()) {
         let holder = holders.remove(&task.key);
@@ -27,18 +28,21 @@ pub(super) fn check(look: &Observation) -> Result<(), String> {
             format!("task {} says {:?} holds it, the nodes say {holder:?}", task.key, task.held_by)
         })?;
     }
+
     for (was, is) in look.changed_by_one() {
         let held = was.filter(|was| was.held_by.is_some() && was.attempt != is.attempt);
         ensure(held.is_none(), || {
             format!("task {} got attempt {} while it was held: {held:?}", is.key, is.attempt)
         })?;
     }
+
     for chore in cluster.all_chores().filter(|chore| chore.is_out()) {
         let holder = holders.remove(&chore.key);
         ensure(holder == Some(chore.node), || {
             format!("chore {} is out on node {}, the nodes say {holder:?}", chore.key, chore.node)
         })?;
     }
+
     for subtask in cluster.all_subtasks().filter(|subtask| subtask.is_out()) {
         let holder = holders.remove(&subtask.key);
         ensure(holder == Some(subtask.node), || {
@@ -48,6 +52,7 @@ pub(super) fn check(look: &Observation) -> Result<(), String> {
             )
         })?;
     }
+
     ensure(holders.is_empty(), || {
         format!("nodes hold tasks that say otherwise or do not exist: {holders:?}")
     })

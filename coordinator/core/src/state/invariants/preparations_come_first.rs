@@ -19,9 +19,11 @@ pub(super) fn check(_: &PreviousState, cluster: &Cluster) -> Result<(), String> 
             prepared.insert((chore.job, chore.node), chore.place);
         }
     }
+
     if !cluster.jobs.values().any(|job| job.record.spec.preparation.as_deref().is_some()) {
         return Ok(());
     }
+
     for task in cluster.all_tasks() {
         let Some(preparation) = cluster.job(task.job).and_then(|job| job.spec.preparation.as_ref())
         else {
@@ -34,6 +36,7 @@ pub(super) fn check(_: &PreviousState, cluster: &Cluster) -> Result<(), String> 
         else {
             continue;
         };
+
         let place = prepared.get(&(task.job, node));
         let succeeded =
             matches!(place, Some(ChorePlace::Completed { result: TaskResult::Success }));
@@ -41,5 +44,6 @@ pub(super) fn check(_: &PreviousState, cluster: &Cluster) -> Result<(), String> 
             format!("task {} is given to node {node}, whose preparation is {place:?}", task.key)
         })?;
     }
+
     Ok(())
 }

@@ -20,6 +20,7 @@ pub(super) fn check(look: &Observation) -> Result<(), String> {
             format!("account {id} has {active} active jobs")
         })?;
     }
+
     let got_attempts =
         look.changed_by_one().filter(|(was, is)| was.is_none_or(|was| was.attempt != is.attempt));
     let got_attempts: Vec<&TaskSummary> = got_attempts.map(|(_, is)| is).collect();
@@ -33,6 +34,7 @@ pub(super) fn check(look: &Observation) -> Result<(), String> {
             format!("job {key} got {given} tasks more and has {} of {max}", job.live)
         })?;
     }
+
     let answers = cluster.answers_remembered();
     ensure(answers <= ANSWERS_MAX, || format!("{answers} answers are remembered"))?;
     let departed = cluster.departed.len();

@@ -31,6 +31,7 @@ pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result
             _ => {}
         }
     }
+
     // Skip the primary (number 0): the loop above counted it as the task itself.
     for subtask in cluster.all_subtasks().filter(|subtask| subtask.number > 0) {
         match subtask.place {
@@ -44,6 +45,7 @@ pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result
             SubtaskPlace::Ending | SubtaskPlace::Ended => {}
         }
     }
+
     for (key, slots) in held {
         let node = cluster
             .node(key)
@@ -52,8 +54,10 @@ pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result
         ensure(runs <= u32::from(node.slots), || {
             format!("node {key} runs {runs} of {} slots", node.slots)
         })?;
+
         let most = held_slots_max(node.slots);
         ensure(slots <= most, || format!("node {key} holds {slots} slots, at most {most}"))?;
     }
+
     Ok(())
 }

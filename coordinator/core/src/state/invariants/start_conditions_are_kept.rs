@@ -15,6 +15,7 @@ pub(super) fn check(_: &PreviousState, cluster: &Cluster) -> Result<(), String> 
         let has_cursor = |cursor: CursorKey| cluster.cursors.contains_key(&cursor);
         let what =
             |fault: &str| format!("job {} is {:?} with {start:?}: {fault}", job.key, job.state);
+
         let is_right = match job.state {
             JobState::Active => !start.blocks_job(),
             _ => start.blocks_job() || has_cursor(CursorKey::Gates(job.key)),
@@ -41,6 +42,7 @@ pub(super) fn check_task(
     {
         return Ok(());
     }
+
     let gate = cluster.gate(start, task);
     let is_right = match (task.place, gate) {
         (TaskPlace::Ready, Gate::Held) => false,

@@ -13,6 +13,7 @@ pub(super) fn check(look: &Observation) -> Result<(), String> {
         JobState::Disabled => !before.every_step,
         _ => true,
     };
+
     let ended: BTreeMap<JobKey, JobState> = before
         .jobs
         .iter()
@@ -22,6 +23,7 @@ pub(super) fn check(look: &Observation) -> Result<(), String> {
     if ended.is_empty() {
         return Ok(());
     }
+
     for (was, is) in look.changed() {
         let (Some(was), Some(state)) = (was, ended.get(&is.job)) else { continue };
         let running =
@@ -31,5 +33,6 @@ pub(super) fn check(look: &Observation) -> Result<(), String> {
             format!("task {} started although its job {} was {state:?}", is.key, is.job)
         })?;
     }
+
     Ok(())
 }

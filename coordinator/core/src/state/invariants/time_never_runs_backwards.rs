@@ -9,14 +9,17 @@ pub(super) fn check(before: &PreviousState, cluster: &Cluster) -> Result<(), Str
     if cluster.clock_offset_ms() != 0 {
         return Ok(());
     }
+
     let now = cluster.clock();
     ensure(now >= before.clock, || format!("the clock went back from {} to {now}", before.clock))?;
+
     for job in cluster.all_jobs() {
         let times = [Some(job.created), Some(job.state_changed), job.ended];
         ensure(times.into_iter().flatten().all(|time| time <= now), || {
             format!("job {} is ahead", job.key)
         })?;
     }
+
     for node in cluster.all_nodes() {
         ensure(node.state_changed <= now && node.allocated <= now, || {
             format!("node {} is ahead", node.key)
@@ -34,6 +37,7 @@ pub(super) fn check_task(
     if cluster.clock_offset_ms() != 0 {
         return Ok(());
     }
+
     let now = cluster.clock();
     let key = task.key;
     let known =
@@ -42,16 +46,19 @@ pub(super) fn check_task(
         ensure(time <= now, || format!("task {key} knows {time}, the clock says {now}"))?;
         ensure(time >= task.created, || format!("task {key} knows {time}, made {}", task.created))?;
     }
+
     if let (Some(started), Some(ended)) = (task.started, task.ended) {
         ensure(started <= ended, || {
             format!("task {key} ended {ended} before it started {started}")
         })?;
     }
+
     if let Some((state, since)) = task.previous_state {
         ensure(since <= task.state_changed, || {
             format!("task {key} was {state:?} since {since}, later than now")
         })?;
     }
+
     let has_risen = seen.is_none_or(|seen| task.state_changed >= seen.state_changed);
     ensure(has_risen, || format!("task {key} changed backwards"))
 }

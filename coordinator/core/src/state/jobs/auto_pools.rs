@@ -17,6 +17,7 @@ pub(super) fn check_auto_pool_patch(job: &JobSpec, sent: &AutoPool) -> Result<()
     let Some(auto) = &job.auto_pool else {
         return refused("the job has a pool that was not made for it, and cannot get one");
     };
+
     // Ignore passwords in the comparison: clients send back the spec that they read, which omits
     // passwords.
     let comparable = |other: &AutoPool| {
@@ -30,6 +31,7 @@ pub(super) fn check_auto_pool_patch(job: &JobSpec, sent: &AutoPool) -> Result<()
              own",
         );
     }
+
     Ok(())
 }
 
@@ -48,6 +50,7 @@ fn auto_pool_id(prefix: &str, parts: [u64; 3]) -> Option<PoolId> {
     for part in parts {
         hasher.update(&part.to_be_bytes());
     }
+
     let mut bytes = [0; 16];
     hasher.finalize_xof().fill(&mut bytes);
     let guid = uuid::Builder::from_custom_bytes(bytes).into_uuid();
@@ -82,17 +85,20 @@ impl Cluster {
         if let Some(pool) = shared.and_then(|schedule| self.shared_pool(account, schedule)) {
             return (Some(pool), None);
         }
+
         let parts = match shared {
             Some(schedule) => {
                 [u64::from(account.0), 1 << 32 | u64::from(schedule.0), u64::from(job.0)]
             }
             None => job_pool_parts(account, job),
         };
+
         let Some(id) = auto_pool_id(&auto.prefix, parts) else {
             let error =
                 FailureInfo::user("InvalidAutoPoolSettings", "The prefix makes no name of a pool");
             return (None, Some(error));
         };
+
         let spec = PoolSpec { id: id.clone(), ..auto.pool.clone() };
         let failure = match self.insert_pool(step, account, spec) {
             Ok(_) => None,
@@ -110,11 +116,13 @@ impl Cluster {
             }
             Err(refusal) => Some(FailureInfo::server("Unknown", refusal.to_string())),
         };
+
         if failure.is_none()
             && let Some(schedule) = shared
         {
             self.note_shared_pool(step, schedule, Some(id.clone()));
         }
+
         (Some(id), failure)
     }
 
@@ -138,6 +146,7 @@ impl Cluster {
         else {
             return;
         };
+
         let account = job.record.account;
         let pool = match auto.lifetime {
             PoolLifetime::Job => auto_pool_id(&auto.prefix, job_pool_parts(account, key)),
@@ -148,6 +157,7 @@ impl Cluster {
             }
             PoolLifetime::JobSchedule => None,
         };
+
         let pool = pool.unwrap_or_else(|| job.record.spec.pool.clone());
         self.begin_pool_delete(step, account, &pool);
     }
@@ -177,6 +187,7 @@ impl Cluster {
         let Some(schedule) = self.schedules.get(&key) else { return };
         let goes = job.auto_pool.as_ref().is_some_and(|auto| !auto.keep_alive);
         let Some(pool) = schedule.record.shared_pool.clone().filter(|_| goes) else { return };
+
         let account = schedule.record.account;
         self.note_shared_pool(step, key, None);
         self.begin_pool_delete(step, account, &pool);
@@ -198,11 +209,13 @@ impl Cluster {
         if settings(old) == settings(&schedule.record.spec.job) {
             return;
         }
+
         let pool = schedule.record.shared_pool.as_ref();
         let is_used = pool.is_some_and(|pool| self.any_has_pool(&schedule.jobs, pool));
         if self.version() < ClusterVersion::V9 || !is_used {
             self.drop_schedule_pool(step, key, old);
         }
+
         // Detach the pool from the schedule even if it was not deleted.
         self.note_shared_pool(step, key, None);
     }

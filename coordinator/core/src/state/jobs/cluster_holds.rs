@@ -56,6 +56,7 @@ impl Cluster {
         are_held: bool,
     ) -> Reply {
         step.spend_all(jobs.len())?;
+
         for key in jobs {
             if are_held {
                 self.set_cluster_hold(step, *key, Some(ClusterHold::Restored));
@@ -63,6 +64,7 @@ impl Cluster {
                 self.set_cluster_hold(step, *key, None);
             }
         }
+
         Ok(Outcome::Done)
     }
 
@@ -74,6 +76,7 @@ impl Cluster {
     ) {
         let Some(job) = self.job(key) else { return };
         let version = job.version;
+
         if job.takes_tasks().is_ok() {
             self.adopt_start(
                 step,
@@ -84,6 +87,7 @@ impl Cluster {
             let start = job.spec.start.as_deref().cloned().unwrap_or_default();
             self.set_start(step, key, Some(StartConditions { cluster_hold, ..start }));
         }
+
         self.change_job(step, key, |job| job.version = version);
     }
 
@@ -102,12 +106,14 @@ impl Cluster {
             .filter(|job| job.cluster_hold() == Some(ClusterHold::PrologFailed(host)));
         let held: Vec<JobKey> =
             held.map(|job| job.key).take(step.budget.saturating_add(1)).collect();
+
         for job in held {
             if !step.spend() {
                 return false;
             }
             self.set_cluster_hold(step, job, None);
         }
+
         true
     }
 

@@ -177,6 +177,7 @@ impl Dependencies {
     fn forget(&mut self, task: TaskKey) -> bool {
         self.unwatch(task);
         let Some(ties) = self.ties.remove(&task) else { return false };
+
         // Drop the interned copy if no other task uses it: the two references are `ties` and the
         // entry in `shared`.
         if Arc::strong_count(&ties) == 2 {
@@ -199,6 +200,7 @@ impl Dependencies {
         if start > end {
             return None;
         }
+
         let gap = self.satisfied.numbers.last_gap(start, end);
         let bounds = Dependency::Number(start)..=Dependency::Number(end);
         let on_its_way =
@@ -207,6 +209,7 @@ impl Dependencies {
             Dependency::Number(number) => Some(*number),
             Dependency::Id(_) => None,
         });
+
         gap.max(on_its_way)
     }
 
@@ -240,6 +243,7 @@ impl Dependencies {
     fn watch(&mut self, task: TaskKey, from: usize) -> bool {
         let Some(ties) = self.ties.get(&task) else { return false };
         let Some(watched) = self.last_open(task, &ties.depends_on, from) else { return false };
+
         self.watchers.entry(watched.dependency.clone()).or_default().insert(task);
         self.watched.insert(task, watched);
         true
@@ -269,6 +273,7 @@ impl Dependencies {
             rows.push((SatisfiedRow::Numbers(grown.run.0, grown.run.1), true));
             self.begin_delivery(Dependency::Number(number));
         }
+
         if let Some(number) = canonical(id) {
             if let Some(grown) = self.satisfied.canonical.insert(number) {
                 rows.extend(grown.swallowed.map(|old| (SatisfiedRow::Canonical(old, old), false)));
@@ -279,6 +284,7 @@ impl Dependencies {
             rows.push((SatisfiedRow::Id(id.clone()), true));
             self.begin_delivery(Dependency::Id(id.clone()));
         }
+
         rows
     }
 
@@ -331,6 +337,7 @@ impl Cluster {
             step.put(keys::task_ties(step.account, task), ties);
             record.dependencies.enter(task, Arc::new(ties.clone()));
         }
+
         self.place_by_dependencies(step, job, task)
     }
 
@@ -346,6 +353,7 @@ impl Cluster {
         let Some(job) = self.jobs.get_mut(&job) else { return TaskPlace::Ready };
         let has_gate = job.record.spec.start.as_ref().is_some_and(|start| start.blocks_tasks());
         step.gates.extend(has_gate.then_some(task));
+
         if job.dependencies.allocated().is_some_and(|all| all.watch(task, usize::MAX)) || has_gate {
             TaskPlace::Dependent
         } else {
@@ -380,6 +388,7 @@ impl Cluster {
         let depending =
             self.jobs.get_mut(&job_key).filter(|job| job.record.spec.uses_task_dependencies);
         let (Some(job), Some(task)) = (depending, self.tasks.get(task)) else { return };
+
         let account = job.record.account;
         for (row, stays) in job.dependencies.satisfy(&task.id) {
             let key = row.key(account, job_key);
@@ -397,6 +406,7 @@ impl Cluster {
             let Some(job) = self.jobs.get_mut(&job_key) else { return true };
             let account = job.record.account;
             let all = &mut job.dependencies;
+
             let Some((dependency, hearer)) = all.next_hearer() else { return true };
             let Some(task) = hearer else {
                 if all.deliveries.remove(&dependency).is_some_and(|delivery| delivery.stored) {
@@ -404,10 +414,12 @@ impl Cluster {
                 }
                 continue;
             };
+
             if !step.spend() {
                 self.store_deliveries(step, job_key);
                 return false;
             }
+
             if let Some(delivery) = all.deliveries.get_mut(&dependency) {
                 delivery.upto = task;
             }
@@ -450,6 +462,7 @@ impl Cluster {
     pub(in crate::state) fn forget_satisfied(&mut self, step: &mut Step, job_key: JobKey) -> bool {
         let Some(job) = self.jobs.get_mut(&job_key) else { return true };
         let account = job.record.account;
+
         while let Some((dependency, delivery)) = job.dependencies.deliveries.pop_first() {
             if delivery.stored {
                 step.delete(keys::delivery(account, job_key, &dependency));
@@ -458,12 +471,14 @@ impl Cluster {
                 return false;
             }
         }
+
         while let Some(row) = job.dependencies.satisfied.pop() {
             step.delete(row.key(account, job_key));
             if !step.spend() {
                 return false;
             }
         }
+
         true
     }
 
@@ -474,6 +489,7 @@ impl Cluster {
             DependencyRow::Ties(task, _) => task_job(*task),
             DependencyRow::Satisfied(job, _) | DependencyRow::Delivery(job, ..) => Some(*job),
         };
+
         let Some(all) =
             job.and_then(|job| self.jobs.get_mut(&job)).map(|job| &mut job.dependencies)
         else {
@@ -481,6 +497,7 @@ impl Cluster {
                 "nothing is there that this is about: {tie:?}"
             )));
         };
+
         let loaded = match tie {
             DependencyRow::Satisfied(_, SatisfiedRow::Numbers(start, end)) => {
                 all.satisfied.numbers.load(start, end)
@@ -501,6 +518,7 @@ impl Cluster {
                 Ok(())
             }
         };
+
         loaded.map_err(LoadError::Inconsistent)
     }
 
@@ -516,6 +534,7 @@ impl Cluster {
         if self.jobs.get_mut(&job).map(Box::as_mut).is_some_and(waits) {
             return Ok(());
         }
+
         Err(LoadError::Inconsistent(format!(
             "task {task} waits for others and has nothing to wait for"
         )))
@@ -537,11 +556,13 @@ impl DependencyRow {
             let task = rest.try_into().map_err(|_| "a key of the wrong length".to_owned())?;
             return Ok(DependencyRow::Ties(TaskKey(u64::from_be_bytes(task)), decode(value)?));
         }
+
         let (job, _) = rest.split_first_chunk().ok_or("a key of the wrong length")?;
         let job = JobKey(u32::from_be_bytes(*job));
         if table == keys::Table::Satisfied {
             return Ok(DependencyRow::Satisfied(job, decode(value)?));
         }
+
         let (dependency, upto) = decode(value)?;
         Ok(DependencyRow::Delivery(job, dependency, upto))
     }

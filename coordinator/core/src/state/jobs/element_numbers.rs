@@ -34,10 +34,12 @@ fn run_of(spec: &JobSpec) -> Option<Range<u64>> {
 impl ElementNumbers {
     pub fn enter(&mut self, job: &JobRecord) {
         let Some(run) = run_of(&job.spec).filter(|_| job.spec.retry_of.is_none()) else { return };
+
         let overlapping =
             self.runs.range(..run.end).rev().take_while(|(_, (end, _))| *end > run.start);
         let overlapping: Vec<(u64, JobKey)> =
             overlapping.map(|(start, (_, other))| (*start, *other)).collect();
+
         if overlapping.iter().all(|(_, other)| *other < job.key) {
             for (start, _) in overlapping {
                 self.runs.remove(&start);
@@ -68,6 +70,7 @@ fn free_place(from: u64, span: u64, taken: &BTreeMap<u64, u64>) -> Option<u64> {
             None => return Some(place),
         }
     }
+
     None
 }
 
@@ -78,11 +81,13 @@ impl Cluster {
         let array = spec.slurm.as_mut().and_then(|order| order.array.as_mut());
         let Some(array) = array.filter(|_| spec.retry_of.is_none()) else { return };
         array.first_number = 0;
+
         let counted = self.element_numbers.counted;
         let span = array.span();
         if span > ARRAY_MAX.into() {
             return;
         }
+
         let has_started_again = counted + span > COUNT;
         let accounts = self.accounts.values().filter(|_| has_started_again);
         let open = accounts
@@ -93,6 +98,7 @@ impl Cluster {
         else {
             return;
         };
+
         array.first_number = ELEMENT_NUMBERS.start + place % COUNT;
         self.element_numbers.counted = place + span;
         step.put(keys::element_numbers(), &self.element_numbers.counted);

@@ -108,10 +108,12 @@ impl Cluster {
         let attempt = self.attempt_failed_by(attempt).unwrap_or(attempt);
         let task = self.tasks.get(attempt.task).filter(|task| task.attempt == attempt.attempt);
         let Some(task) = task.filter(|task| has_failed(task)) else { return };
+
         let known = self.failures.jobs.get(&task.job);
         if known.is_some_and(|of_job| of_job.tasks.contains_key(&task.key)) {
             return;
         }
+
         let Some(failure) = &task.failure else { return };
         let line = if line.is_empty() { &failure.message } else { line };
         let group = FailureGroup {
@@ -170,6 +172,7 @@ impl Cluster {
                 number
             }
         };
+
         if let Some((_, members)) = of_job.groups.get_mut(&number) {
             members.0.insert(task);
         }
@@ -186,6 +189,7 @@ impl Cluster {
         let Some(of_job) = self.failures.jobs.get_mut(&job) else { return };
         let Some(number) = of_job.tasks.remove(&task) else { return };
         step.delete(keys::task_failure(account, task));
+
         let Some((_, members)) = of_job.groups.get_mut(&number) else { return };
         members.0.remove(task);
         if members.0.is_empty() {
@@ -269,6 +273,7 @@ impl Cluster {
                 return Err(format!("job {key} counts {counted} failed tasks, and lists {listed}"));
             }
         }
+
         for (job, of_job) in &self.failures.jobs {
             let mut members: BTreeMap<u32, TaskSet> = BTreeMap::new();
             for (task, number) in &of_job.tasks {
@@ -279,6 +284,7 @@ impl Cluster {
                     return Err(format!("task {task} is among those that failed, and did not"));
                 }
             }
+
             let found: BTreeMap<u32, TaskSet> = of_job
                 .groups
                 .iter()
@@ -290,6 +296,7 @@ impl Cluster {
                 ));
             }
         }
+
         Ok(())
     }
 }

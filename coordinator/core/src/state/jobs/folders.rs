@@ -187,6 +187,7 @@ impl Cluster {
             .runs(job.key)
             .filter_map(|run| self.jobs.get(&run.key))
             .flat_map(|run| run.gangs.iter());
+
         let latest =
             gangs.filter(|task| self.task(**task).is_some_and(|task| !self.is_superseded(task)));
         latest

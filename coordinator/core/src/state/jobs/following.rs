@@ -125,9 +125,11 @@ impl Cluster {
         let version = record.version;
         let is_active = record.state == JobState::Active;
         let is_released_form = record.spec.start.is_none();
+
         check_count(others.len(), 1)?;
         let after = self.resolve(step, &on_ends(others), false, &[])?;
         self.check_cycle((key, id), &after)?;
+
         if self.version() >= ClusterVersion::V11 {
             let mut start = StartConditions { after, after_any: false, ..self.conditions_of(key) };
             if is_released_form {
@@ -139,6 +141,7 @@ impl Cluster {
         } else {
             self.set_awaited(step, key, for_record(others, after));
         }
+
         step.jobs.insert(key);
         let version =
             if is_active { self.begin_disable(step, key, DisableTasks::Requeue) } else { version };
@@ -159,6 +162,7 @@ impl Cluster {
             cluster_hold: None,
             ..start
         };
+
         match self.never_met(&start).filter(|_| start.if_never == IfNever::Refuse) {
             Some(dependency) => {
                 Err(Refusal::new(RefusalCode::JobDependencyFailed)
@@ -177,6 +181,7 @@ impl Cluster {
         new: &[(JobId, JobKey)],
     ) -> Result<Vec<JobDependency>, Refusal> {
         check_count(wanted.len(), 0)?;
+
         let mut resolved = Vec::new();
         for JobDependency { on, task, until, .. } in wanted {
             if *until == Until::Each && (task.is_some() || (any && wanted.len() > 1)) {
@@ -184,6 +189,7 @@ impl Cluster {
                     "A dependency task by task names a whole job, and has no alternatives.",
                 ));
             }
+
             let missing = |name: String| {
                 Refusal::new(RefusalCode::JobNotFound)
                     .because(format!("There is no job {name} to wait for."))
@@ -211,13 +217,16 @@ impl Cluster {
                     }
                 },
             };
+
             if let Some(task) = task {
                 TaskId::new(task.as_str()).map_err(|error| invalid(error.to_string()))?;
                 self.check_tasks_exist(key, std::slice::from_ref(task))?;
             }
+
             let dependency = JobDependency::new(OtherJob::Id(id), *until);
             resolved.push(JobDependency { task: task.clone(), found: Some(key), ..dependency });
         }
+
         Ok(resolved)
     }
 
@@ -230,6 +239,7 @@ impl Cluster {
         let mut next: Vec<JobKey> =
             after.iter().filter_map(|dependency| dependency.found).collect();
         let mut seen = BTreeSet::new();
+
         while let Some(other) = next.pop() {
             for run in self.runs(other).filter(|run| seen.insert(run.key)) {
                 if run.key == key {
@@ -240,6 +250,7 @@ impl Cluster {
                 );
             }
         }
+
         Ok(())
     }
 
@@ -252,6 +263,7 @@ impl Cluster {
         if awaited.is_empty() && self.job(key).is_none_or(|job| job.awaited.is_empty()) {
             return;
         }
+
         self.leave_follower(key);
         let Some(job) = self.jobs.get_mut(&key) else { return };
         job.record.awaited = awaited;
@@ -345,6 +357,7 @@ impl Cluster {
             // its start or end are met.
             return Some(matches!(until, Until::Started | Until::Ended));
         };
+
         let counts = self.latest_counts(job);
         if self.runs(key).any(|run| run.state != JobState::Completed) {
             let is_whole = !self.cursors.contains_key(&CursorKey::Array(key));
@@ -352,6 +365,7 @@ impl Cluster {
                 is_whole && counts.active == 0 && counts.running + counts.completed() > 0;
             return (until == Until::Started && has_started).then_some(true);
         }
+
         // A terminated job with unfinished tasks has not succeeded: those tasks will never run.
         Some(meets(until, counts.failed + counts.active + counts.running == 0))
     }
@@ -363,6 +377,7 @@ impl Cluster {
                 .job_verdict(job, Until::Ended)
                 .map(|_| matches!(until, Until::Started | Until::Ended));
         };
+
         match task.place {
             // Wait until the node confirms the end: a cancelled task's processes may run until
             // then.
@@ -413,19 +428,23 @@ impl Cluster {
                 );
             }
         }
+
         if changed.is_empty() {
             return None;
         }
+
         let mut after = start.after.clone();
         for (at, found, is_met) in changed {
             if let Some(dependency) = after.get_mut(at) {
                 (dependency.found, dependency.is_met) = (found, is_met);
             }
         }
+
         let met = after.iter().filter(|dependency| dependency.is_met).count();
         if met == after.len() || (start.after_any && met > 0) {
             after.clear();
         }
+
         Some((after, outcomes))
     }
 
@@ -447,10 +466,12 @@ impl Cluster {
             OtherJob::Number(number) => number.0.to_string(),
             OtherJob::Singleton => "singleton".to_owned(),
         };
+
         let job = dependency
             .found
             .and_then(|job| self.job(job))
             .filter(|job| job.state != JobState::Deleting);
+
         match (job, &dependency.task) {
             (None, _) => format!("{id}: deleted"),
             (Some(job), Some(task)) => {
@@ -474,12 +495,14 @@ impl Cluster {
     /// Appends the outcomes of awaited jobs to a job's environment, for its tasks to read.
     pub(super) fn tell_after(&mut self, step: &mut Step, key: JobKey, lines: &[String]) {
         let Some(job) = self.jobs.get_mut(&key).filter(|_| !lines.is_empty()) else { return };
+
         let environment = &mut job.record.spec_mut().environment;
         let value = lines.join("\n");
         match environment.iter_mut().find(|setting| setting.name == AFTER_VARIABLE) {
             Some(setting) => setting.value = format!("{}\n{value}", setting.value),
             None => environment.push(EnvironmentSetting { name: AFTER_VARIABLE.to_owned(), value }),
         }
+
         job.store(step, JobChange::Description);
     }
 
@@ -487,6 +510,7 @@ impl Cluster {
     /// terminates it if one did not.
     pub(in crate::state) fn settle_follower(&mut self, step: &mut Step, key: JobKey) {
         let Some(job) = self.jobs.get(&key) else { return };
+
         let awaited = &job.record.awaited;
         let ends: Vec<Option<bool>> =
             awaited.iter().map(|other| self.verdict(&other.into())).collect();
@@ -498,6 +522,7 @@ impl Cluster {
             .filter(|(_, end)| end.is_none())
             .map(|(other, _)| other.clone())
             .collect();
+
         self.tell_after(step, key, &told);
         if ends.contains(&Some(false)) {
             self.set_awaited(step, key, Vec::new());

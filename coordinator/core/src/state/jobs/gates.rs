@@ -44,12 +44,14 @@ impl Cluster {
                 Some(_) => self.task_verdict(other, &task.id, Until::Succeeded),
                 None => self.job_verdict(other, Until::Succeeded),
             };
+
             match verdict {
                 Some(true) => {}
                 Some(false) => return Gate::Never(dependency),
                 None => gate = Gate::Awaits(dependency),
             }
         }
+
         // Only per-task holds block the task here. A hold on the whole job disables the job
         // instead.
         if !start.hold.except.is_empty() && start.hold.covers(&task.id) { Gate::Held } else { gate }
@@ -88,6 +90,7 @@ impl Cluster {
             return;
         };
         let Some(start) = job.record.spec.start.as_deref() else { return };
+
         match (task.place, self.gate(start, task)) {
             (TaskPlace::Dependent, Gate::Open) if job.dependencies.watched(key).is_none() => {
                 self.change_task(step, key, |task| task.place = TaskPlace::Ready);
@@ -135,6 +138,7 @@ impl Cluster {
         let Some(job) = self.jobs.get(&key).filter(|job| job.record.takes_tasks().is_ok()) else {
             return true;
         };
+
         let sets = job.ready.values().chain([&job.ready_gangs, &job.dependent, &job.held]);
         let manager = job.manager.map(|manager| manager.task).filter(|task| task.0 > *position);
         let mut tasks: Vec<TaskKey> = sets
@@ -143,6 +147,7 @@ impl Cluster {
             .collect();
         tasks.sort_unstable();
         tasks.dedup();
+
         for task in tasks {
             if !step.spend() {
                 return false;
@@ -150,6 +155,7 @@ impl Cluster {
             self.settle_gate(step, task);
             *position = task.0;
         }
+
         true
     }
 }

@@ -76,6 +76,7 @@ impl Cluster {
             max_retry_count: manager.max_retry_count,
             ties: TaskTies::default(),
         };
+
         // Ignore the result: the job has no other task yet, and the API layer checked for id
         // clashes. If a schedule's packages were deleted in the meantime, the manager task fails on
         // its node and reports the reason.
@@ -95,6 +96,7 @@ impl Cluster {
         let Some(record) = self.jobs.get(&job).filter(|record| record.ends_with(task)) else {
             return;
         };
+
         // Only the `Terminate` disable option stops the manager task. Otherwise a stopped manager
         // has hit its own time limit.
         let is_stopped = record.record.disable_tasks == Some(DisableTasks::Terminate);

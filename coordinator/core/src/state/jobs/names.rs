@@ -89,10 +89,12 @@ impl Block {
             before.name.extend_from_slice(&after.name);
             (before.task, before.rest) = (after.task, after.rest);
         }
+
         let is_there = order == Some(Ordering::Equal);
         let has_next =
             if is_there { after.next().is_some() } else { order == Some(Ordering::Greater) };
         let start = self.bytes.len() - before.rest.len();
+
         let mut new = Vec::new();
         let mut last = (before.name.as_slice(), before.task);
         if let Some(TaskKey(task)) = task {
@@ -102,6 +104,7 @@ impl Block {
         if has_next {
             put(&mut new, last, &after.name, after.task);
         }
+
         let end = self.bytes.len() - after.rest.len();
         self.bytes.splice(start..end, new);
         self.tasks = self.tasks + usize::from(task.is_some()) - usize::from(is_there);
@@ -125,10 +128,12 @@ impl Block {
                 packer.push(name, task.0)
             }
         }
+
         while has_old {
             packer.push(&old.name, old.task);
             has_old = old.next().is_some();
         }
+
         packer
     }
 
@@ -138,10 +143,12 @@ impl Block {
         walk.skip(keep);
         let end = self.bytes.len() - walk.rest.len();
         walk.next()?;
+
         let mut bytes = Vec::with_capacity(walk.rest.len() + walk.name.len() + 16);
         put(&mut bytes, (&[], 0), &walk.name, walk.task);
         bytes.extend_from_slice(walk.rest);
         let others = (id_of(&walk.name)?, Block { bytes, tasks: self.tasks - keep });
+
         self.bytes.truncate(end);
         self.bytes.shrink_to_fit();
         self.tasks = keep;
@@ -192,6 +199,7 @@ impl NameBlockPacker {
             ));
             self.last = (Text::new(), 0);
         }
+
         let block = self.others.last_mut().map_or(&mut self.first_block, |(_, block)| block);
         put(&mut block.bytes, (&self.last.0, self.last.1), name, task);
         block.tasks += 1;
@@ -237,9 +245,11 @@ impl Names {
         let other = self.others.range_mut(..=&named).next_back();
         let (start, block) =
             other.map_or((None, &mut self.first_block), |(start, block)| (Some(start), block));
+
         let before = block.tasks;
         block.set(id.as_str().as_bytes(), task);
         self.len = self.len + block.tasks - before;
+
         if block.tasks == 0 {
             if let Some(start) = start.cloned() {
                 self.others.remove(&start);
@@ -265,6 +275,7 @@ impl Names {
     pub fn insert_new(&mut self, mut tasks: Vec<(TaskId, TaskKey)>) -> Vec<TaskKey> {
         self.first = self.first.into_iter().chain(tasks.iter().map(|(_, task)| *task)).min();
         tasks.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
+
         let mut rest = tasks.as_slice();
         let mut taken = Vec::new();
         while let Some((id, _)) = rest.first() {
@@ -272,6 +283,7 @@ impl Names {
             let next = self.others.range((Bound::Excluded(&named), Bound::Unbounded)).next();
             let count =
                 next.map_or(rest.len(), |(next, _)| rest.partition_point(|(id, _)| *id < next.id));
+
             let (new, later) = rest.split_at(count);
             let other = self.others.range_mut(..=&named).next_back();
             let block = other.map_or(&mut self.first_block, |(_, block)| block);
@@ -281,6 +293,7 @@ impl Names {
             self.others.extend(packer.others.into_iter().filter_map(start));
             rest = later;
         }
+
         self.len += tasks.len() - taken.len();
         taken
     }
@@ -311,6 +324,7 @@ impl Names {
         let from = start.map_or(Bound::Unbounded, |(start, _)| Bound::Included(start));
         let others =
             self.others.range::<NameKey, _>((from, Bound::Unbounded)).map(|(_, block)| block);
+
         let tasks = first.into_iter().chain(others).flat_map(Block::iter);
         tasks.skip_while(move |(id, _)| after.as_ref().is_some_and(|after| *id <= after.id))
     }

@@ -33,6 +33,7 @@ impl Cluster {
         else {
             return;
         };
+
         // Extend a partial job's deadline only when less than half of the timeout remains, because
         // each extension writes the job's row.
         if !job.spec.is_partial || due.since_ms(step.now) < PARTIAL_MS / 2 {

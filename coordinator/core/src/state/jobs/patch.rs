@@ -42,6 +42,7 @@ impl Cluster {
         if let Some(sent) = &patch.auto_pool {
             check_auto_pool_patch(&self.job_named(step, id)?.record.spec, sent)?;
         }
+
         let may_be_over = applies_after_the_end(patch) && self.version() >= ClusterVersion::V10;
         let record = match self.job_named(step, id)?.record.state {
             JobState::Completed if may_be_over => {
@@ -51,16 +52,19 @@ impl Cluster {
             }
             _ => self.job_to_change(step, id, condition)?,
         };
+
         let moves = patch.pool.as_ref().is_some_and(|pool| *pool != record.spec.pool);
         if moves && record.state != JobState::Disabled {
             return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState)
                 .because("only a disabled job can move to another pool"));
         }
+
         let automatic = record.spec.on_all_tasks_complete == AllTasksAction::TerminateJob;
         if automatic && patch.on_all_tasks_complete == Some(AllTasksAction::NoAction) {
             return Err(Refusal::new(RefusalCode::InvalidPropertyValue)
                 .because("onAllTasksComplete cannot go back from terminatejob to noaction"));
         }
+
         let key = record.key;
         if moves && record.spec.auto_pool.is_some() {
             return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(
@@ -68,6 +72,7 @@ impl Cluster {
                  change",
             ));
         }
+
         // Patch the pool id only if the job moves, so that an id which differs only in case does
         // not change the stored spelling.
         let mut spec = record
@@ -75,6 +80,7 @@ impl Cluster {
             .patched(&JobPatch { pool: patch.pool.clone().filter(|_| moves), ..patch.clone() });
         people::keep_owner(&record.spec, &mut spec);
         let changes_auto_pool = spec.auto_pool != record.spec.auto_pool;
+
         if let Some(request) = &patch.request {
             // Refuse a new resource request once tasks are assigned or completed: tasks release the
             // amounts that the request states.
@@ -93,9 +99,11 @@ impl Cluster {
                 self.restart_waiting(step, key);
             }
         }
+
         if let Some(name) = &patch.display_name {
             self.rename_job(key, name);
         }
+
         let version = self.next_version(step);
         let becomes_automatic = patch.on_all_tasks_complete == Some(AllTasksAction::TerminateJob);
         // The client sets `terminatejob` as the last step of a submission, so the job is no longer
@@ -110,6 +118,7 @@ impl Cluster {
                 record.empty_grace_until = None;
             }
         });
+
         if patch.metadata.is_some() || patch.others.is_some() {
             self.store_job(step, key, JobChange::Description);
             self.renew_wishes(step, key);
@@ -123,6 +132,7 @@ impl Cluster {
         if changes_auto_pool {
             self.store_job(step, key, JobChange::KeepAlive);
         }
+
         Ok(Outcome::Record(version))
     }
 
@@ -148,6 +158,7 @@ impl Cluster {
     fn recall_above_limit(&mut self, step: &mut Step, key: JobKey) {
         let Some(job) = self.jobs.get(&key) else { return };
         let Ok(limit) = u64::try_from(job.record.spec.max_parallel_tasks) else { return };
+
         let above =
             usize::try_from(job.live.saturating_sub(limit)).unwrap_or(usize::MAX).min(step.budget);
         let waits = |task: &TaskKey| {
@@ -158,6 +169,7 @@ impl Cluster {
         };
         let held: Vec<TaskKey> = job.held.iter().collect();
         let tasks: Vec<TaskKey> = held.into_iter().rev().filter(waits).take(above).collect();
+
         for task in tasks {
             if step.spend() {
                 self.recall_task(step, task);

@@ -30,6 +30,7 @@ impl Cluster {
             let why = "Jobs are kept for an hour at least.";
             return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
         }
+
         match keep_ms {
             Some(keep_ms) => {
                 self.retentions.insert(step.account, keep_ms);
@@ -37,6 +38,7 @@ impl Cluster {
             }
             None => self.forget_retention(step, step.account),
         }
+
         Ok(Outcome::Done)
     }
 

@@ -77,6 +77,7 @@ impl Cluster {
             );
             return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
         }
+
         Ok(job.first_run())
     }
 
@@ -90,6 +91,7 @@ impl Cluster {
     pub(super) fn leave_retries(&mut self, step: &mut Step, key: JobKey) {
         let Some(first) = self.job(key).and_then(|job| job.spec.retry_of) else { return };
         self.tell_of_end(step, key);
+
         if self
             .retries
             .get_mut(&first)
@@ -115,6 +117,7 @@ impl Cluster {
         if job.state == JobState::Deleting || !self.retries.contains_key(&job.key) {
             return job;
         }
+
         let runs = || self.runs(job.key).rev().filter(|run| run.state != JobState::Deleting);
         runs().find(|run| run.state != JobState::Completed).or_else(|| runs().next()).unwrap_or(job)
     }
@@ -126,12 +129,14 @@ impl Cluster {
         else {
             return Cow::Borrowed(job);
         };
+
         let run = self.current_run(first);
         // Look for tasks that a cancelled or skipped run left unfinished and that no retry has
         // replaced.
         let has_left_tasks = |run: &&Job| run.record.counts.active > run.superseded.counts.active;
         let ended_by =
             self.run_jobs(job.key).rev().find(has_left_tasks).map_or(run, |run| &run.record);
+
         Cow::Owned(JobRecord {
             key: first.key,
             id: first.id.clone(),
@@ -167,6 +172,7 @@ impl Cluster {
                 .iter_mut()
                 .filter_map(|run| run.peek().copied())
                 .min_by_key(|&task| &task.id)?;
+
             for run in &mut runs {
                 run.next_if(|task| task.id == next.id);
             }
@@ -193,11 +199,13 @@ impl Cluster {
         if !self.retries.contains_key(&job.key) {
             return self.task_counts(job);
         }
+
         let sum = |of: fn(&TaskCounts) -> u64| -> u64 {
             let counted =
                 |run: &Job| of(&run.record.counts).saturating_sub(of(&run.superseded.counts));
             self.run_jobs(job.key).map(counted).sum()
         };
+
         TaskCounts {
             active: sum(|counts| counts.active),
             running: sum(|counts| counts.running),
@@ -226,6 +234,7 @@ impl Cluster {
                     _ => false,
                 })
         };
+
         let followers =
             self.followers.of(job).into_iter().filter_map(|follower| self.job(follower));
         followers.filter(is_let_down).collect()
@@ -250,6 +259,7 @@ impl Cluster {
         for key in &tasks {
             let Some(task) = self.tasks.get(*key) else { continue };
             let Some(job) = self.jobs.get_mut(&task.job) else { continue };
+
             let standing = TaskIndexEntry::of(task);
             let superseded = &mut job.superseded;
             superseded.shift(*key, &standing, false);

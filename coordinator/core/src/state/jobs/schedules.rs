@@ -63,12 +63,14 @@ impl ScheduleRecord {
         if self.state == state {
             return;
         }
+
         if matches!(
             self.state,
             ScheduleState::Active | ScheduleState::Disabled | ScheduleState::Completed
         ) {
             self.previous_state = Some((self.state, self.state_changed));
         }
+
         self.state = state;
         self.state_changed = now;
     }
@@ -89,12 +91,15 @@ impl Cluster {
             };
             return Err(code.into());
         }
+
         let taken = JobId::new(spec.id.as_str()).is_ok_and(|id| account.jobs.contains_key(&id));
         if taken {
             return Err(RefusalCode::JobWithSameIdExists.into());
         }
+
         self.check_open_jobs(step.account, owner_of(&spec.job).as_deref(), 1)?;
         self.check_manager(step.account, &spec.job)?;
+
         self.last_schedule = self.last_schedule.next();
         step.put(keys::last_schedule(), &self.last_schedule);
         let version = self.next_version(step);
@@ -115,12 +120,14 @@ impl Cluster {
             latest: None,
             wake: None,
         };
+
         let key = record.key;
         let mut schedule = Schedule::new(record);
         schedule.store(step, rows::ScheduleChange::New);
         // Cannot fail: the account was found above.
         let _ = self.enter_schedule(schedule);
         step.schedules.insert(key);
+
         Ok(Outcome::Record(version))
     }
 
@@ -131,12 +138,14 @@ impl Cluster {
         let account = account.ok_or_else(|| {
             LoadError::Inconsistent(format!("schedule {} has no account", record.key))
         })?;
+
         account.schedules.insert(record.id.clone(), record.key);
         account.note_queued(
             &owner_of(&record.spec.job),
             Queued::default(),
             Queued::of_schedule(record.is_counted()),
         );
+
         self.deadlines.extend(deadline(record));
         self.schedules.insert(record.key, schedule);
         Ok(())
@@ -154,12 +163,14 @@ impl Cluster {
         change(record);
         let after = (deadline(record), record.is_counted());
         schedule.store(step, rows::ScheduleChange::Record);
+
         if before.0 != after.0 {
             if let Some(deadline) = before.0 {
                 self.deadlines.remove(&deadline);
             }
             self.deadlines.extend(after.0);
         }
+
         if before.1 != after.1
             && let Some(account) = self.accounts.get_mut(&schedule.record.account)
         {
@@ -169,6 +180,7 @@ impl Cluster {
                 Queued::of_schedule(after.1),
             );
         }
+
         // The next deadline may have changed: code that sleeps until then must recheck.
         step.event(Event::ScheduleChanged(key));
     }
@@ -184,6 +196,7 @@ impl Cluster {
         let key = self.account_mut(step.account)?.schedules.get(id).copied().ok_or_else(missing)?;
         let record = &self.schedules.get(&key).ok_or_else(missing)?.record;
         condition.check(record.version)?;
+
         match change {
             ScheduleChange::Delete | ScheduleChange::Discard
                 if record.state == ScheduleState::Deleting =>
@@ -193,11 +206,13 @@ impl Cluster {
             ScheduleChange::Delete | ScheduleChange::Discard => {}
             _ => ended(record.state)?,
         }
+
         let old = record.version;
         let state = record.state;
         if let ScheduleChange::Patch(patch) = change {
             patch.job.iter().try_for_each(|job| self.check_manager(step.account, job))?;
         }
+
         let target = match change {
             ScheduleChange::Patch(_) => None,
             ScheduleChange::Disable => Some(ScheduleState::Disabled),
@@ -208,6 +223,7 @@ impl Cluster {
         if target == Some(state) {
             return Ok(Outcome::Record(old));
         }
+
         let version = self.next_version(step);
         let now = step.now;
         self.change_schedule(step, key, |record| {
@@ -216,6 +232,7 @@ impl Cluster {
                 record.move_to(target, now);
             }
         });
+
         match change {
             ScheduleChange::Patch(patch) => self.patch_schedule(step, key, patch),
             ScheduleChange::Terminate { force } => {
@@ -238,6 +255,7 @@ impl Cluster {
             }
             ScheduleChange::Disable | ScheduleChange::Enable => {}
         }
+
         step.schedules.insert(key);
         Ok(Outcome::Record(version))
     }
@@ -247,10 +265,12 @@ impl Cluster {
         if let Some(recurrence) = patch.recurrence {
             self.change_schedule(step, key, |record| record.spec_mut().recurrence = recurrence);
         }
+
         let Some(schedule) = self.schedules.get_mut(&key) else { return };
         let old = Arc::clone(&schedule.record.spec);
         schedule.record.spec = Arc::new(old.patched(patch));
         schedule.store(step, rows::ScheduleChange::Description);
+
         if patch.job.is_some() {
             self.replace_schedule_pool(step, key, &old.job);
             let Some(schedule) = self.schedules.get_mut(&key) else { return };
@@ -282,6 +302,7 @@ impl Cluster {
         if due.is_none_or(|(at, _)| at > step.now) {
             return Err(RefusalCode::Fenced.into());
         }
+
         step.schedules.insert(key);
         Ok(Outcome::Done)
     }
@@ -301,6 +322,7 @@ impl Cluster {
                     let Some(schedule) = self.schedules.get(&key) else { return };
                     moment = schedule.record.timetable().at(step.now);
                 }
+
                 if moment.is_over() && !unfinished && made.is_none() {
                     self.complete_schedule(step, key);
                 } else if self.schedules.get(&key).is_some_and(|s| s.record.wake != moment.next) {
@@ -327,6 +349,7 @@ impl Cluster {
         let account = record.account;
         let id = spec.id.clone();
         let notification = spec.notification.take();
+
         let (job, _) = self.insert_job(step, account, spec, Some(key));
         if let Some(template) = notification {
             self.make_notification(step, job, *template);
@@ -378,6 +401,7 @@ impl Cluster {
 
     fn remove_schedule(&mut self, step: &mut Step, key: ScheduleKey) {
         self.end_schedule_pool(step, key);
+
         let Some(schedule) = self.schedules.remove(&key) else { return };
         schedule.delete_rows(step);
         if let Some(account) = self.accounts.get_mut(&schedule.record.account) {
@@ -407,10 +431,12 @@ impl Cluster {
         let after = u32::try_from(*position).map_or(JobKey(u32::MAX), JobKey);
         let rest = schedule.jobs.range((Bound::Excluded(after), Bound::Unbounded));
         let jobs: Vec<_> = rest.take(step.budget.saturating_add(1)).copied().collect();
+
         for job in jobs {
             if !step.spend() {
                 return false;
             }
+
             // An empty job is removed at once, so charge this command's record budget for the job's
             // rows and its entry in the schedule.
             step.budget = step.budget.saturating_sub(3);
@@ -419,6 +445,7 @@ impl Cluster {
             }
             *position = u64::from(job.0);
         }
+
         true
     }
 }

@@ -73,6 +73,7 @@ impl Cluster {
     pub(super) fn rename_job(&mut self, key: JobKey, name: &str) {
         let Some(job) = self.jobs.get_mut(&key) else { return };
         let Some(account) = self.accounts.get_mut(&job.record.account) else { return };
+
         let end = Some(end_of(&job.record));
         account.groups.note((&job.record, &job.owner), end, None);
         job.record.spec_mut().display_name = Some(name.to_owned());
@@ -96,6 +97,7 @@ impl Cluster {
         let hash = group.hash();
         let (end, key) = before.unwrap_or((NOT_YET, JobKey(u32::MAX)));
         let from = (hash, since.min(end), JobKey(0));
+
         let jobs = self
             .accounts
             .get(&account)

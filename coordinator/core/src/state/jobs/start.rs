@@ -95,6 +95,7 @@ pub(super) fn check_hold(hold: &Hold) -> Result<(), Refusal> {
              release the whole job."
         )));
     }
+
     let wrong = hold.except.iter().find_map(|task| TaskId::new(task.as_str()).err());
     wrong.map_or(Ok(()), |error| Err(invalid(format!("A held task has an invalid id: {error}."))))
 }
@@ -142,6 +143,7 @@ impl Cluster {
         if !job.is_disabled() || start.hold.is_whole() {
             return WaitReason::JobNotActive { state: job.state };
         }
+
         let open = |dependency: &&JobDependency| {
             dependency.until != Until::Each && self.verdict(dependency).is_none()
         };
@@ -149,6 +151,7 @@ impl Cluster {
             let job = self.job(dependency.found?)?.id.clone();
             Some(Obstacle::Awaits { job, task: dependency.task.clone(), until: dependency.until })
         });
+
         let never =
             self.never_met(&start).map(|dependency| Obstacle::Never(self.outcome_of(dependency)));
         let obstacle = never.or(awaits).or(start.not_before.map(Obstacle::NotBefore));
@@ -163,6 +166,7 @@ impl Cluster {
     ) -> Reply {
         let key = self.job_to_change(step, id, &Condition::default())?.key;
         let mut start = self.conditions_of(key);
+
         match change {
             StartChange::Hold(tasks) | StartChange::Release(tasks) => {
                 self.check_tasks_exist(key, tasks)?;
@@ -187,15 +191,18 @@ impl Cluster {
                 self.check_cycle((key, id), &start.after)?;
             }
         }
+
         let may_close_gates = matches!(change, StartChange::Hold(_) | StartChange::After { .. });
         self.adopt_start(step, key, start);
         self.regate_now(step, key);
+
         // Disable the job until all its tasks have been rechecked, so that a newly blocked task
         // cannot start first.
         let is_active = self.job(key).is_some_and(|job| job.state == JobState::Active);
         if may_close_gates && is_active && self.cursors.contains_key(&CursorKey::Gates(key)) {
             self.begin_disable(step, key, DisableTasks::Wait);
         }
+
         Ok(Outcome::Done)
     }
 
@@ -231,9 +238,11 @@ impl Cluster {
         if old == start.as_ref() {
             return;
         }
+
         if [old, start.as_ref()].into_iter().flatten().any(StartConditions::blocks_tasks) {
             step.gated_jobs.insert(key);
         }
+
         let version = self.next_version(step);
         self.leave_follower(key);
         self.change_job(step, key, |record| {
@@ -266,6 +275,7 @@ impl Cluster {
         if self.job(key).and_then(JobRecord::begins_at).is_none_or(|at| at > step.now) {
             return Err(RefusalCode::Fenced.into());
         }
+
         step.jobs.insert(key);
         Ok(Outcome::Done)
     }
@@ -275,17 +285,20 @@ impl Cluster {
     pub(super) fn settle_start(&mut self, step: &mut Step, key: JobKey) -> bool {
         let Some(job) = self.job(key).filter(|job| job.takes_tasks().is_ok()) else { return false };
         let Some(start) = job.spec.start.as_deref() else { return false };
+
         if start.not_before.is_some_and(|at| at <= step.now) {
             let start = StartConditions { not_before: None, ..start.clone() };
             self.set_start(step, key, Some(start));
             return true;
         }
+
         if let Some((after, outcomes)) = self.progress(job, start) {
             let start = StartConditions { after, ..start.clone() };
             self.tell_after(step, key, &outcomes);
             self.set_start(step, key, Some(start));
             return true;
         }
+
         // Do not skip the job until all its array tasks exist: they may still run if the awaited
         // job is retried.
         let may_skip =
@@ -296,6 +309,7 @@ impl Cluster {
             self.begin_terminate(step, key, REASON_SKIPPED, false);
             return true;
         }
+
         let is_gating = self.cursors.contains_key(&CursorKey::Gates(key));
         match (job.is_disabled(), start.blocks_job()) {
             (false, true) => drop(self.begin_disable(step, key, DisableTasks::Wait)),
@@ -303,6 +317,7 @@ impl Cluster {
             (false, false) if !is_gating && start.is_empty() => self.set_start(step, key, None),
             _ => return false,
         }
+
         true
     }
 }

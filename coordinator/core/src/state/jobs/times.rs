@@ -32,6 +32,7 @@ impl Times {
             task.previous_state.is_some_and(|(state, _)| state == TaskState::Running);
         let mut times = Times { retries: task.retry_count.into(), ..Times::default() };
         let Some(started) = task.started else { return times };
+
         times.waited_ms = started.since_ms(task.created);
         match (task.place, task.ended) {
             (TaskPlace::Running { .. }, _) => {
@@ -42,6 +43,7 @@ impl Times {
             }
             _ => {}
         }
+
         times
     }
 
@@ -75,10 +77,12 @@ impl Cluster {
         if took_ms == 0 {
             return;
         }
+
         let Some((job, account)) = self.tasks.get(key).map(|task| (task.job, task.account)) else {
             return;
         };
         let Some(job) = self.jobs.get_mut(&job) else { return };
+
         let past = job.past_times.entry(key).or_default();
         *past = past.saturating_add(took_ms);
         step.put(keys::past_time(account, key), past);
@@ -93,10 +97,12 @@ impl Cluster {
         let Some(started) = task.started.filter(|_| ran) else { return };
         let took_ms = task.state_changed.since_ms(started);
         let account = task.account;
+
         let Some(job) = self.jobs.get_mut(&task.job) else { return };
         let Some(past) = job.past_times.allocated().and_then(|times| times.get_mut(&key)) else {
             return;
         };
+
         let took_ms = took_ms.min(*past);
         *past -= took_ms;
         step.put(keys::past_time(account, key), past);

@@ -44,6 +44,7 @@ impl Timetable {
         if now < anchor {
             return (None, Some(anchor));
         }
+
         let Some(interval) = self.interval_ms() else { return (Some(anchor), None) };
         let slot = anchor.plus_ms(now.since_ms(anchor) / interval * interval);
         (Some(slot), Some(slot.plus_ms(interval)).filter(|next| *next > slot))
@@ -67,6 +68,7 @@ impl Timetable {
                 && self.is_allowed(now)
                 && closes.is_none_or(|closes| now < closes)
         });
+
         let next = next.filter(|next| self.is_allowed(*next));
         // A run that is due but cannot create its job yet is skipped when its start window ends.
         let ends = due.and_then(|_| {

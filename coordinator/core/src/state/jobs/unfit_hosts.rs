@@ -111,11 +111,13 @@ impl Cluster {
         if self.gangs.contains_key(&key) && self.version() < ClusterVersion::V12 {
             return None;
         }
+
         let task = self.tasks.get(key)?;
         let job =
             self.jobs.get(&task.job).filter(|job| job.record.spec.faults.tries_other_hosts)?;
         let job_key = task.job;
         let host = self.node(node)?.host;
+
         if !self.is_worth_another_host(job, task, host, lack) {
             self.change_unfit_hosts(step, job_key, |unfit| {
                 let has_tried = !std::mem::take(&mut unfit.hosts).is_empty();
@@ -123,12 +125,14 @@ impl Cluster {
             });
             return None;
         }
+
         let reason = one_line(reason);
         let failure = StartFailure { task: key, at: step.now, lack, reason: reason.clone() };
         self.change_unfit_hosts(step, job_key, |unfit| {
             _ = unfit.hosts.entry(host).or_insert(failure)
         });
         self.drain_if_unfit_for_all(step, host);
+
         Some(reason)
     }
 
@@ -180,6 +184,7 @@ impl Cluster {
         {
             return false;
         }
+
         let pool = self.pool_by_id(job.record.account, &job.record.spec.pool);
         let nodes = pool
             .and_then(|pool| self.pools.get(&pool.key))
@@ -195,6 +200,7 @@ impl Cluster {
                 && task.slots <= node.record.slots
                 && (ranks.is_some() || claim.fit_in(&self.supplies.has(node.record.host)))
         };
+
         // A missing program is usually a typo, so report the error promptly instead of waiting for
         // a node that is busy with other jobs.
         let is_promising = |node: &Node| {
@@ -207,6 +213,7 @@ impl Cluster {
             .filter_map(|node| self.nodes.get(*node))
             .filter(fits)
             .filter(|node| is_promising(node));
+
         if let Some((ranks, demand)) = ranks.zip(job.request()) {
             let machines = others.map(|node| self.supplies.has(node.record.host));
             return ranks.machines_needed(&demand.resources, machines).is_some();
@@ -222,6 +229,7 @@ impl Cluster {
         if self.unfit_hosts.is_empty() {
             return;
         }
+
         let unfit = self.tasks.get(key).and_then(|task| self.unfit_hosts.get(&task.job));
         let hosts = unfit
             .into_iter()
@@ -241,12 +249,14 @@ impl Cluster {
                 && step.now.since_ms(failure.at) < REMEMBERED_MS
         });
         let people = failures.map(|(_, job, _)| self.owner(job)).collect::<BTreeSet<_>>().len();
+
         let keeps_half = |pool| {
             let hosts: BTreeSet<HostKey> =
                 self.nodes_of(pool, None).map(|node| node.host).collect();
             let drained = hosts.iter().filter(|other| **other == host || self.is_draining(**other));
             drained.count() * 2 <= hosts.len()
         };
+
         if people > 1 && self.nodes_on_host(host).all(|node| keeps_half(node.pool)) {
             let reason = format!(
                 "the tasks of {people} people cannot enter folders that worked here before"
@@ -277,6 +287,7 @@ impl Cluster {
         if unfit == before {
             return;
         }
+
         step.dispatch.extend(self.pool_by_id(job.account, &job.spec.pool).map(|pool| pool.key));
         if unfit == UnfitHosts::default() {
             step.delete(keys::unfit_hosts(job.account, key));

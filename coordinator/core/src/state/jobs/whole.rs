@@ -45,12 +45,14 @@ impl Cluster {
                 format!("{} jobs at once; 1 to {JOBS_PER_COMMAND_MAX} can be made", jobs.len());
             return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
         }
+
         let mut checked = Vec::new();
         let mut new = Vec::new();
         let mut key = self.meta.last_job;
         let mut tasks = 0;
         for job in jobs {
             key = key.next();
+
             // Name the job in the refusal.
             let named = |refusal: Refusal| match refusal.code {
                 RefusalCode::JobExists => {
@@ -60,12 +62,14 @@ impl Cluster {
             };
             checked.push(self.check_whole_job(step, job, key, &new).map_err(named)?);
             new.push((job.spec.id.clone(), key));
+
             tasks += match &job.tasks {
                 FirstTasks::Array(array) => array.numbers.count.into(),
                 FirstTasks::Few(few) => few.len() as u64,
             };
             self.check_waiting_tasks(step.account, owner_of(&job.spec).as_deref(), tasks)?;
         }
+
         Ok(checked)
     }
 
@@ -81,6 +85,7 @@ impl Cluster {
         if new.iter().any(|(id, _)| *id == job.spec.id) {
             return Err(RefusalCode::JobExists.into());
         }
+
         let mut spec = self.check_new_job(step, &job.spec, new)?;
         let mut awaited = Vec::new();
         if !job.after.is_empty() {
@@ -97,6 +102,7 @@ impl Cluster {
                 awaited = for_record(&job.after, start.after);
             }
         }
+
         let record = JobRecord::new(key, step.account, spec.clone(), Version::default());
         self.check_first_tasks(Job::new(record), &job.tasks)?;
         Ok((spec, awaited))
@@ -116,6 +122,7 @@ impl Cluster {
             // be created.
             return Ok(());
         }
+
         if !awaited.is_empty() {
             self.set_awaited(step, key, awaited);
             // The job has no tasks yet, so disabling it must not count against the command's limit
@@ -124,12 +131,14 @@ impl Cluster {
             self.begin_disable(step, key, DisableTasks::Requeue);
             step.budget = budget;
         }
+
         match tasks {
             FirstTasks::Array(array) => drop(self.insert_array(step, key, array)?),
             FirstTasks::Few(tasks) => {
                 for task in tasks {
                     self.insert_task(step, key, task)?;
                 }
+
                 // The row is written even if it stays the same, because the hash of a version 10
                 // log covers that write.
                 if !tasks.is_empty() {
@@ -139,6 +148,7 @@ impl Cluster {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -148,10 +158,12 @@ impl Cluster {
         if let Some(manager) = &job.record.spec.manager {
             job.tasks.insert(&manager.spec.id, TaskKey::default());
         }
+
         let tasks = match tasks {
             FirstTasks::Array(array) => return self.check_array(&job, array),
             FirstTasks::Few(tasks) => tasks,
         };
+
         check_count(tasks.len())?;
         for task in tasks {
             let named = |mut refusal: Refusal| {

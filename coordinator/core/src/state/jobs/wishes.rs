@@ -69,6 +69,7 @@ impl Cluster {
         else {
             return true;
         };
+
         let host = self.hosts.get(&node.record.host).map(|host| &host.record);
         host.is_some_and(|host| choice.admits(&host.name, &host.capacity))
     }
@@ -80,11 +81,13 @@ impl Cluster {
         if wishes == job.wishes {
             return;
         }
+
         for deadline in deadlines(job).into_iter().flatten() {
             self.deadlines.remove(&deadline);
         }
         job.wishes = wishes;
         self.deadlines.extend(deadlines(job).into_iter().flatten());
+
         let account = job.record.account;
         let pool = job.record.spec.pool.clone();
         step.dispatch.extend(self.pool_by_id(account, &pool).map(|pool| pool.key));
@@ -96,6 +99,7 @@ impl Cluster {
         let is_known = self.version() >= ClusterVersion::V10;
         let job = self.jobs.get_mut(&key).filter(|job| is_known && job.wishes.enable_at.is_some());
         let Some(job) = job else { return };
+
         job.record.spec_mut().others.set(ENABLE_AT, Value::Null);
         job.store(step, JobChange::Description);
         self.renew_wishes(step, key);

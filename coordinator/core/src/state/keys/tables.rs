@@ -220,6 +220,7 @@ impl Table {
             }
             by_byte
         };
+
         BY_BYTE[usize::from(byte)]
     }
 

@@ -75,9 +75,11 @@ impl Cluster {
             self.peers.get(peer).and_then(|key| Some((*key, self.hosts.get(key)?.nodes.clone())));
         let never = || refuse(Code::MemberNotFound, format!("`{name}` has not joined yet"));
         let (key, nodes) = host.ok_or_else(never)?;
+
         if !begins {
             self.set_drain(step, key, None);
         }
+
         match (self.membership.draining.get(&key).map(|draining| draining.aim), begins) {
             (Some(Aim::Leaves | Aim::IsOut), _) => {
                 return Err(refuse(Code::MemberLeaving, format!("`{name}` is being removed")));
@@ -90,6 +92,7 @@ impl Cluster {
             }
             (Some(Aim::Stays), false) => self.forget_draining(step, key),
         }
+
         step.event(Event::HostsChanged);
         for node in nodes {
             // Ignore the refusal for a node that is leaving or is already in the requested state.
@@ -99,6 +102,7 @@ impl Cluster {
                 self.enable_scheduling(step, node)
             };
         }
+
         Ok(Outcome::Done)
     }
 
@@ -106,16 +110,19 @@ impl Cluster {
     fn drain(&mut self, step: &mut Step, key: HostKey, aim: Aim) {
         self.take_reboot(step, key);
         self.forget_hook_faults(step, key);
+
         let draining = Draining { since: step.now, aim };
         step.put(keys::draining(key), &draining);
         self.membership.draining.insert(key, draining);
         step.event(Event::HostsChanged);
+
         let Some(host) = self.hosts.get(&key) else { return };
         let peer = host.record.peer.clone();
         let nodes = host.nodes.clone();
         if aim == Aim::IsOut {
             self.forget_member(step, &peer);
         }
+
         for node in nodes {
             if let Some(pool) = self.nodes.get(node).map(|node| node.record.pool) {
                 self.refill_pool(step, pool);
@@ -138,6 +145,7 @@ impl Cluster {
             self.drop_member(step, peer);
             return Ok(Outcome::Done);
         };
+
         let aim = if forced { Aim::IsOut } else { Aim::Leaves };
         self.drain(step, key, aim);
         Ok(Outcome::Done)
@@ -156,6 +164,7 @@ impl Cluster {
         else {
             return;
         };
+
         let peer = record.peer.clone();
         self.forget_draining(step, host);
         // Do not remove a force-removed worker a second time: it may have rejoined by now.

@@ -91,6 +91,7 @@ impl Cluster {
         if !self.is_news(host, report) {
             return Err(RefusalCode::Fenced.into());
         }
+
         match report {
             HookReport::Healthy | HookReport::Unhealthy { .. } => {
                 self.change_hook_faults(step, host, |faults| {
@@ -110,6 +111,7 @@ impl Cluster {
                 self.judge_prolog(step, host, failure);
             }
         }
+
         Ok(Outcome::Done)
     }
 
@@ -126,6 +128,7 @@ impl Cluster {
         let hold = self.job(failure.job).and_then(|job| job.cluster_hold());
         // The tasks of an array may still fail after their job was held.
         failure.is_on_trial = hold.is_some() || earlier_hosts.iter().any(|other| *other != host);
+
         if failure.is_on_trial {
             self.set_cluster_hold(
                 step,
@@ -138,6 +141,7 @@ impl Cluster {
                 });
             }
         }
+
         self.change_hook_faults(step, host, |faults| faults.prolog = Some(failure));
     }
 

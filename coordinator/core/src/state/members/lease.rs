@@ -41,6 +41,7 @@ impl Cluster {
         let Some(LeaseSetting { lease_ms, earlier_ms, revision }) = self.lease else {
             return LeaseTerms { lease_ms: configured_ms, longest_ms: configured_ms, revision: 0 };
         };
+
         let earlier_ms = earlier_ms.map_or(0, |earlier_ms| earlier_ms.max(configured_ms));
         LeaseTerms { lease_ms, longest_ms: lease_ms.max(earlier_ms), revision }
     }
@@ -51,6 +52,7 @@ impl Cluster {
                 format!("A lease of {} s is not possible; choose 2 s to 1 h.", lease_ms / 1_000);
             return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
         }
+
         let before = self.lease_terms(0);
         let revision = before.revision.wrapping_add(1);
         self.store_lease(

@@ -63,6 +63,7 @@ impl Cluster {
                 format!("no coordinator has the peer id `{peer}`"),
             ));
         }
+
         self.check_leave(peer, false)?;
         self.begin_leave(step, peer);
         Ok(Outcome::Done)
@@ -88,6 +89,7 @@ impl Cluster {
         if self.is_leaving(peer) {
             return Ok(());
         }
+
         let Some(member) = self.member(peer) else { return Ok(()) };
         let staying: Vec<&MemberRecord> =
             self.staying().filter(|member| member.peer != peer).collect();
@@ -98,6 +100,7 @@ impl Cluster {
             );
             return Err(refuse(Code::LastCoordinator, detail));
         }
+
         if self.votes(member)
             && let Some(other) = self.leaving().find(|other| self.votes(other))
         {
@@ -105,6 +108,7 @@ impl Cluster {
                 format!("`{}` is leaving; `{}` can go when it has left", other.name, member.name);
             return Err(refuse(Code::CoordinatorLeaving, detail));
         }
+
         let stays = |id: &&u64| staying.iter().any(|member| member.member == Some(**id));
         if !self.voters.iter().all(|set| 2 * set.iter().filter(stays).count() > set.len()) {
             let detail = format!(
@@ -115,6 +119,7 @@ impl Cluster {
             );
             return Err(refuse(Code::NoMajority, detail));
         }
+
         Ok(())
     }
 
@@ -127,9 +132,11 @@ impl Cluster {
                 format!("no coordinator `{peer}` is leaving"),
             ));
         };
+
         if !self.voters.is_empty() && self.votes(member) {
             return Err(refuse(Code::CoordinatorVotes, format!("`{}` still votes", member.name)));
         }
+
         self.drop_member(step, peer);
         Ok(Outcome::Done)
     }

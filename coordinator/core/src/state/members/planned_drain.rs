@@ -56,6 +56,7 @@ impl Cluster {
                 format!("The reason of a drain is one line of at most {REASON_MAX} characters.");
             return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
         }
+
         let reason = if reason.is_empty() { NO_REASON } else { reason };
         // A host whose drain is planned for later takes tasks until then.
         let has_begun = at <= step.now;
@@ -65,6 +66,7 @@ impl Cluster {
             has_begun,
             is_fault: false,
         };
+
         if let Some(host) = self.peers.get(peer).copied()
             && self.drain_after_reboot(step, host, &drain)
         {
@@ -91,6 +93,7 @@ impl Cluster {
             Some(reboot) => reboot.drain_afterwards.as_ref(),
             None => self.planned_drain(host),
         });
+
         if begins
             && self.version() >= ClusterVersion::V11
             && !drain.is_some_and(|drain| drain.has_begun)
@@ -98,6 +101,7 @@ impl Cluster {
             let reason = drain.map(|drain| drain.reason.clone()).unwrap_or_default();
             return self.plan_drain(step, peer, step.now, &reason);
         }
+
         let done = self.maintain_host(step, peer, begins)?;
         if let Some(host) = host {
             self.forget_hook_faults(step, host);
@@ -105,6 +109,7 @@ impl Cluster {
                 self.forget_unfit_host(step, host);
             }
         }
+
         Ok(done)
     }
 
@@ -119,6 +124,7 @@ impl Cluster {
         if self.stays_drained(host) {
             return Err(RefusalCode::Fenced.into());
         }
+
         let drain = PlannedDrain::for_fault(step.now, reason);
         if self.drain_after_reboot(step, host, &drain) {
             return Ok(Outcome::Done);
@@ -141,6 +147,7 @@ impl Cluster {
             .cloned()
             .zip(self.host(host).map(|host| host.peer.clone()))
             .ok_or(RefusalCode::Fenced)?;
+
         // A host that was removed in the meantime needs no drain.
         let has_begun = self.maintain_host(step, &peer, true).is_ok();
         self.forget_hook_faults(step, host);
@@ -159,6 +166,7 @@ impl Cluster {
             (None, Some(_)) => step.delete(keys::planned_drain(host)),
             (None, None) => return,
         }
+
         if drain.as_ref().is_some_and(|drain| drain.is_fault) {
             step.event(Event::HostFailed(host));
         }
@@ -167,6 +175,7 @@ impl Cluster {
             host,
             drain.clone().map_or(HostEvent::Resumed, HostEvent::Drain),
         );
+
         self.enter_drain(host, drain);
         step.event(Event::HostsChanged);
         step.dispatch.extend(self.nodes_on_host(host).map(|node| node.pool));
@@ -182,6 +191,7 @@ impl Cluster {
                 "host {host} is to be drained and is missing"
             )));
         }
+
         self.enter_drain(host, Some(drain));
         Ok(())
     }
@@ -191,6 +201,7 @@ impl Cluster {
         if let Some(old) = std::mem::replace(&mut host.drain, drain) {
             self.deadlines.remove(&(old.at, Deadline::Drain(key)));
         }
+
         let pending = host.drain.iter().filter(|drain| !drain.has_begun);
         self.deadlines.extend(pending.map(|drain| (drain.at, Deadline::Drain(key))));
     }

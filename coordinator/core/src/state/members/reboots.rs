@@ -63,6 +63,7 @@ impl Cluster {
             self.is_draining(host)
                 && self.nodes_on_host(host).all(|node| self.attempts_on(node.key).next().is_none())
         };
+
         self.host(host).is_some_and(|record| record.state == HostState::Joined)
             && self.host_speaks(host, REBOOT_PROTOCOL)
             && is_idle(host)
@@ -133,6 +134,7 @@ impl Cluster {
                 ));
             }
         };
+
         Some(obstacle.to_owned())
     }
 
@@ -171,6 +173,7 @@ impl Cluster {
         if self.host(host).is_none() || !self.is_boot_news(host, report) {
             return Err(RefusalCode::Fenced.into());
         }
+
         match report {
             BootReport::Running(boot) => self.note_boot(step, host, boot),
             BootReport::RebootFailed { reason, .. } => self.fail_reboot(step, host, reason),

@@ -81,6 +81,7 @@ impl Cluster {
             );
             return Err(refuse(Code::MemberRoleMismatch, detail));
         }
+
         self.set_trust(step, peer, is_trusted);
         Ok(Outcome::Done)
     }
@@ -89,11 +90,13 @@ impl Cluster {
         if self.membership.trusted.insert(DECIDED.to_owned()) {
             step.put(keys::trusted(DECIDED), &true);
         }
+
         if self.membership.trusted.contains(peer) != is_trusted
             && let Some(host) = self.peers.get(peer).copied()
         {
             self.note_host_event(step, host, super::history::HostEvent::Trusted(is_trusted));
         }
+
         match is_trusted {
             true if self.membership.trusted.insert(peer.to_owned()) => {
                 step.put(keys::trusted(peer), &true)

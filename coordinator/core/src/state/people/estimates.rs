@@ -142,6 +142,7 @@ impl Cluster {
         let has_ended = |standing: &TaskIndexEntry| {
             matches!(standing.shown, ShownState::Succeeded | ShownState::Failed)
         };
+
         let ended =
             after.filter(|after| has_ended(after) && !before.as_ref().is_some_and(has_ended));
         let Some(took_ms) = ended.map(|ended| ended.times.took_ms).filter(|ms| *ms > 0) else {
@@ -166,6 +167,7 @@ impl Cluster {
         if !self.is_overrun(job, took_ms) {
             return None;
         }
+
         let task = self.tasks.get(task).filter(|task| task.time_limit_ms().is_none())?;
         Some((self.node(task.last_node?)?.host, task.started?))
     }

@@ -131,12 +131,14 @@ impl UsageLedger {
             for entry in &page.0 {
                 step.delete(keys::spent(account, entry.day, entry.key));
             }
+
             let number = self.pages.last_key_value().map_or(0, |(number, _)| number + 1);
             let last = page.0.last().map(|entry| entry.day).unwrap_or_default();
             step.put(keys::spent_page(account, number), &last);
             step.put(keys::spent_entries(account, number), &page);
             self.pages.insert(number, last);
         }
+
         while let Some((number, last)) =
             self.pages.first_key_value().map(|(number, last)| (*number, *last))
             && last < first_kept
@@ -194,11 +196,13 @@ impl Cluster {
         if self.version() < ClusterVersion::V10 || *spent == UsageTotals::default() {
             return;
         }
+
         let Some(job) = self.jobs.get(&job) else { return };
         let account_key = job.record.account;
         let today = Day::of(step.now);
         let key = (today, job.record.key);
         let first_kept = Day::of(self.age_clock()).first_kept();
+
         let Some(account) = self.accounts.get_mut(&account_key) else { return };
         let is_known = account.ledger.open.contains_key(&key);
         if !is_known {
@@ -213,6 +217,7 @@ impl Cluster {
             };
             account.ledger.open.insert(key, entry);
         }
+
         if let Some(entry) = account.ledger.open.get_mut(&key) {
             entry.spent.add(spent);
             step.spent.insert((account_key, key.0, key.1));
@@ -243,9 +248,11 @@ impl Cluster {
         let is_over = |standing: &TaskIndexEntry| {
             matches!(standing.shown, ShownState::Succeeded | ShownState::Failed)
         };
+
         if self.version() < ClusterVersion::V10 || after.and_then(running).is_some() {
             return;
         }
+
         let mut spent = UsageTotals::default();
         if let Some(after) = after
             && run.was_given
@@ -255,6 +262,7 @@ impl Cluster {
             spent.tasks = 1;
             spent.failures = u64::from(after.shown == ShownState::Failed);
         }
+
         // Detect a short run whose start and end arrived in one report, so that the task was never
         // in the running state.
         let was_told_late = running(before).is_none() && run.started != run.started_before;
@@ -262,6 +270,7 @@ impl Cluster {
             Some((node, _)) => (Some(node), run.started_before),
             None => (run.last_node.filter(|_| was_told_late), run.started),
         };
+
         if let Some((node, from)) = node.zip(from)
             && let Some(job) = self.jobs.get(&run.job)
             && let Some(work) = self.work_of(run.task, job, node, before.slots)
@@ -274,6 +283,7 @@ impl Cluster {
                 self.add_use(run.job, work.charged, ms);
             }
         }
+
         self.spend(step, run.job, &spent);
     }
 

@@ -86,6 +86,7 @@ impl Cluster {
             let Some(next) = later.next() else { return true };
             before = before.minus(next);
         }
+
         false
     }
 

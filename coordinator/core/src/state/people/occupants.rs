@@ -28,6 +28,7 @@ impl Cluster {
             let of_subtasks =
                 subtasks.filter(|subtask| subtask.is_open()).map(|subtask| subtask.task);
             let tasks: BTreeSet<TaskKey> = node.held.iter().chain(of_subtasks).collect();
+
             tasks.into_iter().filter_map(move |key| {
                 let task = self.tasks.get(key)?;
                 let job = self.jobs.get(&task.job)?;

@@ -42,6 +42,7 @@ impl TaskSizes {
         if work == Work::default() {
             return;
         }
+
         let size = TaskSizes::size(work);
         let count = self.0.entry(size).or_default();
         *count = if enter { *count + 1 } else { count.saturating_sub(1) };
@@ -82,6 +83,7 @@ impl Cluster {
         let enters =
             |job: &&Job| job.queued.is_none() && job.may_start() && step.now > job.waiting_since();
         let Some(job) = self.jobs.get(&key).map(Box::as_ref).filter(enters) else { return };
+
         let pool = self.pool_by_id(job.record.account, &job.record.spec.pool);
         let claims = job.request().is_some() || pool.is_some_and(|pool| pool.spec.follows_machines);
         if claims
@@ -136,6 +138,7 @@ impl Cluster {
     pub(in crate::state) fn note_overdue_start(&mut self, step: &mut Step, key: JobKey) {
         let Some(job) = self.jobs.get(&key) else { return };
         let account = job.record.account;
+
         // Check the job's waiting time first, so that ordinary task starts avoid the slower
         // `overdue_job` search.
         let is_old = self.pool_by_id(account, &job.record.spec.pool).is_some_and(|pool| {
@@ -208,6 +211,7 @@ impl<'a> ReadyPool<'a> {
                 return (!is_served).then_some((since, job));
             }
         }
+
         None
     }
 
@@ -222,6 +226,7 @@ impl<'a> ReadyPool<'a> {
             old.sort_unstable();
             old.into_iter().take(PASSED_MAX).find(|(_, job)| self.next_sizes(*job).next().is_some())
         };
+
         [true, false].into_iter().filter_map(oldest).min()
     }
 }

@@ -85,6 +85,7 @@ impl Account {
         after: Queued,
     ) {
         self.jobs_active = self.jobs_active.saturating_add(after.jobs).saturating_sub(before.jobs);
+
         let Some(owner) = owner.as_ref().filter(|_| before != after) else { return };
         let sum = self.queued.entry(owner.clone()).or_default();
         sum.jobs = sum.jobs.saturating_add(after.jobs).saturating_sub(before.jobs);
@@ -120,6 +121,7 @@ impl Cluster {
         let Some(most) = self.quota(quota).map(u64::from).filter(|most| total > *most) else {
             return Ok(());
         };
+
         let shown = |amount| {
             if quota == Quota::Storage { Mib(amount).to_string() } else { amount.to_string() }
         };
@@ -134,6 +136,7 @@ impl Cluster {
             Quota::OpenJobs => RefusalCode::ActiveJobAndScheduleQuotaReached,
             _ => RefusalCode::PersonalLimitReached,
         };
+
         Err(Refusal::new(code).because(format!(
             "`{person}` would have {} {what}, and the limit `{}` allows each person {}. {remedy}, \
              or ask an operator.",
@@ -171,6 +174,7 @@ impl Cluster {
                 );
             }
         };
+
         if u64::from(active) + new > u64::from(self.jobs_active_max()) {
             Err(RefusalCode::ActiveJobAndScheduleQuotaReached.into())
         } else {
@@ -190,6 +194,7 @@ impl Cluster {
         else {
             return Ok(());
         };
+
         let is_theirs = |job| {
             self.owner(job) == owner && self.job(job).is_some_and(|job| job.account == account)
         };
@@ -197,6 +202,7 @@ impl Cluster {
             CursorKey::Array(job) if is_theirs(job) => self.array_left(job),
             _ => 0,
         });
+
         self.check_quota(
             Quota::WaitingTasks,
             person,
@@ -241,6 +247,7 @@ impl Cluster {
                 }
             }
         }
+
         self.blobs.apply(
             Stamp { index: step.index, now: step.now },
             step.account,

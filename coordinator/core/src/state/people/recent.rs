@@ -74,6 +74,7 @@ fn left_after(ms: u64, half_life_ms: u64) -> u128 {
     if halved >= 56 {
         return 0;
     }
+
     let exponent = u128::from(ms % half_life_ms) * LN_2 / u128::from(half_life_ms);
     // Taylor series of `exp(-exponent)`.
     let mut left = ONE;
@@ -85,6 +86,7 @@ fn left_after(ms: u64, half_life_ms: u64) -> u128 {
         }
         left = if n % 2 == 1 { left - term } else { left + term };
     }
+
     left >> halved
 }
 

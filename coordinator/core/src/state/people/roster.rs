@@ -42,6 +42,7 @@ impl Cluster {
         if known.is_none() && self.roster.len() >= PEOPLE_MAX {
             return refuse(format!("The cluster knows {PEOPLE_MAX} people already."));
         }
+
         let mut record = known.unwrap_or_default();
         match change {
             PersonChange::SignIn { id } => record.first_id = record.first_id.or(Some(id)),
@@ -53,6 +54,7 @@ impl Cluster {
             }
             PersonChange::Allow => record.is_removed = false,
         }
+
         step.put(keys::person(name), &record);
         self.roster.insert(name.to_owned(), record);
         Ok(Outcome::Done)

@@ -40,6 +40,7 @@ impl Sample {
         let mut has: Vec<(&Person, ComputeAmount)> =
             has.map(|(person, recent)| (person, recent.running.amount)).collect();
         has.sort_by_key(|(person, work)| (Reverse((work.millicores, work.gpus)), *person));
+
         let rest = has.split_off(has.len().min(PEOPLE_MAX));
         Sample {
             minute,
@@ -102,6 +103,7 @@ impl Cluster {
         for account in self.accounts.values_mut() {
             account.samples = Samples::default();
         }
+
         for (account, sample) in samples {
             if let Some(account) = self.accounts.get_mut(&account) {
                 account.samples.load(sample);

@@ -47,10 +47,12 @@ impl Cluster {
         let refuse =
             |why: String| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
         check_limit_name(name)?;
+
         let is_known = [CORES, GPUS].contains(&name)
             || (name == MEMORY && self.version() >= ClusterVersion::V11)
             || self.quota_named(name).is_some()
             || self.limits().any(|(known, ..)| known == name);
+
         match each {
             Some(_) if !is_known => {
                 return refuse(format!(
@@ -79,6 +81,7 @@ impl Cluster {
             None if self.shares.remove(name).is_some() => step.delete(keys::share(name)),
             None => {}
         }
+
         // Wake all pools: tasks that the old limit blocked may be able to start now.
         let pools = self.pools.keys().copied();
         step.dispatch.extend(pools);
@@ -102,11 +105,13 @@ impl Cluster {
             let named = u64::from(job.limits().contains(name));
             let has = u64::from(held.limits.get(name).copied().unwrap_or(0));
             let is_memory = self.is_memory_limit(name);
+
             // All amounts are in thousandths of a unit.
             let of_machines = |work: &Work| self.thousandths(name, work.without_borrowed());
             let needs = of_machines(&work).saturating_add(named * 1_000);
             let has = of_machines(&held.work).saturating_add(has * 1_000);
             let is_beyond = needs > 0 && has.saturating_add(needs) > u64::from(*each) * 1_000;
+
             let has = has.div_ceil(1_000);
             let needs = needs.div_ceil(1_000);
             is_beyond.then(|| Share { name: name.clone(), each: *each, has, needs, is_memory })

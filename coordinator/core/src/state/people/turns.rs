@@ -38,6 +38,7 @@ impl Cluster {
             );
             return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
         }
+
         let now = self.meta.clock;
         let old = self.turn_rules;
         for (key, account) in &mut self.accounts {
@@ -54,6 +55,7 @@ impl Cluster {
                 }
             }
         }
+
         self.turn_rules = rules;
         step.put(keys::turn_rules(), &rules);
         Ok(Outcome::Done)

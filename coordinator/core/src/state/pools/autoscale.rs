@@ -185,6 +185,7 @@ impl Scaling {
         if settings.is_none() {
             return Scaling::default();
         }
+
         let record = ScalingRecord {
             settings,
             since: pool.modified,
@@ -221,10 +222,12 @@ impl Scaling {
         if last.is_some_and(|(last, _)| *last >= at) {
             return;
         }
+
         let number = u32::try_from(at.0 / BLOCK_MS).unwrap_or(u32::MAX);
         let block = self.samples.entry(number).or_default();
         block.push((at, counts));
         step.put(keys::pool_samples(pool.account, pool.key, number), block);
+
         let kept = if self.is_on() { BLOCKS_SCALED } else { BLOCKS_OTHER };
         // Drop at most two blocks, so that a pool whose formula is removed loses its history
         // gradually.
@@ -247,12 +250,14 @@ fn check_change(pool: &PoolRecord, scaling: &ScalingRecord, now: Timestamp) -> R
     if scaling.settings.is_none() && pool.allocation != AllocationState::Steady {
         return Err(RefusalCode::PoolBeingResized.into());
     }
+
     let next = scaling.changed.map(|changed| changed.plus_ms(CHANGE_EVERY_MS));
     if let Some(next) = next.filter(|next| now < *next) {
         let detail =
             format!("the settings were changed less than 30 seconds ago; try again at {next}");
         return Err(Refusal::new(RefusalCode::TooManyEnableAutoScaleRequests).because(detail));
     }
+
     Ok(())
 }
 
@@ -278,11 +283,13 @@ impl Cluster {
             if scaling.settings.is_none() {
                 return Ok(Outcome::Record(pool.record.version));
             }
+
             scaling.settings = None;
             scaling.last_run = None;
             pool.record.version = version;
             return Ok(self.store_scaling(step, id, version));
         };
+
         check_change(&pool.record, scaling, step.now)?;
         let formula = change.formula.clone();
         let settings = match (&scaling.settings, formula, change.interval_ms) {
@@ -302,6 +309,7 @@ impl Cluster {
                 interval_ms: interval_ms.unwrap_or(old.interval_ms),
             },
         };
+
         // Giving an interval restarts the evaluation schedule, even if the interval is unchanged.
         if scaling.settings.is_none() || change.interval_ms.is_some() {
             scaling.since = step.now;
@@ -342,8 +350,10 @@ impl Cluster {
         if pool.record.state == PoolState::Deleting || scaling.revision != revision || !is_due {
             return Err(RefusalCode::Fenced.into());
         }
+
         scaling.last_run = Some(ScalingRun { at: step.now, ..run.clone() });
         step.put(keys::pool_scaling(pool.record.account, key), &*scaling);
+
         let current = [pool.current(true), pool.current(false)];
         let record = &mut pool.record;
         let is_steady = record.allocation == AllocationState::Steady;
@@ -356,19 +366,23 @@ impl Cluster {
         } else {
             is_same && record.deallocation == option
         };
+
         if run.error.is_some() || stays {
             return Ok(Outcome::Done);
         }
+
         record.spec_mut().resize_timeout = RESIZE_TIMEOUT;
         record.begin_resize(version, targets, option);
         pool.store(step, PoolChange::Status);
         step.event(Event::PoolChanged(key));
         self.meta.last_etag = version.etag;
+
         if !is_steady {
             // The new targets may need nodes that are still draining: cancel their removal. Surplus
             // nodes are then selected again.
             self.start_pool_cursor(step, key, Work::PoolKeepNodes);
         }
+
         step.pools.insert(key);
         Ok(Outcome::Done)
     }
@@ -421,6 +435,7 @@ impl Cluster {
             let Some(pool) = pools.and_then(|pools| pools.get(&job.record.spec.pool)) else {
                 continue;
             };
+
             let sums = sums.0.entry(*pool).or_default();
             let number = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
             let counts = &job.record.counts;
@@ -432,10 +447,12 @@ impl Cluster {
                 let active = counts.active.saturating_sub(waiting).saturating_add(more);
                 sums.active = sums.active.saturating_add(number(active));
             }
+
             sums.running = sums.running.saturating_add(number(counts.running));
             sums.succeeded = sums.succeeded.saturating_add(number(counts.succeeded));
             sums.failed = sums.failed.saturating_add(number(counts.failed));
         }
+
         last.filter(|last| {
             self.jobs.range((Bound::Excluded(*last), Bound::Unbounded)).next().is_some()
         })

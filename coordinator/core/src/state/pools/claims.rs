@@ -37,6 +37,7 @@ impl ClaimSize {
         if self.is_whole_machine {
             return self.least.at_least(has);
         }
+
         let slots = self.slots_as_cores.map_or(0, |needs| needs.slots(node_slots));
         Resources { cores: self.least.cores.max(slots.into()), ..self.least }
     }
@@ -74,6 +75,7 @@ impl Cluster {
                 is_whole_machine: false,
             });
         }
+
         Some(ClaimSize {
             least: asked
                 .unwrap_or_default()
@@ -105,6 +107,7 @@ impl Cluster {
         let job = self.jobs.get(&job)?;
         let node = self.nodes.get(standing.held?.0)?;
         let resources = self.claimed_on(job, task, Needs::of(standing.slots), node)?;
+
         let has_subtasks = self.gangs.contains_key(&task) && self.has_new_claims(job);
         let resources = if has_subtasks { Resources::default() } else { resources };
         Some(Claim { host: node.record.host, resources, limits: job.limits().to_vec() })
@@ -192,6 +195,7 @@ impl Cluster {
             tasks.extend(held.map(|task| (task.key, task.job, Some(TaskIndexEntry::of(task)))));
             subtasks.extend(node.subtasks.iter().filter_map(|key| self.subtasks.get(key)).cloned());
         }
+
         let count = |cluster: &mut Cluster, comes: bool| {
             for &(task, job, standing) in &tasks {
                 cluster.shift_work(task, job, standing, comes);
@@ -201,6 +205,7 @@ impl Cluster {
                 cluster.shift_claim(cluster.subtask_claim(subtask), comes);
             }
         };
+
         count(self, false);
         change(self);
         count(self, true);
@@ -238,6 +243,7 @@ impl Cluster {
             let tasks = tasks.filter_map(|task| {
                 Some((task, self.task_claim(task.key, task.job, &TaskIndexEntry::of(task))?))
             });
+
             let subtasks = node.subtasks.iter().filter_map(|key| self.subtasks.get(key));
             tasks.chain(subtasks.filter_map(|subtask| {
                 Some((self.tasks.get(subtask.task)?, self.subtask_claim(subtask)?))

@@ -50,6 +50,7 @@ impl Cluster {
         if node.record.dedicated || node.record.leaving.is_some() || node.renewal.is_some() {
             return Err(fenced());
         }
+
         node.record.leaving = Some(DeallocationOption::Requeue);
         self.set_renewal(step, key, NodeTransition::Preempting);
         // Treat the tasks as on an unusable node: no user asked for this, so it does not count as a
@@ -77,11 +78,13 @@ impl Cluster {
         if !is_there || !is_active || is_draining {
             return Err(fenced());
         }
+
         node.record.host = to;
         let was_deallocated = node.renewal == Some(NodeTransition::Allocating);
         if let Some(host) = self.hosts.get_mut(&to) {
             host.nodes.insert(key);
         }
+
         step.node_rows.insert(key);
         step.nodes.insert(key);
         if was_deallocated {

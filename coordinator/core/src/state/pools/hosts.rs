@@ -35,6 +35,7 @@ impl Cluster {
                 self.meta.last_host
             }
         };
+
         let known = self.hosts.get(&key);
         let rebooted = known.is_some_and(|host| host.record.boot != seen.boot);
         let record = HostRecord {
@@ -49,10 +50,12 @@ impl Cluster {
             joined: known.map_or(step.now, |host| host.record.joined),
             changed: step.now,
         };
+
         self.note_arrival(step, &record);
         step.put(keys::host(key), &record);
         self.change_machine(key, &record.capacity);
         self.peers.insert(record.peer.clone(), key);
+
         match self.hosts.get_mut(&key) {
             Some(host) => {
                 host.record = record;
@@ -61,6 +64,7 @@ impl Cluster {
                 if host.condition.take().is_some() {
                     step.delete(keys::host_condition(key));
                 }
+
                 // The survey stays if the worker can renew it, so that a job's machines meet at one
                 // port across a change of leader.
                 if seen.capacity.number(PROTOCOL_LABEL) < SURVEY_PROTOCOL
@@ -73,9 +77,11 @@ impl Cluster {
                 self.hosts.insert(key, Host::new(record));
             }
         }
+
         if rebooted {
             self.forget_unfit_host(step, key);
         }
+
         for node in self.nodes_of_host(key) {
             self.grow_to_machine(step, node);
             if rebooted {
@@ -90,6 +96,7 @@ impl Cluster {
             }
             step.nodes.insert(node);
         }
+
         step.event(Event::HostsChanged);
         Ok(Outcome::HostJoined(key))
     }
@@ -106,6 +113,7 @@ impl Cluster {
         if self.move_host(step, key, HostState::Unknown, HostState::Lost).is_err() {
             self.move_host(step, key, HostState::Joined, HostState::Lost)?;
         }
+
         self.note_host_event(step, key, HostEvent::Lost);
         for node in self.nodes_of_host(key) {
             self.end_attempts_of(step, node, NodeWork::Lost);
@@ -144,6 +152,7 @@ impl Cluster {
         let host = self.hosts.get_mut(&key).ok_or_else(|| Refusal::new(RefusalCode::Fenced))?;
         host.condition = Some(condition.clone());
         step.put(keys::host_condition(key), condition);
+
         let machine = Machine::of(&host.record.capacity)
             .filter(|machine| machine.has.gpus != condition.usable_gpus);
         if machine.is_some() {
@@ -218,6 +227,7 @@ impl Cluster {
     ) -> Result<(), Refusal> {
         let host = self.hosts.get_mut(&key).filter(|host| host.record.state == from);
         let host = host.ok_or_else(|| Refusal::new(RefusalCode::Fenced))?;
+
         host.record.state = to;
         host.record.changed = step.now;
         step.put(keys::host(key), &host.record);

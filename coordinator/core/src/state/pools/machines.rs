@@ -43,11 +43,13 @@ impl Cluster {
                 && !self.is_draining(host.key)
                 && !there.contains(&host.key)
         };
+
         let mut machines = BTreeSet::new();
         let mut is_first = |host: &&HostRecord| {
             let machine = Machine::of(&host.capacity).map(|machine| machine.id);
             machines.insert(machine.unwrap_or_else(|| host.peer.clone()))
         };
+
         let there = by_age().filter_map(|host| self.host(host));
         there
             .chain(self.hosts().filter(takes_nodes))
@@ -78,20 +80,24 @@ impl Cluster {
         if !self.is_to_follow_machines(key) {
             return Err(RefusalCode::Fenced.into());
         }
+
         let targets = Targets { dedicated: self.machines_for(key), low_priority: 0 };
         let version = self.peek_version(step);
         let pool = self.pools.get_mut(&key).ok_or_else(|| Refusal::new(RefusalCode::Fenced))?;
         let record = &mut pool.record;
         let was_steady = record.allocation == AllocationState::Steady;
         record.begin_resize(version, targets, DeallocationOption::Requeue);
+
         pool.store(step, PoolChange::Status);
         step.event(Event::PoolChanged(key));
         self.meta.last_etag = version.etag;
+
         if !was_steady {
             // The new target may need nodes that are still draining: cancel their removal.
             self.start_pool_cursor(step, key, Work::PoolKeepNodes);
         }
         step.pools.insert(key);
+
         Ok(Outcome::Done)
     }
 
@@ -104,11 +110,13 @@ impl Cluster {
         if spec.follows_machines {
             return Ok(Outcome::Done);
         }
+
         let has_one_node = (spec.target_dedicated, spec.target_low_priority) == (1, 0);
         if !has_one_node || pool.scaling.is_on() || spec.inter_node_communication {
             return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState)
                 .because("only a plain pool of one node can become a pool of machines"));
         }
+
         let nodes: Vec<_> = pool.nodes.iter().copied().collect();
         let version = self.next_version(step);
         let spread = |cluster: &mut Cluster| {
@@ -120,6 +128,7 @@ impl Cluster {
             spec.rules.if_cut_off.get_or_insert(IfCutOff::Run);
             pool.record.version = version;
             pool.store(step, PoolChange::Spec { has_packages: false });
+
             for node in &nodes {
                 if let Some(node) = cluster.nodes.get_mut(*node) {
                     node.millicores_per_slot = 1_000;
@@ -127,6 +136,7 @@ impl Cluster {
             }
         };
         self.recount(&nodes, |_, _| true, spread);
+
         step.event(Event::PoolChanged(key));
         step.dispatch.insert(key);
         Ok(Outcome::Done)
@@ -139,6 +149,7 @@ impl Cluster {
         let Some(node) = self.node(key).filter(|node| self.is_of_machines(node.pool)) else {
             return;
         };
+
         let slots = self.slots_on(node.host);
         if slots > node.slots
             && self.version() >= ClusterVersion::V12

@@ -97,6 +97,7 @@ impl Cluster {
         if pool.state == PoolState::Deleting {
             return Err(RefusalCode::PoolBeingDeleted.into());
         }
+
         let key = node.key;
         match change {
             NodeChange::DisableScheduling(option) => self.disable_scheduling(step, key, option),
@@ -122,6 +123,7 @@ impl Cluster {
         if node.record.scheduling == to {
             return Err(RefusalCode::NodeAlreadyInTargetSchedulingState.into());
         }
+
         node.record.scheduling = to;
         step.node_rows.insert(key);
         step.nodes.insert(key);
@@ -141,12 +143,14 @@ impl Cluster {
 
     pub(in crate::state) fn enable_scheduling(&mut self, step: &mut Step, key: NodeKey) -> Reply {
         self.set_scheduling(step, key, SchedulingState::Enabled)?;
+
         // Cancel the background operation that ends the node's attempts. Attempts that it has not
         // reached keep running.
         let of_node = CursorKey::Node(key);
         if self.cursors.get(&of_node).is_some_and(|cursor| cursor.is_unscheduling()) {
             self.drop_cursor(step, of_node);
         }
+
         if let Some(node) = self.nodes.get(key) {
             step.freed.insert((key, node.record.pool));
         }
@@ -162,6 +166,7 @@ impl Cluster {
     ) -> Reply {
         let node = self.nodes.get_mut(key).ok_or(RefusalCode::NodeNotFound)?;
         let is_rebooting = matches!(renewal, NodeTransition::Rebooting { .. });
+
         let waits = !wants_revoke(&node.record, node.load);
         match node.renewal {
             None => {}
@@ -196,6 +201,7 @@ impl Cluster {
             }
             Some(_) => return Err(RefusalCode::NodeBeingReimaged.into()),
         }
+
         let host = self.hosts.get(&node.record.host);
         let is_reachable = host.is_some_and(|host| host.record.state == HostState::Joined);
         let refusal = match node.record.state {
@@ -221,11 +227,13 @@ impl Cluster {
         if let Some(refusal) = refusal {
             return Err(refusal.into());
         }
+
         node.record.leaving = Some(option);
         if !is_rebooting {
             // The old node's scheduling state does not carry over to its replacement.
             node.record.scheduling = SchedulingState::Enabled;
         }
+
         self.set_renewal(step, key, renewal);
         self.end_attempts_of(step, key, NodeWork::Leaving);
         Ok(Outcome::Done)
@@ -238,6 +246,7 @@ impl Cluster {
             let why = "only a node that was deallocated can be started";
             return Err(Refusal::new(RefusalCode::OperationNotValidOnNode).because(why));
         }
+
         self.set_renewal(step, key, NodeTransition::Allocating);
         step.event(Event::HostsChanged);
         Ok(Outcome::Done)
@@ -269,6 +278,7 @@ impl Cluster {
         if node.renewal != Some(NodeTransition::Rebooting { asked }) {
             return Ok(Outcome::Done);
         }
+
         node.record = NodeRecord {
             phase: Some(NodePhase::Starting),
             leaving: None,
@@ -277,10 +287,12 @@ impl Cluster {
             errors: Vec::new(),
             ..node.record.clone()
         };
+
         // Notify the pool, which may have been waiting for this node.
         step.event(Event::PoolChanged(node.record.pool));
         step.node_rows.insert(key);
         step.nodes.insert(key);
+
         self.forget_renewal(step, key);
         self.end_attempts_of(step, key, NodeWork::Rebooted);
         Ok(Outcome::Done)
@@ -327,6 +339,7 @@ impl Cluster {
             }
             _ => return,
         };
+
         let host = old.record.host;
         let is_wanted = (!self.is_draining(host) || self.is_in_maintenance(host))
             && self
@@ -336,6 +349,7 @@ impl Cluster {
         if !is_wanted {
             return;
         }
+
         self.meta.last_node = self.meta.last_node.next();
         let is_kept_free = self.version() >= ClusterVersion::V9
             && renewal == NodeTransition::Returning
@@ -356,6 +370,7 @@ impl Cluster {
             errors: Vec::new(),
             ..old.record.clone()
         };
+
         let key = record.key;
         self.nodes.insert(key, Node::new(record));
         self.set_renewal(step, key, renewal);

@@ -52,6 +52,7 @@ pub(in crate::state) fn derive_state(node: &Node, host: HostState) -> NodeState 
     let renewal = node.renewal;
     let load = node.load;
     let node = &node.record;
+
     match renewal {
         Some(NodeTransition::Preempting | NodeTransition::Preempted) => {
             return NodeState::Preempted;
@@ -60,6 +61,7 @@ pub(in crate::state) fn derive_state(node: &Node, host: HostState) -> NodeState 
         Some(NodeTransition::Allocating) => return NodeState::Starting,
         _ => {}
     }
+
     if wants_revoke(node, load) {
         match renewal {
             Some(NodeTransition::Deallocating) => return NodeState::Deallocating,
@@ -71,6 +73,7 @@ pub(in crate::state) fn derive_state(node: &Node, host: HostState) -> NodeState 
             None => return NodeState::LeavingPool,
         }
     }
+
     match (host, node.phase) {
         (HostState::Lost, _) => NodeState::Unusable,
         (HostState::Unknown, _) => NodeState::Unknown,
@@ -115,6 +118,7 @@ impl Cluster {
         let slots = self.is_of_machines(pool_key).then(|| self.slots_on(host_key));
         let host = self.hosts.get_mut(&host_key).ok_or_else(fenced)?;
         let pool = self.pools.get_mut(&pool_key).ok_or_else(fenced)?;
+
         let staying = pool.current(dedicated).saturating_sub(pool.leaving(dedicated));
         let wanted = pool.record.state == PoolState::Active
             && pool.record.allocation == AllocationState::Resizing
@@ -125,6 +129,7 @@ impl Cluster {
         if !wanted {
             return Err(fenced());
         }
+
         self.meta.last_node = self.meta.last_node.next();
         let key = self.meta.last_node;
         let record = NodeRecord {
@@ -148,12 +153,14 @@ impl Cluster {
             tasks_succeeded: 0,
             recent: VecDeque::new(),
         };
+
         pool.record.next_node_number = pool.record.next_node_number.saturating_add(1);
         pool.store(step, PoolChange::Status);
         step.put(keys::node(record.account, key), &record);
         self.nodes.insert(key, Node::new(record));
         // Cannot fail: the host and the pool were found above.
         let _ = self.enter_node(key);
+
         step.pools.insert(pool_key);
         step.event(Event::NodeGranted(key));
         Ok(Outcome::NodeGranted(key))
@@ -166,9 +173,11 @@ impl Cluster {
         let has_host = !node.has_no_host();
         let is_leaving = node.is_leaving();
         let node = &node.record;
+
         if has_host {
             self.hosts.get_mut(&node.host).ok_or_else(missing)?.nodes.insert(key);
         }
+
         let pool = self.pools.get_mut(&node.pool).ok_or_else(missing)?;
         let slots = u32::from(node.slots.max(1));
         let millicores_per_slot = if pool.record.spec.follows_machines {
@@ -176,6 +185,7 @@ impl Cluster {
         } else {
             Catalogue::common().size(&pool.record.spec.vm_size).cores.saturating_mul(1_000) / slots
         };
+
         pool.nodes.insert(key);
         pool.by_name.insert(node.id.clone(), key);
         pool.in_order.insert((node.allocated, node.id.clone()), key);
@@ -200,14 +210,17 @@ impl Cluster {
         if was_leaving && is_weaker {
             return Ok(Outcome::Done);
         }
+
         if !is_weaker {
             node.record.leaving = Some(option);
         }
         if !was_leaving && let Some(pool) = self.pools.get_mut(&node.record.pool) {
             pool.leaving[usize::from(!node.record.dedicated)] += 1;
         }
+
         step.node_rows.insert(key);
         step.nodes.insert(key);
+
         // Removal cancels a pending reimage. A node without a host is removed immediately.
         let is_nowhere = self.has_no_host(key);
         self.forget_renewal(step, key);
@@ -225,12 +238,14 @@ impl Cluster {
         if !node.is_leaving() || wants_revoke(&node.record, node.load) {
             return;
         }
+
         node.record.leaving = None;
         if let Some(pool) = self.pools.get_mut(&node.record.pool) {
             let leaving = &mut pool.leaving[usize::from(!node.record.dedicated)];
             *leaving = leaving.saturating_sub(1);
             step.freed.insert((key, node.record.pool));
         }
+
         self.drop_cursor(step, CursorKey::Node(key));
         step.node_rows.insert(key);
         step.nodes.insert(key);
@@ -248,6 +263,7 @@ impl Cluster {
         if is_unasked {
             self.refill_pool(step, node.record.pool);
         }
+
         self.end_attempts_of(step, key, NodeWork::Gone);
         Ok(Outcome::Done)
     }
@@ -256,9 +272,11 @@ impl Cluster {
         self.drop_cursor(step, CursorKey::Node(key));
         let Some(node) = self.nodes.remove(key) else { return };
         let record = node.record.clone();
+
         if let Some(host) = self.hosts.get_mut(&record.host) {
             host.nodes.remove(&key);
         }
+
         if let Some(pool) = self.pools.get_mut(&record.pool) {
             pool.nodes.remove(&key);
             pool.by_name.remove(&record.id);
@@ -266,6 +284,7 @@ impl Cluster {
             pool.counts.shift(record.dedicated, record.state, -1);
             let leaving = &mut pool.leaving[usize::from(!record.dedicated)];
             *leaving = leaving.saturating_sub(u32::from(node.is_leaving()));
+
             let departed = DepartedNode { pool: pool.record.id.clone(), id: record.id };
             step.put(keys::departed(key), &departed);
             self.departed.insert(key, departed);
@@ -274,6 +293,7 @@ impl Cluster {
                 self.departed_hosts.insert(key, record.host);
             }
         }
+
         if self.departed.len() > DEPARTED_MAX
             && let Some((oldest, _)) = self.departed.pop_first()
         {
@@ -282,16 +302,20 @@ impl Cluster {
                 step.delete(keys::departed_host(oldest));
             }
         }
+
         if node.renewal.is_some() {
             step.delete(keys::renewal(key));
         }
         step.delete(keys::node(record.account, key));
+
         step.node_rows.remove(&key);
         step.nodes.remove(&key);
         step.freed.remove(&(key, record.pool));
         step.pools.insert(record.pool);
+
         step.event(Event::NodeRemoved { pool: record.pool, node: key });
         step.event(Event::HostsChanged);
+
         self.replace_node(step, &node);
         self.after_node(step, record.host);
     }
@@ -309,6 +333,7 @@ impl Cluster {
         let became_ready = phase == NodePhase::Ready && node.record.phase != Some(NodePhase::Ready);
         let was_broken = is_broken(node.record.phase, &node.record.errors);
         let broke = is_broken(Some(phase), errors) && !was_broken;
+
         if node.record.phase.is_none() || phase == NodePhase::Starting {
             node.record.booted.get_or_insert(step.now);
         }
@@ -316,10 +341,12 @@ impl Cluster {
         node.record.start_task = start_task.cloned();
         node.record.errors = errors.to_vec();
         let pool = node.record.pool;
+
         let returns =
             matches!(node.renewal, Some(NodeTransition::Returning | NodeTransition::Starting));
         step.node_rows.insert(key);
         step.nodes.insert(key);
+
         if returns {
             self.forget_renewal(step, key);
         }
@@ -363,6 +390,7 @@ impl Cluster {
             step.node_rows.insert(key);
             self.forget_renewal(step, key);
         }
+
         let Some(node) = self.nodes.get(key) else { return };
         let state = derive_state(node, host);
         let busy = self.cursors.contains_key(&CursorKey::Node(key));
@@ -372,20 +400,24 @@ impl Cluster {
             self.end_attempts_of(step, key, NodeWork::Gone);
             return;
         }
+
         let old = node.record.state;
         if state == old {
             return;
         }
+
         let Some(node) = self.nodes.get_mut(key) else { return };
         node.record.state = state;
         node.record.state_changed = step.now;
         step.node_rows.insert(key);
+
         let record = &node.record;
         let pool_key = record.pool;
         if let Some(pool) = self.pools.get_mut(&pool_key) {
             pool.counts.shift(record.dedicated, old, -1);
             pool.counts.shift(record.dedicated, state, 1);
         }
+
         match state {
             NodeState::LeavingPool
             | NodeState::Reimaging

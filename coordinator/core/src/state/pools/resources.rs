@@ -33,6 +33,7 @@ pub(in crate::state) fn check_limit_name(name: &str) -> Result<(), Refusal> {
     if !name.is_empty() && name.len() <= NAME_MAX && name.bytes().all(is_name) {
         return Ok(());
     }
+
     let why =
         format!("`{name}` cannot name a limit: 1 to {NAME_MAX} letters, digits, - _ and . do.");
     Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why))
@@ -59,6 +60,7 @@ impl TakenResources {
             let of_host = self.hosts.entry(claim.host).or_default();
             *of_host = of_host.plus(&claim.resources);
         }
+
         for name in &claim.limits {
             *self.limits.entry(name.clone()).or_default() += 1;
         }
@@ -72,6 +74,7 @@ impl TakenResources {
                 self.hosts.remove(&claim.host);
             }
         }
+
         for name in &claim.limits {
             if let Some(taken) = self.limits.get_mut(name) {
                 *taken = taken.saturating_sub(1);
@@ -139,6 +142,7 @@ impl ResourceAccounting {
                 self.by_machine.remove(&old.id);
             }
         }
+
         if let Some(machine) = Machine::of(capacity) {
             self.typed
                 .extend((machine.has.gpus > 0 && capacity.gpu_type().is_some()).then_some(host));
@@ -216,6 +220,7 @@ impl Cluster {
     ) -> Reply {
         let refuse =
             |why: String| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
+
         let key = self.job_takes_tasks(step, id)?;
         let Some(job) = self.jobs.get(&key) else { return Err(RefusalCode::JobNotFound.into()) };
         if !job.tasks.is_empty() || !job.arrays.is_empty() {
@@ -223,12 +228,14 @@ impl Cluster {
                 "What tasks ask for is said before the first of them is added.".to_owned(),
             );
         }
+
         let request = self.read_request(request)?;
         let Some(job) = self.jobs.get_mut(&key) else {
             return Err(RefusalCode::JobNotFound.into());
         };
         job.record.spec_mut().request = Some(request);
         job.store(step, JobChange::Request);
+
         Ok(Outcome::Record(job.record.version))
     }
 
@@ -236,6 +243,7 @@ impl Cluster {
     pub fn read_request(&self, request: &Demand) -> Result<Box<Demand>, Refusal> {
         let refuse =
             |why: String| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
+
         if let Some(missing) =
             request.limits.iter().find(|name| !self.supplies.limits.contains_key(*name))
         {
@@ -243,12 +251,14 @@ impl Cluster {
                 "There is no limit `{missing}`; `lote limit set {missing} N` makes it."
             ));
         }
+
         if request.limits.len() > NAMED_MAX {
             return refuse(format!(
                 "A job can name {NAMED_MAX} limits, not {}.",
                 request.limits.len()
             ));
         }
+
         let is_type = |name: &String| {
             name.len() <= NAME_MAX
                 && name.contains(char::is_alphanumeric)
@@ -261,6 +271,7 @@ impl Cluster {
                 "{name:?} is no type of GPUs to ask for; write a type and a number, like `a100:2`."
             ));
         }
+
         if let Some(ranks) = request.ranks {
             if !ranks.can_divide(&request.resources) {
                 return refuse(format!(
@@ -294,6 +305,7 @@ impl Cluster {
     ) -> Reply {
         let refuse =
             |why: String| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
+
         check_limit_name(name)?;
         match most {
             Some(_)
@@ -314,6 +326,7 @@ impl Cluster {
             }
             None => return refuse(format!("There is no limit `{name}`.")),
         }
+
         Ok(Outcome::Done)
     }
 
@@ -334,10 +347,12 @@ impl Cluster {
         // old size.
         let grows = |demand: &&Demand| demand.memory_growth > 1 && !self.gangs.contains_key(&task);
         let growth = job.request().filter(grows)?.memory_growth;
+
         let pool = self.accounts.get(&job.record.account)?.pools.get(&job.record.spec.pool)?;
         let nodes = self.pools.get(pool)?.nodes.iter().filter_map(|node| self.nodes.get(*node));
         let machines = nodes.filter_map(|node| self.supplies.machines.get(&node.record.host));
         let largest = machines.map(|machine| machine.has.memory_mib).max()?;
+
         let next = limit_mib.saturating_mul(growth.into()).min(largest);
         (next > limit_mib).then_some(next)
     }
@@ -390,6 +405,7 @@ impl Cluster {
                 return Some(ResourceShortage::Limit { name: name.clone(), most });
             }
         }
+
         if wanted.is_nothing() {
             return None;
         }
@@ -419,12 +435,14 @@ impl Cluster {
         let mut best: Option<(Closeness, WaitReason)> = None;
         let mut large_enough = 0_u16;
         let mut with_room = 0_u16;
+
         for node in nodes {
             let needs = self.claimed_on(job, task.key, job.needs(task), node)?;
             let missing = |there: &Resources| {
                 let Resources { cores, memory_mib, gpus } = needs.minus(there);
                 Reverse((gpus, cores, memory_mib))
             };
+
             let found = match self.lack(job, task, node, &TakenResources::default()) {
                 Some(ResourceShortage::Limit { name, most }) => {
                     return Some(WaitReason::Limit { name, most });
@@ -445,10 +463,12 @@ impl Cluster {
                     continue;
                 }
             };
+
             if best.as_ref().is_none_or(|best| found.0 > best.0) {
                 best = Some(found);
             }
         }
+
         match machines {
             2.. if large_enough >= machines => {
                 Some(WaitReason::MachinesBusy { needs: machines, with_room })
@@ -484,8 +504,10 @@ impl Cluster {
     pub fn grant_of(&self, task: TaskKey, node: Option<NodeKey>) -> Grant {
         let request = self.tasks.get(task).and_then(|task| self.jobs.get(&task.job)?.request());
         let Some(request) = request else { return Grant::default() };
+
         let part = node.and_then(|node| self.part_on(task, node));
         let mut resources = part.map_or_else(|| self.wanted(request, task), |part| part.resources);
+
         let node = node.and_then(|node| self.node(node));
         if let Some(node) =
             node.filter(|node| request.is_exclusive && self.is_of_machines(node.pool))
@@ -495,6 +517,7 @@ impl Cluster {
             resources =
                 resources.at_least(&Resources { memory_mib: 0, ..self.supplies.has(node.host) });
         }
+
         let has_more_to_come = self.next_memory(task, resources.memory_mib).is_some();
         Grant { resources, has_more_to_come }
     }

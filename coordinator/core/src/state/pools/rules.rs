@@ -70,6 +70,7 @@ impl Cluster {
         let key = record.key;
         let rules = record.spec.rules.patched(patch);
         check_rules(&rules)?;
+
         let was_default = self
             .pools(step.account, None)
             .find(|pool| pool.spec.rules.is_default && pool.key != key);
@@ -78,6 +79,7 @@ impl Cluster {
         {
             self.store_rules(step, other, PoolRules { is_default: false, ..old });
         }
+
         self.store_rules(step, key, rules);
         Ok(Outcome::Done)
     }
@@ -141,6 +143,7 @@ impl Cluster {
     pub(in crate::state) fn give_default_memory(&self, account: AccountId, spec: &mut JobSpec) {
         let Some(pool) = self.pool_by_id(account, &spec.pool) else { return };
         let Some(per_core) = pool.spec.rules.memory_per_core_mib else { return };
+
         let mut demand = spec.request.clone().unwrap_or_default();
         let cores = demand.resources.cores.max(pool.spec.follows_machines.into());
         if cores > 0 && demand.resources.memory_mib == 0 && !demand.is_exclusive {

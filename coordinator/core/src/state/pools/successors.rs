@@ -27,6 +27,7 @@ impl Cluster {
     ) -> bool {
         let host = node.record.host;
         let Some(claim) = self.claim_of_one_slot(job, task, node) else { return false };
+
         let is_plain = self.has_new_claims(job)
             && job.limits().is_empty()
             // Do not prefetch a run-once task: if the host is lost, the task would have to fail,
@@ -36,6 +37,7 @@ impl Cluster {
             && job.record.spec.preparation.is_none()
             && !job.request().is_some_and(|demand| demand.is_exclusive)
             && !self.has_grown(task.key);
+
         is_plain
             && self.is_of_machines(node.record.pool)
             && self.planned_drain(host).is_none()
@@ -61,11 +63,13 @@ impl Cluster {
     fn sum_of_slot_claims(&self, node: &Node, own: (&Job, Resources)) -> Option<Resources> {
         let mut jobs: SmallVec<[(&Job, Resources); 4]> = SmallVec::from_slice(&[own]);
         let mut sum = Resources::default();
+
         for key in node.held.iter() {
             if let Some((_, claim)) = jobs.iter().find(|(job, _)| job.held.contains(key)) {
                 sum = sum.plus(claim);
                 continue;
             }
+
             if self.version() < ClusterVersion::V12 || self.has_grown(key) {
                 return None;
             }
@@ -76,6 +80,7 @@ impl Cluster {
             jobs.push((job, claim));
             sum = sum.plus(&claim);
         }
+
         Some(sum)
     }
 
@@ -122,6 +127,7 @@ impl ReadyPool<'_> {
         let (Some(record), Some(found)) = (cluster.tasks.get(task), cluster.nodes.get(node)) else {
             return false;
         };
+
         cluster.jobs.get(&record.job).is_some_and(|job| {
             cluster.accepts(found)
                 && !self.is_barred(record.job, node)

@@ -45,6 +45,7 @@ impl PoolRecord {
         let spec = self.spec_mut();
         spec.target_dedicated = targets.dedicated;
         spec.target_low_priority = targets.low_priority;
+
         self.deallocation = option;
         self.resize_errors.clear();
         self.allocation = AllocationState::Resizing;

@@ -27,10 +27,12 @@ impl Cluster {
         tasks: &[TaskKey],
     ) -> Reply {
         step.spend_all(tasks.len())?;
+
         let mut given = Vec::with_capacity(tasks.len());
         for task in tasks {
             given.extend(self.assign_one(step, node, *task));
         }
+
         // Launch only the attempts that need not wait for the job's preparation task.
         let is_to_start =
             |attempt: &&AttemptRef| self.run(**attempt).is_some_and(|run| run.is_to_start());
@@ -38,6 +40,7 @@ impl Cluster {
         if !attempts.is_empty() {
             step.event(Event::Launch { node, attempts });
         }
+
         Ok(Outcome::Assigned(given))
     }
 
@@ -51,6 +54,7 @@ impl Cluster {
         let task = self.tasks.get(key)?;
         let job = self.jobs.get(&task.job)?;
         let pool = &self.pools.get(&node.record.pool)?.record;
+
         let needs = job.needs(task);
         let readiness = self.readiness(job, node);
         // Do not prefetch tasks that must wait for a preparation or behind a multi-node task: the
@@ -63,6 +67,7 @@ impl Cluster {
         };
         let room = most.saturating_sub(node.load.slots());
         let slots = needs.slots(node.record.slots);
+
         let fits = task.place == TaskPlace::Ready
             && (!self.gangs.contains_key(&key)
                 || (self.is_divided(key) && self.open_subtask(key).is_none()))
@@ -82,14 +87,17 @@ impl Cluster {
         if !fits {
             return None;
         }
+
         let job_key = task.job;
         let attempt = task.attempt.next();
         let now = step.now;
         if self.is_too_old(step, key) {
             return None;
         }
+
         self.forget_division(step, key);
         self.note_overdue_start(step, job_key);
+
         let place = match readiness {
             PreparationStatus::Underway | PreparationStatus::Needed { waits: true } => {
                 TaskPlace::Preparing { node: node_key, at: now, launched: false }
@@ -105,13 +113,16 @@ impl Cluster {
             task.slots = slots;
             task.move_to(place, now);
         });
+
         if matches!(readiness, PreparationStatus::Needed { .. }) {
             self.give_chore(step, job_key, node_key, ChoreKind::Preparation);
         }
+
         self.turns += 1;
         if let Some(job) = self.jobs.get_mut(&job_key) {
             job.turn = self.turns;
         }
+
         Some(AttemptRef { task: key, attempt })
     }
 

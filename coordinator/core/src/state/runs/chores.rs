@@ -45,19 +45,23 @@ impl Cluster {
         if !self.may_use(job, node) || !self.has_gpu_type(job, node) {
             return PreparationStatus::Barred;
         }
+
         let Some(preparation) = job.record.spec.preparation.as_deref() else {
             return PreparationStatus::Ready;
         };
+
         let waits = preparation.wait_for_success;
         let chore = job.chores.get(&(ChoreKind::Preparation, node.record.key));
         let Some(chore) = chore.and_then(|key| self.chores.get(key)) else {
             return PreparationStatus::Needed { waits };
         };
+
         // Check that neither the host nor the node has restarted since the preparation was
         // assigned.
         let same_boot =
             self.hosts.get(&node.record.host).is_some_and(|host| host.record.boot == chore.boot)
                 && node.record.booted.is_none_or(|booted| booted <= chore.given);
+
         match chore.place {
             ChorePlace::Gone => PreparationStatus::Needed { waits },
             _ if chore.is_open() && waits => PreparationStatus::Underway,
@@ -105,12 +109,14 @@ impl Cluster {
         };
         let account = place.record.account;
         let node_id = place.record.id.clone();
+
         let earlier = known.and_then(|key| self.chores.get(&key));
         let attempt = earlier.map_or(Attempt(0), |chore| chore.attempt);
         // If earlier tasks on this node need a release task, it must still run, even if the
         // repeated preparation fails.
         let owes_release =
             self.version() >= ClusterVersion::V9 && earlier.is_some_and(|chore| chore.owes_release);
+
         let key = known.unwrap_or_else(|| {
             self.meta.last_task = self.meta.last_task.next();
             self.meta.last_task
@@ -135,6 +141,7 @@ impl Cluster {
             failure: None,
             owes_release,
         };
+
         let launch = record.attempt_ref();
         self.keep_chore(step, record);
         step.event(Event::Launch { node, attempts: vec![launch] });
@@ -159,10 +166,12 @@ impl Cluster {
         let Some(mut record) = self.chores.get(&key).cloned() else { return };
         let was_started = record.started.is_some();
         change(&mut record);
+
         if !was_started && record.last_retry.is_some() {
             // Replace the retry's due time in `last_retry` with its actual start time.
             record.last_retry = record.started.or(record.last_retry);
         }
+
         self.keep_chore(step, record);
     }
 
@@ -177,6 +186,7 @@ impl Cluster {
         let key = record.key;
         let kind = record.kind;
         let node = record.node;
+
         let retry = |chore: &ChoreRecord| match chore.place {
             ChorePlace::Waiting { until } => Some((until, Deadline::Retry(chore.key))),
             _ => None,
@@ -185,6 +195,7 @@ impl Cluster {
             self.deadlines.remove(&earlier);
         }
         self.deadlines.extend(retry(&record));
+
         if let Some(job) = self.jobs.get_mut(&record.job) {
             job.chores.insert((kind, node), key);
             set(&mut job.open_chores, key, record.is_open());
@@ -193,6 +204,7 @@ impl Cluster {
         if let Some(node) = self.nodes.get_mut(node) {
             set(&mut node.open_chores, key, record.is_open());
         }
+
         self.chores.insert(key, record);
     }
 
@@ -203,6 +215,7 @@ impl Cluster {
                 format!("chore {} belongs to job {}, which is missing", record.key, record.job);
             return Err(LoadError::Inconsistent(what));
         }
+
         self.enter_chore(record);
         Ok(())
     }
@@ -214,6 +227,7 @@ impl Cluster {
         let key = chore.key;
         let now = step.now;
         let started = report.started.map(|at| at.max(chore.given).min(now)).or(chore.started);
+
         let Some(end) = &report.end else {
             self.change_chore(step, key, |chore| {
                 chore.place = ChorePlace::Running;
@@ -222,6 +236,7 @@ impl Cluster {
             self.tell_chore_at(step, key, TaskEventKind::SpecialStart);
             return;
         };
+
         self.change_chore(step, key, |chore| chore.started = started);
         match &end.outcome {
             AttemptOutcome::Exited { exit_code: 0, .. } => {
@@ -259,6 +274,7 @@ impl Cluster {
             }
             ChoreKind::Release => 0,
         };
+
         let retry = chore.retry_count.saturating_add(1);
         if !may_retry(retries, chore.retry_count) {
             self.complete_chore(
@@ -269,12 +285,14 @@ impl Cluster {
             );
             return;
         }
+
         let until = step.now.plus_ms(backoff_ms(retry));
         self.change_chore(step, key, |chore| {
             chore.retry_count = retry;
             chore.last_retry = Some(until);
             chore.place = ChorePlace::Waiting { until };
         });
+
         if until <= step.now {
             self.chore_again(step, key);
         } else {
@@ -287,6 +305,7 @@ impl Cluster {
         let now = step.now;
         let due = |chore: &&ChoreRecord| matches!(chore.place, ChorePlace::Waiting { until } if until <= now);
         let Some(chore) = self.chores.get(&key).filter(due) else { return };
+
         let whose = (chore.job, chore.node, chore.kind);
         let retries = (chore.retry_count, chore.last_retry);
         self.give_chore_again(step, whose, retries);
@@ -303,6 +322,7 @@ impl Cluster {
         let job = chore.job;
         let node = chore.node;
         let kind = chore.kind;
+
         let spec = self.job(job).map(|job| &job.spec);
         let waits = spec
             .and_then(|spec| spec.preparation.as_ref())
@@ -312,6 +332,7 @@ impl Cluster {
         let owes = kind == ChoreKind::Preparation
             && spec.is_some_and(|spec| spec.release.is_some())
             && (succeeded || !waits);
+
         let now = step.now;
         self.change_chore(step, key, |chore| {
             let result = if succeeded { TaskResult::Success } else { TaskResult::Failure };
@@ -321,6 +342,7 @@ impl Cluster {
             chore.failure = failure.map(Box::new);
             chore.owes_release |= owes;
         });
+
         self.tell_chore_at(step, key, TaskEventKind::SpecialComplete);
         if kind == ChoreKind::Preparation {
             self.prepared(step, job, node, succeeded || !waits);
@@ -346,11 +368,13 @@ impl Cluster {
         let Some(place) = self.nodes.get(node) else { return };
         let held: Vec<TaskKey> = place.held.iter().collect();
         self.gangs_prepared(step, job, node, ready);
+
         let mut launched = Vec::new();
         for key in held {
             if self.gangs.contains_key(&key) {
                 continue;
             }
+
             let Some(task) = self.tasks.get(key).filter(|task| task.job == job) else { continue };
             let TaskPlace::Preparing { at, launched: false, .. } = task.place else { continue };
             if ready {
@@ -363,6 +387,7 @@ impl Cluster {
                 self.give_back(step, key, None, false, |_| ());
             }
         }
+
         if !launched.is_empty() {
             step.event(Event::Launch { node, attempts: launched });
         }
@@ -389,6 +414,7 @@ impl Cluster {
         let Some(open) = self.jobs.get(&job).map(|job| (*job.open_chores).clone()) else {
             return true;
         };
+
         for key in open {
             let Some(chore) = self.chores.get(&key) else { continue };
             if chore.kind != ChoreKind::Preparation {
@@ -397,6 +423,7 @@ impl Cluster {
             if !step.spend() {
                 return false;
             }
+
             let node = chore.node;
             let attempt = chore.attempt_ref();
             let is_out = chore.is_out();
@@ -406,10 +433,12 @@ impl Cluster {
                 chore.ended = Some(now);
                 chore.failure = Some(Box::new(FailureInfo::ended_by_user()));
             });
+
             if is_out {
                 step.event(Event::Kill { node, attempt, reason: KillReason::Ended });
             }
         }
+
         true
     }
 
@@ -434,6 +463,7 @@ impl Cluster {
             if !step.spend() {
                 return false;
             }
+
             let Some(chore) = job.chores.get(&(ChoreKind::Preparation, node)).copied() else {
                 return true;
             };
@@ -443,6 +473,7 @@ impl Cluster {
                 self.give_chore(step, key, node, ChoreKind::Release);
             }
         }
+
         true
     }
 
@@ -466,10 +497,12 @@ impl Cluster {
             if !step.spend() {
                 return false;
             }
+
             let chore = first.remove();
             job.open_chores.remove(&chore);
             let Some(record) = self.chores.remove(&chore) else { continue };
             job.owed_releases.remove(&record.node);
+
             let directory = directory(job, &record);
             if let Some(node) = self.nodes.get_mut(record.node) {
                 node.open_chores.remove(&chore);
@@ -483,12 +516,15 @@ impl Cluster {
                     step.event(Event::Clean { node: record.node, directory });
                 }
             }
+
             if let ChorePlace::Waiting { until } = record.place {
                 self.deadlines.remove(&(until, Deadline::Retry(chore)));
             }
+
             step.delete(keys::chore(record.account, chore));
             self.forget_container(step, record.account, chore);
         }
+
         true
     }
 
@@ -516,6 +552,7 @@ impl Cluster {
         let range = (after, Bound::Excluded((ChoreKind::Release, NodeKey(0))));
         let job = self.jobs.get(&job);
         let preparations = job.map(|job| job.chores.range(range)).into_iter().flatten();
+
         let is_latest = move |node: NodeKey, chore: &ChoreRecord| {
             let pool = self.pool_by_id(chore.account, &chore.pool);
             let now = pool
@@ -524,6 +561,7 @@ impl Cluster {
             let has_one = |now| job.is_some_and(|job| job.chores.contains_key(&(kind, now)));
             !now.is_some_and(|now| now != node && has_one(now))
         };
+
         preparations.filter_map(move |((_, node), key)| {
             let preparation = self.chores.get(key).filter(|chore| is_latest(*node, chore))?;
             let release = job.and_then(|job| job.chores.get(&(ChoreKind::Release, *node)));
@@ -538,6 +576,7 @@ pub(in crate::state) fn directory(job: &Job, chore: &ChoreRecord) -> Option<Task
         ChoreKind::Preparation => &job.record.spec.preparation.as_deref()?.spec.id,
         ChoreKind::Release => &job.record.spec.release.as_deref()?.spec.id,
     };
+
     let job_id = job.record.id.as_str().to_owned();
     let task_id = task_id.as_str().to_owned();
     Some(TaskDirectory { job_id, task_id, task: chore.key })

@@ -25,6 +25,7 @@ impl Cluster {
         let is_name =
             (1..=ID_MAX).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_alphanumeric());
         let Some(run) = self.run(attempt).filter(|_| is_name) else { return };
+
         let AttemptRef { task, attempt } = attempt;
         let record = ContainerRecord { task, attempt, id: id.to_owned() };
         step.put(keys::task_container(run.account, task), &record);

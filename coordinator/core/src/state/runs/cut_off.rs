@@ -41,6 +41,7 @@ impl Cluster {
             Some(HostState::Joined) => _ = self.host_unknown(step, host)?,
             Some(HostState::Unknown) => {}
         }
+
         for node in self.nodes_on_host(host).map(|node| node.key).collect::<Vec<_>>() {
             self.end_attempts_of(step, node, NodeWork::Expired);
         }
@@ -63,21 +64,25 @@ impl Cluster {
         attempts: &[AttemptRef],
     ) -> Reply {
         step.spend_all(attempts.len())?;
+
         let host = self
             .node(node)
             .filter(|node| node.leaving.is_none())
             .and_then(|node| self.host(node.host));
         host.filter(|host| host.boot == boot && host.state == HostState::Joined)
             .ok_or(RefusalCode::Fenced)?;
+
         for attempt in attempts {
             if !self.may_resume(node, *attempt) || !self.has_room_again(attempt.task, node) {
                 continue;
             }
+
             let now = step.now;
             let has_started = self.take_back_restart(step, attempt.task);
             if has_started {
                 self.take_back_past_time(step, attempt.task);
             }
+
             // If the attempt's start was never recorded, restore it as assigned; the host then
             // reports the start.
             let place = if has_started {
@@ -89,10 +94,12 @@ impl Cluster {
                 task.ending = None;
                 task.move_to(place, now);
             });
+
             if has_started {
                 self.tell_task(step, attempt.task, TaskEventKind::Start);
             }
         }
+
         Ok(Outcome::Done)
     }
 
@@ -101,6 +108,7 @@ impl Cluster {
         let (Some(task), Some(node)) = (self.tasks.get(key), self.nodes.get(node)) else {
             return false;
         };
+
         self.jobs.get(&task.job).is_some_and(|job| {
             job.record.state == JobState::Active
                 && job.below_parallel_limit(0)

@@ -104,6 +104,7 @@ impl Cluster {
             .supplies
             .has(host)
             .minus(&self.supplies.taken_on(host, &TakenResources::default()));
+
         part.fit_in(&free)
             && node.load.slots() < node.record.slots.into()
             && self.is_of_machines(node.record.pool)

@@ -66,6 +66,7 @@ fn judge(task: &TaskRecord, end: &AttemptEnd, started: bool) -> Verdict {
     if task.ending == Some(Ending::Again) {
         return Verdict::Again { requeued, fault: false };
     }
+
     match &end.outcome {
         AttemptOutcome::Exited { exit_code: 0, upload } => {
             Verdict::Complete { exit_code: Some(0), failure: upload.as_deref().cloned() }
@@ -74,6 +75,7 @@ fn judge(task: &TaskRecord, end: &AttemptEnd, started: bool) -> Verdict {
             if !task.constraints.is_last_try(task.retry_count) {
                 return Verdict::Retry;
             }
+
             let mut failure = FailureInfo::exit_code(*exit_code);
             if let Some(upload) = upload {
                 failure =
@@ -136,6 +138,7 @@ impl Cluster {
             );
             return self.give_back(step, key, None, false, |_| ());
         }
+
         let Some(task) = self.tasks.get(key) else { return };
         // Ignore the start time of an attempt interrupted without an exit code: the worker reports
         // a start before the process exists.
@@ -147,15 +150,18 @@ impl Cluster {
         // Do not count the start of a lost attempt that reports a late result: its start was
         // already counted.
         let newly = began.is_some() && task.ending != Some(Ending::Lost);
+
         let grows_to = self.grows_to(key, &end.outcome).filter(|_| !self.runs_once(task));
         let verdict = match self.judge_gang(task, &end.outcome) {
             Some(verdict) => verdict,
             None if grows_to.is_some() => Verdict::Again { requeued: false, fault: false },
             None => judge(task, end, started),
         };
+
         if newly {
             self.tell_task_with(step, key, TaskEventKind::Start, |event| event.started = began);
         }
+
         let succeeded = matches!(verdict, Verdict::Complete { failure: None, .. });
         if newly {
             self.note_start(step, node_key, key);
@@ -165,6 +171,7 @@ impl Cluster {
                 node.record.tasks_succeeded.saturating_add(u32::from(succeeded));
             step.node_rows.insert(node_key);
         }
+
         self.carry_out(step, (key, node_key), began, end, verdict);
         if let Some(memory_mib) = grows_to {
             self.grow(step, key, memory_mib);
@@ -185,6 +192,7 @@ impl Cluster {
             .subtasks_of(key)
             .find(|subtask| subtask.number == number)
             .map(|subtask| subtask.node);
+
         if let Some(node) = node
             && let Some(reason) = self.note_subtask_start_failure(step, key, node, &end.outcome)
         {
@@ -201,12 +209,14 @@ impl Cluster {
 
         let Some(task) = self.tasks.get(key) else { return };
         let Some(primary) = task.last_node else { return };
+
         let mut verdict = judge(task, end, true);
         if let Verdict::Complete { exit_code, failure } = &mut verdict {
             *exit_code = exit_code.filter(|_| number == 0);
             let found = failure.take();
             *failure = found.map(|failure| failure.with("SubtaskId", number.to_string()));
         }
+
         self.carry_out(step, (key, primary), None, end, verdict);
     }
 
@@ -232,6 +242,7 @@ impl Cluster {
             if may_have_run && matches!(verdict, Verdict::Again { .. }) && self.runs_once(task) {
                 return self.fail_interrupted(step, key, began, end.at, cause);
             }
+
             // An exit can also be an interruption: a task may exit by itself when asked to end, or
             // when another of its nodes is lost.
             let is_interrupted = outcome == PastOutcome::Killed
@@ -243,6 +254,7 @@ impl Cluster {
             };
             self.note_past(step, key, node_key, began, end.at.min(step.now), outcome);
         }
+
         match verdict {
             Verdict::Complete { exit_code, failure } => {
                 let how = FinalEnd::from(&end.outcome);
@@ -263,6 +275,7 @@ impl Cluster {
         let now = step.now;
         let retry = self.tasks.get(key).map_or(0, |task| task.retry_count.saturating_add(1));
         let until = now.plus_ms(backoff_ms(retry));
+
         self.change_task(step, key, |task| {
             task.pass_through_running(began);
             let place = if until > now { TaskPlace::Waiting { until } } else { TaskPlace::Ready };
@@ -272,6 +285,7 @@ impl Cluster {
             task.internal_faults = 0;
             task.ending = None;
         });
+
         if until > now {
             step.event(Event::RetryAt { task: key, at: until });
         }
@@ -289,6 +303,7 @@ impl Cluster {
         let now = step.now;
         let running = |task: &TaskRecord| matches!(task.place, TaskPlace::Running { .. });
         let ran = began.is_some() || self.tasks.get(key).is_some_and(running);
+
         self.change_task(step, key, |task| {
             task.pass_through_running(began);
             task.move_to(TaskPlace::Ready, now);
@@ -299,6 +314,7 @@ impl Cluster {
             }
             more(task);
         });
+
         if ran {
             self.tell_task(step, key, TaskEventKind::Requeue);
         }
@@ -316,6 +332,7 @@ impl Cluster {
         let result = if done.failure.is_none() { TaskResult::Success } else { TaskResult::Failure };
         let Some(job) = self.tasks.get(key).map(|task| task.job) else { return };
         self.manager_ends(step, job, key, done.end);
+
         self.change_task(step, key, |task| {
             task.pass_through_running(began);
             task.move_to(TaskPlace::Completed { result }, now);
@@ -325,10 +342,12 @@ impl Cluster {
             task.internal_faults = 0;
             task.ending = done.ending;
         });
+
         self.tell_task(step, key, TaskEventKind::Complete);
         if result == TaskResult::Failure {
             self.tell_task(step, key, TaskEventKind::Fail);
         }
+
         let ties = self.jobs.get(&job).and_then(|job| job.dependencies.ties(key));
         let conditions = ties.and_then(|ties| ties.exit_conditions.as_ref());
         let follows = consequence(conditions, done.end);
@@ -336,6 +355,7 @@ impl Cluster {
             let action = step.exits.entry(job).or_insert(follows.job);
             *action = follows.job.max(*action);
         }
+
         if follows.dependency == DependencyAction::Satisfy {
             self.satisfy(step, job, key);
         }

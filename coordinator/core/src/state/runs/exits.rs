@@ -61,6 +61,7 @@ pub(in crate::state) fn consequence(
     } else {
         Consequence { dependency: DependencyAction::Block, job: ExitJobAction::Terminate }
     };
+
     Consequence {
         dependency: options.dependency.unwrap_or(fallback.dependency),
         job: if end == FinalEnd::Ended {
@@ -76,6 +77,7 @@ fn chosen(conditions: &ExitConditions, end: FinalEnd) -> Option<ExitOptions> {
         let own = conditions.pre_processing_error.filter(|_| end == FinalEnd::NotStarted);
         return own.or(conditions.default);
     };
+
     let listed =
         conditions.codes.iter().find(|(listed, _)| *listed == code).map(|(_, options)| *options);
     let within = || {
@@ -87,6 +89,7 @@ fn chosen(conditions: &ExitConditions, end: FinalEnd) -> Option<ExitOptions> {
         (false, 0) => None,
         (false, _) => conditions.default,
     };
+
     listed.or_else(within).or_else(unlisted)
 }
 

@@ -23,6 +23,7 @@ impl Cluster {
         attempts: &[(AttemptRef, AttemptFacts)],
     ) -> Reply {
         step.spend_all(attempts.len())?;
+
         let mut jobs = BTreeSet::new();
         for (attempt, facts) in attempts {
             if let Some(usage) = &facts.usage {
@@ -35,6 +36,7 @@ impl Cluster {
                 self.keep_failure_line(step, *attempt, line);
                 self.note_failure(step, *attempt, line);
             }
+
             // For a multi-node task, the remaining details are stored only for the primary node.
             let Some((account, job)) = self.tasks.job_of(*attempt) else { continue };
             let AttemptRef { task, attempt } = *attempt;
@@ -46,6 +48,7 @@ impl Cluster {
                 step.put(keys::result(account, task, attempt), &(attempt, others));
             }
         }
+
         for (account, job) in jobs {
             step.put(keys::job_usage(account, job), &self.job_usage(job));
         }
@@ -64,6 +67,7 @@ impl Cluster {
         if let Some((account, _)) = of_task {
             step.put(keys::usage(account, attempt.task, attempt.attempt), usage);
         }
+
         let of_subtask =
             || self.subtasks.get(&attempt.task).map(|subtask| (subtask.account, subtask.job));
         let (account, job) = of_task.or_else(of_subtask)?;

@@ -57,6 +57,7 @@ fn interrupted(end: &AttemptEnd, cause: RestartCause) -> AttemptEnd {
         | AttemptOutcome::Interrupted { exit_code, .. } => exit_code,
         _ => return end.clone(),
     };
+
     let outcome = match cause {
         // Lost attempts are counted, so a job that kills its own subtasks does not start again for
         // ever.
@@ -104,9 +105,11 @@ impl Cluster {
         if self.is_exit_unconfirmed(key) {
             return;
         }
+
         if let Some(cause) = self.gang_ends.get(&key).and_then(|end| end.loss) {
             return self.attempt_ended(step, key, node, began, &interrupted(end, cause));
         }
+
         let unconfirmed: Vec<TaskKey> = self.unconfirmed_subtasks(key).collect();
         if unconfirmed.is_empty() || !matches!(end.outcome, AttemptOutcome::Exited { .. }) {
             return self.attempt_ended(step, key, node, began, end);
@@ -119,9 +122,11 @@ impl Cluster {
             Some(_) if task.ending.is_none() => interrupted(end, RestartCause::HostLost),
             _ => end.clone(),
         };
+
         if matches!(task.place, TaskPlace::Coordinating { .. }) {
             self.gang_started(step, key, node);
         }
+
         self.change_gang_end(step, key, |end| end.exit = Some(exit));
         for subtask in unconfirmed {
             self.end_subtask(step, subtask);
@@ -152,6 +157,7 @@ impl Cluster {
         if self.is_exit_unconfirmed(task) {
             step.gangs.insert(task);
         }
+
         if loss.is_some()
             && self.must_confirm(subtask)
             && self.tasks.get(task).is_some_and(super::gangs::has_nodes)
@@ -193,6 +199,7 @@ impl Cluster {
             None if self.unconfirmed_subtasks(key).next().is_some() => return,
             None => self.with_unsaved_files(key, exit),
         };
+
         self.forget_gang_end(step, account, key);
         self.attempt_ended(step, key, node, None, &end);
         if let Some(line) = known.failure_line {

@@ -85,10 +85,12 @@ impl Cluster {
                 record.task, record.job
             ))
         })?;
+
         // A divided task waits among the ordinary tasks.
         if !self.divisions.contains_key(&record.task) {
             job.gangs.insert(record.task);
         }
+
         self.gangs.insert(record.task, Gang { record, subtasks: BTreeMap::new() });
         Ok(())
     }
@@ -102,6 +104,7 @@ impl Cluster {
                 format!("subtask {} is of task {}, which is missing", record.key, record.task);
             return Err(LoadError::Inconsistent(what));
         }
+
         self.enter_subtask(record);
         Ok(())
     }
@@ -111,11 +114,13 @@ impl Cluster {
         let key = record.key;
         let number = record.number;
         let task = record.task;
+
         if let Some(earlier) = self.subtasks.remove(&key) {
             self.count_subtask(&earlier, false);
         }
         self.count_subtask(&record, true);
         self.subtasks.insert(key, record);
+
         if let Some(gang) = self.gangs.get_mut(&task) {
             gang.subtasks.insert(number, key);
         }
@@ -123,10 +128,12 @@ impl Cluster {
 
     fn count_subtask(&mut self, record: &SubtaskRecord, enter: bool) {
         self.shift_claim(self.subtask_claim(record), enter);
+
         let hold = record.hold();
         let change = |set: &mut BTreeSet<TaskKey>| {
             if enter && record.is_open() { set.insert(record.key) } else { set.remove(&record.key) }
         };
+
         if let Some(job) = self.jobs.get_mut(&record.job) {
             change(&mut job.open_subtasks);
             if hold.is_some_and(|hold| hold != Hold::Closing) {
@@ -134,6 +141,7 @@ impl Cluster {
                     if enter { job.used_slots + 1 } else { job.used_slots.saturating_sub(1) };
             }
         }
+
         if let Some(node) = self.nodes.get_mut(record.node) {
             change(&mut node.subtasks);
             if let Some(hold) = hold {
@@ -173,6 +181,7 @@ impl Cluster {
             job.gangs.remove(&task.key);
             job.record.id.as_str().to_owned()
         });
+
         for record in self.remove_gang(step, task.account, task.key) {
             let node = record.node;
             if self.nodes.contains_key(node) {
@@ -181,11 +190,13 @@ impl Cluster {
                     let reason = KillReason::Fenced;
                     step.event(Event::Kill { node, attempt, reason });
                 }
+
                 let job_id = job_id.clone().unwrap_or_default();
                 let task_id = task.id.as_str().to_owned();
                 let directory = TaskDirectory { job_id, task_id, task: task.key };
                 step.event(Event::Clean { node, directory });
             }
+
             self.touch_around(step, task.job, Some(node), None);
         }
     }
@@ -213,6 +224,7 @@ impl Cluster {
         if self.divisions.remove(&task).is_some() {
             step.delete(keys::division(account, task));
         }
+
         subtasks
     }
 }
@@ -227,6 +239,7 @@ impl Cluster {
         } else {
             node.record.slots == 1 && pool.spec.inter_node_communication
         };
+
         self.accepts(node)
             && is_for_gangs
             && node.record.account == job.record.account
@@ -248,6 +261,7 @@ impl Cluster {
     ) -> impl Iterator<Item = NodeKey> {
         let found = self.tasks.get(task).and_then(|task| Some((task, self.jobs.get(&task.job)?)));
         let mut kept = TakenResources::default();
+
         nodes.filter(move |node| {
             let Some(((task, job), node)) = found.zip(self.nodes.get(*node)) else { return false };
             let is_new = self.has_new_claims(job);
@@ -256,9 +270,11 @@ impl Cluster {
             } else {
                 Self::is_empty(node)
             };
+
             let fits = has_room
                 && self.suits_gangs(job, node)
                 && (!is_new || self.lack(job, task, node, &kept).is_none());
+
             if let Some(claim) = self.member_claim(job, task.key, node).filter(|_| fits) {
                 kept.take(&claim);
             }
@@ -283,6 +299,7 @@ impl Cluster {
         let (Some(job), Some(primary)) = (self.jobs.get(&task.job), nodes.first().copied()) else {
             return none;
         };
+
         let fits = nodes.len() == usize::from(gang.record.instances)
             && nodes.iter().collect::<BTreeSet<_>>().len() == nodes.len()
             && !self.is_divided(key)
@@ -294,6 +311,7 @@ impl Cluster {
         if !fits || self.is_too_old(step, key) {
             return none;
         }
+
         self.place_gang(step, key, &nodes)
     }
 
@@ -331,6 +349,7 @@ impl Cluster {
         let attempt = task.attempt.next();
         let now = step.now;
         let known = gang.subtasks.clone();
+
         let readiness =
             |node: &NodeKey| self.nodes.get(node).map(|node| (node, self.readiness(job, node)));
         let unprepared: Vec<NodeKey> = nodes
@@ -343,6 +362,7 @@ impl Cluster {
                 | PreparationStatus::Barred => None,
             })
             .collect();
+
         self.note_overdue_start(step, job_key);
         for (number, node) in (0..).zip(nodes) {
             let key_of = known.get(&number).copied().unwrap_or_else(|| {
@@ -368,9 +388,11 @@ impl Cluster {
             };
             self.keep_subtask(step, record);
         }
+
         for node in &unprepared {
             self.give_chore(step, job_key, *node, ChoreKind::Preparation);
         }
+
         self.change_task(step, key, |task| {
             task.attempt = attempt;
             task.ending = None;
@@ -380,10 +402,12 @@ impl Cluster {
             let place = TaskPlace::Preparing { node: primary, at: now, launched: false };
             self.change_task(step, key, |task| task.move_to(place, now));
         }
+
         self.turns += 1;
         if let Some(job) = self.jobs.get_mut(&job_key) {
             job.turn = self.turns;
         }
+
         Ok(Outcome::Assigned(vec![AttemptRef { task: key, attempt }]))
     }
 
@@ -395,6 +419,7 @@ impl Cluster {
         let (Some(primary), Some(job)) = (task.last_node, self.jobs.get(&task.job)) else {
             return false;
         };
+
         let subtasks: Vec<TaskKey> = gang.subtasks.values().copied().collect();
         let is_ready = |key: &TaskKey| {
             let node = self.subtasks.get(key).and_then(|subtask| self.nodes.get(subtask.node));
@@ -403,6 +428,7 @@ impl Cluster {
         if !subtasks.iter().all(is_ready) {
             return false;
         }
+
         let now = step.now;
         for key in subtasks {
             self.change_subtask(step, key, |subtask| subtask.move_to(SubtaskPlace::Assigned, now));
@@ -413,10 +439,12 @@ impl Cluster {
                 });
             }
         }
+
         self.change_task(step, key, |task| {
             task.move_to(TaskPlace::Coordinating { node: primary, launched: false }, now);
             task.started = Some(now);
         });
+
         true
     }
 
@@ -433,6 +461,7 @@ impl Cluster {
         let held = place.subtasks.iter().filter_map(|key| self.subtasks.get(key));
         let held = held.filter(|subtask| subtask.job == job && subtask.place == SubtaskPlace::Held);
         let tasks: Vec<TaskKey> = held.map(|subtask| subtask.task).collect();
+
         for task in tasks {
             if ready {
                 self.launch_gang(step, task);
@@ -462,18 +491,21 @@ impl Cluster {
             let subtask =
                 self.run_on(node, *attempt).and_then(|_| self.subtasks.get(&attempt.task));
             let Some(subtask) = subtask.filter(fits) else { continue };
+
             let key = subtask.key;
             let task = subtask.task;
             self.subtask_started(step, key, None);
             self.change_subtask(step, key, |subtask| subtask.place = SubtaskPlace::Coordinated);
             self.pass_barrier(step, task);
         }
+
         Ok(Outcome::Done)
     }
 
     fn pass_barrier(&mut self, step: &mut Step, key: TaskKey) {
         let (Some(task), Some(gang)) = (self.tasks.get(key), self.gangs.get(&key)) else { return };
         let TaskPlace::Coordinating { node, launched: false } = task.place else { return };
+
         // `Ended` counts as success: if the subtask's coordination command had failed, the task
         // would no longer be coordinating.
         let passed = |subtask: &SubtaskRecord| {
@@ -482,6 +514,7 @@ impl Cluster {
         if !gang.subtasks.values().filter_map(|key| self.subtasks.get(key)).all(passed) {
             return;
         }
+
         let attempts = vec![task.attempt_ref()];
         self.change_task(step, key, |task| {
             task.place = TaskPlace::Coordinating { node, launched: true }
@@ -494,6 +527,7 @@ impl Cluster {
         if subtask.place != SubtaskPlace::Assigned {
             return;
         }
+
         let node = subtask.node;
         let number = subtask.number;
         let given = subtask.given;
@@ -502,6 +536,7 @@ impl Cluster {
             subtask.move_to(SubtaskPlace::Running, now);
             subtask.started = Some(at.unwrap_or(now).max(given).min(now));
         });
+
         // Do not count subtask 0: the primary node counts the start of the task itself.
         if number > 0 {
             self.note_start(step, node, key);
@@ -517,6 +552,7 @@ impl Cluster {
             self.subtask_started(step, key, report.started);
             return;
         };
+
         let was_asked = subtask.place == SubtaskPlace::Ending;
         self.note_subtask_outcome(step, key, &end.outcome);
         if was_asked {
@@ -524,15 +560,18 @@ impl Cluster {
             self.note_unsaved(step, key, &end.outcome);
             return;
         }
+
         if report.started.is_some() {
             self.subtask_started(step, key, report.started);
         }
+
         let Some(subtask) = self.subtasks.get(&key) else { return };
         let task = subtask.task;
         let number = subtask.number;
         let was_coordinated = subtask.place == SubtaskPlace::Coordinated;
         self.close_subtask(step, key, SubtaskPlace::Ended, Some(&end.outcome));
         self.note_unsaved(step, key, &end.outcome);
+
         let is_lost = end.outcome.is_cut_short();
         match was_coordinated {
             // The coordination command's background processes have exited; the primary decides the
@@ -585,6 +624,7 @@ impl Cluster {
                 subtask.place = place;
                 return;
             }
+
             let (exit_code, failure) = match (subtask.place, outcome) {
                 (SubtaskPlace::Coordinated, _) => (Some(0), None),
                 (_, Some(AttemptOutcome::Exited { exit_code, .. })) => {
@@ -596,6 +636,7 @@ impl Cluster {
                 }
                 _ => (None, Some(FailureInfo::ended_by_user())),
             };
+
             subtask.move_to(place, now);
             subtask.ended = Some(now);
             subtask.exit_code = exit_code;
@@ -610,6 +651,7 @@ impl Cluster {
         if self.tasks.get(key).is_none_or(has_nodes) {
             return;
         }
+
         let Some(gang) = self.gangs.get(&key) else { return };
         let subtasks: Vec<TaskKey> = gang.subtasks.values().copied().collect();
         for key in subtasks {
@@ -647,6 +689,7 @@ impl Cluster {
             let host = node.and_then(|node| self.hosts.get(&node.record.host));
             host.is_none_or(|host| host.record.state != HostState::Joined)
         };
+
         let is_broken = task.ending == Some(Ending::Recover) || gang.subtasks.values().any(is_away);
         (has_failed && is_broken).then_some(Verdict::Again { requeued: false, fault: false })
     }
@@ -660,6 +703,7 @@ impl Cluster {
         let Some(pool) = pool.and_then(|pool| self.pools.get(&pool.key)) else {
             return WaitReason::NoPool { pool: job.record.spec.pool.clone() };
         };
+
         if pool.record.spec.follows_machines && self.has_new_claims(job) {
             return WaitReason::InLine;
         }
@@ -669,6 +713,7 @@ impl Cluster {
         if pool.record.spec.task_slots_per_node != 1 {
             return WaitReason::SlotsForGangs { slots: pool.record.spec.task_slots_per_node };
         }
+
         let nodes = pool.nodes.iter().filter_map(|key| self.nodes.get(key));
         let mut suiting = 0_u16;
         let mut empty = 0_u16;
@@ -676,6 +721,7 @@ impl Cluster {
             suiting = suiting.saturating_add(1);
             empty = empty.saturating_add(u16::from(Self::is_empty(node)));
         }
+
         if suiting < needs {
             WaitReason::TooFewNodes { needs, nodes: suiting }
         } else if empty < needs {

@@ -62,6 +62,7 @@ impl Cluster {
             since = since.max(span.since);
             until = until.max(span.until);
         }
+
         Some(IdleSpan { since, until: until.max(since.plus_ms(allowed_ms)) })
     }
 
@@ -110,6 +111,7 @@ impl Cluster {
             Some(span) => parts.insert(report.attempt, IdlePart { span, confirmed }),
             None => parts.remove(&report.attempt),
         };
+
         if parts.is_empty() {
             self.forget_idle(step, account, key);
         } else {
@@ -119,6 +121,7 @@ impl Cluster {
         if let Some(question) = report.answers {
             self.reclaim_if_confirmed(step, key, question.waiter);
         }
+
         Ok(Outcome::Done)
     }
 
@@ -127,6 +130,7 @@ impl Cluster {
         let Some((node, due)) = task.held_by().zip(self.reclaimable_from(task, waiter)) else {
             return;
         };
+
         let is_confirmed = self.running_parts(task).all(|(_, attempt)| {
             let confirmed = parts.get(&attempt).and_then(|part| part.confirmed);
             confirmed.is_some_and(|at| due <= at && step.now.since_ms(at) <= IDLE_CONFIRMED_MS)

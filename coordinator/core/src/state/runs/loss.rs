@@ -67,17 +67,20 @@ impl Cluster {
     ) -> bool {
         let Some(node) = self.nodes.get(key) else { return true };
         let fate = Fate::of(work, node.asked());
+
         // Keep preparation and release tasks running if the node only has scheduling disabled.
         let ends_chores = fate.interrupts() && !matches!(work, NodeWork::Unscheduled(_));
         if ends_chores && !self.end_chores_of(step, key, work) {
             return false;
         }
         self.end_subtasks_of(step, key, work, fate);
+
         let Some(node) = self.nodes.get(key) else { return true };
         for task in Self::next_of(&node.held, *position, step.budget) {
             if !step.spend() {
                 return false;
             }
+
             match fate {
                 _ if work == NodeWork::Expired && self.outlives_lease(task, key) => {}
                 Fate::Unchanged => return true,
@@ -87,8 +90,10 @@ impl Cluster {
                     self.attempt_is_dead(step, task, asked, late, cause)
                 }
             }
+
             *position = task.0;
         }
+
         true
     }
 
@@ -101,17 +106,20 @@ impl Cluster {
             if !step.spend() {
                 return false;
             }
+
             let Some(chore) = self.chores.get(&key) else { continue };
             let job = chore.job;
             let kind = chore.kind;
             if work == NodeWork::Leaving && self.waits_for_reboot(key) {
                 continue;
             }
+
             self.chore_gone(step, key);
             if work == NodeWork::Rebooted && kind == ChoreKind::Release {
                 self.give_chore(step, job, node, kind);
             }
         }
+
         true
     }
 
@@ -126,11 +134,13 @@ impl Cluster {
             if work == NodeWork::Expired && self.outlives_lease(task, node) {
                 continue;
             }
+
             let is_live = !matches!(subtask.place, SubtaskPlace::Ending | SubtaskPlace::Ended);
             if let Fate::Dead { cause, .. } = fate {
                 self.note_subtask_end(step, key, Some(cause));
                 self.close_subtask(step, key, SubtaskPlace::Ended, None);
             }
+
             if !is_live || is_primary {
                 continue;
             }
@@ -160,6 +170,7 @@ impl Cluster {
             self.change_task(step, key, |task| task.ending = None);
             return;
         }
+
         let running =
             matches!(task.place, TaskPlace::Coordinating { .. } | TaskPlace::Running { .. });
         // Accept no late result from a multi-node task: the result is not valid without the task's
@@ -167,12 +178,14 @@ impl Cluster {
         let late = late && !self.gangs.contains_key(&key);
         let requeued =
             running && (asked || matches!(task.ending, Some(Ending::Requeue | Ending::Again)));
+
         if let Some(node) = task.held_by() {
             // Fail a run-once task even if it was never reported as started: the report may have
             // been lost with the host.
             if self.runs_once(task) {
                 return self.fail_interrupted(step, key, None, step.now, cause);
             }
+
             let outcome = match asked {
                 _ if self.version() >= ClusterVersion::V11 => PastOutcome::Interrupted(cause),
                 true => PastOutcome::Killed,
@@ -180,6 +193,7 @@ impl Cluster {
             };
             self.note_past(step, key, node, None, step.now, outcome);
         }
+
         self.give_back(step, key, None, requeued, |task| {
             task.ending = late.then_some(Ending::Lost)
         });

@@ -61,6 +61,7 @@ impl Cluster {
                 .then_some(task.started)
                 .flatten();
         let started = began.or(reported);
+
         let name = self.nodes.get(node).map(|node| node.record.id.clone());
         let past = PastAttempt {
             attempt: task.attempt,
@@ -70,6 +71,7 @@ impl Cluster {
             outcome,
         };
         step.put(keys::past_attempt(task.account, key, task.attempt), &past);
+
         let took_ms = past.started.map_or(0, |started| past.ended.since_ms(started));
         self.note_past_time(step, key, took_ms);
         if let Some(cause) = started.and(past.outcome.cause()) {

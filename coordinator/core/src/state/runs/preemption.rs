@@ -60,11 +60,13 @@ impl Cluster {
         let task = self.tasks.get(attempt.task)?;
         let own = self.jobs.get(&manager.job)?;
         let job = self.jobs.get(&task.job)?;
+
         let waits = own.manager.is_some_and(|known| known.task == manager.key && known.ready);
         let may = manager.job == task.job || job.record.spec.priority < own.record.spec.priority;
         let same_pool = (own.record.account, &own.record.spec.pool)
             == (job.record.account, &job.record.spec.pool);
         let starts_again = waits && manager.started.is_some();
+
         if starts_again && may && same_pool { self.to_put_back(attempt) } else { None }
     }
 
@@ -89,6 +91,7 @@ impl Cluster {
         let job = self.jobs.get(&task.job)?;
         let is_manager = job.manager.is_some_and(|manager| manager.task == task.key);
         let runs = matches!(task.place, TaskPlace::Running { .. }) && task.ending.is_none();
+
         let slots = task.slots;
         let priority = job.record.spec.priority;
         (runs && !is_manager).then_some(Victim {
@@ -114,6 +117,7 @@ impl Cluster {
         let Some(waiter) = self.jobs.get(&waiter).filter(|waiter| waiter.may_start()) else {
             return false;
         };
+
         let own = &job.record;
         let other = &waiter.record;
         let gives_way = match (own.account == other.account)
@@ -129,6 +133,7 @@ impl Cluster {
                     && (self.yields_to_later_jobs(job) || waiter.waiting_since() <= started)
             }
         };
+
         gives_way && self.version() >= ClusterVersion::V11
     }
 

@@ -22,6 +22,7 @@ impl Cluster {
             self.give_back(step, key, None, false, |_| ());
             return;
         }
+
         let (TaskPlace::Assigned { node, .. } | TaskPlace::Preparing { node, .. }) = task.place
         else {
             return;
@@ -29,6 +30,7 @@ impl Cluster {
         if task.ending.is_some() {
             return;
         }
+
         let attempt = task.attempt_ref();
         self.change_task(step, key, |task| task.ending = Some(Ending::Recall));
         step.event(Event::Recall { node, attempt });
@@ -52,6 +54,7 @@ impl Cluster {
                 self.change_task(step, attempt.task, |task| task.ending = None);
             }
         }
+
         Ok(Outcome::Done)
     }
 
@@ -71,6 +74,7 @@ impl Cluster {
             );
             return;
         }
+
         let (TaskPlace::Assigned { node, .. }
         | TaskPlace::Preparing { node, .. }
         | TaskPlace::Coordinating { node, .. }
@@ -83,6 +87,7 @@ impl Cluster {
         {
             return;
         }
+
         let attempt = task.attempt_ref();
         self.change_task(step, key, |task| task.ending = Some(ending));
         step.event(Event::Kill { node, attempt, reason: KillReason::Requeued });
@@ -96,6 +101,7 @@ impl Cluster {
         let node = task.held_by();
         let attempt = task.attempt_ref();
         let was_closed = task.ending == Some(Ending::Closed);
+
         let done = Completion {
             at: step.now,
             exit_code: None,
@@ -104,6 +110,7 @@ impl Cluster {
             end,
         };
         self.complete(step, key, None, done);
+
         if let Some(node) = node.filter(|_| !was_closed) {
             step.event(Event::Kill { node, attempt, reason: KillReason::Ended });
         }
@@ -119,6 +126,7 @@ impl Cluster {
         let Some(task) = self.tasks.get(key) else { return };
         let attempt = task.attempt_ref();
         let ending = task.ending.filter(|ending| *ending == Ending::Closed);
+
         let done = Completion {
             at: step.now,
             exit_code: None,

@@ -42,6 +42,7 @@ impl Cluster {
         if !self.nodes.contains_key(node) {
             return Err(RefusalCode::NodeNotFound.into());
         }
+
         // Apply ends first, so that a slot reused within one report is free before it is taken
         // again. If the report has separate entries for an attempt's start and end, the start time
         // is applied with the end.
@@ -53,9 +54,11 @@ impl Cluster {
             let began = report.started.or_else(|| started.get(&report.attempt).copied().flatten());
             self.report_one(step, node, report, began);
         }
+
         for report in starts() {
             self.report_one(step, node, report, report.started);
         }
+
         Ok(Outcome::Done)
     }
 
@@ -87,6 +90,7 @@ impl Cluster {
     ) {
         let Some(task) = self.tasks.get(report.attempt.task) else { return };
         let key = task.key;
+
         match (task.place, task.ending, &report.end) {
             (_, Some(Ending::Closed), Some(_)) => {
                 // Record the start time of a Slurm job that was cancelled before its start was
@@ -171,6 +175,7 @@ impl Cluster {
             // accepted.
             return;
         }
+
         self.note_start(step, node_key, key);
         let now = step.now;
         let started = clamp(started.unwrap_or(now), assigned, now);
@@ -181,6 +186,7 @@ impl Cluster {
                 task.ending = None;
             }
         });
+
         self.tell_task(step, key, TaskEventKind::Start);
     }
 

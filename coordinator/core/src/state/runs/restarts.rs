@@ -63,6 +63,7 @@ impl Cluster {
         else {
             return;
         };
+
         let restarts = Restarts {
             count: self.restart_count(task).saturating_add(1),
             attempt: task.attempt,
@@ -82,6 +83,7 @@ impl Cluster {
         let counted =
             self.restarts.get_mut(&key).filter(|restarts| restarts.attempt == task.attempt);
         let Some(restarts) = counted else { return false };
+
         *restarts = Restarts {
             count: restarts.count.saturating_sub(1),
             attempt: Attempt(0),
@@ -119,6 +121,7 @@ impl Cluster {
                     || node.record.scheduling == SchedulingState::Disabled
             })
         };
+
         match (task.ending, outcome) {
             (Some(Ending::Again), _) => RestartCause::Requeued,
             (_, AttemptOutcome::Interrupted { cause, .. }) => *cause,
@@ -159,6 +162,7 @@ impl Cluster {
             began,
             Completion { at, exit_code: None, failure, ending: None, end: FinalEnd::Stopped },
         );
+
         if let Some(attempt) = self.tasks.get(key).map(TaskRecord::attempt_ref) {
             self.note_failure(step, attempt, "");
         }

@@ -104,6 +104,7 @@ impl Tasks {
         if self.packed(key).is_none() {
             return;
         }
+
         let packed = self.packed.remove(Group::of(key));
         for record in packed.iter().flat_map(|packed| packed.unpack()) {
             self.packed_tasks -= 1;
@@ -131,6 +132,7 @@ impl Tasks {
             self.changed(key);
             return Some(removed);
         }
+
         // The group's other tasks stay packed.
         let removed = self.get(key)?.clone();
         let group = Group::of(key);
@@ -138,6 +140,7 @@ impl Tasks {
         if !self.packed.get_mut(group)?.remove(key) {
             self.packed.remove(group);
         }
+
         Some(Box::new(removed))
     }
 
@@ -155,6 +158,7 @@ impl Tasks {
         while let Some(group) = self.changed.pop() {
             self.pack(group, group < Group::of(newest));
         }
+
         if self.has_many_open() {
             self.close();
         }
@@ -182,10 +186,12 @@ impl Tasks {
         if ended == 0 || (!is_whole && ended < GROUP_TASKS as usize / 2) {
             return;
         }
+
         let mut records: Vec<TaskRecord> = here().filter(|task| has_ended(task)).cloned().collect();
         let before = self.packed.get(group);
         records.extend(before.into_iter().flat_map(Packed::unpack));
         records.sort_unstable_by_key(|task| task.key);
+
         // If encoding fails, the group stays as it is.
         let Ok(packed) = Packed::new(group, &records) else { return };
         for record in &records {
@@ -216,6 +222,7 @@ impl Tasks {
             packed.flat_map(move |packed| packed.open(move || self.note_opened(packed.group)));
         let packed = packed.skip_while(move |task| task.key < key);
         let loose = self.loose.since_page_of(key).skip_while(move |task| task.key < key);
+
         let mut loose = loose.peekable();
         let mut packed = packed.peekable();
         std::iter::from_fn(move || {

@@ -72,10 +72,12 @@ impl TaskArray {
                 *text = fill_plain(text, id.as_str());
             }
         };
+
         let mut spec = self.task.spec.clone();
         if !spec.is_of_slurm() {
             fill(&mut spec.command_line);
         }
+
         for file in &mut spec.resource_files {
             fill(&mut file.file_path);
             match &mut file.source {
@@ -87,12 +89,14 @@ impl TaskArray {
                 _ => {}
             }
         }
+
         if spec.others.as_str().contains(PLACEHOLDER)
             && let Some(to) = OutputTo::of(&spec.others)
         {
             let to = to.map(|path| fill_plain(&path, id.as_str()));
             spec.others.set(OutputTo::MEMBER, json!(to));
         }
+
         spec.environment.retain(|setting| setting.name != INDEX);
         spec.environment
             .push(EnvironmentSetting { name: INDEX.to_owned(), value: id.as_str().to_owned() });
@@ -151,6 +155,7 @@ impl ArraySegmentRecord {
         if self.is_apart(offset) {
             return false;
         }
+
         let at = offset as usize / 8;
         if self.apart.len() <= at {
             self.apart.resize(at + 1, 0);
@@ -158,6 +163,7 @@ impl ArraySegmentRecord {
         if let Some(byte) = self.apart.get_mut(at) {
             *byte |= 1 << (offset % 8);
         }
+
         true
     }
 
@@ -251,10 +257,12 @@ impl Arrays {
                     ));
                 }
             }
+
             if found != *alive || found == 0 {
                 return Err(format!("{found} tasks are there, {alive} are counted, of {record:?}"));
             }
         }
+
         let mut ended = self.arrays.keys().rev().skip(usize::from(is_growing));
         ended
             .find(|array| self.has_none(**array))
@@ -277,6 +285,7 @@ fn check_shape(array: &TaskArray) -> Result<(), Refusal> {
             numbers.count
         ));
     }
+
     let Some(last) = numbers.last().filter(|_| numbers.step > 0) else {
         return invalid(format!(
             "{} numbers from {} on in steps of {}: there must be one at least, the step must be \
@@ -287,12 +296,14 @@ fn check_shape(array: &TaskArray) -> Result<(), Refusal> {
             i32::MAX
         ));
     };
+
     if array.task.spec.multi_instance.is_some() {
         return invalid(
             "tasks of an array run on one node each; add multi-instance tasks one by one"
                 .to_owned(),
         );
     }
+
     let on = &array.task.ties.depends_on;
     let own = |number: i64| (i64::from(numbers.first)..=i64::from(last)).contains(&number);
     let meets = on.ranges.iter().any(|range| {
@@ -304,6 +315,7 @@ fn check_shape(array: &TaskArray) -> Result<(), Refusal> {
             numbers.first
         ));
     }
+
     Ok(())
 }
 
@@ -320,6 +332,7 @@ impl Cluster {
                           tasks are there";
             return refuse(RefusalCode::OperationInvalidForCurrentState, detail);
         }
+
         let numbers = array.numbers;
         let special = [
             job.record.spec.preparation.as_deref().map(|task| &task.spec.id),
@@ -328,6 +341,7 @@ impl Cluster {
         for id in special.into_iter().flatten().filter(|id| numbers.place_of(id).is_some()) {
             job.check_task_id(id)?;
         }
+
         // For a large array in a large job, only the first ids are checked now; `array_slice`
         // handles the rest.
         let taken = if numbers.count as usize > RECORDS_MAX && job.tasks.len() <= RECORDS_MAX {
@@ -341,6 +355,7 @@ impl Cluster {
         if let Some(taken) = taken {
             return refuse(RefusalCode::TaskExists, format!("the job has a task `{taken}`"));
         }
+
         self.check_packages(job.record.account, &array.task.spec.packages)?;
         self.check_time_limit(job, array.task.max_wall_clock)?;
         check_ties(&job.record, &array.task.ties)
@@ -373,6 +388,7 @@ impl Cluster {
             numbers: array.numbers,
             task: self.with_slurm_numbers(job_key, &array.task).into_owned(),
         };
+
         let job =
             self.jobs.get_mut(&job_key).ok_or_else(|| Refusal::new(RefusalCode::JobNotFound))?;
         let record = ArrayRecord {
@@ -383,8 +399,10 @@ impl Cluster {
             constraints,
             affinity,
         };
+
         step.put_array(&record);
         job.arrays.arrays.insert(key, Arc::new(record));
+
         self.advance(
             step,
             CursorRecord { key: CursorKey::Array(job_key), position: 0, work: Work::Array },
@@ -404,12 +422,14 @@ impl Cluster {
         let last = self.jobs.get(&job_key).and_then(|job| job.arrays.arrays.values().next_back());
         let Some(array) = last.cloned() else { return true };
         let numbers = array.array.numbers;
+
         let place = u32::try_from(*position).unwrap_or(u32::MAX);
         let count =
             numbers.count.saturating_sub(place).min(u32::try_from(step.budget).unwrap_or(u32::MAX));
         if count == 0 {
             return place >= numbers.count;
         }
+
         step.budget = step.budget.saturating_sub(count as usize);
         let mut record = ArraySegmentRecord {
             first: self.meta.last_task.next(),
@@ -422,6 +442,7 @@ impl Cluster {
             apart: Vec::new(),
         };
         self.meta.last_task = record.key(count - 1);
+
         let ties = array.array.shared_ties();
         let mut alive = 0;
         let named = |offset| (TaskId::of_number(numbers.at(place + offset)), record.key(offset));
@@ -431,6 +452,7 @@ impl Cluster {
                 record.set_apart(offset);
             }
         }
+
         for offset in 0..count {
             if record.is_apart(offset) {
                 continue;
@@ -441,6 +463,7 @@ impl Cluster {
             {
                 job.dependencies.enter(key, ties.clone());
             }
+
             // One `dependent` flag serves the whole segment: its tasks are the newest, so satisfied
             // dependencies reach them last.
             record.dependent =
@@ -449,16 +472,19 @@ impl Cluster {
             if let Some(job) = self.jobs.get_mut(&job_key) {
                 job.note_manager(&task.id, key, task.created);
             }
+
             self.move_standing(key, job_key, None, Some(TaskIndexEntry::of(&task)));
             let id = task.id.clone();
             self.tasks.insert(key, task);
             self.note_run(step, job_key, &id);
             alive += 1;
         }
+
         if let Some(job) = self.jobs.get_mut(&job_key).filter(|_| alive > 0) {
             step.put(keys::stretch(array.account, record.first), &record);
             job.arrays.stretches.insert(record.first, ArraySegment { record, alive });
         }
+
         step.jobs.insert(job_key);
         *position += u64::from(count);
         *position >= u64::from(numbers.count)
@@ -495,6 +521,7 @@ impl Cluster {
         let Some(array) = array.or(last).filter(|array| !is_growing || Some(*array) != last) else {
             return;
         };
+
         if job.arrays.has_none(array) && job.arrays.arrays.remove(&array).is_some() {
             step.delete(keys::array(job.record.account, array));
         }
@@ -510,11 +537,13 @@ impl Cluster {
         let Some((offset, stretch)) = job.arrays.stretch_mut(task.key) else {
             return StoredTaskRows::All;
         };
+
         let rows = if stretch.record.set_apart(offset) {
             StoredTaskRows::None
         } else {
             StoredTaskRows::Record
         };
+
         stretch.alive = stretch.alive.saturating_sub(1);
         let first = stretch.record.first;
         let array = stretch.record.array;
@@ -524,6 +553,7 @@ impl Cluster {
             job.arrays.stretches.remove(&first);
             self.drop_empty_array(step, task.job, Some(array));
         }
+
         rows
     }
 
@@ -548,10 +578,12 @@ impl Cluster {
         let lost = |what: &dyn std::fmt::Debug| {
             LoadError::Inconsistent(format!("nothing has this: {what:?}"))
         };
+
         for array in arrays {
             let job = self.jobs.get_mut(&array.job).ok_or_else(|| lost(&array))?;
             job.arrays.arrays.insert(array.key, Arc::new(array));
         }
+
         for record in stretches {
             let job = self.jobs.get_mut(&record.job).ok_or_else(|| lost(&record))?;
             let array =
@@ -561,6 +593,7 @@ impl Cluster {
                     "more tasks than are added at once: {record:?}"
                 )));
             }
+
             let ties = array.array.shared_ties();
             let mut alive = 0;
             for offset in 0..record.count {
@@ -575,8 +608,10 @@ impl Cluster {
                     job.dependencies.enter(key, ties.clone());
                 }
             }
+
             job.arrays.stretches.insert(record.first, ArraySegment { record, alive });
         }
+
         Ok(())
     }
 

@@ -63,6 +63,7 @@ impl Cluster {
         let job = self.jobs.get(&key).ok_or(RefusalCode::Fenced)?;
         let due = removal(&job.record).filter(|(at, _)| *at <= step.now);
         let due = due.ok_or(RefusalCode::Fenced)?;
+
         let from = job.record.preparations_removed.map_or(NodeKey(0), NodeKey::next);
         let kind = ChoreKind::Preparation;
         let chores = job.chores.range((kind, from)..=(kind, ALL)).take(RECORDS_MAX);
@@ -73,6 +74,7 @@ impl Cluster {
                 step.event(Event::Clean { node: *node, directory });
             }
         }
+
         let upto =
             chores.last().filter(|_| chores.len() == RECORDS_MAX).map_or(ALL, |(node, _)| *node);
         let Some(job) = self.jobs.get_mut(&key) else { return Ok(Outcome::Done) };

@@ -72,6 +72,7 @@ impl Packed {
         let mut name = Text::new();
         let mut row = Text::new();
         let unnamed = TaskId::of_number(0);
+
         for record in records {
             has |= bit(record.key);
             put_text(&mut bytes, &name, record.id.as_str().as_bytes());
@@ -113,6 +114,7 @@ impl Packed {
         let mut bytes = &*self.bytes;
         let mut name = Text::new();
         let mut row = Text::new();
+
         let next = || {
             take_text(&mut bytes, &mut name)?;
             take_text(&mut bytes, &mut row)?;

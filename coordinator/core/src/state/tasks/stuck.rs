@@ -111,6 +111,7 @@ impl Cluster {
             ];
             return chores.contains(&Some(&id)).then_some(NeverStarts::Taken { id });
         };
+
         if other.state() == TaskState::Completed {
             return Some(NeverStarts::Blocked { on: on.clone() });
         }
@@ -123,6 +124,7 @@ impl Cluster {
         let mut through = Vec::new();
         let mut seen = BTreeSet::new();
         let mut next = task;
+
         while seen.len() < CIRCLE_MAX && seen.insert(next.key) {
             next = self.named_by(job, job.dependencies.watched(next.key)?)?;
             if through.len() < CIRCLE_SHOWN_MAX {
@@ -132,6 +134,7 @@ impl Cluster {
                 return Some(NeverStarts::Circle { through });
             }
         }
+
         None
     }
 
@@ -154,10 +157,12 @@ impl Cluster {
         let ready = job.ready.values().map(|tasks| (tasks.first(), tasks.len()));
         let dependent = job.dependencies.watchers().take(WAITED_FOR_MAX);
         let dependent = dependent.map(|tasks| (tasks.first().copied(), tasks.len()));
+
         let at_gate = job.dependent.len().saturating_sub(job.dependencies.waiting());
         let first_at_gate =
             || job.dependent.iter().find(|task| job.dependencies.watched(*task).is_none());
         let gated = ((at_gate > 0).then(first_at_gate).flatten(), at_gate);
+
         manager.into_iter().chain([gangs]).chain(ready).chain(dependent).chain([gated]).filter_map(
             |(first, tasks)| {
                 let first = first?;

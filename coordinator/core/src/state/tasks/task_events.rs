@@ -81,6 +81,7 @@ impl Cluster {
         if !step.batch.tells_of_tasks() {
             return;
         }
+
         if let Some(mut event) =
             self.tasks.get(key).and_then(|task| self.event_of(step, task, happened))
         {
@@ -98,6 +99,7 @@ impl Cluster {
         let job = self.jobs.get(&task.job)?;
         let is_manager = job.manager.is_some_and(|manager| manager.task == task.key);
         let (pool, node) = self.place_of(task.last_node);
+
         Some(TaskEvent {
             index: step.index,
             at: step.now,
@@ -137,6 +139,7 @@ impl Cluster {
         if !step.batch.tells_of_tasks() {
             return;
         }
+
         let Some(job) = self.jobs.get(&chore.job) else { return };
         let (kind, task, max_retry_count) = match chore.kind {
             ChoreKind::Preparation => {
@@ -151,6 +154,7 @@ impl Cluster {
             ),
         };
         let Some(task) = task else { return };
+
         step.event(Event::Task(Box::new(TaskEvent {
             index: step.index,
             at: step.now,

@@ -58,11 +58,13 @@ impl TaskSet {
         let (number, bit) = split(task);
         let Ok(at) = self.find(number) else { return };
         let Some((_, word)) = self.words.get_mut(at) else { return };
+
         self.len -= usize::from(*word & bit != 0);
         *word &= !bit;
         if *word == 0 {
             self.words.remove(at);
         }
+
         // Free the buffer, because every ended job keeps several empty sets.
         if self.words.is_empty() {
             self.words = VecDeque::new();
@@ -131,6 +133,7 @@ impl Iterator for Iter<'_> {
         if self.word == 0 {
             (self.number, self.word) = *self.words.next()?;
         }
+
         let task = TaskKey(self.number * BITS + u64::from(self.word.trailing_zeros()));
         self.word &= self.word - 1;
         self.left -= 1;

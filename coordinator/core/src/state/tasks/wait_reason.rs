@@ -287,6 +287,7 @@ impl fmt::Display for WaitReason {
                 let has = amount(share.has);
                 let needs = amount(share.needs);
                 let each = amount(share.each.into());
+
                 if self.needs_a_change() {
                     write!(f, "needs {needs} of `{name}`, and one person may have at most {each}")?;
                 } else if share.has >= share.each.into() {
@@ -301,6 +302,7 @@ impl fmt::Display for WaitReason {
                          most {each}"
                     )?;
                 }
+
                 f.write_str(" (`lote limit list`)")?;
                 borrows_with.iter().try_for_each(|option| {
                     write!(f, "; with {option} it could borrow what is free")

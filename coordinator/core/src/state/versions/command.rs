@@ -23,6 +23,7 @@ pub fn encode(command: &Command) -> Option<Vec<u8>> {
     let key = command.key;
     let action = to_released(command.action.bare().clone())?;
     let released = released::Command { account, key, action };
+
     match &command.action {
         Action::By { deed, .. } => codec::encode(AUDITED_VERSION, &(deed, released)).ok(),
         _ => codec::encode(VERSION, &released).ok(),
@@ -46,6 +47,7 @@ pub fn decode(bytes: &[u8]) -> Result<Command, codec::Error> {
                 .map(|(deed, command)| (Some(deed), command))?,
             _ => (None, codec::decode(VERSION, bytes, SIZE_MAX)?),
         };
+
     let action = match (deed, from_released(command.action)) {
         (Some(deed), action) => Action::By { deed, action: Box::new(action) },
         (None, action) => action,
@@ -217,6 +219,7 @@ fn one_list(attempts: &[(AttemptRef, AttemptFacts)]) -> Option<FactList> {
     if attempts.iter().any(|(_, facts)| facts.others.is_some()) {
         return None;
     }
+
     let mut lists = FactList::split(attempts);
     (lists.len() < 2).then(|| lists.pop().unwrap_or(FactList::Used(Vec::new())))
 }
@@ -236,6 +239,7 @@ fn add_tasks(job: JobId, tasks: Vec<TaskAdd>) -> released::Action {
     let has_extras = has_extras(&tasks);
     let has_ties = tasks.iter().any(|task| !task.ties.is_empty());
     let tasks = tasks.into_iter().map(split);
+
     if has_extras {
         released::Action::TasksAddWith { job, tasks: tasks.collect() }
     } else if has_ties {

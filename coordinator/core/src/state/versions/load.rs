@@ -77,6 +77,7 @@ impl ReleasedRecords {
             rows.insert(key.to_vec(), decode(row)?);
             Ok(true)
         }
+
         match table {
             Table::Pool if is_released(row) => insert(&mut self.pools.records, key, row),
             Table::PoolCold => insert(&mut self.pools.cold, key, row),
@@ -124,6 +125,7 @@ fn pool(row: released::PoolRecord, cold: PoolCold, extras: Vec<PoolExtra>) -> Po
         image_servable: row.image_servable,
         cold,
     };
+
     let record = PoolRecord {
         key: row.key,
         account: row.account,
@@ -139,6 +141,7 @@ fn pool(row: released::PoolRecord, cold: PoolCold, extras: Vec<PoolExtra>) -> Po
         resize_errors: row.resize_errors,
         next_node_number: row.next_node_number,
     };
+
     Pool { released: Some(ReleasedRows(extras)), ..Pool::new(record) }
 }
 
@@ -155,6 +158,7 @@ fn job(row: released::JobRecord, cold: JobCold, extras: Vec<JobExtra>) -> Job {
         allow_task_preemption: row.allow_task_preemption,
         cold,
     };
+
     let mut record = JobRecord {
         key: row.key,
         account: row.account,
@@ -174,6 +178,7 @@ fn job(row: released::JobRecord, cold: JobCold, extras: Vec<JobExtra>) -> Job {
         empty_grace_until: row.empty_grace_until,
         counts: TaskCounts::default(),
     };
+
     for extra in &extras {
         match extra {
             JobExtra::SchedulingError(error) => record.scheduling_error = Some(error.clone()),
@@ -182,6 +187,7 @@ fn job(row: released::JobRecord, cold: JobCold, extras: Vec<JobExtra>) -> Job {
             _ => {}
         }
     }
+
     Job { released: Some(ReleasedRows(extras)), ..Job::new(record) }
 }
 
@@ -208,5 +214,6 @@ fn schedule(
         latest: row.latest,
         wake: row.wake,
     };
+
     Schedule { released: Some(ReleasedRows(beside.extras)), ..Schedule::new(record) }
 }

@@ -56,9 +56,11 @@ pub fn put_pool(step: &mut Step, pool: &mut Pool, change: PoolChange) {
     if change == PoolChange::Status {
         return;
     }
+
     let [cold_key, extras_key] = beside_pool(record);
     let (spec, new_extras) = PoolSpec::split(spec::PoolSpec::clone(&record.spec));
     step.put(cold_key, &spec.cold);
+
     match change {
         PoolChange::New => {
             pool.scaling.store_new(step, record);
@@ -70,6 +72,7 @@ pub fn put_pool(step: &mut Step, pool: &mut Pool, change: PoolChange) {
         }
         PoolChange::Spec { has_packages: false } | PoolChange::Status => return,
     }
+
     if !extras.is_empty() {
         step.put(extras_key, extras);
     }
@@ -95,6 +98,7 @@ pub fn put_job(step: &mut Step, job: &mut Job, change: JobChange) {
     };
     let [cold_key, extras_key] = beside_job(record);
     let split = || JobSpec::split(spec::JobSpec::clone(&record.spec));
+
     match change {
         JobChange::Record => return put_record(step),
         JobChange::Description => return step.put(cold_key, &split().0.cold),
@@ -127,6 +131,7 @@ pub fn put_job(step: &mut Step, job: &mut Job, change: JobChange) {
             move_to_end(extras, record.preparations_removed.map(JobExtra::PreparationsRemoved));
         }
     }
+
     if extras.is_empty() { step.delete(extras_key) } else { step.put(extras_key, extras) }
 }
 
@@ -147,6 +152,7 @@ pub fn put_schedule(step: &mut Step, schedule: &mut Schedule, change: ScheduleCh
     let extras = stored(&mut schedule.released);
     let [cold_key, extras_key] = beside_schedule(record);
     let split = || ScheduleSpec::split(spec::ScheduleSpec::clone(&record.spec));
+
     if matches!(change, ScheduleChange::New | ScheduleChange::Record) {
         step.put(
             keys::schedule(record.account, record.key),
@@ -156,6 +162,7 @@ pub fn put_schedule(step: &mut Step, schedule: &mut Schedule, change: ScheduleCh
     if matches!(change, ScheduleChange::New | ScheduleChange::Description) {
         step.put(cold_key, &split().0.cold);
     }
+
     let writes_extras = match change {
         ScheduleChange::Record | ScheduleChange::Description => false,
         ScheduleChange::SharedPool => true,

@@ -13,6 +13,7 @@ pub fn write(object: &mut Object, url: &str, name: &str, properties: &Properties
     if properties.directory {
         return;
     }
+
     object.object("properties", |object| {
         object.time("lastModified", properties.modified);
         // The Batch API encodes 64-bit integers as strings.

@@ -17,12 +17,14 @@ pub fn write(object: &mut Object, base: &str, version: &str, job: &JobView) {
     object.text("eTag", &record.version.etag_text());
     object.time("lastModified", record.version.modified);
     object.time("creationTime", record.created);
+
     object.text("state", record.state.as_str());
     object.time("stateTransitionTime", record.state_changed);
     if let Some((state, at)) = record.previous_state {
         object.text("previousState", state.as_str());
         object.time("previousStateTransitionTime", at);
     }
+
     write_spec(object, version, &record.spec);
     object.object("executionInfo", |object| {
         object.time("startTime", record.created);
@@ -44,9 +46,11 @@ pub fn write_spec(object: &mut Object, version: &str, spec: &JobSpec) {
         object.span("maxWallClockTime", spec.constraints.max_wall_clock);
         object.number("maxTaskRetryCount", spec.constraints.max_task_retry_count.into());
     });
+
     environment(object, "commonEnvironmentSettings", &spec.environment);
     special::write(object, spec);
     special::pool_info(object, version, spec);
+
     object.text(
         "onAllTasksComplete",
         match spec.on_all_tasks_complete {
@@ -61,6 +65,7 @@ pub fn write_spec(object: &mut Object, version: &str, spec: &JobSpec) {
             TaskFailureAction::PerformExitOptionsJobAction => "performexitoptionsjobaction",
         },
     );
+
     metadata(object, &spec.metadata);
     // `enableAt` is Lote's extension to Azure's jobs; earlier releases stored the begin time in it.
     let begins = spec.start.as_ref().and_then(|start| start.not_before);
@@ -78,9 +83,11 @@ pub fn write_counts(object: &mut Object, version: &str, counts: &TaskCounts) {
         object.count("succeeded", counts.succeeded);
         object.count("failed", counts.failed);
     };
+
     if version < SLOTS_COUNTED {
         return tasks(object);
     }
+
     object.object("taskCounts", tasks);
     object.object("taskSlotCounts", |object| {
         object.count("active", counts.active_slots);

@@ -25,6 +25,7 @@ pub fn write(object: &mut Object, base: &str, node: &NodeView) {
     object.time("stateTransitionTime", record.state_changed);
     object.time("lastBootTime", record.booted.unwrap_or(record.allocated));
     object.time("allocationTime", record.allocated);
+
     // Clients parse these properties as IP addresses, so omit an empty value or a host name.
     match node.address.parse() {
         Ok(IpAddr::V4(_)) => object.text("ipAddress", &node.address),
@@ -33,22 +34,26 @@ pub fn write(object: &mut Object, base: &str, node: &NodeView) {
     }
     object.text("affinityId", &affinity_id(&record.id));
     object.text("vmSize", &node.pool_spec.vm_size);
+
     object.count("totalTasksRun", record.tasks_run.into());
     object.count("runningTasksCount", node.running.into());
     object.count("runningTaskSlotsCount", node.running_slots.into());
     object.count("totalTasksSucceeded", record.tasks_succeeded.into());
     object.list("recentTasks", &node.recent, |object, recent| write_recent(object, base, recent));
+
     if let Some(task) = &node.pool_spec.start_task {
         start_task(object, task);
     }
     if let Some(info) = &record.start_task {
         object.object("startTaskInfo", |object| start_task_info(object, info));
     }
+
     object.list("errors", &record.errors, |object, error| {
         object.text("code", &error.code);
         object.text("message", &error.message);
         object.list("errorDetails", &error.details, name_value);
     });
+
     object.boolean("isDedicated", record.dedicated);
     object.echo(&endpoints(&node.pool_spec.others, &node.address, node.login_port));
     object.object("nodeAgentInfo", |object| {
@@ -73,6 +78,7 @@ fn endpoints(pool: &Others, address: &str, login_port: Option<u16>) -> String {
             "frontendPort": port, "backendPort": port,
         })
     };
+
     let of_pool = asked.into_iter().flatten().map(|asked| {
         endpoint(
             asked["name"].as_str().unwrap_or_default(),
@@ -82,6 +88,7 @@ fn endpoints(pool: &Others, address: &str, login_port: Option<u16>) -> String {
     });
     // `SSHRule` is Azure's name for this endpoint.
     let login = login_port.map(|port| endpoint("SSHRule", &"tcp".into(), &port.into()));
+
     let endpoints: Vec<Value> = of_pool.chain(login).collect();
     if endpoints.is_empty() {
         String::new()
@@ -145,6 +152,7 @@ pub fn write_counts(object: &mut Object, count: impl Fn(NodeState) -> u32) {
         object.count(name, nodes);
         total += nodes;
     }
+
     // Lote's nodes are never in this state, but newer clients require its count.
     object.count("upgradingOS", 0);
     object.count("total", total);

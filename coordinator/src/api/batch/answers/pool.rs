@@ -21,10 +21,12 @@ pub fn write(object: &mut Object, base: &str, version: &str, pool: &PoolView) {
     object.text("eTag", &record.version.etag_text());
     object.time("lastModified", record.version.modified);
     object.time("creationTime", record.created);
+
     object.text("state", record.state.as_str());
     object.time("stateTransitionTime", record.state_changed);
     object.text("allocationState", record.allocation.as_str());
     object.time("allocationStateTransitionTime", record.allocation_changed);
+
     settings(object, version, &record.spec);
     // Resize errors are shown only while the pool is steady (§4.3).
     if record.allocation == AllocationState::Steady {
@@ -34,6 +36,7 @@ pub fn write(object: &mut Object, base: &str, version: &str, pool: &PoolView) {
             object.list("values", &error.values, name_value);
         });
     }
+
     object.count("currentDedicatedNodes", pool.current_dedicated.into());
     object.count("currentLowPriorityNodes", pool.current_low_priority.into());
     targets(object, &record.spec);
@@ -66,11 +69,13 @@ fn settings(object: &mut Object, version: &str, spec: &PoolSpec) {
     if let Some(task) = &spec.start_task {
         start_task(object, task);
     }
+
     object.count(slots_name(version), spec.task_slots_per_node.into());
     object.object("taskSchedulingPolicy", |object| {
         object.text("nodeFillType", fill_type_text(spec.fill_type));
         object.text("jobDefaultOrder", job_order_text(spec.job_order));
     });
+
     packages(object, &spec.packages);
     metadata(object, &spec.metadata);
     object.echo(spec.others.as_str());

@@ -17,16 +17,19 @@ pub fn write(object: &mut Object, base: &str, version: &str, schedule: &Schedule
     object.text("eTag", &record.version.etag_text());
     object.time("lastModified", record.version.modified);
     object.time("creationTime", record.created);
+
     object.text("state", record.state.as_str());
     object.time("stateTransitionTime", record.state_changed);
     if let Some((state, at)) = record.previous_state {
         object.text("previousState", state.as_str());
         object.time("previousStateTransitionTime", at);
     }
+
     object.object("schedule", |object| recurrence(object, &record.spec.recurrence));
     object.object("jobSpecification", |object| {
         job::write_spec(object, version, &schedule.record.spec.job);
     });
+
     object.object("executionInfo", |object| {
         object.maybe_time("nextRunTime", schedule.next_run);
         if let Some((_, id)) = &record.latest {
@@ -37,6 +40,7 @@ pub fn write(object: &mut Object, base: &str, version: &str, schedule: &Schedule
         }
         object.maybe_time("endTime", record.ended);
     });
+
     metadata(object, &schedule.record.spec.metadata);
 }
 

@@ -108,6 +108,7 @@ pub fn write_prepared(object: &mut Object, base: &str, prepared: &PreparationSta
     object.text("poolId", chore.pool.as_str());
     object.text("nodeId", &chore.node_id);
     object.text("nodeUrl", &node_url);
+
     object.object("jobPreparationTaskExecutionInfo", |object| {
         execution(object, prepared, &prepared.preparation, &node_url);
         object.count("retryCount", chore.retry_count.into());
@@ -130,9 +131,11 @@ fn execution(
     object.time("startTime", record.started.unwrap_or(record.given));
     object.maybe_time("endTime", record.ended);
     object.text("state", if record.is_open() { "running" } else { "completed" });
+
     let directory = task_directory(&prepared.job, task);
     object.text("taskRootDirectory", &directory);
     object.text("taskRootDirectoryUrl", &format!("{node_url}/files/{directory}"));
+
     object.maybe_number("exitCode", record.exit_code.map(i64::from));
     container_info(object, container.as_deref(), record.ended.is_some(), record.failure.as_deref());
     failure_info(object, record.failure.as_deref());

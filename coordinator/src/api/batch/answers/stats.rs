@@ -30,17 +30,21 @@ pub fn fill(object: &mut Object, url: &str, stats: &Stats, now: Timestamp) {
     object.text("url", url);
     object.time("startTime", stats.since);
     object.time("lastUpdateTime", now.max(stats.since));
+
     object.span("userCPUTime", span(stats.used.user_ms));
     object.span("kernelCPUTime", span(stats.used.kernel_ms));
     object.span("wallClockTime", span(stats.times.wall_ms(now)));
+
     count(object, "readIOps", stats.used.reads);
     count(object, "writeIOps", stats.used.writes);
     object.fraction("readIOGiB", gibibytes(stats.used.read_bytes));
     object.fraction("writeIOGiB", gibibytes(stats.used.written_bytes));
+
     if let Some((succeeded, failed)) = stats.ends {
         count(object, "numSucceededTasks", succeeded);
         count(object, "numFailedTasks", failed);
         count(object, "numTaskRetries", stats.times.retries);
     }
+
     object.span("waitTime", span(stats.times.waited_ms));
 }

@@ -47,24 +47,28 @@ pub fn write(object: &mut Object, base: &str, whole: &TaskWithSpec) {
     object.text("eTag", &record.version.etag_text());
     object.time("lastModified", record.version.modified);
     object.time("creationTime", record.created);
+
     object.text("state", record.state().as_str());
     object.time("stateTransitionTime", record.state_changed);
     if let Some((state, at)) = record.previous_state {
         object.text("previousState", state.as_str());
         object.time("previousStateTransitionTime", at);
     }
+
     if let Some(spec) = &whole.spec {
         write_spec(object, spec);
     }
     if let Some(given) = &whole.task.ties {
         ties::write(object, given);
     }
+
     object.object("constraints", |object| {
         object.span("maxWallClockTime", record.constraints.max_wall_clock);
         object.span("retentionTime", record.constraints.retention);
         object.number("maxTaskRetryCount", record.constraints.max_retry_count.into());
     });
     object.count("requiredSlots", record.slots.into());
+
     object.object("executionInfo", |object| {
         execution_info(object, record, whole.task.container.as_deref());
     });
@@ -85,10 +89,12 @@ fn write_spec(object: &mut Object, spec: &TaskSpec) {
     resource_files(object, &spec.resource_files);
     object.list("outputFiles", &spec.output_files, output_file);
     environment(object, "environmentSettings", &spec.environment);
+
     if !spec.affinity_id.is_empty() {
         object.object("affinityInfo", |object| object.text("affinityId", &spec.affinity_id));
     }
     user_identity(object, &spec.user_identity);
+
     if let Some(to) = spec.process.as_ref().and_then(|_| spec.output_to()) {
         object.echo(&serde_json::json!({ OutputTo::MEMBER: to }).to_string());
     }
@@ -136,6 +142,7 @@ pub fn execution_info(object: &mut Object, record: &TaskRecord, container: Optio
     object.maybe_number("exitCode", record.exit_code.map(i64::from));
     container_info(object, container, record.ended.is_some(), record.failure.as_deref());
     failure_info(object, record.failure.as_deref());
+
     object.count("retryCount", record.retry_count.into());
     object.maybe_time("lastRetryTime", record.last_retry);
     object.count("requeueCount", record.requeue_count.into());
@@ -152,6 +159,7 @@ pub fn write_subtask(object: &mut Object, base: &str, task: &TaskView, subtask: 
             node_info(object, base, place, &task_directory(&task.job, &task.record.id));
         }
     });
+
     object.maybe_time("startTime", record.started);
     object.maybe_time("endTime", record.ended);
     object.maybe_number("exitCode", record.exit_code.map(i64::from));
@@ -162,6 +170,7 @@ pub fn write_subtask(object: &mut Object, base: &str, task: &TaskView, subtask: 
         record.failure.as_deref(),
     );
     failure_info(object, record.failure.as_deref());
+
     object.text("state", record.state().as_str());
     object.time("stateTransitionTime", record.state_changed);
     if let Some((state, at)) = record.previous_state {

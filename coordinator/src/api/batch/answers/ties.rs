@@ -30,6 +30,7 @@ fn exit_conditions(object: &mut Object, conditions: &ExitConditions) {
         object.number("end", range.end.into());
         object.object("exitOptions", |object| options(object, &range.options));
     });
+
     let single = [
         ("preProcessingError", &conditions.pre_processing_error),
         ("fileUploadError", &conditions.file_upload_error),

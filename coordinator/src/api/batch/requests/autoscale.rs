@@ -26,6 +26,7 @@ pub fn settings(pool: &mut Members) -> Result<Option<AutoScale>, Error> {
             None => Ok(None),
         };
     }
+
     for name in ["targetDedicatedNodes", "targetLowPriorityNodes"] {
         if pool.has(name) {
             return Err(inconsistent(
@@ -34,6 +35,7 @@ pub fn settings(pool: &mut Members) -> Result<Option<AutoScale>, Error> {
             ));
         }
     }
+
     let change = change(pool);
     check(&change)?;
     let Some(formula) = change.formula else {
@@ -62,6 +64,7 @@ pub fn check(change: &ScalingChange) -> Result<(), Error> {
             return Err(inconsistent(FORMULA, "it has no statement"));
         }
     }
+
     let is_allowed = |ms: u64| (INTERVAL_LEAST_MS..=INTERVAL_MOST_MS).contains(&ms);
     if change.interval_ms.is_some_and(|ms| !is_allowed(ms)) {
         return Err(Error::property(INTERVAL, "", "it must be from PT5M to PT168H"));

@@ -14,6 +14,7 @@ const DATA_MAX: usize = 10 * 1024;
 pub fn add(bytes: &[u8]) -> Result<(String, Vec<u8>), Error> {
     let mut certificate = body(bytes, "CertificateAddParameter")?;
     let thumbprint = take_thumbprint(&mut certificate)?;
+
     let data = certificate.required_text("data")?;
     let data = BASE64
         .decode(data.trim())
@@ -21,6 +22,7 @@ pub fn add(bytes: &[u8]) -> Result<(String, Vec<u8>), Error> {
     if data.len() > DATA_MAX {
         return Err(Error::property("data", "", format!("it has more than {DATA_MAX} bytes")));
     }
+
     let is_public = certificate.text("certificateFormat").as_deref() == Some("cer");
     Ok((thumbprint, if is_public { data } else { Vec::new() }))
 }
@@ -30,6 +32,7 @@ pub fn thumbprint(algorithm: &str, text: &str) -> Result<String, Error> {
     if !algorithm.eq_ignore_ascii_case("sha1") {
         return Err(Error::property("thumbprintAlgorithm", algorithm, "it must be sha1"));
     }
+
     let digits: String =
         text.chars().filter(|c| *c != ' ').map(|c| c.to_ascii_lowercase()).collect();
     if digits.len() == 40 && digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
@@ -51,6 +54,7 @@ pub fn normalise_references(pool: &mut Members) -> Result<(), Error> {
     if !pool.has("certificateReferences") {
         return Ok(());
     }
+
     let references = pool.objects("certificateReferences").into_iter().map(|mut reference| {
         let thumbprint = take_thumbprint(&mut reference)?;
         reference.set_default("thumbprint", json!(thumbprint));
@@ -58,6 +62,7 @@ pub fn normalise_references(pool: &mut Members) -> Result<(), Error> {
         Ok(reference.into_value())
     });
     let references: Vec<Value> = references.collect::<Result<_, Error>>()?;
+
     pool.set_default("certificateReferences", references.into());
     Ok(())
 }

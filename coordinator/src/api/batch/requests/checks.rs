@@ -119,6 +119,7 @@ pub fn metadata(parent: &str, items: &[MetadataItem]) -> Result<(), Error> {
             Error::new(code).with("PropertyName", path(parent, &format!("metadata[{index}].name")))
         );
     }
+
     Ok(())
 }
 

@@ -12,15 +12,18 @@ const MOUNTS: &str = "containerHostBatchBindMounts";
 pub fn container(task: &mut Members) -> Result<Option<Container>, Error> {
     let Some(mut settings) = task.object("containerSettings") else { return Ok(None) };
     let registries = settings.object("registry").map(registry).transpose()?;
+
     // An empty list differs from an absent list: it means that nothing is mounted.
     let listed = settings.has(MOUNTS);
     let mounts =
         settings.objects(MOUNTS).into_iter().map(mount).collect::<Result<Vec<Mount>, Error>>()?;
+
     let image = settings.required_text("imageName")?;
     checks::image(&settings.path, &image)?;
     let run_options = settings.text("containerRunOptions").unwrap_or_default();
     let in_image_directory =
         settings.text("workingDirectory").as_deref() == Some("containerImageDefault");
+
     if listed
         && !in_image_directory
         && !mounts.iter().any(|mount| mount.source == MountSource::Task)
@@ -33,6 +36,7 @@ pub fn container(task: &mut Members) -> Result<Option<Container>, Error> {
             reason,
         ));
     }
+
     Ok(Some(Container {
         settings: ContainerSettings { image, run_options, in_image_directory },
         registries: registries.into_iter().collect(),
@@ -52,9 +56,11 @@ fn mount(mut mount: Members) -> Result<Mount, Error> {
 /// Parses a task's registry, or an entry of a pool's `containerRegistries`.
 pub fn registry(mut registry: Members) -> Result<Registry, Error> {
     registry.refuse_unbuilt(&["identityReference"])?;
+
     let server = registry.text("registryServer").unwrap_or_default();
     let server = server.trim_start_matches("https://").trim_end_matches('/');
     let server = if server.is_empty() { Registry::DEFAULT_SERVER } else { server }.to_owned();
+
     let username = registry.text("username").unwrap_or_default();
     let password = registry.text("password").unwrap_or_default();
     if username.is_empty() != password.is_empty() {
@@ -64,6 +70,7 @@ pub fn registry(mut registry: Members) -> Result<Registry, Error> {
     if username.contains(':') {
         return Err(Error::property(&registry.path("username"), &username, "it contains `:`"));
     }
+
     let found = Registry { server, username, password };
     if !found.has_good_name() {
         return Err(Error::property(
@@ -85,20 +92,24 @@ pub fn shown(container: &Container) -> Value {
             false => "taskWorkingDirectory",
         },
     });
+
     if !settings.run_options.is_empty() {
         shown["containerRunOptions"] = settings.run_options.as_str().into();
     }
+
     if let Some(registry) = registries.first() {
         shown["registry"] = json!({ "registryServer": registry.server });
         if !registry.username.is_empty() {
             shown["registry"]["username"] = registry.username.as_str().into();
         }
     }
+
     if let Some(mounts) = mounts {
         let mounts = mounts
             .iter()
             .map(|mount| json!({ "source": mount.source.as_str(), "isReadOnly": mount.read_only }));
         shown[MOUNTS] = mounts.collect();
     }
+
     shown
 }

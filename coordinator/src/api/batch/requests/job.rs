@@ -24,6 +24,7 @@ pub fn add(bytes: &[u8]) -> Result<JobSpec, Error> {
     let mut job = body(bytes, "BatchJobCreateOptions")?;
     let id = name(&mut job, "id", checks::new_job_id)?;
     let spec = spec(&mut job, id)?;
+
     if spec.auto_pool.as_ref().is_some_and(|auto| auto.lifetime == PoolLifetime::JobSchedule) {
         let reason = "a pool for all jobs of a schedule can be made by a schedule only";
         let path = "poolInfo.autoPoolSpecification.poolLifetimeOption";
@@ -41,6 +42,7 @@ pub fn spec(job: &mut Members, id: JobId) -> Result<JobSpec, Error> {
             PoolInfo::Named(pool) => (pool, None),
             PoolInfo::Auto(auto) => (auto.pool.id.clone(), Some(auto)),
         };
+
     Ok(JobSpec {
         slurm: None,
         is_partial: false,
@@ -83,10 +85,12 @@ pub fn patch(bytes: &[u8]) -> Result<JobPatch, Error> {
     // Registry passwords may get placeholders too, because `keepAlive` is the only property of an
     // auto pool that can change.
     let mut job = body(&unread::fill(bytes, MADE_POOL, true), "BatchJobUpdateOptions")?;
+
     let new_metadata = job.has("metadata");
     let items = metadata(&mut job)?;
     let others = job.changed_others(&OTHERS);
     let (pool, auto_pool) = split(pool_info(&mut job)?);
+
     Ok(JobPatch {
         may_idle: None,
         faults: None,
@@ -111,6 +115,7 @@ pub fn put(bytes: &[u8]) -> Result<JobPatch, Error> {
     let mut job = body(&unread::fill(bytes, MADE_POOL, true), "BatchJob")?;
     let pool = pool_info(&mut job)?.ok_or_else(|| Error::missing("poolInfo"))?;
     let (pool, auto_pool) = split(Some(pool));
+
     Ok(JobPatch {
         may_idle: None,
         faults: None,
@@ -176,11 +181,13 @@ fn auto_pool(mut auto: Members) -> Result<AutoPool, Error> {
         let reason = format!("it has more than {PREFIX_MAX} characters");
         return Err(Error::property(&auto.path("autoPoolIdPrefix"), &prefix, reason));
     }
+
     // The pool's id begins with the prefix, so the prefix must be valid in an id.
     let id = PoolId::new(&format!("{prefix}_"));
     let id = id.map_err(|error| {
         Error::property(&auto.path("autoPoolIdPrefix"), &prefix, error.to_string())
     })?;
+
     let lifetime = match auto.text("poolLifetimeOption").as_deref() {
         Some("job") => PoolLifetime::Job,
         Some("jobschedule") => PoolLifetime::JobSchedule,
@@ -188,6 +195,7 @@ fn auto_pool(mut auto: Members) -> Result<AutoPool, Error> {
     };
     let keep_alive = auto.boolean("keepAlive").unwrap_or(false);
     let mut pool = auto.object("pool").ok_or_else(|| Error::missing(&auto.path("pool")))?;
+
     Ok(AutoPool { prefix, lifetime, keep_alive, pool: pool::spec(&mut pool, id)? })
 }
 
@@ -198,6 +206,7 @@ fn pool_info(job: &mut Members) -> Result<Option<PoolInfo>, Error> {
         let reason = "exactly one of poolId and autoPoolSpecification must be given";
         return Err(Error::property(&job.path("poolInfo"), "", reason));
     }
+
     if let Some(auto) = info.object("autoPoolSpecification") {
         return Ok(Some(PoolInfo::Auto(Box::new(auto_pool(auto)?))));
     }

@@ -64,6 +64,7 @@ fn login_terms(mut user: Members, now: Timestamp) -> Result<LoginTerms, Error> {
     if expires <= now {
         return Err(Error::property("expiryTime", &expires.to_string(), "it is over"));
     }
+
     let mut line = |name: &str| match user.text(name).filter(|text| !text.is_empty()) {
         Some(text) if text.trim_end().contains(['\n', '\r', '\0']) => {
             Err(Error::property(name, "", "it must be one line"))
@@ -82,5 +83,6 @@ pub fn upload_logs(bytes: &[u8], directory: String, now: Timestamp) -> Result<Lo
     if until < from {
         return Err(Error::property("endTime", &until.to_string(), "it is before startTime"));
     }
+
     Ok(Logs { container: identity::keep(container, &mut upload), directory, from, until })
 }

@@ -74,9 +74,11 @@ pub fn user_identity(members: &mut Members) -> Result<UserIdentity, Error> {
         let reason = "exactly one of username and autoUser must be given";
         return Err(Error::property(&members.path("userIdentity"), "", reason));
     }
+
     if identity.has("username") {
         return identity.required_text("username").map(UserIdentity::UserName);
     }
+
     let mut auto =
         identity.object("autoUser").ok_or_else(|| Error::missing(&identity.path("autoUser")))?;
     let scope = match auto.text("scope").as_deref() {
@@ -87,6 +89,7 @@ pub fn user_identity(members: &mut Members) -> Result<UserIdentity, Error> {
         Some("admin") => ElevationLevel::Admin,
         _ => ElevationLevel::NonAdmin,
     };
+
     Ok(UserIdentity::AutoUser { scope, elevation })
 }
 
@@ -101,6 +104,7 @@ pub fn resource_file(mut file: Members) -> Result<ResourceFile, Error> {
     let prefix = file.text("blobPrefix");
     let path = file.text("filePath").unwrap_or_default();
     let mode = file_mode(&mut file)?;
+
     let whole = |reason: &str| Error::property(&file.path, "", reason);
     let source = match (url, container_url, container) {
         (Some(_), None, None) if path.is_empty() => return Err(whole("httpUrl needs a filePath")),
@@ -120,6 +124,7 @@ pub fn resource_file(mut file: Members) -> Result<ResourceFile, Error> {
             return Err(whole(reason));
         }
     };
+
     if !stays_inside(&path) {
         return Err(Error::property(
             &file.path("filePath"),
@@ -127,6 +132,7 @@ pub fn resource_file(mut file: Members) -> Result<ResourceFile, Error> {
             "it must be a relative path without `..`",
         ));
     }
+
     Ok(ResourceFile { source, file_path: path, file_mode: mode })
 }
 
@@ -181,6 +187,7 @@ fn output_file(mut file: Members) -> Result<OutputFile, Error> {
         Some("taskfailure") => UploadCondition::TaskFailure,
         _ => UploadCondition::TaskCompletion,
     };
+
     let mut destination =
         file.object("destination").ok_or_else(|| Error::missing(&file.path("destination")))?;
     let container = destination.object("container");
@@ -188,10 +195,12 @@ fn output_file(mut file: Members) -> Result<OutputFile, Error> {
     let url = container.required_text("containerUrl")?;
     let url = identity::keep(url, &mut container);
     let path = container.text("path").unwrap_or_default();
+
     let mut headers = Vec::new();
     for mut header in container.objects("uploadHeaders") {
         let name = header.text("name").unwrap_or_default();
         let value = header.text("value").unwrap_or_default();
+
         let lower = name.to_ascii_lowercase();
         let is_metadata = lower.strip_prefix(METADATA_HEADERS).is_some_and(|name| !name.is_empty());
         if !is_metadata && !UPLOAD_HEADERS.contains(&lower.as_str()) {
@@ -201,6 +210,7 @@ fn output_file(mut file: Members) -> Result<OutputFile, Error> {
             );
             return Err(Error::property(&header.path("name"), &name, reason));
         }
+
         if value.chars().any(char::is_control) {
             return Err(Error::property(
                 &header.path("value"),
@@ -208,8 +218,10 @@ fn output_file(mut file: Members) -> Result<OutputFile, Error> {
                 "it contains a control character",
             ));
         }
+
         headers.push((name, value));
     }
+
     Ok(OutputFile { pattern, destination: ContainerDestination { url, path, headers }, condition })
 }
 
@@ -221,10 +233,12 @@ pub fn start_task(members: &mut Members) -> Result<Option<StartTask>, Error> {
             format!("it has {size} characters; at most {START_TASK_CHARACTERS_MAX} are allowed");
         return Err(Error::property("startTask", "", reason));
     }
+
     let Some(mut task) = members.object("startTask") else { return Ok(None) };
     let container = container(&mut task)?;
     let max_retry_count = retry_count(&mut task)?.unwrap_or(0);
     let command_line = command_line(&mut task, container.is_some())?;
+
     Ok(Some(StartTask {
         command_line,
         container: container.map(Box::new),

@@ -47,6 +47,7 @@ pub fn add(bytes: &[u8]) -> Result<PoolSpec, Error> {
     let mut pool = body(bytes, "BatchPoolCreateOptions")?;
     let id = name(&mut pool, "id", PoolId::new)?;
     let mut spec = spec(&mut pool, id)?;
+
     if spec.vm_size.eq_ignore_ascii_case(WHOLE_MACHINE) {
         let is_sized = spec.target_dedicated > 0 || spec.target_low_priority > 0;
         if is_sized || spec.auto_scale.is_some() {
@@ -57,6 +58,7 @@ pub fn add(bytes: &[u8]) -> Result<PoolSpec, Error> {
         spec.task_slots_per_node = machines::SLOTS_MAX;
         spec.follows_machines = true;
     }
+
     Ok(spec)
 }
 
@@ -66,9 +68,11 @@ pub fn spec(pool: &mut Members, id: PoolId) -> Result<PoolSpec, Error> {
     certificate::normalise_references(pool)?;
     let vm_size = pool.required_text("vmSize")?;
     let auto_scale = autoscale::settings(pool)?;
+
     // If neither target node count is given, the pool has no nodes. Azure's reference requires one
     // of the two.
     let (dedicated, low_priority) = targets(pool)?;
+
     let image_servable =
         match (pool.has("virtualMachineConfiguration"), pool.has("cloudServiceConfiguration")) {
             (true, false) => check_image(pool)?,
@@ -81,9 +85,11 @@ pub fn spec(pool: &mut Members, id: PoolId) -> Result<PoolSpec, Error> {
                 return Err(Error::property("virtualMachineConfiguration", "", reason));
             }
         };
+
     check_others(pool)?;
     let (fill_type, job_order) = scheduling_policy(pool);
     let packages = packages(pool)?;
+
     Ok(PoolSpec {
         id,
         vm_size,
@@ -111,8 +117,10 @@ pub fn spec(pool: &mut Members, id: PoolId) -> Result<PoolSpec, Error> {
 pub fn patch(bytes: &[u8]) -> Result<PoolPatch, Error> {
     let mut pool = body(&unread::fill(bytes, "", false), "BatchPoolUpdateOptions")?;
     certificate::normalise_references(&mut pool)?;
+
     let new_packages = pool.has("applicationPackageReferences");
     let packages = packages(&mut pool)?;
+
     if !registries(&mut pool)?.is_empty() {
         return Err(Error::not_built(
             "virtualMachineConfiguration.containerConfiguration.containerRegistries",
@@ -121,12 +129,14 @@ pub fn patch(bytes: &[u8]) -> Result<PoolPatch, Error> {
     if pool.has("virtualMachineConfiguration") && !check_image(&mut pool)? {
         return Err(Error::not_built("virtualMachineConfiguration.imageReference"));
     }
+
     check_others(&pool)?;
     let (fill_type, job_order) = scheduling_policy(&mut pool);
     let vm_size = if pool.has("vmSize") { Some(pool.required_text("vmSize")?) } else { None };
     let new_metadata = pool.has("metadata");
     let items = metadata(&mut pool)?;
     let others = pool.changed_others(&OTHERS);
+
     Ok(PoolPatch {
         packages: new_packages.then_some(packages),
         start_task: start_task(&mut pool)?.map(Some),
@@ -172,6 +182,7 @@ pub fn resize(bytes: &[u8]) -> Result<Resize, Error> {
     if dedicated.is_none() && low_priority.is_none() {
         return Err(Error::missing("targetDedicatedNodes"));
     }
+
     let option = super::node::option(&mut resize, "nodeDeallocationOption");
     Ok(Resize { dedicated, low_priority, timeout: resize_timeout(&mut resize)?, option })
 }
@@ -192,6 +203,7 @@ pub fn remove_nodes(bytes: &[u8]) -> Result<RemoveNodes, Error> {
         let reason = format!("it must name 1 to {REMOVED_MAX} nodes");
         return Err(Error::property("nodeList", &nodes.len().to_string(), reason));
     }
+
     let option = super::node::option(&mut remove, "nodeDeallocationOption");
     Ok(RemoveNodes { nodes, timeout: resize_timeout(&mut remove)?, option })
 }
@@ -221,6 +233,7 @@ fn resize_timeout(members: &mut Members) -> Result<Span, Error> {
 
 fn scheduling_policy(members: &mut Members) -> (Option<FillType>, Option<JobOrder>) {
     let Some(mut policy) = members.object("taskSchedulingPolicy") else { return (None, None) };
+
     let fill_type = match policy.text("nodeFillType").as_deref() {
         Some("pack") => FillType::Pack,
         _ => FillType::Spread,
@@ -237,14 +250,17 @@ fn scheduling_policy(members: &mut Members) -> (Option<FillType>, Option<JobOrde
 fn registries(pool: &mut Members) -> Result<Vec<Registry>, Error> {
     const MACHINE: &str = "virtualMachineConfiguration";
     const CONTAINERS: &str = "containerConfiguration";
+
     let Some(mut machine) = pool.object(MACHINE) else { return Ok(Vec::new()) };
     let shown = machine.peek(CONTAINERS).cloned();
     let containers = machine.object(CONTAINERS);
     let registries = containers.map(|mut containers| containers.objects("containerRegistries"));
+
     if let Some(shown) = shown {
         machine.set_default(CONTAINERS, shown);
     }
     pool.put_back(MACHINE, machine);
+
     registries.unwrap_or_default().into_iter().map(registry).collect()
 }
 
@@ -253,6 +269,7 @@ fn registries(pool: &mut Members) -> Result<Vec<Registry>, Error> {
 fn check_image(pool: &mut Members) -> Result<bool, Error> {
     const NAME: &str = "virtualMachineConfiguration";
     let mut machine = pool.object(NAME).ok_or_else(|| Error::missing(NAME))?;
+
     if let Some(mut placement) = machine.object("nodePlacementConfiguration") {
         placement.set_default("policy", "regional".into());
         machine.put_back("nodePlacementConfiguration", placement);
@@ -262,6 +279,7 @@ fn check_image(pool: &mut Members) -> Result<bool, Error> {
         .and_then(Value::as_str)
         .unwrap_or_default()
         .to_ascii_lowercase();
+
     let mut image =
         machine.object("imageReference").ok_or_else(|| Error::missing("imageReference"))?;
     for member in ["virtualMachineImageId", "sharedGalleryImageId", "communityGalleryImageId"] {
@@ -271,16 +289,19 @@ fn check_image(pool: &mut Members) -> Result<bool, Error> {
             return Err(Error::property(&image.path(member), &id, reason));
         }
     }
+
     for member in ["publisher", "offer", "sku"] {
         if !image.has(member) {
             return Err(Error::missing(&image.path(member)));
         }
     }
     image.set_default("version", "latest".into());
+
     let names = ["publisher", "offer"].map(|member| {
         image.peek(member).and_then(Value::as_str).unwrap_or_default().to_ascii_lowercase()
     });
     let windows = sku.contains("windows") || names.iter().any(|name| name.contains("windows"));
+
     machine.put_back("imageReference", image);
     pool.put_back(NAME, machine);
     Ok(!windows)
@@ -302,9 +323,11 @@ fn check_others(pool: &Members) -> Result<(), Error> {
         }
         _ => Ok(()),
     };
+
     at_most("networkConfiguration.endpointConfiguration.inboundNATPools", NAT_POOLS_MAX)?;
     at_most("userAccounts", USER_ACCOUNTS_MAX)?;
     at_most("mountConfiguration", MOUNTS_MAX)?;
+
     for disk in items("virtualMachineConfiguration.dataDisks") {
         let lun = disk.get("lun").and_then(Value::as_i64).unwrap_or(0);
         if !(0..=63).contains(&lun) {
@@ -312,6 +335,7 @@ fn check_others(pool: &Members) -> Result<(), Error> {
             return Err(Error::property(path, &lun.to_string(), "it must be from 0 to 63"));
         }
     }
+
     let mut users = BTreeSet::new();
     for account in items("userAccounts") {
         let name = account.get("name").and_then(Value::as_str).unwrap_or_default();
@@ -322,6 +346,7 @@ fn check_others(pool: &Members) -> Result<(), Error> {
         if !users.insert(name) {
             return refused("there are two accounts of this name".to_owned());
         }
+
         let linux = account.get("linuxUserConfiguration");
         let has = |member: &str| linux.is_some_and(|linux| linux.get(member).is_some());
         for member in ["uid", "gid"] {
@@ -332,6 +357,7 @@ fn check_others(pool: &Members) -> Result<(), Error> {
                 return Err(Error::property(&path, &id.to_string(), "it must not be negative"));
             }
         }
+
         if has("uid") != has("gid") {
             let reason = "uid and gid must be given together or not at all";
             return Err(Error::of_property(
@@ -342,5 +368,6 @@ fn check_others(pool: &Members) -> Result<(), Error> {
             ));
         }
     }
+
     Ok(())
 }

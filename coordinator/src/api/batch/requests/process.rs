@@ -20,9 +20,11 @@ pub fn process(task: &mut Members, is_in_container: bool) -> Result<Map<String, 
         }
         found.insert(OutputTo::MEMBER.to_owned(), json!(to));
     }
+
     if let Some(warning) = task.object(WarnBefore::MEMBER).map(warn_before).transpose()? {
         found.insert(WarnBefore::MEMBER.to_owned(), json!(warning));
     }
+
     if let Some(terminal) = task.object(Terminal::MEMBER).map(terminal).transpose()? {
         if is_in_container || found.contains_key(OutputTo::MEMBER) {
             let reason =
@@ -31,6 +33,7 @@ pub fn process(task: &mut Members, is_in_container: bool) -> Result<Map<String, 
         }
         found.insert(Terminal::MEMBER.to_owned(), json!(terminal));
     }
+
     Ok(found)
 }
 
@@ -46,6 +49,7 @@ fn output_to(mut to: Members) -> Result<OutputTo, Error> {
     let mut path = |name: &str| {
         let Some(path) = to.text(name) else { return Ok(None) };
         let path = to.without_nul(name, path)?;
+
         let refused = |reason: String| Err(Error::property(&to.path(name), &path, reason));
         if !path.starts_with('/') || path.ends_with('/') {
             return refused("it must be the whole path of a file, from `/` on".to_owned());

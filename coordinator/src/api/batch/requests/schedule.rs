@@ -32,6 +32,7 @@ pub fn patch(bytes: &[u8]) -> Result<SchedulePatch, Error> {
     let new_metadata = schedule.has("metadata");
     let items = metadata(&mut schedule)?;
     let job = specification(&mut schedule)?;
+
     Ok(SchedulePatch {
         recurrence: recurrence(&mut schedule)?,
         job,

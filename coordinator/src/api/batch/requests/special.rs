@@ -28,6 +28,7 @@ pub fn tasks(job: &mut Members) -> Result<SpecialTasks, Error> {
         let reason = "a job with a release task needs a preparation task";
         return Err(Error::property(&job.path("jobReleaseTask"), "", reason));
     }
+
     let manages = manager.as_ref().map(|task| &task.spec.id);
     let prepares = preparation.as_ref().map(|task| &task.spec.id);
     let releases = release.as_ref().map(|task| &task.spec.id);
@@ -37,6 +38,7 @@ pub fn tasks(job: &mut Members) -> Result<SpecialTasks, Error> {
     if releases.is_some() && (releases == manages || releases == prepares) {
         return Err(Code::TaskIdSameAsJobReleaseTask.into());
     }
+
     Ok(SpecialTasks {
         manager: manager.map(Box::new),
         preparation: preparation.map(Box::new),
@@ -49,11 +51,13 @@ fn manager(mut task: Members) -> Result<ManagerTask, Error> {
     let (max_wall_clock, retention, max_retry_count) = constraints(&mut task)?;
     let slots = task.integer("requiredSlots");
     let slots = checks::slots(&task.path, slots, false)?;
+
     let CommandSetup { packages, has_token, container, mut shown } = setup(&mut task)?;
     shown.extend(process(&mut task, container.is_some())?);
     let spec = spec(&mut task, id, container)?;
     let output_files = output_files(&mut task)?;
     let spec = TaskSpec { packages, has_token, output_files, others: Others::new(shown), ..spec };
+
     Ok(ManagerTask {
         spec,
         slots,
@@ -80,6 +84,7 @@ fn preparation(mut task: Members) -> Result<PreparationTask, Error> {
 
 fn release(mut task: Members) -> Result<ReleaseTask, Error> {
     let id = id_or(&mut task, "jobrelease")?;
+
     let max_wall_clock = task.span("maxWallClockTime").unwrap_or(RELEASE_MOST);
     if max_wall_clock <= Span::default() || max_wall_clock > RELEASE_MOST {
         let reason = format!("it must be longer than nothing, and {RELEASE_MOST} at most");
@@ -89,6 +94,7 @@ fn release(mut task: Members) -> Result<ReleaseTask, Error> {
             reason,
         ));
     }
+
     let retention = task.span("retentionTime").unwrap_or(TaskConstraints::DEFAULT_RETENTION);
     if retention < Span::default() {
         return Err(Error::property(
@@ -97,6 +103,7 @@ fn release(mut task: Members) -> Result<ReleaseTask, Error> {
             "it is negative",
         ));
     }
+
     Ok(ReleaseTask { spec: contained_spec(&mut task, id)?, max_wall_clock, retention })
 }
 

@@ -41,11 +41,13 @@ pub fn collection(bytes: &[u8]) -> Result<Vec<Item>, Error> {
     let Value::Object(mut body) = json(bytes)? else {
         return Err(Error::new(Code::InvalidRequestBody).because("The body must be an object."));
     };
+
     body.retain(|name, value| !value.is_null() && !name.starts_with("odata."));
     let items = body.remove("value").ok_or_else(|| Error::missing("value"))?;
     if let Some(name) = body.keys().next() {
         return Err(Error::new(Code::UnsupportedProperty).with("PropertyName", name));
     }
+
     let Value::Array(items) = items else {
         return Err(Error::new(Code::InvalidRequestBody).because("`value` must be a list."));
     };
@@ -53,6 +55,7 @@ pub fn collection(bytes: &[u8]) -> Result<Vec<Item>, Error> {
         let reason = format!("at most {COLLECTION_MAX} tasks can be added in one request");
         return Err(Error::property("value", &items.len().to_string(), reason));
     }
+
     items.into_iter().map(item).collect()
 }
 
@@ -80,10 +83,12 @@ fn build(mut task: Members) -> Result<TaskAdd, Error> {
     // command, not the image's own.
     let may_be_empty = multi_instance.is_none() && container.is_some();
     shown.extend(process(&mut task, container.is_some())?);
+
     let id = name(&mut task, "id", TaskId::new)?;
     let (max_wall_clock, retention, max_retry_count) = constraints(&mut task)?;
     let slots = task.integer("requiredSlots");
     let slots = checks::slots(&task.path, slots, multi_instance.is_some())?;
+
     if let Some(as_sent) = as_sent {
         if shown.contains_key(Terminal::MEMBER) {
             let reason = "a multi-instance task cannot have a terminal";
@@ -91,6 +96,7 @@ fn build(mut task: Members) -> Result<TaskAdd, Error> {
         }
         shown.insert(MULTI_INSTANCE.into(), as_sent);
     }
+
     let affinity = task.object("affinityInfo").and_then(|mut affinity| affinity.text("affinityId"));
     Ok(TaskAdd {
         slots,
@@ -125,6 +131,7 @@ fn multi_instance(task: &mut Members) -> Result<Option<(MultiInstance, Value)>, 
     let (Some(mut settings), Some(mut shown)) = (task.object(MULTI_INSTANCE), shown) else {
         return Ok(None);
     };
+
     let instances = settings.integer("numberOfInstances").unwrap_or(1);
     let instances = checks::instances(&settings.path, instances)?;
     let common_files = settings.objects("commonResourceFiles").into_iter().map(resource_file);
@@ -133,6 +140,7 @@ fn multi_instance(task: &mut Members) -> Result<Option<(MultiInstance, Value)>, 
         instances,
         coordination_command: settings.required_text("coordinationCommandLine")?,
     };
+
     shown["numberOfInstances"] = settings.instances.into();
     Ok(Some((settings, shown)))
 }
@@ -157,6 +165,7 @@ impl CommandSetup {
         container: Option<Container>,
     ) -> CommandSetup {
         let mut shown = Map::new();
+
         if !packages.is_empty() {
             shown.insert(
                 "applicationPackageReferences".into(),
@@ -169,6 +178,7 @@ impl CommandSetup {
         if let Some(container) = &container {
             shown.insert("containerSettings".into(), shown_container(container));
         }
+
         CommandSetup { packages, has_token, container: container.map(Box::new), shown }
     }
 }
@@ -219,6 +229,7 @@ pub fn constraints(task: &mut Members) -> Result<Constraints, Error> {
     let Some(mut constraints) = task.object("constraints") else {
         return Ok((Span::UNLIMITED, TaskConstraints::DEFAULT_RETENTION, None));
     };
+
     let max_wall_clock = wall_clock(&mut constraints)?;
     let retention = constraints.span("retentionTime").unwrap_or(TaskConstraints::DEFAULT_RETENTION);
     if retention < Span::default() {
@@ -229,6 +240,7 @@ pub fn constraints(task: &mut Members) -> Result<Constraints, Error> {
             "it must not be negative",
         ));
     }
+
     let max_retry_count = retry_count(&mut constraints)?;
     Ok((max_wall_clock, retention, max_retry_count))
 }

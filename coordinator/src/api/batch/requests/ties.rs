@@ -22,6 +22,7 @@ pub fn ties(task: &mut Members, id: &TaskId) -> Result<TaskTies, Error> {
 
 fn depends_on(task: &mut Members) -> Result<DependsOn, Error> {
     let Some(mut list) = task.object("dependsOn") else { return Ok(DependsOn::default()) };
+
     let path = list.path("taskIds");
     let ids = list.texts("taskIds");
     if ids.iter().map(String::len).sum::<usize>() > ID_CHARACTERS_MAX {
@@ -35,10 +36,12 @@ fn depends_on(task: &mut Members) -> Result<DependsOn, Error> {
             ),
         ));
     }
+
     let parse = |text: &String| {
         TaskId::new(text).map_err(|error| Error::property(&path, text, error.to_string()))
     };
     let ids = ids.iter().map(parse).collect::<Result<_, _>>()?;
+
     let ranges = list.objects("taskIdRanges");
     if ranges.len() > RANGES_MAX {
         return Err(Error::of_property(
@@ -48,6 +51,7 @@ fn depends_on(task: &mut Members) -> Result<DependsOn, Error> {
             format!("there may be {RANGES_MAX} ranges"),
         ));
     }
+
     let range = |mut range: Members| {
         let (start, end) = bounds(&mut range)?;
         Ok(TaskIdRange { start, end })
@@ -74,6 +78,7 @@ fn code(members: &mut Members, name: &str) -> Result<i32, Error> {
 
 fn exit_conditions(task: &mut Members) -> Result<Option<ExitConditions>, Error> {
     let Some(mut given) = task.object("exitConditions") else { return Ok(None) };
+
     let mut conditions = ExitConditions::default();
     for mut mapping in given.objects("exitCodes") {
         let code = code(&mut mapping, "code")?;
@@ -84,9 +89,11 @@ fn exit_conditions(task: &mut Members) -> Result<Option<ExitConditions>, Error> 
         let options = required_options(&mut mapping)?;
         conditions.ranges.push(ExitCodeRange { start, end, options });
     }
+
     conditions.pre_processing_error = options(&mut given, "preProcessingError");
     conditions.file_upload_error = options(&mut given, "fileUploadError");
     conditions.default = options(&mut given, "default");
+
     Ok(Some(conditions).filter(|conditions| *conditions != ExitConditions::default()))
 }
 

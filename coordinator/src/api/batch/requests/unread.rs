@@ -16,16 +16,19 @@ pub fn fill<'a>(bytes: &'a [u8], pool: &str, registries_too: bool) -> Cow<'a, [u
     let Some(mut body) = parsed.filter(|body| body.pointer(pool).is_some()) else {
         return bytes.into();
     };
+
     let mut fill = |place: &str, secret: &str, goes_with: &str| {
         let object = body.pointer_mut(&format!("{pool}/{place}")).and_then(Value::as_object_mut);
         if let Some(object) = object.filter(|object| object.contains_key(goes_with)) {
             object.entry(secret).or_insert_with(|| "unchanged".into());
         }
     };
+
     if registries_too {
         fill("startTask/containerSettings/registry", "password", "username");
         (0..ITEMS_MAX).for_each(|at| fill(&format!("{REGISTRIES}/{at}"), "password", "username"));
     }
+
     for at in 0..ITEMS_MAX {
         fill(&format!("userAccounts/{at}"), "password", "name");
         fill(&format!("mountConfiguration/{at}/cifsMountConfiguration"), "password", "username");
@@ -35,5 +38,6 @@ pub fn fill<'a>(bytes: &'a [u8], pool: &str, registries_too: bool) -> Cow<'a, [u
             "accountName",
         );
     }
+
     serde_json::to_vec(&body).map_or(bytes.into(), Cow::Owned)
 }

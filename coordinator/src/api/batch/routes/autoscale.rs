@@ -16,6 +16,7 @@ pub async fn enable(call: &Call<'_>) -> Result<Answer, Error> {
     let change = requests::enable(&call.body)?;
     let pool = named(call)?;
     let condition = call.condition()?;
+
     // If the pool may not be changed now, report that before any error in the formula.
     call.read(|cluster| {
         let record = lookup::pool_record(cluster, call.account, call.parameter(0))?;
@@ -23,6 +24,7 @@ pub async fn enable(call: &Call<'_>) -> Result<Answer, Error> {
     })
     .await??;
     requests::check(&change)?;
+
     let action = Action::PoolAutoScale { pool, condition, change: Some(Box::new(change)) };
     Ok(written(&call.propose(action).await?, call.address.clone()))
 }
@@ -36,6 +38,7 @@ pub async fn disable(call: &Call<'_>) -> Result<Answer, Error> {
 /// Evaluates a formula for a pool without applying the result.
 pub async fn evaluate(call: &Call<'_>) -> Result<Answer, Error> {
     let text = requests::evaluate(&call.body)?;
+
     let situation = call.read(|cluster| {
         let record = lookup::pool_record(cluster, call.account, call.parameter(0))?;
         if record.state == PoolState::Deleting {
@@ -49,12 +52,14 @@ pub async fn evaluate(call: &Call<'_>) -> Result<Answer, Error> {
             .ok_or_else(|| Error::new(Code::PoolNotFound))
     });
     let situation = situation.await??;
+
     let now = situation.now;
     let formula = requests::parse(&text)?;
     // Evaluation can be slow, so keep it off the threads that serve requests.
     let run = tokio::task::spawn_blocking(move || situation.run(&formula)).await;
     let run = run.map_err(|_| Error::new(Code::InternalError))?;
     let run = ScalingRun::new(now, &run);
+
     Ok(element(call, "Microsoft.Azure.Batch.Protocol.Entities.AutoScaleRun", |object| {
         answers::pool::write_run(object, &run);
     }))

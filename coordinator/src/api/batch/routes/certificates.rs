@@ -41,6 +41,7 @@ impl View {
         if !public_data.is_empty() {
             object.text("publicData", &BASE64.encode(public_data));
         }
+
         if deletion_failed.is_some() {
             object.text("previousState", "active");
             object.time("previousStateTransitionTime", *added);
@@ -102,6 +103,7 @@ pub async fn list(call: &Call<'_>) -> Result<Answer, Error> {
             };
             filter.as_ref().is_none_or(|filter| filter.matches(&member))
         };
+
         let rest = cluster
             .certificates(call.account)
             .filter(|one| after.is_none_or(|it| one.thumbprint.as_str() > it));
@@ -113,6 +115,7 @@ pub async fn list(call: &Call<'_>) -> Result<Answer, Error> {
             |one| Some(view(one)).filter(passes),
         ))
     });
+
     Ok(page_answer(call, "certificates", page.await?, |object, view| {
         view.write(object, &call.base)
     }))
@@ -128,6 +131,7 @@ pub async fn get(call: &Call<'_>) -> Result<Answer, Error> {
         let pools = cluster.pools_with_certificate(call.account, &thumbprint).collect();
         Some(View { certificate, pools })
     });
+
     let view = found.await?.ok_or(Code::CertificateNotFound)?;
     Ok(element(call, "certificates/@Element", |object| view.write(object, &call.base)))
 }
@@ -138,6 +142,7 @@ pub async fn check(call: &Call<'_>, pool: &Others) -> Result<(), Error> {
     if named.is_empty() {
         return Ok(());
     }
+
     let missing = call.read(|cluster| {
         let is_there = |wanted: &String| {
             cluster.certificates(call.account).any(|known| known.thumbprint == *wanted)

@@ -43,6 +43,7 @@ pub async fn of_task(call: &Call<'_>) -> Result<FileLocation, Error> {
         lookup::task(cluster, call.account, call.parameter(0), call.parameter(1))
     };
     let task = call.read(look).await??;
+
     let is_completed = matches!(task.record.place, TaskPlace::Completed { .. });
     // Fall back to the last assigned node: a task that was terminated right after starting may
     // never have reported its start.
@@ -53,11 +54,13 @@ pub async fn of_task(call: &Call<'_>) -> Result<FileLocation, Error> {
         .and_then(|place| place.key)
         .or(last_node)
         .ok_or(Code::TaskFilesUnavailable)?;
+
     let ended = task.record.ended.filter(|_| is_completed);
     let retention_ms = task.record.constraints.retention.as_limit_ms();
     let over = |ended: lote_types::model::Timestamp| {
         retention_ms.is_some_and(|ms| ended.plus_ms(ms) < call.now)
     };
+
     Ok(FileLocation {
         node,
         directory: task_directory(&task.job, &task.record.id),
@@ -76,6 +79,7 @@ pub async fn of_node(call: &Call<'_>) -> Result<FileLocation, Error> {
         Ok::<_, Error>((node.key, format!("{url}/files")))
     };
     let (node, url) = call.read(look).await??;
+
     let path = path(call.parameter(2))?;
     Ok(FileLocation { node, directory: String::new(), url, retention_over: false, path })
 }
@@ -88,6 +92,7 @@ fn path(given: &str) -> Result<String, Error> {
             Error::new(Code::InvalidUri).because("The path of a file must not contain `..`.")
         );
     }
+
     let path = clean(given, &['/']);
     Ok(if path.chars().all(|c| c == '\\') { String::new() } else { path })
 }
@@ -199,6 +204,7 @@ fn parse_range(text: &str) -> Option<Range> {
     if !unit.trim().eq_ignore_ascii_case("bytes") {
         return None;
     }
+
     match (first.trim(), last.trim()) {
         ("", last) => last.parse().ok().filter(|count| *count > 0).map(Range::Last),
         (first, "") => Some(Range::From(first.parse().ok()?, None)),
@@ -236,12 +242,14 @@ pub async fn get(call: &Call<'_>, place: &FileLocation) -> Result<Answer, Error>
             (properties.length.saturating_sub(count), None)
         }
     };
+
     let content =
         place.ask(async |path| call.api.files.read(place.node, &path, start, end).await).await?;
     if content.properties.directory {
         return Err(Code::FileNotFound.into());
     }
     check_dates(call, &content.properties)?;
+
     let body = Body::File { length: content.length, bytes: content.bytes };
     Ok(place.describe(Answer { status: 200, headers: Vec::new(), body }, &content.properties))
 }
@@ -250,6 +258,7 @@ pub async fn get(call: &Call<'_>, place: &FileLocation) -> Result<Answer, Error>
 pub async fn properties(call: &Call<'_>, place: &FileLocation) -> Result<Answer, Error> {
     let properties = place.ask(async |path| call.api.files.stat(place.node, &path).await).await?;
     check_dates(call, &properties)?;
+
     let length = if properties.directory { 0 } else { properties.length };
     let body = Body::File { length, bytes: futures::stream::empty().boxed() };
     Ok(place.describe(Answer { status: 200, headers: Vec::new(), body }, &properties))
@@ -267,6 +276,7 @@ pub async fn list(call: &Call<'_>, place: &FileLocation) -> Result<Answer, Error
     let after = call.query.after()?;
     let recursive = call.query.boolean("recursive")?;
     let filter = call.query.filter(&FIELDS)?;
+
     let prefix = match &filter {
         None => String::new(),
         Some(filter) => {
@@ -276,10 +286,12 @@ pub async fn list(call: &Call<'_>, place: &FileLocation) -> Result<Answer, Error
             })?
         }
     };
+
     if !stays_inside(&prefix) {
         // Return an empty list: no file that this request may list has such a prefix.
         return Ok(list_answer(call, "files", &[], None));
     }
+
     let (narrowed, prefix) = match prefix.rsplit_once('/') {
         Some((directory, rest)) => (format!("{directory}/"), rest.to_owned()),
         None => (String::new(), prefix),
@@ -291,12 +303,14 @@ pub async fn list(call: &Call<'_>, place: &FileLocation) -> Result<Answer, Error
         after: after.map(|name| name.strip_prefix(&narrowed).map(str::to_owned).unwrap_or(name)),
         max: u32::try_from(wanted).unwrap_or(u32::MAX),
     };
+
     let (entries, more) = match call.api.files.list(place.node, listing).await {
         Ok(found) => found,
         // Return an empty list if the prefix names a missing directory.
         Err(FileError::NotFound) if !narrowed.is_empty() => (Vec::new(), false),
         Err(error) => return Err(place.refuse(error)),
     };
+
     let select = call.query.select();
     let mut rows = Vec::with_capacity(entries.len());
     let mut last = None;
@@ -307,6 +321,7 @@ pub async fn list(call: &Call<'_>, place: &FileLocation) -> Result<Answer, Error
         }));
         last = Some(name);
     }
+
     Ok(list_answer(call, "files", &rows, last.filter(|_| more)))
 }
 

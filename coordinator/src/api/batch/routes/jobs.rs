@@ -93,6 +93,7 @@ pub(super) fn write(object: &mut Object, call: &Call, job: &JobView) {
         job.record.spec = spec.into();
         job
     });
+
     let is_closed = job.record.terminate_reason.is_some()
         && !call.may_read(&AccessProperties::of(&job.record.spec));
     let closed = is_closed.then(|| {
@@ -100,6 +101,7 @@ pub(super) fn write(object: &mut Object, call: &Call, job: &JobView) {
         job.record.terminate_reason = job.record.public_reason();
         job
     });
+
     answers::write(
         object,
         &call.base,
@@ -122,6 +124,7 @@ pub async fn get(call: &Call<'_>) -> Result<Answer, Error> {
     call.query.expands_stats()?;
     let job = call.read(|cluster| lookup::job(cluster, call.account, call.parameter(0))).await??;
     call.check_read(job.record.version)?;
+
     let answer =
         selected(call, "jobs/@Element", shown(call, &job), |object| write(object, call, &job));
     Ok(answer.version(job.record.version))
@@ -141,6 +144,7 @@ async fn change(call: &Call<'_>, patch: JobPatch) -> Result<Answer, Error> {
     if let Some(pool) = &patch.pool {
         needs::check_move(&call.api.engine, &call.who, call.account, &named(call)?, pool).await?;
     }
+
     let job = named(call)?;
     let condition = call.condition()?;
     let patch = Box::new(patch);

@@ -83,6 +83,7 @@ pub async fn upload_logs(call: &Call<'_>) -> Result<Answer, Error> {
                       upgrade it.";
         return Err(Error::new(Code::OperationNotValidOnNode).because(remedy));
     }
+
     let files = call.api.files.upload_logs(node.record.key, logs).await.map_err(refuse)?;
     Ok(element(call, "UploadBatchServiceLogsResult", |object| {
         object.text("virtualDirectoryName", &directory);

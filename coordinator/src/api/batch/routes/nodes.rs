@@ -56,11 +56,13 @@ fn write(object: &mut Object, call: &Call, node: &NodeView) {
     if call.needs(Right::Operate).is_ok() {
         return answers::write(object, &call.base, node);
     }
+
     let mut node = node.clone();
     Arc::make_mut(&mut node.pool_spec).start_task = None;
     if let Some(info) = &mut node.record.start_task {
         info.failure = info.failure.take().map(FailureInfo::without_text);
     }
+
     for recent in &mut node.recent {
         let look = |cluster: &Cluster| {
             AccessProperties::of_job(cluster, call.account, recent.job.as_str())
@@ -70,6 +72,7 @@ fn write(object: &mut Object, call: &Call, node: &NodeView) {
                 recent.record.failure.take().map(|failure| Box::new(failure.without_text()));
         }
     }
+
     answers::write(object, &call.base, &node);
 }
 
@@ -106,6 +109,7 @@ pub async fn reimage(call: &Call<'_>) -> Result<Answer, Error> {
                       reimage`), and can allow it (`lote node allow-reimage yes`).";
         return Err(Error::new(Code::OperationNotValidOnNode).because(remedy));
     }
+
     change(call, NodeChange::Reimage(option)).await
 }
 
@@ -139,11 +143,13 @@ async fn asked(call: &Call<'_>) -> Result<Vec<Value>, Error> {
         .others
         .get("virtualMachineConfiguration")
         .unwrap_or_default();
+
     let extensions = machine["extensions"].as_array().cloned().unwrap_or_default();
     if !extensions.is_empty() {
         // Require the `Operate` right, because extension settings can contain keys.
         call.needs(Right::Operate)?;
     }
+
     let shown = |extension: Value| {
         let status = json!({
             "code": "ProvisioningState/failed", "level": "Error", "displayStatus": "Not run",
@@ -169,6 +175,7 @@ pub async fn extension(call: &Call<'_>) -> Result<Answer, Error> {
             .as_str()
             .is_some_and(|name| name.eq_ignore_ascii_case(wanted))
     };
+
     let all = asked(call).await?;
     let found = all.iter().find(is_it).ok_or(Code::ResourceNotFound)?;
     Ok(element(call, "extensions/@Element", |object| object.echo(&found.to_string())))

@@ -84,6 +84,7 @@ fn write(object: &mut Object, call: &Call, pool: &PoolView) {
         }
         pool
     });
+
     answers::pool::write(object, &call.base, call.version, closed.as_ref().unwrap_or(pool));
     super::usage::expand(object, call, &pool.record);
 }
@@ -124,6 +125,7 @@ pub async fn get(call: &Call<'_>) -> Result<Answer, Error> {
     let pool =
         call.read(|cluster| lookup::pool(cluster, call.account, call.parameter(0))).await??;
     call.check_read(pool.record.version)?;
+
     let answer = selected(call, "pools/@Element", shown(call), |object| write(object, call, &pool));
     Ok(answer.version(pool.record.version))
 }
@@ -151,6 +153,7 @@ async fn change(call: &Call<'_>, patch: PoolPatch) -> Result<Outcome, Error> {
     if let Some(others) = &patch.others {
         certificates::check(call, others).await?;
     }
+
     let pool = named(call)?;
     let condition = call.condition()?;
     let patch = Box::new(patch);
@@ -267,6 +270,7 @@ pub fn node_agents(call: &Call<'_>) -> Result<Answer, Error> {
         agents.entry(image.agent).or_default().push(*image);
     }
     let agents: Vec<_> = agents.into_iter().collect();
+
     image_page(call, "nodeagentskus", &agents, |object, (agent, images)| {
         object.text("id", agent);
         object.list("verifiedImageReferences", images, write_image);
@@ -300,9 +304,11 @@ fn image_page<T>(
     let wanted = call.query.max_results(super::PAGE_MAX)?;
     let after = call.query.after()?.and_then(|text| text.parse().ok()).unwrap_or(0);
     let select = call.query.select();
+
     let shown = found.iter().skip(after).take(wanted);
     let rows: Vec<Vec<u8>> =
         shown.map(|one| row(select.as_ref(), |object| write(object, one))).collect();
+
     let end = after + rows.len();
     let next = (end < found.len() && !rows.is_empty()).then(|| end.to_string());
     Ok(list_answer(call, list, &rows, next))

@@ -83,6 +83,7 @@ pub async fn list(call: &Call<'_>) -> Result<Answer, Error> {
     for schedule in &mut page.0 {
         expand(call, schedule).await?;
     }
+
     let write = |object: &mut Object, item: &ScheduleView| write(object, call, item);
     Ok(page_of(call, "jobschedules", page, |item| shown(call, item), write))
 }
@@ -93,6 +94,7 @@ pub async fn get(call: &Call<'_>) -> Result<Answer, Error> {
     let mut schedule = call.read(look).await??;
     call.check_read(schedule.record.version)?;
     expand(call, &mut schedule).await?;
+
     let select = shown(call, &schedule);
     let answer =
         selected(call, "jobschedules/@Element", select, |object| write(object, call, &schedule));
@@ -128,6 +130,7 @@ async fn change_whole(call: &Call<'_>, mut patch: SchedulePatch) -> Result<Answe
 /// writes back the command that it has read.
 fn keep_hidden_settings(stored: &JobSpec, job: &mut JobSpec) -> Result<(), Error> {
     let (Some(old), Some(new)) = (&stored.manager, &mut job.manager) else { return Ok(()) };
+
     let is_same_command = new.spec.command_line == old.spec.command_line;
     let names_person = matches!(
         (&old.spec.user_identity, &new.spec.user_identity),

@@ -87,6 +87,7 @@ type ItemResult = (String, Result<Version, Error>);
 pub async fn add_collection(call: &Call<'_>) -> Result<Answer, Error> {
     let job = named_job(call)?;
     let items = requests::collection(&call.body)?;
+
     let mut results: Vec<Option<ItemResult>> = Vec::with_capacity(items.len());
     let mut tasks = Vec::with_capacity(items.len());
     for item in items {
@@ -98,6 +99,7 @@ pub async fn add_collection(call: &Call<'_>) -> Result<Answer, Error> {
             Err(error) => results.push(Some((item.id, Err(error)))),
         }
     }
+
     if tasks.is_empty() {
         // Nothing to propose, but the job must still exist and accept tasks.
         let look = |cluster: &Cluster| {
@@ -106,12 +108,14 @@ pub async fn add_collection(call: &Call<'_>) -> Result<Answer, Error> {
         };
         call.read(look).await???;
     }
+
     let proposals = split(tasks, call.body.len() as u64).into_iter().map(|part| {
         let (places, part): (Vec<usize>, Vec<TaskAdd>) = part.into_iter().unzip();
         let ids: Vec<String> = part.iter().map(|task| task.spec.id.to_string()).collect();
         let action = Action::TasksAdd { job: job.clone(), tasks: part };
         async move { (places, ids, call.propose(action).await) }
     });
+
     for (places, ids, outcome) in futures::future::join_all(proposals).await {
         let outcomes = each(outcome, ids.len())?;
         for ((place, id), outcome) in places.into_iter().zip(ids).zip(outcomes) {
@@ -120,6 +124,7 @@ pub async fn add_collection(call: &Call<'_>) -> Result<Answer, Error> {
             }
         }
     }
+
     let rows: Vec<Vec<u8>> = results
         .iter()
         .flatten()
@@ -150,6 +155,7 @@ fn each(
 fn split<T>(tasks: Vec<(T, TaskAdd)>, body_bytes: u64) -> Vec<Vec<(T, TaskAdd)>> {
     const PER_TASK: u64 = 128;
     const GROWTH_MAX: u64 = 5;
+
     let room = SIZE_MAX - COMMAND_OVERHEAD;
     if tasks.is_empty() {
         return Vec::new();
@@ -157,6 +163,7 @@ fn split<T>(tasks: Vec<(T, TaskAdd)>, body_bytes: u64) -> Vec<Vec<(T, TaskAdd)>>
     if GROWTH_MAX * body_bytes + PER_TASK * tasks.len() as u64 <= room {
         return vec![tasks];
     }
+
     let mut parts = vec![Vec::new()];
     let mut used = 0;
     for (place, task) in tasks {
@@ -170,6 +177,7 @@ fn split<T>(tasks: Vec<(T, TaskAdd)>, body_bytes: u64) -> Vec<Vec<(T, TaskAdd)>>
             part.push((place, task));
         }
     }
+
     parts
 }
 
@@ -181,6 +189,7 @@ fn item_result(object: &mut Object, call: &Call, (id, result): &ItemResult) {
         }
         Err(_) => "clienterror",
     };
+
     object.text("status", status);
     object.text("taskId", id);
     match result {
@@ -204,6 +213,7 @@ pub async fn list(call: &Call<'_>) -> Result<Answer, Error> {
         lookup::tasks(cluster, call.account, call.parameter(0), after, most, filter.as_ref())
     });
     let (tasks, next) = page.await?;
+
     let select = call.select(&call.subject, &OUTLINE);
     let cold = answers::needs_cold(select.as_ref());
     let mut whole = Vec::with_capacity(tasks.len());
@@ -216,6 +226,7 @@ pub async fn list(call: &Call<'_>) -> Result<Answer, Error> {
             whole.push(TaskWithSpec { task, spec });
         }
     }
+
     let write = |object: &mut Object, task: &TaskWithSpec| write(object, call, task);
     Ok(page_of(call, "tasks", (whole, next), |_| select.clone(), write))
 }
@@ -225,6 +236,7 @@ fn read_usage(call: &Call, task: &mut TaskView) -> Result<(), Error> {
     if !call.query.expands_stats().unwrap_or(false) {
         return Ok(());
     }
+
     let attempts = task.record.attempt.0.min(PAST_ATTEMPTS_MAX);
     for attempt in (1..=attempts).map(Attempt) {
         let Some(row) =
@@ -258,6 +270,7 @@ pub async fn get(call: &Call<'_>) -> Result<Answer, Error> {
     let mut task = read_task(call).await?;
     let version = task.record.version;
     call.check_read(version)?;
+
     read_usage(call, &mut task)?;
     let select = call.select(&call.subject, &OUTLINE);
     let spec = if answers::needs_cold(select.as_ref()) {
@@ -265,6 +278,7 @@ pub async fn get(call: &Call<'_>) -> Result<Answer, Error> {
     } else {
         None
     };
+
     let whole = TaskWithSpec { task, spec };
     let answer = selected(call, "tasks/@Element", select, |object| write(object, call, &whole));
     Ok(answer.version(version))
@@ -277,6 +291,7 @@ pub async fn subtasks(call: &Call<'_>) -> Result<Answer, Error> {
         lookup::subtasks(cluster, call.account, call.parameter(0), call.parameter(1))
     };
     let (task, subtasks) = call.read(look).await??;
+
     let select = call.query.select();
     let write = |subtask| {
         super::row(select.as_ref(), |object| {
@@ -292,6 +307,7 @@ pub async fn put(call: &Call<'_>) -> Result<Answer, Error> {
     let job = named_job(call)?;
     let task = named(call)?;
     let condition = call.condition()?;
+
     if !may(&call.who, Right::Operate, None, false) {
         let why = call.api.engine.read(|cluster| {
             let task = cluster.task_by_id(cluster.job_by_id(call.account, &job)?.key, &task)?;
@@ -301,6 +317,7 @@ pub async fn put(call: &Call<'_>) -> Result<Answer, Error> {
             return Err(only_for_operators(&task, &why));
         }
     }
+
     let action =
         Action::TaskPut { job, task, condition, max_wall_clock, retention, max_retry_count };
     Ok(written(&call.propose(action).await?, call.address.clone()))
@@ -328,6 +345,7 @@ pub async fn requeue(call: &Call<'_>) -> Result<Answer, Error> {
         let why = "Tasks are requeued from cluster version 10 on.";
         return Err(Error::new(Code::NotImplemented).because(why));
     }
+
     let job = named_job(call)?;
     let task = named(call)?;
     let condition = call.condition()?;

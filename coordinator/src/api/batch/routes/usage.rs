@@ -41,6 +41,7 @@ struct PoolCoreUsage {
 
 pub async fn list(call: &Call<'_>) -> Result<Answer, Error> {
     let filter = call.query.filter(&FIELDS)?;
+
     let time = |name: &str| {
         let read = |text| {
             let refused =
@@ -49,9 +50,11 @@ pub async fn list(call: &Call<'_>) -> Result<Answer, Error> {
         };
         call.query.get(name).map(read).transpose()
     };
+
     let until =
         time("endtime")?.unwrap_or(Timestamp(call.now.0 - call.now.0 % INTERVAL_MS)).min(call.now);
     let from = time("starttime")?.unwrap_or(Timestamp(until.0.saturating_sub(INTERVAL_MS)));
+
     let page = collect(call, super::PAGE_MAX, |cluster, after, most| {
         let used = |pool: &PoolRecord| {
             let core_ms = core_ms(cluster, pool, (from, until), None);
@@ -64,6 +67,7 @@ pub async fn list(call: &Call<'_>) -> Result<Answer, Error> {
         };
         lookup::of_pools(cluster, call.account, after, most, filter.as_ref(), used)
     });
+
     Ok(page_answer(call, "poolusagemetrics", page.await?, |object, used| {
         object.text("poolId", used.pool.as_str());
         object.time("startTime", from);
@@ -83,6 +87,7 @@ pub async fn lifetime(call: &Call<'_>) -> Result<Answer, Error> {
         })
     };
     let (since, core_ms) = call.read(sum).await?;
+
     let url = format!("{}/lifetimepoolstats", call.base);
     Ok(element(call, "poolstats/@Element", |object| fill(object, &url, since, call.now, core_ms)))
 }
@@ -105,6 +110,7 @@ fn fill(object: &mut Object, url: &str, since: Timestamp, now: Timestamp, core_m
         object.time("startTime", since);
         object.time("lastUpdateTime", now.max(since));
     };
+
     object.text("url", url);
     times(object);
     object.object("usageStats", |object| {

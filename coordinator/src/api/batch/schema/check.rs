@@ -25,6 +25,7 @@ fn check_model(
         found.push(format!("{path}: no object of the model {model}"));
         return;
     };
+
     for (name, value) in members {
         if name.starts_with("odata.") {
             continue;
@@ -35,6 +36,7 @@ fn check_model(
             Some(field) => check_value(schema, &field.kind, value, &here, found),
         }
     }
+
     for (name, field) in fields {
         if all && field.presence != Presence::Optional && !members.contains_key(*name) {
             found.push(format!("{path}.{name}: missing"));
@@ -71,6 +73,7 @@ fn check_value(schema: &Schema, kind: &Type, value: &Value, path: &str, found: &
             true
         }
     };
+
     if !good {
         found.push(format!("{path}: {value} is no {kind:?}"));
     }

@@ -21,6 +21,7 @@ pub(super) fn sentences(cluster: &Cluster, sees: impl Fn(AccountId) -> bool) -> 
             subject(&restored)
         ));
     }
+
     if !failed.is_empty() {
         let example =
             failed.iter().find_map(|job| prolog_failure(cluster, job)).unwrap_or_default();
@@ -30,6 +31,7 @@ pub(super) fn sentences(cluster: &Cluster, sees: impl Fn(AccountId) -> bool) -> 
             subject(&failed)
         ));
     }
+
     sentences
 }
 

@@ -41,6 +41,7 @@ pub(super) fn gauges(cluster: &Cluster, now: Timestamp) -> Registry {
         "Jobs whose results have not reached their folder",
         undelivered.count(),
     );
+
     if let Some(at) = cluster.last_backup() {
         add(
             &mut registry,
@@ -49,6 +50,7 @@ pub(super) fn gauges(cluster: &Cluster, now: Timestamp) -> Registry {
             now.since_ms(at) / 1_000,
         );
     }
+
     registry
 }
 

@@ -46,6 +46,7 @@ async fn cancel_all(
         let why = "The filter has no condition; name jobs, users, names, pools or states.";
         return Err(Error::new(Code::InvalidRequestBody).because(why));
     }
+
     api.engine.linearize().await?;
     // Refuse the number of a single array task: it would select the whole array and cancel the
     // other tasks too.
@@ -60,10 +61,12 @@ async fn cancel_all(
         return Err(Error::new(Code::InvalidRequestBody)
             .because(format!("{number} is the number of a task; name its job, or end the task.")));
     }
+
     let (found, has_more) =
         search::find(&api.engine, caller, &filter, after.as_ref(), JOBS_MAX).await;
     let mut answer =
         Cancelled { next: found.last().filter(|_| has_more).cloned(), ..Cancelled::default() };
+
     let calls = stream::iter(found).map(|place| cancel_one(caller, JobKey(place.job), api));
     let mut outcomes = calls.buffered(PROPOSALS_AT_ONCE);
     while let Some(outcome) = outcomes.next().await {
@@ -81,6 +84,7 @@ async fn cancel_all(
             }
         }
     }
+
     Ok(answer)
 }
 
@@ -111,6 +115,7 @@ async fn cancel_one(caller: &Caller, key: JobKey, api: &BatchApi) -> Result<Outc
         Some(Err(error)) => return Ok(Outcome::Refused(error)),
         None => return Ok(Outcome::WasOver),
     };
+
     let action =
         Action::JobTerminate { job, condition: Condition::default(), reason: None, force: false };
     Ok(match api.engine.propose(caller.account, action).await? {
@@ -136,6 +141,7 @@ fn is_queued(cluster: &Cluster, job: &JobRecord) -> bool {
             .take(LOOKED_AT_MAX)
             .any(|task| super::number_of(task).is_none())
     };
+
     let ended = counts.succeeded + counts.failed;
     is_open(job)
         && (counts.active + counts.running > 0 || ended == 0 || (ended > 1 && has_named_tasks()))

@@ -29,6 +29,7 @@ pub(super) async fn find(
     } else {
         by_list(engine, caller, filter, after, most + 1).await
     };
+
     let has_more = found.len() > most;
     found.truncate(most);
     (found, has_more)
@@ -54,9 +55,11 @@ async fn by_list(
             engine.read(|cluster| cluster.job_by_id(caller.account, &id).map(|job| job.key.0)),
         );
     }
+
     keys.retain(|key| after.is_none_or(|after| *key < after.job));
     keys.sort_unstable();
     keys.dedup();
+
     let mut found = Vec::new();
     let looking = engine.by_turns(|cluster, turn| {
         while let Some(key) = keys.pop().filter(|_| found.len() < most) {
@@ -70,6 +73,7 @@ async fn by_list(
         ControlFlow::Break(())
     });
     looking.await;
+
     found
 }
 
@@ -88,6 +92,7 @@ async fn by_index(
             .filter(|job| cluster.is_delivering(job.key, None));
         waiting.filter_map(|job| job.ended).fold(since, Timestamp::min)
     });
+
     let mut found = Vec::new();
     for (index, group) in
         indexes(filter).into_iter().enumerate().skip(after.map_or(0, |after| after.index))
@@ -100,6 +105,7 @@ async fn by_index(
                 if found.len() == most {
                     break;
                 }
+
                 before = Some((end, job.key));
                 if passes(cluster, caller, filter, job) {
                     found.push(Cursor { index, end: end.0, job: job.key.0, task: None });
@@ -112,6 +118,7 @@ async fn by_index(
         });
         looking.await;
     }
+
     found
 }
 
@@ -120,6 +127,7 @@ fn indexes(filter: &JobFilter) -> Vec<state::JobFilter<'_>> {
     fn distinct(words: &[String]) -> impl Iterator<Item = &str> {
         words.iter().map(String::as_str).collect::<std::collections::BTreeSet<_>>().into_iter()
     }
+
     if !filter.names.is_empty() {
         return distinct(&filter.names).map(state::JobFilter::Named).collect();
     }
@@ -142,6 +150,7 @@ fn passes(cluster: &Cluster, caller: &Caller, filter: &JobFilter, job: &JobRecor
         let name = super::name_for(cluster, caller, job);
         filter.names.iter().any(|wanted| wanted == name)
     };
+
     let run = cluster.current_run(job);
     let is_too_old = filter.open || run.ended.is_some_and(|ended| ended < Timestamp(filter.since));
     job.account == caller.account

@@ -56,6 +56,7 @@ pub fn store_container_of<'a>(file: &'a OutputFile, job: &str, task: &str) -> Op
     if output(&file.destination.url, &file.pattern, job, task).ok()? != *file {
         return None;
     }
+
     let (address, _signature) = file.destination.url.split_once('?')?;
     address.rsplit('/').next()
 }

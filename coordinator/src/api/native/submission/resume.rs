@@ -26,6 +26,7 @@ fn refusal(job: &str, why: &str) -> Error {
 fn resumable<'a>(cluster: &'a Cluster, caller: &Caller, id: &str) -> Result<&'a JobRecord, Error> {
     let job =
         cluster.job(lookup::job_key(cluster, caller.account, id)?).ok_or(Code::JobNotFound)?;
+
     let why = if job.state == JobState::Deleting {
         return Err(Code::JobBeingDeleted.into());
     } else if cluster.version() < ClusterVersion::V11 {
@@ -42,6 +43,7 @@ fn resumable<'a>(cluster: &'a Cluster, caller: &Caller, id: &str) -> Result<&'a 
     } else {
         return Ok(job);
     };
+
     Err(refusal(id, why))
 }
 
@@ -59,9 +61,11 @@ pub(super) async fn next_run(
             if cluster.runs(job.key).any(|run| run.takes_tasks().is_ok() && is_growing(run)) {
                 return Err(refusal(&id, "its tasks are still being added; try again in a moment"));
             }
+
             Ok(NextRun { id: retries::free_id(cluster, job, RunKind::Resume)?.to_string() })
         })
     };
+
     match next.await {
         Ok(next) => HttpResponse::Ok().json(next),
         Err(error) => refuse(&error),
@@ -88,6 +92,7 @@ pub(super) fn attach(
             ));
         }
     }
+
     (run.retry_of, run.is_resumed) = (Some(job.key), true);
     Ok(job.clone())
 }

@@ -32,6 +32,7 @@ pub(super) async fn post(
         let (request, person) = VouchedRequest::open(body, &api, &caller)?;
         submit(&api, &caller, &request, person.as_ref()).await
     };
+
     match receipt.await {
         Ok(receipt) => HttpResponse::Ok().json(receipt),
         Err(error) => refuse(&error),
@@ -72,6 +73,7 @@ pub async fn submit(
         }
         None => {}
     }
+
     if version < ClusterVersion::V11 {
         versions::convert_scheduled_job(&request.job, &mut job, version)?;
     }
@@ -82,6 +84,7 @@ pub async fn submit(
         Some(old) => inherit_owner(api, &who, person, old, &mut job)?,
         None => access::take(&who, &mut job)?,
     }
+
     api.engine.read(|cluster| {
         // The state checks a job's request when the job is added, but not when a schedule creates
         // the job.
@@ -97,6 +100,7 @@ pub async fn submit(
     } else {
         Action::ScheduleAdd { spec: Box::new(ScheduleSpec::new(id.clone(), recurrence, job)) }
     };
+
     let key = format!("schedule {id} {:?} {who:?} {}", caller.account, request.job.key);
     propose_once(api, caller.account, key, action).await?;
 
@@ -107,6 +111,7 @@ pub async fn submit(
     {
         receipt.warnings.extend(api.engine.read(|cluster| warnings(cluster, first)));
     }
+
     Ok(receipt)
 }
 

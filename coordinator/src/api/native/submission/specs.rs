@@ -62,6 +62,7 @@ impl<'a> Specs<'a> {
             Some(wanted) => Some(notification_job(submission, wanted, &job.id, who, person)?),
             None => None,
         };
+
         Ok(Specs {
             submission,
             job,
@@ -84,6 +85,7 @@ impl<'a> Specs<'a> {
                 "the tasks must run in this folder, as one user",
             ));
         }
+
         if let Some(notification) = &mut self.notification {
             let needs_results =
                 self.submission.notification.as_ref().is_some_and(|wanted| !wanted.is_mail);
@@ -94,6 +96,7 @@ impl<'a> Specs<'a> {
             notification.spec.snapshot =
                 Some(Box::new(Snapshot { after, sync: Vec::new(), ..snapshot.clone() }));
         }
+
         if !snapshot.sync.is_empty() {
             self.job.worker_protocol = self.job.worker_protocol.max(RESULTS_PROTOCOL);
         }
@@ -110,6 +113,7 @@ impl<'a> Specs<'a> {
                 "these files were not sent for a container; send them again with --folder",
             ));
         }
+
         self.task.spec.process.get_or_insert_default().has_tree = true;
         self.job.worker_protocol = self.job.worker_protocol.max(FOLDER_PROTOCOL);
         Ok(())
@@ -158,6 +162,7 @@ impl<'a> Specs<'a> {
                 step: small(range.step),
                 count: small(range.count()),
             };
+
             let mut task = self.task.clone();
             (self.convert)(&mut task.spec);
             TaskArray { numbers, task }
@@ -218,6 +223,7 @@ impl<'a> Specs<'a> {
     ) -> TaskAdd {
         let mut task = self.task.clone();
         let spec = &mut task.spec;
+
         // `check_tasks` has made sure that the id is a number of at most 64 digits.
         spec.id = TaskId::new(id).unwrap_or_else(|_| spec.id.clone());
         spec.command_line = shell::join(command);
@@ -225,6 +231,7 @@ impl<'a> Specs<'a> {
             spec.process.get_or_insert_default().output = Some(output.clone());
         }
         spec.fill_outputs();
+
         if let Some((name, value)) = own {
             spec.environment
                 .push(EnvironmentSetting { name: name.to_owned(), value: value.to_owned() });
@@ -234,6 +241,7 @@ impl<'a> Specs<'a> {
                 }
             }
         }
+
         (self.convert)(spec);
         task
     }
@@ -242,6 +250,7 @@ impl<'a> Specs<'a> {
 fn check_tasks(submission: &Submission) -> Result<(), Error> {
     let refuse = |why: &str| Err(Error::property("tasks", "", why));
     let is_number = |number: u64| i32::try_from(number).is_ok();
+
     let singles = match &submission.tasks {
         Tasks::One => 1,
         Tasks::Numbers { ranges, width } => {
@@ -254,6 +263,7 @@ fn check_tasks(submission: &Submission) -> Result<(), Error> {
                      64 digits",
                 );
             }
+
             ranges
                 .iter()
                 .filter(|range| !submission.is_array(**range))
@@ -271,15 +281,18 @@ fn check_tasks(submission: &Submission) -> Result<(), Error> {
             if !is_number(*first) {
                 return refuse("the ids of a list must begin at 2147483647 at most");
             }
+
             let fit =
                 |ids: &[u64]| ids.len() == entries.len() && ids.iter().copied().all(is_number);
             if submission.resumes.as_ref().is_some_and(|resume| !fit(&resume.ids)) {
                 return refuse("each entry of a resumed list needs an id of at most 2147483647");
             }
+
             check_outputs(submission, entries)?;
             entries.len() as u64
         }
     };
+
     match submission.tasks.count() {
         0 => refuse("a job needs at least one task"),
         _ if singles > SINGLE_TASKS_MAX => {
@@ -300,6 +313,7 @@ fn check_outputs(submission: &Submission, entries: &[Entry]) -> Result<(), Error
                 "an entry's output needs hasOutputPerEntry and process.output",
             ));
         }
+
         let process = Process { output: Some(output.clone()), ..Process::default() };
         process.check().map_err(|why| Error::property("tasks", "", why))?;
     }

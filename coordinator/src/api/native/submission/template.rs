@@ -60,6 +60,7 @@ pub(super) fn build(
         people::run_as(&mut task, person, who)?;
         task.spec.is_person_optional = submission.is_person_optional;
     }
+
     Ok((job, task))
 }
 
@@ -105,6 +106,7 @@ fn check_combinations(submission: &Submission) -> Result<(), Error> {
         let why = "a job that must not run twice cannot have retries";
         return Err(Error::property("noRequeue", "true", why));
     }
+
     Ok(())
 }
 
@@ -146,6 +148,7 @@ fn job(submission: &Submission) -> Result<JobSpec, Error> {
     if submission.keep {
         job.others.set("keep", true.into());
     }
+
     Ok(job)
 }
 
@@ -186,6 +189,7 @@ fn task_spec(submission: &Submission) -> Result<TaskSpec, Error> {
         has_token,
         submission.image.as_deref().map(container).transpose()?,
     );
+
     let mut spec = TaskSpec {
         process: process(submission),
         container: setup.container,
@@ -226,6 +230,7 @@ fn task_spec(submission: &Submission) -> Result<TaskSpec, Error> {
             checks::terminal(Terminal::MEMBER, size.rows.into(), size.columns.into(), term)?;
         spec.others.set(Terminal::MEMBER, json!(terminal));
     }
+
     Ok(spec)
 }
 
@@ -236,6 +241,7 @@ fn command_line(submission: &Submission) -> Result<String, Error> {
         }
         Tasks::One | Tasks::Numbers { .. } => &submission.command,
     };
+
     // Nodes split the line with the same quoting rules, so every argument arrives unchanged.
     let line = shell::join(command);
 

@@ -38,10 +38,12 @@ pub(super) async fn submit(
     if is_combined || *after_any || !hold.except.is_empty() || *if_never == IfNever::Wait {
         return Err(not_yet("This combination of a hold, a begin time and dependencies", version));
     }
+
     let is_of_slurm = specs.task.spec.is_of_slurm();
     if is_of_slurm && submission.tasks.count() > SLURM_ARRAY_MAX {
         return Err(not_yet(&format!("An array of more than {SLURM_ARRAY_MAX} scripts"), version));
     }
+
     if submission.request.as_ref().is_some_and(|demand| !demand.is_released()) {
         return Err(not_yet("A GPU type, a whole machine or a preemptible job", version));
     }
@@ -54,6 +56,7 @@ pub(super) async fn submit(
     if submission.if_cut_off == Some(IfCutOff::Run) {
         return Err(not_yet("A job that keeps running when its worker is cut off", version));
     }
+
     let is_of_person = matches!(specs.task.spec.user_identity, UserIdentity::Person(_));
     if version < ClusterVersion::V9
         && (is_of_person || submission.request.is_some() || !after.is_empty())
@@ -63,10 +66,12 @@ pub(super) async fn submit(
             version,
         ));
     }
+
     let after = after
         .iter()
         .map(|on| awaited(writer, on).ok_or_else(|| not_yet("This dependency", version)));
     specs.after = after.collect::<Result<_, _>>()?;
+
     (specs.job.start, specs.job.worker_protocol) = (None, 0);
     specs.job.move_order_to_metadata();
     if let Some(at) = not_before {
@@ -75,10 +80,12 @@ pub(super) async fn submit(
     if let Some(WholeJob { tasks: FirstTasks::Few(tasks), .. }) = &mut specs.notification {
         tasks.iter_mut().for_each(|task| to_shell_line(&mut task.spec));
     }
+
     if submission.dry_run {
         // Skip the dry run: cluster versions below 11 have no command that only checks a job.
         return Ok(());
     }
+
     specs.convert = to_shell_line;
     if submission.continues {
         return fill(writer, specs, is_of_slurm).await;
@@ -86,11 +93,13 @@ pub(super) async fn submit(
     if version == ClusterVersion::V10 && !is_of_slurm && !is_disabled {
         return writer.create(specs).await;
     }
+
     // Create the job first, because the task of a Slurm script needs the job's number.
     let job = &writer.job;
     writer
         .propose(Action::JobAdd { spec: Box::new(JobSpec { request: None, ..specs.job.clone() }) })
         .await?;
+
     let rest = async {
         if let Some(request) = specs.job.request.clone() {
             writer
@@ -100,16 +109,19 @@ pub(super) async fn submit(
                 })
                 .await?;
         }
+
         if !specs.after.is_empty() {
             writer
                 .propose(Action::JobFollow { job: job.clone(), others: specs.after.clone() })
                 .await?;
         }
+
         if is_disabled {
             let condition = Condition::default();
             let tasks = DisableTasks::Requeue;
             writer.propose(Action::JobDisable { job: job.clone(), condition, tasks }).await?;
         }
+
         if let Some(WholeJob { spec, after, tasks: FirstTasks::Few(tasks) }) =
             specs.notification.clone()
         {
@@ -125,8 +137,10 @@ pub(super) async fn submit(
             own.propose(Action::JobFollow { job: own.job.clone(), others: after }).await?;
             own.add(std::iter::empty(), tasks.into_iter().peekable(), true).await?;
         }
+
         fill(writer, specs, is_of_slurm).await
     };
+
     writer.or_delete(rest.await, specs).await
 }
 
@@ -171,6 +185,7 @@ fn awaited(writer: &JobWriter<'_>, dependency: &JobDependency) -> Option<(JobId,
         Until::Ended => JobEnd::Any,
         Until::Started | Until::Each => return None,
     };
+
     let id = match &dependency.on {
         OtherJob::Id(id) => id.clone(),
         OtherJob::Number(key) => writer.api.engine.read(|cluster| {

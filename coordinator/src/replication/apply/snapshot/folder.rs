@@ -43,6 +43,7 @@ impl Snapshots {
     pub fn open(folder: &Path) -> Result<Snapshots, Error> {
         let at = |source| Error::Io { path: folder.to_owned(), source };
         create_folder(folder).map_err(at)?;
+
         let mut current: Option<(Applied, PathBuf)> = None;
         for entry in fs::read_dir(folder).map_err(at)? {
             let path = entry.map_err(at)?.path();
@@ -61,6 +62,7 @@ impl Snapshots {
                     }
                     Err(error) => return Err(error),
                 };
+
                 let is_newer = current.as_ref().is_none_or(|(newest, _)| newest.id < position.id);
                 let old = if is_newer {
                     current.replace((position, path)).map(|(_, old)| old)
@@ -72,6 +74,7 @@ impl Snapshots {
                 old.map_or(Ok(()), fs::remove_file).map_err(at)?;
             }
         }
+
         Ok(Snapshots { folder: folder.to_owned(), current, received: 0, room: Room::boundless() })
     }
 
@@ -139,6 +142,7 @@ impl Snapshots {
                 piece.clear();
             }
         }
+
         writer.write(&piece)?;
         let path = writer.finish()?;
         if let Some(old) = self.keep(position.clone(), path) {
@@ -170,6 +174,7 @@ impl Snapshots {
             fs::copy(&file.path, &temporary).map_err(|error| Error::io(&temporary, error))?;
             temporary
         };
+
         let path = self.path(&position);
         let at = |source| Error::Io { path: path.clone(), source };
         File::open(&temporary).and_then(|file| file.sync_all()).map_err(at)?;
@@ -177,6 +182,7 @@ impl Snapshots {
             fs::rename(&temporary, &path).map_err(at)?;
         }
         sync_folder(&self.folder).map_err(at)?;
+
         // The state moves to this position, so this snapshot replaces any locally built one.
         if let Some((_, old)) = self.current.replace((position, path.clone()))
             && old != path

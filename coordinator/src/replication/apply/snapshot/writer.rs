@@ -37,6 +37,7 @@ impl Writer {
         if !room.has(LOOK_EVERY_BYTES) {
             return Err(Error::NoRoom { path });
         }
+
         let file = private_file::create(&temporary).map_err(|error| Error::io(&path, error))?;
         let out = Hashing {
             inner: BufWriter::with_capacity(1 << 20, file),
@@ -46,6 +47,7 @@ impl Writer {
         let allowed = LOOK_EVERY_BYTES;
         let mut writer =
             Writer { folder, temporary, path, out, rows: 0, allowed, room, is_finished: false };
+
         let position = position.encode().map_err(|error| writer.error(io::Error::other(error)))?;
         let mut head = Vec::from(MAGIC);
         head.extend_from_slice(&VERSION.to_le_bytes());
@@ -63,6 +65,7 @@ impl Writer {
     pub fn write(&mut self, rows: &[Row]) -> Result<(), Error> {
         for (key, value) in rows {
             self.write_row(key, value).map_err(|error| self.error(error))?;
+
             let size = (key.len() + value.len() + 8) as u64;
             if size > self.allowed {
                 if !self.room.has(size + LOOK_EVERY_BYTES) {
@@ -96,6 +99,7 @@ impl Writer {
             fs::rename(&self.temporary, &self.path)?;
             sync_folder(&self.folder)
         };
+
         let ended = end();
         ended.map_err(|error| self.error(error))?;
         self.is_finished = true;

@@ -108,11 +108,13 @@ impl Index {
         if last.is_some_and(|last| last.checked_add(1) != Some(entry.id.index)) {
             return Err(Contradiction::Gap { last, found: entry.id.index });
         }
+
         if body_kept {
             self.cached_bytes += entry.body.len();
         } else {
             self.cached_from = self.slots.len() + 1;
         }
+
         self.slots.push_back(Slot {
             id: entry.id,
             place,
@@ -126,9 +128,11 @@ impl Index {
         if last.is_some_and(|last| last.index.checked_add(1) != Some(from)) {
             return Err(Contradiction::Truncation { from, last: last.map(|id| id.index) });
         }
+
         while self.slots.back().is_some_and(|slot| slot.id.index >= from) {
             self.drop_slot(VecDeque::pop_back);
         }
+
         self.cached_from = self.cached_from.min(self.slots.len());
         self.state.last = last;
         // Lower the commit position if needed, because a truncated entry cannot be committed.
@@ -141,6 +145,7 @@ impl Index {
             self.drop_slot(VecDeque::pop_front);
             self.cached_from = self.cached_from.saturating_sub(1);
         }
+
         self.state.purged = self.state.purged.max(Some(upto));
         if self.state.last.is_none_or(|last| last.index < upto.index) {
             self.state.last = Some(upto);
@@ -158,6 +163,7 @@ impl Index {
         let first = self.slots.front().map(|slot| slot.id.index);
         let purged = self.state.purged.map(|id| id.index);
         let last = self.state.last.map(|id| id.index);
+
         let from = match (purged, last) {
             (_, None) => return Ok(()),
             (Some(purged), Some(last)) if last <= purged => return Ok(()),
@@ -195,6 +201,7 @@ impl Index {
         let Some(first) = self.slots.front().map(|slot| slot.id.index) else {
             return Vec::new();
         };
+
         let skip = usize::try_from(from.saturating_sub(first)).unwrap_or(usize::MAX);
         let mut found = Vec::new();
         let mut bytes = 0;
@@ -207,6 +214,7 @@ impl Index {
             if !found.is_empty() && bytes > bytes_max {
                 break;
             }
+
             match (&slot.body, slot.place) {
                 (Some(body), _) => {
                     found.push(EntrySource::Here(Entry { id: slot.id, body: body.clone() }))
@@ -215,6 +223,7 @@ impl Index {
                 (None, None) => break,
             }
         }
+
         found
     }
 
@@ -224,6 +233,7 @@ impl Index {
         if let Some(purged) = self.state.purged.filter(|id| id.index == index) {
             return Some(purged);
         }
+
         let first = self.slots.front()?.id.index;
         let at = usize::try_from(index.checked_sub(first)?).ok()?;
         self.slots.get(at).map(|slot| slot.id)

@@ -106,9 +106,11 @@ pub fn encode(record: &Record, chain: &mut Chain, out: &mut Vec<u8>) {
     let start = out.len();
     out.extend_from_slice(&[0; PREFIX_SIZE]);
     out.extend_from_slice(&chain.0);
+
     let content_at = out.len();
     encode_content(record, out);
     *chain = chain.next(&out[content_at..]);
+
     let length = (out.len() - start - PREFIX_SIZE) as u32;
     let crc = crc32c::crc32c(&out[start + PREFIX_SIZE..]);
     out[start..start + 4].copy_from_slice(&length.to_le_bytes());
@@ -122,6 +124,7 @@ pub fn decode(bytes: &Bytes, chain: &mut Chain) -> Result<(Record, usize), Flaw>
     if *carried != chain.0 {
         return Err(Flaw::Chain);
     }
+
     let record = decode_content(bytes, content).ok_or(Flaw::Content)?;
     *chain = chain.next(content);
     Ok((record, size))
@@ -142,11 +145,13 @@ pub fn decode_entry(bytes: &Bytes) -> Result<Entry, Flaw> {
 fn unframe(bytes: &[u8]) -> Result<(&[u8], usize), Flaw> {
     let (length, rest) = bytes.split_first_chunk::<4>().ok_or(Flaw::Short)?;
     let (crc, rest) = rest.split_first_chunk::<4>().ok_or(Flaw::Short)?;
+
     let length = u32::from_le_bytes(*length);
     let size = length as usize;
     if size <= CHAIN_SIZE || size > SIZE_MAX {
         return Err(Flaw::Length(length));
     }
+
     let content = rest.get(..size).ok_or(Flaw::Short)?;
     if crc32c::crc32c(content) != u32::from_le_bytes(*crc) {
         return Err(Flaw::Checksum);
@@ -234,6 +239,7 @@ fn decode_content(whole: &Bytes, content: &[u8]) -> Option<Record> {
         5 => Record::Purge(take_id(&mut rest)?),
         _ => return None,
     };
+
     rest.is_empty().then_some(record)
 }
 

@@ -41,6 +41,7 @@ pub(super) fn recover(disk: &dyn Disk, may_create: bool) -> Result<Recovered, Er
         // Delete an unfinished segment: it holds no acknowledged write.
         disk.remove(name).map_err(|error| io_error(name, "remove", error))?;
     }
+
     let mut numbers: Vec<u64> =
         names.iter().filter_map(|name| segment::file_number(name)).collect();
     numbers.sort_unstable();
@@ -48,14 +49,17 @@ pub(super) fn recover(disk: &dyn Disk, may_create: bool) -> Result<Recovered, Er
         if !may_create {
             return Err(Error::Missing);
         }
+
         let current = create(disk, 1, Chain::default(), State::default())?;
         let files = BTreeMap::from([(1, current.file.clone())]);
         let segments = Segments::from([(1, None)]);
         return Ok(Recovered { index: Index::default(), files, segments, current });
     };
+
     if let Some(gap) = (first..=last).find(|number| !numbers.contains(number)) {
         return Err(Error::MissingSegment { file: segment::file_name(gap) });
     }
+
     let mut replay = Replay {
         index: Index::default(),
         files: BTreeMap::new(),
@@ -66,6 +70,7 @@ pub(super) fn recover(disk: &dyn Disk, may_create: bool) -> Result<Recovered, Er
     for number in first..=last {
         current = Some(replay.segment(disk, number, number == last)?);
     }
+
     let Replay { index, files, segments, .. } = replay;
     let current = current.ok_or(Error::Missing)?;
     index.check_complete().map_err(|why| Error::Damaged {
@@ -88,12 +93,14 @@ pub(super) fn create(
     let (bytes, chain) = segment::begin(number, chain, state);
     let end = bytes.len() as u64;
     let mark = Mark { sequence: 1, end, sealed: false };
+
     let file = disk.create(&temporary).map_err(|error| io_error(&temporary, "create", error))?;
     file.write_at(0, &bytes)
         .and_then(|()| Mark { sequence: 0, ..mark }.write(&*file))
         .and_then(|()| mark.write(&*file))
         .and_then(|()| file.sync())
         .map_err(|error| io_error(&temporary, "write", error))?;
+
     disk.rename(&temporary, &name)
         .and_then(|()| disk.sync())
         .map_err(|error| io_error(&name, "create", error))?;
@@ -117,10 +124,12 @@ impl Replay {
             offset,
             why: why.to_string(),
         };
+
         let file = disk.open(&name).map_err(|error| io_error(&name, "open", error))?;
         let size = file.size().map_err(|error| io_error(&name, "read", error))?;
         let mut bytes = vec![0; usize::try_from(size).map_err(|_| damaged(0, &"it is too large"))?];
         file.read_at(0, &mut bytes).map_err(|error| io_error(&name, "read", error))?;
+
         let head = segment::read_head(number, &bytes).map_err(|flaw| match flaw {
             HeadFlaw::Newer(found) => Error::NewerFormat { found, supported: segment::VERSION },
             flaw => damaged(0, &flaw),
@@ -131,6 +140,7 @@ impl Replay {
         if is_last && head.mark.sealed {
             return Err(Error::MissingSegment { file: segment::file_name(number + 1) });
         }
+
         let mut scan = Scan::new(Bytes::from(bytes), head.chain);
         let mut is_first_record = true;
         let mut greatest = None;
@@ -146,6 +156,7 @@ impl Replay {
                     if let Record::Entry(entry) = &record {
                         greatest = greatest.max(Some(entry.id.index));
                     }
+
                     let place = RecordLocation { segment: number, offset, size };
                     self.index
                         .apply(&record, Some(place), false)
@@ -153,6 +164,7 @@ impl Replay {
                 }
             }
         };
+
         let end = scan.offset();
         let promised = head.mark.end;
         if end < promised {
@@ -164,18 +176,22 @@ impl Replay {
                 flaw => damaged(end, &flaw.unwrap_or(Flaw::Short)),
             });
         }
+
         if let Some(flaw) = flaw {
             if !is_last {
                 return Err(damaged(end, &flaw));
             }
+
             tracing::warn!(file = name, from = end, to = size, %flaw, "removing an incomplete end of the log, which was never acknowledged");
             file.truncate(end)
                 .and_then(|()| file.sync())
                 .map_err(|error| io_error(&name, "cut the tail of", error))?;
         }
+
         self.chain = Some(scan.chain());
         self.files.insert(number, file.clone());
         self.segments.insert(number, greatest);
+
         // Count records as durable only up to the synced offset in the segment's header: after a
         // kill, later records may be only in the page cache.
         let durable = promised;

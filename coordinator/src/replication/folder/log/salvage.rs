@@ -27,22 +27,26 @@ pub struct Salvage {
 /// Reads every segment up to its first flaw.
 pub fn salvage(disk: &dyn Disk) -> std::io::Result<Salvage> {
     let mut salvage = Salvage::default();
+
     let names = disk.list()?;
     let mut numbers: Vec<u64> =
         names.iter().filter_map(|name| segment::file_number(name)).collect();
     numbers.sort_unstable();
+
     let mut expected = None;
     for number in numbers {
         let name = segment::file_name(number);
         for gap in expected.unwrap_or(number)..number {
             salvage.flaws.push(format!("log file `{}` is missing", segment::file_name(gap)));
         }
+
         expected = Some(number.saturating_add(1));
         salvage.found = true;
         if let Err(error) = salvage.segment(disk, number, &name) {
             salvage.flaws.push(format!("log file `{name}` cannot be read: {error}"));
         }
     }
+
     Ok(salvage)
 }
 
@@ -51,6 +55,7 @@ impl Salvage {
         let file = disk.open(name)?;
         let mut bytes = vec![0; usize::try_from(file.size()?).unwrap_or(0)];
         file.read_at(0, &mut bytes)?;
+
         let head = match segment::read_head(number, &bytes) {
             Ok(head) => head,
             Err(flaw) => {
@@ -58,6 +63,7 @@ impl Salvage {
                 return Ok(());
             }
         };
+
         let mut scan = Scan::new(Bytes::from(bytes), head.chain);
         let flaw = loop {
             match scan.step() {
@@ -66,6 +72,7 @@ impl Salvage {
                 Err(flaw) => break Some(flaw),
             }
         };
+
         let end = scan.offset();
         match flaw {
             // Ignore a torn write beyond the segment's last synced offset: the write was never
@@ -98,6 +105,7 @@ impl Salvage {
                 {
                     self.entries.pop_last();
                 }
+
                 self.greatest = self.greatest.max(Some(entry.id));
                 self.entries.insert(entry.id.index, entry);
             }
@@ -116,6 +124,7 @@ impl Salvage {
             self.take_vote(vote);
         }
         self.greatest = self.greatest.max(state.last);
+
         let Some(last) = state.last else { return };
         self.entries.split_off(&last.index.saturating_add(1));
         if self.entries.get(&last.index).is_some_and(|entry| entry.id != last) {

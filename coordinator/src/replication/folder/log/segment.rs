@@ -86,6 +86,7 @@ pub fn begin(number: u64, chain: Chain, state: record::State) -> (Vec<u8>, Chain
     out.extend_from_slice(&chain.0);
     push_crc(&mut out);
     out.resize(RECORDS_AT as usize, 0);
+
     let mut chain = chain;
     record::encode(&Record::State(state), &mut chain, &mut out);
     (out, chain)
@@ -127,17 +128,21 @@ pub fn read_head(number: u64, bytes: &[u8]) -> Result<Head, HeadFlaw> {
     let (version, rest) = rest.split_first_chunk::<4>().ok_or(HeadFlaw::Header)?;
     let (found, rest) = rest.split_first_chunk::<8>().ok_or(HeadFlaw::Header)?;
     let chain: [u8; 16] = rest.try_into().map_err(|_| HeadFlaw::Header)?;
+
     if *magic != MAGIC {
         return Err(HeadFlaw::Header);
     }
+
     let version = u32::from_le_bytes(*version);
     if version > VERSION {
         return Err(HeadFlaw::Newer(version));
     }
+
     let found = u64::from_le_bytes(*found);
     if found != number {
         return Err(HeadFlaw::Number(found));
     }
+
     Ok(Head { chain: Chain(chain), mark: Mark::read(bytes).ok_or(HeadFlaw::Mark)? })
 }
 
@@ -171,6 +176,7 @@ impl Scan {
         if start > self.bytes.len() {
             return Err(Flaw::Short);
         }
+
         let (record, size) = record::decode(&self.bytes.slice(start..), &mut self.chain)?;
         let offset = self.offset;
         self.offset += size as u64;

@@ -80,6 +80,7 @@ impl SimulatedDisk {
         for change in &inner.pending_names[..kept] {
             apply(&mut names, change);
         }
+
         let files = inner.files.iter().map(|content| survivor(content, rng)).collect();
         let after = Inner { files, durable_names: names.clone(), names, ..Inner::default() };
         SimulatedDisk { inner: Arc::new(Mutex::new(after)) }
@@ -93,6 +94,7 @@ impl SimulatedDisk {
             .iter()
             .map(|content| Content { live: content.live.clone(), durable: content.live.clone() })
             .collect();
+
         let names = inner.names.clone();
         let after = Inner { files, durable_names: names.clone(), names, ..Inner::default() };
         SimulatedDisk { inner: Arc::new(Mutex::new(after)) }
@@ -115,8 +117,10 @@ fn survivor(content: &Content, rng: &mut impl Rng) -> Content {
     if content.live == content.durable {
         return Content { live: content.live.clone(), durable: content.live.clone() };
     }
+
     let (small, large) = order(content.live.len(), content.durable.len());
     let size = if rng.random() { rng.random_range(small..=large) } else { large };
+
     let mut bytes = vec![0; size];
     for at in (0..size).step_by(PAGE) {
         let source = if rng.random() { &content.live } else { &content.durable };
@@ -230,6 +234,7 @@ impl File for SimulatedFile {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let mut inner = self.inner.lock();
         inner.change()?;
+
         let used: usize = inner.files.iter().map(|content| content.live.len()).sum();
         let end = offset as usize + bytes.len();
         let live = &inner.files[self.number].live;
@@ -237,6 +242,7 @@ impl File for SimulatedFile {
         if inner.full_after_bytes.is_some_and(|limit| grows > 0 && used + grows > limit) {
             return Err(io::ErrorKind::StorageFull.into());
         }
+
         let live = &mut inner.files[self.number].live;
         if live.len() < end {
             live.resize(end, 0);
@@ -258,6 +264,7 @@ impl File for SimulatedFile {
         if inner.syncs_fail {
             return Err(io::Error::other("the device reported an error"));
         }
+
         inner.syncs += 1;
         let content = &mut inner.files[self.number];
         content.durable = content.live.clone();

@@ -66,6 +66,7 @@ impl Writer {
                     return;
                 }
             };
+
             let mut size = first.size();
             let mut batch = vec![first];
             while size < BATCH_BYTES_MAX {
@@ -73,6 +74,7 @@ impl Writer {
                 size += op.size();
                 batch.push(op);
             }
+
             self.process(batch);
         }
     }
@@ -84,6 +86,7 @@ impl Writer {
             Some(failure) => Err(failure),
             None => self.write(&batch).inspect_err(|error| self.shared.fail(error)),
         };
+
         for done in batch.into_iter().filter_map(|op| op.done) {
             done(result.clone());
         }
@@ -93,6 +96,7 @@ impl Writer {
         if self.current.end >= self.segment_bytes {
             self.roll()?;
         }
+
         let mut bytes = Vec::with_capacity(batch.iter().map(Op::size).sum());
         let mut chain = self.current.chain;
         let mut places = Vec::new();
@@ -102,6 +106,7 @@ impl Writer {
             self.written
                 .follow(record)
                 .map_err(|why| Error::Failed(format!("the log would contradict itself: {why}")))?;
+
             if let Record::Entry(entry) = record {
                 let offset = self.current.end + start as u64;
                 let size = (bytes.len() - start) as u32;
@@ -113,6 +118,7 @@ impl Writer {
                 ));
             }
         }
+
         let current = &mut self.current;
         let name = segment::file_name(current.number);
         current
@@ -122,10 +128,12 @@ impl Writer {
         current.end += bytes.len() as u64;
         current.chain = chain;
         self.shared.counters.bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+
         if batch.iter().any(|op| op.durable) {
             self.sync()?;
         }
         self.shared.placed(&places);
+
         if batch.iter().flat_map(|op| &op.records).any(|record| matches!(record, Record::Purge(_)))
         {
             self.remove_old_segments()?;
@@ -159,6 +167,7 @@ impl Writer {
         if self.shared.failure().is_some() {
             return;
         }
+
         let settled = (|| {
             if self.current.durable < self.current.end {
                 self.sync()?;
@@ -180,9 +189,11 @@ impl Writer {
             self.current.chain,
             self.written.state(),
         )?;
+
         self.move_mark(true)?;
         let name = segment::file_name(self.current.number);
         self.current.file.sync().map_err(|error| io_error(&name, "sync", error))?;
+
         self.shared.files.lock().insert(next.number, next.file.clone());
         self.segments.insert(next.number, None);
         self.current = next;
@@ -202,12 +213,14 @@ impl Writer {
         if old.is_empty() {
             return Ok(());
         }
+
         for number in old {
             let name = segment::file_name(number);
             self.disk.remove(&name).map_err(|error| io_error(&name, "remove", error))?;
             self.shared.files.lock().remove(&number);
             self.segments.remove(&number);
         }
+
         self.disk.sync().map_err(|error| io_error(".", "sync", error))
     }
 }

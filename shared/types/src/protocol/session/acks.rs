@@ -20,6 +20,7 @@ impl Acks {
         if level <= self.level {
             return;
         }
+
         if self.level == self.told {
             self.due_ms = now_ms + ACK_AFTER_MS;
         }

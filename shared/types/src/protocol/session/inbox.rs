@@ -44,10 +44,12 @@ impl Inbox {
         if number < expected {
             return Ok(Accept::Duplicate);
         }
+
         let held = self.received - self.durable;
         if held >= self.held_max {
             return Err(Error::Overrun { number, held, held_max: self.held_max });
         }
+
         self.received = number;
         Ok(Accept::New)
     }
@@ -58,6 +60,7 @@ impl Inbox {
         if number > self.received {
             return Err(Error::DurableBeforeReceived { number, received: self.received });
         }
+
         let before = self.durable;
         // Fast path: messages usually become durable in their order of arrival.
         if number == self.durable + 1 {
@@ -65,10 +68,12 @@ impl Inbox {
         } else if number > self.durable {
             self.ahead.insert(number);
         }
+
         while self.ahead.first() == Some(&(self.durable + 1)) {
             self.ahead.pop_first();
             self.durable += 1;
         }
+
         Ok((self.durable > before).then_some(self.durable))
     }
 

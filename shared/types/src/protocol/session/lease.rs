@@ -61,6 +61,7 @@ impl LeaseClock {
         if Some(lease.sent_ms) > self.asked_ms {
             return false;
         }
+
         let deadline_ms = Some(lease.sent_ms.saturating_add(lease.lease_ms));
         let moved = deadline_ms > self.deadline_ms;
         self.deadline_ms = self.deadline_ms.max(deadline_ms);
@@ -147,14 +148,17 @@ impl LeaseBook {
     /// `None` if nothing can be granted, and then the ping is not to be answered.
     pub fn renew(&mut self, host: HostKey, now_ms: u64, quorum_ms: u64) -> Option<u64> {
         self.watch(host, now_ms);
+
         let quorum_ms = quorum_ms.min(now_ms);
         let granted_ms = self.lease_ms.saturating_sub(now_ms - quorum_ms);
         let lost_ms = quorum_ms.saturating_add(lost_after_ms(self.lease_ms));
+
         let entry = self.hosts.get_mut(&host)?;
         entry.heard_ms = entry.heard_ms.max(now_ms);
         if granted_ms == 0 {
             return None;
         }
+
         entry.lost_ms = entry.lost_ms.max(lost_ms);
         Some(granted_ms)
     }

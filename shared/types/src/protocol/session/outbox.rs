@@ -43,6 +43,7 @@ impl<M> Outbox<M> {
         if !fits && !self.waiting.is_empty() {
             return Err(Full { message, messages: self.waiting.len(), bytes: self.bytes });
         }
+
         self.bytes = self.bytes.saturating_add(size_bytes);
         self.waiting.push_back(Waiting { message, size_bytes });
         Ok(self.pushed())
@@ -54,6 +55,7 @@ impl<M> Outbox<M> {
         if up_to > pushed {
             return Err(Error::AckOfUnsent { up_to, pushed });
         }
+
         while self.acknowledged < up_to {
             let Some(first) = self.waiting.pop_front() else { break };
             self.bytes = self.bytes.saturating_sub(first.size_bytes);

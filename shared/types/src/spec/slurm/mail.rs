@@ -39,6 +39,7 @@ impl Mail {
                 && text.chars().all(|c| c.is_ascii_alphanumeric() || "@._+-='".contains(c))
                 && text.matches('@').count() <= 1
         };
+
         match self.to.iter().find(|text| !is_address(text)) {
             Some(text) => {
                 Err(format!("{text:?} is no mail address; write it like anna@example.org"))

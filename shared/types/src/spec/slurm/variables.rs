@@ -87,6 +87,7 @@ pub fn spread_within(tasks: u32, rooms: &[u32]) -> Vec<u32> {
         counts[host] = rooms[host].min(left / (rooms.len() - served) as u32);
         left -= counts[host];
     }
+
     counts.iter().zip(spread(left, rooms.len() as u32)).map(|(count, more)| count + more).collect()
 }
 
@@ -138,6 +139,7 @@ pub fn of_job(order: &Order, here: &Here) -> Vec<(&'static str, String)> {
     } else {
         (order.cpus / nodes, order.gpus)
     };
+
     let knows_hosts =
         here.cores_of_hosts.len() == nodes as usize && !here.cores_of_hosts.contains(&0);
     let facts = JobFacts {
@@ -170,6 +172,7 @@ pub fn of_job(order: &Order, here: &Here) -> Vec<(&'static str, String)> {
         ("SLURM_SUBMIT_HOST", order.submit_host.clone()),
         (PROCESS_ID, here.process.to_string()),
     ]);
+
     if here.restarts > 0 {
         all.push(("SLURM_RESTART_COUNT", here.restarts.to_string()));
     }
@@ -203,6 +206,7 @@ pub fn of_request(order: &Order, facts: JobFacts) -> Vec<(&'static str, String)>
     let nodes = order.nodes.max(1);
     let asked = order.ntasks.or(order.ntasks_per_node.map(|tasks| tasks.saturating_mul(nodes)));
     let number = |number: u32| number.to_string();
+
     let mut all = vec![
         ("SLURM_GTIDS", "0".to_owned()),
         ("SLURM_JOBID", facts.job_id.clone()),

@@ -31,6 +31,7 @@ impl Cluster {
                 && job.account == account
                 && self.exact_owner(job.key).as_ref() == owner
         };
+
         let mut found = Vec::new();
         for dependency in after {
             let jobs: Vec<&JobRecord> = match &dependency.on {
@@ -42,6 +43,7 @@ impl Cluster {
                     .take(SINGLETONS_MAX)
                     .collect(),
             };
+
             let is_each = dependency.until == Until::Each;
             found.extend(
                 jobs.into_iter()
@@ -49,6 +51,7 @@ impl Cluster {
                     .map(|job| Awaited { job: job.id.clone(), is_each }),
             );
         }
+
         found
     }
 

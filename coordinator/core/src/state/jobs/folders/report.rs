@@ -87,6 +87,7 @@ impl Cluster {
         if job.spec.snapshot.as_ref().is_none_or(|snapshot| !snapshot.sync.is_empty()) {
             return false;
         }
+
         let held = self.jobs.get(&job.key).into_iter().flat_map(|job| job.held.iter());
         held.take(NOTES_MAX)
             .filter_map(|task| self.task(task)?.started)

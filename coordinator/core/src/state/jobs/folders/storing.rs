@@ -40,6 +40,7 @@ impl Cluster {
         if self.version() < ClusterVersion::V12 {
             return None;
         }
+
         let (author, peer) = self.current_author(producer)?;
         let key = self.account(self.job(author.job)?.account)?.keys.first()?;
         Some(ResultTicket {
@@ -137,6 +138,7 @@ impl ResultSlot<'_> {
         if self.existing().is_some() {
             return Vec::new();
         }
+
         let metadata = owners::own(Vec::new(), self.cluster.exact_owner(self.job.key).as_ref());
         vec![BlobAction::ContainerCreate { name: self.container.clone(), metadata }]
     }
@@ -216,6 +218,7 @@ impl ResultSlot<'_> {
             actions.extend(self.put_result(&name, round.content, &facts));
             actions.extend(round.removal());
         }
+
         actions
     }
 
