@@ -11,10 +11,10 @@ const SOURCES: [&str; 6] =
 
 fn main() {
     SOURCES.iter().for_each(|path| println!("cargo::rerun-if-changed={path}"));
-    println!("cargo::rustc-env=LOTE_BUILD={}", name());
+    println!("cargo::rustc-env=LOTE_BUILD={}", build_name());
 }
 
-fn name() -> String {
+fn build_name() -> String {
     let version = env!("CARGO_PKG_VERSION");
     // Use git only if it tracks this file: a source archive may be unpacked inside another
     // project's repository.
@@ -24,15 +24,15 @@ fn name() -> String {
 
     // Rebuild when the reflog changes, i.e. when HEAD moves. Skip a missing reflog, which Cargo
     // would always treat as changed.
-    let moves =
+    let reflog =
         git(&["rev-parse", "--git-path", "logs/HEAD"]).filter(|path| Path::new(path).exists());
-    moves.iter().for_each(|path| println!("cargo::rerun-if-changed={path}"));
+    reflog.iter().for_each(|path| println!("cargo::rerun-if-changed={path}"));
 
     let Some(commit) = git(&["log", "-1", "--format=%h.%cd", "--date=format-local:%Y%m%d"]) else {
         return version.to_owned();
     };
-    let is_of_commit = git(&[&["diff", "--quiet", "HEAD", "--"], &SOURCES[..]].concat()).is_some();
-    format!("{version}+{commit}{}", if is_of_commit { "" } else { ".changed" })
+    let is_clean = git(&[&["diff", "--quiet", "HEAD", "--"], &SOURCES[..]].concat()).is_some();
+    format!("{version}+{commit}{}", if is_clean { "" } else { ".changed" })
 }
 
 /// Runs git and returns its output; `None` if git fails or is missing.

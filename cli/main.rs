@@ -5,24 +5,24 @@ use std::process::ExitCode;
 
 static DOCS: Dir = include_dir!("$CARGO_MANIFEST_DIR/../docs");
 /// Other pages that the manual links to, by their paths in the repository.
-const OTHERS: [(&str, &[u8]); 4] = [
+const EXTRA_PAGES: [(&str, &[u8]); 4] = [
     ("README.md", include_bytes!("../README.md")),
     ("ARCHITECTURE.md", include_bytes!("../ARCHITECTURE.md")),
     ("CONTRIBUTING.md", include_bytes!("../CONTRIBUTING.md")),
     ("deploy/README.md", include_bytes!("../deploy/README.md")),
 ];
 
-fn files(folder: &'static Dir<'static>, found: &mut Vec<(String, &'static [u8])>) {
-    found.extend(
+fn collect_files(folder: &'static Dir<'static>, pages: &mut Vec<(String, &'static [u8])>) {
+    pages.extend(
         folder.files().map(|file| (format!("docs/{}", file.path().display()), file.contents())),
     );
-    folder.dirs().for_each(|below| files(below, found));
+    folder.dirs().for_each(|subfolder| collect_files(subfolder, pages));
 }
 
 fn manual() -> Vec<(String, &'static [u8])> {
-    let mut found = OTHERS.map(|(path, text)| (path.to_owned(), text)).to_vec();
-    files(&DOCS, &mut found);
-    found
+    let mut pages = EXTRA_PAGES.map(|(path, text)| (path.to_owned(), text)).to_vec();
+    collect_files(&DOCS, &mut pages);
+    pages
 }
 
 fn main() -> ExitCode {

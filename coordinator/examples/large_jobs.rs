@@ -13,15 +13,17 @@
 use futures::stream::{FuturesUnordered, StreamExt};
 use lote_coordinator::clock::monotonic;
 use lote_coordinator::engine::Engine;
-use lote_coordinator::replication::{Config, open};
-use lote_core::state::command::{Condition, SteppedRange, TaskAdd, TaskArray};
+use lote_coordinator::replication::{ReplicationConfig, open};
+use lote_core::state::cluster_version::NEWEST;
+use lote_core::state::command::{Precondition, SteppedRange, TaskAdd, TaskArray};
 use lote_core::state::testing::{
     ACCOUNT, admit_worker, capacity, exited, host_joined, job_id, job_spec, pool_id, pool_spec,
     task_add, task_id,
 };
-use lote_core::state::version::NEWEST;
-use lote_core::state::{Action, Outcome};
-use lote_types::model::{DependsOn, DisableTasks, NodeKey, TaskIdRange, TaskKey, TaskTies};
+use lote_core::state::{Action, CommandOutcome};
+use lote_types::model::{
+    DependsOn, DisableTasks, NodeKey, TaskDependencyRules, TaskIdRange, TaskKey,
+};
 use lote_types::protocol::host::{AttemptEnd, AttemptReport, NodePhase};
 use lote_types::spec::{JobPatch, JobSpec};
 use std::error::Error;
@@ -39,7 +41,7 @@ const GOAL_P99_MS: f64 = 50.0;
 
 type Failure = Box<dyn Error + Send + Sync>;
 
-async fn propose(engine: &Engine, action: Action) -> Result<Outcome, Failure> {
+async fn propose(engine: &Engine, action: Action) -> Result<CommandOutcome, Failure> {
     loop {
         match engine.propose(ACCOUNT, action.clone()).await {
             Ok(reply) => return Ok(reply?),
@@ -81,7 +83,7 @@ async fn proceed(engine: &Engine) -> Result<(), Failure> {
 
 fn of_job(id: &str, priority: i16) -> Action {
     let patch = Box::new(JobPatch { priority: Some(priority), ..JobPatch::default() });
-    Action::JobPatch { job: job_id(id), condition: Condition::default(), patch }
+    Action::JobPatch { job: job_id(id), condition: Precondition::default(), patch }
 }
 
 /// Runs `work` while the second client writes. Prints the duration of `work` and the latency of the
@@ -152,7 +154,7 @@ async fn add_array(
 ) -> Result<(), Failure> {
     let numbers =
         SteppedRange { first: u32::try_from(first)?, step: 1, count: u32::try_from(count)? };
-    let ties = TaskTies { depends_on: on, exit_conditions: None };
+    let ties = TaskDependencyRules { depends_on: on, exit_conditions: None };
     let array = Box::new(TaskArray { numbers, task: TaskAdd { ties, ..task_add("any") } });
     propose(engine, Action::ArrayAdd { job: job_id(job), array }).await?;
     proceed(engine).await
@@ -173,7 +175,7 @@ async fn node(engine: &Engine) -> Result<NodeKey, Failure> {
     propose(engine, Action::PoolAdd { spec: Box::new(pool_spec("p", 1, 256)) }).await?;
     propose(engine, admit_worker("peer")).await?;
     let presented = host_joined("peer", "host", 1, capacity(4));
-    let Outcome::HostJoined(host) = propose(engine, presented).await? else {
+    let CommandOutcome::HostJoined(host) = propose(engine, presented).await? else {
         return Err("no host".into());
     };
     let pool =
@@ -184,7 +186,7 @@ async fn node(engine: &Engine) -> Result<NodeKey, Failure> {
         node_id: "tvm-1_1-20231114t221320z".to_owned(),
         dedicated: true,
     };
-    let Outcome::NodeGranted(node) = propose(engine, grant).await? else {
+    let CommandOutcome::NodeGranted(node) = propose(engine, grant).await? else {
         return Err("no node".into());
     };
     for phase in [NodePhase::Starting, NodePhase::Ready] {
@@ -198,7 +200,7 @@ async fn node(engine: &Engine) -> Result<NodeKey, Failure> {
 async fn run(engine: &Engine, node: NodeKey, tasks: &[TaskKey]) -> Result<(), Failure> {
     for some in tasks.chunks(256) {
         let given = propose(engine, Action::Assign { node, tasks: some.to_vec() }).await?;
-        let Outcome::Assigned(given) = given else { return Err("nothing was given".into()) };
+        let CommandOutcome::Assigned(given) = given else { return Err("nothing was given".into()) };
         let at = engine.read(|cluster| cluster.clock());
         let end = |attempt| {
             let end = AttemptEnd { at, outcome: exited(0) };
@@ -225,7 +227,7 @@ fn ready(engine: &Engine, job: &str) -> Vec<TaskKey> {
 /// Measures disabling a job and then deleting it.
 async fn disable_and_delete(engine: &Engine, job: &str) -> Result<(), Failure> {
     let job = job_id(job);
-    let condition = Condition::default();
+    let condition = Precondition::default();
     let disable = Action::JobDisable {
         job: job.clone(),
         condition: condition.clone(),
@@ -245,7 +247,7 @@ async fn disable_and_delete(engine: &Engine, job: &str) -> Result<(), Failure> {
 
 async fn measure(large: u64, waiting: u64, parts: &[String]) -> Result<(), Failure> {
     let home = tempfile::tempdir()?;
-    let (engine, replica) = open(Config::new(home.path())).await?;
+    let (engine, replica) = open(ReplicationConfig::new(home.path())).await?;
     let engine = &engine;
     propose(engine, Action::AccountAdd { name: "lote".to_owned(), keys: vec![b"key".to_vec()] })
         .await?;

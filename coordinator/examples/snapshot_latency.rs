@@ -6,14 +6,14 @@
 
 use lote_coordinator::clock::monotonic;
 use lote_coordinator::engine::Engine;
-use lote_coordinator::replication::folder::Folder;
+use lote_coordinator::replication::data_dir::CoordinatorDataDir;
 use lote_coordinator::replication::{
-    Applier, EngineMachine, Machine as _, MachineDisks, Payload, Snapshots, StateMachine,
+    Applier, CommandMachine as _, EngineMachine, MachineDisks, Payload, Snapshots, StateMachine,
     TypeConfig,
 };
-use lote_coordinator::store::{MemoryStore, SwitchStore, rows};
+use lote_coordinator::sled_store::{MemoryStore, SwitchStore, rows};
+use lote_core::state::cluster_version::NEWEST;
 use lote_core::state::testing::{ACCOUNT, job_id, job_spec, pool_spec, task_add};
-use lote_core::state::version::NEWEST;
 use lote_core::state::{Action, Cluster, Command, IdempotencyKey};
 use lote_types::model::Timestamp;
 use openraft::storage::{RaftSnapshotBuilder, RaftStateMachine};
@@ -84,7 +84,7 @@ fn tell(what: &str, mut times: Vec<Duration>) {
 
 async fn measure(tasks: u64, each: u64) -> Result<(), Box<dyn Error>> {
     let home = tempfile::tempdir()?;
-    let folder = Folder::open(home.path())?;
+    let folder = CoordinatorDataDir::open(home.path())?;
     let store = Arc::new(SwitchStore::new(Arc::new(MemoryStore::new())));
     let (engine, _queue) = Engine::new(Cluster::new(), store.clone());
     let machine = Arc::new(EngineMachine::new(&engine, store));

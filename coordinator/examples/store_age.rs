@@ -5,8 +5,8 @@
 //! Arguments: gigabytes to write (10), and tasks to keep (200 000); older tasks are deleted.
 
 use lote_coordinator::clock::monotonic;
-use lote_coordinator::replication::Config;
-use lote_coordinator::store::{SledStore, Store, Write, rows};
+use lote_coordinator::replication::ReplicationConfig;
+use lote_coordinator::sled_store::{RowStore, RowWrite, SledStore, rows};
 use lote_core::state::keys;
 use lote_types::model::{AccountId, Attempt, NodeKey, TaskKey};
 use rand::rngs::StdRng;
@@ -32,7 +32,7 @@ fn record(dice: &mut StdRng, bytes: usize) -> Option<Vec<u8>> {
     Some((0..bytes).map(|at| if at % 8 < 2 { dice.random() } else { at as u8 }).collect())
 }
 
-fn batch(dice: &mut StdRng, first: u64, kept: u64) -> Vec<Write> {
+fn batch(dice: &mut StdRng, first: u64, kept: u64) -> Vec<RowWrite> {
     let mut writes = vec![(keys::META[..].into(), record(dice, 40))];
     for added in first..first + BATCH_TASKS {
         let started = TaskKey(added.saturating_sub(WAITING));
@@ -78,7 +78,7 @@ fn size(folder: &Path) -> Result<u64, Failure> {
 }
 
 fn open(folder: &Path) -> Result<SledStore, Failure> {
-    Ok(SledStore::open(folder, Config::new(folder).store_cache_bytes)?)
+    Ok(SledStore::open(folder, ReplicationConfig::new(folder).store_cache_bytes)?)
 }
 
 fn open_timed(what: &str, folder: &Path) -> Result<SledStore, Failure> {

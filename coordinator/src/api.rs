@@ -2,15 +2,15 @@
 
 pub mod batch;
 pub mod blob;
+pub mod chunk_server;
 pub mod console_tokens;
-pub mod content;
 pub mod management;
-#[cfg(test)]
-mod manual;
 pub mod native;
 pub mod odata;
-pub(crate) mod pages;
+#[cfg(test)]
+mod reference_docs;
 pub mod retries;
+pub(crate) mod router;
 mod versions;
 
 /// Whether the client uses HTTPS, directly or through a reverse proxy. A client that lies harms

@@ -5,28 +5,28 @@
 //! Adding tasks and writing blobs are not audited: they are too frequent, and add little to the
 //! job's or container's entry.
 
-use crate::auth::bearer::Door;
+use crate::auth::bearer::TokenAudience;
 use lote_core::state::access::AccessChange;
-use lote_core::state::audit::{Agent, AuditedChange};
+use lote_core::state::audit::{AuditActor, AuditedChange};
 use lote_core::state::blobs::BlobAction;
-use lote_core::state::command::{NodeChange, ScheduleChange};
+use lote_core::state::command::{NodeChange, ScheduleOperation};
 use lote_core::state::people::roster::PersonChange;
 use lote_core::state::{Action, ClusterVersion};
 use lote_types::spec::StartChange;
 
 tokio::task_local! {
-    static AGENT: Agent;
+    static AGENT: AuditActor;
 }
 
 /// Runs `work`, and records `agent` as the caller of the changes that `work` proposes.
-pub async fn on_behalf<T>(agent: Agent, work: impl Future<Output = T>) -> T {
+pub async fn on_behalf_of<T>(agent: AuditActor, work: impl Future<Output = T>) -> T {
     AGENT.scope(agent, work).await
 }
 
 /// Wraps `action` with the current caller if the action is audited; otherwise returns it unchanged.
-pub fn signed(action: Action, version: impl FnOnce() -> ClusterVersion) -> Action {
-    let Ok(agent) = AGENT.try_with(Agent::clone) else { return action };
-    let Some((name, object)) = described(&action) else { return action };
+pub fn with_caller(action: Action, version: impl FnOnce() -> ClusterVersion) -> Action {
+    let Ok(agent) = AGENT.try_with(AuditActor::clone) else { return action };
+    let Some((name, object)) = describe_action(&action) else { return action };
 
     // Do not record the caller before version 10: an older coordinator cannot decode `Action::By`
     // and would halt.
@@ -34,18 +34,18 @@ pub fn signed(action: Action, version: impl FnOnce() -> ClusterVersion) -> Actio
         return action;
     }
 
-    let deed = AuditedChange { agent, action: name.to_owned(), object };
-    Action::By { deed: Box::new(deed), action: Box::new(action) }
+    let change = AuditedChange { agent, action: name.to_owned(), object };
+    Action::By { deed: Box::new(change), action: Box::new(action) }
 }
 
 /// Returns the audit log's name for an action and the name of the changed object; `None` if the
 /// action is not audited.
-fn described(action: &Action) -> Option<(&'static str, String)> {
+fn describe_action(action: &Action) -> Option<(&'static str, String)> {
     Some(match action {
         Action::AccountAdd { name, .. } => ("create account", name.clone()),
         Action::AccountRemove { name } => ("delete account", name.clone()),
         Action::AccountKeys { .. } => ("change keys", String::new()),
-        Action::AccessChange { change } => return described_access(change),
+        Action::AccessChange { change } => return describe_access_change(change),
         Action::PersonChange { name, change: PersonChange::Remove } => {
             ("remove person", name.clone())
         }
@@ -67,7 +67,7 @@ fn described(action: &Action) -> Option<(&'static str, String)> {
         | Action::NodesRemove { pool, .. } => ("resize pool", pool.to_string()),
         Action::PoolDelete { pool, .. } => ("delete pool", pool.to_string()),
         Action::NodeChange { pool, node, change } => {
-            (described_node(*change), format!("{pool}/{node}"))
+            (describe_node_change(*change), format!("{pool}/{node}"))
         }
         Action::ReimageAllow { .. } => ("allow reimaging", String::new()),
         Action::HostMaintain { peer, begins: true } | Action::HostDrain { peer, .. } => {
@@ -126,11 +126,11 @@ fn described(action: &Action) -> Option<(&'static str, String)> {
         Action::ScheduleAdd { spec } => ("create schedule", spec.id.to_string()),
         Action::ScheduleChange { schedule, change, .. } => {
             let name = match change {
-                ScheduleChange::Patch(_) => "change schedule",
-                ScheduleChange::Disable => "hold schedule",
-                ScheduleChange::Enable => "release schedule",
-                ScheduleChange::Terminate { .. } => "end schedule",
-                ScheduleChange::Delete | ScheduleChange::Discard => "delete schedule",
+                ScheduleOperation::Patch(_) => "change schedule",
+                ScheduleOperation::Disable => "hold schedule",
+                ScheduleOperation::Enable => "release schedule",
+                ScheduleOperation::Terminate { .. } => "end schedule",
+                ScheduleOperation::Delete | ScheduleOperation::Discard => "delete schedule",
             };
             (name, schedule.to_string())
         }
@@ -145,21 +145,21 @@ fn described(action: &Action) -> Option<(&'static str, String)> {
     })
 }
 
-fn described_access(change: &AccessChange) -> Option<(&'static str, String)> {
+fn describe_access_change(change: &AccessChange) -> Option<(&'static str, String)> {
     match change {
         // Console tokens are issued and revoked automatically, so they are not audited.
-        AccessChange::Issue(token) => {
-            (Door::of(token) == Door::Interfaces).then(|| ("create token", token.name.clone()))
-        }
+        AccessChange::Issue(token) => (TokenAudience::from_token(token)
+            == TokenAudience::Interfaces)
+            .then(|| ("create token", token.name.clone())),
         AccessChange::Revoke(name) => {
-            (!Door::is_view(name)).then(|| ("revoke token", name.clone()))
+            (!TokenAudience::is_console_token(name)).then(|| ("revoke token", name.clone()))
         }
         AccessChange::Allow(name) => Some(("allow user", name.clone())),
         AccessChange::Disallow(name) => Some(("disallow user", name.clone())),
     }
 }
 
-fn described_node(change: NodeChange) -> &'static str {
+fn describe_node_change(change: NodeChange) -> &'static str {
     match change {
         NodeChange::DisableScheduling(_) => "drain node",
         NodeChange::EnableScheduling => "resume node",
@@ -178,15 +178,17 @@ mod tests {
     async fn changes_by_request_are_signed_from_version_10_on() {
         let hold = || Action::VersionHold;
         let version = |version| move || version;
-        assert_eq!(signed(hold(), version(ClusterVersion::V10)), hold(), "without a caller");
-        let by = |action, at| on_behalf(Agent::Key, async move { signed(action, version(at)) });
+        assert_eq!(with_caller(hold(), version(ClusterVersion::V10)), hold(), "without a caller");
+        let by = |action, at| {
+            on_behalf_of(AuditActor::Key, async move { with_caller(action, version(at)) })
+        };
         assert_eq!(by(hold(), ClusterVersion::V9).await, hold());
         let Action::By { deed, action } = by(hold(), ClusterVersion::V10).await else {
             panic!("not signed")
         };
         assert_eq!(
             (deed.agent, deed.action.as_str(), *action),
-            (Agent::Key, "hold upgrade", hold())
+            (AuditActor::Key, "hold upgrade", hold())
         );
         let sweep = || Action::Blob(Box::new(BlobAction::Sweep));
         assert_eq!(by(sweep(), ClusterVersion::V10).await, sweep());

@@ -14,7 +14,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use lote_types::model::Timestamp;
 
-pub use lote_api::credentials::{sign, verifies};
+pub use lote_api::credentials::{is_valid_signature, sign};
 
 /// Maximum difference between a request's date and the server's clock (`batch-wire.md` §3.1).
 pub const CLOCK_SKEW_MAX_MS: u64 = 15 * 60 * 1000;
@@ -54,12 +54,12 @@ pub fn check_date(text: Option<&str>, now: Timestamp) -> Result<(), DateError> {
     Ok(())
 }
 
-/// Percent-decodes a part of a URL; bytes that are not UTF-8 are replaced. `plus` makes `+` a
-/// space.
-pub fn percent_decode(text: &str, plus: bool) -> String {
+/// Percent-decodes a part of a URL; bytes that are not UTF-8 are replaced. `plus_is_space` makes
+/// `+` a space.
+pub fn percent_decode(text: &str, plus_is_space: bool) -> String {
     let decode =
         |text: &str| percent_encoding::percent_decode_str(text).decode_utf8_lossy().into_owned();
-    if plus && text.contains('+') { decode(&text.replace('+', " ")) } else { decode(text) }
+    if plus_is_space && text.contains('+') { decode(&text.replace('+', " ")) } else { decode(text) }
 }
 
 /// Names and decoded values of a query, in the order sent. A name without `=` has the empty value.
@@ -80,9 +80,9 @@ mod tests {
     #[test]
     fn signatures_round_trip_and_differ_by_key_and_text() {
         let signature = sign(b"key", "text");
-        assert!(verifies(b"key", "text", &signature));
-        assert!(!verifies(b"key", "texts", &signature));
-        assert!(!verifies(b"other", "text", &signature));
+        assert!(is_valid_signature(b"key", "text", &signature));
+        assert!(!is_valid_signature(b"key", "texts", &signature));
+        assert!(!is_valid_signature(b"other", "text", &signature));
         assert_eq!(decode_signature(&encode_signature(&signature)), Some(signature));
         for bad in ["", "AAAA", "not base64!", "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8gISIj"] {
             assert_eq!(decode_signature(bad), None, "{bad}");

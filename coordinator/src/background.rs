@@ -11,30 +11,30 @@ use tokio::task::AbortHandle;
 
 /// The tasks of one coordinator; they end with [`BackgroundTasks::stop`], or with the last clone.
 #[derive(Debug, Clone)]
-pub struct BackgroundTasks(Arc<Tasks>);
+pub struct BackgroundTasks(Arc<BackgroundTasksInner>);
 
 #[derive(Debug)]
-struct Tasks {
+struct BackgroundTasksInner {
     handles: Mutex<Vec<AbortHandle>>,
     /// The name of the first task that ended unexpectedly.
     ended: watch::Sender<Option<&'static str>>,
 }
 
 /// A drop guard that reports the end of a task, whatever the cause.
-struct Alarm {
-    what: &'static str,
+struct ExitGuard {
+    name: &'static str,
     ended: watch::Sender<Option<&'static str>>,
 }
 
-impl Drop for Alarm {
+impl Drop for ExitGuard {
     fn drop(&mut self) {
-        self.ended.send_if_modified(|first| first.replace(first.unwrap_or(self.what)).is_none());
+        self.ended.send_if_modified(|first| first.replace(first.unwrap_or(self.name)).is_none());
     }
 }
 
 impl Default for BackgroundTasks {
     fn default() -> BackgroundTasks {
-        BackgroundTasks(Arc::new(Tasks {
+        BackgroundTasks(Arc::new(BackgroundTasksInner {
             handles: Mutex::default(),
             ended: watch::Sender::new(None),
         }))
@@ -42,12 +42,12 @@ impl Default for BackgroundTasks {
 }
 
 impl BackgroundTasks {
-    /// Spawns a task. `what` names the task in the message "… has ended".
-    pub fn spawn(&self, what: &'static str, work: impl Future<Output = ()> + Send + 'static) {
-        let alarm = Alarm { what, ended: self.0.ended.clone() };
+    /// Spawns a task. `name` names the task in the message "… has ended".
+    pub fn spawn(&self, name: &'static str, future: impl Future<Output = ()> + Send + 'static) {
+        let guard = ExitGuard { name, ended: self.0.ended.clone() };
         let task = tokio::spawn(async move {
-            let _alarm = alarm;
-            work.await;
+            let _guard = guard;
+            future.await;
         });
         self.0.handles.lock().push(task.abort_handle());
     }
@@ -55,8 +55,8 @@ impl BackgroundTasks {
     /// Waits until a task ends, and returns its name.
     pub async fn ended(&self) -> &'static str {
         let mut ended = self.0.ended.subscribe();
-        match ended.wait_for(Option::is_some).await.map(|what| *what) {
-            Ok(Some(what)) => what,
+        match ended.wait_for(Option::is_some).await.map(|name| *name) {
+            Ok(Some(name)) => name,
             _ => std::future::pending().await,
         }
     }
@@ -66,13 +66,13 @@ impl BackgroundTasks {
     }
 }
 
-impl Tasks {
+impl BackgroundTasksInner {
     fn stop(&self) {
         self.handles.lock().drain(..).for_each(|task| task.abort());
     }
 }
 
-impl Drop for Tasks {
+impl Drop for BackgroundTasksInner {
     fn drop(&mut self) {
         self.stop();
     }

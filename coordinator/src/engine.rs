@@ -9,17 +9,17 @@
 //! Only the apply thread changes the state. One exception: a reader that has unpacked many finished
 //! tasks from their compact form briefly takes the write lock to pack them again.
 
-mod holding;
+mod lock_time;
 
-pub use holding::Turn;
+pub use lock_time::ReadBudget;
 
 use crate::audit;
 use crate::clock::monotonic;
 use crate::leadership::Leadership;
-use crate::store::{self, Store};
+use crate::sled_store::{self, RowStore};
 use lote_core::state::{
-    Action, Batch, Cluster, ClusterVersion, Command, Event, IdempotencyKey, Reply, Stamp,
-    read_task_spec, version,
+    Action, Cluster, ClusterVersion, Command, IdempotencyKey, LogStamp, Reply, StateEvent,
+    WriteBatch, cluster_version, read_task_spec,
 };
 use lote_types::model::{AccountId, EnvironmentSetting, JobKey, TaskKey, Timestamp, UserIdentity};
 use lote_types::spec::TaskSpec;
@@ -42,7 +42,7 @@ const EVENTS_MAX: usize = 16_384;
 /// [`Engine::caught_up`] waits until at most this many rows are unwritten.
 const BACKLOG_ROWS: usize = 1_000;
 /// Maximum number of times that [`Engine::caught_up`] polls the store, once a millisecond.
-const CAUGHT_UP_LOOKS: u32 = 50;
+const CAUGHT_UP_POLLS_MAX: u32 = 50;
 
 /// Why a proposal or a linearizable read was not answered. The command may still be applied later.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -66,7 +66,7 @@ pub enum Unavailable {
 
 /// A command that is queued for the Raft log.
 #[derive(Debug)]
-pub struct Proposal {
+pub struct CommandProposal {
     pub command: Command,
     /// The command as encoded by `Command::encode`.
     pub bytes: Vec<u8>,
@@ -80,14 +80,14 @@ pub struct Proposal {
     pub waiting: OwnedSemaphorePermit,
 }
 
-type Answer = oneshot::Receiver<Result<Reply, Unavailable>>;
+type ReplyReceiver = oneshot::Receiver<Result<Reply, Unavailable>>;
 
 /// A request to the driver. Nearly all requests are proposals, so the large variant wastes little
 /// memory.
 #[derive(Debug)]
 #[allow(clippy::large_enum_variant)]
-pub enum Request {
-    Propose(Proposal),
+pub enum DriverRequest {
+    Propose(CommandProposal),
     /// Answer once this member has applied everything that was committed at the time of the
     /// request.
     Linearize(oneshot::Sender<Result<(), Unavailable>>),
@@ -100,51 +100,56 @@ pub enum Request {
 }
 
 #[derive(Debug)]
-struct Shared {
+struct EngineShared {
     cluster: RwLock<Cluster>,
     /// Whether the cluster version is the newest version that this binary supports.
     is_at_newest: AtomicBool,
-    store: Arc<dyn Store>,
-    events: broadcast::Sender<Arc<Vec<Event>>>,
+    store: Arc<dyn RowStore>,
+    events: broadcast::Sender<Arc<Vec<StateEvent>>>,
 }
 
 /// Handle to the state; clone freely.
 #[derive(Debug, Clone)]
 pub struct Engine {
-    shared: Arc<Shared>,
-    requests: mpsc::Sender<Request>,
-    waiting_bytes: Arc<Semaphore>,
-    fence: Option<Fence>,
+    shared: Arc<EngineShared>,
+    requests: mpsc::Sender<DriverRequest>,
+    queue_permits: Arc<Semaphore>,
+    fence: Option<TermFence>,
 }
 
 /// The leadership term to which a handle from [`Engine::in_term`] is bound.
 #[derive(Debug, Clone)]
-struct Fence {
+struct TermFence {
     term: u64,
     leadership: watch::Receiver<Leadership>,
     in_log: bool,
 }
 
-impl Fence {
+impl TermFence {
     fn check(&self) -> Result<(), Unavailable> {
-        let now = self.leadership.borrow();
-        (now.is_ours && now.term == self.term).then_some(()).ok_or(Unavailable::NoQuorum)
+        let leadership = self.leadership.borrow();
+        (leadership.is_ours && leadership.term == self.term)
+            .then_some(())
+            .ok_or(Unavailable::NoQuorum)
     }
 }
 
 impl Engine {
     /// Returns the handle and the request queue that the driver reads.
-    pub fn new(cluster: Cluster, store: Arc<dyn Store>) -> (Engine, mpsc::Receiver<Request>) {
+    pub fn new(
+        cluster: Cluster,
+        store: Arc<dyn RowStore>,
+    ) -> (Engine, mpsc::Receiver<DriverRequest>) {
         let (requests, queue) = mpsc::channel(QUEUE_MAX);
         let (events, _) = broadcast::channel(EVENTS_MAX);
-        let shared = Shared {
+        let shared = EngineShared {
             cluster: RwLock::new(cluster),
             is_at_newest: AtomicBool::new(false),
             store,
             events,
         };
-        let waiting_bytes = Arc::new(Semaphore::new(QUEUE_BYTES_MAX));
-        (Engine { shared: Arc::new(shared), requests, waiting_bytes, fence: None }, queue)
+        let queue_permits = Arc::new(Semaphore::new(QUEUE_BYTES_MAX));
+        (Engine { shared: Arc::new(shared), requests, queue_permits, fence: None }, queue)
     }
 
     /// Returns a handle for work that only the leader of `term` may do. The handle is *fenced*: its
@@ -172,15 +177,15 @@ impl Engine {
         leadership: watch::Receiver<Leadership>,
         in_log: bool,
     ) -> Engine {
-        Engine { fence: Some(Fence { term, leadership, in_log }), ..self.clone() }
+        Engine { fence: Some(TermFence { term, leadership, in_log }), ..self.clone() }
     }
 
     /// Makes a command durable on a quorum, waits until this member has applied it, and returns the
     /// state's reply. Waits up to 10 s while the cluster elects a leader
-    /// ([`crate::replication::GIVE_UP_AFTER`]).
+    /// ([`crate::replication::NO_LEADER_TIMEOUT`]).
     pub async fn propose(&self, account: AccountId, action: Action) -> Result<Reply, Unavailable> {
         let key = IdempotencyKey(uuid::Uuid::new_v4().as_u128());
-        let action = audit::signed(action, || self.version());
+        let action = audit::with_caller(action, || self.version());
         self.propose_command(Command { account, key, action }).await
     }
 
@@ -189,8 +194,8 @@ impl Engine {
         self.submit_command(command)?.await.map_err(|_| Unavailable::NoQuorum)?
     }
 
-    fn submit_command(&self, command: Command) -> Result<Answer, Unavailable> {
-        self.fence.as_ref().map_or(Ok(()), Fence::check)?;
+    fn submit_command(&self, command: Command) -> Result<ReplyReceiver, Unavailable> {
+        self.fence.as_ref().map_or(Ok(()), TermFence::check)?;
         self.check_version(&command.action)?;
 
         let bytes = command.encode(self.encoding_version()).map_err(|error| match error {
@@ -204,13 +209,19 @@ impl Engine {
 
         // The conversion cannot overflow, because a command is far smaller than 4 GiB.
         let size = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
-        let waiting = self.waiting_bytes.clone().try_acquire_many_owned(size);
+        let waiting = self.queue_permits.clone().try_acquire_many_owned(size);
         let waiting = waiting.map_err(|_| Unavailable::Busy)?;
 
-        let (answer, wait) = oneshot::channel();
+        let (answer, receiver) = oneshot::channel();
         let term = self.fence.as_ref().filter(|fence| fence.in_log).map(|fence| fence.term);
-        self.submit(Request::Propose(Proposal { command, bytes, answer, term, waiting }))?;
-        Ok(wait)
+        self.submit(DriverRequest::Propose(CommandProposal {
+            command,
+            bytes,
+            answer,
+            term,
+            waiting,
+        }))?;
+        Ok(receiver)
     }
 
     /// Rejects an action that needs a newer cluster version, because an older coordinator would
@@ -219,7 +230,7 @@ impl Engine {
     fn check_version(&self, action: &Action) -> Result<(), Unavailable> {
         let needs = action.since();
         // Fast path for nearly all actions, without taking the lock.
-        if needs <= version::OLDEST {
+        if needs <= cluster_version::OLDEST {
             return Ok(());
         }
         let has = self.version();
@@ -230,10 +241,10 @@ impl Engine {
     /// version, this needs no lock.
     fn encoding_version(&self) -> ClusterVersion {
         if self.shared.is_at_newest.load(Ordering::Relaxed) {
-            return version::NEWEST;
+            return cluster_version::NEWEST;
         }
         let version = self.version();
-        self.shared.is_at_newest.fetch_or(version >= version::NEWEST, Ordering::Relaxed);
+        self.shared.is_at_newest.fetch_or(version >= cluster_version::NEWEST, Ordering::Relaxed);
         version
     }
 
@@ -242,7 +253,7 @@ impl Engine {
         &self,
         account: AccountId,
         task: TaskKey,
-    ) -> Result<Option<TaskSpec>, store::Error> {
+    ) -> Result<Option<TaskSpec>, sled_store::Error> {
         if let Some(spec) = self.read(|cluster| cluster.array_task_spec(task)) {
             return Ok(Some(spec));
         }
@@ -251,10 +262,13 @@ impl Engine {
 
     /// Returns the environment variables of a single job that a Slurm command submitted; empty for
     /// other jobs. They are stored in the job's task, to keep them on disk and out of memory.
-    pub fn slurm_variables(&self, job: JobKey) -> Result<Vec<EnvironmentSetting>, store::Error> {
+    pub fn slurm_variables(
+        &self,
+        job: JobKey,
+    ) -> Result<Vec<EnvironmentSetting>, sled_store::Error> {
         let first = self.read(|cluster| {
             let record = cluster.job(job).filter(|record| record.spec.slurm.is_some())?;
-            record.spec.slurm_order().filter(|order| order.array.is_none())?;
+            record.spec.slurm_options().filter(|order| order.array.is_none())?;
             Some((record.account, cluster.first_task(job)?))
         });
 
@@ -278,55 +292,61 @@ impl Engine {
         action: Action,
     ) -> Result<impl Future<Output = Result<Reply, Unavailable>> + Send + use<>, Unavailable> {
         let key = IdempotencyKey(uuid::Uuid::new_v4().as_u128());
-        let wait = self.submit_command(Command { account, key, action })?;
-        Ok(async move { wait.await.map_err(|_| Unavailable::NoQuorum)? })
+        let receiver = self.submit_command(Command { account, key, action })?;
+        Ok(async move { receiver.await.map_err(|_| Unavailable::NoQuorum)? })
     }
 
     /// Waits until local reads see every write that any member acknowledged before this call.
     pub async fn linearize(&self) -> Result<(), Unavailable> {
-        let (answer, wait) = oneshot::channel();
-        self.fence.as_ref().map_or(Ok(()), Fence::check)?;
+        let (answer, receiver) = oneshot::channel();
+        self.fence.as_ref().map_or(Ok(()), TermFence::check)?;
         self.submit(match &self.fence {
-            Some(Fence { term, in_log: true, .. }) => Request::Confirm { term: *term, answer },
-            _ => Request::Linearize(answer),
+            Some(TermFence { term, in_log: true, .. }) => {
+                DriverRequest::Confirm { term: *term, answer }
+            }
+            _ => DriverRequest::Linearize(answer),
         })?;
-        wait.await.map_err(|_| Unavailable::NoQuorum)?
+        receiver.await.map_err(|_| Unavailable::NoQuorum)?
     }
 
-    fn submit(&self, request: Request) -> Result<(), Unavailable> {
+    fn submit(&self, request: DriverRequest) -> Result<(), Unavailable> {
         self.requests.try_send(request).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => Unavailable::Busy,
             mpsc::error::TrySendError::Closed(_) => Unavailable::NoQuorum,
         })
     }
 
-    /// Calls `look` with the state under the read lock. Keep `look` short, because no log entry can
-    /// be applied while it runs. For work that grows with the number of records, use
-    /// [`Engine::by_turns`].
+    /// Calls `reader` with the state under the read lock. Keep `reader` short, because no log entry
+    /// can be applied while it runs. For work that grows with the number of records, use
+    /// [`Engine::read_in_batches`].
     #[track_caller]
-    pub fn read<T>(&self, look: impl FnOnce(&Cluster) -> T) -> T {
-        self.read_for(Location::caller(), look)
+    pub fn read<T>(&self, reader: impl FnOnce(&Cluster) -> T) -> T {
+        self.read_with_caller(Location::caller(), reader)
     }
 
-    fn read_for<T>(&self, by: &'static Location<'static>, look: impl FnOnce(&Cluster) -> T) -> T {
+    fn read_with_caller<T>(
+        &self,
+        caller: &'static Location<'static>,
+        reader: impl FnOnce(&Cluster) -> T,
+    ) -> T {
         let cluster = self.shared.cluster.read();
-        let since = monotonic();
-        let found = look(&cluster);
+        let locked_at = monotonic();
+        let result = reader(&cluster);
         let is_untidy = cluster.is_untidy();
         drop(cluster);
 
-        holding::note(by, since);
+        lock_time::log_if_slow(caller, locked_at);
         // If the lock is busy, leave it to the next read or apply to return finished tasks to their
         // compact form.
         if is_untidy && let Some(mut cluster) = self.shared.cluster.try_write() {
             cluster.tidy();
         }
 
-        found
+        result
     }
 
     /// Reads a row that is kept only in the store, not in memory (a "cold" row).
-    pub fn cold(&self, key: &[u8]) -> Result<Option<Vec<u8>>, store::Error> {
+    pub fn cold(&self, key: &[u8]) -> Result<Option<Vec<u8>>, sled_store::Error> {
         self.shared.store.get(key)
     }
 
@@ -334,7 +354,7 @@ impl Engine {
     /// operations call this between their steps, so that other callers' writes do not queue behind
     /// their rows.
     pub async fn caught_up(&self) {
-        for _ in 0..CAUGHT_UP_LOOKS {
+        for _ in 0..CAUGHT_UP_POLLS_MAX {
             if self.shared.store.backlog() <= BACKLOG_ROWS {
                 return;
             }
@@ -342,42 +362,43 @@ impl Engine {
         }
     }
 
-    pub fn store(&self) -> &Arc<dyn Store> {
+    pub fn store(&self) -> &Arc<dyn RowStore> {
         &self.shared.store
     }
 
     /// Subscribes to future events, one batch per applied entry. A receiver that lags must read the
     /// state again.
-    pub fn events(&self) -> broadcast::Receiver<Arc<Vec<Event>>> {
+    pub fn events(&self) -> broadcast::Receiver<Arc<Vec<StateEvent>>> {
         self.shared.events.subscribe()
     }
 
     /// For the driver only: applies one log entry's commands under one write lock. Stores the
-    /// changed rows and `more` (the applied log position) as one batch. If the entry raises the
-    /// cluster version beyond what this binary supports, fails and stores nothing: this member must
-    /// stop at that entry, and a newer binary can resume from it.
+    /// changed rows and `extra_writes` (the applied log position) as one batch. If the entry raises
+    /// the cluster version beyond what this binary supports, fails and stores nothing: this member
+    /// must stop at that entry, and a newer binary can resume from it.
     pub fn apply(
         &self,
-        stamp: Stamp,
+        stamp: LogStamp,
         commands: &[Command],
-        more: impl FnOnce(&Batch) -> Vec<store::Write>,
-    ) -> Result<Vec<Reply>, store::Error> {
-        let mut batch = Batch::for_commands(commands.len());
-        let (replies, since) = {
+        extra_writes: impl FnOnce(&WriteBatch) -> Vec<sled_store::RowWrite>,
+    ) -> Result<Vec<Reply>, sled_store::Error> {
+        let mut batch = WriteBatch::for_commands(commands.len());
+        let (replies, locked_at) = {
             let mut cluster = self.shared.cluster.write();
-            let since = monotonic();
+            let locked_at = monotonic();
             let mut replies = Vec::with_capacity(commands.len());
             for command in commands {
                 replies.push(cluster.apply(stamp, command, &mut batch));
                 // Stop here if the version is unsupported: this build does not know the next
                 // command's rules and must store nothing.
-                version::supported().check(version::software(), cluster.version())?;
+                cluster_version::supported()
+                    .check(cluster_version::software(), cluster.version())?;
             }
-            (replies, since)
+            (replies, locked_at)
         };
-        holding::note(Location::caller(), since);
+        lock_time::log_if_slow(Location::caller(), locked_at);
 
-        let extra = more(&batch);
+        let extra = extra_writes(&batch);
         batch.writes.extend(extra);
         self.shared.store.write(&batch.writes)?;
 
@@ -393,7 +414,7 @@ impl Engine {
         Engine {
             shared: self.shared.clone(),
             requests: mpsc::channel(1).0,
-            waiting_bytes: self.waiting_bytes.clone(),
+            queue_permits: self.queue_permits.clone(),
             fence: None,
         }
     }
@@ -418,7 +439,7 @@ pub mod direct {
     /// Starts an engine with an in-memory store. `clock` supplies the time.
     pub fn start(
         cluster: Cluster,
-        store: Arc<dyn Store>,
+        store: Arc<dyn RowStore>,
         clock: impl Fn() -> Timestamp + Send + 'static,
     ) -> Engine {
         let (engine, mut queue) = Engine::new(cluster, store);
@@ -428,12 +449,12 @@ pub mod direct {
             let mut index = 0;
             while let Some(request) = queue.recv().await {
                 match request {
-                    Request::Linearize(answer) | Request::Confirm { answer, .. } => {
+                    DriverRequest::Linearize(answer) | DriverRequest::Confirm { answer, .. } => {
                         let _ = answer.send(Ok(()));
                     }
-                    Request::Propose(proposal) => {
+                    DriverRequest::Propose(proposal) => {
                         index += 1;
-                        let stamp = Stamp { index, now: clock() };
+                        let stamp = LogStamp { index, now: clock() };
                         let commands = std::slice::from_ref(&proposal.command);
                         let reply = driver.apply(stamp, commands, |_| Vec::new());
                         let reply = reply.ok().and_then(|mut replies| replies.pop());

@@ -32,7 +32,7 @@ use std::sync::Arc;
 
 /// The settings of a coordinator whose cluster other machines can join.
 #[derive(Clone)]
-pub struct Joinable {
+pub struct JoinConfig {
     pub settings: ClusterSettings,
     /// This coordinator's display name.
     pub name: String,
@@ -51,7 +51,7 @@ pub struct Joinable {
     pub is_embedded: bool,
 }
 
-impl std::fmt::Debug for Joinable {
+impl std::fmt::Debug for JoinConfig {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Joinable")
             .field("settings", &self.settings)
@@ -60,10 +60,10 @@ impl std::fmt::Debug for Joinable {
     }
 }
 
-impl Joinable {
+impl JoinConfig {
     /// `host:port` of the join port, for tokens.
     pub fn join_address(&self, bound: SocketAddr) -> String {
-        public(self.advertise.as_deref(), bound)
+        public_address(self.advertise.as_deref(), bound)
     }
 
     /// Derives the addresses that other members dial from the addresses on which this coordinator
@@ -84,13 +84,13 @@ impl Joinable {
 
 /// The settings for serving HTTPS.
 #[derive(Clone)]
-pub struct Https {
+pub struct HttpsConfig {
     pub tls: Arc<rustls::ServerConfig>,
     /// The authority's certificate, in PEM.
     pub authority: String,
 }
 
-impl Https {
+impl HttpsConfig {
     /// The fingerprint by which clients recognize the authority, in hexadecimal.
     pub fn fingerprint(&self) -> Option<String> {
         let certificate = CertificateDer::from_pem_slice(self.authority.as_bytes()).ok()?;
@@ -98,7 +98,7 @@ impl Https {
     }
 }
 
-impl std::fmt::Debug for Https {
+impl std::fmt::Debug for HttpsConfig {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Https")
     }
@@ -106,9 +106,9 @@ impl std::fmt::Debug for Https {
 
 /// How clients reach the Batch and Blob interfaces.
 #[derive(Debug, Clone, Default)]
-pub struct Front {
+pub struct PublicEndpoints {
     /// The HTTPS settings; `None` for plain HTTP.
-    pub https: Option<Https>,
+    pub https: Option<HttpsConfig>,
     /// The domain under which each account has its own host names: `ACCOUNT.blob.DOMAIN` and
     /// `ACCOUNT.batch.DOMAIN`.
     pub domain: Option<String>,
@@ -119,13 +119,13 @@ pub struct Front {
 }
 
 /// Returns the URL of an interface that listens on `bound`.
-pub fn base_url(joinable: Option<&Joinable>, https: bool, bound: SocketAddr) -> String {
+pub fn base_url(join_config: Option<&JoinConfig>, https: bool, bound: SocketAddr) -> String {
     let scheme = if https { "https" } else { "http" };
-    let advertise = joinable.and_then(|joinable| joinable.advertise.as_deref());
-    format!("{scheme}://{}", public(advertise, bound))
+    let advertise = join_config.and_then(|join_config| join_config.advertise.as_deref());
+    format!("{scheme}://{}", public_address(advertise, bound))
 }
 
-fn public(advertise: Option<&str>, bound: SocketAddr) -> String {
+fn public_address(advertise: Option<&str>, bound: SocketAddr) -> String {
     // Ignore the advertised name for a port bound to loopback, which cannot be reached under that
     // name.
     let advertise = advertise.filter(|_| !bound.ip().is_loopback());

@@ -5,7 +5,7 @@ use crate::replication::MemberId;
 
 /// The member that leads, and its addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Leader {
+pub struct LeaderInfo {
     pub member: MemberId,
     /// The leader's libp2p peer id; empty in a cluster that has no network.
     pub peer: String,
@@ -18,7 +18,7 @@ pub struct Leader {
 pub struct Leadership {
     pub term: u64,
     /// The leader, as far as this member knows.
-    pub leader: Option<Leader>,
+    pub leader: Option<LeaderInfo>,
     /// Whether this member leads and has applied everything that was committed before its term.
     pub is_ours: bool,
 }

@@ -1,23 +1,25 @@
 //! Cluster membership: connects the replicated state to the components that have to find a member.
 //!
 //! [`OwnMember`] describes this coordinator's own membership. [`MemberPublisher`] copies the
-//! state's member list to the [`Directory`] on every coordinator, leader or not.
+//! state's member list to the [`MemberDirectory`] on every coordinator, leader or not.
 //! [`CoordinatorRoster`] tells Raft on the leader which coordinators the cluster should have.
 //! `MemberPublisher` and `CoordinatorRoster` only read the state and own no data.
 
+use crate::chunks::peer_coordinators::{
+    self, LeavingCoordinators, PeerCoordinators, PeerCoordinatorsFn,
+};
 use crate::clock;
-use crate::data::others::{self, Farewells, Others, Roll};
-use crate::directory::{Directory, Publisher};
+use crate::discovery::{DirectoryPublisher, MemberDirectory};
 use crate::engine::{Engine, Unavailable};
 use crate::leadership::Leadership;
 use crate::replication::membership::Roster;
-use crate::replication::{self, MemberId, Replica, Start};
+use crate::replication::{self, MemberId, Replica, StartMode};
 use futures::future::BoxFuture;
 use lote_core::state::{
-    Action, Admission, Cluster, ClusterSettings, Endpoints, Event, MemberRecord, MembershipCode,
-    Refusal, RefusalCode, Replacing, Reply, keys,
+    Action, AdmissionRequest, Cluster, ClusterSettings, CoordinatorEndpoints, MemberRecord,
+    MembershipCode, Refusal, RefusalCode, ReplacementMode, Reply, StateEvent, keys,
 };
-use lote_shared::network::{Network, PeerId, Role};
+use lote_shared::network::{Network, PeerId, PeerRole};
 use lote_shared::protocol::members::Member;
 use lote_types::model::MemberRole;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,15 +31,15 @@ use tokio::task::JoinHandle;
 
 /// Interval at which the member list is polled. Events alone are not enough, because installing a
 /// snapshot produces none.
-const LOOK_AGAIN: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How many recently removed workers are remembered, so that they can be told of their removal.
 const REMOVED_MAX: usize = 256;
 /// Delay before this coordinator retries its registration.
-const ANNOUNCE_AGAIN: Duration = Duration::from_secs(1);
+const ANNOUNCE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long the removal of a coordinator waits for the previous removal to finish.
-const LEAVE_WITHIN: Duration = Duration::from_secs(10);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between retries while the cluster state is not ready for a membership change.
-const ASK_AGAIN: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -48,10 +50,10 @@ pub enum Error {
 }
 
 /// Converts a member's role to the network layer's role type.
-pub fn network_role(role: MemberRole) -> Role {
+pub fn network_role(role: MemberRole) -> PeerRole {
     match role {
-        MemberRole::Coordinator => Role::Coordinator,
-        MemberRole::Worker => Role::Worker,
+        MemberRole::Coordinator => PeerRole::Coordinator,
+        MemberRole::Worker => PeerRole::Worker,
     }
 }
 
@@ -66,9 +68,9 @@ pub struct JoinInfo {
 /// This coordinator's own identity and addresses as a member of the cluster.
 #[derive(Debug, Clone)]
 pub struct OwnMember {
-    own: Member,
+    member: Member,
     name: String,
-    endpoints: Endpoints,
+    endpoints: CoordinatorEndpoints,
     joined: Option<JoinInfo>,
 }
 
@@ -79,41 +81,42 @@ impl OwnMember {
         peer: PeerId,
         name: String,
         addresses: Vec<String>,
-        endpoints: Endpoints,
+        endpoints: CoordinatorEndpoints,
         joined: Option<JoinInfo>,
     ) -> OwnMember {
         let storage = Some(endpoints.blob.clone());
-        let own = Member { peer: peer.to_string(), role: Role::Coordinator, addresses, storage };
-        OwnMember { own, name, endpoints, joined }
+        let member =
+            Member { peer: peer.to_string(), role: PeerRole::Coordinator, addresses, storage };
+        OwnMember { member, name, endpoints, joined }
     }
 
     /// Returns the members to use until the state is available: this coordinator, and the members
     /// that it received when it joined.
     pub fn known(&self) -> Vec<Member> {
-        let others = self.joined.iter().flat_map(|joined| joined.coordinators.clone());
-        std::iter::once(self.own.clone()).chain(others).collect()
+        let peers = self.joined.iter().flat_map(|joined| joined.coordinators.clone());
+        std::iter::once(self.member.clone()).chain(peers).collect()
     }
 
-    pub fn start(&self) -> Start {
+    pub fn start(&self) -> StartMode {
         match &self.joined {
-            Some(joined) => Start::Join { member: joined.member },
-            None => Start::Found {
-                me: replication::Member {
-                    peer: self.own.peer.clone(),
-                    addresses: self.own.addresses.clone(),
+            Some(joined) => StartMode::Join { member: joined.member },
+            None => StartMode::Found {
+                me: replication::RaftMember {
+                    peer: self.member.peer.clone(),
+                    addresses: self.member.addresses.clone(),
                 },
             },
         }
     }
 
-    pub fn admission(&self) -> Admission {
-        Admission {
-            peer: self.own.peer.clone(),
+    pub fn admission(&self) -> AdmissionRequest {
+        AdmissionRequest {
+            peer: self.member.peer.clone(),
             role: MemberRole::Coordinator,
             name: self.name.clone(),
-            addresses: self.own.addresses.clone(),
+            addresses: self.member.addresses.clone(),
             endpoints: Some(self.endpoints.clone()),
-            machine: lote_shared::machine::hash(),
+            machine: lote_shared::machine_id::hash(),
             replaces: None,
         }
     }
@@ -127,49 +130,50 @@ pub struct InitialClusterSetup {
     /// Settings of a cluster that other machines can join; `None` for an embedded cluster.
     pub settings: Option<ClusterSettings>,
     /// Members that are admitted without a token.
-    pub admit: Vec<Admission>,
+    pub admit: Vec<AdmissionRequest>,
 }
 
 /// Initialises the cluster: records its settings and first account, and admits this coordinator and
-/// `founding.admit`. Runs at every start of a coordinator that is the only voter; later runs only
-/// update changed addresses. `alone` is that voter's Raft id. If the state does not record this id
-/// for this coordinator, the state is new or predates the cluster's recovery.
-pub async fn found(
+/// `setup.admit`. Runs at every start of a coordinator that is the only voter; later runs only
+/// update changed addresses. `sole_voter` is that voter's Raft id. If the state does not record
+/// this id for this coordinator, the state is new or predates the cluster's recovery.
+pub async fn initialise_cluster(
     engine: &Engine,
-    seat: &OwnMember,
-    founding: &InitialClusterSetup,
-    alone: Option<MemberId>,
+    own_member: &OwnMember,
+    setup: &InitialClusterSetup,
+    sole_voter: Option<MemberId>,
 ) -> Result<(), Error> {
-    let (name, key) = founding.account.clone();
+    let (name, key) = setup.account.clone();
     let account = Action::AccountAdd { name, keys: vec![key] };
-    if let Err(refusal) = insist(engine, account).await? {
+    if let Err(refusal) = propose_with_retry(engine, account).await? {
         tracing::warn!(%refusal, "could not create the first account");
     }
 
-    if let Some(settings) = &founding.settings {
+    if let Some(settings) = &setup.settings {
         let settings = Box::new(settings.clone());
         let was_embedded = engine.read(|cluster| cluster.settings().is_none());
-        insist(engine, Action::ClusterInit { settings }).await??;
+        propose_with_retry(engine, Action::ClusterInit { settings }).await??;
         if was_embedded {
-            forget_workers(engine, &founding.admit).await?;
+            forget_workers(engine, &setup.admit).await?;
         }
     }
 
-    let own = seat.admission();
-    let known = engine.read(|cluster| cluster.member(&own.peer).and_then(|record| record.member));
-    if let Some(member) = alone.filter(|_| known != alone) {
+    let own = own_member.admission();
+    let recorded =
+        engine.read(|cluster| cluster.member(&own.peer).and_then(|record| record.member));
+    if let Some(member) = sole_voter.filter(|_| recorded != sole_voter) {
         let admission = Box::new(own.clone());
-        insist(engine, Action::CoordinatorFounded { admission, member }).await??;
-        if founding.settings.is_none() {
-            forget_workers(engine, &founding.admit).await?;
+        propose_with_retry(engine, Action::CoordinatorFounded { admission, member }).await??;
+        if setup.settings.is_none() {
+            forget_workers(engine, &setup.admit).await?;
         }
     }
 
-    for admission in std::iter::once(&own).chain(&founding.admit) {
+    for admission in std::iter::once(&own).chain(&setup.admit) {
         let admission = Box::new(admission.clone());
-        insist(
+        propose_with_retry(
             engine,
-            Action::MemberAdmit { token: None, admission, replacing: Replacing::AtOnce },
+            Action::MemberAdmit { token: None, admission, replacing: ReplacementMode::AtOnce },
         )
         .await??;
     }
@@ -179,14 +183,14 @@ pub async fn found(
 /// Removes all workers except `own` from the state. Used when a cluster started by `lote up` is
 /// restored or opened to other machines: workers without their folders cannot reconnect, and their
 /// nodes would stay in the pools for ever.
-async fn forget_workers(engine: &Engine, own: &[Admission]) -> Result<(), Error> {
+async fn forget_workers(engine: &Engine, own: &[AdmissionRequest]) -> Result<(), Error> {
     let is_own = |peer: &str| own.iter().any(|admission| admission.peer == peer);
-    let gone: Vec<String> = engine.read(|cluster| {
+    let foreign_workers: Vec<String> = engine.read(|cluster| {
         let workers = cluster.members().filter(|record| record.role == MemberRole::Worker);
         workers.map(|record| record.peer.clone()).filter(|peer| !is_own(peer)).collect()
     });
-    for peer in gone {
-        insist(engine, Action::MemberRemove { peer }).await??;
+    for peer in foreign_workers {
+        propose_with_retry(engine, Action::MemberRemove { peer }).await??;
     }
     Ok(())
 }
@@ -194,30 +198,33 @@ async fn forget_workers(engine: &Engine, own: &[Admission]) -> Result<(), Error>
 /// Proposes `action`, retrying while the engine's queue or the disk is full. A coordinator that
 /// starts on a full disk waits for space, just like a coordinator that was running when the disk
 /// filled.
-pub(crate) async fn insist(engine: &Engine, action: Action) -> Result<Reply, Unavailable> {
-    let mut is_told = false;
+pub(crate) async fn propose_with_retry(
+    engine: &Engine,
+    action: Action,
+) -> Result<Reply, Unavailable> {
+    let mut has_warned = false;
     loop {
         match engine.propose(keys::CLUSTER, action.clone()).await {
             Err(Unavailable::Busy | Unavailable::Full(_)) => {
-                if !std::mem::replace(&mut is_told, true) {
+                if !std::mem::replace(&mut has_warned, true) {
                     tracing::warn!(
                         "the disk is full; this coordinator finishes starting once there is room"
                     );
                 }
             }
-            answer => return answer,
+            result => return result,
         }
-        tokio::time::sleep(ANNOUNCE_AGAIN).await;
+        tokio::time::sleep(ANNOUNCE_RETRY_DELAY).await;
     }
 }
 
 /// Registers this coordinator's current addresses, retrying until the leader answers.
-pub async fn announce(engine: Engine, own: Admission) {
+pub async fn announce(engine: Engine, own: AdmissionRequest) {
     loop {
         let admit = Action::MemberAdmit {
             token: None,
             admission: Box::new(own.clone()),
-            replacing: Replacing::AtOnce,
+            replacing: ReplacementMode::AtOnce,
         };
         match engine.propose(keys::CLUSTER, admit).await {
             Ok(Ok(_)) => return,
@@ -226,42 +233,46 @@ pub async fn announce(engine: Engine, own: Admission) {
             }
             Err(error) => tracing::debug!(%error, "could not register this coordinator; retrying"),
         }
-        tokio::time::sleep(ANNOUNCE_AGAIN).await;
+        tokio::time::sleep(ANNOUNCE_RETRY_DELAY).await;
     }
 }
 
 /// Whether a refusal is temporary: Raft's voters are changing, so a retry may succeed shortly.
-pub fn waits(code: RefusalCode) -> bool {
+pub fn is_transient(code: RefusalCode) -> bool {
     let RefusalCode::Membership(code) = code else { return false };
     matches!(code, MembershipCode::CoordinatorLeaving | MembershipCode::NoMajority)
 }
 
 /// Proposes an action that removes a coordinator, and retries until the action is accepted. The
 /// state machine refuses while a previous removal is incomplete, or if the remaining coordinators
-/// would not be a majority. Returns the refusal after [`LEAVE_WITHIN`].
-pub async fn take_out(engine: &Engine, action: Action) -> Result<Reply, Unavailable> {
-    let deadline = clock::monotonic() + LEAVE_WITHIN;
+/// would not be a majority. Returns the refusal after [`LEAVE_TIMEOUT`].
+pub async fn propose_removal(engine: &Engine, action: Action) -> Result<Reply, Unavailable> {
+    let deadline = clock::monotonic() + LEAVE_TIMEOUT;
     loop {
         let reply = engine.propose(keys::CLUSTER, action.clone()).await?;
-        let has_to_wait = matches!(&reply, Err(refusal) if waits(refusal.code));
+        let has_to_wait = matches!(&reply, Err(refusal) if is_transient(refusal.code));
         if !has_to_wait || clock::monotonic() >= deadline {
             return Ok(reply);
         }
-        tokio::time::sleep(ASK_AGAIN).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
-/// Polls the local state until `is_so` holds; false on timeout.
-pub async fn until(engine: &Engine, within: Duration, is_so: impl Fn(&Cluster) -> bool) -> bool {
-    let deadline = clock::monotonic() + within;
+/// Polls the local state until `predicate` holds; false on timeout.
+pub async fn wait_until(
+    engine: &Engine,
+    timeout: Duration,
+    predicate: impl Fn(&Cluster) -> bool,
+) -> bool {
+    let deadline = clock::monotonic() + timeout;
     loop {
-        if engine.read(&is_so) {
+        if engine.read(&predicate) {
             return true;
         }
         if clock::monotonic() >= deadline {
             return false;
         }
-        tokio::time::sleep(ASK_AGAIN).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -272,16 +283,16 @@ pub struct CoordinatorRoster {
     pub leadership: watch::Receiver<Leadership>,
     /// For each leaving coordinator, the number of storage chunks that still depend on it, as
     /// counted by the repair pass. `None` if no chunks are stored.
-    pub farewells: Option<Farewells>,
+    pub farewells: Option<LeavingCoordinators>,
 }
 
 impl Roster for CoordinatorRoster {
-    fn desired(&self) -> Option<BTreeMap<MemberId, replication::Member>> {
+    fn desired(&self) -> Option<BTreeMap<MemberId, replication::RaftMember>> {
         let coordinators = self.engine.read(|cluster| {
             let numbered = cluster.staying().filter_map(|record| {
                 let peer = record.peer.clone();
                 let addresses = record.addresses.clone();
-                Some((record.member?, replication::Member { peer, addresses }))
+                Some((record.member?, replication::RaftMember { peer, addresses }))
             });
             numbered.collect::<BTreeMap<_, _>>()
         });
@@ -293,9 +304,9 @@ impl Roster for CoordinatorRoster {
     }
 
     fn needed(&self) -> BTreeSet<MemberId> {
-        let Some(farewells) = &self.farewells else { return BTreeSet::new() };
+        let Some(leaving) = &self.farewells else { return BTreeSet::new() };
         let is_needed = |record: &&MemberRecord| {
-            record.peer.parse().is_ok_and(|peer| farewells.needed(peer) != Some(0))
+            record.peer.parse().is_ok_and(|peer| leaving.needed(peer) != Some(0))
         };
         self.engine.read(|cluster| {
             cluster.leaving().filter(is_needed).filter_map(|record| record.member).collect()
@@ -303,7 +314,7 @@ impl Roster for CoordinatorRoster {
     }
 
     fn left(&self, term: u64, member: MemberId) -> BoxFuture<'_, ()> {
-        let gone = self.engine.read(|cluster| {
+        let leaving_peer = self.engine.read(|cluster| {
             cluster
                 .leaving()
                 .find(|record| record.member == Some(member))
@@ -314,7 +325,7 @@ impl Roster for CoordinatorRoster {
         // itself.
         let engine = self.engine.in_term(term, self.leadership.clone(), true);
         Box::pin(async move {
-            let Some(peer) = gone else { return };
+            let Some(peer) = leaving_peer else { return };
             match engine.propose(keys::CLUSTER, Action::CoordinatorLeft { peer }).await {
                 Ok(Ok(_)) => {}
                 Ok(Err(refusal)) => {
@@ -330,23 +341,27 @@ impl Roster for CoordinatorRoster {
 
 /// Returns a function that lists all coordinators except `own`. The function reads the cluster
 /// state, or `directory` until the cluster state lists `own`.
-pub fn roll(engine: Engine, directory: Directory, own: PeerId) -> Roll {
+pub fn peer_coordinators_fn(
+    engine: Engine,
+    directory: MemberDirectory,
+    own: PeerId,
+) -> PeerCoordinatorsFn {
     let own_text = own.to_string();
     Arc::new(move || {
-        let known = engine.read(|cluster| {
+        let from_state = engine.read(|cluster| {
             cluster.member(&own_text)?;
             let peers = |records: &mut dyn Iterator<Item = &MemberRecord>| -> Vec<PeerId> {
                 let peers = records.filter_map(|record| record.peer.parse().ok());
                 peers.filter(|peer| *peer != own).collect()
             };
-            Some(Others {
+            Some(PeerCoordinators {
                 staying: peers(&mut cluster.staying()),
                 leaving: peers(&mut cluster.leaving()),
                 own_leaves: cluster.is_leaving(&own_text),
-                keepers: others::keepers(cluster),
+                keepers: peer_coordinators::holders_hash(cluster),
             })
         });
-        known.unwrap_or_else(|| directory.other_coordinators(own).into())
+        from_state.unwrap_or_else(|| directory.other_coordinators(own).into())
     })
 }
 
@@ -354,12 +369,12 @@ pub fn roll(engine: Engine, directory: Directory, own: PeerId) -> Roll {
 /// coordinator's identity.
 pub struct MemberPublisher {
     engine: Engine,
-    seat: OwnMember,
-    publisher: Publisher,
+    own_member: OwnMember,
+    publisher: DirectoryPublisher,
     network: Network,
     replica: Weak<Replica>,
     /// Whether the state has listed this coordinator with its current addresses.
-    is_found: bool,
+    is_listed: bool,
 }
 
 impl std::fmt::Debug for MemberPublisher {
@@ -372,21 +387,21 @@ impl MemberPublisher {
     /// Publishes the member list before returning, then keeps it up to date until the engine stops.
     pub fn start(
         engine: Engine,
-        seat: OwnMember,
-        publisher: Publisher,
+        own_member: OwnMember,
+        publisher: DirectoryPublisher,
         network: Network,
         replica: Weak<Replica>,
     ) -> JoinHandle<()> {
         let mut events = engine.events();
-        let mut keeper =
-            MemberPublisher { engine, seat, publisher, network, replica, is_found: false };
-        keeper.refresh();
+        let mut this =
+            MemberPublisher { engine, own_member, publisher, network, replica, is_listed: false };
+        this.refresh();
 
         tokio::spawn(async move {
             loop {
-                match tokio::time::timeout(LOOK_AGAIN, events.recv()).await {
-                    Ok(Ok(batch)) if !batch.contains(&Event::MembersChanged) => {}
-                    Ok(Ok(_) | Err(RecvError::Lagged(_))) | Err(_) => keeper.refresh(),
+                match tokio::time::timeout(POLL_INTERVAL, events.recv()).await {
+                    Ok(Ok(batch)) if !batch.contains(&StateEvent::MembersChanged) => {}
+                    Ok(Ok(_) | Err(RecvError::Lagged(_))) | Err(_) => this.refresh(),
                     Ok(Err(RecvError::Closed)) => return,
                 }
             }
@@ -396,22 +411,23 @@ impl MemberPublisher {
     /// Publishes the member list from the cluster state. A state that lacks this coordinator is out
     /// of date, so the list received at joining is then kept.
     fn refresh(&mut self) {
-        let members = self.engine.read(look);
-        let Some(own) = members.iter().find(|member| member.peer == self.seat.own.peer) else {
+        let members = self.engine.read(read_members);
+        let Some(own) = members.iter().find(|member| member.peer == self.own_member.member.peer)
+        else {
             return;
         };
 
-        if *own == self.seat.own {
-            self.is_found = true;
-        } else if self.is_found
+        if *own == self.own_member.member {
+            self.is_listed = true;
+        } else if self.is_listed
             && let Some(replica) = self.replica.upgrade()
         {
             // Halt if this coordinator's recorded addresses have changed: another process is using
             // its identity. The other members would mistake both processes, and both disks, for one
             // member.
-            let place = own.addresses.join(", ");
+            let addresses = own.addresses.join(", ");
             return replica.halt(format!(
-                "another process runs as this coordinator, at {place}, from a copy of its folder; \
+                "another process runs as this coordinator, at {addresses}, from a copy of its folder; \
                  only one of them may ever run"
             ));
         }
@@ -430,7 +446,7 @@ fn removed_workers(cluster: &Cluster) -> Vec<PeerId> {
     hosts.into_iter().take(REMOVED_MAX).filter_map(|host| host.peer.parse().ok()).collect()
 }
 
-fn look(cluster: &Cluster) -> Vec<Member> {
+fn read_members(cluster: &Cluster) -> Vec<Member> {
     let member = |record: &MemberRecord| Member {
         peer: record.peer.clone(),
         role: network_role(record.role),

@@ -13,19 +13,24 @@ mod open_tunnels;
 
 pub use open_tunnels::OpenTunnels;
 
+use crate::actors::identities::TaskIdentity;
+use crate::actors::message_builder::MessageBuilder;
 use crate::auth::bearer;
 use crate::engine::Engine;
 use crate::leadership::Leadership;
-use crate::pools::identities::Identity;
-use crate::pools::messages::MessageBuilder;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt;
-use interface::{Content, Listing, Logs, NodeFiles};
+use interface::{LogUploadRequest, NodeFileAccess, NodeFileContent, NodeFileListRequest};
 use lote_core::state::HostState;
-use lote_shared::network::{Incoming, Network, PeerId, Protocol, Stream, StreamError};
-use lote_types::model::{AttemptRef, HostKey, LiveUse, NodeKey, TaskKey};
-use lote_types::protocol::files::{Entry, Error, Login, Operation, Properties, Request, Response};
+use lote_shared::network::{
+    IncomingStreams, Network, PeerId, PeerStream, PeerStreamError, Protocol,
+};
+use lote_types::model::{AttemptRef, HostKey, LiveUsage, NodeKey, TaskKey};
+use lote_types::protocol::files::{
+    Error, LoginChange, NodeFileEntry, NodeFileOperation, NodeFileProperties, NodeFileRequest,
+    NodeFileResponse,
+};
 use lote_types::protocol::folder;
 use std::io;
 use std::sync::Arc;
@@ -45,7 +50,7 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// them as busy.
 const RELAYED_MAX: usize = 64;
 /// How long a host may take to answer. The limit allows for a busy disk.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for copying a task's result to the submitter's folder. The timeout is long because a
 /// result may be many gigabytes.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(6 * 3_600);
@@ -80,23 +85,23 @@ impl HostFiles {
     }
 
     /// Opens a stream to the host, or to the leader as a relay.
-    pub async fn open(&self, host: PeerId, protocol: Protocol) -> Result<Stream, Error> {
-        let is_here = self.network.connected().contains(&host);
-        let (peer, within) = match self.leader() {
-            Some(leader) if !is_here => (leader, RELAY_TIMEOUT),
+    pub async fn open(&self, host: PeerId, protocol: Protocol) -> Result<PeerStream, Error> {
+        let is_connected = self.network.connected().contains(&host);
+        let (peer, timeout) = match self.leader() {
+            Some(leader) if !is_connected => (leader, RELAY_TIMEOUT),
             _ => (host, OPEN_TIMEOUT),
         };
-        self.open_to(peer, protocol, within).await
+        self.open_to(peer, protocol, timeout).await
     }
 
     pub async fn open_to(
         &self,
         peer: PeerId,
         protocol: Protocol,
-        within: Duration,
-    ) -> Result<Stream, Error> {
+        timeout: Duration,
+    ) -> Result<PeerStream, Error> {
         let open = self.network.open(peer, protocol);
-        match tokio::time::timeout(within, open).await {
+        match tokio::time::timeout(timeout, open).await {
             Ok(Ok(stream)) => Ok(stream),
             Ok(Err(_)) | Err(_) => Err(Error::NodeUnavailable),
         }
@@ -104,56 +109,61 @@ impl HostFiles {
 
     /// Relays another coordinator's request to the host, and the answer with its data back. A
     /// request is never relayed to a third coordinator, so it cannot loop.
-    async fn relay(&self, mut asking: Stream) -> Result<(), StreamError> {
-        let request = tokio::time::timeout(REQUEST_TIMEOUT, asking.receive::<Request>()).await;
+    async fn relay(&self, mut requester: PeerStream) -> Result<(), PeerStreamError> {
+        let request =
+            tokio::time::timeout(REQUEST_TIMEOUT, requester.receive::<NodeFileRequest>()).await;
         let Ok(Some(request)) = request.unwrap_or(Ok(None)) else { return Ok(()) };
 
-        let asked = async {
-            let host = self.receiver(&request).ok_or(Error::NodeUnavailable)?;
+        let forward = async {
+            let host = self.target_peer(&request).ok_or(Error::NodeUnavailable)?;
             let stream = self.open_to(host, Protocol::Files, OPEN_TIMEOUT).await?;
             exchange(stream, &request).await
         };
-        let (response, stream) = match asked.await {
+        let (response, stream) = match forward.await {
             Ok((response, stream)) => (response, Some(stream)),
-            Err(error) => (Response::Error(error), None),
+            Err(error) => (NodeFileResponse::Error(error), None),
         };
 
-        asking.send(&response).await?;
-        if let (Response::Content { length, .. }, Some(stream)) = (&response, stream) {
+        requester.send(&response).await?;
+        if let (NodeFileResponse::Content { length, .. }, Some(stream)) = (&response, stream) {
             let mut content = BufReader::with_capacity(READ_BUFFER, stream.take(*length));
-            if tokio::io::copy_buf(&mut content, &mut asking).await? < *length {
+            if tokio::io::copy_buf(&mut content, &mut requester).await? < *length {
                 // Drop the stream without finishing it, so that the reader notices the missing
                 // bytes.
                 return Ok(());
             }
-            asking.flush().await?;
+            requester.flush().await?;
         }
 
-        asking.close().await;
+        requester.close().await;
         Ok(())
     }
 
     /// Sends one request. Returns the response, and the stream on which its data follows.
-    async fn ask(&self, node: NodeKey, operation: Operation) -> Result<(Response, Stream), Error> {
-        let request = Request { node, operation };
-        let peer = self.receiver(&request).ok_or(Error::NodeUnavailable)?;
+    async fn send_request(
+        &self,
+        node: NodeKey,
+        operation: NodeFileOperation,
+    ) -> Result<(NodeFileResponse, PeerStream), Error> {
+        let request = NodeFileRequest { node, operation };
+        let peer = self.target_peer(&request).ok_or(Error::NodeUnavailable)?;
         exchange(self.open(peer, Protocol::Files).await?, &request).await
     }
 
     pub async fn ask_about_folder(
         &self,
         host: HostKey,
-        request: folder::Request,
-    ) -> Result<folder::Response, Error> {
-        match self.ask(NodeKey(0), Operation::Folder(host, request)).await?.0 {
-            Response::Folder(response) => Ok(response),
-            _ => Err(unexpected()),
+        request: folder::FolderRequest,
+    ) -> Result<folder::FolderResponse, Error> {
+        match self.send_request(NodeKey(0), NodeFileOperation::Folder(host, request)).await?.0 {
+            NodeFileResponse::Folder(response) => Ok(response),
+            _ => Err(unexpected_response()),
         }
     }
 
-    fn receiver(&self, request: &Request) -> Option<PeerId> {
+    fn target_peer(&self, request: &NodeFileRequest) -> Option<PeerId> {
         match request.operation {
-            Operation::Folder(host, _) => self.peer_of_host(host),
+            NodeFileOperation::Folder(host, _) => self.host_peer(host),
             _ => self.peer_of(request.node),
         }
     }
@@ -164,26 +174,26 @@ impl HostFiles {
         node: NodeKey,
         task: TaskKey,
         attempts: Vec<AttemptRef>,
-    ) -> Result<LiveUse, Error> {
-        match self.ask(node, Operation::Measure { task, attempts }).await?.0 {
-            Response::Measured(used) => Ok(used),
-            _ => Err(unexpected()),
+    ) -> Result<LiveUsage, Error> {
+        match self.send_request(node, NodeFileOperation::Measure { task, attempts }).await?.0 {
+            NodeFileResponse::Measured(usage) => Ok(usage),
+            _ => Err(unexpected_response()),
         }
     }
 
-    /// Runs an [`Operation::Signal`], and returns whether the signal was sent.
-    pub async fn signal(&self, node: NodeKey, signal: Operation) -> Result<bool, Error> {
-        match self.ask(node, signal).await?.0 {
-            Response::Signalled(is_sent) => Ok(is_sent),
-            _ => Err(unexpected()),
+    /// Runs an [`NodeFileOperation::Signal`], and returns whether the signal was sent.
+    pub async fn signal(&self, node: NodeKey, signal: NodeFileOperation) -> Result<bool, Error> {
+        match self.send_request(node, signal).await?.0 {
+            NodeFileResponse::Signalled(is_sent) => Ok(is_sent),
+            _ => Err(unexpected_response()),
         }
     }
 
     pub fn peer_of(&self, node: NodeKey) -> Option<PeerId> {
-        self.peer_of_host(self.engine.read(|cluster| Some(cluster.node(node)?.host))?)
+        self.host_peer(self.engine.read(|cluster| Some(cluster.node(node)?.host))?)
     }
 
-    fn peer_of_host(&self, host: HostKey) -> Option<PeerId> {
+    fn host_peer(&self, host: HostKey) -> Option<PeerId> {
         self.engine.read(|cluster| {
             let host = cluster.host(host)?;
             (host.state == HostState::Joined).then(|| host.peer.parse().ok())?
@@ -191,41 +201,44 @@ impl HostFiles {
     }
 }
 
-async fn exchange(mut stream: Stream, request: &Request) -> Result<(Response, Stream), Error> {
-    let answered = async {
+async fn exchange(
+    mut stream: PeerStream,
+    request: &NodeFileRequest,
+) -> Result<(NodeFileResponse, PeerStream), Error> {
+    let round_trip = async {
         stream.send(request).await?;
-        stream.receive::<Response>().await
+        stream.receive::<NodeFileResponse>().await
     };
 
     let is_delivery = matches!(
         request.operation,
-        Operation::Folder(
+        NodeFileOperation::Folder(
             _,
-            folder::Request {
-                action: folder::Action::Deliver { .. } | folder::Action::Write(_),
+            folder::FolderRequest {
+                action: folder::FolderAction::Deliver { .. } | folder::FolderAction::Write(_),
                 ..
             }
         )
     );
 
     match tokio::time::timeout(
-        if is_delivery { DELIVERY_TIMEOUT } else { ANSWER_TIMEOUT },
-        answered,
+        if is_delivery { DELIVERY_TIMEOUT } else { RESPONSE_TIMEOUT },
+        round_trip,
     )
     .await
     {
-        Ok(Ok(Some(Response::Error(error)))) => Err(error),
+        Ok(Ok(Some(NodeFileResponse::Error(error)))) => Err(error),
         Ok(Ok(Some(response))) => Ok((response, stream)),
         Ok(Ok(None)) | Err(_) => Err(Error::NodeUnavailable),
-        Ok(Err(error)) => Err(broken(&error)),
+        Ok(Err(error)) => Err(stream_error(&error)),
     }
 }
 
 /// Answers other coordinators until the network ends.
-pub async fn serve(mut incoming: Incoming, files: Arc<HostFiles>) {
-    let room = Arc::new(Semaphore::new(RELAYED_MAX));
+pub async fn serve(mut incoming: IncomingStreams, files: Arc<HostFiles>) {
+    let permits = Arc::new(Semaphore::new(RELAYED_MAX));
     while let Some((peer, stream)) = incoming.next().await {
-        let Ok(place) = Arc::clone(&room).acquire_owned().await else { return };
+        let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
         let files = Arc::clone(&files);
         tokio::spawn(async move {
             if let Err(error) = files.relay(stream).await {
@@ -235,27 +248,27 @@ pub async fn serve(mut incoming: Incoming, files: Arc<HostFiles>) {
                     "could not relay another coordinator's request for a node's files"
                 );
             }
-            drop(place);
+            drop(permit);
         });
     }
 }
 
-fn broken(error: &StreamError) -> Error {
+fn stream_error(error: &PeerStreamError) -> Error {
     tracing::debug!(%error, "a request for a node's files broke off; reporting the node as unavailable");
     Error::NodeUnavailable
 }
 
 /// The error for a response that does not match the request.
-fn unexpected() -> Error {
+fn unexpected_response() -> Error {
     Error::Io("the host answered something else".to_owned())
 }
 
 #[async_trait]
-impl NodeFiles for HostFiles {
-    async fn stat(&self, node: NodeKey, path: &str) -> Result<Properties, Error> {
-        match self.ask(node, Operation::Stat { path: path.to_owned() }).await?.0 {
-            Response::Properties(properties) => Ok(properties),
-            _ => Err(unexpected()),
+impl NodeFileAccess for HostFiles {
+    async fn stat(&self, node: NodeKey, path: &str) -> Result<NodeFileProperties, Error> {
+        match self.send_request(node, NodeFileOperation::Stat { path: path.to_owned() }).await?.0 {
+            NodeFileResponse::Properties(properties) => Ok(properties),
+            _ => Err(unexpected_response()),
         }
     }
 
@@ -265,69 +278,87 @@ impl NodeFiles for HostFiles {
         path: &str,
         start: u64,
         end: Option<u64>,
-    ) -> Result<Content, Error> {
-        let (response, stream) =
-            self.ask(node, Operation::Read { path: path.to_owned(), start, end }).await?;
-        let Response::Content { properties, start, length } = response else {
-            return Err(unexpected());
+    ) -> Result<NodeFileContent, Error> {
+        let (response, stream) = self
+            .send_request(node, NodeFileOperation::Read { path: path.to_owned(), start, end })
+            .await?;
+        let NodeFileResponse::Content { properties, start, length } = response else {
+            return Err(unexpected_response());
         };
         // Fail if the stream ends early, so that a broken transfer does not look like a short file.
-        let bytes = exact(ReaderStream::with_capacity(stream.take(length), READ_BUFFER), length);
-        Ok(Content { properties, start, length, bytes: bytes.boxed() })
+        let bytes =
+            require_length(ReaderStream::with_capacity(stream.take(length), READ_BUFFER), length);
+        Ok(NodeFileContent { properties, start, length, bytes: bytes.boxed() })
     }
 
-    async fn list(&self, node: NodeKey, listing: Listing) -> Result<(Vec<Entry>, bool), Error> {
-        let Listing { path, prefix, recursive, after, max } = listing;
-        match self.ask(node, Operation::List { path, prefix, recursive, after, max }).await?.0 {
-            Response::Entries { entries, more } => Ok((entries, more)),
-            _ => Err(unexpected()),
+    async fn list(
+        &self,
+        node: NodeKey,
+        listing: NodeFileListRequest,
+    ) -> Result<(Vec<NodeFileEntry>, bool), Error> {
+        let NodeFileListRequest { path, prefix, recursive, after, max } = listing;
+        match self
+            .send_request(node, NodeFileOperation::List { path, prefix, recursive, after, max })
+            .await?
+            .0
+        {
+            NodeFileResponse::Entries { entries, more } => Ok((entries, more)),
+            _ => Err(unexpected_response()),
         }
     }
 
     async fn delete(&self, node: NodeKey, path: &str, recursive: bool) -> Result<(), Error> {
-        match self.ask(node, Operation::Delete { path: path.to_owned(), recursive }).await?.0 {
-            Response::Deleted => Ok(()),
-            _ => Err(unexpected()),
+        match self
+            .send_request(node, NodeFileOperation::Delete { path: path.to_owned(), recursive })
+            .await?
+            .0
+        {
+            NodeFileResponse::Deleted => Ok(()),
+            _ => Err(unexpected_response()),
         }
     }
 
-    async fn upload_logs(&self, node: NodeKey, logs: Logs) -> Result<u32, Error> {
-        let Logs { mut container, directory, from, until } = logs;
-        let of_pool = self.engine.read(|cluster| {
+    async fn upload_logs(&self, node: NodeKey, logs: LogUploadRequest) -> Result<u32, Error> {
+        let LogUploadRequest { mut container, directory, from, until } = logs;
+        let pool_access = self.engine.read(|cluster| {
             let node = cluster.node(node)?;
-            Some((node.account, bearer::containers_in(cluster.pool_metadata(node.pool))))
+            Some((node.account, bearer::containers_from_metadata(cluster.pool_metadata(node.pool))))
         });
-        let (account, containers) = of_pool.ok_or(Error::NodeUnavailable)?;
+        let (account, containers) = pool_access.ok_or(Error::NodeUnavailable)?;
 
-        let identity = Identity { account, person: None, containers: &containers };
+        let identity = TaskIdentity { account, person: None, containers: &containers };
         identity.sign_url(&self.builder, &self.engine, &mut container, "racwl");
-        match self.ask(node, Operation::UploadLogs { container, directory, from, until }).await?.0 {
-            Response::Uploading { files } => Ok(files),
-            _ => Err(unexpected()),
+        match self
+            .send_request(node, NodeFileOperation::UploadLogs { container, directory, from, until })
+            .await?
+            .0
+        {
+            NodeFileResponse::Uploading { files } => Ok(files),
+            _ => Err(unexpected_response()),
         }
     }
 
-    async fn login(&self, node: NodeKey, login: Login) -> Result<(), Error> {
-        match self.ask(node, Operation::Login(login)).await?.0 {
-            Response::LoginDone => Ok(()),
-            _ => Err(unexpected()),
+    async fn login(&self, node: NodeKey, login: LoginChange) -> Result<(), Error> {
+        match self.send_request(node, NodeFileOperation::Login(login)).await?.0 {
+            NodeFileResponse::LoginDone => Ok(()),
+            _ => Err(unexpected_response()),
         }
     }
 }
 
 /// Passes a stream through, and appends an error if its total size is not `length`.
-fn exact(
+fn require_length(
     pieces: impl futures::Stream<Item = io::Result<Bytes>>,
     length: u64,
 ) -> impl futures::Stream<Item = io::Result<Bytes>> {
     let end = futures::stream::once(async { Ok(Bytes::new()) });
-    pieces.chain(end).scan((0_u64, false), move |(seen, done), piece| {
+    pieces.chain(end).scan((0_u64, false), move |(received, done), piece| {
         let item = match piece {
             _ if *done => None,
             Ok(piece) if piece.is_empty() => {
                 *done = true;
-                let short = *seen < length;
-                short.then(|| {
+                let is_short = *received < length;
+                is_short.then(|| {
                     Err(io::Error::new(
                         io::ErrorKind::UnexpectedEof,
                         "the host ended the file early",
@@ -335,7 +366,7 @@ fn exact(
                 })
             }
             Ok(piece) => {
-                *seen += piece.len() as u64;
+                *received += piece.len() as u64;
                 Some(Ok(piece))
             }
             Err(error) => {
@@ -355,7 +386,7 @@ mod tests {
         pieces: Vec<io::Result<Bytes>>,
         length: u64,
     ) -> Vec<Result<usize, io::ErrorKind>> {
-        let pieces = exact(futures::stream::iter(pieces), length);
+        let pieces = require_length(futures::stream::iter(pieces), length);
         pieces.map(|piece| piece.map(|p| p.len()).map_err(|e| e.kind())).collect().await
     }
 

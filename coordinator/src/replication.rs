@@ -21,46 +21,48 @@
 
 mod apply;
 mod clock;
+mod clock_skew;
+pub mod data_dir;
 mod driver;
-mod due;
 mod failover;
-pub mod folder;
-pub mod life;
+pub mod member_thread;
 pub mod membership;
 mod payload;
 mod peers;
+mod pending_replies;
+mod proposal_queue;
 mod replica;
-mod skew;
+mod stale_disk;
 mod types;
-mod waiting;
-mod witness;
 
 #[cfg(test)]
 mod tests;
 
 pub use apply::applied::Applied;
-pub use apply::applier::{Applier, Home, MemoryHome, Position, View};
-pub use apply::machine::{EngineMachine, Machine};
+pub use apply::applier::{
+    AppliedPosition, Applier, ApplierStatus, MemoryStoreFactory, StoreFactory,
+};
+pub use apply::command_machine::{CommandMachine, EngineMachine};
 pub use apply::snapshot::{SnapshotFile, Snapshots};
 pub use apply::state_machine::StateMachine;
-pub use clock::{ClockCore, Reading, SystemTime, Time};
-pub use driver::{Driver, GIVE_UP_AFTER, Parts};
-pub use folder::disks::{Disks, MachineDisks};
-pub use folder::log_store::LogStore;
-pub use folder::room::ContentRoom;
-pub use folder::{log, opening, recover};
+pub use clock::{ClockCore, SystemClocks, TimeReading, TimeSource};
+pub use clock_skew::OFF_MS as CLOCK_OFF_MS;
+pub use clock_skew::watch::ClusterClocks;
+pub use data_dir::disk_space::UploadSpaceCheck;
+pub use data_dir::disks::{Disks, MachineDisks};
+pub use data_dir::log_store::LogStore;
+pub use data_dir::{log, opening, recover};
+pub use driver::{DriverParts, NO_LEADER_TIMEOUT, RaftDriver};
 pub use payload::Payload;
-pub use peers::forward::{EngineAnswer, EngineQuestion, Forwarded};
-pub use peers::transport::{Links, Transport};
-pub use replica::{MemberStatus, Replica, Role, Status};
-pub use skew::OFF_MS as CLOCK_OFF_MS;
-pub use skew::watch::Clocks;
-pub use types::{Member, MemberId, Replies, TypeConfig, Types};
+pub use peers::forward::{EngineRequest, EngineResponse, ForwardedRequest};
+pub use peers::transport::{PeerLinks, RaftTransport};
+pub use replica::{MemberStatus, RaftRole, Replica, ReplicaStatus};
+pub use types::{MemberId, RaftMember, RaftTypes, Replies, TypeConfig};
 
 use self::apply::{applier, snapshot};
 use crate::engine::Engine;
-use crate::store::{MemoryStore, SwitchStore};
-use lote_core::state::version::Unsupported;
+use crate::sled_store::{MemoryStore, SwitchStore};
+use lote_core::state::cluster_version::Unsupported;
 use lote_core::state::{Cluster, LoadError};
 use lote_shared::network::{self as net, Multiaddr, Network};
 use std::io;
@@ -72,7 +74,7 @@ const MIB: u64 = 1024 * 1024;
 
 /// The settings for a coordinator's log, snapshots and store.
 #[derive(Debug, Clone)]
-pub struct Config {
+pub struct ReplicationConfig {
     /// The data folder; created if it is missing.
     pub folder: PathBuf,
     /// Entries between two snapshots. `None`: a snapshot is built when the log outgrows the last
@@ -92,10 +94,10 @@ pub struct Config {
     pub elsewhere: Vec<Multiaddr>,
 }
 
-impl Config {
+impl ReplicationConfig {
     /// The defaults for everything but the folder.
-    pub fn new(folder: impl Into<PathBuf>) -> Config {
-        Config {
+    pub fn new(folder: impl Into<PathBuf>) -> ReplicationConfig {
+        ReplicationConfig {
             folder: folder.into(),
             snapshot_entries: None,
             keep_entries: 5_000,
@@ -109,9 +111,9 @@ impl Config {
 
 /// How a new folder becomes a member. An existing folder keeps its role.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Start {
+pub enum StartMode {
     /// The first member of a new cluster; it gets the number 1.
-    Found { me: Member },
+    Found { me: RaftMember },
     /// Starts with an empty folder and waits until the leader adds `member`. The number must be
     /// new, because a member that lost its log may have forgotten votes. A folder that was
     /// recovered after joining keeps its higher number.
@@ -186,12 +188,12 @@ impl Error {
     /// Returns the cause if the only problem is that this build does not support the data's cluster
     /// version.
     fn unsupported(&self) -> Option<&Unsupported> {
-        use crate::store::Error as Store;
+        use crate::sled_store::Error as Store;
         match self {
-            Error::NewerFormat { why, .. }
-            | Error::Load(LoadError::Version(why))
-            | Error::Apply(applier::Error::Load(LoadError::Version(why)))
-            | Error::Apply(applier::Error::Store(Store::Version(why))) => Some(why),
+            Error::NewerFormat { why: cause, .. }
+            | Error::Load(LoadError::Version(cause))
+            | Error::Apply(applier::Error::Load(LoadError::Version(cause)))
+            | Error::Apply(applier::Error::Store(Store::Version(cause))) => Some(cause),
             _ => None,
         }
     }
@@ -202,7 +204,7 @@ impl Error {
 fn load_error(path: &Path) -> impl FnOnce(LoadError) -> Error {
     let path = path.to_owned();
     move |error| match error {
-        LoadError::Version(why) => Error::NewerFormat { path, why },
+        LoadError::Version(cause) => Error::NewerFormat { path, why: cause },
         error => error.into(),
     }
 }
@@ -210,27 +212,27 @@ fn load_error(path: &Path) -> impl FnOnce(LoadError) -> Error {
 /// Opens or creates the data folder of a single-member cluster without a network. Returns once the
 /// member leads and has applied everything in its log. The engine answers `NoQuorum` after
 /// [`Replica::shutdown`].
-pub async fn open(config: Config) -> Result<(Engine, Replica), Error> {
-    open_member(config, Start::Found { me: Member::default() }, None).await
+pub async fn open(config: ReplicationConfig) -> Result<(Engine, Replica), Error> {
+    open_member(config, StartMode::Found { me: RaftMember::default() }, None).await
 }
 
 /// Opens or creates a member's data folder, and returns once the member runs. A sole voter also
 /// leads by then and has applied its whole log. The caller maintains the network's allow-list; the
 /// members' addresses are added automatically from Raft's membership.
 pub async fn open_member(
-    config: Config,
-    start: Start,
+    config: ReplicationConfig,
+    start: StartMode,
     network: Option<Network>,
 ) -> Result<(Engine, Replica), Error> {
-    open_member_at(config, start, network, Arc::new(SystemTime::default())).await
+    open_member_with_clock(config, start, network, Arc::new(SystemClocks::default())).await
 }
 
 /// Like [`open_member`], with the given clocks instead of the machine's.
-pub async fn open_member_at(
-    config: Config,
-    start: Start,
+pub async fn open_member_with_clock(
+    config: ReplicationConfig,
+    start: StartMode,
     network: Option<Network>,
-    time: Arc<dyn Time>,
+    time: Arc<dyn TimeSource>,
 ) -> Result<(Engine, Replica), Error> {
     // A placeholder: the folder's store replaces it before anything is read or applied.
     let store = Arc::new(SwitchStore::new(Arc::new(MemoryStore::new())));

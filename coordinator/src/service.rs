@@ -1,46 +1,46 @@
 //! A running coordinator: replica, network, actor tree and the two HTTP servers, started and
 //! stopped as one.
 
+use crate::actors::faults::Faults;
+use crate::actors::input_locator::InputLocator;
+use crate::actors::message_builder::MessageBuilder;
+use crate::actors::{LeaderActors, LeaderDependencies, PoolActorStatus, host_session};
 use crate::api::batch::BatchApi;
 use crate::api::blob::BlobApi;
+use crate::api::chunk_server::{StreamPeer, serve_stream};
 use crate::api::console_tokens;
-use crate::api::content::{Caller, conversation};
 use crate::api::native::monitoring::Monitoring;
 use crate::api::native::status::StatusSources;
-use crate::api::native::{Metrics, backup, events, storage};
-pub use crate::api::pages::Configure;
-use crate::api::pages::Pages;
+use crate::api::native::{PrometheusMetrics, backup, events, storage};
+pub use crate::api::router::ConfigureRoutes;
+use crate::api::router::RouteState;
 use crate::background::BackgroundTasks;
-use crate::data::copies::CopiesStatus;
-use crate::data::others::Farewells;
-use crate::data::replicas::Replicas;
-use crate::data::storage::Storage;
-use crate::data::swarm::{Holdings, Swarm};
-use crate::data::upkeep::{self, Upkeep, asking};
-use crate::directory::{self, Directory};
+use crate::chunks::copies_status::CopiesStatus;
+use crate::chunks::maintenance::{self, ChunkMaintenance, rpc};
+use crate::chunks::peer_coordinators::LeavingCoordinators;
+use crate::chunks::replicas::ReplicaClient;
+use crate::chunks::storage::FileStorage;
+use crate::chunks::swarm::{Holdings, SwarmService};
+use crate::discovery::{self, MemberDirectory};
 use crate::engine::Engine;
-use crate::join::{self, Front, Https, Joinable};
+use crate::http_server::{bind, serve};
+use crate::join::{self, HttpsConfig, JoinConfig, PublicEndpoints};
 use crate::leadership::Leadership;
 use crate::members::{self, InitialClusterSetup, JoinInfo, OwnMember};
 use crate::node_files::{self, HostFiles};
-use crate::passes::{self, Passes};
-use crate::pools::faults::Faults;
-use crate::pools::inputs::InputLocator;
-use crate::pools::messages::MessageBuilder;
-use crate::pools::{GroupStatus, LeaderParts, LeaderTree, host_session};
 use crate::replication::{self, Replica};
-use crate::versions::{self, Versions};
-use crate::web::{bind, serve};
-use crate::{clock, conditions};
+use crate::sign_in::{self, PassIssuer};
+use crate::versions::{self, VersionTracker};
+use crate::{clock, health_exchange};
 use actix_web::dev::ServerHandle;
 use futures::future::LocalBoxFuture;
 use libp2p::{Multiaddr, PeerId};
 use lote_core::state::access::Rights;
-use lote_core::state::{Admission, Endpoints};
+use lote_core::state::{AdmissionRequest, CoordinatorEndpoints};
 use lote_shared::chunks::ChunkStore;
-use lote_shared::network::{self, Identity, Incoming, Network, Protocol, Role};
-use lote_shared::pass::Interfaces;
+use lote_shared::network::{self, IncomingStreams, Network, PeerIdentity, PeerRole, Protocol};
 use lote_shared::protocol::members::Member;
+use lote_shared::sign_in::CoordinatorUrls;
 use lote_types::protocol::host::LeaderRedirect;
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
@@ -53,11 +53,11 @@ use tokio::task::JoinHandle;
 const SESSIONS_MAX: usize = 10_000;
 /// Maximum number of content streams served at once; each holds about one chunk in memory. Further
 /// streams wait, and the network eventually refuses them as busy.
-const CONVERSATIONS_MAX: usize = 256;
+const CONTENT_STREAMS_MAX: usize = 256;
 /// How often the settings that `lote.env` holds are checked for a change.
-const SETTINGS_LOOK_EVERY: Duration = Duration::from_millis(100);
+const SETTINGS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Lifetime of the console sign-in link that a cluster prints at startup.
-const LINK_MS: u64 = 10 * 60_000;
+const CONSOLE_LINK_LIFETIME_MS: u64 = 10 * 60_000;
 
 /// A coordinator's startup configuration.
 #[derive(Debug)]
@@ -72,16 +72,16 @@ pub struct CoordinatorConfig {
     pub discover: bool,
     /// Members admitted without a token because the caller starts them itself, such as the workers
     /// of `lote up`.
-    pub admit: Vec<Admission>,
-    pub front: Front,
+    pub admit: Vec<AdmissionRequest>,
+    pub front: PublicEndpoints,
     /// Extra settings of a cluster that others can join.
-    pub joinable: Option<Joinable>,
+    pub joinable: Option<JoinConfig>,
     /// The information that this coordinator received when it joined; `None` for the coordinator
     /// that created the cluster.
     pub joined: Option<JoinInfo>,
     pub lease_ms: u64,
     /// Settings for the garbage collection, repair and verification of chunks.
-    pub storage: upkeep::Settings,
+    pub storage: maintenance::MaintenanceSettings,
     /// Injected faults; empty except in tests.
     pub faults: Faults,
 }
@@ -94,14 +94,14 @@ impl CoordinatorConfig {
 
     /// Creates the builder of messages for hosts, with a Batch endpoint that the tasks' machines
     /// can reach.
-    fn message_builder(&self, endpoints: &Endpoints) -> MessageBuilder {
+    fn message_builder(&self, endpoints: &CoordinatorEndpoints) -> MessageBuilder {
         match self.joinable.as_ref().zip(endpoints.join.as_ref()) {
             Some((joinable, address)) if joinable.is_embedded => {
-                let https = Https {
+                let https = HttpsConfig {
                     tls: joinable.tls.clone(),
                     authority: joinable.authority.certificate.clone(),
                 };
-                let front = Front { https: Some(https), ..self.front.clone() };
+                let front = PublicEndpoints { https: Some(https), ..self.front.clone() };
                 MessageBuilder::new(&format!("https://{address}"), &endpoints.blob, &front)
             }
             _ => MessageBuilder::new(&endpoints.batch, &endpoints.blob, &self.front),
@@ -119,7 +119,7 @@ pub struct ConsoleSources {
 }
 
 /// Starts the console. The caller supplies it, because the console's crate depends on this one.
-pub type StartConsole = fn(ConsoleSources) -> Arc<Configure>;
+pub type StartConsole = fn(ConsoleSources) -> Arc<ConfigureRoutes>;
 
 /// Test overrides for values that a coordinator normally gets from its replica and configuration.
 #[derive(Debug, Default)]
@@ -127,7 +127,7 @@ pub struct TestOverrides {
     /// Fake leadership. Its terms are unrelated to the terms of the Raft log.
     pub leadership: Option<watch::Receiver<Leadership>>,
     /// The cluster's members.
-    pub directory: Option<Directory>,
+    pub directory: Option<MemberDirectory>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -157,14 +157,14 @@ pub struct Coordinator {
     replica: Arc<Replica>,
     network: Network,
     files: Arc<HostFiles>,
-    tree: Arc<LeaderTree>,
+    actors: Arc<LeaderActors>,
     servers: Vec<ServerHandle>,
     batch_address: SocketAddr,
     blob_address: SocketAddr,
     join_address: Option<SocketAddr>,
     background: BackgroundTasks,
-    upkeep: Upkeep,
-    members: Option<JoinHandle<()>>,
+    maintenance: ChunkMaintenance,
+    member_publisher: Option<JoinHandle<()>>,
     batch_api: BatchApi,
     status: StatusSources,
 }
@@ -214,15 +214,15 @@ impl Coordinator {
     /// that starts a coordinator.
     pub fn start_with(
         config: CoordinatorConfig,
-        seams: TestOverrides,
+        overrides: TestOverrides,
     ) -> LocalBoxFuture<'static, Result<Coordinator, Error>> {
-        Box::pin(Coordinator::open(config, None, seams))
+        Box::pin(Coordinator::open(config, None, overrides))
     }
 
     async fn open(
         config: CoordinatorConfig,
         console: Option<StartConsole>,
-        seams: TestOverrides,
+        overrides: TestOverrides,
     ) -> Result<Coordinator, Error> {
         let Listeners { batch, blob, join: join_port } = Listeners::bind(&config)?;
 
@@ -238,16 +238,16 @@ impl Coordinator {
         let join_address =
             join_port.as_ref().map(TcpListener::local_addr).transpose().map_err(folder)?;
 
-        let identity = Identity::load_or_create(&config.data_dir.join("identity"))?;
+        let identity = PeerIdentity::load_or_create(&config.data_dir.join("identity"))?;
         let listen = network::multiaddr(&config.p2p_bind.ip().to_string(), config.p2p_bind.port());
-        let network = network::Config::new(identity, vec![listen]);
+        let network = network::NetworkConfig::new(identity, vec![listen]);
         let network =
-            Network::start(network::Config { discover: config.discover, ..network }).await?;
+            Network::start(network::NetworkConfig { discover: config.discover, ..network }).await?;
 
         let url = |address| {
             join::base_url(config.joinable.as_ref(), config.front.https.is_some(), address)
         };
-        let endpoints = Endpoints {
+        let endpoints = CoordinatorEndpoints {
             batch: url(batch_address),
             blob: url(blob_address),
             join: join_address
@@ -262,7 +262,7 @@ impl Coordinator {
                 ("coordinator".to_owned(), addresses)
             }
         };
-        let seat = OwnMember::new(
+        let own_member = OwnMember::new(
             network.peer(),
             name,
             addresses,
@@ -270,33 +270,39 @@ impl Coordinator {
             config.joined.clone(),
         );
 
-        let (publisher, members) = match seams.directory {
+        let (publisher, members) = match overrides.directory {
             Some(directory) => (None, directory),
             None => {
-                let (publisher, directory) = Directory::new(seat.known());
+                let (publisher, directory) = MemberDirectory::new(own_member.known());
                 (Some(publisher), directory)
             }
         };
 
         // Allow the known members before Raft starts, because they may connect immediately.
-        directory::apply(&network, &members.members());
+        discovery::apply(&network, &members.members());
         let background = BackgroundTasks::default();
-        background.spawn("admitting members", directory::admit(network.clone(), members.clone()));
+        background
+            .spawn("admitting members", discovery::sync_network(network.clone(), members.clone()));
 
-        let mut folder = replication::Config::new(config.data_dir.clone());
+        let mut folder = replication::ReplicationConfig::new(config.data_dir.clone());
         folder.elsewhere =
             config.joinable.as_ref().map_or_else(Vec::new, |joinable| joinable.peers.clone());
         let (engine, replica) =
-            replication::open_member(folder, seat.start(), Some(network.clone())).await?;
+            replication::open_member(folder, own_member.start(), Some(network.clone())).await?;
         let replica = Arc::new(replica);
 
-        let room = Arc::new(replication::ContentRoom::below(&config.data_dir));
-        let known = CopiesStatus::open(&config.data_dir.join("chunks"));
-        let own = conditions::Own::new(Arc::clone(&replica), Arc::clone(&room), known.clone());
-        let telling = conditions::serve(network.accept(Protocol::Condition)?, own.clone());
-        background.spawn("telling others what is wrong here", telling);
+        let upload_space = Arc::new(replication::UploadSpaceCheck::for_folder(&config.data_dir));
+        let copies_status = CopiesStatus::open(&config.data_dir.join("chunks"));
+        let own_health = health_exchange::OwnHealth::new(
+            Arc::clone(&replica),
+            Arc::clone(&upload_space),
+            copies_status.clone(),
+        );
+        let health_server =
+            health_exchange::serve(network.accept(Protocol::Condition)?, own_health.clone());
+        background.spawn("telling others what is wrong here", health_server);
 
-        let versions = Versions::new(engine.clone(), network.clone());
+        let versions = VersionTracker::new(engine.clone(), network.clone());
         background
             .spawn("telling others the build", versions::serve(network.accept(Protocol::Build)?));
 
@@ -304,38 +310,38 @@ impl Coordinator {
             // A member that leads this early is the only voter, so it initialises the cluster. In a
             // new cluster, these are the first commands.
             let settings = config.joinable.as_ref().map(|joinable| &joinable.settings);
-            let undecided = join::embedded::undecided(&engine, &config.admit);
-            let founding = InitialClusterSetup {
+            let undecided = join::embedded::workers_without_trust_decision(&engine, &config.admit);
+            let setup = InitialClusterSetup {
                 account: (config.account_name.clone(), config.account_key.clone()),
                 settings: settings.filter(|_| !config.is_embedded()).cloned(),
                 admit: config.admit.clone(),
             };
-            members::found(&engine, &seat, &founding, replica.only_voter()).await?;
+            members::initialise_cluster(&engine, &own_member, &setup, replica.only_voter()).await?;
 
             // A single-coordinator cluster starts at the newest supported cluster version, unless
             // an operator has put upgrades on hold.
             versions.raise().await;
-            crate::restored::hold_jobs(&engine, &config.data_dir).await?;
+            crate::hold_after_restore::hold_jobs(&engine, &config.data_dir).await?;
             if config.is_embedded() {
                 join::embedded::prepare(&engine, undecided, settings).await?;
             }
         } else {
-            tokio::spawn(members::announce(engine.clone(), seat.admission()));
+            tokio::spawn(members::announce(engine.clone(), own_member.admission()));
         }
 
-        let farewells = Farewells::default();
+        let leaving = LeavingCoordinators::default();
         // Do not start this earlier: after a recovery, the state still names members that Raft must
         // not contact.
         replica.keep_membership(members::CoordinatorRoster {
             engine: engine.clone(),
             leadership: replica.leadership(),
-            farewells: Some(farewells.clone()),
+            farewells: Some(leaving.clone()),
         });
 
-        let keeper = publisher.map(|publisher| {
+        let member_publisher = publisher.map(|publisher| {
             members::MemberPublisher::start(
                 engine.clone(),
-                seat,
+                own_member,
                 publisher,
                 network.clone(),
                 Arc::downgrade(&replica),
@@ -347,26 +353,27 @@ impl Coordinator {
         let holdings = Holdings::default();
         let inputs = InputLocator::new(engine.clone(), builder.clone(), holdings.clone());
 
-        let parts = LeaderParts {
+        let parts = LeaderDependencies {
             engine: engine.clone(),
             builder: builder.clone(),
             inputs: inputs.clone(),
             faults: config.faults.clone(),
             lease_ms: config.lease_ms,
             members: members.clone(),
-            terms_are_scripted: seams.leadership.is_some(),
+            terms_are_scripted: overrides.leadership.is_some(),
         };
 
-        let leadership = seams.leadership.unwrap_or_else(|| replica.leadership());
-        let tree = Arc::new(LeaderTree::start(parts, leadership.clone()));
-        let keeping = versions.clone().keep(leadership.clone(), config.data_dir.clone());
-        background.spawn("keeping the cluster version", keeping);
+        let leadership = overrides.leadership.unwrap_or_else(|| replica.leadership());
+        let actors = Arc::new(LeaderActors::start(parts, leadership.clone()));
+        let upgrading = versions.clone().keep(leadership.clone(), config.data_dir.clone());
+        background.spawn("keeping the cluster version", upgrading);
 
         let sessions = network.accept(Protocol::Session)?;
-        let sessions = accept_sessions(sessions, Arc::clone(&tree), members.clone());
+        let sessions = accept_sessions(sessions, Arc::clone(&actors), members.clone());
         background.spawn("accepting sessions of hosts", sessions);
 
-        let chunks = ChunkStore::open(&config.data_dir.join("chunks"))?.with_room(room);
+        let chunks =
+            ChunkStore::open(&config.data_dir.join("chunks"))?.with_disk_reservation(upload_space);
         let files =
             Arc::new(HostFiles::new(engine.clone(), network.clone(), leadership.clone(), builder));
         let serving = node_files::serve(network.accept(Protocol::Files)?, Arc::clone(&files));
@@ -376,21 +383,24 @@ impl Coordinator {
 
         background.spawn(
             "bringing results back",
-            crate::folders::keep(engine.clone(), Arc::clone(&files), leadership.clone()),
+            crate::snapshots::run(engine.clone(), Arc::clone(&files), leadership.clone()),
         );
 
-        let passes = Passes {
+        let passes = PassIssuer {
             engine: engine.clone(),
-            interfaces: Interfaces { batch: endpoints.batch.clone(), blob: endpoints.blob.clone() },
-            authority: config.front.https.as_ref().and_then(Https::fingerprint),
+            interfaces: CoordinatorUrls {
+                batch: endpoints.batch.clone(),
+                blob: endpoints.blob.clone(),
+            },
+            authority: config.front.https.as_ref().and_then(HttpsConfig::fingerprint),
             peer: network.peer().to_string(),
         };
         background.spawn(
             "letting people in",
-            passes::serve(network.accept(Protocol::People)?, passes.clone()),
+            sign_in::serve(network.accept(Protocol::People)?, passes.clone()),
         );
 
-        let metrics = Arc::new(Metrics::default());
+        let metrics = Arc::new(PrometheusMetrics::default());
         let monitoring = Monitoring {
             engine: engine.clone(),
             metrics: Arc::clone(&metrics),
@@ -402,111 +412,117 @@ impl Coordinator {
             ..BatchApi::new(engine.clone(), Arc::clone(&files) as _, metrics)
         };
 
-        let watch = StatusSources {
+        let status = StatusSources {
             engine: engine.clone(),
             replica: Arc::clone(&replica),
-            tree: Arc::clone(&tree),
+            tree: Arc::clone(&actors),
             versions: versions.clone(),
-            own,
+            own: own_health,
             inputs,
         };
 
-        let others = members::roll(engine.clone(), members, network.peer());
-        let replicas = Replicas::new(network.clone(), Arc::clone(&others));
-        let storage = Storage::new(Arc::new(engine.clone()), chunks, clock::wall);
+        let peers = members::peer_coordinators_fn(engine.clone(), members, network.peer());
+        let replicas = ReplicaClient::new(network.clone(), Arc::clone(&peers));
+        let storage = FileStorage::new(Arc::new(engine.clone()), chunks, clock::wall);
         let storage = storage.with_replicas(replicas.clone()).with_quota(engine.clone());
         let blob_api = BlobApi::new(storage.clone(), &config.account_name);
 
         let is_leader = move || leadership.borrow().is_ours;
-        background
-            .spawn("sweeping deleted blobs", crate::data::sweeper::run(storage.clone(), is_leader));
+        background.spawn(
+            "sweeping deleted blobs",
+            crate::chunks::sweeper::run(storage.clone(), is_leader),
+        );
 
-        let upkeep = Upkeep::new(
+        let maintenance = ChunkMaintenance::new(
             storage.clone(),
             network.clone(),
-            Arc::clone(&others),
-            farewells.clone(),
-            known.clone(),
+            Arc::clone(&peers),
+            leaving.clone(),
+            copies_status.clone(),
             config.storage,
         );
-        upkeep.start();
-        let serving = asking::serve(network.accept(Protocol::Storage)?, upkeep.clone());
+        maintenance.start();
+        let serving = rpc::serve(network.accept(Protocol::Storage)?, maintenance.clone());
         background.spawn("telling others what is stored here", serving);
 
-        let sources = backup::Sources {
+        let backup_sources = backup::BackupSources {
             folder: config.data_dir.clone(),
             chunks: storage.chunks.clone(),
-            upkeep: upkeep.clone(),
+            upkeep: maintenance.clone(),
         };
-        let stores = storage::Stores {
+        let stores = storage::CoordinatorStores {
             engine: engine.clone(),
             network: network.clone(),
-            others,
-            upkeep: upkeep.clone(),
+            others: peers,
+            upkeep: maintenance.clone(),
             versions,
-            known,
+            known: copies_status,
         };
 
         for protocol in [Protocol::Data, Protocol::Output] {
-            let serving =
-                accept_data(network.accept(protocol)?, blob_api.clone(), replicas.clone());
+            let serving = accept_content_streams(
+                network.accept(protocol)?,
+                blob_api.clone(),
+                replicas.clone(),
+            );
             background.spawn("moving content", serving);
         }
 
-        let swarm = Swarm::new(storage.chunks, holdings);
+        let swarm = SwarmService::new(storage.chunks, holdings);
         let serving = swarm.clone().accept(network.accept(Protocol::Swarm)?);
         background.spawn("planning who pulls large files from whom", serving);
         background.spawn("watching who has large files", swarm.watch(network.clone()));
 
         let tls = config.front.https.as_ref().map(|https| https.tls.clone());
-        let doors = endpoints.join.zip(config.joinable.as_ref()).map(|(address, joinable)| {
-            let authority = joinable.authority.clone();
-            let network = network.clone();
-            let answers = join::server::CoordinatorProbe(Arc::new(move |peer| {
+        let join_service =
+            endpoints.join.zip(config.joinable.as_ref()).map(|(address, joinable)| {
+                let authority = joinable.authority.clone();
                 let network = network.clone();
-                Box::pin(async move { crate::versions::answers(&network, &peer).await })
-            }));
-            join::server::JoinPort {
-                engine: engine.clone(),
-                authority,
-                address,
-                answers,
-                is_embedded: joinable.is_embedded,
-            }
-        });
+                let probe = join::server::CoordinatorProbe(Arc::new(move |peer| {
+                    let network = network.clone();
+                    Box::pin(async move { crate::versions::is_responsive(&network, &peer).await })
+                }));
+                join::server::JoinPort {
+                    engine: engine.clone(),
+                    authority,
+                    address,
+                    answers: probe,
+                    is_embedded: joinable.is_embedded,
+                }
+            });
 
-        let admin = crate::api::native::members::Admin {
+        let admin = crate::api::native::members::AdminContext {
             lease_ms: config.lease_ms,
             engine: engine.clone(),
-            doors: doors.clone(),
+            doors: join_service.clone(),
             peer: network.peer().to_string(),
-            farewells,
+            farewells: leaving,
         };
 
         let console_sources = ConsoleSources {
             batch: batch_api.clone(),
             blobs: blob_api.clone(),
             blob_url,
-            status: watch.clone(),
+            status: status.clone(),
         };
 
-        let pages = Pages {
+        let routes = RouteState {
             console: console.map(|start| start(console_sources)),
             storage: blob_api.storage.clone(),
             batch: batch_api.clone(),
-            task_events: events::TaskEvents::start(&engine),
+            task_events: events::TaskEventBuffer::start(&engine),
             hosts: Arc::clone(&files),
             monitoring,
-            watch: watch.clone(),
-            sources,
+            watch: status.clone(),
+            sources: backup_sources,
             admin,
             passes,
             stores,
         };
-        let pages: Arc<Configure> = Arc::new(move |cfg| pages.register(cfg));
+        let routes: Arc<ConfigureRoutes> = Arc::new(move |cfg| routes.register(cfg));
 
         let mut servers = vec![
-            serve(batch, tls.clone(), &config.front.origins, Arc::clone(&pages))?,
+            serve(batch, tls.clone(), &config.front.origins, Arc::clone(&routes))?,
             serve(
                 blob,
                 tls,
@@ -515,13 +531,14 @@ impl Coordinator {
             )?,
         ];
 
-        if let (Some(listener), Some(doors), Some(joinable)) = (join_port, doors, &config.joinable)
+        if let (Some(listener), Some(join_service), Some(joinable)) =
+            (join_port, join_service, &config.joinable)
         {
             let tls = Some(joinable.tls.clone());
-            let configure: Arc<Configure> = Arc::new(move |cfg| {
-                join::server::service(cfg, doors.clone());
-                if doors.is_embedded {
-                    pages(cfg);
+            let configure: Arc<ConfigureRoutes> = Arc::new(move |cfg| {
+                join::server::service(cfg, join_service.clone());
+                if join_service.is_embedded {
+                    routes(cfg);
                 }
             });
             servers.push(serve(listener, tls, &[], configure)?);
@@ -532,25 +549,25 @@ impl Coordinator {
             replica,
             network,
             files,
-            tree,
+            actors,
             servers,
             batch_address,
             blob_address,
             join_address,
             background,
-            upkeep,
-            members: keeper,
+            maintenance,
+            member_publisher: member_publisher,
             batch_api,
-            status: watch,
+            status: status,
         })
     }
 
-    /// From now on, runs a shell command whenever the cluster's status changes. The file `memory`
-    /// keeps the last reported status.
-    pub fn report_status_to(&self, command: String, memory: PathBuf) {
+    /// From now on, runs a shell command whenever the cluster's status changes. The file
+    /// `status_file` keeps the last reported status.
+    pub fn report_status_to(&self, command: String, status_file: PathBuf) {
         self.background.spawn(
             "reporting the status",
-            crate::status_command::watch(self.status.clone(), command, memory),
+            crate::status_command::watch(self.status.clone(), command, status_file),
         );
     }
 
@@ -599,12 +616,14 @@ impl Coordinator {
     /// account's key. Returns the link's URL path.
     pub async fn console_link(&self, account: &str) -> Option<String> {
         let account = self.engine.read(|cluster| Some(cluster.account_by_name(account)?.0))?;
-        console_tokens::link(&self.batch_api, account, Rights::All, LINK_MS).await.ok()
+        console_tokens::link(&self.batch_api, account, Rights::All, CONSOLE_LINK_LIFETIME_MS)
+            .await
+            .ok()
     }
 
     /// The status of the pools' actors.
-    pub async fn inspect(&self) -> Vec<GroupStatus> {
-        self.tree.inspect().await
+    pub async fn inspect(&self) -> Vec<PoolActorStatus> {
+        self.actors.inspect().await
     }
 
     /// Access to the files on nodes, as the Azure Batch API serves them.
@@ -621,30 +640,33 @@ impl Coordinator {
             if let Some(key) = newest.filter(|key| key != known) {
                 return key;
             }
-            tokio::time::sleep(SETTINGS_LOOK_EVERY).await;
+            tokio::time::sleep(SETTINGS_POLL_INTERVAL).await;
         }
     }
 
     /// Returns the API addresses of the other coordinators.
-    pub fn others(&self) -> Vec<Interfaces> {
-        let own = self.peer().to_string();
+    pub fn others(&self) -> Vec<CoordinatorUrls> {
+        let own_peer = self.peer().to_string();
         self.engine.read(|cluster| {
-            let others = cluster.coordinators().filter(|member| member.peer != own);
-            let others = others.filter_map(|member| member.endpoints.as_ref());
-            others
-                .map(|there| Interfaces { batch: there.batch.clone(), blob: there.blob.clone() })
+            let peers = cluster.coordinators().filter(|member| member.peer != own_peer);
+            let peers = peers.filter_map(|member| member.endpoints.as_ref());
+            peers
+                .map(|endpoints| CoordinatorUrls {
+                    batch: endpoints.batch.clone(),
+                    blob: endpoints.blob.clone(),
+                })
                 .collect()
         })
     }
 
     /// Waits until [`Coordinator::others`] differs from `known`, and returns the new list.
-    pub async fn changed_others(&self, known: &[Interfaces]) -> Vec<Interfaces> {
+    pub async fn changed_others(&self, known: &[CoordinatorUrls]) -> Vec<CoordinatorUrls> {
         loop {
             let others = self.others();
             if others != known {
                 return others;
             }
-            tokio::time::sleep(SETTINGS_LOOK_EVERY).await;
+            tokio::time::sleep(SETTINGS_POLL_INTERVAL).await;
         }
     }
 
@@ -653,11 +675,11 @@ impl Coordinator {
         let host = self
             .engine
             .read(|cluster| cluster.host_by_peer(&peer.to_string()).map(|host| host.key.0));
-        self.tree
+        self.actors
             .hosts()
             .await
             .iter()
-            .any(|facts| Some(facts.host) == host && facts.session.is_some())
+            .any(|status| Some(status.host) == host && status.session.is_some())
     }
 
     /// Stops the servers, then the actors, then replication.
@@ -671,40 +693,45 @@ impl Coordinator {
         }
 
         self.background.stop();
-        self.upkeep.stop();
-        if let Some(members) = &self.members {
-            members.abort();
+        self.maintenance.stop();
+        if let Some(publisher) = &self.member_publisher {
+            publisher.abort();
         }
 
         self.network.shutdown().await;
-        self.tree.stop().await;
+        self.actors.stop().await;
         self.replica.shutdown().await;
     }
 }
 
-async fn accept_sessions(mut incoming: Incoming, tree: Arc<LeaderTree>, members: Directory) {
-    let room = Arc::new(tokio::sync::Semaphore::new(SESSIONS_MAX));
+async fn accept_sessions(
+    mut incoming: IncomingStreams,
+    actors: Arc<LeaderActors>,
+    members: MemberDirectory,
+) {
+    let permits = Arc::new(tokio::sync::Semaphore::new(SESSIONS_MAX));
     while let Some((peer, stream)) = incoming.next().await {
-        let Ok(place) = Arc::clone(&room).try_acquire_owned() else {
+        let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else {
             tracing::warn!(%peer, "refused a host: this coordinator has too many sessions");
             continue;
         };
 
-        let tree = Arc::clone(&tree);
+        let actors = Arc::clone(&actors);
         let members = members.clone();
         tokio::spawn(async move {
-            match tree.session_parts().await {
+            match actors.session_parts().await {
                 Some(parts) => host_session::serve(parts, peer.to_string(), stream).await,
                 None => {
-                    host_session::redirect(directions(&tree.leadership(), &members), stream).await
+                    host_session::redirect(leader_redirect(&actors.leadership(), &members), stream)
+                        .await
                 }
             }
-            drop(place);
+            drop(permit);
         });
     }
 }
 
-fn directions(leadership: &Leadership, members: &Directory) -> LeaderRedirect {
+fn leader_redirect(leadership: &Leadership, members: &MemberDirectory) -> LeaderRedirect {
     let mut coordinators = members.coordinators();
     // A leader whose actors are not ready yet must not redirect the host to itself.
     let leader =
@@ -714,7 +741,7 @@ fn directions(leadership: &Leadership, members: &Directory) -> LeaderRedirect {
     {
         let peer = leader.peer.clone();
         let addresses = leader.addresses.clone();
-        coordinators.push(Member { peer, role: Role::Coordinator, addresses, storage: None });
+        coordinators.push(Member { peer, role: PeerRole::Coordinator, addresses, storage: None });
     }
 
     LeaderRedirect {
@@ -724,25 +751,29 @@ fn directions(leadership: &Leadership, members: &Directory) -> LeaderRedirect {
     }
 }
 
-async fn accept_data(mut incoming: Incoming, api: BlobApi, replicas: Replicas) {
-    let room = Arc::new(tokio::sync::Semaphore::new(CONVERSATIONS_MAX));
+async fn accept_content_streams(
+    mut incoming: IncomingStreams,
+    api: BlobApi,
+    replicas: ReplicaClient,
+) {
+    let permits = Arc::new(tokio::sync::Semaphore::new(CONTENT_STREAMS_MAX));
     while let Some((peer, mut stream)) = incoming.next().await {
-        let Ok(place) = Arc::clone(&room).acquire_owned().await else { return };
+        let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
 
         let api = api.clone();
         // Peers are identified by id here, not by IP address, so a signature restricted to
         // addresses cannot be checked.
         let is_coordinator = replicas.is_coordinator(peer);
-        let caller = Caller { peer: Some(peer), address: None, is_coordinator };
+        let caller = StreamPeer { peer: Some(peer), address: None, is_coordinator };
 
         tokio::spawn(async move {
-            match conversation(&mut stream, &api, caller).await {
+            match serve_stream(&mut stream, &api, caller).await {
                 Ok(()) => stream.close().await,
                 Err(error) => {
                     tracing::debug!(%peer, %error, "a file transfer with a peer failed; closing its stream")
                 }
             }
-            drop(place);
+            drop(permit);
         });
     }
 }

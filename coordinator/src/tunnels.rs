@@ -5,8 +5,8 @@
 //! passes on all bytes.
 
 use crate::node_files::{HostFiles, OPEN_TIMEOUT, REQUEST_TIMEOUT};
-use lote_shared::network::{Incoming, Protocol, Stream, StreamError};
-use lote_types::protocol::tunnel::{Answer, Request};
+use lote_shared::network::{IncomingStreams, PeerStream, PeerStreamError, Protocol};
+use lote_types::protocol::tunnel::{TunnelRequest, TunnelResponse};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -14,30 +14,30 @@ use tokio::time::timeout;
 /// Timeout for the host's answer. It allows for the host waiting for the task's process or for a
 /// port.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
-const AWAY: &str =
+const UNREACHABLE_MESSAGE: &str =
     "the machine of the task does not answer now, or its worker is older than this coordinator";
 
 impl HostFiles {
     /// Opens a tunnel to a task. Returns how much data the tunnel has already carried, and the
     /// stream. The error is a message for the user.
-    pub async fn reach(&self, request: &Request) -> Result<(u64, Stream), String> {
-        let away = || AWAY.to_owned();
-        let host = self.peer_of(request.node).ok_or_else(away)?;
-        let mut stream = self.open(host, Protocol::Tunnel).await.map_err(|_| away())?;
+    pub async fn open_tunnel(&self, request: &TunnelRequest) -> Result<(u64, PeerStream), String> {
+        let unreachable = || UNREACHABLE_MESSAGE.to_owned();
+        let host = self.peer_of(request.node).ok_or_else(unreachable)?;
+        let mut stream = self.open(host, Protocol::Tunnel).await.map_err(|_| unreachable())?;
 
-        let answered = async {
+        let response = async {
             stream.send(request).await?;
-            stream.receive::<Answer>().await
+            stream.receive::<TunnelResponse>().await
         };
-        match timeout(ANSWER_TIMEOUT, answered).await {
-            Ok(Ok(Some(Answer::Open { from }))) => Ok((from, stream)),
-            Ok(Ok(Some(Answer::Refused(why)))) => Err(why),
-            _ => Err(away()),
+        match timeout(ANSWER_TIMEOUT, response).await {
+            Ok(Ok(Some(TunnelResponse::Open { from }))) => Ok((from, stream)),
+            Ok(Ok(Some(TunnelResponse::Refused(reason)))) => Err(reason),
+            _ => Err(unreachable()),
         }
     }
 
-    async fn pass_on(&self, mut asking: Stream) -> Result<(), StreamError> {
-        let request = timeout(REQUEST_TIMEOUT, asking.receive::<Request>()).await;
+    async fn relay_tunnel(&self, mut incoming: PeerStream) -> Result<(), PeerStreamError> {
+        let request = timeout(REQUEST_TIMEOUT, incoming.receive::<TunnelRequest>()).await;
         let Ok(Some(request)) = request.unwrap_or(Ok(None)) else { return Ok(()) };
 
         let opened = match self.peer_of(request.node) {
@@ -45,24 +45,24 @@ impl HostFiles {
             None => None,
         };
         let Some(mut stream) = opened else {
-            asking.send(&Answer::Refused(AWAY.to_owned())).await?;
-            asking.close().await;
+            incoming.send(&TunnelResponse::Refused(UNREACHABLE_MESSAGE.to_owned())).await?;
+            incoming.close().await;
             return Ok(());
         };
 
         stream.send(&request).await?;
-        tokio::io::copy_bidirectional(&mut asking, &mut stream).await?;
+        tokio::io::copy_bidirectional(&mut incoming, &mut stream).await?;
         Ok(())
     }
 }
 
 /// Relays other coordinators' tunnels until the network ends. The network layer limits the number
 /// of streams.
-pub async fn serve(mut incoming: Incoming, hosts: Arc<HostFiles>) {
+pub async fn serve(mut incoming: IncomingStreams, hosts: Arc<HostFiles>) {
     while let Some((peer, stream)) = incoming.next().await {
         let hosts = Arc::clone(&hosts);
         tokio::spawn(async move {
-            if let Err(error) = hosts.pass_on(stream).await {
+            if let Err(error) = hosts.relay_tunnel(stream).await {
                 tracing::debug!(%peer, %error, "could not relay another coordinator's connection to a task");
             }
         });

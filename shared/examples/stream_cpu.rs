@@ -7,7 +7,7 @@
 //! Sender and receiver are one process and talk by loopback; 64 KiB are written at a time, as when
 //! a file is passed on from host to host.
 
-use lote_shared::network::{Config, Identity, Network, Protocol, Role};
+use lote_shared::network::{Network, NetworkConfig, PeerIdentity, PeerRole, Protocol};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -26,7 +26,7 @@ async fn main() {
 
     let [one, two] = [network().await, network().await];
     for (here, there) in [(&one, &two), (&two, &one)] {
-        here.set_allowed(BTreeMap::from([(there.peer(), Role::Worker)]));
+        here.set_allowed(BTreeMap::from([(there.peer(), PeerRole::Worker)]));
         there.addresses().into_iter().for_each(|address| here.add_address(there.peer(), address));
     }
     let mut incoming = two.accept(Protocol::Data).expect("nobody else serves it");
@@ -49,7 +49,9 @@ async fn main() {
 
 async fn network() -> Network {
     let listen = "/ip4/127.0.0.1/tcp/0".parse().expect("an address");
-    Network::start(Config::new(Identity::ephemeral(), vec![listen])).await.expect("a network")
+    Network::start(NetworkConfig::new(PeerIdentity::ephemeral(), vec![listen]))
+        .await
+        .expect("a network")
 }
 
 /// Transfers the bytes, and returns the CPU seconds used.

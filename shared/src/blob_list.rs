@@ -10,7 +10,7 @@ const DEPTH_MAX: usize = 16;
 
 /// A listed blob or container. For a container only the name is set.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Entry {
+pub struct ListingEntry {
     pub name: String,
     pub length: u64,
     /// The blob's MD5 hash in Base64; empty if unknown.
@@ -18,8 +18,8 @@ pub struct Entry {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Page {
-    pub entries: Vec<Entry>,
+pub struct ListingPage {
+    pub entries: Vec<ListingEntry>,
     /// Where the next page begins.
     pub next: Option<String>,
 }
@@ -33,25 +33,25 @@ pub enum Error {
     Content(String),
 }
 
-fn wrong(why: impl Into<String>) -> Error {
-    Error::Content(why.into())
+fn invalid_listing(reason: impl Into<String>) -> Error {
+    Error::Content(reason.into())
 }
 
 /// Reads the answer of List Blobs or List Containers.
-pub fn read(xml: &str) -> Result<Page, Error> {
+pub fn read(xml: &str) -> Result<ListingPage, Error> {
     let mut reader = Reader::from_str(xml.trim_start_matches('\u{feff}'));
-    let mut page = Page::default();
+    let mut page = ListingPage::default();
     let mut path: Vec<String> = Vec::new();
     let mut text = String::new();
     let mut is_encoded = false;
-    let mut entry = Entry::default();
+    let mut entry = ListingEntry::default();
 
     loop {
         match reader.read_event()? {
             Event::Eof => break,
             Event::Start(start) => {
                 if path.len() == DEPTH_MAX {
-                    return Err(wrong("its elements are too deep in one another"));
+                    return Err(invalid_listing("its elements are too deep in one another"));
                 }
 
                 text.clear();
@@ -64,34 +64,35 @@ pub fn read(xml: &str) -> Result<Page, Error> {
             Event::GeneralRef(reference) => match reference.resolve_char_ref()? {
                 Some(character) => text.push(character),
                 None => {
-                    let known = resolve_predefined_entity(&reference);
-                    text.push_str(
-                        known
-                            .ok_or_else(|| wrong(format!("`&{};` has no meaning", &*reference)))?,
-                    );
+                    let entity = resolve_predefined_entity(&reference);
+                    text.push_str(entity.ok_or_else(|| {
+                        invalid_listing(format!("`&{};` has no meaning", &*reference))
+                    })?);
                 }
             },
             Event::End(_) => {
-                let inside: Vec<&str> = path.iter().skip(1).map(String::as_str).collect();
-                match inside.as_slice() {
-                    ["Blobs" | "Containers", _, "Name"] => entry.name = named(&text, is_encoded)?,
+                let elements: Vec<&str> = path.iter().skip(1).map(String::as_str).collect();
+                match elements.as_slice() {
+                    ["Blobs" | "Containers", _, "Name"] => {
+                        entry.name = decode_name(&text, is_encoded)?
+                    }
                     ["Blobs", "Blob", "Properties", "Content-Length"] => {
                         let length = text.trim().parse();
-                        entry.length =
-                            length.map_err(|_| wrong(format!("`{text}` is no length")))?;
+                        entry.length = length
+                            .map_err(|_| invalid_listing(format!("`{text}` is no length")))?;
                     }
                     ["Blobs", "Blob", "Properties", "Content-MD5"] => {
                         text.trim().clone_into(&mut entry.md5)
                     }
                     ["Blobs", "Blob"] | ["Containers", "Container"] => {
                         if entry.name.is_empty() {
-                            return Err(wrong("something in it has no name"));
+                            return Err(invalid_listing("something in it has no name"));
                         }
                         page.entries.push(std::mem::take(&mut entry));
                     }
                     // Skip a common name prefix, which appears in listings that were requested with
                     // a delimiter.
-                    ["Blobs", _] => entry = Entry::default(),
+                    ["Blobs", _] => entry = ListingEntry::default(),
                     ["NextMarker"] => {
                         page.next = Some(text.trim().to_owned()).filter(|next| !next.is_empty());
                     }
@@ -104,17 +105,17 @@ pub fn read(xml: &str) -> Result<Page, Error> {
         }
     }
 
-    if path.is_empty() { Ok(page) } else { Err(wrong("it ends in the middle")) }
+    if path.is_empty() { Ok(page) } else { Err(invalid_listing("it ends in the middle")) }
 }
 
 /// Decodes a blob's name. Names that XML cannot represent are percent-encoded.
-fn named(text: &str, is_encoded: bool) -> Result<String, Error> {
+fn decode_name(text: &str, is_encoded: bool) -> Result<String, Error> {
     if !is_encoded {
         return Ok(text.to_owned());
     }
 
     let name = percent_decode_str(text).decode_utf8();
-    Ok(name.map_err(|_| wrong(format!("the name `{text}` is not UTF-8")))?.into_owned())
+    Ok(name.map_err(|_| invalid_listing(format!("the name `{text}` is not UTF-8")))?.into_owned())
 }
 
 #[cfg(test)]
@@ -122,8 +123,8 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn blob(name: &str, length: u64, md5: &str) -> Entry {
-        Entry { name: name.to_owned(), length, md5: md5.to_owned() }
+    fn blob(name: &str, length: u64, md5: &str) -> ListingEntry {
+        ListingEntry { name: name.to_owned(), length, md5: md5.to_owned() }
     }
 
     #[test]
@@ -147,11 +148,12 @@ mod tests {
         let xml = "\u{feff}<EnumerationResults><Containers><Container><Name>one</\
                    Name><Properties><Etag>1</Etag></Properties></Container><Container><Name>two</\
                    Name></Container></Containers><NextMarker /></EnumerationResults>";
-        let expected = Page { entries: vec![blob("one", 0, ""), blob("two", 0, "")], next: None };
+        let expected =
+            ListingPage { entries: vec![blob("one", 0, ""), blob("two", 0, "")], next: None };
         assert_eq!(read(xml).unwrap(), expected);
         assert_eq!(
             read("<EnumerationResults><Blobs/></EnumerationResults>").unwrap(),
-            Page::default()
+            ListingPage::default()
         );
     }
 

@@ -10,12 +10,12 @@ pub fn libc_version() -> Option<(u32, u32)> {
     // SAFETY: the name is a C string. Wherever the function exists, it has this type and returns a
     // static string.
     let text = unsafe {
-        let found =
+        let symbol =
             ptr::NonNull::new(libc::dlsym(libc::RTLD_DEFAULT, c"gnu_get_libc_version".as_ptr()))?;
         CStr::from_ptr(std::mem::transmute::<
             *mut libc::c_void,
             extern "C" fn() -> *const libc::c_char,
-        >(found.as_ptr())())
+        >(symbol.as_ptr())())
     };
 
     let mut numbers = text.to_str().ok()?.split('.').map(|number| number.parse().ok());

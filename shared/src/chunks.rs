@@ -16,7 +16,7 @@
 //!   list node ──► list nodes … ──► data chunks        entries carry lengths, so a range is found by skipping
 //! ```
 //!
-//! * [`tree`]: computes and combines hashes; [`manifest`]: the type `Manifest`. Both come from
+//! * [`hash_tree`]: computes and combines hashes; [`manifest`]: the type `Manifest`. Both come from
 //!   `lote-types`.
 //! * [`seal`]: the trailer that makes a chunk file verifiable alone. Pure.
 //! * [`list`]: list nodes and the builder that cuts a long list into them. Pure.
@@ -25,7 +25,7 @@
 //!   a manifest;
 //!   [`compose`]: one manifest from many; [`check`]: verifies a peer's manifest.
 //! * [`fetch`]: the calling side of `protocol::data`; [`swarm`]: both sides of `protocol::swarm`,
-//!   over [`arriving`], the chunks in transit.
+//!   over [`in_flight`], the chunks in transit.
 //! * [`borrowed`]: chunks that a cache reads from a task's file until it has copied them.
 //!
 //! **Crash safety.** A chunk is renamed into place only after its bytes are synced, and a writer's
@@ -33,11 +33,11 @@
 //! a crash left in `tmp/`. A damaged chunk is never served: reading it fails and moves it to
 //! `damaged/`.
 
-pub mod arriving;
 pub mod borrowed;
 pub mod check;
 pub mod compose;
 pub mod fetch;
+pub mod in_flight;
 pub mod list;
 pub mod read;
 pub mod seal;
@@ -45,10 +45,12 @@ pub mod store;
 pub mod swarm;
 pub mod write;
 
-pub use lote_types::content::{CHUNK, ChunkId, Manifest, Position, Tree, UNIT, manifest, tree};
-pub use read::{Piece, Walk};
+pub use lote_types::content::{
+    CHUNK, ChunkId, ChunkLayout, ChunkPosition, Manifest, UNIT, hash_tree, manifest,
+};
+pub use read::{ChunkSpan, ChunkWalk};
 pub use store::ChunkStore;
-pub use write::{FileWriter, Tap, Upload};
+pub use write::{AsyncFileWriter, ByteObserver, FileWriter};
 
 /// Why chunks could not be read or written.
 #[derive(Debug, thiserror::Error)]
@@ -65,7 +67,7 @@ pub enum Error {
     OutOfRange { start: u64, end: u64, length: u64 },
     #[error("{what} failed: {source}")]
     Io { what: &'static str, source: std::io::Error },
-    /// [`store::Room`] refused the write. The text gives the reason and a remedy.
+    /// [`store::DiskReservation`] refused the write. The text gives the reason and a remedy.
     #[error("{0}")]
     Full(String),
     /// The background thread of an asynchronous call has ended, because of a shutdown or a panic.

@@ -17,9 +17,9 @@ pub fn wall() -> Timestamp {
         std::env::var(OFFSET_VARIABLE).ok().and_then(|text| text.parse().ok()).unwrap_or(0)
     });
 
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
     let wall_ms =
-        u64::try_from(since.as_millis()).unwrap_or(u64::MAX).saturating_add_signed(offset_ms);
+        u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX).saturating_add_signed(offset_ms);
     Timestamp(wall_ms.min(Timestamp::MAX.0))
 }
 
@@ -27,8 +27,8 @@ pub fn wall() -> Timestamp {
 /// apply.
 #[expect(clippy::disallowed_methods, reason = "this module is the door")]
 pub fn files_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
+    u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// The monotonic time since the first call in this process.

@@ -23,7 +23,7 @@ pub fn as_text(name: &OsStr) -> Cow<'_, str> {
 }
 
 /// Reverses [`as_text`]; `None` if the text is not the encoding of a different name.
-pub fn of_text(text: &str) -> Option<OsString> {
+pub fn from_text(text: &str) -> Option<OsString> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
     while let Some((first, after)) = rest.split_first() {
@@ -41,7 +41,7 @@ pub fn of_text(text: &str) -> Option<OsString> {
 /// Turns a requested path or a blob's name into a safe relative path. Drops empty components and
 /// `.`, and leaves `\` alone. `None` if the path could leave its directory: if it is absolute or
 /// contains `..`.
-pub fn inside(path: &str) -> Option<PathBuf> {
+pub fn safe_relative_path(path: &str) -> Option<PathBuf> {
     if path.contains('\0') {
         return None;
     }
@@ -71,9 +71,9 @@ mod tests {
         ] {
             let name = OsStr::from_bytes(bytes);
             assert_eq!(as_text(name), text);
-            let other = of_text(text);
+            let other = from_text(text);
             assert_eq!(other.as_deref().unwrap_or(OsStr::new(text)), name);
         }
-        assert_eq!((of_text("a%20b%+f"), of_text("%F"), of_text("%")), (None, None, None));
+        assert_eq!((from_text("a%20b%+f"), from_text("%F"), from_text("%")), (None, None, None));
     }
 }

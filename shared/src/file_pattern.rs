@@ -15,18 +15,18 @@ use std::{fs, io};
 /// The search stops after this many matches.
 const MATCHES_MAX: usize = 100_000;
 /// The maximum number of search errors to report.
-const OBSTACLES_MAX: usize = 20;
+const PROBLEMS_MAX: usize = 20;
 /// The search stops after this many steps, because symlinks can make a small tree arbitrarily
 /// large.
 const STEPS_MAX: usize = 500_000;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Token {
+enum GlobToken {
     Character(char),
     /// `?`: matches one character.
-    One,
+    AnyCharacter,
     /// `*`: matches any number of characters within a name.
-    Run,
+    AnySequence,
     Set {
         negated: bool,
         ranges: Vec<(char, char)>,
@@ -34,24 +34,24 @@ enum Token {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Part {
+enum PatternComponent {
     Name(String),
-    Wild(Vec<Token>),
+    Wildcard(Vec<GlobToken>),
     /// `**`: matches any number of directories.
-    Any,
+    AnyDirectories,
 }
 
 /// A parsed pattern.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Pattern {
+pub struct FilePattern {
     /// The absolute path before the first wildcard; the file itself if the pattern has no wildcard.
     pub base: PathBuf,
-    rest: Vec<Part>,
+    rest: Vec<PatternComponent>,
 }
 
 /// A file that matches.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Match {
+pub struct FileMatch {
     pub path: PathBuf,
     /// The file's path relative to the pattern's base, `/`-separated; the file name if the pattern
     /// has no wildcard.
@@ -62,182 +62,205 @@ pub struct Match {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct SearchResult {
     /// The matching files, sorted by name.
-    pub matches: Vec<Match>,
+    pub matches: Vec<FileMatch>,
     /// Why matches may be missing: unreadable directories, or a search that hit a limit.
-    pub obstacles: Vec<Obstacle>,
+    pub obstacles: Vec<SearchProblem>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub struct Obstacle {
+pub struct SearchProblem {
     pub path: PathBuf,
     pub why: String,
 }
 
-impl Pattern {
-    /// Parses a pattern whose variables are already expanded. Relative patterns start at `working`.
-    pub fn parse(text: &str, working: &Path) -> Pattern {
-        let mut base = if text.starts_with('/') { PathBuf::from("/") } else { working.to_owned() };
-        let mut rest: Vec<Part> = Vec::new();
+impl FilePattern {
+    /// Parses a pattern whose variables are already expanded. Relative patterns start at
+    /// `working_dir`.
+    pub fn parse(text: &str, working_dir: &Path) -> FilePattern {
+        let mut base =
+            if text.starts_with('/') { PathBuf::from("/") } else { working_dir.to_owned() };
+        let mut rest: Vec<PatternComponent> = Vec::new();
         for part in text.split('/').filter(|part| !part.is_empty() && *part != ".") {
-            match (parse_part(part), rest.is_empty()) {
-                (Part::Name(name), true) if name == ".." => {
+            match (parse_component(part), rest.is_empty()) {
+                (PatternComponent::Name(name), true) if name == ".." => {
                     base.pop();
                 }
-                (Part::Name(name), true) => base.push(name),
+                (PatternComponent::Name(name), true) => base.push(name),
                 // Collapse `**/**` into `**`.
-                (Part::Any, false) if rest.last() == Some(&Part::Any) => {}
+                (PatternComponent::AnyDirectories, false)
+                    if rest.last() == Some(&PatternComponent::AnyDirectories) => {}
                 (other, _) => rest.push(other),
             }
         }
-        Pattern { base, rest }
+        FilePattern { base, rest }
     }
 
     pub fn has_wildcard(&self) -> bool {
         !self.rest.is_empty()
     }
 
-    /// The regular files that match now. A dangling symlink matches if `is_lost` says that its
+    /// The regular files that match now. A dangling symlink matches if `may_exist` says that its
     /// target may exist for the link's creator.
-    pub fn find(&self, is_lost: &dyn Fn(&Path) -> bool) -> SearchResult {
-        let first = Step { path: self.base.clone(), name: String::new(), part: 0 };
-        let mut search = Search {
+    pub fn find(&self, may_exist: &dyn Fn(&Path) -> bool) -> SearchResult {
+        let first = SearchStep { path: self.base.clone(), name: String::new(), part: 0 };
+        let mut search = FileSearch {
             rest: &self.rest,
-            is_lost,
-            waiting: Vec::new(),
-            found: SearchResult::default(),
-            seen: BTreeSet::new(),
+            may_exist,
+            pending: Vec::new(),
+            result: SearchResult::default(),
+            visited: BTreeSet::new(),
         };
 
         if self.rest.is_empty() {
             let name =
                 self.base.file_name().map(|name| as_text(name).into_owned()).unwrap_or_default();
-            search.take_file(self.base.clone(), name);
-            return search.found;
+            search.visit_file(self.base.clone(), name);
+            return search.result;
         }
 
-        search.waiting.push(first);
-        while let Some(step) = search.waiting.pop() {
-            if search.found.matches.len() >= MATCHES_MAX || search.seen.len() >= STEPS_MAX {
-                let why = format!(
+        search.pending.push(first);
+        while let Some(step) = search.pending.pop() {
+            if search.result.matches.len() >= MATCHES_MAX || search.visited.len() >= STEPS_MAX {
+                let reason = format!(
                     "more than {MATCHES_MAX} files, or {STEPS_MAX} directories, are to be looked \
                      at"
                 );
-                search.found.obstacles.push(Obstacle { path: self.base.clone(), why });
+                search
+                    .result
+                    .obstacles
+                    .push(SearchProblem { path: self.base.clone(), why: reason });
                 break;
             }
 
-            if search.seen.insert((step.part, step.name.clone())) {
-                search.take(step);
+            if search.visited.insert((step.part, step.name.clone())) {
+                search.visit(step);
             }
         }
 
-        search.found.matches.sort();
-        search.found
+        search.result.matches.sort();
+        search.result
     }
 }
 
 /// A directory to search, and the first part of the pattern that remains to be matched there.
-struct Step {
+struct SearchStep {
     path: PathBuf,
     /// The directory's path relative to the pattern's base; empty for the base itself.
     name: String,
     part: usize,
 }
 
-struct Search<'a> {
-    rest: &'a [Part],
-    is_lost: &'a dyn Fn(&Path) -> bool,
-    waiting: Vec<Step>,
-    found: SearchResult,
+struct FileSearch<'a> {
+    rest: &'a [PatternComponent],
+    may_exist: &'a dyn Fn(&Path) -> bool,
+    pending: Vec<SearchStep>,
+    result: SearchResult,
     /// The visited steps. Several `**` can reach the same directory in exponentially many ways.
-    seen: BTreeSet<(usize, String)>,
+    visited: BTreeSet<(usize, String)>,
 }
 
-impl Search<'_> {
-    fn take(&mut self, step: Step) {
+impl FileSearch<'_> {
+    fn visit(&mut self, step: SearchStep) {
         let part = &self.rest[step.part];
         let is_last = step.part + 1 == self.rest.len();
         let names = match part {
-            Part::Name(name) => return self.take_name(&step, OsStr::new(name), is_last),
-            Part::Wild(_) | Part::Any => self.names(&step.path),
+            PatternComponent::Name(name) => {
+                return self.visit_name(&step, OsStr::new(name), is_last);
+            }
+            PatternComponent::Wildcard(_) | PatternComponent::AnyDirectories => {
+                self.list_names(&step.path)
+            }
         };
 
-        if let Part::Wild(tokens) = part {
-            let wanted = names.iter().filter(|name| matches(tokens, &name.to_string_lossy()));
-            return wanted.for_each(|name| self.take_name(&step, name, is_last));
+        if let PatternComponent::Wildcard(tokens) = part {
+            let matching = names.iter().filter(|name| matches(tokens, &name.to_string_lossy()));
+            return matching.for_each(|name| self.visit_name(&step, name, is_last));
         }
 
         let visible: Vec<OsString> =
             names.into_iter().filter(|name| !name.as_encoded_bytes().starts_with(b".")).collect();
         // First let `**` match zero directories.
         if is_last {
-            visible.iter().for_each(|name| self.take_name(&step, name, true));
+            visible.iter().for_each(|name| self.visit_name(&step, name, true));
         } else {
             let path = step.path.clone();
             let name = step.name.clone();
-            self.waiting.push(Step { path, name, part: step.part + 1 });
+            self.pending.push(SearchStep { path, name, part: step.part + 1 });
         }
 
         // Then let `**` match one more directory. Do not follow symlinks here, because they may
         // form a cycle.
         for name in visible {
             let path = step.path.join(&name);
-            if self.look(&path, fs::symlink_metadata(&path)).is_some_and(|found| found.is_dir()) {
-                self.waiting.push(Step { path, name: below(&step.name, &name), part: step.part });
+            if self
+                .ok_or_record(&path, fs::symlink_metadata(&path))
+                .is_some_and(|metadata| metadata.is_dir())
+            {
+                self.pending.push(SearchStep {
+                    path,
+                    name: join_name(&step.name, &name),
+                    part: step.part,
+                });
             }
         }
     }
 
     /// Handles a matching name: records a match, or queues a directory to search.
-    fn take_name(&mut self, step: &Step, name: &OsStr, is_last: bool) {
+    fn visit_name(&mut self, step: &SearchStep, name: &OsStr, is_last: bool) {
         let path = step.path.join(name);
-        let name = below(&step.name, name);
-        if !is_last && self.look(&path, fs::metadata(&path)).is_some_and(|found| found.is_dir()) {
-            self.waiting.push(Step { path, name, part: step.part + 1 });
-        } else if is_last || (self.is_lost)(&path) {
-            self.take_file(path, name);
-        }
-    }
-
-    fn take_file(&mut self, path: PathBuf, name: String) {
-        if self.look(&path, fs::metadata(&path)).is_some_and(|found| found.is_file())
-            || (self.is_lost)(&path)
+        let name = join_name(&step.name, name);
+        if !is_last
+            && self
+                .ok_or_record(&path, fs::metadata(&path))
+                .is_some_and(|metadata| metadata.is_dir())
         {
-            self.found.matches.push(Match { path, name });
+            self.pending.push(SearchStep { path, name, part: step.part + 1 });
+        } else if is_last || (self.may_exist)(&path) {
+            self.visit_file(path, name);
         }
     }
 
-    fn names(&mut self, directory: &Path) -> Vec<OsString> {
+    fn visit_file(&mut self, path: PathBuf, name: String) {
+        if self.ok_or_record(&path, fs::metadata(&path)).is_some_and(|metadata| metadata.is_file())
+            || (self.may_exist)(&path)
+        {
+            self.result.matches.push(FileMatch { path, name });
+        }
+    }
+
+    fn list_names(&mut self, directory: &Path) -> Vec<OsString> {
         let read = || {
             fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<_>>()
         };
-        self.look(directory, read()).unwrap_or_default()
+        self.ok_or_record(directory, read()).unwrap_or_default()
     }
 
-    /// Returns the value, or records the error as an obstacle. A missing file is not an obstacle.
-    fn look<T>(&mut self, path: &Path, found: io::Result<T>) -> Option<T> {
-        let error = match found {
-            Ok(found) => return Some(found),
+    /// Returns the value, or records the error as a problem. A missing file is not a problem.
+    fn ok_or_record<T>(&mut self, path: &Path, outcome: io::Result<T>) -> Option<T> {
+        let error = match outcome {
+            Ok(outcome) => return Some(outcome),
             Err(error) => error,
         };
 
-        let is_nothing = matches!(
+        let is_missing = matches!(
             Errno::from_io_error(&error),
             Some(Errno::NOENT | Errno::NOTDIR | Errno::LOOP)
         );
 
-        let known = &self.found.obstacles;
-        if !is_nothing
-            && known.len() < OBSTACLES_MAX
-            && known.iter().all(|known| known.path != path)
+        let recorded = &self.result.obstacles;
+        if !is_missing
+            && recorded.len() < PROBLEMS_MAX
+            && recorded.iter().all(|recorded| recorded.path != path)
         {
-            self.found.obstacles.push(Obstacle { path: path.to_owned(), why: error.to_string() });
+            self.result
+                .obstacles
+                .push(SearchProblem { path: path.to_owned(), why: error.to_string() });
         }
         None
     }
 }
 
-fn below(prefix: &str, name: &OsStr) -> String {
+fn join_name(prefix: &str, name: &OsStr) -> String {
     if prefix.is_empty() {
         as_text(name).into_owned()
     } else {
@@ -245,43 +268,43 @@ fn below(prefix: &str, name: &OsStr) -> String {
     }
 }
 
-fn parse_part(text: &str) -> Part {
+fn parse_component(text: &str) -> PatternComponent {
     if text == "**" {
-        return Part::Any;
+        return PatternComponent::AnyDirectories;
     }
 
     let mut tokens = Vec::new();
     let mut characters = text.chars();
     while let Some(character) = characters.next() {
         match character {
-            '?' => tokens.push(Token::One),
-            '*' if tokens.last() == Some(&Token::Run) => {}
-            '*' => tokens.push(Token::Run),
+            '?' => tokens.push(GlobToken::AnyCharacter),
+            '*' if tokens.last() == Some(&GlobToken::AnySequence) => {}
+            '*' => tokens.push(GlobToken::AnySequence),
             '[' => match parse_set(characters.as_str()) {
                 Some((token, rest)) => {
                     tokens.push(token);
                     characters = rest.chars();
                 }
-                None => tokens.push(Token::Character('[')),
+                None => tokens.push(GlobToken::Character('[')),
             },
-            other => tokens.push(Token::Character(other)),
+            other => tokens.push(GlobToken::Character(other)),
         }
     }
 
-    let plain: Option<String> = tokens
+    let literal: Option<String> = tokens
         .iter()
         .map(|token| match token {
-            Token::Character(c) => Some(*c),
+            GlobToken::Character(c) => Some(*c),
             _ => None,
         })
         .collect();
-    plain.map_or(Part::Wild(tokens), Part::Name)
+    literal.map_or(PatternComponent::Wildcard(tokens), PatternComponent::Name)
 }
 
 /// Parses the text after `[`, and returns the set and the text after its `]`. A `]` in first place
 /// stands for itself. A set of one character is that character: this is how special characters are
 /// escaped.
-fn parse_set(text: &str) -> Option<(Token, &str)> {
+fn parse_set(text: &str) -> Option<(GlobToken, &str)> {
     let (negated, body) = match text.strip_prefix('!') {
         Some(body) => (true, body),
         None => (false, text),
@@ -306,46 +329,46 @@ fn parse_set(text: &str) -> Option<(Token, &str)> {
     }
 
     match ranges.as_slice() {
-        [(low, high)] if !negated && low == high => Some((Token::Character(*low), rest)),
-        _ => Some((Token::Set { negated, ranges }, rest)),
+        [(low, high)] if !negated && low == high => Some((GlobToken::Character(*low), rest)),
+        _ => Some((GlobToken::Set { negated, ranges }, rest)),
     }
 }
 
-fn matches(tokens: &[Token], name: &str) -> bool {
-    if name.starts_with('.') && tokens.first() != Some(&Token::Character('.')) {
+fn matches(tokens: &[GlobToken], name: &str) -> bool {
+    if name.starts_with('.') && tokens.first() != Some(&GlobToken::Character('.')) {
         return false;
     }
 
     let name: Vec<char> = name.chars().collect();
     // Greedy matching that backtracks only to the last `*`.
     let mut token = 0;
-    let mut at = 0;
-    let mut back: Option<(usize, usize)> = None;
+    let mut position = 0;
+    let mut backtrack: Option<(usize, usize)> = None;
     loop {
-        let one = match (tokens.get(token), name.get(at)) {
+        let is_match = match (tokens.get(token), name.get(position)) {
             (None, None) => return true,
-            (Some(Token::Run), _) => {
-                back = Some((token + 1, at));
+            (Some(GlobToken::AnySequence), _) => {
+                backtrack = Some((token + 1, position));
                 token += 1;
                 continue;
             }
-            (Some(Token::One), Some(_)) => true,
-            (Some(Token::Character(wanted)), Some(found)) => wanted == found,
-            (Some(Token::Set { negated, ranges }), Some(found)) => {
-                ranges.iter().any(|(low, high)| low <= found && found <= high) != *negated
+            (Some(GlobToken::AnyCharacter), Some(_)) => true,
+            (Some(GlobToken::Character(expected)), Some(actual)) => expected == actual,
+            (Some(GlobToken::Set { negated, ranges }), Some(actual)) => {
+                ranges.iter().any(|(low, high)| low <= actual && actual <= high) != *negated
             }
             _ => false,
         };
 
-        if one {
-            (token, at) = (token + 1, at + 1);
+        if is_match {
+            (token, position) = (token + 1, position + 1);
             continue;
         }
 
-        match &mut back {
+        match &mut backtrack {
             Some((resume, from)) if *from < name.len() => {
                 *from += 1;
-                (token, at) = (*resume, *from);
+                (token, position) = (*resume, *from);
             }
             _ => return false,
         }
@@ -353,36 +376,40 @@ fn matches(tokens: &[Token], name: &str) -> bool {
 }
 
 /// Whether a path, relative to the pattern's folder, matches by the same rules as in
-/// [`Pattern::find`].
-pub fn fits(pattern: &str, path: &str) -> bool {
+/// [`FilePattern::find`].
+pub fn matches_path(pattern: &str, path: &str) -> bool {
     let parts = pattern.split('/').filter(|part| !part.is_empty() && *part != ".");
-    let parts: Vec<Part> = parts.map(parse_part).collect();
+    let parts: Vec<PatternComponent> = parts.map(parse_component).collect();
 
     // `at[n]` is true if the path so far can match the first `n` parts.
-    let mut at = vec![false; parts.len() + 1];
-    at[0] = true;
+    let mut reachable = vec![false; parts.len() + 1];
+    reachable[0] = true;
     for name in path.split('/') {
         let mut next = vec![false; parts.len() + 1];
         for (index, part) in parts.iter().enumerate() {
             // `**` may stand for no directory at all.
-            at[index + 1] |= at[index] && *part == Part::Any && index + 1 < parts.len();
-            if at[index] {
-                next[index] |= *part == Part::Any && !name.starts_with('.');
+            reachable[index + 1] |= reachable[index]
+                && *part == PatternComponent::AnyDirectories
+                && index + 1 < parts.len();
+            if reachable[index] {
+                next[index] |= *part == PatternComponent::AnyDirectories && !name.starts_with('.');
                 next[index + 1] |= match part {
-                    Part::Name(wanted) => wanted == name,
-                    Part::Wild(tokens) => matches(tokens, name),
-                    Part::Any => index + 1 == parts.len() && !name.starts_with('.'),
+                    PatternComponent::Name(expected) => expected == name,
+                    PatternComponent::Wildcard(tokens) => matches(tokens, name),
+                    PatternComponent::AnyDirectories => {
+                        index + 1 == parts.len() && !name.starts_with('.')
+                    }
                 };
             }
         }
-        at = next;
+        reachable = next;
     }
 
-    at[parts.len()]
+    reachable[parts.len()]
 }
 
 /// Whether a path, with `.` and `..` resolved by name only, lies in `root`.
-pub fn lies_in(path: &Path, root: &Path) -> bool {
+pub fn is_within(path: &Path, root: &Path) -> bool {
     path.starts_with(root) && !path.components().any(|c| c == Component::ParentDir)
 }
 
@@ -400,7 +427,7 @@ mod tests {
         directory
     }
 
-    fn names_of(pattern: &Pattern) -> Vec<String> {
+    fn names_of(pattern: &FilePattern) -> Vec<String> {
         let found = pattern.find(&|_| false);
         assert_eq!(found.obstacles, []);
         found.matches.into_iter().map(|found| found.name).collect()
@@ -429,7 +456,7 @@ mod tests {
         ]);
         let working = task.path().join("wd");
         let check = |text: &str, expected: &[&str]| {
-            let names: Vec<String> = Pattern::parse(text, &working)
+            let names: Vec<String> = FilePattern::parse(text, &working)
                 .find(&|_| false)
                 .matches
                 .into_iter()
@@ -493,11 +520,11 @@ mod tests {
             "**/**/b.csv",
             "./d//a.txt",
         ] {
-            let found = Pattern::parse(text, task.path()).find(&|_| false).matches;
+            let found = FilePattern::parse(text, task.path()).find(&|_| false).matches;
             let found: BTreeSet<_> = found.into_iter().map(|found| found.path).collect();
             let fitting = paths
                 .iter()
-                .filter(|path| fits(text, path))
+                .filter(|path| matches_path(text, path))
                 .map(|path| task.path().join(path))
                 .collect();
             assert_eq!(found, fitting, "{text}");
@@ -507,11 +534,11 @@ mod tests {
     #[test]
     fn escaped_characters_make_no_wildcard() {
         let working = Path::new("/w");
-        assert!(!Pattern::parse("a[*]/b[?].txt", working).has_wildcard());
-        assert_eq!(Pattern::parse("a[*]/b[?].txt", working).base, Path::new("/w/a*/b?.txt"));
-        assert_eq!(Pattern::parse("a/b*/c", working).base, Path::new("/w/a"));
-        assert_eq!(Pattern::parse("../../../../x", working).base, Path::new("/x"));
-        assert_eq!(Pattern::parse("[[]x[]]", working).base, Path::new("/w/[x]"));
+        assert!(!FilePattern::parse("a[*]/b[?].txt", working).has_wildcard());
+        assert_eq!(FilePattern::parse("a[*]/b[?].txt", working).base, Path::new("/w/a*/b?.txt"));
+        assert_eq!(FilePattern::parse("a/b*/c", working).base, Path::new("/w/a"));
+        assert_eq!(FilePattern::parse("../../../../x", working).base, Path::new("/x"));
+        assert_eq!(FilePattern::parse("[[]x[]]", working).base, Path::new("/w/[x]"));
     }
 
     #[test]
@@ -519,7 +546,7 @@ mod tests {
         let task = tree(&["a/file"]);
         std::os::unix::fs::symlink("..", task.path().join("a/up")).unwrap();
         std::os::unix::fs::symlink("a/file", task.path().join("link")).unwrap();
-        let find = |text| names_of(&Pattern::parse(text, task.path()));
+        let find = |text| names_of(&FilePattern::parse(text, task.path()));
         assert_eq!(find("**/file"), ["a/file"]);
         assert_eq!(find("*"), ["link"]);
         assert_eq!(find("a/up/a/f*"), ["file"]);
@@ -529,7 +556,7 @@ mod tests {
     fn many_ways_to_a_directory_are_one() {
         let deep = "a/".repeat(30);
         let task = tree(&[&format!("{deep}b")]);
-        let names = |text: &str| names_of(&Pattern::parse(text, task.path()));
+        let names = |text: &str| names_of(&FilePattern::parse(text, task.path()));
         assert_eq!(names(&format!("{}b", "**/a/".repeat(10))), [format!("{deep}b")]);
         assert_eq!(names(&format!("{}c", "**/a/".repeat(10))), [] as [&str; 0]);
         assert_eq!(names("**/*/**/*"), [format!("{deep}b")]);
@@ -540,7 +567,7 @@ mod tests {
         let task = tree(&[&format!("{}b", "a/".repeat(900))]);
         let bytes = <OsStr as std::os::unix::ffi::OsStrExt>::from_bytes;
         fs::write(task.path().join(bytes(b"gr\xf6sse.csv")), "42").unwrap();
-        let find = |text| names_of(&Pattern::parse(text, task.path()));
+        let find = |text| names_of(&FilePattern::parse(text, task.path()));
         assert_eq!(find("**/b"), [format!("{}b", "a/".repeat(900))]);
         assert_eq!(find("gr?sse.*"), ["gr%F6sse.csv"]);
     }
@@ -556,14 +583,16 @@ mod tests {
             fs::create_dir(&below).unwrap();
             directory = fs::File::open(&below).unwrap();
         }
-        let found = Pattern::parse("**/*", task.path()).find(&|_| false);
+        let found = FilePattern::parse("**/*", task.path()).find(&|_| false);
         assert_eq!(found.matches.len(), 1);
         assert!(matches!(&found.obstacles[..], [one] if one.why.contains("too long")), "{found:?}");
     }
 
     #[test]
     fn many_stars_take_no_exponential_time() {
-        let Part::Wild(tokens) = parse_part("*a*a*a*a*a*a*a*a*a*a*b") else { panic!("wild") };
+        let PatternComponent::Wildcard(tokens) = parse_component("*a*a*a*a*a*a*a*a*a*a*b") else {
+            panic!("wild")
+        };
         assert!(!matches(&tokens, &"a".repeat(2000)));
         assert!(matches(&tokens, &format!("{}b", "a".repeat(2000))));
     }

@@ -9,16 +9,16 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::{Child, Command};
 
 /// How long to wait for the last output of a command whose background processes keep its pipe open.
-const OUTPUT_WITHIN: Duration = Duration::from_millis(100);
+const OUTPUT_TIMEOUT: Duration = Duration::from_millis(100);
 /// How much of the end of a command's output is kept.
 const TAIL_BYTES: usize = 4_096;
 /// The pause before a command that got SIGTERM runs again.
-const AFTER_SIGTERM: Duration = Duration::from_secs(2);
+const SIGTERM_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// A hook's shell. Dropping it before it has exited kills its process group.
-struct Shell(Child);
+struct HookShell(Child);
 
-impl Drop for Shell {
+impl Drop for HookShell {
     fn drop(&mut self) {
         if let Some(group) = self.0.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)) {
             let _ = kill_process_group(group, Signal::KILL);
@@ -30,10 +30,10 @@ impl Drop for Shell {
 pub async fn run(
     command: &str,
     variables: &[(&str, String)],
-    limit: Duration,
+    timeout: Duration,
 ) -> Result<(), String> {
     let mut tail = Vec::new();
-    let tries = async {
+    let attempts = async {
         let status = run_once(command, variables, &mut tail).await?;
         if status.signal() != Some(libc::SIGTERM) {
             return Ok(status);
@@ -41,23 +41,23 @@ pub async fn run(
 
         // A service that stops sends SIGTERM to all its processes, which is no fault of the
         // machine.
-        tokio::time::sleep(AFTER_SIGTERM).await;
+        tokio::time::sleep(SIGTERM_RETRY_DELAY).await;
         run_once(command, variables, &mut tail).await
     };
 
-    let how = match tokio::time::timeout(limit, tries).await {
+    let failure = match tokio::time::timeout(timeout, attempts).await {
         Ok(Ok(status)) if status.success() => return Ok(()),
         Ok(Ok(status)) => status
             .code()
             .map_or_else(|| "was killed".to_owned(), |code| format!("exited with {code}")),
         Ok(Err(error)) => format!("could not run: {error}"),
-        Err(_) => format!("took longer than {} s", limit.as_secs()),
+        Err(_) => format!("took longer than {} s", timeout.as_secs()),
     };
 
     let text = String::from_utf8_lossy(&tail);
     match text.lines().map(str::trim).rfind(|line| !line.is_empty()) {
-        Some(line) => Err(format!("{how}: {line}")),
-        None => Err(how),
+        Some(line) => Err(format!("{failure}: {line}")),
+        None => Err(failure),
     }
 }
 
@@ -70,13 +70,13 @@ async fn run_once(
     shell.arg("-c").arg(format!("exec 2>&1\n{command}")).current_dir("/").process_group(0);
     shell.envs(variables.iter().cloned());
     let mut shell =
-        Shell(shell.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?);
+        HookShell(shell.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?);
 
     let mut reading = std::pin::pin!(read_tail(shell.0.stdout.take(), tail));
     tokio::select! {
         () = &mut reading => shell.0.wait().await,
         status = shell.0.wait() => {
-            let _ = tokio::time::timeout(OUTPUT_WITHIN, reading).await;
+            let _ = tokio::time::timeout(OUTPUT_TIMEOUT, reading).await;
             status
         }
     }
@@ -84,9 +84,9 @@ async fn run_once(
 
 async fn read_tail(output: Option<impl AsyncRead + Unpin>, tail: &mut Vec<u8>) {
     let Some(mut output) = output else { return };
-    let mut piece = [0; TAIL_BYTES];
-    while let Ok(length @ 1..) = output.read(&mut piece).await {
-        tail.extend(&piece[..length]);
+    let mut buffer = [0; TAIL_BYTES];
+    while let Ok(length @ 1..) = output.read(&mut buffer).await {
+        tail.extend(&buffer[..length]);
         tail.drain(..tail.len().saturating_sub(TAIL_BYTES));
     }
 }

@@ -14,11 +14,11 @@ use std::sync::OnceLock;
 use std::{fs, io};
 
 /// The table of contents.
-pub const START: &str = "docs/README.md";
+pub const INDEX_PAGE: &str = "docs/README.md";
 /// The page whose tables explain error messages.
-const TROUBLESHOOTING: &str = "docs/troubleshooting.md";
+const TROUBLESHOOTING_PAGE: &str = "docs/troubleshooting.md";
 
-static CARRIED: OnceLock<Manual> = OnceLock::new();
+static INSTALLED: OnceLock<Manual> = OnceLock::new();
 
 #[derive(Debug, Clone, Default)]
 pub struct Manual {
@@ -31,14 +31,14 @@ impl Manual {
     }
 
     /// Installs these pages as the manual of this process.
-    pub fn carry(self) {
+    pub fn install(self) {
         // Ignore the error of a second call, which would install the same pages.
-        let _ = CARRIED.set(self);
+        let _ = INSTALLED.set(self);
     }
 
     /// Returns the installed manual. It is empty in programs other than `lote`, such as tests.
-    pub fn carried() -> &'static Manual {
-        CARRIED.get_or_init(Manual::default)
+    pub fn installed() -> &'static Manual {
+        INSTALLED.get_or_init(Manual::default)
     }
 
     pub fn file(&self, path: &str) -> Option<&'static [u8]> {
@@ -66,7 +66,7 @@ impl Manual {
     /// Whether the troubleshooting page explains `error`. The first column of its tables quotes the
     /// error messages.
     pub fn explains(&self, error: &str) -> bool {
-        let page = self.page(TROUBLESHOOTING).unwrap_or_default();
+        let page = self.page(TROUBLESHOOTING_PAGE).unwrap_or_default();
         let cells = page.lines().filter_map(|line| line.strip_prefix("| `")?.split(" | ").next());
         cells.flat_map(|cell| cell.split('`').step_by(2)).any(|message| {
             // A single word, such as a code, is too unspecific to match.
@@ -77,7 +77,7 @@ impl Manual {
 
 /// Reads the manual from the sources, for tests of its pages.
 #[doc(hidden)]
-pub fn of_this_checkout() -> io::Result<Manual> {
+pub fn from_checkout() -> io::Result<Manual> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let mut files: Vec<(String, &[u8])> = Vec::new();
     let mut folders = vec!["docs".to_owned()];
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn errors_are_found_on_the_page_that_explains_them() {
-        let manual = of_this_checkout().unwrap();
+        let manual = from_checkout().unwrap();
         assert!(manual.explains("no cluster seems to run here: there is no .lote in /home/anna"));
         assert!(!manual.explains("the cluster has no pool `p`"));
         assert!(!manual.explains(""));
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn a_folder_has_the_files_below_it() {
-        let manual = of_this_checkout().unwrap();
+        let manual = from_checkout().unwrap();
         assert!(manual.below("docs/development/decisions").count() > 20);
         assert_eq!(manual.below("docs/dev").count(), 0);
     }

@@ -22,35 +22,35 @@
 
 mod addresses;
 mod admission;
+mod allow_list;
 mod behaviour;
 mod config;
-mod crowds;
 mod driver;
 mod error;
 mod handle;
 mod handler;
+mod handshake_limit;
 pub mod identity;
-mod members;
+mod idle_timeout;
 pub mod memory;
 mod muxer;
-mod patient;
 mod protocol;
-pub mod rate;
+pub mod rate_limit;
 mod stream;
 #[cfg(test)]
 mod tests;
-mod wire;
+mod transport;
 
 pub use addresses::multiaddr;
-pub use config::Config;
-pub use crowds::neighbourhood;
+pub use config::NetworkConfig;
 pub use error::{Error, OpenError};
-pub use handle::{Incoming, Network};
-pub use identity::Identity;
+pub use handle::{IncomingStreams, Network};
+pub use handshake_limit::address_group;
+pub use identity::PeerIdentity;
+pub use idle_timeout::IdleTimeoutStream;
 pub use libp2p::{Multiaddr, PeerId};
-pub use patient::Patient;
-pub use protocol::{Protocol, Role};
-pub use stream::{ReceiveHalf, SendHalf, Stream, StreamError};
+pub use protocol::{PeerRole, Protocol};
+pub use stream::{PeerStream, PeerStreamError, ReceiveHalf, SendHalf};
 
 use libp2p::multiaddr::Protocol as MultiaddrProtocol;
 use parking_lot::Mutex;
@@ -66,8 +66,8 @@ pub enum ConnectionEvent {
 
 /// The state shared by the handles, the driver and the connections' tasks.
 #[derive(Default)]
-struct Shared {
-    members: members::Members,
+struct NetworkShared {
+    members: allow_list::AllowList,
     acceptors: admission::Acceptors,
     addresses: addresses::AddressBook,
     listen_addresses: Mutex<Vec<Multiaddr>>,

@@ -1,7 +1,7 @@
 //! Checks and unpacks the zip of an application package. Commands refuse an upload by the rules
 //! that nodes apply.
 
-use crate::file_names::inside;
+use crate::file_names::safe_relative_path;
 use std::borrow::Cow;
 use std::collections::HashMap;
 use std::fs::{self, File};
@@ -16,9 +16,9 @@ const ENTRIES_MAX: usize = 500_000;
 /// The maximum length of a symlink's target.
 const LINK_MAX: u64 = 4_096;
 /// The directories outside a package that its symlinks may point to.
-const PROGRAMS: [&str; 3] = ["/bin/", "/usr/bin/", "/usr/local/bin/"];
+const PROGRAM_DIRECTORIES: [&str; 3] = ["/bin/", "/usr/bin/", "/usr/local/bin/"];
 /// The mode of files that have no mode in the zip; executable, so that programs run.
-const FILE_MODE: u32 = 0o755;
+const DEFAULT_FILE_MODE: u32 = 0o755;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -50,28 +50,32 @@ pub fn check(zip: &Path) -> Result<(), Error> {
 }
 
 /// Fails if the disk of a new file has no room for so many bytes.
-type CheckRoom = fn(&File, u64) -> io::Result<()>;
+type CheckDiskSpace = fn(&File, u64) -> io::Result<()>;
 
 /// Unpacks the zip into an empty directory.
-pub fn unpack(zip: &Path, into: &Path, check_room: CheckRoom) -> Result<(), Error> {
-    read(zip, Some((into, check_room)))
+pub fn unpack(
+    zip: &Path,
+    destination: &Path,
+    check_disk_space: CheckDiskSpace,
+) -> Result<(), Error> {
+    read(zip, Some((destination, check_disk_space)))
 }
 
-/// Validates a package's entries, and unpacks them if `into` is given.
-fn read(zip: &Path, into: Option<(&Path, CheckRoom)>) -> Result<(), Error> {
+/// Validates a package's entries, and unpacks them if `destination` is given.
+fn read(zip: &Path, destination: Option<(&Path, CheckDiskSpace)>) -> Result<(), Error> {
     let mut archive = ZipArchive::new(io::BufReader::new(File::open(zip)?))?;
     if archive.len() > ENTRIES_MAX {
         return Err(Error::TooMany);
     }
 
-    let mut names = Names::default();
+    let mut paths = PackagePaths::default();
     // Create symlinks last, so that no file is written through a symlink.
     let mut links = Vec::new();
     for index in 0..archive.len() {
         let entry = archive.by_index_raw(index)?;
         let name = || entry.name().map_or_else(|_| format!("{index}"), Cow::into_owned);
-        let (path, is_directory) = place(&entry)?;
-        if !names.take(&path, is_directory) {
+        let (path, is_directory) = entry_path(&entry)?;
+        if !paths.claim(&path, is_directory) {
             return Err(Error::Twice(name()));
         }
 
@@ -86,45 +90,45 @@ fn read(zip: &Path, into: Option<(&Path, CheckRoom)>) -> Result<(), Error> {
         let is_link = entry.is_symlink();
         drop(entry);
         if is_link && !is_directory {
-            let to = link_target(&mut archive.by_index(index)?)?;
-            if !stays_inside(&path, &to) && !is_program(&to) {
-                return Err(Error::Link(path.display().to_string(), to));
+            let link_to = link_target(&mut archive.by_index(index)?)?;
+            if !stays_inside(&path, &link_to) && !is_program(&link_to) {
+                return Err(Error::Link(path.display().to_string(), link_to));
             }
-            links.push((path, to));
-        } else if let Some((into, check_room)) = into {
-            let target = into.join(&path);
+            links.push((path, link_to));
+        } else if let Some((destination, check_disk_space)) = destination {
+            let target = destination.join(&path);
             if is_directory {
                 fs::create_dir_all(&target)?
             } else {
-                write_file(&mut archive.by_index(index)?, &target, check_room)?
+                write_file(&mut archive.by_index(index)?, &target, check_disk_space)?
             }
         }
     }
 
-    let Some((into, _)) = into else { return Ok(()) };
+    let Some((destination, _)) = destination else { return Ok(()) };
     // A symlink must not be created through another symlink either.
     for (path, _) in &links {
-        fs::create_dir_all(into.join(path).parent().unwrap_or(into))?;
+        fs::create_dir_all(destination.join(path).parent().unwrap_or(destination))?;
     }
-    for (path, to) in links {
-        symlink(to, into.join(&path))?;
+    for (path, link_to) in links {
+        symlink(link_to, destination.join(&path))?;
     }
     Ok(())
 }
 
 /// The paths in a package; the value is true for a directory.
 #[derive(Debug, Default)]
-struct Names(HashMap<PathBuf, bool>);
+struct PackagePaths(HashMap<PathBuf, bool>);
 
-impl Names {
+impl PackagePaths {
     /// Claims a path. Returns whether it was free and all its ancestors are directories.
-    fn take(&mut self, path: &Path, is_directory: bool) -> bool {
-        for above in path.ancestors().skip(1) {
-            match self.0.get(above) {
+    fn claim(&mut self, path: &Path, is_directory: bool) -> bool {
+        for ancestor in path.ancestors().skip(1) {
+            match self.0.get(ancestor) {
                 Some(true) => break,
                 Some(false) => return false,
                 None => {
-                    self.0.insert(above.to_owned(), true);
+                    self.0.insert(ancestor.to_owned(), true);
                 }
             }
         }
@@ -137,7 +141,7 @@ impl Names {
 }
 
 /// Returns a zip entry's path in the package, and whether the entry is a directory.
-fn place<R: Read>(entry: &ZipFile<'_, R>) -> Result<(PathBuf, bool), Error> {
+fn entry_path<R: Read>(entry: &ZipFile<'_, R>) -> Result<(PathBuf, bool), Error> {
     let mut name = entry.name()?.into_owned();
     // Old Windows tools use a backslash as the separator; Windows names cannot contain one.
     if entry.get_metadata().system == System::Dos {
@@ -145,33 +149,36 @@ fn place<R: Read>(entry: &ZipFile<'_, R>) -> Result<(PathBuf, bool), Error> {
     }
 
     let is_directory = entry.is_dir() || name.ends_with('/');
-    inside(&name).map(|path| (path, is_directory)).ok_or(Error::Outside(name))
+    safe_relative_path(&name).map(|path| (path, is_directory)).ok_or(Error::Outside(name))
 }
 
 fn write_file<R: Read>(
     entry: &mut ZipFile<'_, R>,
     target: &Path,
-    check_room: CheckRoom,
+    check_disk_space: CheckDiskSpace,
 ) -> Result<(), Error> {
     if let Some(parent) = target.parent() {
         fs::create_dir_all(parent)?;
     }
 
     // Ignore the mode of an entry from Windows, which is never executable.
-    let is_known = entry.get_metadata().system != System::Dos;
-    let mode =
-        entry.unix_mode().filter(|_| is_known).map(|mode| mode & 0o777).filter(|mode| *mode != 0);
-    let mode = mode.unwrap_or(FILE_MODE);
+    let has_unix_mode = entry.get_metadata().system != System::Dos;
+    let mode = entry
+        .unix_mode()
+        .filter(|_| has_unix_mode)
+        .map(|mode| mode & 0o777)
+        .filter(|mode| *mode != 0);
+    let mode = mode.unwrap_or(DEFAULT_FILE_MODE);
     // Give every user of the node the owner's read and execute permissions.
     let mode = mode | (mode & 0o500) >> 3 | (mode & 0o500) >> 6;
 
     let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(target)?;
 
     // An entry that exceeds its declared size is corrupt.
-    let said = entry.size();
-    check_room(&file, said)?;
-    let written = io::copy(&mut entry.take(said.saturating_add(1)), &mut file)?;
-    if written != said {
+    let declared_size = entry.size();
+    check_disk_space(&file, declared_size)?;
+    let written = io::copy(&mut entry.take(declared_size.saturating_add(1)), &mut file)?;
+    if written != declared_size {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
             "an entry has another length than it says",
@@ -189,12 +196,12 @@ fn link_target<R: Read>(entry: &mut ZipFile<'_, R>) -> Result<String, Error> {
     Ok(text)
 }
 
-/// Whether a symlink at `place` with target `to` stays inside the package. `..` may only come
+/// Whether a symlink at `link` with target `target` stays inside the package. `..` may only come
 /// first, because a preceding name could be another symlink.
-fn stays_inside(place: &Path, to: &str) -> bool {
-    let mut depth = place.components().count().saturating_sub(1);
+fn stays_inside(link: &Path, target: &str) -> bool {
+    let mut depth = link.components().count().saturating_sub(1);
     let mut descends = false;
-    for part in Path::new(to).components() {
+    for part in Path::new(target).components() {
         match part {
             Component::Normal(_) => descends = true,
             Component::CurDir => {}
@@ -202,13 +209,13 @@ fn stays_inside(place: &Path, to: &str) -> bool {
             Component::ParentDir | Component::RootDir | Component::Prefix(_) => return false,
         }
     }
-    !to.is_empty()
+    !target.is_empty()
 }
 
 /// Whether a symlink points to a system program, such as a Python environment's interpreter. These
 /// programs are world-readable.
-fn is_program(to: &str) -> bool {
-    let name = PROGRAMS.iter().find_map(|folder| to.strip_prefix(folder));
+fn is_program(target: &str) -> bool {
+    let name = PROGRAM_DIRECTORIES.iter().find_map(|folder| target.strip_prefix(folder));
     name.is_some_and(|name| !name.contains('/') && !["", ".", ".."].contains(&name))
 }
 
@@ -218,7 +225,7 @@ mod tests {
 
     #[test]
     fn links_inside_are_told_from_those_that_lead_out() {
-        for (place, to, inside) in [
+        for (place, target, inside) in [
             ("a/b", "c", true),
             ("a/b", "../c", true),
             ("a/b", "../../c", false),
@@ -229,7 +236,7 @@ mod tests {
             ("a/b", "x/../y", false),
             ("b", "", false),
         ] {
-            assert_eq!(stays_inside(Path::new(place), to), inside, "{place} -> {to}");
+            assert_eq!(stays_inside(Path::new(place), target), inside, "{place} -> {target}");
         }
     }
 }

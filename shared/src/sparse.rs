@@ -4,30 +4,30 @@
 use std::fs::File;
 use std::io::{self, Seek, SeekFrom, Write};
 
-const BLOCK: usize = 64 * 1024;
-static ZEROS: [u8; BLOCK] = [0; BLOCK];
+const BLOCK_BYTES: usize = 64 * 1024;
+static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
 /// A shorter hole would save no block of the disk.
-const HOLE_LEAST: usize = 4_096;
+const HOLE_BYTES_MIN: usize = 4_096;
 
 #[derive(Debug)]
 pub struct SparseWriter<'a>(pub &'a File);
 
 fn is_hole(block: &[u8]) -> bool {
-    block.len() >= HOLE_LEAST && *block == ZEROS[..block.len()]
+    block.len() >= HOLE_BYTES_MIN && *block == ZEROS[..block.len()]
 }
 
 impl Write for SparseWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let run = |of_holes| {
+        let run_length = |wants_holes| {
             bytes
-                .chunks(BLOCK)
-                .take_while(|block| is_hole(block) == of_holes)
+                .chunks(BLOCK_BYTES)
+                .take_while(|block| is_hole(block) == wants_holes)
                 .map(<[u8]>::len)
                 .sum()
         };
-        let hole: usize = run(true);
+        let hole: usize = run_length(true);
         if hole == 0 {
-            return self.0.write(&bytes[..run(false)]);
+            return self.0.write(&bytes[..run_length(false)]);
         }
 
         let end = self.0.seek(SeekFrom::Current(hole as i64))?;

@@ -17,10 +17,11 @@ impl LocalTerminal {
         let size =
             tcgetwinsize(io::stdin()).context("this needs a terminal; `lote run` does without")?;
         // Use a default for a size of 0, which some terminals without a window report.
-        let side = |side: u16, usual: u16| if side == 0 { usual } else { side };
+        let or_default =
+            |or_default: u16, default: u16| if or_default == 0 { default } else { or_default };
         Ok(LocalTerminal {
-            rows: side(size.ws_row, 24),
-            columns: side(size.ws_col, 80),
+            rows: or_default(size.ws_row, 24),
+            columns: or_default(size.ws_col, 80),
             term: std::env::var("TERM").unwrap_or_default(),
         })
     }
@@ -32,11 +33,11 @@ pub struct RawMode(Termios);
 
 impl RawMode {
     pub fn enter() -> anyhow::Result<RawMode> {
-        let before = tcgetattr(io::stdin())?;
-        let mut raw = before.clone();
+        let original = tcgetattr(io::stdin())?;
+        let mut raw = original.clone();
         raw.make_raw();
         tcsetattr(io::stdin(), OptionalActions::Now, &raw)?;
-        Ok(RawMode(before))
+        Ok(RawMode(original))
     }
 }
 

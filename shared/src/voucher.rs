@@ -6,23 +6,23 @@
 //! only from workers that are members of the cluster.
 
 use crate::network::identity::{SigningError, verify};
-use crate::network::{Identity, PeerId};
+use crate::network::{PeerId, PeerIdentity};
 use lote_types::model::{Person, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// The folder of the workers' sockets. Each socket is named after its worker's peer id.
-pub const SOCKETS: &str = "/run/lote";
+pub const SOCKETS_FOLDER: &str = "/run/lote";
 
 /// The name of the socket that only root may use. It exists only for workers that root started with
 /// `lote up`.
-pub fn socket_of_root(peer: &str) -> String {
+pub fn root_socket_name(peer: &str) -> String {
     format!("{peer}.root")
 }
 
 /// How long a voucher is valid.
 pub const VALID_MS: u64 = 5 * 60 * 1_000;
 /// The tolerated clock skew between machines.
-const AHEAD_MS: u64 = 60 * 1_000;
+const CLOCK_SKEW_MS: u64 = 60 * 1_000;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Voucher {
@@ -36,7 +36,7 @@ pub struct Voucher {
 
 /// Why a voucher is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
+pub enum VoucherError {
     #[error("it is not signed by the worker that it names, or for another request")]
     Signature,
     #[error("it is too old, or the clocks of worker and coordinator differ by minutes")]
@@ -45,22 +45,23 @@ pub enum Refused {
     NoPerson(u32),
 }
 
-fn statement(person: &Person, until: Timestamp, request: &[u8; 32]) -> String {
+fn statement(person: &Person, until: Timestamp, request_hash: &[u8; 32]) -> String {
     let Person { user, group, groups, name } = person;
     // The name comes last, so that its content cannot be mistaken for another field.
-    format!("lote voucher 1\n{}\n{user} {group} {groups:?}\n{request:?}\n{name}", until.0)
+    format!("lote voucher 1\n{}\n{user} {group} {groups:?}\n{request_hash:?}\n{name}", until.0)
 }
 
 impl Voucher {
-    /// Signs a statement that `person` made a request. `request` is the BLAKE3 hash of the request.
+    /// Signs a statement that `person` made a request. `request_hash` is the BLAKE3 hash of the
+    /// request.
     pub fn sign(
-        identity: &Identity,
+        identity: &PeerIdentity,
         person: Person,
         now: Timestamp,
-        request: &[u8; 32],
+        request_hash: &[u8; 32],
     ) -> Result<Voucher, SigningError> {
         let until = now.plus_ms(VALID_MS);
-        let signature = identity.sign(statement(&person, until, request).as_bytes())?;
+        let signature = identity.sign(statement(&person, until, request_hash).as_bytes())?;
         let peer = identity.peer().to_string();
         let public_key = identity.public_key();
         Ok(Voucher { peer, public_key, person, until, signature })
@@ -69,7 +70,12 @@ impl Voucher {
     /// Verifies the voucher; the caller must check that the worker is a member. `is_alone` means
     /// that no other machine can join the cluster, so this machine's root user is root on all
     /// workers.
-    pub fn check(&self, now: Timestamp, request: &[u8], is_alone: bool) -> Result<(), Refused> {
+    pub fn check(
+        &self,
+        now: Timestamp,
+        request: &[u8],
+        is_alone: bool,
+    ) -> Result<(), VoucherError> {
         let text = statement(&self.person, self.until, blake3::hash(request).as_bytes());
         let is_signed = self
             .peer
@@ -77,12 +83,14 @@ impl Voucher {
             .is_ok_and(|peer| verify(&peer, &self.public_key, text.as_bytes(), &self.signature));
 
         match () {
-            () if !is_signed => Err(Refused::Signature),
-            () if now > self.until || self.until > now.plus_ms(VALID_MS + AHEAD_MS) => {
-                Err(Refused::Time)
+            () if !is_signed => Err(VoucherError::Signature),
+            () if now > self.until || self.until > now.plus_ms(VALID_MS + CLOCK_SKEW_MS) => {
+                Err(VoucherError::Time)
             }
             () if self.person.is_root() && is_alone => Ok(()),
-            () if self.person.user < Person::FIRST_USER => Err(Refused::NoPerson(self.person.user)),
+            () if self.person.user < Person::FIRST_USER => {
+                Err(VoucherError::NoPerson(self.person.user))
+            }
             () => Ok(()),
         }
     }
@@ -94,32 +102,35 @@ mod tests {
 
     #[test]
     fn a_word_is_good_for_one_request_and_person_and_a_few_minutes() {
-        let identity = Identity::ephemeral();
+        let identity = PeerIdentity::ephemeral();
         let now = Timestamp(1_700_000_000_000);
         let person =
             Person { user: 1_001, group: 100, groups: vec![100, 27], name: "ann".to_owned() };
         let request = *blake3::hash(b"run it").as_bytes();
         let voucher = Voucher::sign(&identity, person.clone(), now, &request).unwrap();
         assert_eq!(voucher.check(now, b"run it", false), Ok(()));
-        assert_eq!(voucher.check(now, b"run that", false), Err(Refused::Signature));
+        assert_eq!(voucher.check(now, b"run that", false), Err(VoucherError::Signature));
         let another = Person { user: 1_002, ..person.clone() };
         assert_eq!(
             Voucher { person: another, ..voucher.clone() }.check(now, b"run it", false),
-            Err(Refused::Signature)
+            Err(VoucherError::Signature)
         );
-        let stranger = Identity::ephemeral().peer().to_string();
+        let stranger = PeerIdentity::ephemeral().peer().to_string();
         assert_eq!(
             Voucher { peer: stranger, ..voucher.clone() }.check(now, b"run it", false),
-            Err(Refused::Signature)
+            Err(VoucherError::Signature)
         );
-        assert_eq!(voucher.check(now.plus_ms(VALID_MS + 1), b"run it", false), Err(Refused::Time));
         assert_eq!(
-            voucher.check(Timestamp(now.0 - 2 * AHEAD_MS), b"run it", false),
-            Err(Refused::Time)
+            voucher.check(now.plus_ms(VALID_MS + 1), b"run it", false),
+            Err(VoucherError::Time)
+        );
+        assert_eq!(
+            voucher.check(Timestamp(now.0 - 2 * CLOCK_SKEW_MS), b"run it", false),
+            Err(VoucherError::Time)
         );
         let root = Person { user: 0, ..person };
         let voucher = Voucher::sign(&identity, root, now, &request).unwrap();
-        assert_eq!(voucher.check(now, b"run it", false), Err(Refused::NoPerson(0)));
+        assert_eq!(voucher.check(now, b"run it", false), Err(VoucherError::NoPerson(0)));
         assert_eq!(voucher.check(now, b"run it", true), Ok(()));
     }
 }

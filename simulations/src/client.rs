@@ -5,13 +5,13 @@
 //! One client creates the pool, the job and the tasks. The other counts tasks in a loop. The
 //! answers that both receive are the history that the oracle checks.
 
-use crate::coordinator::{Coordinator, Question};
+use crate::coordinator::{ClientQuery, SimulatedCoordinator};
 use crate::oracle::{Oracle, TaskTally};
 use crate::scenario::Scenario;
-use crate::simulation::{Event, World};
-use crate::work::{self, Step};
-use crate::world::Source;
-use lote_core::state::{Action, Outcome, RefusalCode, Reply};
+use crate::simulation::{SimulationEvent, World};
+use crate::workload::{self, WorkloadRequest};
+use crate::world::TraceSource;
+use lote_core::state::{Action, CommandOutcome, RefusalCode, Reply};
 
 const TIMEOUT_MS: u64 = 3_000;
 /// The first pause before a retry, as in azure-core: 0.8 s. It doubles with each retry.
@@ -19,7 +19,7 @@ const PAUSE_MS: u64 = 800;
 const PAUSE_MAX_MS: u64 = 10_000;
 
 #[derive(Debug)]
-pub enum Timer {
+pub enum ClientTimer {
     /// Time to send the next request: from the client that counts tasks if `reads`, else from the
     /// client that adds them.
     Next {
@@ -27,13 +27,13 @@ pub enum Timer {
     },
     /// A request reaches a coordinator.
     Request(u64),
-    Answer(u64, Box<Answer>),
+    Answer(u64, Box<ClientResponse>),
     Timeout(u64),
 }
 
 /// A coordinator's answer to a client.
 #[derive(Debug, Clone)]
-pub enum Answer {
+pub enum ClientResponse {
     Reply(Reply),
     Count {
         tasks: u64,
@@ -45,38 +45,47 @@ pub enum Answer {
 
 /// The state of one client, which has at most one open request.
 #[derive(Debug, Default)]
-struct Caller {
+struct ClientState {
     /// The id of the request that is waiting for an answer.
     request: Option<u64>,
     coordinator: u32,
     tries: u32,
     /// The oracle's task counts when the request was sent.
-    before: TaskTally,
+    counts_at_send: TaskTally,
 }
 
-pub struct Clients {
+pub struct SimulatedClients {
     /// The workload request being sent.
-    step: Option<Step>,
+    step: Option<WorkloadRequest>,
     /// The index of `step` in the workload.
-    at: usize,
+    step_index: usize,
     /// The workload requests after `step`.
-    steps: Box<dyn Iterator<Item = Step>>,
+    steps: Box<dyn Iterator<Item = WorkloadRequest>>,
     requests: u64,
-    adds: Caller,
-    reads: Caller,
+    writer: ClientState,
+    reader: ClientState,
     /// The number of tasks whose add was acknowledged.
     added: u64,
     done_at_ms: Option<u64>,
 }
 
-impl Clients {
-    pub fn new(scenario: &Scenario) -> Clients {
-        let adds = Caller::default();
-        let reads = Caller::default();
-        let mut steps = work::steps(scenario);
+impl SimulatedClients {
+    pub fn new(scenario: &Scenario) -> SimulatedClients {
+        let writer = ClientState::default();
+        let reader = ClientState::default();
+        let mut steps = workload::requests(scenario);
         let step = steps.next();
         let steps = Box::new(steps);
-        Clients { step, at: 0, steps, requests: 0, adds, reads, added: 0, done_at_ms: None }
+        SimulatedClients {
+            step,
+            step_index: 0,
+            steps,
+            requests: 0,
+            writer,
+            reader,
+            added: 0,
+            done_at_ms: None,
+        }
     }
 
     /// When the last task was acknowledged.
@@ -84,44 +93,53 @@ impl Clients {
         self.done_at_ms
     }
 
-    fn caller(&mut self, reads: bool) -> &mut Caller {
-        if reads { &mut self.reads } else { &mut self.adds }
+    fn client_mut(&mut self, is_reader: bool) -> &mut ClientState {
+        if is_reader { &mut self.reader } else { &mut self.writer }
     }
 
     /// Returns which client sent a pending request: `true` for the reading client, `false` for the
     /// adding one, `None` if it is not pending.
-    fn asked_by(&self, request: u64) -> Option<bool> {
-        [false, true].into_iter().find(|reads| {
-            let caller = if *reads { &self.reads } else { &self.adds };
-            caller.request == Some(request)
+    fn find_sender(&self, request: u64) -> Option<bool> {
+        [false, true].into_iter().find(|is_reader| {
+            let client = if *is_reader { &self.reader } else { &self.writer };
+            client.request == Some(request)
         })
     }
 
-    pub fn on_timer(&mut self, world: &mut World, coordinators: &mut [Coordinator], timer: Timer) {
+    pub fn on_timer(
+        &mut self,
+        world: &mut World,
+        coordinators: &mut [SimulatedCoordinator],
+        timer: ClientTimer,
+    ) {
         match timer {
-            Timer::Next { reads } => {
+            ClientTimer::Next { reads: is_reader } => {
                 self.requests += 1;
                 let request = self.requests;
                 let known = world.oracle.known();
-                let any = world.chance.below(world.scenario.cluster.coordinators.into()) as u32;
+                let random_coordinator =
+                    world.chance.below(world.scenario.cluster.coordinators.into()) as u32;
 
-                let caller = self.caller(reads);
-                if reads {
+                let client = self.client_mut(is_reader);
+                if is_reader {
                     // Pick any coordinator, as a load balancer would: answers must be consistent
                     // across coordinators.
-                    caller.coordinator = any;
+                    client.coordinator = random_coordinator;
                 }
-                caller.request = Some(request);
-                caller.before = known;
+                client.request = Some(request);
+                client.counts_at_send = known;
 
-                let way_ms = world.scenario.cluster.delay_ms.draw(&mut world.chance);
-                world.in_ms(way_ms, Event::Client(Timer::Request(request)));
-                world.in_ms(TIMEOUT_MS, Event::Client(Timer::Timeout(request)));
+                let delay_ms = world.scenario.cluster.delay_ms.draw(&mut world.chance);
+                world.schedule_in(delay_ms, SimulationEvent::Client(ClientTimer::Request(request)));
+                world.schedule_in(
+                    TIMEOUT_MS,
+                    SimulationEvent::Client(ClientTimer::Timeout(request)),
+                );
             }
-            Timer::Request(request) => {
-                let Some(reads) = self.asked_by(request) else { return };
-                let question = match &self.step {
-                    _ if reads => Question::Count,
+            ClientTimer::Request(request) => {
+                let Some(is_reader) = self.find_sender(request) else { return };
+                let query = match &self.step {
+                    _ if is_reader => ClientQuery::Count,
                     Some(step) => {
                         if let Action::TasksAdd { tasks, .. } = &step.action {
                             for task in tasks.iter().filter(|task| !task.ties.is_empty()) {
@@ -129,67 +147,70 @@ impl Clients {
                                 world.oracle.depends(number, task.ties.depends_on.clone());
                             }
                         }
-                        Question::Change(step.account, step.action.clone())
+                        ClientQuery::Change(step.account, step.action.clone())
                     }
                     None => return,
                 };
 
-                let at = self.caller(reads).coordinator as usize % coordinators.len();
-                if let Some(coordinator) = coordinators.get_mut(at).filter(|one| !one.is_still()) {
-                    coordinator.ask(world, request, question);
+                let index = self.client_mut(is_reader).coordinator as usize % coordinators.len();
+                if let Some(coordinator) =
+                    coordinators.get_mut(index).filter(|one| !one.is_paused())
+                {
+                    coordinator.on_client_request(world, request, query);
                 }
             }
-            Timer::Answer(request, answer) => {
-                let Some(reads) = self.asked_by(request) else { return };
-                world.note(Source::Client, "answer", &request.to_le_bytes(), || {
+            ClientTimer::Answer(request, answer) => {
+                let Some(is_reader) = self.find_sender(request) else { return };
+                world.note(TraceSource::Client, "answer", &request.to_le_bytes(), || {
                     format!("{answer:?}")
                 });
 
                 match *answer {
-                    Answer::Unavailable => self.try_again(world, reads),
-                    Answer::Reply(reply) => self.added(world, &reply),
-                    Answer::Count { tasks, completed } => {
+                    ClientResponse::Unavailable => self.retry(world, is_reader),
+                    ClientResponse::Reply(reply) => self.on_change_reply(world, &reply),
+                    ClientResponse::Count { tasks, completed } => {
                         world.counts.reads += 1;
-                        let before = self.reads.before;
+                        let counts_at_send = self.reader.counts_at_send;
                         world.oracle.read(
                             world.queue.now_ms(),
-                            before,
+                            counts_at_send,
                             TaskTally { tasks, completed },
                         );
 
                         let wait_ms = world.scenario.cluster.read_every_ms;
-                        self.go_on(world, true, wait_ms);
+                        self.schedule_next(world, true, wait_ms);
                     }
                 }
             }
-            Timer::Timeout(request) => {
-                if let Some(reads) = self.asked_by(request) {
-                    world.note(Source::Client, "timeout", &request.to_le_bytes(), String::new);
-                    self.try_again(world, reads);
+            ClientTimer::Timeout(request) => {
+                if let Some(is_reader) = self.find_sender(request) {
+                    world.note(TraceSource::Client, "timeout", &request.to_le_bytes(), String::new);
+                    self.retry(world, is_reader);
                 }
             }
         }
     }
 
-    fn go_on(&mut self, world: &mut World, reads: bool, wait_ms: u64) {
-        let caller = self.caller(reads);
-        (caller.request, caller.tries) = (None, 0);
-        world.in_ms(wait_ms, Event::Client(Timer::Next { reads }));
+    fn schedule_next(&mut self, world: &mut World, is_reader: bool, wait_ms: u64) {
+        let client = self.client_mut(is_reader);
+        (client.request, client.tries) = (None, 0);
+        world.schedule_in(wait_ms, SimulationEvent::Client(ClientTimer::Next { reads: is_reader }));
     }
 
-    fn try_again(&mut self, world: &mut World, reads: bool) {
-        let caller = self.caller(reads);
-        caller.request = None;
-        caller.coordinator += 1;
-        let pause_ms = (PAUSE_MS << caller.tries.min(8)).min(PAUSE_MAX_MS);
-        caller.tries += 1;
-        world.in_ms(pause_ms, Event::Client(Timer::Next { reads }));
+    fn retry(&mut self, world: &mut World, is_reader: bool) {
+        let client = self.client_mut(is_reader);
+        client.request = None;
+        client.coordinator += 1;
+        let pause_ms = (PAUSE_MS << client.tries.min(8)).min(PAUSE_MAX_MS);
+        client.tries += 1;
+        world
+            .schedule_in(pause_ms, SimulationEvent::Client(ClientTimer::Next { reads: is_reader }));
     }
 
     /// Handles the reply to a change: moves to the next step if the whole change succeeded, else
     /// retries.
-    fn added(&mut self, world: &mut World, reply: &Reply) {
-        let there = |code: RefusalCode| {
+    fn on_change_reply(&mut self, world: &mut World, reply: &Reply) {
+        let already_exists = |code: RefusalCode| {
             matches!(
                 code,
                 RefusalCode::PoolExists | RefusalCode::JobExists | RefusalCode::TaskExists
@@ -197,12 +218,12 @@ impl Clients {
         };
 
         let is_done = match reply {
-            Ok(Outcome::TasksAdded(added)) => {
-                let good = |result: &Result<_, lote_core::state::Refusal>| match result {
+            Ok(CommandOutcome::TasksAdded(added)) => {
+                let is_accepted = |result: &Result<_, lote_core::state::Refusal>| match result {
                     Ok(_) => true,
-                    Err(refusal) => there(refusal.code),
+                    Err(refusal) => already_exists(refusal.code),
                 };
-                let is_done = added.iter().all(|(_, result)| good(result));
+                let is_done = added.iter().all(|(_, result)| is_accepted(result));
                 if is_done {
                     self.added += added.len() as u64;
                     world.oracle.added(added.iter().map(|(id, _)| id.clone()), self.added);
@@ -210,21 +231,21 @@ impl Clients {
                 is_done
             }
             Ok(_) => true,
-            Err(refusal) => there(refusal.code),
+            Err(refusal) => already_exists(refusal.code),
         };
 
         if !is_done {
-            return self.try_again(world, false);
+            return self.retry(world, false);
         }
 
-        self.at += 1;
+        self.step_index += 1;
         self.step = self.steps.next();
         if let Some(next) = &self.step {
             let wait_ms = next.from_ms.saturating_sub(world.now_ms()).max(1);
-            return self.go_on(world, false, wait_ms);
+            return self.schedule_next(world, false, wait_ms);
         }
 
-        self.adds.request = None;
+        self.writer.request = None;
         self.done_at_ms = Some(world.now_ms());
     }
 
@@ -234,7 +255,7 @@ impl Clients {
             oracle.violated(
                 now_ms,
                 "everything_finishes",
-                format!("the client is at step {}", self.at),
+                format!("the client is at step {}", self.step_index),
             );
         }
     }

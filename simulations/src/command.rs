@@ -7,11 +7,12 @@ use anyhow::{Context, bail};
 use indicatif::{ProgressBar, ProgressStyle};
 use lote_simulations::scenario::BUILT_IN;
 use lote_simulations::{
-    Counts, Options, Report, Sabotage, Scenario, Violation, html, raft as members, run, run_with,
+    Counts, OracleViolation, Sabotage, Scenario, SimulationOptions, SimulationReport, html,
+    raft as members, run, run_with,
 };
-use lote_terminal::output::{Output, table};
-use lote_terminal::sim::{Sim, What};
-use lote_types::typed::duration::Seconds;
+use lote_terminal::output::{OutputFormat, table};
+use lote_terminal::sim::{ScenarioArguments, SimCommand};
+use lote_types::parse::duration::Seconds;
 use serde_json::{Value, json};
 use std::fmt::Debug;
 use std::path::Path;
@@ -21,33 +22,34 @@ use std::sync::mpsc;
 
 /// The parsed arguments.
 struct Invocation {
-    what: What,
+    arguments: ScenarioArguments,
     scenario: Scenario,
     plant: Option<Sabotage>,
 }
 
 impl Invocation {
-    fn read(what: What) -> anyhow::Result<Invocation> {
-        let named = BUILT_IN.iter().find(|(name, _)| *name == what.scenario);
-        let text = match named {
+    fn from_arguments(arguments: ScenarioArguments) -> anyhow::Result<Invocation> {
+        let built_in = BUILT_IN.iter().find(|(name, _)| *name == arguments.scenario);
+        let text = match built_in {
             Some((_, text)) => (*text).to_owned(),
-            None if Path::new(&what.scenario).exists() => {
-                std::fs::read_to_string(&what.scenario)
-                    .with_context(|| format!("could not read `{}`", what.scenario))?
+            None if Path::new(&arguments.scenario).exists() => {
+                std::fs::read_to_string(&arguments.scenario)
+                    .with_context(|| format!("could not read `{}`", arguments.scenario))?
             }
-            None => bail!("`{}` is neither a file nor one of `lote sim list`", what.scenario),
+            None => bail!("`{}` is neither a file nor one of `lote sim list`", arguments.scenario),
         };
 
-        let scenario = Scenario::parse_with(&text, &what.changes);
-        let scenario = scenario.with_context(|| format!("`{}`", what.scenario))?;
-        let plant = what.plant.as_deref().map(|name| planted(name, Sabotage::ALL)).transpose()?;
-        Ok(Invocation { what, scenario, plant })
+        let scenario = Scenario::parse_with(&text, &arguments.changes);
+        let scenario = scenario.with_context(|| format!("`{}`", arguments.scenario))?;
+        let plant =
+            arguments.plant.as_deref().map(|name| find_bug(name, Sabotage::ALL)).transpose()?;
+        Ok(Invocation { arguments, scenario, plant })
     }
 
     /// Returns the command line that replays this seed.
-    fn replay(&self, seed: u64) -> String {
-        let mut text = format!("lote sim replay {} --seed {seed}", self.what.scenario);
-        for (path, value) in &self.what.changes {
+    fn replay_command(&self, seed: u64) -> String {
+        let mut text = format!("lote sim replay {} --seed {seed}", self.arguments.scenario);
+        for (path, value) in &self.arguments.changes {
             text.push_str(&format!(" --set '{path}={value}'"));
         }
         if let Some(bug) = self.plant {
@@ -56,37 +58,37 @@ impl Invocation {
         text
     }
 
-    fn options(&self) -> Options {
-        Options { sabotage: self.plant, ..Options::default() }
+    fn options(&self) -> SimulationOptions {
+        SimulationOptions { sabotage: self.plant, ..SimulationOptions::default() }
     }
 }
 
 /// Looks up a planted bug by name, tolerating differences in spelling.
-fn planted<T: Copy + Debug>(name: &str, all: &[T]) -> anyhow::Result<T> {
-    let named = |bug: &T| format!("{bug:?}").eq_ignore_ascii_case(&name.replace('-', ""));
-    all.iter()
+fn find_bug<T: Copy + Debug>(name: &str, bugs: &[T]) -> anyhow::Result<T> {
+    let has_name = |bug: &T| format!("{bug:?}").eq_ignore_ascii_case(&name.replace('-', ""));
+    bugs.iter()
         .copied()
-        .find(named)
-        .with_context(|| format!("--plant {name}: there is none; there are {all:?}"))
+        .find(has_name)
+        .with_context(|| format!("--plant {name}: there is none; there are {bugs:?}"))
 }
 
-pub fn main(command: Sim) -> anyhow::Result<ExitCode> {
+pub fn main(command: SimCommand) -> anyhow::Result<ExitCode> {
     match command {
-        Sim::Run { what, seed, html, output } => {
-            once(&Invocation::read(what)?, seed, html.as_deref(), output)
+        SimCommand::Run { what: arguments, seed, html, output } => {
+            run_once(&Invocation::from_arguments(arguments)?, seed, html.as_deref(), output)
         }
-        Sim::Sweep { what, seeds, first, jobs, output } => {
-            sweep(&Invocation::read(what)?, first, seeds, jobs.clamp(1, 64), output)
+        SimCommand::Sweep { what: arguments, seeds, first, jobs, output } => {
+            sweep(&Invocation::from_arguments(arguments)?, first, seeds, jobs.clamp(1, 64), output)
         }
-        Sim::Replay { what, seed: Some(seed), until, trace, .. } => {
-            replay(&Invocation::read(what)?, seed, until, trace)
+        SimCommand::Replay { what: arguments, seed: Some(seed), until, trace, .. } => {
+            replay(&Invocation::from_arguments(arguments)?, seed, until, trace)
         }
-        Sim::Replay { seed: None, .. } => {
+        SimCommand::Replay { seed: None, .. } => {
             anyhow::bail!("a scenario needs --seed; `lote sim replay FILE` replays a job log")
         }
-        Sim::Bugs { seeds } => Ok(bugs(seeds)),
-        Sim::Raft(what) => raft::main(&what),
-        Sim::List => {
+        SimCommand::Bugs { seeds } => Ok(print_bug_table(seeds)),
+        SimCommand::Raft(arguments) => raft::main(&arguments),
+        SimCommand::List => {
             println!("{}", lote_terminal::scenarios::list());
             Ok(ExitCode::SUCCESS)
         }
@@ -94,13 +96,13 @@ pub fn main(command: Sim) -> anyhow::Result<ExitCode> {
 }
 
 /// Prints the table of planted bugs as Markdown, for `docs/development/planted-bugs.md`.
-fn bugs(seeds: u64) -> ExitCode {
+fn print_bug_table(seeds: u64) -> ExitCode {
     println!(
         "| bug | what is wrong | scenario | found in seed | by |\n| --- | --- | --- | ---: | --- |"
     );
 
     let mut all_found = true;
-    let mut tell = |bug: String, about: &str, scenario: &str, found: Option<(u64, &str)>| {
+    let mut print_row = |bug: String, about: &str, scenario: &str, found: Option<(u64, &str)>| {
         all_found &= found.is_some();
         let (seed, invariant) = found
             .map_or((format!("none of {seeds}"), ""), |(seed, invariant)| {
@@ -108,64 +110,67 @@ fn bugs(seeds: u64) -> ExitCode {
             });
         println!("| `{bug}` | {about} | {scenario} | {seed} | `{invariant}` |");
     };
-    let first = |violations: &[Violation]| {
-        violations.first().map_or("not finished", |first| first.invariant)
+    let first_invariant = |violations: &[OracleViolation]| {
+        violations.first().map_or("not finished", |first_invariant| first_invariant.invariant)
     };
 
     for bug in Sabotage::ALL.iter().copied() {
         let Some(scenario) = Scenario::named(bug.scenario()) else { continue };
         let found = (1..=seeds).find_map(|seed| {
-            let report =
-                run_with(&scenario, seed, Options { sabotage: Some(bug), ..Options::default() });
-            (!report.is_clean()).then(|| (seed, first(&report.violations)))
+            let report = run_with(
+                &scenario,
+                seed,
+                SimulationOptions { sabotage: Some(bug), ..SimulationOptions::default() },
+            );
+            (!report.is_clean()).then(|| (seed, first_invariant(&report.violations)))
         });
-        tell(format!("{bug:?}"), bug.about(), bug.scenario(), found);
+        print_row(format!("{bug:?}"), bug.about(), bug.scenario(), found);
     }
 
     for bug in members::Bug::ALL.iter().copied() {
         let found = (1..=seeds).find_map(|seed| {
             let report = members::run_with(
                 seed,
-                members::Options { bug: Some(bug), ..members::Options::default() },
+                members::RaftOptions { bug: Some(bug), ..members::RaftOptions::default() },
             );
-            (!report.is_clean()).then(|| (seed, first(&report.violations)))
+            (!report.is_clean()).then(|| (seed, first_invariant(&report.violations)))
         });
-        tell(format!("{bug:?}"), bug.about(), bug.scenario(), found);
+        print_row(format!("{bug:?}"), bug.about(), bug.scenario(), found);
     }
 
-    verdict(all_found)
+    exit_code(all_found)
 }
 
-fn verdict(is_clean: bool) -> ExitCode {
+fn exit_code(is_clean: bool) -> ExitCode {
     if is_clean { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn once(
-    asked: &Invocation,
+fn run_once(
+    invocation: &Invocation,
     seed: u64,
-    page: Option<&Path>,
-    output: Output,
+    html_path: Option<&Path>,
+    output: OutputFormat,
 ) -> anyhow::Result<ExitCode> {
-    let scenario = &asked.scenario;
-    let report = run_with(scenario, seed, asked.options());
-    if let Some(path) = page {
+    let scenario = &invocation.scenario;
+    let report = run_with(scenario, seed, invocation.options());
+    if let Some(path) = html_path {
         std::fs::write(path, html::page(scenario, &report))
             .with_context(|| format!("could not write `{}`", path.display()))?;
     }
 
     match output {
-        Output::Json => println!("{}", serde_json::to_string_pretty(&as_json(&report))?),
-        Output::Text => print(asked, &report),
+        OutputFormat::Json => println!("{}", serde_json::to_string_pretty(&as_json(&report))?),
+        OutputFormat::Text => print_report(invocation, &report),
     }
-    Ok(verdict(report.is_clean()))
+    Ok(exit_code(report.is_clean()))
 }
 
-fn print(asked: &Invocation, report: &Report) {
+fn print_report(invocation: &Invocation, report: &SimulationReport) {
     println!("{report}");
     let latency =
         [("added → started", report.series.waited), ("added → ended", report.series.took)];
-    let rows = latency.map(|(name, of)| {
-        let numbers = [of.p50, of.p90, of.p99, of.max]
+    let rows = latency.map(|(name, percentiles)| {
+        let numbers = [percentiles.p50, percentiles.p90, percentiles.p99, percentiles.max]
             .map(|ms| format!("{}.{:03} s", ms / 1_000, ms % 1_000));
         [vec![name.to_owned()], numbers.to_vec()].concat()
     });
@@ -175,13 +180,12 @@ fn print(asked: &Invocation, report: &Report) {
         println!("bottleneck: {bottleneck}");
     }
     if !report.is_clean() {
-        println!("to see it again: {} --trace", asked.replay(report.seed));
+        println!("to see it again: {} --trace", invocation.replay_command(report.seed));
     }
 }
 
-fn as_json(report: &Report) -> Value {
-    let violation =
-        |it: &Violation| json!({ "atMs": it.at_ms, "invariant": it.invariant, "what": it.what });
+fn as_json(report: &SimulationReport) -> Value {
+    let violation = |entry: &OracleViolation| json!({ "atMs": entry.at_ms, "invariant": entry.invariant, "what": entry.what });
     let counts: serde_json::Map<String, Value> = report
         .counts
         .named()
@@ -192,47 +196,47 @@ fn as_json(report: &Report) -> Value {
     json!({
         "scenario": report.scenario, "seed": report.seed, "tasks": report.tasks, "virtualMs": report.virtual_ms,
         "finishedAtMs": report.finished_at_ms, "events": report.events, "trace": report.hash.to_string(),
-        "clean": report.is_clean(), "bottleneck": report.bottleneck().map(|it| it.to_string()),
+        "clean": report.is_clean(), "bottleneck": report.bottleneck().map(|entry| entry.to_string()),
         "waitedMs": report.series.waited, "tookMs": report.series.took, "counts": counts,
         "violations": report.violations.iter().map(violation).collect::<Vec<_>>(),
     })
 }
 
 fn replay(
-    asked: &Invocation,
+    invocation: &Invocation,
     seed: u64,
     until: Option<Seconds>,
     trace: bool,
 ) -> anyhow::Result<ExitCode> {
-    let scenario = &asked.scenario;
-    let mut options = asked.options();
+    let scenario = &invocation.scenario;
+    let mut options = invocation.options();
     options.until_ms = until.map(|until| until.0.saturating_mul(1_000));
     if trace {
         options.listener = Some(Box::new(|line| println!("{line}")));
     }
 
     let report = run_with(scenario, seed, options);
-    print(asked, &report);
-    Ok(verdict(report.is_clean()))
+    print_report(invocation, &report);
+    Ok(exit_code(report.is_clean()))
 }
 
 /// The totals of a sweep over many seeds.
 #[derive(Default)]
-struct Tally {
+struct SweepTotals {
     runs: u64,
     virtual_ms: u64,
     events: u64,
     counts: Vec<(&'static str, u64)>,
-    found: Option<Report>,
+    first_failure: Option<SimulationReport>,
 }
 
-impl Tally {
+impl SweepTotals {
     /// Returns the simulated seconds per CPU second.
-    fn rate(&self, cpu: f64) -> f64 {
-        self.virtual_ms as f64 / 1_000.0 / cpu.max(0.01)
+    fn rate(&self, cpu_seconds: f64) -> f64 {
+        self.virtual_ms as f64 / 1_000.0 / cpu_seconds.max(0.01)
     }
 
-    fn add(&mut self, report: Report) {
+    fn add(&mut self, report: SimulationReport) {
         self.runs += 1;
         self.virtual_ms += report.virtual_ms;
         self.events += report.events;
@@ -244,36 +248,37 @@ impl Tally {
             *sum += count;
         }
         // Keep the lowest failing seed, regardless of which run finished first.
-        let is_earlier = self.found.as_ref().is_none_or(|found| report.seed < found.seed);
+        let is_earlier = self.first_failure.as_ref().is_none_or(|found| report.seed < found.seed);
         if !report.is_clean() && is_earlier {
-            self.found = Some(report);
+            self.first_failure = Some(report);
         }
     }
 }
 
 fn sweep(
-    asked: &Invocation,
+    invocation: &Invocation,
     first: u64,
     seeds: u64,
     jobs: u64,
-    output: Output,
+    output: OutputFormat,
 ) -> anyhow::Result<ExitCode> {
-    let scenario = &asked.scenario;
+    let scenario = &invocation.scenario;
 
     let next = AtomicU64::new(0);
     let stop = AtomicBool::new(false);
-    let (tell, told) = mpsc::sync_channel(64);
+    let (sender, receiver) = mpsc::sync_channel(64);
 
-    let bar = if output == Output::Json { ProgressBar::hidden() } else { ProgressBar::new(seeds) };
+    let bar =
+        if output == OutputFormat::Json { ProgressBar::hidden() } else { ProgressBar::new(seeds) };
     bar.set_style(ProgressStyle::with_template(
         "{bar:40} {pos}/{len} seeds  {per_sec}  {eta} left",
     )?);
 
-    let used_before = cpu_seconds();
-    let mut tally = Tally::default();
+    let cpu_before = cpu_seconds();
+    let mut totals = SweepTotals::default();
     std::thread::scope(|scope| {
         for _ in 0..jobs {
-            let tell = tell.clone();
+            let sender = sender.clone();
             let next = &next;
             let stop = &stop;
             scope.spawn(move || {
@@ -283,73 +288,76 @@ fn sweep(
                         return;
                     }
 
-                    let report = match asked.plant {
+                    let report = match invocation.plant {
                         None => run(scenario, first + number),
-                        Some(_) => run_with(scenario, first + number, asked.options()),
+                        Some(_) => run_with(scenario, first + number, invocation.options()),
                     };
-                    if tell.send(report).is_err() {
+                    if sender.send(report).is_err() {
                         return;
                     }
                 }
             });
         }
 
-        drop(tell);
-        for report in told {
-            tally.add(report);
+        drop(sender);
+        for report in receiver {
+            totals.add(report);
             bar.inc(1);
-            if tally.found.is_some() {
+            if totals.first_failure.is_some() {
                 stop.store(true, Ordering::Relaxed);
             }
         }
     });
 
     bar.finish_and_clear();
-    let cpu = cpu_seconds() - used_before;
-    let found = tally.found.as_ref();
+    let cpu = cpu_seconds() - cpu_before;
+    let failure = totals.first_failure.as_ref();
 
     match output {
-        Output::Json => {
-            let counts: serde_json::Map<String, Value> = tally
+        OutputFormat::Json => {
+            let counts: serde_json::Map<String, Value> = totals
                 .counts
                 .iter()
                 .map(|(name, sum)| (name.replace(' ', "-"), json!(sum)))
                 .collect();
             let value = json!({
-                "scenario": scenario.name, "runs": tally.runs, "virtualSeconds": tally.virtual_ms / 1_000,
-                "cpuSeconds": cpu, "virtualSecondsPerCpuSecond": tally.rate(cpu),
-                "events": tally.events, "counts": counts, "found": found.map(as_json),
-                "replay": found.map(|report| asked.replay(report.seed)),
+                "scenario": scenario.name, "runs": totals.runs, "virtualSeconds": totals.virtual_ms / 1_000,
+                "cpuSeconds": cpu, "virtualSecondsPerCpuSecond": totals.rate(cpu),
+                "events": totals.events, "counts": counts, "found": failure.map(as_json),
+                "replay": failure.map(|report| invocation.replay_command(report.seed)),
             });
             println!("{}", serde_json::to_string_pretty(&value)?);
         }
-        Output::Text => {
+        OutputFormat::Text => {
             println!(
                 "{}: {} runs from seed {first} on, {} simulated seconds in {cpu:.1} s of CPU \
                  ({:.0} each), {} events",
                 scenario.name,
-                tally.runs,
-                tally.virtual_ms / 1_000,
-                tally.rate(cpu),
-                tally.events
+                totals.runs,
+                totals.virtual_ms / 1_000,
+                totals.rate(cpu),
+                totals.events
             );
 
-            let rows: Vec<_> = tally
+            let rows: Vec<_> = totals
                 .counts
                 .iter()
                 .map(|(name, sum)| vec![(*name).to_owned(), sum.to_string()])
                 .collect();
             println!("{}", table(&["WHAT HAPPENED", "TIMES"], &rows));
-            match found {
+            match failure {
                 None => println!("no violation"),
                 Some(report) => {
-                    println!("{report}\nto see it again: {} --trace", asked.replay(report.seed));
+                    println!(
+                        "{report}\nto see it again: {} --trace",
+                        invocation.replay_command(report.seed)
+                    );
                 }
             }
         }
     }
 
-    Ok(verdict(found.is_none()))
+    Ok(exit_code(failure.is_none()))
 }
 
 /// Returns the CPU time of this process in seconds, with a resolution of 10 ms; 0 if it is

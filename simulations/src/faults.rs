@@ -1,15 +1,15 @@
 //! The fault schedule. It is generated before the run, so that no fault depends on the effects of
 //! other faults.
 
-use crate::scenario::{FaultsScenario, Planned};
-use crate::world::Stream;
+use crate::scenario::{FaultsScenario, PlannedFault};
+use crate::world::RandomStream;
 use serde::{Deserialize, Serialize};
 
 /// The kinds of faults. A coordinator fault hits either the leader or the coordinator with the
 /// fault's number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Kind {
+pub enum FaultKind {
     /// Power loss of a host: its processes and unsynced state are gone, its boot id changes.
     HostCrash,
     /// Like `HostCrash`, but the machine never comes back.
@@ -55,36 +55,36 @@ pub enum Kind {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Fault {
-    pub kind: Kind,
+pub struct InjectedFault {
+    pub kind: FaultKind,
     /// The number of the affected host, for faults that affect a host.
     pub host: u32,
     pub outage_ms: u64,
 }
 
-impl Kind {
+impl FaultKind {
     pub fn name(self) -> &'static str {
         match self {
-            Kind::HostCrash => "host-crash",
-            Kind::HostDeath => "host-death",
-            Kind::WorkerRestart => "worker-restart",
-            Kind::WorkerPause => "worker-pause",
-            Kind::HostPause => "host-pause",
-            Kind::Partition => "partition",
-            Kind::OneWay => "one-way",
-            Kind::Flapping => "flapping",
-            Kind::Disconnect => "disconnect",
-            Kind::CoordinatorCrash => "coordinator-crash",
-            Kind::CoordinatorRestart => "coordinator-restart",
-            Kind::CoordinatorPause => "coordinator-pause",
-            Kind::CoordinatorPartition => "coordinator-partition",
-            Kind::Island => "island",
-            Kind::DiskFull => "disk-full",
-            Kind::DiskLoss => "disk-loss",
-            Kind::ClockJump => "clock-jump",
-            Kind::GroupRestart => "group-restart",
-            Kind::NodeReboot => "node-reboot",
-            Kind::HostShutdown => "host-shutdown",
+            FaultKind::HostCrash => "host-crash",
+            FaultKind::HostDeath => "host-death",
+            FaultKind::WorkerRestart => "worker-restart",
+            FaultKind::WorkerPause => "worker-pause",
+            FaultKind::HostPause => "host-pause",
+            FaultKind::Partition => "partition",
+            FaultKind::OneWay => "one-way",
+            FaultKind::Flapping => "flapping",
+            FaultKind::Disconnect => "disconnect",
+            FaultKind::CoordinatorCrash => "coordinator-crash",
+            FaultKind::CoordinatorRestart => "coordinator-restart",
+            FaultKind::CoordinatorPause => "coordinator-pause",
+            FaultKind::CoordinatorPartition => "coordinator-partition",
+            FaultKind::Island => "island",
+            FaultKind::DiskFull => "disk-full",
+            FaultKind::DiskLoss => "disk-loss",
+            FaultKind::ClockJump => "clock-jump",
+            FaultKind::GroupRestart => "group-restart",
+            FaultKind::NodeReboot => "node-reboot",
+            FaultKind::HostShutdown => "host-shutdown",
         }
     }
 
@@ -92,21 +92,25 @@ impl Kind {
     pub fn is_of_coordinator(self) -> bool {
         matches!(
             self,
-            Kind::CoordinatorCrash
-                | Kind::CoordinatorRestart
-                | Kind::CoordinatorPause
-                | Kind::CoordinatorPartition
-                | Kind::Island
-                | Kind::DiskFull
-                | Kind::DiskLoss
-                | Kind::ClockJump
+            FaultKind::CoordinatorCrash
+                | FaultKind::CoordinatorRestart
+                | FaultKind::CoordinatorPause
+                | FaultKind::CoordinatorPartition
+                | FaultKind::Island
+                | FaultKind::DiskFull
+                | FaultKind::DiskLoss
+                | FaultKind::ClockJump
         )
     }
 }
 
 /// Generates all faults of a run. The intervals between faults of one kind are exponentially
 /// distributed.
-pub fn plan(scenario: &FaultsScenario, hosts: u32, mut stream: Stream) -> Vec<(u64, Fault)> {
+pub fn plan(
+    scenario: &FaultsScenario,
+    hosts: u32,
+    mut rng: RandomStream,
+) -> Vec<(u64, InjectedFault)> {
     let mut faults = Vec::new();
     for (kind, per_1000_minutes) in &scenario.rates {
         let kind = *kind;
@@ -116,45 +120,51 @@ pub fn plan(scenario: &FaultsScenario, hosts: u32, mut stream: Stream) -> Vec<(u
         }
 
         let mean_ms = 60_000 * 1_000 / per_1000_minutes;
-        let mut at_ms = scenario.from_ms + stream.exponential(mean_ms);
+        let mut at_ms = scenario.from_ms + rng.exponential(mean_ms);
         while at_ms < scenario.until_ms {
-            let host = stream.below(u64::from(hosts)) as u32;
+            let host = rng.below(u64::from(hosts)) as u32;
             let outage = if kind.is_of_coordinator() {
                 scenario.coordinator_outage_ms
             } else {
                 scenario.outage_ms
             };
-            faults.push((at_ms, Fault { kind, host, outage_ms: outage.draw(&mut stream) }));
-            at_ms += 1 + stream.exponential(mean_ms);
+            faults.push((at_ms, InjectedFault { kind, host, outage_ms: outage.draw(&mut rng) }));
+            at_ms += 1 + rng.exponential(mean_ms);
         }
     }
 
     for planned in &scenario.planned {
-        repeat(planned, hosts, &mut stream, &mut faults);
+        expand_planned(planned, hosts, &mut rng, &mut faults);
     }
     faults
 }
 
-fn repeat(planned: &Planned, hosts: u32, stream: &mut Stream, faults: &mut Vec<(u64, Fault)>) {
-    let Planned { fault: kind, at_ms, every_ms, times, share, outage_ms } = planned;
+fn expand_planned(
+    planned: &PlannedFault,
+    hosts: u32,
+    rng: &mut RandomStream,
+    faults: &mut Vec<(u64, InjectedFault)>,
+) {
+    let PlannedFault { fault: kind, at_ms, every_ms, times, share, outage_ms } = planned;
     for time in 0..*times {
         let at_ms = at_ms + u64::from(time) * every_ms;
-        let mut struck: Vec<u32> = match share {
+        let mut victims: Vec<u32> = match share {
             None => vec![time % hosts.max(1)],
             Some(_) => (0..hosts).collect(),
         };
 
         if let Some(share) = share {
             let count = (u64::from(hosts) * u64::from(*share)).div_ceil(1_000) as usize;
-            for place in 0..count.min(struck.len()) {
-                let other = place + stream.below((struck.len() - place) as u64) as usize;
-                struck.swap(place, other);
+            for index in 0..count.min(victims.len()) {
+                let other = index + rng.below((victims.len() - index) as u64) as usize;
+                victims.swap(index, other);
             }
-            struck.truncate(count);
+            victims.truncate(count);
         }
 
-        for host in struck {
-            faults.push((at_ms, Fault { kind: *kind, host, outage_ms: outage_ms.draw(stream) }));
+        for host in victims {
+            faults
+                .push((at_ms, InjectedFault { kind: *kind, host, outage_ms: outage_ms.draw(rng) }));
         }
     }
 }
@@ -163,21 +173,25 @@ fn repeat(planned: &Planned, hosts: u32, stream: &mut Stream, faults: &mut Vec<(
 mod tests {
     use super::*;
     use crate::Scenario;
-    use crate::scenario::Between;
+    use crate::scenario::InclusiveRange;
     use crate::world::Random;
 
     #[test]
     fn planned_faults_strike_in_turn_or_a_share_at_once() {
-        let once_each = Planned {
-            fault: Kind::WorkerRestart,
+        let once_each = PlannedFault {
+            fault: FaultKind::WorkerRestart,
             at_ms: 1_000,
             every_ms: 500,
             times: 3,
             share: None,
-            outage_ms: Between { min: 7, max: 7 },
+            outage_ms: InclusiveRange { min: 7, max: 7 },
         };
-        let half =
-            Planned { fault: Kind::HostDeath, times: 1, share: Some(500), ..once_each.clone() };
+        let half = PlannedFault {
+            fault: FaultKind::HostDeath,
+            times: 1,
+            share: Some(500),
+            ..once_each.clone()
+        };
         let scenario =
             FaultsScenario { planned: vec![once_each, half], ..FaultsScenario::default() };
         let faults = plan(&scenario, 10, Random::new(1).stream("faults", &[]));
@@ -188,11 +202,11 @@ mod tests {
                 .map(|(at, fault)| (*at, fault.host))
         };
         assert_eq!(
-            of(Kind::WorkerRestart).collect::<Vec<_>>(),
+            of(FaultKind::WorkerRestart).collect::<Vec<_>>(),
             [(1_000, 0), (1_500, 1), (2_000, 2)]
         );
-        let dead: std::collections::BTreeSet<_> = of(Kind::HostDeath).collect();
-        assert_eq!((dead.len(), of(Kind::HostDeath).count()), (5, 5), "five different ones");
+        let dead: std::collections::BTreeSet<_> = of(FaultKind::HostDeath).collect();
+        assert_eq!((dead.len(), of(FaultKind::HostDeath).count()), (5, 5), "five different ones");
     }
 
     #[test]
@@ -201,7 +215,7 @@ mod tests {
         scenario.until_ms = scenario.from_ms + 100 * 60_000;
         let faults = plan(&scenario, 50, Random::new(1).stream("faults", &[]));
         let count = |kind| faults.iter().filter(|(_, fault)| fault.kind == kind).count() as u64;
-        for kind in [Kind::HostCrash, Kind::Disconnect] {
+        for kind in [FaultKind::HostCrash, FaultKind::Disconnect] {
             let expected = scenario.rates[&kind] / 10;
             assert!(
                 (expected * 8 / 10..expected * 12 / 10).contains(&count(kind)),

@@ -13,20 +13,20 @@ pub mod keeper;
 pub mod process;
 mod worker;
 
-use crate::sabotage::Sabotage;
-use crate::simulation::{Event, Packet, World};
-use crate::work::job_named;
-use crate::world::{Machine, SessionId, Side, Source};
-use keeper::{Exit, Keeper};
-use lote_keeper::wire::Cause;
+use crate::planted_bugs::Sabotage;
+use crate::simulation::{Packet, SimulationEvent, World};
+use crate::workload::find_job;
+use crate::world::{MachineId, NetworkSessionId, Side, TraceSource};
+use keeper::{KeeperExit, SimulatedKeeper};
+use lote_keeper::wire::ExitCause;
 use lote_types::model::{AttemptRef, NodeKey};
-use lote_types::protocol::host::{NodeGrant, Part};
-use lote_worker::node::machine::Note;
+use lote_types::protocol::host::{AttemptRole, NodeGrant};
+use lote_worker::node::state_machine::JournalRecord;
 use std::collections::BTreeMap;
-use worker::Worker;
+use worker::SimulatedWorker;
 
 #[derive(Debug)]
-pub enum Timer {
+pub enum HostTimer {
     PowerOn,
     /// A shutdown is complete.
     PowerOff {
@@ -42,18 +42,18 @@ pub enum Timer {
     Thaws,
     Keeper {
         boot: u64,
-        timer: keeper::Timer,
+        timer: keeper::KeeperTimer,
     },
     Worker {
         worker: u64,
-        timer: worker::Timer,
+        timer: worker::WorkerTimer,
     },
 }
 
-impl Timer {
+impl HostTimer {
     /// Returns the timer event that delivers a piece of a large file to `worker`.
-    pub fn piece(worker: u64, token: u64) -> Timer {
-        Timer::Worker { worker, timer: worker::Timer::Piece(token) }
+    pub fn piece(worker: u64, token: u64) -> HostTimer {
+        HostTimer::Worker { worker, timer: worker::WorkerTimer::Piece(token) }
     }
 }
 
@@ -61,14 +61,14 @@ impl Timer {
 #[derive(Debug, Clone)]
 struct SavedNodeState {
     grant: NodeGrant,
-    notes: Vec<Note>,
+    journal: Vec<JournalRecord>,
 }
 
 #[derive(Debug, Default)]
-struct Disk {
+struct HostDisk {
     nodes: BTreeMap<NodeKey, SavedNodeState>,
     /// Process exits that the keeper saved to disk.
-    exits: Vec<Exit>,
+    exits: Vec<KeeperExit>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,41 +78,44 @@ enum PauseState {
     Machine,
 }
 
-pub struct Host {
+pub struct SimulatedHost {
     number: u32,
     boot: u64,
     /// The simulation time at which the machine booted.
     booted_at_ms: u64,
     /// The clock's drift in parts per million; positive if it runs fast.
     clock_error_ppm: i64,
-    disk: Disk,
-    keeper: Option<Keeper<worker::Context>>,
-    worker: Option<Box<Worker>>,
+    disk: HostDisk,
+    keeper: Option<SimulatedKeeper<worker::SimulatedAttemptContext>>,
+    worker: Option<Box<SimulatedWorker>>,
     /// The number of the latest worker process; events for earlier processes are ignored.
-    workers: u64,
-    still: PauseState,
+    worker_number: u64,
+    pause_state: PauseState,
     /// Events held back until the paused worker or frozen machine resumes.
-    held: Vec<Event>,
+    held_events: Vec<SimulationEvent>,
 }
 
-impl Host {
-    pub fn new(number: u32, world: &mut World) -> Host {
+impl SimulatedHost {
+    pub fn new(number: u32, world: &mut World) -> SimulatedHost {
         let error = u64::from(world.scenario.cluster.clock_error_ppm);
-        let host = Host {
+        let host = SimulatedHost {
             number,
             boot: 0,
             booted_at_ms: 0,
             clock_error_ppm: world.chance.between(0, 2 * error) as i64 - error as i64,
-            disk: Disk::default(),
+            disk: HostDisk::default(),
             keeper: None,
             worker: None,
-            workers: 0,
-            still: PauseState::No,
-            held: Vec::new(),
+            worker_number: 0,
+            pause_state: PauseState::No,
+            held_events: Vec::new(),
         };
 
         let wait_ms = world.chance.between(0, 1_000);
-        world.in_ms(wait_ms, Event::Host { host: number, timer: Timer::PowerOn });
+        world.schedule_in(
+            wait_ms,
+            SimulationEvent::Host { host: number, timer: HostTimer::PowerOn },
+        );
         host
     }
 
@@ -120,83 +123,83 @@ impl Host {
         self.number
     }
 
-    fn serves(&self, world: &mut World, serves: bool) {
-        world.serves(Machine::Host(self.number), serves);
+    fn serves(&self, world: &mut World, set_serving: bool) {
+        world.serves(MachineId::Host(self.number), set_serving);
     }
 
     /// Whether the worker is paused or the machine frozen, so that incoming events must wait.
-    pub fn is_still(&self) -> bool {
-        self.still != PauseState::No
+    pub fn is_paused(&self) -> bool {
+        self.pause_state != PauseState::No
     }
 
-    pub fn hold(&mut self, event: Event) {
-        self.held.push(event);
+    pub fn hold(&mut self, event: SimulationEvent) {
+        self.held_events.push(event);
     }
 
     /// Returns the boot clock: milliseconds since the machine booted, including drift.
     fn clock_ms(&self, world: &World) -> u64 {
-        let passed_ms = (world.now_ms() - self.booted_at_ms) as i64;
-        (passed_ms + passed_ms * self.clock_error_ppm / 1_000_000) as u64
+        let elapsed_ms = (world.now_ms() - self.booted_at_ms) as i64;
+        (elapsed_ms + elapsed_ms * self.clock_error_ppm / 1_000_000) as u64
     }
 
     /// Sets a timer for when the boot clock shows `clock_ms`.
-    fn at_clock(&self, world: &mut World, clock_ms: u64, timer: Timer) {
+    fn set_timer_at(&self, world: &mut World, clock_ms: u64, timer: HostTimer) {
         let speed = 1_000_000_u64.saturating_add_signed(self.clock_error_ppm);
         // The product saturates only beyond five hundred years, where the exact time does not
         // matter.
-        let passed_ms = clock_ms.saturating_mul(1_000_000).div_ceil(speed);
-        let at_ms = self.booted_at_ms.saturating_add(passed_ms);
-        world.queue.at(at_ms, Event::Host { host: self.number, timer });
+        let elapsed_ms = clock_ms.saturating_mul(1_000_000).div_ceil(speed);
+        let at_ms = self.booted_at_ms.saturating_add(elapsed_ms);
+        world.queue.at(at_ms, SimulationEvent::Host { host: self.number, timer });
     }
 
-    fn note(&self, world: &mut World, kind: &'static str) {
-        world.note(Source::Host(self.number), kind, &self.boot.to_le_bytes(), String::new);
+    fn trace(&self, world: &mut World, kind: &'static str) {
+        world.note(TraceSource::Host(self.number), kind, &self.boot.to_le_bytes(), String::new);
     }
 
-    pub fn on_timer(&mut self, world: &mut World, timer: Timer) {
-        let is_held = match (&timer, self.still) {
-            (Timer::Worker { worker, .. }, PauseState::Worker | PauseState::Machine) => {
-                *worker == self.workers
+    pub fn on_timer(&mut self, world: &mut World, timer: HostTimer) {
+        let is_held = match (&timer, self.pause_state) {
+            (HostTimer::Worker { worker, .. }, PauseState::Worker | PauseState::Machine) => {
+                *worker == self.worker_number
             }
-            (Timer::Keeper { boot, .. }, PauseState::Machine) => *boot == self.boot,
-            (Timer::WorkerStarts, PauseState::Machine) => true,
+            (HostTimer::Keeper { boot, .. }, PauseState::Machine) => *boot == self.boot,
+            (HostTimer::WorkerStarts, PauseState::Machine) => true,
             _ => false,
         };
 
         if is_held {
-            return self.hold(Event::Host { host: self.number, timer });
+            return self.hold(SimulationEvent::Host { host: self.number, timer });
         }
 
         match timer {
-            Timer::PowerOn if self.keeper.is_none() => self.power_on(world),
-            Timer::PowerOff { boot, outage_ms } if boot == self.boot => {
+            HostTimer::PowerOn if self.keeper.is_none() => self.power_on(world),
+            HostTimer::PowerOff { boot, outage_ms } if boot == self.boot => {
                 self.crash(world, Some(outage_ms))
             }
-            Timer::WorkerStarts if self.keeper.is_some() && self.worker.is_none() => {
+            HostTimer::WorkerStarts if self.keeper.is_some() && self.worker.is_none() => {
                 self.start_worker(world)
             }
-            Timer::WorkerResumes { worker }
-                if worker == self.workers && self.still == PauseState::Worker =>
+            HostTimer::WorkerResumes { worker }
+                if worker == self.worker_number && self.pause_state == PauseState::Worker =>
             {
-                self.note(world, "worker-resumes");
-                self.move_again(world);
+                self.trace(world, "worker-resumes");
+                self.resume(world);
             }
-            Timer::Thaws if self.still == PauseState::Machine => self.thaw(world),
-            Timer::Keeper { boot, timer } if boot == self.boot => {
+            HostTimer::Thaws if self.pause_state == PauseState::Machine => self.thaw(world),
+            HostTimer::Keeper { boot, timer } if boot == self.boot => {
                 let clock_ms = self.clock_ms(world);
                 if let Some(keeper) = &mut self.keeper {
-                    if timer == keeper::Timer::Deadline
-                        && world.is_sabotaged(Sabotage::IgnoreDeadline)
+                    if timer == keeper::KeeperTimer::Deadline
+                        && world.has_bug(Sabotage::IgnoreDeadline)
                     {
                         return;
                     }
 
                     let effects = keeper.tick(clock_ms, timer);
-                    self.keeper_effects(world, effects);
+                    self.apply_keeper_effects(world, effects);
                 }
             }
-            Timer::Worker { worker, timer } if worker == self.workers => {
-                self.with_worker(world, |worker, bench| worker.on_timer(bench, timer));
+            HostTimer::Worker { worker, timer } if worker == self.worker_number => {
+                self.with_worker(world, |worker, environment| worker.on_timer(environment, timer));
             }
             _ => {}
         }
@@ -207,8 +210,8 @@ impl Host {
     fn power_on(&mut self, world: &mut World) {
         self.boot = world.chance.number();
         self.booted_at_ms = world.now_ms();
-        self.note(world, "power-on");
-        self.keeper = Some(Keeper::new(std::mem::take(&mut self.disk.exits)));
+        self.trace(world, "power-on");
+        self.keeper = Some(SimulatedKeeper::new(std::mem::take(&mut self.disk.exits)));
         self.start_worker(world);
     }
 
@@ -221,7 +224,7 @@ impl Host {
 
         for attempt in keeper.attempts().collect::<Vec<_>>() {
             world.oracle.died(attempt, None);
-            world.oracle.restarts.is_over(attempt);
+            world.oracle.restarts.record_exit(attempt);
         }
 
         self.disk.exits = keeper.power_loss(|| world.chance.coin());
@@ -229,90 +232,97 @@ impl Host {
             && let Some((at_ms, notice)) =
                 world.network.vanish(world.queue.now_ms(), session, Side::Host)
         {
-            world.queue.at(at_ms, Event::Notice(notice));
+            world.queue.at(at_ms, SimulationEvent::Notice(notice));
         }
 
-        self.workers += 1;
-        self.still = PauseState::No;
-        self.held.clear();
+        self.worker_number += 1;
+        self.pause_state = PauseState::No;
+        self.held_events.clear();
 
         if let Some(outage_ms) = outage_ms {
-            world.in_ms(outage_ms, Event::Host { host: self.number, timer: Timer::PowerOn });
+            world.schedule_in(
+                outage_ms,
+                SimulationEvent::Host { host: self.number, timer: HostTimer::PowerOn },
+            );
         }
     }
 
     /// Shuts the machine down in good order; it then stays off for `outage_ms`.
     pub fn shut_down(&mut self, world: &mut World, outage_ms: u64) {
-        if self.is_still() {
+        if self.is_paused() {
             return;
         }
 
         let clock_ms = self.clock_ms(world);
         let Some(keeper) = &mut self.keeper else { return };
-        keeper.attempts().for_each(|attempt| world.oracle.restarts.is_over(attempt));
+        keeper.attempts().for_each(|attempt| world.oracle.restarts.record_exit(attempt));
         let effects = keeper.shut_down(clock_ms, worker::GRACE_MS);
-        self.keeper_effects(world, effects);
+        self.apply_keeper_effects(world, effects);
 
-        let takes_ms = world.chance.between(1, 2 * worker::GRACE_MS);
+        let shutdown_ms = world.chance.between(1, 2 * worker::GRACE_MS);
         if world.chance.coin() {
-            self.kill_worker(world, takes_ms + outage_ms);
+            self.kill_worker(world, shutdown_ms + outage_ms);
         } else {
-            self.with_worker(world, Worker::shut_down);
+            self.with_worker(world, SimulatedWorker::shut_down);
         }
 
-        let timer = Timer::PowerOff { boot: self.boot, outage_ms };
-        world.in_ms(takes_ms, Event::Host { host: self.number, timer });
+        let timer = HostTimer::PowerOff { boot: self.boot, outage_ms };
+        world.schedule_in(shutdown_ms, SimulationEvent::Host { host: self.number, timer });
     }
 
     /// Freezes the whole machine for `outage_ms`.
     pub fn freeze(&mut self, world: &mut World, outage_ms: u64) {
-        if self.keeper.is_none() || self.still == PauseState::Machine {
+        if self.keeper.is_none() || self.pause_state == PauseState::Machine {
             return;
         }
 
-        self.still = PauseState::Machine;
+        self.pause_state = PauseState::Machine;
         self.serves(world, false);
         world.oracle.frozen(self.number);
-        world.in_ms(outage_ms, Event::Host { host: self.number, timer: Timer::Thaws });
+        world.schedule_in(
+            outage_ms,
+            SimulationEvent::Host { host: self.number, timer: HostTimer::Thaws },
+        );
     }
 
     fn thaw(&mut self, world: &mut World) {
-        self.note(world, "thaws");
+        self.trace(world, "thaws");
         let clock_ms = self.clock_ms(world);
-        self.still = PauseState::No;
+        self.pause_state = PauseState::No;
 
-        let ignore = world.is_sabotaged(Sabotage::IgnoreDeadline);
-        let effects = self.keeper.as_mut().filter(|_| !ignore).map(|keeper| keeper.thaw(clock_ms));
-        self.keeper_effects(world, effects.unwrap_or_default());
+        let ignores_deadline = world.has_bug(Sabotage::IgnoreDeadline);
+        let effects =
+            self.keeper.as_mut().filter(|_| !ignores_deadline).map(|keeper| keeper.thaw(clock_ms));
+        self.apply_keeper_effects(world, effects.unwrap_or_default());
 
-        let attempts: Vec<_> = self.keeper.iter().flat_map(Keeper::attempts).collect();
+        let attempts: Vec<_> = self.keeper.iter().flat_map(SimulatedKeeper::attempts).collect();
         for attempt in attempts {
             world.oracle.thawed(world.queue.now_ms(), attempt);
         }
-        self.move_again(world);
+        self.resume(world);
     }
 
-    fn move_again(&mut self, world: &mut World) {
-        self.still = PauseState::No;
+    fn resume(&mut self, world: &mut World) {
+        self.pause_state = PauseState::No;
         self.serves(world, self.worker.is_some());
-        for event in std::mem::take(&mut self.held) {
-            world.in_ms(0, event);
+        for event in std::mem::take(&mut self.held_events) {
+            world.schedule_in(0, event);
         }
     }
 
     // ---- the worker process ----
 
     fn start_worker(&mut self, world: &mut World) {
-        self.workers += 1;
-        self.note(world, "worker-starts");
+        self.worker_number += 1;
+        self.trace(world, "worker-starts");
         self.worker = Some(Box::default());
         self.serves(world, true);
-        self.with_worker(world, Worker::start);
+        self.with_worker(world, SimulatedWorker::start);
     }
 
     /// Kills the worker process for `outage_ms`; the operating system closes its connection.
     pub fn kill_worker(&mut self, world: &mut World, outage_ms: u64) {
-        if self.still == PauseState::Machine {
+        if self.pause_state == PauseState::Machine {
             return;
         }
 
@@ -323,27 +333,29 @@ impl Host {
             world.close(session, Side::Host, true);
         }
 
-        self.workers += 1;
-        self.still = PauseState::No;
-        self.held.clear();
-        world
-            .in_ms(outage_ms.max(1), Event::Host { host: self.number, timer: Timer::WorkerStarts });
+        self.worker_number += 1;
+        self.pause_state = PauseState::No;
+        self.held_events.clear();
+        world.schedule_in(
+            outage_ms.max(1),
+            SimulationEvent::Host { host: self.number, timer: HostTimer::WorkerStarts },
+        );
     }
 
     pub fn pause_worker(&mut self, world: &mut World, outage_ms: u64) {
-        if self.worker.is_none() || self.still != PauseState::No {
+        if self.worker.is_none() || self.pause_state != PauseState::No {
             return;
         }
 
-        self.still = PauseState::Worker;
+        self.pause_state = PauseState::Worker;
         self.serves(world, false);
-        let timer = Timer::WorkerResumes { worker: self.workers };
-        world.in_ms(outage_ms, Event::Host { host: self.number, timer });
+        let timer = HostTimer::WorkerResumes { worker: self.worker_number };
+        world.schedule_in(outage_ms, SimulationEvent::Host { host: self.number, timer });
     }
 
     /// Breaks the connection; the coordinator notices either at once or only by a timeout.
     pub fn disconnect(&mut self, world: &mut World) {
-        if self.is_still() {
+        if self.is_paused() {
             return;
         }
         let Some(session) = self.worker.as_ref().and_then(|worker| worker.connection()) else {
@@ -355,14 +367,14 @@ impl Host {
         } else if let Some((at_ms, notice)) =
             world.network.vanish(world.queue.now_ms(), session, Side::Host)
         {
-            world.queue.at(at_ms, Event::Notice(notice));
+            world.queue.at(at_ms, SimulationEvent::Notice(notice));
         }
 
         self.session_over(world, session);
     }
 
-    pub fn dialled(&mut self, world: &mut World, worker: u64, session: Option<SessionId>) {
-        if worker != self.workers || self.worker.is_none() {
+    pub fn dialled(&mut self, world: &mut World, worker: u64, session: Option<NetworkSessionId>) {
+        if worker != self.worker_number || self.worker.is_none() {
             // Close the new session: the worker process that dialled has died.
             if let Some(session) = session {
                 world.close(session, Side::Host, true);
@@ -370,64 +382,74 @@ impl Host {
             return;
         }
 
-        self.with_worker(world, |worker, bench| worker.dialled(bench, session));
+        self.with_worker(world, |worker, environment| worker.dialled(environment, session));
     }
 
-    pub fn on_packet(&mut self, world: &mut World, session: SessionId, packet: Packet) {
-        self.with_worker(world, |worker, bench| worker.on_packet(bench, session, packet));
+    pub fn on_packet(&mut self, world: &mut World, session: NetworkSessionId, packet: Packet) {
+        self.with_worker(world, |worker, environment| {
+            worker.on_packet(environment, session, packet)
+        });
     }
 
-    pub fn session_over(&mut self, world: &mut World, session: SessionId) {
-        self.with_worker(world, |worker, bench| worker.session_over(bench, session));
+    pub fn session_over(&mut self, world: &mut World, session: NetworkSessionId) {
+        self.with_worker(world, |worker, environment| worker.session_over(environment, session));
     }
 
     fn with_worker(
         &mut self,
         world: &mut World,
-        act: impl FnOnce(&mut Worker, &mut WorkerEnvironment),
+        action: impl FnOnce(&mut SimulatedWorker, &mut WorkerEnvironment),
     ) {
         let Some(mut worker) = self.worker.take() else { return };
-        act(&mut worker, &mut WorkerEnvironment { host: self, world });
+        action(&mut worker, &mut WorkerEnvironment { host: self, world });
         self.worker = Some(worker);
     }
 
     // ---- the keeper ----
 
-    fn tell_worker(&self, world: &mut World, timer: worker::Timer) {
-        let timer = Timer::Worker { worker: self.workers, timer };
-        world.in_ms(0, Event::Host { host: self.number, timer });
+    fn notify_worker(&self, world: &mut World, timer: worker::WorkerTimer) {
+        let timer = HostTimer::Worker { worker: self.worker_number, timer };
+        world.schedule_in(0, SimulationEvent::Host { host: self.number, timer });
     }
 
-    fn keeper_effects(&mut self, world: &mut World, effects: keeper::Effects) {
+    fn apply_keeper_effects(&mut self, world: &mut World, effects: keeper::KeeperEffects) {
         for effect in effects {
             match effect {
-                keeper::Effect::At(clock_ms, timer) => {
-                    let timer = Timer::Keeper { boot: self.boot, timer };
-                    self.at_clock(world, clock_ms, timer);
+                keeper::KeeperEffect::At(clock_ms, timer) => {
+                    let timer = HostTimer::Keeper { boot: self.boot, timer };
+                    self.set_timer_at(world, clock_ms, timer);
                 }
-                keeper::Effect::Exited(exit) => {
-                    world.counts.deadline_kills += u64::from(exit.cause == Cause::Deadline);
-                    if exit.cause == Cause::Itself {
-                        world.oracle.restarts.is_over(exit.attempt);
+                keeper::KeeperEffect::Exited(exit) => {
+                    world.counts.deadline_kills += u64::from(exit.cause == ExitCause::Deadline);
+                    if exit.cause == ExitCause::Itself {
+                        world.oracle.restarts.record_exit(exit.attempt);
                     }
-                    self.tell_worker(world, worker::Timer::Exited(exit));
+                    self.notify_worker(world, worker::WorkerTimer::Exited(exit));
                 }
-                keeper::Effect::Refused(attempt) => {
-                    self.tell_worker(world, worker::Timer::Refused(attempt));
+                keeper::KeeperEffect::Refused(attempt) => {
+                    self.notify_worker(world, worker::WorkerTimer::Refused(attempt));
                 }
-                keeper::Effect::Born(attempt, slots) => {
+                keeper::KeeperEffect::Born(attempt, slots) => {
                     world.counts.attempts += 1;
-                    let there = u32::from(world.scenario.pool.slots_per_node)
+                    let host_slots = u32::from(world.scenario.pool.slots_per_node)
                         * self.disk.nodes.len() as u32;
-                    world.oracle.born(world.queue.now_ms(), self.number, attempt, slots, there);
+                    world.oracle.born(
+                        world.queue.now_ms(),
+                        self.number,
+                        attempt,
+                        slots,
+                        host_slots,
+                    );
 
                     let number = attempt.task.0.to_le_bytes();
-                    world.note(Source::Host(self.number), "born", &number, || attempt.to_string());
+                    world.note(TraceSource::Host(self.number), "born", &number, || {
+                        attempt.to_string()
+                    });
                 }
-                keeper::Effect::Died(attempt, exit_code) => {
+                keeper::KeeperEffect::Died(attempt, exit_code) => {
                     world.oracle.died(attempt, Some(exit_code));
                     let number = attempt.task.0.to_le_bytes();
-                    world.note(Source::Host(self.number), "died", &number, || {
+                    world.note(TraceSource::Host(self.number), "died", &number, || {
                         format!("{attempt} with {exit_code}")
                     });
                 }
@@ -438,7 +460,7 @@ impl Host {
 
 /// Gives a simulated worker access to its host and to the rest of the simulation.
 struct WorkerEnvironment<'a> {
-    host: &'a mut Host,
+    host: &'a mut SimulatedHost,
     world: &'a mut World,
 }
 
@@ -448,47 +470,55 @@ impl WorkerEnvironment<'_> {
     }
 
     /// Sets a timer of this worker for a time on the boot clock.
-    fn at(&mut self, clock_ms: u64, timer: worker::Timer) {
-        let timer = Timer::Worker { worker: self.host.workers, timer };
-        self.host.at_clock(self.world, clock_ms, timer);
+    fn set_timer_at(&mut self, clock_ms: u64, timer: worker::WorkerTimer) {
+        let timer = HostTimer::Worker { worker: self.host.worker_number, timer };
+        self.host.set_timer_at(self.world, clock_ms, timer);
     }
 
-    fn in_ms(&mut self, delay_ms: u64, timer: worker::Timer) {
-        self.at(self.clock_ms() + delay_ms, timer);
+    fn set_timer_in(&mut self, delay_ms: u64, timer: worker::WorkerTimer) {
+        self.set_timer_at(self.clock_ms() + delay_ms, timer);
     }
 
     fn with_keeper(
         &mut self,
-        act: impl FnOnce(&mut Keeper<worker::Context>, u64) -> keeper::Effects,
+        action: impl FnOnce(
+            &mut SimulatedKeeper<worker::SimulatedAttemptContext>,
+            u64,
+        ) -> keeper::KeeperEffects,
     ) {
         let clock_ms = self.clock_ms();
-        let effects = self.host.keeper.as_mut().map(|keeper| act(keeper, clock_ms));
-        self.host.keeper_effects(self.world, effects.unwrap_or_default());
+        let effects = self.host.keeper.as_mut().map(|keeper| action(keeper, clock_ms));
+        self.host.apply_keeper_effects(self.world, effects.unwrap_or_default());
     }
 
-    fn spawn(&mut self, context: worker::Context) {
+    fn spawn(&mut self, context: worker::SimulatedAttemptContext) {
         let work = &context.work;
         let clock_ms = self.clock_ms();
         let attempt = work.launch.attempt;
 
-        let job = job_named(&self.world.scenario, &work.job.job_id);
+        let job = find_job(&self.world.scenario, &work.job.job_id);
         let mut lifetime =
-            process::Lifetime::of(self.world.random, job, attempt, work.launch.slots);
+            process::ProcessBehaviour::of(self.world.random, job, attempt, work.launch.slots);
 
         match work.launch.part {
-            Part::Whole => {}
-            Part::Coordination { task, number, .. } => {
+            AttemptRole::Whole => {}
+            AttemptRole::Coordination { task, number, .. } => {
                 if job.native && number > 0 {
-                    self.world.oracle.whole_gangs.needs(AttemptRef { task, ..attempt }, attempt);
+                    self.world
+                        .oracle
+                        .whole_gangs
+                        .add_subtask(AttemptRef { task, ..attempt }, attempt);
                 }
-                self.world.oracle.gangs.coordinates(AttemptRef { task, ..attempt }, attempt);
-                self.world.oracle.gangs.holds_cores(attempt, work.launch.grant.resources.cores);
+                self.world.oracle.gangs.record_subtask(AttemptRef { task, ..attempt }, attempt);
+                self.world.oracle.gangs.record_cores(attempt, work.launch.grant.resources.cores);
                 lifetime = lifetime.without_end();
             }
-            Part::Application if job.ranks > 0 => {
-                self.world.oracle.gangs.gathered_in_parts(attempt, job.cores)
+            AttemptRole::Application if job.ranks > 0 => {
+                self.world.oracle.gangs.expect_cores(attempt, job.cores)
             }
-            Part::Application => self.world.oracle.gangs.gathered(attempt, job.instances),
+            AttemptRole::Application => {
+                self.world.oracle.gangs.expect_nodes(attempt, job.instances)
+            }
         }
 
         let rules = job.fault_rules();
@@ -499,24 +529,24 @@ impl WorkerEnvironment<'_> {
             keeper.spare(attempt);
         }
 
-        if matches!(effects.first(), Some(keeper::Effect::Born(..))) {
+        if matches!(effects.first(), Some(keeper::KeeperEffect::Born(..))) {
             let now_ms = self.world.queue.now_ms();
             let silence_ms = self.world.scenario.silence_ms();
             let oracle = &mut self.world.oracle;
-            if let Err((invariant, what)) =
-                oracle.restarts.born(now_ms, (self.host.number, attempt), rules, silence_ms)
+            if let Err((invariant, message)) =
+                oracle.restarts.check_start(now_ms, (self.host.number, attempt), rules, silence_ms)
             {
-                oracle.violated(now_ms, invariant, what);
+                oracle.violated(now_ms, invariant, message);
             }
         }
 
-        self.host.keeper_effects(self.world, effects);
+        self.host.apply_keeper_effects(self.world, effects);
     }
 
     fn set_deadline(&mut self, at_ms: u64) {
         let now_ms = self.world.queue.now_ms();
         let silence_ms = self.world.scenario.silence_ms();
-        self.world.oracle.restarts.renewed(now_ms, self.host.number, silence_ms);
+        self.world.oracle.restarts.record_renewal(now_ms, self.host.number, silence_ms);
         self.with_keeper(|keeper, _| keeper.set_deadline(at_ms));
     }
 }

@@ -1,16 +1,16 @@
 //! Renders a report as a self-contained HTML page, with charts on one axis of virtual time and
 //! tables of numbers.
 
-use crate::report::Report;
+use crate::report::SimulationReport;
 use crate::scenario::Scenario;
-use crate::series::{Mark, Sample};
+use crate::series::{ClusterSample, FaultMark};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
 const WIDTH: u64 = 1_000;
 const HEIGHT: u64 = 160;
 /// Height of the lane of one kind of fault.
-const LANE: u64 = 14;
+const LANE_HEIGHT: u64 = 14;
 /// Maximum number of network links in the traffic table.
 const LINKS_MAX: usize = 12;
 
@@ -31,7 +31,7 @@ const STYLE: &str = "\
      opacity:.15}";
 
 /// Renders the report as HTML.
-pub fn page(scenario: &Scenario, report: &Report) -> String {
+pub fn page(scenario: &Scenario, report: &SimulationReport) -> String {
     let end_ms = report.series.samples.last().map_or(1, |last| last.at_ms).max(1);
     let mut out = String::new();
     let title = format!("{}, seed {}", escape(&report.scenario), report.seed);
@@ -42,46 +42,49 @@ pub fn page(scenario: &Scenario, report: &Report) -> String {
          h1>"
     );
 
-    head(&mut out, report);
+    write_summary(&mut out, report);
 
     let samples = &report.series.samples;
     let axis = Axis { end_ms };
     let chart = |out: &mut String, name: &str, lines: [(&str, Vec<(u64, u64)>); 2]| {
-        axis.chart(out, name, &lines);
+        axis.write_chart(out, name, &lines);
     };
-    let of = |value: fn(&Sample) -> u64| {
+    let series = |value: fn(&ClusterSample) -> u64| {
         samples.iter().map(|sample| (sample.at_ms, value(sample))).collect()
     };
 
     let slots = [
-        ("slots of nodes that take tasks", of(|it| it.slots)),
-        ("processes", of(|it| it.processes)),
+        ("slots of nodes that take tasks", series(|sample| sample.slots)),
+        ("processes", series(|sample| sample.processes)),
     ];
     chart(&mut out, "Utilisation", slots);
-    let tasks = [("waiting", of(|it| it.queued)), ("completed", of(|it| it.completed))];
+    let tasks = [
+        ("waiting", series(|sample| sample.queued)),
+        ("completed", series(|sample| sample.completed)),
+    ];
     chart(&mut out, "Tasks", tasks);
 
-    let rate = |pair: &[Sample]| {
+    let rate = |pair: &[ClusterSample]| {
         let ms = pair[1].at_ms.saturating_sub(pair[0].at_ms).max(1);
         (pair[1].at_ms, pair[1].bytes.saturating_sub(pair[0].bytes) * 1_000 / ms)
     };
-    let leader = of(|it| u64::from(!it.has_leader));
+    let leaderless = series(|sample| u64::from(!sample.has_leader));
     chart(
         &mut out,
         "Bytes a second on all links",
         [("bytes/s", samples.windows(2).map(rate).collect()), ("", Vec::new())],
     );
-    axis.faults(&mut out, &report.series.marks, &leader);
+    axis.write_faults(&mut out, &report.series.marks, &leaderless);
 
-    numbers(&mut out, report);
-    links(&mut out, report);
+    write_statistics(&mut out, report);
+    write_links(&mut out, report);
 
     let text = toml::to_string(scenario).unwrap_or_default();
     let _ = write!(out, "<h2>Scenario</h2><pre>{}</pre></html>", escape(&text));
     out
 }
 
-fn head(out: &mut String, report: &Report) {
+fn write_summary(out: &mut String, report: &SimulationReport) {
     let seconds = |ms: u64| format!("{}.{} s", ms / 1_000, ms % 1_000 / 100);
     let _ = match report.finished_at_ms {
         Some(at_ms) => write!(out, "<p>{} tasks finished after {}", report.tasks, seconds(at_ms)),
@@ -113,7 +116,7 @@ impl Axis {
         at_ms.min(self.end_ms) * WIDTH / self.end_ms
     }
 
-    fn chart(&self, out: &mut String, name: &str, lines: &[(&str, Vec<(u64, u64)>)]) {
+    fn write_chart(&self, out: &mut String, name: &str, lines: &[(&str, Vec<(u64, u64)>)]) {
         let top = lines
             .iter()
             .flat_map(|(_, points)| points)
@@ -148,7 +151,7 @@ impl Axis {
                  text-anchor=\"end\">{2}</text>",
                 y(value),
                 y(value) + 4,
-                short(value)
+                abbreviate(value)
             );
         }
 
@@ -177,7 +180,7 @@ impl Axis {
     }
 
     /// Draws a lane for each kind of fault, and a lane for the periods without a leader.
-    fn faults(&self, out: &mut String, marks: &[Mark], leaderless: &[(u64, u64)]) {
+    fn write_faults(&self, out: &mut String, marks: &[FaultMark], leaderless: &[(u64, u64)]) {
         let mut lanes: BTreeMap<&str, Vec<(u64, u64)>> = BTreeMap::new();
         for mark in marks {
             lanes.entry(mark.kind).or_default().push((mark.at_ms, mark.outage_ms));
@@ -190,7 +193,7 @@ impl Axis {
             return;
         }
 
-        let height = lanes.len() as u64 * LANE;
+        let height = lanes.len() as u64 * LANE_HEIGHT;
         let _ = write!(
             out,
             "<h2>Faults</h2><svg viewBox=\"-110 -4 {} {}\" role=\"img\" aria-label=\"Faults\">",
@@ -199,11 +202,11 @@ impl Axis {
         );
 
         for (number, (kind, faults)) in lanes.iter().enumerate() {
-            let y = number as u64 * LANE;
+            let y = number as u64 * LANE_HEIGHT;
             let _ = write!(
                 out,
                 "<text x=\"-6\" y=\"{}\" text-anchor=\"end\">{} {}</text>",
-                y + LANE - 4,
+                y + LANE_HEIGHT - 4,
                 escape(kind),
                 faults.len()
             );
@@ -216,8 +219,8 @@ impl Axis {
                     "<rect class=\"fa\" x=\"{from}\" y=\"{y}\" width=\"{}\" height=\"{}\"/><path \
                      class=\"lb\" d=\"M{from} {y}v{}\"/>",
                     (to - from).max(1),
-                    LANE - 3,
-                    LANE - 3
+                    LANE_HEIGHT - 3,
+                    LANE_HEIGHT - 3
                 );
             }
         }
@@ -225,19 +228,19 @@ impl Axis {
     }
 }
 
-fn numbers(out: &mut String, report: &Report) {
+fn write_statistics(out: &mut String, report: &SimulationReport) {
     out.push_str(
         "<h2>Task latency in \
          ms</h2><table><tr><th></th><th>p50</th><th>p90</th><th>p99</th><th>max</th></tr>",
     );
-    for (name, of) in
+    for (name, percentiles) in
         [("added → started", report.series.waited), ("added → ended", report.series.took)]
     {
         let _ = write!(
             out,
             "<tr><td>{name}</td><td class=\"n\">{}</td><td class=\"n\">{}</td><td \
              class=\"n\">{}</td><td class=\"n\">{}</td></tr>",
-            of.p50, of.p90, of.p99, of.max
+            percentiles.p50, percentiles.p90, percentiles.p99, percentiles.max
         );
     }
 
@@ -248,7 +251,7 @@ fn numbers(out: &mut String, report: &Report) {
     out.push_str("</table>");
 }
 
-fn links(out: &mut String, report: &Report) {
+fn write_links(out: &mut String, report: &SimulationReport) {
     let mut links: Vec<(u32, &[u64; 2])> = (0..).zip(&report.series.link_bytes).collect();
     links.sort_by_key(|(host, bytes)| (std::cmp::Reverse(bytes.iter().sum::<u64>()), *host));
 
@@ -269,7 +272,7 @@ fn links(out: &mut String, report: &Report) {
 }
 
 /// Abbreviates a number for display.
-fn short(value: u64) -> String {
+fn abbreviate(value: u64) -> String {
     match value {
         0..10_000 => value.to_string(),
         10_000..10_000_000 => format!("{} k", value / 1_000),
@@ -284,15 +287,18 @@ fn escape(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Options, run_with};
+    use crate::{SimulationOptions, run_with};
 
     #[test]
     fn a_page_stands_alone_and_says_what_is_on_it() {
         let mut scenario = Scenario::first_light();
         scenario.name = "<script>".to_owned();
         scenario.job.tasks = 5_000;
-        let report =
-            run_with(&scenario, 3, Options { until_ms: Some(30_000), ..Options::default() });
+        let report = run_with(
+            &scenario,
+            3,
+            SimulationOptions { until_ms: Some(30_000), ..SimulationOptions::default() },
+        );
         assert!(report.cut_short && report.finished_at_ms.is_none());
         let page = page(&scenario, &report);
         assert!(

@@ -1,7 +1,7 @@
 //! The simulator: runs the production decision logic in a deterministic, simulated environment.
 //!
 //! One event queue in virtual milliseconds drives the real `Cluster`, `Dispatcher`, `Allocator`,
-//! `Reconciliation`, `Session`, `LeaseBook`, `LeaseClock`, `NodeMachine` and `AttemptMachine`
+//! `Reconciliation`, `Session`, `LeaseTable`, `LeaseClock`, `NodeMachine` and `AttemptMachine`
 //! through a virtual network, disk, keeper and processes. Everything random comes from one seed,
 //! every event goes into one hash; so a run can be repeated to the bit, and a bug has a seed.
 //!
@@ -21,42 +21,42 @@ pub mod coordinator;
 pub mod faults;
 pub mod host;
 pub mod html;
+mod inject_fault;
 mod links;
 mod numbered;
 pub mod oracle;
+pub mod planted_bugs;
 pub mod raft;
 pub mod report;
-pub mod sabotage;
 pub mod scenario;
 pub mod series;
 mod simulation;
-mod strike;
-mod work;
+mod workload;
 pub mod world;
 
-pub use oracle::Violation;
-pub use report::{Counts, Report};
-pub use sabotage::Sabotage;
+pub use oracle::OracleViolation;
+pub use planted_bugs::Sabotage;
+pub use report::{Counts, SimulationReport};
 pub use scenario::Scenario;
 
 /// Options for observing a run. Only a planted bug changes the run's behaviour.
 #[derive(Default)]
-pub struct Options {
+pub struct SimulationOptions {
     pub sabotage: Option<Sabotage>,
     /// Number of most recent events to keep as text.
     pub lines: usize,
     /// The time at which the run stops early, without the final checks.
     pub until_ms: Option<u64>,
     /// A callback for every event.
-    pub listener: Option<world::Listener>,
+    pub listener: Option<world::TraceListener>,
 }
 
 /// Runs a scenario from a seed.
-pub fn run(scenario: &Scenario, seed: u64) -> Report {
-    run_with(scenario, seed, Options::default())
+pub fn run(scenario: &Scenario, seed: u64) -> SimulationReport {
+    run_with(scenario, seed, SimulationOptions::default())
 }
 
 /// Like [`run`], with options.
-pub fn run_with(scenario: &Scenario, seed: u64, options: Options) -> Report {
+pub fn run_with(scenario: &Scenario, seed: u64, options: SimulationOptions) -> SimulationReport {
     simulation::Simulation::new(scenario, seed, options).run(seed)
 }

@@ -5,7 +5,7 @@
 //! still receiving it, so the next host is one unit behind. Hosts that download from the same
 //! machine share its bandwidth evenly.
 
-use crate::world::Machine;
+use crate::world::MachineId;
 use lote_shared::chunks::ChunkId;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ const UNITS_PER_PIECE: u64 = 16;
 /// The scheduled arrival of a piece at a host's worker. It is ignored if the token no longer
 /// matches the host's download.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Coming {
+pub struct PieceArrival {
     pub at_ms: u64,
     pub host: u32,
     pub worker: u64,
@@ -25,57 +25,64 @@ pub struct Coming {
 }
 
 #[derive(Debug)]
-struct Pull {
-    from: Machine,
+struct LinkTransfer {
+    from: MachineId,
     worker: u64,
     /// The token of the piece in transit.
-    due: Option<u64>,
+    token_in_transit: Option<u64>,
     /// When the last piece arrived, or the download began.
     last_ms: u64,
 }
 
 #[derive(Debug)]
-pub struct Links {
+pub struct SimulatedLinks {
     /// The transfer time of one piece on an otherwise idle link.
     piece_ms: u64,
     /// The number of pieces in the file.
     pieces: u32,
-    held: BTreeMap<u32, u32>,
-    pulls: BTreeMap<u32, Pull>,
+    pieces_held: BTreeMap<u32, u32>,
+    pulls: BTreeMap<u32, LinkTransfer>,
     /// The hosts that download from each machine.
-    children: BTreeMap<Machine, BTreeSet<u32>>,
+    children: BTreeMap<MachineId, BTreeSet<u32>>,
     /// Machines that currently do not serve the file.
-    off: BTreeSet<Machine>,
-    tokens: u64,
+    offline: BTreeSet<MachineId>,
+    last_token: u64,
 }
 
-impl Links {
-    pub fn new(link_mbit: u64, file_mib: u32) -> Links {
-        Links {
+impl SimulatedLinks {
+    pub fn new(link_mbit: u64, file_mib: u32) -> SimulatedLinks {
+        SimulatedLinks {
             piece_ms: (PIECE_KBIT / link_mbit.max(1)).max(1),
             pieces: file_mib,
-            held: BTreeMap::new(),
+            pieces_held: BTreeMap::new(),
             pulls: BTreeMap::new(),
             children: BTreeMap::new(),
-            off: BTreeSet::new(),
-            tokens: 0,
+            offline: BTreeSet::new(),
+            last_token: 0,
         }
     }
 
     /// Returns how many pieces of the file a host holds.
-    pub fn held(&self, host: u32) -> u32 {
-        self.held.get(&host).copied().unwrap_or(0)
+    pub fn pieces_held(&self, host: u32) -> u32 {
+        self.pieces_held.get(&host).copied().unwrap_or(0)
     }
 
     pub fn has_all(&self, host: u32) -> bool {
-        self.held(host) >= self.pieces
+        self.pieces_held(host) >= self.pieces
     }
 
     /// Starts a host's download from the machine `from`.
-    pub fn pull(&mut self, now_ms: u64, host: u32, worker: u64, from: Machine) -> Option<Coming> {
+    pub fn pull(
+        &mut self,
+        now_ms: u64,
+        host: u32,
+        worker: u64,
+        from: MachineId,
+    ) -> Option<PieceArrival> {
         self.end(host);
         self.children.entry(from).or_default().insert(host);
-        self.pulls.insert(host, Pull { from, worker, due: None, last_ms: now_ms });
+        self.pulls
+            .insert(host, LinkTransfer { from, worker, token_in_transit: None, last_ms: now_ms });
         self.send(now_ms, host)
     }
 
@@ -89,64 +96,75 @@ impl Links {
     }
 
     /// Starts sending the host its next piece, if the source has that piece.
-    fn send(&mut self, now_ms: u64, host: u32) -> Option<Coming> {
-        let held = self.held(host);
-        let from = self.pulls.get(&host).filter(|pull| pull.due.is_none())?.from;
-        let has_it = match from {
-            Machine::Host(other) => self.held(other) > held,
-            Machine::Coordinator(_) => held < self.pieces,
+    fn send(&mut self, now_ms: u64, host: u32) -> Option<PieceArrival> {
+        let held = self.pieces_held(host);
+        let from = self.pulls.get(&host).filter(|pull| pull.token_in_transit.is_none())?.from;
+        let has_piece = match from {
+            MachineId::Host(other) => self.pieces_held(other) > held,
+            MachineId::Coordinator(_) => held < self.pieces,
         };
-        if !has_it || self.off.contains(&from) {
+        if !has_piece || self.offline.contains(&from) {
             return None;
         }
 
-        let share = self.children.get(&from).map_or(1, BTreeSet::len) as u64;
-        self.tokens += 1;
-        let token = self.tokens;
-        let piece_ms = self.piece_ms * share;
+        let downloaders = self.children.get(&from).map_or(1, BTreeSet::len) as u64;
+        self.last_token += 1;
+        let token = self.last_token;
+        let piece_ms = self.piece_ms * downloaders;
 
         let pull = self.pulls.get_mut(&host)?;
-        pull.due = Some(token);
+        pull.token_in_transit = Some(token);
         let at_ms = (pull.last_ms + piece_ms).max(now_ms + piece_ms.div_ceil(UNITS_PER_PIECE));
-        Some(Coming { at_ms, host, worker: pull.worker, token })
+        Some(PieceArrival { at_ms, host, worker: pull.worker, token })
     }
 
     /// Handles an arrived piece. Returns its source and the transfers that start now; `None` if the
     /// download was abandoned.
-    pub fn came(&mut self, now_ms: u64, host: u32, token: u64) -> Option<(Machine, Vec<Coming>)> {
-        let pull = self.pulls.get_mut(&host).filter(|pull| pull.due == Some(token))?;
-        (pull.due, pull.last_ms) = (None, now_ms);
+    pub fn on_piece_arrived(
+        &mut self,
+        now_ms: u64,
+        host: u32,
+        token: u64,
+    ) -> Option<(MachineId, Vec<PieceArrival>)> {
+        let pull = self.pulls.get_mut(&host).filter(|pull| pull.token_in_transit == Some(token))?;
+        (pull.token_in_transit, pull.last_ms) = (None, now_ms);
         let from = pull.from;
-        *self.held.entry(host).or_default() += 1;
+        *self.pieces_held.entry(host).or_default() += 1;
 
         Some((
             from,
             self.send(now_ms, host)
                 .into_iter()
-                .chain(self.send_to_children(now_ms, Machine::Host(host)))
+                .chain(self.send_to_children(now_ms, MachineId::Host(host)))
                 .collect(),
         ))
     }
 
-    fn send_to_children(&mut self, now_ms: u64, of: Machine) -> Vec<Coming> {
-        let children: Vec<u32> = self.children.get(&of).into_iter().flatten().copied().collect();
+    fn send_to_children(&mut self, now_ms: u64, parent: MachineId) -> Vec<PieceArrival> {
+        let children: Vec<u32> =
+            self.children.get(&parent).into_iter().flatten().copied().collect();
         children.into_iter().filter_map(|child| self.send(now_ms, child)).collect()
     }
 
     /// Sets whether a machine serves the file. Returns the transfers that start as a result.
-    pub fn serves(&mut self, now_ms: u64, machine: Machine, serves: bool) -> Vec<Coming> {
-        if serves {
-            return if self.off.remove(&machine) {
+    pub fn serves(
+        &mut self,
+        now_ms: u64,
+        machine: MachineId,
+        set_serving: bool,
+    ) -> Vec<PieceArrival> {
+        if set_serving {
+            return if self.offline.remove(&machine) {
                 self.send_to_children(now_ms, machine)
             } else {
                 Vec::new()
             };
         }
 
-        self.off.insert(machine);
+        self.offline.insert(machine);
         for child in self.children.get(&machine).into_iter().flatten() {
             if let Some(pull) = self.pulls.get_mut(child) {
-                pull.due = None;
+                pull.token_in_transit = None;
             }
         }
         Vec::new()
@@ -155,8 +173,8 @@ impl Links {
     /// Returns how long a downloading host has received no data, and whether its source is still
     /// alive.
     pub fn silence(&self, now_ms: u64, host: u32) -> Option<(u64, bool)> {
-        let pull = self.pulls.get(&host).filter(|pull| pull.due.is_none())?;
-        Some((now_ms.saturating_sub(pull.last_ms), !self.off.contains(&pull.from)))
+        let pull = self.pulls.get(&host).filter(|pull| pull.token_in_transit.is_none())?;
+        Some((now_ms.saturating_sub(pull.last_ms), !self.offline.contains(&pull.from)))
     }
 }
 
@@ -165,13 +183,13 @@ mod tests {
     use super::*;
 
     /// Runs all transfers to the end. Returns the time at which each host had the whole file.
-    fn run(links: &mut Links, mut coming: Vec<Coming>) -> BTreeMap<u32, u64> {
+    fn run(links: &mut SimulatedLinks, mut coming: Vec<PieceArrival>) -> BTreeMap<u32, u64> {
         let mut done = BTreeMap::new();
         while let Some(next) =
             coming.iter().enumerate().min_by_key(|(_, it)| it.at_ms).map(|(index, _)| index)
         {
-            let Coming { at_ms, host, token, .. } = coming.swap_remove(next);
-            let Some((_, more)) = links.came(at_ms, host, token) else { continue };
+            let PieceArrival { at_ms, host, token, .. } = coming.swap_remove(next);
+            let Some((_, more)) = links.on_piece_arrived(at_ms, host, token) else { continue };
             coming.extend(more);
             if links.has_all(host) {
                 links.end(host);
@@ -183,30 +201,30 @@ mod tests {
 
     #[test]
     fn a_chain_is_hardly_slower_than_one_link_and_a_star_is() {
-        let seed = Machine::Coordinator(0);
-        let mut chain = Links::new(100, 50);
-        let coming = [seed, Machine::Host(0), Machine::Host(1)];
+        let seed = MachineId::Coordinator(0);
+        let mut chain = SimulatedLinks::new(100, 50);
+        let coming = [seed, MachineId::Host(0), MachineId::Host(1)];
         let coming = coming
             .into_iter()
             .zip(0..)
             .filter_map(|(from, host)| chain.pull(0, host, 1, from))
             .collect();
         assert_eq!(run(&mut chain, coming), BTreeMap::from([(0, 4_150), (1, 4_156), (2, 4_162)]));
-        let mut star = Links::new(100, 50);
+        let mut star = SimulatedLinks::new(100, 50);
         let coming = (0..3).filter_map(|host| star.pull(0, host, 1, seed)).collect();
         assert!(run(&mut star, coming).values().all(|at_ms| *at_ms > 3 * 4_000));
     }
 
     #[test]
     fn who_pulls_from_a_dead_host_hears_nothing() {
-        let mut links = Links::new(100, 2);
-        let first = links.pull(0, 0, 1, Machine::Coordinator(0)).unwrap();
-        assert_eq!(links.pull(0, 1, 1, Machine::Host(0)), None);
-        let (_, more) = links.came(first.at_ms, 0, first.token).unwrap();
+        let mut links = SimulatedLinks::new(100, 2);
+        let first = links.pull(0, 0, 1, MachineId::Coordinator(0)).unwrap();
+        assert_eq!(links.pull(0, 1, 1, MachineId::Host(0)), None);
+        let (_, more) = links.on_piece_arrived(first.at_ms, 0, first.token).unwrap();
         let to_child = more.iter().find(|coming| coming.host == 1).unwrap();
-        links.serves(85, Machine::Host(0), false);
-        assert_eq!(links.came(to_child.at_ms, 1, to_child.token), None);
+        links.serves(85, MachineId::Host(0), false);
+        assert_eq!(links.on_piece_arrived(to_child.at_ms, 1, to_child.token), None);
         assert_eq!(links.silence(1_000, 1), Some((1_000, false)));
-        assert_eq!(links.serves(1_000, Machine::Host(0), true).len(), 1);
+        assert_eq!(links.serves(1_000, MachineId::Host(0), true).len(), 1);
     }
 }

@@ -3,7 +3,7 @@
 mod command;
 
 use clap::{Parser, Subcommand};
-use lote_terminal::{log, reader, sim};
+use lote_terminal::{broken_pipe, log, sim};
 use std::process::ExitCode;
 
 /// Use mimalloc, as `lote` does: the state machine makes many small, short-lived allocations.
@@ -13,26 +13,26 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// The simulator of Lote; `lote sim` starts it.
 #[derive(Debug, Parser)]
 #[command(name = "lote", bin_name = "lote", version, propagate_version = true)]
-struct Arguments {
+struct SimulatorArguments {
     #[command(flatten)]
-    log: log::Log,
+    log: log::LogArguments,
     #[command(subcommand)]
-    command: Command,
+    command: SimulatorCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Command {
+enum SimulatorCommand {
     /// The simulator: the same cores that run a cluster, in a world of virtual time, faults and
     /// seeds.
     #[command(subcommand)]
-    Sim(sim::Sim),
+    Sim(sim::SimCommand),
 }
 
 fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+    let arguments = SimulatorArguments::parse();
     arguments.log.start("off", None);
-    reader::end_when_nobody_reads();
-    let Command::Sim(sim) = arguments.command;
+    broken_pipe::exit_on_broken_pipe();
+    let SimulatorCommand::Sim(sim) = arguments.command;
     command::main(sim).unwrap_or_else(|error| {
         eprintln!("lote: {error:#}");
         ExitCode::FAILURE

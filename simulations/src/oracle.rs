@@ -19,38 +19,38 @@ mod restarts_are_allowed;
 mod results_are_true;
 mod targets_are_reached_or_explained;
 
-use lote_core::state::invariants::Watch;
-use lote_core::state::{Batch, Cluster, TaskPlace, keys};
+use lote_core::state::invariants::InvariantChecker;
+use lote_core::state::{Cluster, TaskPlace, WriteBatch, keys};
 use lote_types::model::{AttemptRef, DependsOn, TaskId, TaskKey};
 use std::fmt;
 
 pub use reads_are_linearizable::TaskTally;
 
-use borrowers_give_way::Borrowers;
-use busy_tasks_stay::Pauses;
-use dependencies_run_in_order::Dependencies;
-use gangs_start_together::Gangs;
-use gangs_succeed_whole::WholeGangs;
-use no_acknowledged_write_lost::Acknowledged;
+use borrowers_give_way::BorrowerChecker;
+use busy_tasks_stay::IdleChecker;
+use dependencies_run_in_order::DependencyChecker;
+use gangs_start_together::GangStartChecker;
+use gangs_succeed_whole::GangChecker;
+use no_acknowledged_write_lost::AcknowledgedWrites;
 use one_live_process::LiveProcesses;
-use overdue_jobs_start::Promise;
-use people_get_the_same::Shares;
-use reads_are_linearizable::Reads;
-use replicas_identical_at_same_index::Replicas;
-use restarts_are_allowed::Restarts;
-use results_are_true::Results;
+use overdue_jobs_start::OverdueJobChecker;
+use people_get_the_same::FairShareChecker;
+use reads_are_linearizable::ReadChecker;
+use replicas_identical_at_same_index::ReplicaChecker;
+use restarts_are_allowed::RestartChecker;
+use results_are_true::ResultChecker;
 
 /// Maximum number of recorded violations. Later violations usually just follow from the first.
 const VIOLATIONS_MAX: usize = 5;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Violation {
+pub struct OracleViolation {
     pub at_ms: u64,
     pub invariant: &'static str,
     pub what: String,
 }
 
-impl fmt::Display for Violation {
+impl fmt::Display for OracleViolation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "of {} at {} ms: {}", self.invariant, self.at_ms, self.what)
     }
@@ -58,43 +58,43 @@ impl fmt::Display for Violation {
 
 #[derive(Debug, Default)]
 pub struct Oracle {
-    violations: Vec<Violation>,
-    watch: Watch,
+    violations: Vec<OracleViolation>,
+    invariants: InvariantChecker,
     live: LiveProcesses,
-    results: Results,
-    acknowledged: Acknowledged,
-    replicas: Replicas,
-    reads: Reads,
-    dependencies: Dependencies,
-    pub gangs: Gangs,
-    pub whole_gangs: WholeGangs,
-    pub restarts: Restarts,
-    shares: Shares,
-    promise: Promise,
-    borrowers: Borrowers,
-    pub pauses: Pauses,
+    results: ResultChecker,
+    acknowledged: AcknowledgedWrites,
+    replicas: ReplicaChecker,
+    reads: ReadChecker,
+    dependencies: DependencyChecker,
+    pub gangs: GangStartChecker,
+    pub whole_gangs: GangChecker,
+    pub restarts: RestartChecker,
+    shares: FairShareChecker,
+    overdue_jobs: OverdueJobChecker,
+    borrowers: BorrowerChecker,
+    pub pauses: IdleChecker,
     /// The log index at which the state was last checked.
-    looked_at: u64,
+    checked_index: u64,
 }
 
 impl Oracle {
-    pub fn is_content(&self) -> bool {
+    pub fn is_clean(&self) -> bool {
         self.violations.is_empty()
     }
 
-    pub fn into_violations(self) -> Vec<Violation> {
+    pub fn into_violations(self) -> Vec<OracleViolation> {
         self.violations
     }
 
-    pub fn violated(&mut self, at_ms: u64, invariant: &'static str, what: String) {
+    pub fn violated(&mut self, at_ms: u64, invariant: &'static str, message: String) {
         if self.violations.len() < VIOLATIONS_MAX {
-            self.violations.push(Violation { at_ms, invariant, what });
+            self.violations.push(OracleViolation { at_ms, invariant, what: message });
         }
     }
 
-    fn note(&mut self, at_ms: u64, invariant: &'static str, result: Result<(), String>) {
-        if let Err(what) = result {
-            self.violated(at_ms, invariant, what);
+    fn record_result(&mut self, at_ms: u64, invariant: &'static str, result: Result<(), String>) {
+        if let Err(message) = result {
+            self.violated(at_ms, invariant, message);
         }
     }
 
@@ -106,33 +106,33 @@ impl Oracle {
         slots: u16,
         host_slots: u32,
     ) {
-        let result = self.live.born(
+        let result = self.live.record_start(
             host,
             attempt,
             (slots, host_slots),
             self.restarts.outlives_lease(attempt.task),
         );
-        self.note(at_ms, "one_live_attempt_per_task", result);
+        self.record_result(at_ms, "one_live_attempt_per_task", result);
 
-        let result = self.dependencies.born(attempt.task);
-        self.note(at_ms, "dependencies_run_in_order", result);
+        let result = self.dependencies.check_start(attempt.task);
+        self.record_result(at_ms, "dependencies_run_in_order", result);
 
-        let result = self.gangs.born(attempt, |other| self.live.runs(other));
-        self.note(at_ms, "gangs_start_together", result);
+        let result = self.gangs.check_start(attempt, |other| self.live.is_running(other));
+        self.record_result(at_ms, "gangs_start_together", result);
     }
 
     /// Records the dependencies that a client requests for a task.
     pub fn depends(&mut self, task: i32, on: DependsOn) {
-        self.dependencies.asked(task, on);
+        self.dependencies.record_request(task, on);
     }
 
     /// Records the end of a process. `exit_code` is `None` if no worker can learn how the process
     /// ended.
     pub fn died(&mut self, attempt: AttemptRef, exit_code: Option<i32>) {
-        self.live.died(attempt);
-        self.whole_gangs.died(attempt);
+        self.live.record_exit(attempt);
+        self.whole_gangs.record_exit(attempt);
         if let Some(exit_code) = exit_code {
-            self.results.ended(attempt, exit_code);
+            self.results.record_exit(attempt, exit_code);
         }
     }
 
@@ -143,25 +143,25 @@ impl Oracle {
 
     /// Records that a host is frozen. Its processes do not count as running until they resume.
     pub fn frozen(&mut self, host: u32) {
-        self.live.frozen(host);
+        self.live.record_freeze(host);
     }
 
     /// Records that a frozen process resumes.
     pub fn thawed(&mut self, at_ms: u64, attempt: AttemptRef) {
-        let result = self.live.thawed(attempt);
-        self.note(at_ms, "one_live_attempt_per_task", result);
+        let result = self.live.record_thaw(attempt);
+        self.record_result(at_ms, "one_live_attempt_per_task", result);
     }
 
     /// Records that a host's final report of this attempt was acknowledged as durable.
     pub fn acknowledged(&mut self, attempt: AttemptRef) {
-        self.acknowledged.ended(attempt);
+        self.acknowledged.record_end(attempt);
     }
 
     /// Records that the adding of these tasks was acknowledged to a client. `tasks` is the total so
     /// far.
     pub fn added(&mut self, ids: impl Iterator<Item = TaskId>, tasks: u64) {
-        ids.for_each(|id| self.acknowledged.added(id));
-        self.reads.added(tasks);
+        ids.for_each(|id| self.acknowledged.record_task(id));
+        self.reads.record_added(tasks);
     }
 
     /// Returns the minimum task counts that a read starting now must see.
@@ -171,8 +171,8 @@ impl Oracle {
 
     /// Checks the counts that a read returned against the counts known `before` the read began.
     pub fn read(&mut self, at_ms: u64, before: TaskTally, seen: TaskTally) {
-        let result = self.reads.answered(before, seen);
-        self.note(at_ms, "reads_are_linearizable", result);
+        let result = self.reads.check_read(before, seen);
+        self.record_result(at_ms, "reads_are_linearizable", result);
     }
 
     /// Checks an entry that a coordinator has applied. Returns whether the entry was applied for
@@ -180,50 +180,57 @@ impl Oracle {
     pub fn applied(
         &mut self,
         at_ms: u64,
-        by: u32,
+        coordinator: u32,
         index: u64,
-        written: blake3::Hash,
+        hash: blake3::Hash,
         cluster: &Cluster,
-        batch: &Batch,
+        batch: &WriteBatch,
     ) -> bool {
-        match self.replicas.applied(by, index, written) {
+        match self.replicas.check_applied(coordinator, index, hash) {
             Ok(true) => {}
             Ok(false) => return false,
-            Err(what) => {
-                self.violated(at_ms, "replicas_identical_at_same_index", what);
+            Err(message) => {
+                self.violated(at_ms, "replicas_identical_at_same_index", message);
                 return false;
             }
         }
 
-        self.look_at(at_ms, cluster, batch);
+        self.check_changes(at_ms, cluster, batch);
         true
     }
 
     /// Checks an entry that was applied once, to the state that all coordinators share.
-    pub fn applied_for_all(&mut self, at_ms: u64, index: u64, cluster: &Cluster, batch: &Batch) {
-        self.replicas.reached(index);
-        self.look_at(at_ms, cluster, batch);
+    pub fn applied_for_all(
+        &mut self,
+        at_ms: u64,
+        index: u64,
+        cluster: &Cluster,
+        batch: &WriteBatch,
+    ) {
+        self.replicas.record_index(index);
+        self.check_changes(at_ms, cluster, batch);
     }
 
     /// Checks the records that an entry has changed.
-    fn look_at(&mut self, at_ms: u64, cluster: &Cluster, batch: &Batch) {
+    fn check_changes(&mut self, at_ms: u64, cluster: &Cluster, batch: &WriteBatch) {
         for (key, _) in batch.changed() {
-            let Some((_, keys::Table::Task, rest)) = keys::split(key) else { continue };
+            let Some((_, keys::StoreTable::Task, rest)) = keys::split(key) else { continue };
             let Ok(number) = <[u8; 8]>::try_from(rest) else { continue };
             let key = TaskKey(u64::from_be_bytes(number));
 
             if let Some(task) = cluster.task(key) {
-                self.dependencies.changed(task, matches!(task.place, TaskPlace::Completed { .. }));
-                self.note(at_ms, "gangs_succeed_whole", self.whole_gangs.changed(task));
-                self.note(at_ms, "busy_tasks_stay", self.pauses.changed(task));
+                self.dependencies
+                    .record_change(task, matches!(task.place, TaskPlace::Completed { .. }));
+                self.record_result(at_ms, "gangs_succeed_whole", self.whole_gangs.check_task(task));
+                self.record_result(at_ms, "busy_tasks_stay", self.pauses.check_task(task));
             }
 
-            let result = self.results.changed(key, cluster.task(key));
-            self.note(at_ms, "results_are_true", result);
+            let result = self.results.check_task(key, cluster.task(key));
+            self.record_result(at_ms, "results_are_true", result);
         }
 
         let result = self.acknowledged.check_ends(cluster);
-        self.note(at_ms, "no_acknowledged_write_lost", result);
+        self.record_result(at_ms, "no_acknowledged_write_lost", result);
     }
 
     /// Checks all invariants of the state. Skips a state that is not newer than the last state
@@ -234,19 +241,23 @@ impl Oracle {
         }
 
         let result = self.acknowledged.check_ends(cluster);
-        self.note(at_ms, "no_acknowledged_write_lost", result);
+        self.record_result(at_ms, "no_acknowledged_write_lost", result);
 
-        if index <= self.looked_at {
+        if index <= self.checked_index {
             return;
         }
-        self.looked_at = index;
+        self.checked_index = index;
 
-        let result = self.promise.look(cluster);
-        self.note(at_ms, "overdue_jobs_start", result);
-        let result = self.borrowers.look(cluster);
-        self.note(at_ms, "borrowers_give_way", result);
-        self.note(at_ms, "claims_fit_their_machines", overdue_jobs_start::check_claims(cluster));
-        if let Err(violation) = self.watch.look(cluster) {
+        let result = self.overdue_jobs.check(cluster);
+        self.record_result(at_ms, "overdue_jobs_start", result);
+        let result = self.borrowers.check(cluster);
+        self.record_result(at_ms, "borrowers_give_way", result);
+        self.record_result(
+            at_ms,
+            "claims_fit_their_machines",
+            overdue_jobs_start::check_claims(cluster),
+        );
+        if let Err(violation) = self.invariants.check(cluster) {
             self.violated(at_ms, violation.invariant, violation.what);
         }
     }
@@ -254,10 +265,10 @@ impl Oracle {
     /// Samples the slots that each job owner holds. If `is_end`, also checks that all owners got
     /// equal shares.
     pub fn check_shares(&mut self, at_ms: u64, cluster: &Cluster, is_end: bool) {
-        let result = self.shares.look(at_ms, cluster);
-        self.note(at_ms, "people_get_the_same", result);
+        let result = self.shares.sample(at_ms, cluster);
+        self.record_result(at_ms, "people_get_the_same", result);
         if is_end {
-            self.note(at_ms, "people_get_the_same", self.shares.check());
+            self.record_result(at_ms, "people_get_the_same", self.shares.check());
         }
     }
 
@@ -268,19 +279,19 @@ impl Oracle {
         replicas: impl Iterator<Item = (u64, &'a Cluster)>,
     ) {
         let result = replicas_identical_at_same_index::check(replicas);
-        self.note(at_ms, "replicas_identical_at_same_index", result);
+        self.record_result(at_ms, "replicas_identical_at_same_index", result);
     }
 
     /// Runs the final checks, after all work has had time to finish.
     pub fn check_end(&mut self, at_ms: u64, cluster: &Cluster) {
         let result = self.acknowledged.check_tasks(cluster);
-        self.note(at_ms, "no_acknowledged_write_lost", result);
+        self.record_result(at_ms, "no_acknowledged_write_lost", result);
         let result = targets_are_reached_or_explained::check(cluster);
-        self.note(at_ms, "targets_are_reached_or_explained", result);
+        self.record_result(at_ms, "targets_are_reached_or_explained", result);
 
-        let open =
+        let unfinished =
             cluster.all_tasks().find(|task| !matches!(task.place, TaskPlace::Completed { .. }));
-        if let Some(task) = open {
+        if let Some(task) = unfinished {
             let reason = cluster
                 .explain_task(task.key)
                 .map_or_else(String::new, |reason| reason.to_string());
@@ -288,12 +299,12 @@ impl Oracle {
                 .all_tasks()
                 .filter(|task| !matches!(task.place, TaskPlace::Completed { .. }))
                 .count();
-            let what = format!(
+            let message = format!(
                 "{count} tasks are not completed; task {} is {:?}: {reason}",
                 task.key, task.place
             );
-            self.violated(at_ms, "everything_finishes", what);
-        } else if let Some(attempt) = self.live.any() {
+            self.violated(at_ms, "everything_finishes", message);
+        } else if let Some(attempt) = self.live.any_attempt() {
             self.violated(
                 at_ms,
                 "everything_finishes",

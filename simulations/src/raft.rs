@@ -3,37 +3,37 @@
 //!
 //! ```text
 //!  clients ──► Engine ─► driver ─► openraft ─► log ─► simulated disk        (one of three or more members,
-//!  (client)                │          │                (disks)               as `life::live` runs it)
+//!  (client)                │          │                (disks)               as `life::run_member` runs it)
 //!                          └── links, streams ── Fabric ── weather ── the other members
 //!  faults (cluster): crashes, freezes, partitions, slow and full disks, wrong clocks, members replaced
 //! ```
 //! Everything runs on one tokio thread with a paused clock ([`runtime`]), so a simulated hour takes
 //! only as long as its events, and a seed always gives the same run. The simulator's other tier
 //! only models the durable log and leader changes; here they are real. That tier runs many hosts
-//! and their tasks; this one has a single host with its lease ([`tenant`]). [`world`] holds the
-//! invariants, and [`bug`] holds planted bugs that show that the invariants detect faults.
+//! and their tasks; this one has a single host with its lease ([`lease_holder`]). [`world`] holds
+//! the invariants, and [`bug`] holds planted bugs that show that the invariants detect faults.
 
 pub mod bug;
 mod client;
 mod cluster;
 mod disks;
+mod lease_holder;
 mod member;
+mod network_conditions;
 mod runtime;
-mod tenant;
-mod weather;
 mod world;
 
 pub use bug::Bug;
 
-use self::client::Clients;
-use self::cluster::Cluster;
-use self::member::Site;
-use self::tenant::Tenant;
-use self::weather::Weather;
-use self::world::World;
-use crate::oracle::Violation;
-use crate::world::{Line, Listener, Random, Trace, TraceHash};
-use lote_shared::network::memory::Fabric;
+use self::client::RaftClients;
+use self::cluster::RaftCluster;
+use self::lease_holder::LeaseHolder;
+use self::member::RaftEnvironment;
+use self::network_conditions::NetworkConditions;
+use self::world::RaftWorld;
+use crate::oracle::OracleViolation;
+use crate::world::{Random, Trace, TraceHash, TraceLine, TraceListener};
+use lote_shared::network::memory::MemoryNetwork;
 use parking_lot::Mutex;
 use std::fmt;
 use std::sync::Arc;
@@ -43,22 +43,22 @@ use std::time::Duration;
 const WRITERS: u64 = 3;
 const READERS: u64 = 2;
 /// Length of the phase in which faults are injected.
-const FAULTS_FOR: Duration = Duration::from_secs(25);
+const FAULT_PHASE_DURATION: Duration = Duration::from_secs(25);
 /// Time limit for all work to finish after the last fault.
-const SETTLE_WITHIN: Duration = Duration::from_secs(60);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Options for observing a run. Only `bug` changes the run's behaviour.
 #[derive(Default)]
-pub struct Options {
+pub struct RaftOptions {
     pub bug: Option<Bug>,
     /// Number of most recent events to keep as text.
     pub lines: usize,
-    pub listener: Option<Listener>,
+    pub listener: Option<TraceListener>,
 }
 
 /// Event counts of a run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct RaftCounts {
     pub faults: u64,
     pub leaders: u64,
     pub replaced: u64,
@@ -72,7 +72,7 @@ pub struct Counts {
     pub hosts_lost: u64,
 }
 
-impl Counts {
+impl RaftCounts {
     /// The counts with their labels, for display.
     pub fn named(&self) -> [(&'static str, u64); 8] {
         [
@@ -90,23 +90,23 @@ impl Counts {
 
 /// The result of a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Report {
+pub struct RaftReport {
     pub seed: u64,
     pub virtual_ms: u64,
     pub events: u64,
     pub hash: TraceHash,
-    pub counts: Counts,
-    pub violations: Vec<Violation>,
-    pub last_lines: Vec<Line>,
+    pub counts: RaftCounts,
+    pub violations: Vec<OracleViolation>,
+    pub last_lines: Vec<TraceLine>,
 }
 
-impl Report {
+impl RaftReport {
     pub fn is_clean(&self) -> bool {
         self.violations.is_empty()
     }
 }
 
-impl fmt::Display for Report {
+impl fmt::Display for RaftReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "raft seed {}: {} s", self.seed, self.virtual_ms / 1_000)?;
         for (name, count) in self.counts.named() {
@@ -118,95 +118,95 @@ impl fmt::Display for Report {
 }
 
 /// Runs a seed.
-pub fn run(seed: u64) -> Report {
-    run_with(seed, Options::default())
+pub fn run(seed: u64) -> RaftReport {
+    run_with(seed, RaftOptions::default())
 }
 
 /// Like [`run`], with options.
-pub fn run_with(seed: u64, options: Options) -> Report {
+pub fn run_with(seed: u64, options: RaftOptions) -> RaftReport {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     let runtime = runtime.expect("a runtime without a thread or a socket");
 
     // Use a memory file system if possible: syncs on a real disk would take real time.
-    let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
-    let folder = folder.expect("a folder for small files");
+    let data_dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
+    let data_dir = data_dir.expect("a folder for small files");
 
-    let report = runtime.block_on(simulate(seed, options, folder.path()));
+    let report = runtime.block_on(simulate(seed, options, data_dir.path()));
     drop(runtime);
     report
 }
 
-async fn simulate(seed: u64, options: Options, folder: &std::path::Path) -> Report {
+async fn simulate(seed: u64, options: RaftOptions, data_dir: &std::path::Path) -> RaftReport {
     let random = Random::new(seed);
-    let world = Arc::new(World::new(random, Trace::new(options.lines, options.listener)));
-    let weather = Weather::new(random);
-    let site = Arc::new(Site {
+    let world = Arc::new(RaftWorld::new(random, Trace::new(options.lines, options.listener)));
+    let conditions = NetworkConditions::new(random);
+    let site = Arc::new(RaftEnvironment {
         world: world.clone(),
-        fabric: Fabric::new(weather.clone(), Duration::from_secs(12)),
-        weather,
-        folder: folder.to_owned(),
+        fabric: MemoryNetwork::new(conditions.clone(), Duration::from_secs(12)),
+        conditions,
+        data_dir: data_dir.to_owned(),
         bug: options.bug,
-        roster: Mutex::default(),
-        tenant: Arc::new(Tenant::new(world.clone(), options.bug)),
+        desired_members: Mutex::default(),
+        lease_holder: Arc::new(LeaseHolder::new(world.clone(), options.bug)),
     });
 
-    let open = client::RunningMembers::default();
-    tokio::spawn(site.tenant.clone().live(open.clone()));
-    let mut cluster = Cluster::new(site.clone(), open.clone());
-    cluster.begin();
+    let members = client::RunningMembers::default();
+    tokio::spawn(site.lease_holder.clone().run(members.clone()));
+    let mut cluster = RaftCluster::new(site.clone(), members.clone());
+    cluster.bootstrap();
 
-    let clients = Arc::new(Clients::new(site.clone(), open.clone()));
-    if tokio::time::timeout(SETTLE_WITHIN, clients.set_up()).await.is_err() {
-        world.violated("everything_finishes", cluster.standing());
+    let clients = Arc::new(RaftClients::new(site.clone(), members.clone()));
+    if tokio::time::timeout(SETTLE_TIMEOUT, clients.set_up()).await.is_err() {
+        world.report_violation("everything_finishes", cluster.describe_status());
     }
 
-    let mut working = Vec::new();
+    let mut client_tasks = Vec::new();
     for writer in 0..WRITERS {
         let clients = clients.clone();
-        working.push(tokio::spawn(async move { clients.write(writer).await }));
+        client_tasks.push(tokio::spawn(async move { clients.run_writer(writer).await }));
     }
     for reader in 0..READERS {
         let clients = clients.clone();
-        working.push(tokio::spawn(async move { clients.look(reader, WRITERS).await }));
+        client_tasks.push(tokio::spawn(async move { clients.run_reader(reader, WRITERS).await }));
     }
 
-    let mut chance = random.stream("faults", &[]);
-    while world.now_ms() < FAULTS_FOR.as_millis() as u64 && world.is_content() {
-        tokio::time::sleep(Duration::from_millis(chance.exponential(700))).await;
-        cluster.suffer(&mut chance).await;
+    let mut rng = random.stream("faults", &[]);
+    while world.now_ms() < FAULT_PHASE_DURATION.as_millis() as u64 && world.is_clean() {
+        tokio::time::sleep(Duration::from_millis(rng.exponential(700))).await;
+        cluster.inject_fault(&mut rng).await;
     }
 
-    clients.is_over.store(true, Ordering::Relaxed);
+    clients.should_stop.store(true, Ordering::Relaxed);
     let settling = async {
-        for work in working {
+        for task in client_tasks {
             // Ignore the error: a client that panicked has already printed its message.
-            let _ = work.await;
+            let _ = task.await;
         }
-        while !cluster.is_even() {
+        while !cluster.is_caught_up() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
-    if world.is_content() && tokio::time::timeout(SETTLE_WITHIN, settling).await.is_err() {
-        world.violated("everything_finishes", cluster.standing());
+    if world.is_clean() && tokio::time::timeout(SETTLE_TIMEOUT, settling).await.is_err() {
+        world.report_violation("everything_finishes", cluster.describe_status());
     }
 
-    if world.is_content() {
-        for (member, running) in &*open.lock() {
+    if world.is_clean() {
+        for (member, running) in &*members.lock() {
             clients.check_end(*member, running);
         }
         cluster.check_rows();
     }
 
     let virtual_ms = world.now_ms();
-    let left = world.leave();
-    Report {
+    let data = world.finish();
+    RaftReport {
         seed,
         virtual_ms,
-        events: left.trace.events(),
-        hash: left.trace.hash(),
-        counts: left.counts,
-        violations: left.violations,
-        last_lines: left.trace.lines().cloned().collect(),
+        events: data.trace.events(),
+        hash: data.trace.hash(),
+        counts: data.counts,
+        violations: data.violations,
+        last_lines: data.trace.lines().cloned().collect(),
     }
 }

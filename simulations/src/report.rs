@@ -1,8 +1,8 @@
 //! The report of a simulation run.
 
-use crate::oracle::Violation;
+use crate::oracle::OracleViolation;
 use crate::series::Series;
-use crate::world::{Line, TraceHash};
+use crate::world::{TraceHash, TraceLine};
 use serde::Serialize;
 use std::fmt;
 
@@ -88,7 +88,7 @@ impl Counts {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Report {
+pub struct SimulationReport {
     pub scenario: String,
     pub seed: u64,
     pub tasks: u64,
@@ -102,12 +102,12 @@ pub struct Report {
     /// Whether the run was stopped early at the requested time.
     pub cut_short: bool,
     pub series: Series,
-    pub violations: Vec<Violation>,
+    pub violations: Vec<OracleViolation>,
     /// The most recent events as text, if the run kept them.
-    pub last_lines: Vec<Line>,
+    pub last_lines: Vec<TraceLine>,
 }
 
-impl Report {
+impl SimulationReport {
     pub fn is_clean(&self) -> bool {
         self.violations.is_empty() && (self.finished_at_ms.is_some() || self.cut_short)
     }
@@ -115,7 +115,7 @@ impl Report {
     /// Infers from slot utilisation why the work did not finish sooner.
     pub fn bottleneck(&self) -> Option<Bottleneck> {
         let end_ms = self.finished_at_ms?;
-        let used = self.series.utilisation(end_ms)?;
+        let utilisation = self.series.utilisation(end_ms)?;
 
         let last_queued = self
             .series
@@ -125,15 +125,15 @@ impl Report {
             .find(|sample| sample.at_ms <= end_ms && sample.queued > 0);
         let tail_ms = end_ms.saturating_sub(last_queued.map_or(0, |sample| sample.at_ms));
 
-        Some(match used {
+        Some(match utilisation {
             _ if tail_ms * 3 > end_ms => Bottleneck::LastTasks { tail_ms },
-            800.. => Bottleneck::Slots { per_mille: used },
-            _ => Bottleneck::Supply { per_mille: used },
+            800.. => Bottleneck::Slots { per_mille: utilisation },
+            _ => Bottleneck::Supply { per_mille: utilisation },
         })
     }
 }
 
-/// The reason why a run's work did not finish sooner ([`Report::bottleneck`]).
+/// The reason why a run's work did not finish sooner ([`SimulationReport::bottleneck`]).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Bottleneck {
@@ -174,7 +174,7 @@ impl fmt::Display for Bottleneck {
     }
 }
 
-impl fmt::Display for Report {
+impl fmt::Display for SimulationReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seconds = |ms: u64| format!("{}.{:03} s", ms / 1_000, ms % 1_000);
         write!(f, "{} seed {}: {} tasks", self.scenario, self.seed, self.tasks)?;

@@ -3,11 +3,13 @@
 //!
 //! A scenario is plain data. Two runs of one scenario differ only through their seeds.
 
-use crate::faults::Kind;
-use crate::world::Stream;
+use crate::faults::FaultKind;
+use crate::world::RandomStream;
 use lote_core::autoscale::Formula;
 use lote_core::state::INSTANCES_MAX;
-use lote_types::model::{Demand, FaultRules, HostCapacity, Machine, PoolRules, Ranks, Resources};
+use lote_types::model::{
+    FaultRules, HostCapacity, Machine, PoolRules, Ranks, Resources, TaskResources,
+};
 use lote_types::protocol::host::{PROTOCOL, PROTOCOL_LABEL};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -50,9 +52,9 @@ pub struct ClusterScenario {
     pub coordinators: u32,
     pub lease_ms: u64,
     /// How long the log takes to make an entry durable.
-    pub commit_ms: Between,
+    pub commit_ms: InclusiveRange,
     /// The one-way network delay.
-    pub delay_ms: Between,
+    pub delay_ms: InclusiveRange,
     /// The bandwidth of each machine's link for large files, in both directions.
     #[serde(default = "hundred")]
     pub link_mbit: u64,
@@ -202,10 +204,10 @@ impl JobScenario {
     }
 
     /// Returns the resource request of the job's tasks; `None` if they need only slots.
-    pub fn demand(&self) -> Option<Demand> {
+    pub fn demand(&self) -> Option<TaskResources> {
         let resources =
             Resources { cores: self.cores, memory_mib: self.memory_mib, gpus: self.gpus };
-        let demand = Demand {
+        let demand = TaskResources {
             resources,
             is_exclusive: self.exclusive,
             is_preemptible: self.preemptible,
@@ -214,9 +216,9 @@ impl JobScenario {
                 machines_max: INSTANCES_MAX,
                 is_memory_per_machine: false,
             }),
-            ..Demand::default()
+            ..TaskResources::default()
         };
-        (demand != Demand::default()).then_some(demand)
+        (demand != TaskResources::default()).then_some(demand)
     }
 }
 
@@ -229,20 +231,20 @@ pub struct FaultsScenario {
     /// The time at which faults stop.
     pub until_ms: u64,
     /// How long a host stays down, frozen or cut off.
-    pub outage_ms: Between,
-    pub coordinator_outage_ms: Between,
+    pub outage_ms: InclusiveRange,
+    pub coordinator_outage_ms: InclusiveRange,
     /// The rate of each kind of fault in the whole cluster, per 1,000 minutes. The faults occur at
     /// random times.
-    pub rates: BTreeMap<Kind, u64>,
+    pub rates: BTreeMap<FaultKind, u64>,
     /// Faults at fixed times, such as operator actions or failures of many hosts at once.
-    pub planned: Vec<Planned>,
+    pub planned: Vec<PlannedFault>,
 }
 
 /// A fault at a known time, once or at equal intervals.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Planned {
-    pub fault: Kind,
+pub struct PlannedFault {
+    pub fault: FaultKind,
     pub at_ms: u64,
     #[serde(default)]
     pub every_ms: u64,
@@ -251,7 +253,7 @@ pub struct Planned {
     /// The share of hosts affected, in per mille, chosen at random each time. If absent, one host
     /// is affected, in rotation.
     pub share: Option<u32>,
-    pub outage_ms: Between,
+    pub outage_ms: InclusiveRange,
 }
 
 fn one() -> u32 {
@@ -291,13 +293,13 @@ pub struct ChecksScenario {
 /// An inclusive range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Default)]
 #[serde(deny_unknown_fields)]
-pub struct Between {
+pub struct InclusiveRange {
     pub min: u64,
     pub max: u64,
 }
 
-impl Between {
-    pub fn draw(self, stream: &mut Stream) -> u64 {
+impl InclusiveRange {
+    pub fn draw(self, stream: &mut RandomStream) -> u64 {
         stream.between(self.min, self.max)
     }
 }
@@ -307,7 +309,7 @@ impl Between {
 #[serde(rename_all = "snake_case")]
 pub enum RunTime {
     Fixed(u64),
-    Uniform(Between),
+    Uniform(InclusiveRange),
     /// Exponentially distributed run times, capped at 20 times the mean.
     Exponential {
         mean: u64,
@@ -315,10 +317,10 @@ pub enum RunTime {
 }
 
 impl RunTime {
-    pub fn draw(self, stream: &mut Stream) -> u64 {
+    pub fn draw(self, stream: &mut RandomStream) -> u64 {
         match self {
             RunTime::Fixed(ms) => ms,
-            RunTime::Uniform(between) => between.draw(stream),
+            RunTime::Uniform(range) => range.draw(stream),
             RunTime::Exponential { mean } => stream.exponential(mean).min(mean.saturating_mul(20)),
         }
     }
@@ -341,16 +343,21 @@ impl Scenario {
     /// Returns the capacity that host `number` reports. It describes the machine only in scenarios
     /// whose tasks claim resources.
     pub fn capacity(&self, number: u32) -> HostCapacity {
-        let has = self.hosts.machine(number);
+        let resources = self.hosts.machine(number);
         let is_claimed = self.pool.machines || self.jobs().any(|job| job.demand().is_some());
 
         let mut labels: Vec<_> = is_claimed
-            .then(|| Machine { id: number.to_string(), has }.label())
+            .then(|| Machine { id: number.to_string(), has: resources }.label())
             .into_iter()
             .collect();
         labels.push((PROTOCOL_LABEL.to_owned(), PROTOCOL.to_string()));
 
-        HostCapacity { cores: has.cores, memory_mib: has.memory_mib, disk_mib: 100_000, labels }
+        HostCapacity {
+            cores: resources.cores,
+            memory_mib: resources.memory_mib,
+            disk_mib: 100_000,
+            labels,
+        }
     }
 
     /// Returns the total number of tasks in all jobs.
@@ -366,7 +373,7 @@ impl Scenario {
     /// Reads and checks a scenario.
     pub fn parse(text: &str) -> Result<Scenario, Error> {
         let scenario: Scenario = toml::from_str(text)?;
-        scenario.check()?;
+        scenario.validate()?;
         Ok(scenario)
     }
 
@@ -389,14 +396,14 @@ impl Scenario {
         for (path, value) in changes {
             let value = toml::from_str::<toml::Table>(&format!("value = {value}"))?;
             let Some(value) = value.get("value").cloned() else { continue };
-            set(&mut table, path, value)?;
+            set_value(&mut table, path, value)?;
         }
 
         // Convert back to text and parse that, so that errors look the same as for a file.
         Scenario::parse(&toml::to_string(&table)?)
     }
 
-    fn check(&self) -> Result<(), Error> {
+    fn validate(&self) -> Result<(), Error> {
         let positive = [
             ("cluster.lease_ms", self.cluster.lease_ms),
             ("hosts.count", u64::from(self.hosts.count)),
@@ -482,13 +489,13 @@ impl Scenario {
             }
         }
 
-        for (name, between) in [
+        for (name, range) in [
             ("cluster.commit_ms", self.cluster.commit_ms),
             ("cluster.delay_ms", self.cluster.delay_ms),
             ("faults.outage_ms", self.faults.outage_ms),
             ("faults.coordinator_outage_ms", self.faults.coordinator_outage_ms),
         ] {
-            if between.min > between.max {
+            if range.min > range.max {
                 return Err(Error::Value { name, why: "has a minimum above its maximum" });
             }
         }
@@ -496,15 +503,16 @@ impl Scenario {
     }
 }
 
-fn set(table: &mut toml::Table, path: &str, value: toml::Value) -> Result<(), Error> {
+fn set_value(table: &mut toml::Table, path: &str, value: toml::Value) -> Result<(), Error> {
     let no_such = || Error::NoSuch(path.to_owned());
-    let (folders, name) = path.rsplit_once('.').ok_or_else(no_such)?;
+    let (parents, name) = path.rsplit_once('.').ok_or_else(no_such)?;
 
-    let mut at = table;
-    for folder in folders.split('.') {
-        at = at.get_mut(folder).and_then(toml::Value::as_table_mut).ok_or_else(no_such)?;
+    let mut current = table;
+    for parent in parents.split('.') {
+        current =
+            current.get_mut(parent).and_then(toml::Value::as_table_mut).ok_or_else(no_such)?;
     }
-    at.insert(name.to_owned(), value);
+    current.insert(name.to_owned(), value);
     Ok(())
 }
 

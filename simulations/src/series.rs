@@ -4,7 +4,7 @@
 //! second sample is dropped and the step doubles. Sampling changes nothing and is not part of the
 //! trace.
 
-use crate::numbered::of_number;
+use crate::numbered::get_or_grow;
 use lote_core::state::Cluster;
 use lote_types::model::NodeState;
 use serde::Serialize;
@@ -18,7 +18,7 @@ const FIRST_STEP_MS: u64 = 100;
 
 /// The cluster at one moment.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
-pub struct Sample {
+pub struct ClusterSample {
     pub at_ms: u64,
     /// The total slots of nodes that accept tasks, according to the leader; 0 while there is no
     /// leader.
@@ -35,7 +35,7 @@ pub struct Sample {
 
 /// A fault, marked on the time axis of the samples.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-pub struct Mark {
+pub struct FaultMark {
     pub at_ms: u64,
     pub kind: &'static str,
     pub host: u32,
@@ -54,11 +54,11 @@ pub struct Percentiles {
 
 impl Percentiles {
     /// Computes the percentiles by the nearest-rank method.
-    pub fn of(mut values: Vec<u64>) -> Percentiles {
+    pub fn from_values(mut values: Vec<u64>) -> Percentiles {
         values.sort_unstable();
         let rank = |per_cent: usize| {
-            let at = (values.len() * per_cent).div_ceil(100).saturating_sub(1);
-            values.get(at).copied().unwrap_or(0)
+            let index = (values.len() * per_cent).div_ceil(100).saturating_sub(1);
+            values.get(index).copied().unwrap_or(0)
         };
         let max = values.last().copied().unwrap_or(0);
         Percentiles { count: values.len() as u64, p50: rank(50), p90: rank(90), p99: rank(99), max }
@@ -69,8 +69,8 @@ impl Percentiles {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Series {
     pub step_ms: u64,
-    pub samples: Vec<Sample>,
-    pub marks: Vec<Mark>,
+    pub samples: Vec<ClusterSample>,
+    pub marks: Vec<FaultMark>,
     /// Bytes sent to and from each host, indexed by host number.
     pub link_bytes: Vec<[u64; 2]>,
     /// The time from adding a task to the start of its last attempt.
@@ -95,8 +95,12 @@ impl Default for Series {
 impl Series {
     /// Takes a sample; returns when the next one is due.
     pub fn sample(&mut self, at_ms: u64, cluster: Option<&Cluster>, processes: u64) -> u64 {
-        let mut sample =
-            Sample { at_ms, processes, has_leader: cluster.is_some(), ..Sample::default() };
+        let mut sample = ClusterSample {
+            at_ms,
+            processes,
+            has_leader: cluster.is_some(),
+            ..ClusterSample::default()
+        };
         sample.bytes = self.link_bytes.iter().flatten().sum();
 
         if let Some(cluster) = cluster {
@@ -111,9 +115,10 @@ impl Series {
                     let machines = cluster
                         .nodes_of(pool.key, None)
                         .filter_map(|node| cluster.machine_of(node.host));
-                    let (cores, free) = machines.fold((0, 0), |(cores, all_free), (has, free)| {
-                        (cores + has.cores, all_free + free.cores)
-                    });
+                    let (cores, free) =
+                        machines.fold((0, 0), |(cores, all_free), (capacity, free)| {
+                            (cores + capacity.cores, all_free + free.cores)
+                        });
                     sample.slots += (processes * u64::from(cores))
                         .checked_div((cores - free).into())
                         .unwrap_or(cores.into());
@@ -127,7 +132,7 @@ impl Series {
                     (false, NodeState::Idle),
                     (false, NodeState::Running),
                 ]
-                .map(|(dedicated, state)| u64::from(counts.of(dedicated, state)));
+                .map(|(dedicated, state)| u64::from(counts.count(dedicated, state)));
                 sample.slots +=
                     ready.iter().sum::<u64>() * u64::from(pool.spec.task_slots_per_node);
             }
@@ -146,40 +151,40 @@ impl Series {
         at_ms + self.step_ms
     }
 
-    pub fn mark(&mut self, mark: Mark) {
+    pub fn mark(&mut self, mark: FaultMark) {
         if self.marks.len() < MARKS_MAX {
             self.marks.push(mark);
         }
     }
 
     pub fn carried(&mut self, host: u32, from_host: bool, bytes: usize) {
-        of_number(&mut self.link_bytes, host as usize)[usize::from(from_host)] += bytes as u64;
+        get_or_grow(&mut self.link_bytes, host as usize)[usize::from(from_host)] += bytes as u64;
     }
 
     /// Computes `waited` and `took` from the task records at the end of the run.
     pub fn conclude(&mut self, cluster: &Cluster) {
-        let since = |task: &lote_core::state::TaskRecord,
-                     at: Option<lote_types::model::Timestamp>| {
+        let since_created = |task: &lote_core::state::TaskRecord,
+                             at: Option<lote_types::model::Timestamp>| {
             at.map(|at| at.0.saturating_sub(task.created.0))
         };
 
-        self.waited = Percentiles::of(
-            cluster.all_tasks().filter_map(|task| since(task, task.started)).collect(),
+        self.waited = Percentiles::from_values(
+            cluster.all_tasks().filter_map(|task| since_created(task, task.started)).collect(),
         );
-        self.took = Percentiles::of(
-            cluster.all_tasks().filter_map(|task| since(task, task.ended)).collect(),
+        self.took = Percentiles::from_values(
+            cluster.all_tasks().filter_map(|task| since_created(task, task.ended)).collect(),
         );
     }
 
     /// Counts how often the number of slots rose from below a quarter to above half of its maximum.
     pub fn waves(&self) -> u32 {
-        let most = self.samples.iter().map(|sample| sample.slots).max().unwrap_or(0);
+        let peak = self.samples.iter().map(|sample| sample.slots).max().unwrap_or(0);
         let mut waves = 0;
         let mut is_high = false;
         for slots in self.samples.iter().map(|sample| sample.slots) {
-            if !is_high && 2 * slots > most {
+            if !is_high && 2 * slots > peak {
                 (waves, is_high) = (waves + 1, true);
-            } else if is_high && 4 * slots < most {
+            } else if is_high && 4 * slots < peak {
                 is_high = false;
             }
         }
@@ -189,10 +194,10 @@ impl Series {
     /// Returns slot utilisation up to `until_ms`, in per mille; `None` if there were no slots.
     pub fn utilisation(&self, until_ms: u64) -> Option<u64> {
         let samples = self.samples.iter().filter(|sample| sample.at_ms <= until_ms);
-        let (used, there) = samples.fold((0, 0), |(used, there), sample| {
-            (used + sample.processes.min(sample.slots), there + sample.slots)
+        let (used, available) = samples.fold((0, 0), |(used, available), sample| {
+            (used + sample.processes.min(sample.slots), available + sample.slots)
         });
-        (there > 0).then(|| used * 1_000 / there)
+        (available > 0).then(|| used * 1_000 / available)
     }
 }
 
@@ -202,10 +207,10 @@ mod tests {
 
     #[test]
     fn percentiles_are_of_the_nearest_rank() {
-        assert_eq!(Percentiles::of(Vec::new()), Percentiles::default());
-        let of = Percentiles::of((1..=200).rev().collect());
+        assert_eq!(Percentiles::from_values(Vec::new()), Percentiles::default());
+        let of = Percentiles::from_values((1..=200).rev().collect());
         assert_eq!((of.count, of.p50, of.p90, of.p99, of.max), (200, 100, 180, 198, 200));
-        assert_eq!(Percentiles::of(vec![7]).p99, 7);
+        assert_eq!(Percentiles::from_values(vec![7]).p99, 7);
     }
 
     #[test]

@@ -1,25 +1,25 @@
 //! One simulation run: its hosts, coordinators and clients, the events between them, and the event
 //! loop.
 
-use crate::Options;
-use crate::client::{self, Clients};
-use crate::coordinator::{self, Coordinator, PeerMessage, SharedClusterState};
-use crate::faults::{self, Fault};
-use crate::host::{self, Host};
-use crate::links::{Coming, Links};
+use crate::SimulationOptions;
+use crate::client::{self, SimulatedClients};
+use crate::coordinator::{self, PeerMessage, SharedClusterState, SimulatedCoordinator};
+use crate::faults::{self, InjectedFault};
+use crate::host::{self, SimulatedHost};
+use crate::links::{PieceArrival, SimulatedLinks};
 use crate::oracle::Oracle;
-use crate::report::{Counts, Report};
-use crate::sabotage::Sabotage;
+use crate::planted_bugs::Sabotage;
+use crate::report::{Counts, SimulationReport};
 use crate::scenario::Scenario;
 use crate::series::Series;
 use crate::world::{
-    Arrival, Due, Machine, Network, NetworkSettings, Notice, Queue, Random, SessionId, Side,
-    Source, Stream, Trace, Way,
+    DisconnectNotice, EventQueue, MachineId, NetworkPath, NetworkSessionId, NetworkSettings,
+    PacketArrival, Random, RandomStream, Scheduled, Side, SimulatedNetwork, Trace, TraceSource,
 };
 use lote_core::state::Cluster;
 use lote_types::model::Timestamp;
-use lote_types::protocol::host::{Frame, Hello, HostMessage, LeaderMessage, Welcome};
-use lote_types::protocol::session::Resume;
+use lote_types::protocol::host::{Hello, HostMessage, LeaderMessage, SessionFrame, Welcome};
+use lote_types::protocol::session::SessionResume;
 use lote_types::protocol::{codec, swarm};
 use serde::Serialize;
 
@@ -31,22 +31,22 @@ const EVENTS_MAX: u64 = 200_000_000;
 /// A packet on a session, in either direction.
 #[derive(Debug, Serialize)]
 pub enum Packet {
-    Resume(Resume),
+    Resume(SessionResume),
     /// This coordinator does not lead; names the leader, if known.
     Elsewhere(Option<u32>),
     Hello(Box<Hello>),
     Welcome(Box<Welcome>),
-    FromHost(Box<Frame<HostMessage>>),
-    FromLeader(Box<Frame<LeaderMessage>>),
+    FromHost(Box<SessionFrame<HostMessage>>),
+    FromLeader(Box<SessionFrame<LeaderMessage>>),
     /// A host's request about a large file; `Sources` answers where to pull the file from.
-    Swarm(swarm::Request),
-    Sources(swarm::Response),
+    Swarm(swarm::SwarmRequest),
+    Sources(swarm::SwarmResponse),
 }
 
 #[derive(Debug)]
-pub enum Event {
-    Arrival(Arrival),
-    Notice(Notice),
+pub enum SimulationEvent {
+    Arrival(PacketArrival),
+    Notice(DisconnectNotice),
     /// A host's connection request reaches a coordinator, which accepts it if it is up.
     Dialled {
         host: u32,
@@ -56,7 +56,7 @@ pub enum Event {
     Coordinator {
         number: u32,
         epoch: u64,
-        timer: coordinator::Timer,
+        timer: coordinator::CoordinatorTimer,
     },
     CoordinatorStarts(u32),
     DiskHasRoom(u32),
@@ -67,11 +67,11 @@ pub enum Event {
     },
     Host {
         host: u32,
-        timer: host::Timer,
+        timer: host::HostTimer,
     },
-    Client(client::Timer),
-    Fault(Fault),
-    Healed(Vec<Way>),
+    Client(client::ClientTimer),
+    Fault(InjectedFault),
+    Healed(Vec<NetworkPath>),
     Checkpoint,
     /// Takes a sample of the cluster for the time series; changes nothing.
     Sample,
@@ -83,10 +83,10 @@ pub struct World {
     pub sabotage: Option<Sabotage>,
     pub random: Random,
     /// Randomness for delays inside one machine and for decisions that may go either way.
-    pub chance: Stream,
-    pub queue: Queue<Event>,
-    pub network: Network<Packet>,
-    pub links: Links,
+    pub chance: RandomStream,
+    pub queue: EventQueue<SimulationEvent>,
+    pub network: SimulatedNetwork<Packet>,
+    pub links: SimulatedLinks,
     pub trace: Trace,
     /// The cluster state, if the coordinators share one.
     pub book: Option<SharedClusterState>,
@@ -105,14 +105,14 @@ impl World {
         EPOCH.plus_ms(self.now_ms())
     }
 
-    pub fn in_ms(&mut self, delay_ms: u64, event: Event) {
+    pub fn schedule_in(&mut self, delay_ms: u64, event: SimulationEvent) {
         self.queue.at(self.now_ms() + delay_ms, event);
     }
 
     /// Adds a line to the trace for a decision made while handling an event.
     pub fn note(
         &mut self,
-        source: Source,
+        source: TraceSource,
         kind: &'static str,
         payload: &[u8],
         detail: impl FnOnce() -> String,
@@ -120,59 +120,66 @@ impl World {
         self.trace.event(self.queue.now_ms(), source, kind, payload, detail);
     }
 
-    pub fn send(&mut self, session: SessionId, from: Side, packet: Packet) {
+    pub fn send(&mut self, session: NetworkSessionId, from: Side, packet: Packet) {
         if let Some((due_ms, arrival)) = self.network.send(self.now_ms(), session, from, packet) {
-            self.queue.at(due_ms, Event::Arrival(arrival));
+            self.queue.at(due_ms, SimulationEvent::Arrival(arrival));
         }
     }
 
-    pub fn close(&mut self, session: SessionId, by: Side, reset: bool) {
+    pub fn close(&mut self, session: NetworkSessionId, by: Side, reset: bool) {
         if let Some((at_ms, notice)) = self.network.close(self.now_ms(), session, by, reset) {
-            self.queue.at(at_ms, Event::Notice(notice));
+            self.queue.at(at_ms, SimulationEvent::Notice(notice));
         }
     }
 
-    pub fn due(&mut self, arrivals: Due<Arrival>, notices: Due<Notice>) {
+    pub fn schedule_network_events(
+        &mut self,
+        arrivals: Scheduled<PacketArrival>,
+        notices: Scheduled<DisconnectNotice>,
+    ) {
         for (at_ms, arrival) in arrivals {
-            self.queue.at(at_ms, Event::Arrival(arrival));
+            self.queue.at(at_ms, SimulationEvent::Arrival(arrival));
         }
         for (at_ms, notice) in notices {
-            self.queue.at(at_ms, Event::Notice(notice));
+            self.queue.at(at_ms, SimulationEvent::Notice(notice));
         }
     }
 
     /// Cuts these network paths for `outage_ms`.
-    pub fn cut(&mut self, ways: Vec<Way>, outage_ms: u64) {
-        for way in &ways {
-            let notices = self.network.cut(self.now_ms(), *way);
-            self.due(Vec::new(), notices);
+    pub fn cut(&mut self, paths: Vec<NetworkPath>, outage_ms: u64) {
+        for path in &paths {
+            let notices = self.network.cut(self.now_ms(), *path);
+            self.schedule_network_events(Vec::new(), notices);
         }
-        self.in_ms(outage_ms, Event::Healed(ways));
+        self.schedule_in(outage_ms, SimulationEvent::Healed(paths));
     }
 
     /// Schedules the arrival of pieces of a large file.
-    pub fn pieces(&mut self, coming: impl IntoIterator<Item = Coming>) {
-        for Coming { at_ms, host, worker, token } in coming {
-            self.queue.at(at_ms, Event::Host { host, timer: host::Timer::piece(worker, token) });
+    pub fn schedule_pieces(&mut self, arrivals: impl IntoIterator<Item = PieceArrival>) {
+        for PieceArrival { at_ms, host, worker, token } in arrivals {
+            self.queue.at(
+                at_ms,
+                SimulationEvent::Host { host, timer: host::HostTimer::piece(worker, token) },
+            );
         }
     }
 
     /// Sets whether a machine serves its pieces of a large file to others.
-    pub fn serves(&mut self, machine: Machine, serves: bool) {
-        let coming = self.links.serves(self.queue.now_ms(), machine, serves);
-        self.pieces(coming);
+    pub fn serves(&mut self, machine: MachineId, set_serving: bool) {
+        let arrivals = self.links.serves(self.queue.now_ms(), machine, set_serving);
+        self.schedule_pieces(arrivals);
     }
 
-    pub fn is_sabotaged(&self, by: Sabotage) -> bool {
-        self.sabotage == Some(by)
+    pub fn has_bug(&self, bug: Sabotage) -> bool {
+        self.sabotage == Some(bug)
     }
 }
 
 pub struct Simulation {
     pub(crate) world: World,
-    pub(crate) coordinators: Vec<Coordinator>,
-    pub(crate) hosts: Vec<Host>,
-    clients: Clients,
+    pub(crate) coordinators: Vec<SimulatedCoordinator>,
+    pub(crate) hosts: Vec<SimulatedHost>,
+    clients: SimulatedClients,
     finished_at_ms: Option<u64>,
     /// The length of the log when the simulation last checked whether all tasks had finished.
     seen_entries: u64,
@@ -180,8 +187,8 @@ pub struct Simulation {
 }
 
 impl Simulation {
-    pub fn new(scenario: &Scenario, seed: u64, options: Options) -> Simulation {
-        let Options { sabotage, lines, until_ms, listener } = options;
+    pub fn new(scenario: &Scenario, seed: u64, options: SimulationOptions) -> Simulation {
+        let SimulationOptions { sabotage, lines, until_ms, listener } = options;
         let random = Random::new(seed);
         let settings = NetworkSettings {
             delay_min_ms: scenario.cluster.delay_ms.min,
@@ -196,9 +203,9 @@ impl Simulation {
             sabotage,
             random,
             chance: random.stream("chance", &[]),
-            queue: Queue::default(),
-            links: Links::new(scenario.cluster.link_mbit, scenario.file_mib()),
-            network: Network::new(settings, random.stream("network", &[])),
+            queue: EventQueue::default(),
+            links: SimulatedLinks::new(scenario.cluster.link_mbit, scenario.file_mib()),
+            network: SimulatedNetwork::new(settings, random.stream("network", &[])),
             trace: Trace::new(lines, listener),
             book: SharedClusterState::is_for(seed, scenario).then(SharedClusterState::default),
             oracle: Oracle::default(),
@@ -206,25 +213,26 @@ impl Simulation {
             series: Series::default(),
         };
 
-        let hosts: Vec<Host> =
-            (0..scenario.hosts.count).map(|number| Host::new(number, &mut world)).collect();
+        let hosts: Vec<SimulatedHost> = (0..scenario.hosts.count)
+            .map(|number| SimulatedHost::new(number, &mut world))
+            .collect();
         let count = scenario.cluster.coordinators;
-        let coordinators: Vec<Coordinator> =
-            (0..count).map(|number| Coordinator::new(number, scenario, random)).collect();
+        let coordinators: Vec<SimulatedCoordinator> =
+            (0..count).map(|number| SimulatedCoordinator::new(number, scenario, random)).collect();
 
-        (0..count).for_each(|number| world.queue.at(0, Event::CoordinatorStarts(number)));
+        (0..count).for_each(|number| world.queue.at(0, SimulationEvent::CoordinatorStarts(number)));
         for reads in [false, true] {
-            world.queue.at(1, Event::Client(client::Timer::Next { reads }));
+            world.queue.at(1, SimulationEvent::Client(client::ClientTimer::Next { reads }));
         }
-        world.queue.at(scenario.checks.checkpoint_ms, Event::Checkpoint);
-        world.queue.at(0, Event::Sample);
+        world.queue.at(scenario.checks.checkpoint_ms, SimulationEvent::Checkpoint);
+        world.queue.at(0, SimulationEvent::Sample);
         for (at_ms, fault) in
             faults::plan(&scenario.faults, scenario.hosts.count, random.stream("faults", &[]))
         {
-            world.queue.at(at_ms, Event::Fault(fault));
+            world.queue.at(at_ms, SimulationEvent::Fault(fault));
         }
 
-        let clients = Clients::new(scenario);
+        let clients = SimulatedClients::new(scenario);
         Simulation {
             world,
             coordinators,
@@ -238,8 +246,8 @@ impl Simulation {
 
     /// Runs until everything has finished, a violation occurs, or the deadline for finishing
     /// passes.
-    pub fn run(mut self, seed: u64) -> Report {
-        while self.world.oracle.is_content() && !self.is_over() && !self.is_cut_short() {
+    pub fn run(mut self, seed: u64) -> SimulationReport {
+        while self.world.oracle.is_clean() && !self.is_over() && !self.is_cut_short() {
             let Some((_, event)) = self.world.queue.pop() else { break };
             self.step(event);
             if self.world.trace.events() > EVENTS_MAX {
@@ -252,11 +260,11 @@ impl Simulation {
         }
 
         let cut_short = self.is_cut_short();
-        if self.world.oracle.is_content() && !cut_short {
+        if self.world.oracle.is_clean() && !cut_short {
             self.check_end();
         }
 
-        let newest = newest(&self.world.book, &self.coordinators).map(|(_, cluster)| cluster);
+        let newest = newest_state(&self.world.book, &self.coordinators).map(|(_, cluster)| cluster);
         if let Some(cluster) = newest {
             self.world.series.conclude(cluster);
         }
@@ -270,7 +278,7 @@ impl Simulation {
         let tasks = newest.map_or(0, |cluster| cluster.all_tasks_count() as u64);
 
         let World { scenario, queue, trace, oracle, counts, series, .. } = self.world;
-        Report {
+        SimulationReport {
             scenario: scenario.name,
             seed,
             tasks,
@@ -295,20 +303,21 @@ impl Simulation {
         let calm_from_ms =
             self.world.scenario.faults.until_ms.max(self.clients.done_at_ms().unwrap_or(now_ms));
         let is_quiet = self.finished_at_ms.is_some_and(|at_ms| now_ms > at_ms + quiet_ms);
-        let is_led = || self.coordinators.iter().any(|one| one.reign().is_some());
-        is_quiet && is_led() || now_ms > calm_from_ms + self.world.scenario.checks.settle_ms
+        let has_leader =
+            || self.coordinators.iter().any(|coordinator| coordinator.leader_term().is_some());
+        is_quiet && has_leader() || now_ms > calm_from_ms + self.world.scenario.checks.settle_ms
     }
 
     fn is_cut_short(&self) -> bool {
         self.until_ms.is_some_and(|until_ms| self.world.now_ms() >= until_ms)
     }
 
-    fn step(&mut self, event: Event) {
+    fn step(&mut self, event: SimulationEvent) {
         let Simulation { world, coordinators, hosts, clients, .. } = self;
         match event {
-            Event::Arrival(arrival) => self.arrival(arrival),
-            Event::Notice(notice) => self.notice(notice),
-            Event::Dialled { host, worker, coordinator: number } => {
+            SimulationEvent::Arrival(arrival) => self.on_arrival(arrival),
+            SimulationEvent::Notice(notice) => self.notice(notice),
+            SimulationEvent::Dialled { host, worker, coordinator: number } => {
                 let Some(host) = hosts.get_mut(host as usize) else { return };
                 let coordinator = coordinators.get_mut(number as usize).filter(|one| one.is_up());
                 let session = coordinator.and_then(|coordinator| {
@@ -318,52 +327,59 @@ impl Simulation {
                 });
                 host.dialled(world, worker, session);
             }
-            Event::Coordinator { number, epoch, timer } => {
+            SimulationEvent::Coordinator { number, epoch, timer } => {
                 if let Some(coordinator) = coordinators.get_mut(number as usize) {
                     coordinator.on_timer(world, epoch, timer);
                 }
             }
-            Event::CoordinatorStarts(number) => {
+            SimulationEvent::CoordinatorStarts(number) => {
                 if let Some(coordinator) = coordinators.get_mut(number as usize) {
                     coordinator.start(world);
                 }
             }
-            Event::DiskHasRoom(number) => {
+            SimulationEvent::DiskHasRoom(number) => {
                 if let Some(coordinator) = coordinators.get_mut(number as usize) {
                     coordinator.disk_has_room(world);
                 }
             }
-            Event::Mail { to, mail } => match coordinators.get_mut(to as usize) {
-                Some(coordinator) if coordinator.is_still() => {
-                    coordinator.hold(Event::Mail { to, mail })
+            SimulationEvent::Mail { to, mail: message } => {
+                match coordinators.get_mut(to as usize) {
+                    Some(coordinator) if coordinator.is_paused() => {
+                        coordinator.hold(SimulationEvent::Mail { to, mail: message })
+                    }
+                    Some(coordinator) => coordinator.on_peer_message(world, *message),
+                    None => {}
                 }
-                Some(coordinator) => coordinator.on_mail(world, *mail),
-                None => {}
-            },
-            Event::Host { host, timer } => {
+            }
+            SimulationEvent::Host { host, timer } => {
                 if let Some(host) = hosts.get_mut(host as usize) {
                     host.on_timer(world, timer);
                 }
             }
-            Event::Client(timer) => clients.on_timer(world, coordinators, timer),
-            Event::Fault(fault) => self.strike(fault),
-            Event::Healed(ways) => {
-                for way in ways {
-                    let (arrivals, notices) = world.network.heal(world.now_ms(), way);
-                    world.due(arrivals, notices);
+            SimulationEvent::Client(timer) => clients.on_timer(world, coordinators, timer),
+            SimulationEvent::Fault(fault) => self.inject_fault(fault),
+            SimulationEvent::Healed(paths) => {
+                for path in paths {
+                    let (arrivals, notices) = world.network.heal(world.now_ms(), path);
+                    world.schedule_network_events(arrivals, notices);
                 }
             }
-            Event::Checkpoint => {
-                self.check();
-                self.world.in_ms(self.world.scenario.checks.checkpoint_ms, Event::Checkpoint);
+            SimulationEvent::Checkpoint => {
+                self.check_state();
+                self.world.schedule_in(
+                    self.world.scenario.checks.checkpoint_ms,
+                    SimulationEvent::Checkpoint,
+                );
             }
-            Event::Sample => {
+            SimulationEvent::Sample => {
                 let live = world.oracle.live();
-                let leader = coordinators.iter().filter(|one| one.reign().is_some());
-                let cluster = leader.max_by_key(|one| one.reign()).and_then(Coordinator::replica);
+                let leaders = coordinators.iter().filter(|one| one.leader_term().is_some());
+                let cluster = leaders
+                    .max_by_key(|one| one.leader_term())
+                    .and_then(SimulatedCoordinator::replica);
                 let cluster = cluster.map(|(_, cluster)| cluster);
                 let next_ms = world.series.sample(world.queue.now_ms(), cluster, live);
-                world.queue.at(next_ms, Event::Sample);
+                world.queue.at(next_ms, SimulationEvent::Sample);
             }
         }
 
@@ -376,31 +392,31 @@ impl Simulation {
         }
     }
 
-    fn arrival(&mut self, Arrival { session, to }: Arrival) {
+    fn on_arrival(&mut self, PacketArrival { session, to }: PacketArrival) {
         let world = &mut self.world;
         let Some((host, coordinator)) = world.network.ends(session) else { return };
         let Some(host) = self.hosts.get_mut(host as usize) else { return };
         let Some(coordinator) = self.coordinators.get_mut(coordinator as usize) else { return };
 
         // While the receiver is paused, the packet waits in its socket.
-        let event = Event::Arrival(Arrival { session, to });
+        let event = SimulationEvent::Arrival(PacketArrival { session, to });
         match to {
-            Side::Host if host.is_still() => return host.hold(event),
-            Side::Coordinator if coordinator.is_still() => return coordinator.hold(event),
+            Side::Host if host.is_paused() => return host.hold(event),
+            Side::Coordinator if coordinator.is_paused() => return coordinator.hold(event),
             _ => {}
         }
 
         while let Some(packet) = world.network.take(world.queue.now_ms(), session, to) {
             let source = match to {
                 Side::Coordinator => coordinator.source(),
-                Side::Host => Source::Host(host.number()),
+                Side::Host => TraceSource::Host(host.number()),
             };
 
-            let noted = codec::with_encoded(1, &packet, |bytes| {
+            let encoded = codec::with_encoded(1, &packet, |bytes| {
                 world.series.carried(host.number(), to == Side::Coordinator, bytes.len());
                 world.note(source, packet.kind(), bytes, || format!("{packet:?}"));
             });
-            if let Err(error) = noted {
+            if let Err(error) = encoded {
                 world.oracle.violated(
                     world.queue.now_ms(),
                     "messages_are_bounded",
@@ -415,48 +431,48 @@ impl Simulation {
         }
     }
 
-    fn notice(&mut self, notice: Notice) {
+    fn notice(&mut self, on_notice: DisconnectNotice) {
         let world = &mut self.world;
-        let Some((host, coordinator)) = world.network.ends(notice.session) else { return };
+        let Some((host, coordinator)) = world.network.ends(on_notice.session) else { return };
         let Some(host) = self.hosts.get_mut(host as usize) else { return };
         let Some(coordinator) = self.coordinators.get_mut(coordinator as usize) else { return };
 
-        match notice.to {
-            Side::Host if host.is_still() => return host.hold(Event::Notice(notice)),
-            Side::Coordinator if coordinator.is_still() => {
-                return coordinator.hold(Event::Notice(notice));
+        match on_notice.to {
+            Side::Host if host.is_paused() => return host.hold(SimulationEvent::Notice(on_notice)),
+            Side::Coordinator if coordinator.is_paused() => {
+                return coordinator.hold(SimulationEvent::Notice(on_notice));
             }
             _ => {}
         }
 
-        if !world.network.noticed(notice) {
+        if !world.network.detect_disconnect(on_notice) {
             return;
         }
 
-        let source = if notice.to == Side::Host {
-            Source::Host(host.number())
+        let source = if on_notice.to == Side::Host {
+            TraceSource::Host(host.number())
         } else {
             coordinator.source()
         };
-        world.note(source, "session-over", &notice.session.0.to_le_bytes(), String::new);
+        world.note(source, "session-over", &on_notice.session.0.to_le_bytes(), String::new);
 
-        match notice.to {
-            Side::Host => host.session_over(world, notice.session),
-            Side::Coordinator => coordinator.session_over(world, notice.session),
+        match on_notice.to {
+            Side::Host => host.session_over(world, on_notice.session),
+            Side::Coordinator => coordinator.session_over(world, on_notice.session),
         }
     }
 
     fn is_finished(&self) -> bool {
         let tasks = self.world.scenario.tasks();
-        newest(&self.world.book, &self.coordinators).is_some_and(|(_, cluster)| {
+        newest_state(&self.world.book, &self.coordinators).is_some_and(|(_, cluster)| {
             cluster.all_jobs().map(|job| job.counts.completed()).sum::<u64>() >= tasks
         })
     }
 
     /// Lets the oracle check the whole state of the coordinator that has applied the most entries.
-    fn check(&mut self) {
+    fn check_state(&mut self) {
         let now_ms = self.world.now_ms();
-        if let Some((index, cluster)) = newest(&self.world.book, &self.coordinators) {
+        if let Some((index, cluster)) = newest_state(&self.world.book, &self.coordinators) {
             self.world.oracle.check_state(now_ms, index, cluster);
             let until_ms = self.world.scenario.checks.same_shares_until_ms;
             if now_ms <= until_ms {
@@ -467,9 +483,9 @@ impl Simulation {
 
     /// Checks the invariants that must hold once the cluster is quiet.
     fn check_end(&mut self) {
-        self.check();
+        self.check_state();
         let now_ms = self.world.now_ms();
-        if self.coordinators.iter().all(|one| one.reign().is_none()) {
+        if self.coordinators.iter().all(|one| one.leader_term().is_none()) {
             return self.world.oracle.violated(
                 now_ms,
                 "everything_finishes",
@@ -477,45 +493,50 @@ impl Simulation {
             );
         }
 
-        let Some((index, cluster)) = newest(&self.world.book, &self.coordinators) else { return };
-        let replicas =
-            self.coordinators.iter().filter_map(Coordinator::replica).chain([(index, cluster)]);
+        let Some((index, cluster)) = newest_state(&self.world.book, &self.coordinators) else {
+            return;
+        };
+        let replicas = self
+            .coordinators
+            .iter()
+            .filter_map(SimulatedCoordinator::replica)
+            .chain([(index, cluster)]);
         self.world.oracle.check_replicas(now_ms, replicas);
         self.clients.check(&mut self.world.oracle, now_ms);
         self.world.oracle.check_end(now_ms, cluster);
 
-        let sent = self.world.counts.mib_from_coordinators;
-        let most = self.world.scenario.checks.sent_mib_max;
-        if most.is_some_and(|most| sent > most) {
-            let what = format!(
-                "coordinators sent {sent} MiB of a file of {} MiB",
+        let sent_mib = self.world.counts.mib_from_coordinators;
+        let limit_mib = self.world.scenario.checks.sent_mib_max;
+        if limit_mib.is_some_and(|limit_mib| sent_mib > limit_mib) {
+            let message = format!(
+                "coordinators sent {sent_mib} MiB of a file of {} MiB",
                 self.world.scenario.file_mib()
             );
-            self.world.oracle.violated(now_ms, "hosts_pass_files_on", what);
+            self.world.oracle.violated(now_ms, "hosts_pass_files_on", message);
         }
 
         if now_ms < self.world.scenario.checks.same_shares_until_ms {
-            let what = "all tasks have ended before the shares could be compared".to_owned();
-            self.world.oracle.violated(now_ms, "people_get_the_same", what);
+            let message = "all tasks have ended before the shares could be compared".to_owned();
+            self.world.oracle.violated(now_ms, "people_get_the_same", message);
         }
 
         let waves = self.world.series.waves();
         let expected = self.world.scenario.checks.waves;
         if waves < expected {
-            let what = format!("the pool grew {waves} times and not {expected}");
-            self.world.oracle.violated(now_ms, "pools_follow_their_formula", what);
+            let message = format!("the pool grew {waves} times and not {expected}");
+            self.world.oracle.violated(now_ms, "pools_follow_their_formula", message);
         }
     }
 }
 
 /// Returns the index of the newest entry that any coordinator has applied, and the state after it.
-fn newest<'a>(
-    book: &'a Option<SharedClusterState>,
-    coordinators: &'a [Coordinator],
+fn newest_state<'a>(
+    shared_state: &'a Option<SharedClusterState>,
+    coordinators: &'a [SimulatedCoordinator],
 ) -> Option<(u64, &'a Cluster)> {
-    let replicas = coordinators.iter().filter_map(Coordinator::replica);
-    match book {
-        Some(book) => Some(book.newest()),
+    let replicas = coordinators.iter().filter_map(SimulatedCoordinator::replica);
+    match shared_state {
+        Some(shared_state) => Some(shared_state.newest()),
         None => replicas.max_by_key(|(index, _)| *index),
     }
 }
@@ -530,7 +551,7 @@ impl Packet {
             Packet::Swarm(_) => "swarm",
             Packet::Sources(_) => "sources",
             Packet::FromHost(frame) => match &**frame {
-                Frame::Message { message, .. } => match message {
+                SessionFrame::Message { message, .. } => match message {
                     HostMessage::Report { .. } => "report",
                     HostMessage::Ask { .. } => "ask",
                     HostMessage::Failed { .. } => "failed",
@@ -549,10 +570,10 @@ impl Packet {
                     HostMessage::Survey(_) => "survey",
                     HostMessage::HaveJobsEnded { .. } => "have-jobs-ended",
                 },
-                frame => kind_of(frame),
+                frame => frame_kind(frame),
             },
             Packet::FromLeader(frame) => match &**frame {
-                Frame::Message { message, .. } => match message {
+                SessionFrame::Message { message, .. } => match message {
                     LeaderMessage::Run(_) => "chunk",
                     LeaderMessage::Grant(_) => "grant",
                     LeaderMessage::Revoke(_) => "revoke",
@@ -571,17 +592,17 @@ impl Packet {
                     }
                     LeaderMessage::Reboot { .. } => "reboot",
                 },
-                frame => kind_of(frame),
+                frame => frame_kind(frame),
             },
         }
     }
 }
 
-fn kind_of<M>(frame: &Frame<M>) -> &'static str {
+fn frame_kind<M>(frame: &SessionFrame<M>) -> &'static str {
     match frame {
-        Frame::Message { .. } => "message",
-        Frame::Ack { .. } => "ack",
-        Frame::Ping { .. } => "ping",
-        Frame::Lease(_) => "lease",
+        SessionFrame::Message { .. } => "message",
+        SessionFrame::Ack { .. } => "ack",
+        SessionFrame::Ping { .. } => "ping",
+        SessionFrame::Lease(_) => "lease",
     }
 }

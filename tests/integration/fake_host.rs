@@ -3,15 +3,16 @@
 //! [`FakeHost::end_gap_tasks`] is called, and any other task ends at once with exit code 0.
 
 use lote_shared::network::{
-    Config, Identity, Multiaddr, Network, PeerId, Protocol, ReceiveHalf, Role, SendHalf,
+    Multiaddr, Network, NetworkConfig, PeerId, PeerIdentity, PeerRole, Protocol, ReceiveHalf,
+    SendHalf,
 };
 use lote_shared::protocol::members::{self, Member};
 use lote_types::model::{AttemptOutcome, AttemptRef, BootId, HostCapacity, NodeKey, Timestamp};
 use lote_types::protocol::host::{
-    Answer, AttemptEnd, AttemptReport, Frame, Greeting, Hello, HostMessage, LeaderMessage,
-    LeaderRedirect, NodePhase, PROTOCOL, PROTOCOL_LABEL, Welcome,
+    AttemptEnd, AttemptReport, Greeting, Hello, HelloResponse, HostMessage, LeaderMessage,
+    LeaderRedirect, NodePhase, PROTOCOL, PROTOCOL_LABEL, SessionFrame, Welcome,
 };
-use lote_types::protocol::session::{Limits, Session};
+use lote_types::protocol::session::{Session, SessionLimits};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -59,21 +60,26 @@ pub struct FakeHost {
 }
 
 impl FakeHost {
-    pub async fn start(identity: Identity, leader: PeerId, addresses: Vec<Multiaddr>) -> FakeHost {
+    pub async fn start(
+        identity: PeerIdentity,
+        leader: PeerId,
+        addresses: Vec<Multiaddr>,
+    ) -> FakeHost {
         FakeHost::with_boot(identity, 1, vec![(leader, addresses)]).await
     }
 
     /// Starts a host with this boot id. A different `boot` id represents another machine, or the
     /// same machine after a reboot.
     pub async fn with_boot(
-        identity: Identity,
+        identity: PeerIdentity,
         boot: u64,
         coordinators: Vec<(PeerId, Vec<Multiaddr>)>,
     ) -> FakeHost {
         let listen = vec!["/ip4/127.0.0.1/tcp/0".parse().unwrap()];
-        let network = Network::start(Config::new(identity, listen)).await.unwrap();
-        network
-            .set_allowed(coordinators.iter().map(|(peer, _)| (*peer, Role::Coordinator)).collect());
+        let network = Network::start(NetworkConfig::new(identity, listen)).await.unwrap();
+        network.set_allowed(
+            coordinators.iter().map(|(peer, _)| (*peer, PeerRole::Coordinator)).collect(),
+        );
         for (peer, addresses) in &coordinators {
             for address in addresses {
                 network.add_address(*peer, address.clone());
@@ -155,7 +161,7 @@ async fn join(
     shared: &Shared,
 ) -> Option<LeaderRedirect> {
     let mut stream = network.open(peer, Protocol::Session).await.ok()?;
-    let mut session = Session::<HostMessage>::new(Limits::default());
+    let mut session = Session::<HostMessage>::new(SessionLimits::default());
     stream.send(&session.offer()).await.ok()?;
     let answer = match stream.receive().await.ok()?? {
         Greeting::Leads(answer) => answer,
@@ -188,9 +194,9 @@ async fn join(
     };
     stream.send(&hello).await.ok()?;
     let welcome = match stream.receive().await.ok()?? {
-        Answer::Welcome(welcome) => welcome,
-        Answer::WelcomeReleased(_) => panic!("this host has said its protocol"),
-        Answer::Refused(why) => {
+        HelloResponse::Welcome(welcome) => welcome,
+        HelloResponse::WelcomeReleased(_) => panic!("this host has said its protocol"),
+        HelloResponse::Refused(why) => {
             shared.seen.lock().refused = Some(why);
             return None;
         }
@@ -224,26 +230,26 @@ impl FakeSession<'_> {
             }
             self.report_ended().await;
             let frame = tokio::select! {
-                frame = receive.receive::<Frame<LeaderMessage>>() => frame,
+                frame = receive.receive::<SessionFrame<LeaderMessage>>() => frame,
                 () = self.shared.wake.notified() => continue,
                 () = tokio::time::sleep(PING_EVERY) => {
-                    let _ = self.send.send(&Frame::<HostMessage>::Ping { sent_ms: 1 }).await;
+                    let _ = self.send.send(&SessionFrame::<HostMessage>::Ping { sent_ms: 1 }).await;
                     continue;
                 }
             };
             match frame {
-                Ok(Some(Frame::Message { number, message })) => {
+                Ok(Some(SessionFrame::Message { number, message })) => {
                     self.take(message).await;
                     let _ = self.session.inbox.accept(number);
                     if let Ok(Some(up_to)) = self.session.inbox.durable(number) {
-                        let _ = self.send.send(&Frame::<HostMessage>::Ack { up_to }).await;
+                        let _ = self.send.send(&SessionFrame::<HostMessage>::Ack { up_to }).await;
                     }
                 }
-                Ok(Some(Frame::Ack { up_to })) => self.session.outbox.ack(up_to).unwrap(),
-                Ok(Some(Frame::Ping { .. })) => {
-                    let _ = self.send.send(&Frame::<HostMessage>::Ping { sent_ms: 1 }).await;
+                Ok(Some(SessionFrame::Ack { up_to })) => self.session.outbox.ack(up_to).unwrap(),
+                Ok(Some(SessionFrame::Ping { .. })) => {
+                    let _ = self.send.send(&SessionFrame::<HostMessage>::Ping { sent_ms: 1 }).await;
                 }
-                Ok(Some(Frame::Lease(_))) => {}
+                Ok(Some(SessionFrame::Lease(_))) => {}
                 _ => return,
             }
         }
@@ -251,7 +257,7 @@ impl FakeSession<'_> {
 
     async fn say(&mut self, message: HostMessage) {
         let number = self.session.outbox.push(message.clone(), 0).expect("room for a message");
-        let _ = self.send.send(&Frame::Message { number, message }).await;
+        let _ = self.send.send(&SessionFrame::Message { number, message }).await;
     }
 
     async fn ready(&mut self, node: NodeKey) {

@@ -4,16 +4,18 @@
 
 use crate::fake_host::FakeHost;
 use futures::TryStreamExt;
-use lote_coordinator::api::batch::files::NodeFiles;
-use lote_coordinator::directory::Directory;
-use lote_coordinator::leadership::{Leader, Leadership};
+use lote_coordinator::api::batch::files::NodeFileAccess;
+use lote_coordinator::discovery::MemberDirectory;
+use lote_coordinator::leadership::{LeaderInfo, Leadership};
 use lote_coordinator::service::{Coordinator, CoordinatorConfig, TestOverrides};
-use lote_core::state::{Action, HostState, Replacing, testing};
-use lote_shared::network::{Identity, Incoming, PeerId, Protocol, Role};
+use lote_core::state::{Action, HostState, ReplacementMode, testing};
+use lote_shared::network::{IncomingStreams, PeerId, PeerIdentity, PeerRole, Protocol};
 use lote_shared::protocol::members::member;
 use lote_types::model::{AccountId, AttemptRef, JobId, NodeKey, TaskId, TaskState, Timestamp};
 use lote_types::protocol::files;
-use lote_types::protocol::files::{Operation, Properties, Request, Response};
+use lote_types::protocol::files::{
+    NodeFileOperation, NodeFileProperties, NodeFileRequest, NodeFileResponse,
+};
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -65,7 +67,7 @@ fn leads(term: u64) -> Leadership {
 
 /// Leadership as a follower sees it; `leader` is `None` if no coordinator leads.
 fn follows(term: u64, leader: Option<&Coordinator>) -> Leadership {
-    let leader = leader.map(|leader| Leader {
+    let leader = leader.map(|leader| LeaderInfo {
         member: 2,
         peer: leader.peer().to_string(),
         addresses: leader.p2p_addresses().iter().map(ToString::to_string).collect(),
@@ -79,26 +81,33 @@ fn content() -> Vec<u8> {
 }
 
 /// Answers every read request with the same file.
-async fn serve_files(mut incoming: Incoming) {
+async fn serve_files(mut incoming: IncomingStreams) {
     while let Some((_, mut stream)) = incoming.next().await {
         tokio::spawn(async move {
-            let Ok(Some(request)) = stream.receive::<Request>().await else { return };
+            let Ok(Some(request)) = stream.receive::<NodeFileRequest>().await else { return };
             let content = content();
             let length = content.len() as u64;
-            let properties =
-                Properties { directory: false, length, modified: Timestamp(5), mode: 0o100_644 };
+            let properties = NodeFileProperties {
+                directory: false,
+                length,
+                modified: Timestamp(5),
+                mode: 0o100_644,
+            };
             match request.operation {
-                Operation::Read { .. } => {
-                    stream.send(&Response::Content { properties, start: 0, length }).await.unwrap();
+                NodeFileOperation::Read { .. } => {
+                    stream
+                        .send(&NodeFileResponse::Content { properties, start: 0, length })
+                        .await
+                        .unwrap();
                     // For the path `short`, send only the first half.
-                    let is_short = matches!(&request.operation, Operation::Read { path, .. } if path == "short");
+                    let is_short = matches!(&request.operation, NodeFileOperation::Read { path, .. } if path == "short");
                     let end = if is_short { content.len() / 2 } else { content.len() };
                     if stream.write_all(&content[..end]).await.is_err() || is_short {
                         return;
                     }
                     let _ = stream.flush().await;
                 }
-                _ => stream.send(&Response::Error(files::Error::NotFound)).await.unwrap(),
+                _ => stream.send(&NodeFileResponse::Error(files::Error::NotFound)).await.unwrap(),
             }
             stream.close().await;
         });
@@ -114,14 +123,18 @@ struct World {
 }
 
 impl World {
-    async fn start(worker: PeerId, leadership: Leadership, directory: Option<Directory>) -> World {
+    async fn start(
+        worker: PeerId,
+        leadership: Leadership,
+        directory: Option<MemberDirectory>,
+    ) -> World {
         World::with_lease(worker, leadership, directory, 60_000).await
     }
 
     async fn with_lease(
         worker: PeerId,
         leadership: Leadership,
-        directory: Option<Directory>,
+        directory: Option<MemberDirectory>,
         lease_ms: u64,
     ) -> World {
         let folder = tempfile::tempdir().unwrap();
@@ -164,7 +177,7 @@ impl World {
         until(&what, async || self.task(task).is_some_and(|(now, _)| now == state)).await;
     }
 
-    async fn host(&self, identity: Identity, boot: u64) -> FakeHost {
+    async fn host(&self, identity: PeerIdentity, boot: u64) -> FakeHost {
         let way = (self.coordinator.peer(), self.coordinator.p2p_addresses());
         FakeHost::with_boot(identity, boot, vec![way]).await
     }
@@ -173,7 +186,7 @@ impl World {
 #[test]
 fn a_change_of_leaders_costs_sessions_and_no_work() {
     run(async {
-        let identity = Identity::ephemeral();
+        let identity = PeerIdentity::ephemeral();
         let world = World::start(identity.peer(), leads(1), None).await;
         let host = world.host(identity, 1).await;
         world.add_pool().await;
@@ -220,7 +233,7 @@ fn a_change_of_leaders_costs_sessions_and_no_work() {
 #[test]
 fn a_term_that_was_missed_ends_the_tree_all_the_same() {
     run(async {
-        let identity = Identity::ephemeral();
+        let identity = PeerIdentity::ephemeral();
         let world = World::start(identity.peer(), leads(1), None).await;
         let host = world.host(identity, 1).await;
         world.add_pool().await;
@@ -241,7 +254,7 @@ fn a_term_that_was_missed_ends_the_tree_all_the_same() {
 #[test]
 fn a_host_finds_the_leader_through_a_coordinator_that_is_not() {
     run(async {
-        let identity = Identity::ephemeral();
+        let identity = PeerIdentity::ephemeral();
         let leader = World::start(identity.peer(), leads(7), None).await;
         let other =
             World::start(identity.peer(), follows(7, Some(&leader.coordinator)), None).await;
@@ -268,13 +281,13 @@ fn a_host_finds_the_leader_through_a_coordinator_that_is_not() {
 #[test]
 fn members_are_told_to_hosts_when_they_change() {
     run(async {
-        let identity = Identity::ephemeral();
-        let worker = member(identity.peer(), Role::Worker, &[]);
-        let (publisher, directory) = Directory::new(vec![worker.clone()]);
+        let identity = PeerIdentity::ephemeral();
+        let worker = member(identity.peer(), PeerRole::Worker, &[]);
+        let (publisher, directory) = MemberDirectory::new(vec![worker.clone()]);
         let world = World::start(identity.peer(), leads(1), Some(directory)).await;
         let host = world.host(identity, 1).await;
         until("the host is told", async || host.members() == [worker.clone()]).await;
-        let second = member(PeerId::random(), Role::Worker, &[]);
+        let second = member(PeerId::random(), PeerRole::Worker, &[]);
         let both = vec![worker.clone(), second];
         publisher.publish(both.clone());
         until("the host is told of the second", async || host.members() == both).await;
@@ -292,7 +305,7 @@ fn members_are_told_to_hosts_when_they_change() {
 #[test]
 fn a_copied_identity_gets_nothing_while_the_host_lives() {
     run(async {
-        let identity = Identity::ephemeral();
+        let identity = PeerIdentity::ephemeral();
         let world = World::start(identity.peer(), leads(1), None).await;
         let host = world.host(identity.clone(), 1).await;
         world.add_pool().await;
@@ -319,11 +332,11 @@ fn a_copied_identity_gets_nothing_while_the_host_lives() {
 #[test]
 fn files_of_nodes_come_through_a_coordinator_that_does_not_lead() {
     run(async {
-        let identity = Identity::ephemeral();
+        let identity = PeerIdentity::ephemeral();
         // The two coordinators are added to the directory below, once both have started and have an
         // identity.
         let (publisher, directory) =
-            Directory::new(vec![member(identity.peer(), Role::Worker, &[])]);
+            MemberDirectory::new(vec![member(identity.peer(), PeerRole::Worker, &[])]);
         let leader = World::start(identity.peer(), leads(3), Some(directory.clone())).await;
         let follower =
             World::start(identity.peer(), follows(3, Some(&leader.coordinator)), Some(directory))
@@ -331,9 +344,9 @@ fn files_of_nodes_come_through_a_coordinator_that_does_not_lead() {
         let coordinator = |world: &World| {
             let peer = world.coordinator.peer();
             let addresses = world.coordinator.p2p_addresses();
-            member(peer, Role::Coordinator, &addresses)
+            member(peer, PeerRole::Coordinator, &addresses)
         };
-        let worker = member(identity.peer(), Role::Worker, &[]);
+        let worker = member(identity.peer(), PeerRole::Worker, &[]);
         publisher.publish(vec![coordinator(&leader), coordinator(&follower), worker]);
 
         let host = leader.host(identity.clone(), 1).await;
@@ -350,7 +363,11 @@ fn files_of_nodes_come_through_a_coordinator_that_does_not_lead() {
         follower.add_pool().await;
         let admission = Box::new(testing::worker(&record.peer));
         follower
-            .propose(Action::MemberAdmit { token: None, admission, replacing: Replacing::AtOnce })
+            .propose(Action::MemberAdmit {
+                token: None,
+                admission,
+                replacing: ReplacementMode::AtOnce,
+            })
             .await;
         let joined = Action::HostJoined {
             peer: record.peer,
@@ -398,7 +415,7 @@ fn files_of_nodes_come_through_a_coordinator_that_does_not_lead() {
 fn a_new_leader_counts_nobody_as_lost_before_a_lease_and_a_tenth() {
     const LEASE_MS: u64 = 4_000;
     run(async {
-        let identity = Identity::ephemeral();
+        let identity = PeerIdentity::ephemeral();
         let world = World::with_lease(identity.peer(), leads(1), None, LEASE_MS).await;
         let host = world.host(identity, 1).await;
         world.add_pool().await;

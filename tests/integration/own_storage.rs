@@ -8,18 +8,18 @@ use lote_coordinator::service::{Coordinator, CoordinatorConfig};
 use lote_core::state::blobs::BlobAction;
 use lote_core::state::{Action, testing};
 use lote_shared::chunks::ChunkStore;
-use lote_shared::network::{Config, Identity, Network, Role};
+use lote_shared::network::{Network, NetworkConfig, PeerIdentity, PeerRole};
 use lote_types::model::{
     Attempt, AttemptRef, ContainerDestination, FailureInfo, NodeKey, OutputFile, Producer,
     ResourceFile, ResourceSource, TaskKey, UploadCondition,
 };
 use lote_worker::attempt::fetch::fetch_all;
-use lote_worker::attempt::upload::{Reader, UploadContext, upload_all};
+use lote_worker::attempt::upload::{ReadPermissions, UploadContext, upload_all};
 use lote_worker::disk::layout::TaskLayout;
-use lote_worker::transfer::http::{HttpStore, Limits};
-use lote_worker::transfer::own::OwnStore;
-use lote_worker::transfer::swarm::{Rates, Swarm};
-use lote_worker::transfer::{Error, FileToFetch, Retries, Sink, Source};
+use lote_worker::transfer::cluster_store::ClusterStore;
+use lote_worker::transfer::http::{HttpLimits, HttpStore};
+use lote_worker::transfer::swarm::{HostSwarm, Rates};
+use lote_worker::transfer::{DownloadSource, Error, FileToFetch, Retries, UploadSink};
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::PermissionsExt;
@@ -33,7 +33,7 @@ const RETRIES: Retries =
 struct World {
     coordinator: Coordinator,
     network: Network,
-    store: OwnStore,
+    store: ClusterStore,
     endpoint: String,
     folder: tempfile::TempDir,
 }
@@ -41,7 +41,7 @@ struct World {
 impl World {
     async fn start() -> World {
         let folder = tempfile::tempdir().unwrap();
-        let identity = Identity::ephemeral();
+        let identity = PeerIdentity::ephemeral();
         let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let coordinator = Coordinator::start(CoordinatorConfig {
             data_dir: folder.path().join("coordinator"),
@@ -61,16 +61,16 @@ impl World {
         })
         .await
         .unwrap();
-        let network = Network::start(Config::new(identity, vec![])).await.unwrap();
-        network.set_allowed([(coordinator.peer(), Role::Coordinator)].into());
+        let network = Network::start(NetworkConfig::new(identity, vec![])).await.unwrap();
+        network.set_allowed([(coordinator.peer(), PeerRole::Coordinator)].into());
         for address in coordinator.p2p_addresses() {
             network.add_address(coordinator.peer(), address);
         }
         let cache = ChunkStore::open(&folder.path().join("cache")).unwrap();
-        let http = HttpStore::new(Limits::default()).unwrap();
+        let http = HttpStore::new(HttpLimits::default()).unwrap();
         let idle = Duration::from_secs(30);
-        let swarm = Swarm::new(network.clone(), cache.clone(), Rates::default(), idle);
-        let store = OwnStore::new(network.clone(), cache, http, idle, swarm);
+        let swarm = HostSwarm::new(network.clone(), cache.clone(), Rates::default(), idle);
+        let store = ClusterStore::new(network.clone(), cache, http, idle, swarm);
         let endpoint = format!("http://{}/lote", coordinator.blob_address());
         store.home().set(coordinator.peer(), vec![endpoint.clone()]);
         let engine = coordinator.engine();
@@ -150,7 +150,7 @@ impl World {
             directories: TaskLayout { directory },
             environment: Default::default(),
             producer: None,
-            reader: Reader::Worker,
+            reader: ReadPermissions::Worker,
             groups: Vec::new(),
             folder: None,
         };
@@ -358,10 +358,10 @@ fn without_the_coordinator_it_is_a_transient_fault_and_no_other_way_is_taken() {
         assert!(error.is_transient(), "{error}");
         // A URL outside the cluster's own endpoint is still fetched over HTTP.
         let cache = ChunkStore::open(&world.folder.path().join("another")).unwrap();
-        let http = HttpStore::new(Limits::default()).unwrap();
+        let http = HttpStore::new(HttpLimits::default()).unwrap();
         let idle = Duration::from_secs(30);
-        let swarm = Swarm::new(world.network.clone(), cache.clone(), Rates::default(), idle);
-        let stranger = OwnStore::new(world.network.clone(), cache, http, idle, swarm);
+        let swarm = HostSwarm::new(world.network.clone(), cache.clone(), Rates::default(), idle);
+        let stranger = ClusterStore::new(world.network.clone(), cache, http, idle, swarm);
         stranger.home().set(world.coordinator.peer(), vec![format!("{}x", world.endpoint)]);
         assert_eq!(stranger.fetch(&FileToFetch::at(&url), &target, 0o600).await.unwrap(), 1);
     });
@@ -371,7 +371,7 @@ fn without_the_coordinator_it_is_a_transient_fault_and_no_other_way_is_taken() {
 fn where_the_last_leader_is_gone_another_coordinator_is_asked() {
     with_world(async |world| {
         world.put("/there", b"x").await;
-        let gone = Identity::ephemeral().peer();
+        let gone = PeerIdentity::ephemeral().peer();
         world.store.home().set(gone, vec!["http://gone:1/lote".to_owned()]);
         world.store.home().set_coordinators(vec![gone, world.coordinator.peer()]);
         // The store still recognises URLs of the previous endpoint.

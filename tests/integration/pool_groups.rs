@@ -3,13 +3,13 @@
 //! the processes are simulated.
 
 use crate::fake_host::FakeHost;
+use lote_coordinator::actors::PoolActorStatus;
+use lote_coordinator::actors::faults::{ActorFault, Faults};
+use lote_coordinator::actors::guard::ActorStep;
 use lote_coordinator::engine::Engine;
-use lote_coordinator::pools::GroupStatus;
-use lote_coordinator::pools::faults::{Fault, Faults};
-use lote_coordinator::pools::guard::ActorStep;
 use lote_coordinator::service::{Coordinator, CoordinatorConfig};
-use lote_core::state::{Action, Condition, testing};
-use lote_shared::network::Identity;
+use lote_core::state::{Action, Precondition, testing};
+use lote_shared::network::PeerIdentity;
 use lote_types::model::{
     AccountId, DeallocationOption, JobId, PoolId, PoolKey, Span, TaskId, TaskState,
 };
@@ -46,7 +46,7 @@ async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
 impl World {
     async fn start() -> World {
         let folder = tempfile::tempdir().unwrap();
-        let identity = Identity::ephemeral();
+        let identity = PeerIdentity::ephemeral();
         let faults = Faults::default();
         let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let coordinator = Coordinator::start(CoordinatorConfig {
@@ -111,7 +111,7 @@ impl World {
         })
     }
 
-    async fn group(&self, pool: &str) -> GroupStatus {
+    async fn group(&self, pool: &str) -> PoolActorStatus {
         let key = self.pool(pool).0;
         let groups = self.coordinator.inspect().await;
         groups.into_iter().find(|group| group.pool == key).expect("the pool has a group")
@@ -132,7 +132,7 @@ impl World {
     }
 
     /// Asserts that a fault in pool `a` affected neither running tasks nor pool `b`.
-    async fn only_a_noticed(self, b_before: &GroupStatus) {
+    async fn only_a_noticed(self, b_before: &PoolActorStatus) {
         self.passes("a", "after").await;
         self.passes("b", "after").await;
         let b = self.group("b").await;
@@ -156,7 +156,7 @@ fn a_panic_in_a_handler() {
         let world = World::start().await;
         let a = world.group("a").await;
         let b = world.group("b").await;
-        world.faults.inject(world.pool("a"), ActorStep::Handler, Fault::Panic);
+        world.faults.inject(world.pool("a"), ActorStep::Handler, ActorFault::Panic);
         world.passes("a", "trigger").await;
         until("the group restarts", async || world.group("a").await.generation > a.generation)
             .await;
@@ -174,8 +174,8 @@ fn a_panic_while_starting() {
         let a = world.group("a").await;
         let b = world.group("b").await;
         // The `Handler` fault restarts the group, and the `Started` fault hits during that restart.
-        world.faults.inject(world.pool("a"), ActorStep::Started, Fault::Panic);
-        world.faults.inject(world.pool("a"), ActorStep::Handler, Fault::Panic);
+        world.faults.inject(world.pool("a"), ActorStep::Started, ActorFault::Panic);
+        world.faults.inject(world.pool("a"), ActorStep::Handler, ActorFault::Panic);
         world.passes("a", "trigger").await;
         until("the group restarts twice", async || {
             world.group("a").await.generation > a.generation + 1
@@ -192,12 +192,12 @@ fn a_panic_in_a_timer() {
         let world = World::start().await;
         let a = world.group("a").await;
         let b = world.group("b").await;
-        world.faults.inject(world.pool("a"), ActorStep::Timer, Fault::Panic);
+        world.faults.inject(world.pool("a"), ActorStep::Timer, ActorFault::Panic);
         // Request more nodes than the host can carry, so that the resize times out.
         world
             .propose(Action::PoolResize {
                 pool: PoolId::new("a").unwrap(),
-                condition: Condition::default(),
+                condition: Precondition::default(),
                 dedicated: Some(1_000),
                 low_priority: None,
                 timeout: Span::from_ms(500),
@@ -221,7 +221,7 @@ fn a_busy_loop() {
         world.faults.inject(
             world.pool("a"),
             ActorStep::Handler,
-            Fault::BusyLoop(Duration::from_secs(9)),
+            ActorFault::BusyLoop(Duration::from_secs(9)),
         );
         world.add_task("a", "stuck").await;
         until("the loop runs", async || world.faults.struck() == 1).await;

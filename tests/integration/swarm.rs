@@ -1,12 +1,16 @@
 //! Tests host-to-host transfers of large files over real connections, including peers that are
 //! dead, stay silent, send wrong data or run an older build.
 
-use lote_coordinator::data::swarm::{Holdings, Swarm as Plan};
-use lote_shared::chunks::{CHUNK, ChunkId, ChunkStore, FileWriter, Manifest, Position, Walk};
-use lote_shared::network::{Config, Identity, Multiaddr, Network, PeerId, Protocol, Role, Stream};
+use lote_coordinator::chunks::swarm::{Holdings, SwarmService};
+use lote_shared::chunks::{
+    CHUNK, ChunkId, ChunkPosition, ChunkStore, ChunkWalk, FileWriter, Manifest,
+};
+use lote_shared::network::{
+    Multiaddr, Network, NetworkConfig, PeerId, PeerIdentity, PeerRole, PeerStream, Protocol,
+};
 use lote_shared::protocol::data;
-use lote_types::protocol::swarm::{Request, Response, UNIT_FOLLOWS};
-use lote_worker::transfer::swarm::{Bundle, Rates, Swarm};
+use lote_types::protocol::swarm::{SwarmRequest, SwarmResponse, UNIT_FOLLOWS};
+use lote_worker::transfer::swarm::{Bundle, HostSwarm, Rates};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -30,14 +34,15 @@ impl Member {
     }
 
     async fn listening(addresses: Vec<Multiaddr>) -> Member {
-        let network = Network::start(Config::new(Identity::ephemeral(), addresses)).await.unwrap();
+        let network =
+            Network::start(NetworkConfig::new(PeerIdentity::ephemeral(), addresses)).await.unwrap();
         let folder = tempfile::tempdir().unwrap();
         let store = ChunkStore::open(folder.path()).unwrap();
         Member { network, store, _folder: folder }
     }
 
     fn content(&self, manifest: &Manifest) -> Vec<u8> {
-        let mut walk = Walk::new(&self.store, manifest, 0..manifest.length).unwrap();
+        let mut walk = ChunkWalk::new(&self.store, manifest, 0..manifest.length).unwrap();
         let mut out = Vec::new();
         while let Some(bytes) = walk.next_bytes().unwrap() {
             out.extend_from_slice(&bytes);
@@ -49,10 +54,10 @@ impl Member {
 /// A coordinator that holds a file, and hosts that know each other.
 struct World {
     coordinator: Member,
-    hosts: Vec<(Member, Swarm)>,
+    hosts: Vec<(Member, HostSwarm)>,
     bytes: Vec<u8>,
     manifest: Manifest,
-    plan: Plan,
+    plan: SwarmService,
 }
 
 impl World {
@@ -62,14 +67,18 @@ impl World {
             (0..LENGTH as u32).map(|n| (n.wrapping_mul(2_654_435_761) >> 13) as u8).collect();
         let (manifest, ()) =
             FileWriter::cached(&coordinator.store, ()).copy_from(&bytes[..]).unwrap();
-        let plan = Plan::new(coordinator.store.clone(), Holdings::default());
+        let plan = SwarmService::new(coordinator.store.clone(), Holdings::default());
         tokio::spawn(plan.clone().accept(coordinator.network.accept(Protocol::Swarm).unwrap()));
         tokio::spawn(plan.clone().watch(coordinator.network.clone()));
         let mut all = Vec::new();
         for _ in 0..hosts {
             let member = Member::start().await;
-            let swarm =
-                Swarm::new(member.network.clone(), member.store.clone(), Rates::default(), IDLE);
+            let swarm = HostSwarm::new(
+                member.network.clone(),
+                member.store.clone(),
+                Rates::default(),
+                IDLE,
+            );
             all.push((member, swarm));
         }
         let world = World { coordinator, hosts: all, bytes, manifest, plan };
@@ -83,9 +92,12 @@ impl World {
 
     /// Allows `network` to communicate with all members.
     fn admit(&self, network: &Network) {
-        let mut allowed: BTreeMap<PeerId, Role> =
-            self.hosts.iter().map(|(member, _)| (member.network.peer(), Role::Worker)).collect();
-        allowed.insert(self.coordinator.network.peer(), Role::Coordinator);
+        let mut allowed: BTreeMap<PeerId, PeerRole> = self
+            .hosts
+            .iter()
+            .map(|(member, _)| (member.network.peer(), PeerRole::Worker))
+            .collect();
+        allowed.insert(self.coordinator.network.peer(), PeerRole::Coordinator);
         allowed.remove(&network.peer());
         network.set_allowed(allowed);
         for address in self.coordinator.network.addresses() {
@@ -96,8 +108,8 @@ impl World {
     async fn bring(&self, host: usize) -> bool {
         let (_, swarm) = &self.hosts[host];
         let bring = async {
-            let turn = swarm.turn(self.manifest.root).await?;
-            turn.bring(self.coordinator.network.peer(), &self.manifest, None).await
+            let turn = swarm.acquire_permit(self.manifest.root).await?;
+            turn.fetch(self.coordinator.network.peer(), &self.manifest, None).await
         };
         tokio::time::timeout(Duration::from_secs(30), bring).await.expect("in time").unwrap()
     }
@@ -126,12 +138,15 @@ impl World {
         let addresses = addresses.iter().map(Multiaddr::to_string).collect();
         let content = self.manifest.root;
         let length = self.manifest.length;
-        data::send(&mut stream, &Request::Want { content, length, have: 0, addresses })
+        data::send(&mut stream, &SwarmRequest::Want { content, length, have: 0, addresses })
             .await
             .unwrap();
         stream.flush().await.unwrap();
-        assert!(matches!(data::receive(&mut stream).await.unwrap(), Some(Response::Sources(_))));
-        data::send(&mut stream, &Request::Done).await.unwrap();
+        assert!(matches!(
+            data::receive(&mut stream).await.unwrap(),
+            Some(SwarmResponse::Sources(_))
+        ));
+        data::send(&mut stream, &SwarmRequest::Done).await.unwrap();
         stream.flush().await.unwrap();
         stream.close().await;
         let held = || self.plan.held(self.manifest.root, network.peer());
@@ -162,12 +177,12 @@ async fn many_conversations_about_plans_keep_nobody_waiting() {
             network.open(world.coordinator.network.peer(), Protocol::Swarm).await.unwrap();
         let mut content = world.manifest.root;
         content.0[..8].copy_from_slice(&number.to_le_bytes());
-        let want = Request::Want { content, length: 1, have: 0, addresses: Vec::new() };
+        let want = SwarmRequest::Want { content, length: 1, have: 0, addresses: Vec::new() };
         data::send(&mut stream, &want).await.unwrap();
         stream.flush().await.unwrap();
         let told = tokio::time::timeout(IDLE, data::receive(&mut stream)).await;
         assert!(
-            matches!(told, Ok(Ok(Some(Response::Sources(_))))),
+            matches!(told, Ok(Ok(Some(SwarmResponse::Sources(_))))),
             "conversation {number}: {told:?}"
         );
         open.push(stream);
@@ -201,11 +216,11 @@ async fn small_contents_come_together_and_go_on_from_host_to_host() {
     assert_ne!(bundle.id, Bundle::of(contents[1..].iter()).unwrap().id);
     assert!(Bundle::of(contents[..2].iter()).is_none(), "no more than one small content");
     let bring = async |host: usize| {
-        let turn = world.hosts[host].1.turn_of(&bundle).await.unwrap();
-        turn.bring_bundle(world.coordinator.network.peer(), &bundle).await.unwrap()
+        let turn = world.hosts[host].1.acquire_bundle_permit(&bundle).await.unwrap();
+        turn.fetch_bundle(world.coordinator.network.peer(), &bundle).await.unwrap()
     };
     // Running downloads of large files must not delay the bundle.
-    let large = (0..8).map(|n| world.hosts[0].1.turn(ChunkId([n; 32])));
+    let large = (0..8).map(|n| world.hosts[0].1.acquire_permit(ChunkId([n; 32])));
     let turns = futures::future::join_all(large).await;
     assert!(
         tokio::time::timeout(Duration::from_secs(20), bring(0)).await.expect("it waits for nobody")
@@ -256,7 +271,7 @@ async fn holder(world: &mut World, answer: Answer) -> Arc<AtomicUsize> {
             counted.fetch_add(1, Ordering::SeqCst);
             let store = store.clone();
             tokio::spawn(async move {
-                while let Ok(Some(Request::Pull { id })) = data::receive(&mut stream).await {
+                while let Ok(Some(SwarmRequest::Pull { id })) = data::receive(&mut stream).await {
                     if give(&mut stream, &store, id, answer).await.is_err() {
                         break;
                     }
@@ -271,7 +286,7 @@ async fn holder(world: &mut World, answer: Answer) -> Arc<AtomicUsize> {
 }
 
 async fn give(
-    stream: &mut Stream,
+    stream: &mut PeerStream,
     store: &ChunkStore,
     id: ChunkId,
     answer: Answer,
@@ -280,12 +295,12 @@ async fn give(
     match answer {
         Answer::Nothing => return Ok(()),
         Answer::Sealed { offset, shorter } if seal.units.len() > 1 => {
-            seal.position = Position::Part { offset };
+            seal.position = ChunkPosition::Part { offset };
             seal.length -= shorter;
         }
         Answer::Truth | Answer::Wrong | Answer::Sealed { .. } => {}
     }
-    let header = Response::Chunk { length: seal.length as u32, trailer: seal.encode() };
+    let header = SwarmResponse::Chunk { length: seal.length as u32, trailer: seal.encode() };
     data::send(stream, &header).await.map_err(io::Error::other)?;
     for index in 0..seal.units.len() {
         let mut unit = bytes[seal.unit_range(index)].to_vec();
@@ -341,7 +356,8 @@ async fn a_silent_source_is_left() {
 async fn a_host_that_cannot_be_dialled_gets_everything_all_the_same() {
     let mut world = World::start(2).await;
     let behind = Member::listening(vec![]).await;
-    let swarm = Swarm::new(behind.network.clone(), behind.store.clone(), Rates::default(), IDLE);
+    let swarm =
+        HostSwarm::new(behind.network.clone(), behind.store.clone(), Rates::default(), IDLE);
     world.hosts.push((behind, swarm));
     for (member, _) in &world.hosts {
         world.admit(&member.network);
@@ -366,11 +382,11 @@ async fn an_older_coordinator_knows_no_swarm() {
     let old = Member::start().await;
     let world = World::start(1).await;
     let (member, swarm) = &world.hosts[0];
-    old.network.set_allowed([(member.network.peer(), Role::Worker)].into());
-    member.network.set_allowed([(old.network.peer(), Role::Coordinator)].into());
+    old.network.set_allowed([(member.network.peer(), PeerRole::Worker)].into());
+    member.network.set_allowed([(old.network.peer(), PeerRole::Coordinator)].into());
     for address in old.network.addresses() {
         member.network.add_address(old.network.peer(), address);
     }
-    let turn = swarm.turn(world.manifest.root).await.unwrap();
-    assert!(!turn.bring(old.network.peer(), &world.manifest, None).await.unwrap());
+    let turn = swarm.acquire_permit(world.manifest.root).await.unwrap();
+    assert!(!turn.fetch(old.network.peer(), &world.manifest, None).await.unwrap());
 }

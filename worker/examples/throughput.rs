@@ -12,8 +12,8 @@ mod fake_leader;
 use fake_leader::{Leader, NODE, grant, launch, worker};
 use lote_keeper::client::{KeeperConfig, connect};
 use lote_keeper::process::ProcessSpec;
-use lote_keeper::wire::{Event, Request};
-use lote_shared::network::Identity;
+use lote_keeper::wire::{KeeperEvent, KeeperRequest};
+use lote_shared::network::PeerIdentity;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -69,15 +69,15 @@ async fn bare(directory: &Path, tasks: u64) {
             stderr: path("err"),
             ..ProcessSpec::default()
         };
-        connection.link.send(Request::Start(Box::new(spawn))).unwrap();
+        connection.link.send(KeeperRequest::Start(Box::new(spawn))).unwrap();
     };
     let mut sent = u64::from(SLOTS);
     let mut ended = 0;
     (0..sent).for_each(spawn);
     while ended < tasks {
         for event in connection.events.recv().await.unwrap() {
-            let Event::Exited(exit) = event else { panic!("{event:?}") };
-            connection.link.send(Request::Acknowledge { key: exit.key }).unwrap();
+            let KeeperEvent::Exited(exit) = event else { panic!("{event:?}") };
+            connection.link.send(KeeperRequest::Acknowledge { key: exit.key }).unwrap();
             ended += 1;
             if sent < tasks {
                 spawn(sent);
@@ -86,12 +86,12 @@ async fn bare(directory: &Path, tasks: u64) {
         }
     }
     report("keeper alone", tasks, began, cpu_us(directory) - before);
-    connection.link.send(Request::Shutdown { grace_ms: 0 }).unwrap();
+    connection.link.send(KeeperRequest::Shutdown { grace_ms: 0 }).unwrap();
     while connection.events.recv().await.is_some() {}
 }
 
 async fn whole(directory: &Path, tasks: u64) {
-    let identity = Identity::ephemeral();
+    let identity = PeerIdentity::ephemeral();
     let mut leader = Leader::new(identity.peer()).await;
     leader.grants = vec![grant(NODE, SLOTS, None)];
     let worker = worker(directory, &leader, &identity).await;

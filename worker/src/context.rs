@@ -1,26 +1,26 @@
 //! The context that a host's actors share. It holds no state of a node or an attempt.
 
 use crate::disk::layout::NodeLayout;
-use crate::folders::Folders;
 use crate::hooks::HookRunner;
-use crate::machine::Machine;
+use crate::machine::MachineResources;
 use crate::machine::address::AnnouncedAddress;
-use crate::machine::clock::Clock;
+use crate::machine::clock::HostClock;
 use crate::machine::known_folders::KnownFolders;
-use crate::session::outgoing::Outgoing;
+use crate::session::outbox::HostOutbox;
+use crate::snapshots::SnapshotStore;
 use crate::terminals::Terminals;
-use crate::transfer::{Retries, Sink, Source};
+use crate::transfer::{DownloadSource, Retries, UploadSink};
 use crate::users::TaskUsers;
-use crate::users::here::People;
+use crate::users::local_users::LocalPeople;
 use actix::dev::ToEnvelope;
 use actix::{Addr, Handler, Message};
 use lote_keeper::client::KeeperLink;
 use lote_keeper::versions::KeeperFeatures;
-use lote_keeper::wire::Request;
-use lote_shared::trust;
+use lote_keeper::wire::KeeperRequest;
+use lote_shared::ca_bundle;
 use lote_types::model::{BootId, PortRange};
 use lote_types::protocol::host::NodeGrant;
-use lote_types::spec::folder::MOUNTS_LABEL;
+use lote_types::spec::snapshot::MOUNTS_LABEL;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -36,11 +36,11 @@ pub struct HostContext {
     pub program: String,
     pub data_dir: PathBuf,
     pub boot: BootId,
-    pub clock: Clock,
+    pub clock: HostClock,
     pub keeper: KeeperLink,
-    pub outgoing: Outgoing,
-    pub source: Arc<dyn Source>,
-    pub sink: Arc<dyn Sink>,
+    pub outgoing: HostOutbox,
+    pub source: Arc<dyn DownloadSource>,
+    pub sink: Arc<dyn UploadSink>,
     pub retries: Retries,
     /// The time between SIGTERM and SIGKILL when a task is ended.
     pub grace_ms: u64,
@@ -48,27 +48,27 @@ pub struct HostContext {
     pub task_users: TaskUsers,
     /// Whether tasks that this machine's root user submits may run as root.
     pub serves_root: bool,
-    pub people: People,
+    pub people: LocalPeople,
     /// The name of the worker's user.
     pub user: String,
     pub keeper_features: KeeperFeatures,
     pub terminals: Terminals,
-    pub machine: Machine,
+    pub machine: MachineResources,
     pub step_ports: PortRange,
     pub address: AnnouncedAddress,
-    pub trust: Trust,
+    pub trust: ClusterCaFile,
     pub reserved_disk_bytes: u64,
     /// The directory to which logs are copied before they are deleted.
     pub kept_logs: Option<PathBuf>,
     pub hooks: Arc<HookRunner>,
     pub known_folders: KnownFolders,
-    pub folders: Arc<Folders>,
+    pub folders: Arc<SnapshotStore>,
 }
 
 impl HostContext {
     /// Sends a request to the keeper. If the connection is lost, the worker's actors restart and
     /// read the keeper's state again.
-    pub fn ask_keeper(&self, request: Request) {
+    pub fn send_to_keeper(&self, request: KeeperRequest) {
         if let Err(error) = self.keeper.send(request)
             && !self.keeper.is_closed()
         {
@@ -78,12 +78,12 @@ impl HostContext {
 
     /// The host label that says whether this machine can run tasks in a folder snapshot.
     pub fn mounts_label(&self) -> (String, String) {
-        let old = (!self.keeper_features.has_confinement()).then_some(
+        let old_keeper = (!self.keeper_features.has_confinement()).then_some(
             "its keeper is of an earlier release, and is replaced once no task runs there",
         );
         (
             MOUNTS_LABEL.to_owned(),
-            self.folders.obstacle.as_deref().or(old).unwrap_or_default().to_owned(),
+            self.folders.obstacle.as_deref().or(old_keeper).unwrap_or_default().to_owned(),
         )
     }
 
@@ -94,19 +94,19 @@ impl HostContext {
 
 /// The file in which tasks find the cluster's CA certificate, once the leader has sent it.
 #[derive(Debug)]
-pub struct Trust {
+pub struct ClusterCaFile {
     file: PathBuf,
-    is_there: AtomicBool,
+    is_written: AtomicBool,
 }
 
-impl Trust {
-    pub fn new(data_dir: &Path) -> Trust {
-        Trust { file: data_dir.join("trust.pem"), is_there: AtomicBool::new(false) }
+impl ClusterCaFile {
+    pub fn new(data_dir: &Path) -> ClusterCaFile {
+        ClusterCaFile { file: data_dir.join("trust.pem"), is_written: AtomicBool::new(false) }
     }
 
     pub fn set(&self, authority: &str) {
-        match trust::write(&self.file, authority) {
-            Ok(()) => self.is_there.store(true, Ordering::Release),
+        match ca_bundle::write(&self.file, authority) {
+            Ok(()) => self.is_written.store(true, Ordering::Release),
             Err(error) => {
                 tracing::warn!(%error, file = %self.file.display(), "tasks cannot check the cluster's certificate");
             }
@@ -115,21 +115,21 @@ impl Trust {
 
     /// The CA file, once it has been written.
     pub fn file(&self) -> Option<&Path> {
-        self.is_there.load(Ordering::Acquire).then_some(&*self.file)
+        self.is_written.load(Ordering::Acquire).then_some(&*self.file)
     }
 
     /// Points a task's environment to the CA file, unless the task overrides that. A container gets
     /// its own file.
-    pub fn tell(&self, environment: &mut BTreeMap<String, String>, in_container: bool) {
+    pub fn add_variables(&self, environment: &mut BTreeMap<String, String>, in_container: bool) {
         if let Some(file) = self.file().filter(|_| !in_container) {
-            for (name, value) in trust::variables(file) {
+            for (name, value) in ca_bundle::variables(file) {
                 environment.entry(name.to_owned()).or_insert(value);
             }
         }
     }
 }
 
-/// The facts about a node that its attempts need.
+/// The data about a node that its attempts need.
 #[derive(Debug, Clone)]
 pub struct NodeContext {
     pub grant: NodeGrant,
@@ -137,7 +137,7 @@ pub struct NodeContext {
 }
 
 /// Runs a step, and turns a panic into an error with the panic's message.
-pub fn guarded<T>(step: impl FnOnce() -> T) -> Result<T, String> {
+pub fn catch_panic<T>(step: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(step)).map_err(|panic| {
         let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
         text.or_else(|| panic.downcast_ref::<String>().cloned())
@@ -152,12 +152,12 @@ pub fn guarded<T>(step: impl FnOnce() -> T) -> Result<T, String> {
     clippy::disallowed_methods,
     reason = "the number of these signals is bounded by something else"
 )]
-pub fn signal<A, M>(to: &Addr<A>, message: M)
+pub fn signal<A, M>(recipient: &Addr<A>, message: M)
 where
     A: Handler<M>,
     A::Context: ToEnvelope<A, M>,
     M: Message + Send + 'static,
     M::Result: Send,
 {
-    to.do_send(message);
+    recipient.do_send(message);
 }

@@ -1,5 +1,5 @@
 //! The worker's data folder: its layout, its free space, and how to open files that tasks control.
 
-pub(crate) mod beneath;
 pub mod layout;
-pub(crate) mod room;
+pub(crate) mod safe_open;
+pub(crate) mod space;

@@ -14,45 +14,48 @@
 //! inventory, so the leader hands them out again. A restart of the worker, a fault in it and an
 //! upgrade therefore all work the same way. Failures back off from 0.1 to 30 s.
 
-pub(crate) mod condition;
 mod config;
+pub(crate) mod health_report;
 mod inputs;
+mod keeper_upgrade;
 pub(crate) mod load;
 mod reboot;
 mod stopping;
-mod succession;
 
 use crate::WorkerConfig;
 use crate::attempt::actor::{AttemptName, AttemptSubject, SavedAttempt, key, parse_key};
+use crate::attempt::assigned::AssignedAttempt;
 use crate::attempt::container::orphans;
-use crate::attempt::machine::ProcessEnd;
-use crate::attempt::work::Work;
-use crate::context::{HostContext, Trust, signal};
-use crate::files::Roots;
+use crate::attempt::state_machine::ProcessEnd;
+use crate::context::{ClusterCaFile, HostContext, signal};
 use crate::hooks::HookRunner;
-use crate::machine::clock::{Clock, Now};
+use crate::machine::clock::{HostClock, HostTime};
 use crate::machine::known_folders::KnownFolders;
 use crate::node::actor::{Adopted, Inventory, IsQuiet, NodeActor, NodeExit, ToNode};
 use crate::node::journal::NodeJournal;
-use crate::node::machine::NodeMachine;
-use crate::session::coordinators::Coordinators;
-use crate::session::outgoing::Outgoing;
-use crate::session::{FromSession, SessionTask};
+use crate::node::state_machine::NodeMachine;
+use crate::node_files::ServedNodes;
+use crate::session::coordinators::KnownCoordinators;
+use crate::session::outbox::HostOutbox;
+use crate::session::{SessionEvent, SessionTask};
 use crate::terminals::Terminals;
-use crate::transfer::own::OwnStore;
+use crate::transfer::cluster_store::ClusterStore;
 use crate::users::TaskUsers;
-use crate::users::here::People;
+use crate::users::local_users::LocalPeople;
 use actix::{Actor, Addr};
 use futures::future::OptionFuture;
 use inputs::{HostInput, HostInputs};
+use keeper_upgrade::{KeeperUpgrade, OldKeeper};
 use lote_keeper::client::KeeperConnection;
-use lote_keeper::wire::{Event, Exit, Request};
+use lote_keeper::wire::{AttemptExit, KeeperEvent, KeeperRequest};
 use lote_keeper::{client, wire};
 use lote_shared::network::Network;
 use lote_types::model::{
-    AttemptRef, BootId, GPU_PERCENT, Grant, NodeKey, Others, Timestamp, Usage,
+    AttemptRef, BootId, ExtraProperties, GPU_PERCENT_PROPERTY, Grant, NodeKey, Timestamp, Usage,
 };
-use lote_types::protocol::host::{Hello, HostMessage, LeaderMessage, NodeGrant, Part, Welcome};
+use lote_types::protocol::host::{
+    AttemptRole, Hello, HostMessage, LeaderMessage, NodeGrant, Welcome,
+};
 use lote_types::protocol::session::LeaseClock;
 use lote_types::versions::host as released;
 use parking_lot::Mutex;
@@ -61,18 +64,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
-use stopping::given_up;
-use succession::{OldKeeper, Succession};
+use stopping::stop_while_connecting;
 use tokio::sync::{mpsc, oneshot};
 
 const BACK_OFF_FIRST: Duration = Duration::from_millis(100);
 const BACK_OFF_MAX: Duration = Duration::from_secs(30);
 /// If the worker's actors ran this long before failing, the restart back-off is reset.
-const GOOD_AFTER: Duration = Duration::from_secs(60);
+const STABLE_AFTER: Duration = Duration::from_secs(60);
 const SESSION_EVENTS_MAX: usize = 256;
 /// The pause before a keeper that was shut down gets a successor. If the whole machine goes down,
 /// the worker is stopped meanwhile.
-const AFTER_SHUTDOWN: Duration = Duration::from_secs(3);
+const PAUSE_AFTER_SHUTDOWN: Duration = Duration::from_secs(3);
 
 /// A request from the `Worker` handle to the supervisor thread.
 #[derive(Debug)]
@@ -102,11 +104,11 @@ enum GenerationEnd {
 pub(crate) struct Supervisor {
     pub config: WorkerConfig,
     pub network: Network,
-    pub coordinators: Coordinators,
-    pub roots: Roots,
+    pub coordinators: KnownCoordinators,
+    pub roots: ServedNodes,
     pub terminals: Terminals,
-    pub store: OwnStore,
-    pub folders: Arc<crate::folders::Folders>,
+    pub store: ClusterStore,
+    pub folders: Arc<crate::snapshots::SnapshotStore>,
     pub control: mpsc::Receiver<Control>,
 }
 
@@ -114,20 +116,20 @@ impl Supervisor {
     /// Runs the worker's actors, restarting them after each failure, until asked to stop. Blocks
     /// its thread.
     pub fn run(mut self) {
-        let clock = Clock::new();
+        let clock = HostClock::new();
         let lease = Arc::new(Mutex::new(LeaseClock::new()));
         let mut back_off = Duration::ZERO;
-        let mut succession = Succession::default();
+        let mut keeper_upgrade = KeeperUpgrade::default();
 
         loop {
-            let began_ms = clock.now().ms;
+            let started_ms = clock.now().ms;
             let generation = || {
                 let system = actix_rt::System::new();
-                system.block_on(self.generation(
+                system.block_on(self.run_generation(
                     back_off,
                     clock.clone(),
                     Arc::clone(&lease),
-                    &mut succession,
+                    &mut keeper_upgrade,
                 ))
             };
             let end = catch_unwind(AssertUnwindSafe(generation));
@@ -136,7 +138,7 @@ impl Supervisor {
             let reason = match end {
                 Ok(GenerationEnd::Stopped | GenerationEnd::Dropped) => return,
                 Ok(GenerationEnd::ShutDown) => {
-                    back_off = AFTER_SHUTDOWN;
+                    back_off = PAUSE_AFTER_SHUTDOWN;
                     continue;
                 }
                 Ok(GenerationEnd::OldKeeperIdle) => {
@@ -152,8 +154,9 @@ impl Supervisor {
                 "the worker's actors failed and are restarted; tasks keep running"
             );
 
-            let good = Duration::from_millis(clock.now().ms.saturating_sub(began_ms)) > GOOD_AFTER;
-            back_off = if good || back_off.is_zero() {
+            let was_stable =
+                Duration::from_millis(clock.now().ms.saturating_sub(started_ms)) > STABLE_AFTER;
+            back_off = if was_stable || back_off.is_zero() {
                 BACK_OFF_FIRST
             } else {
                 (back_off * 2).min(BACK_OFF_MAX)
@@ -161,22 +164,22 @@ impl Supervisor {
         }
     }
 
-    async fn generation(
+    async fn run_generation(
         &mut self,
         back_off: Duration,
-        clock: Clock,
+        clock: HostClock,
         lease: Arc<Mutex<LeaseClock>>,
-        succession: &mut Succession,
+        keeper_upgrade: &mut KeeperUpgrade,
     ) -> GenerationEnd {
-        let keeper = self.config.keeper();
+        let keeper = self.config.keeper_config();
         if !back_off.is_zero() {
             tokio::select! {
                 () = tokio::time::sleep(back_off) => {}
-                control = self.control.recv() => return given_up(control, client::find(&keeper)).await,
+                control = self.control.recv() => return stop_while_connecting(control, client::find(&keeper)).await,
             }
         }
 
-        let mut connecting = std::pin::pin!(succession.connect(&keeper));
+        let mut connecting = std::pin::pin!(keeper_upgrade.connect(&keeper));
         let (connection, old_keeper) = tokio::select! {
             connection = &mut connecting => match connection {
                 Ok(connection) => connection,
@@ -184,7 +187,7 @@ impl Supervisor {
             },
             // Finish connecting: a keeper may just have been started and would otherwise keep
             // running.
-            control = self.control.recv() => return given_up(control, async { Ok(connecting.await?.0) }).await,
+            control = self.control.recv() => return stop_while_connecting(control, async { Ok(connecting.await?.0) }).await,
         };
 
         let KeeperConnection {
@@ -192,7 +195,7 @@ impl Supervisor {
             is_shutting_down,
             running,
             exited,
-            told,
+            told: early_events,
             features,
             link,
             events,
@@ -212,7 +215,7 @@ impl Supervisor {
 
         let home = self.store.home();
         let store = Arc::new(self.store.clone());
-        let outgoing = Outgoing::new();
+        let outgoing = HostOutbox::new();
         let hooks =
             HookRunner::new(self.config.hooks.clone(), &self.config.data_dir, outgoing.clone());
         let context = Arc::new(HostContext {
@@ -234,14 +237,14 @@ impl Supervisor {
             slurm_grace_ms: self.config.slurm_grace_ms,
             task_users,
             serves_root: self.config.serves_root,
-            people: People::default(),
+            people: LocalPeople::default(),
             user: self.config.user.clone(),
             keeper_features: features,
             terminals: self.terminals.clone(),
             machine: self.config.shares.clone(),
             step_ports: self.config.step_ports,
             address: self.config.address.clone(),
-            trust: Trust::new(&self.config.data_dir),
+            trust: ClusterCaFile::new(&self.config.data_dir),
             reserved_disk_bytes: self.config.reserved_disk_bytes,
             kept_logs: self.config.kept_logs.clone(),
             hooks: Arc::new(hooks),
@@ -251,7 +254,7 @@ impl Supervisor {
 
         // Send the current lease deadline, in case the keeper has just started.
         if let Some(at_ms) = lease.lock().deadline_ms() {
-            context.ask_keeper(Request::Deadline { at_ms, lease_ms: 60_000 });
+            context.send_to_keeper(KeeperRequest::Deadline { at_ms, lease_ms: 60_000 });
         }
 
         #[expect(
@@ -261,12 +264,12 @@ impl Supervisor {
         )]
         let (signal_sender, signals) = mpsc::unbounded_channel();
         let (session_sender, session) = mpsc::channel(SESSION_EVENTS_MAX);
-        let mut host = Host {
+        let mut host = HostLoop {
             config: self.config.clone(),
             context: Arc::clone(&context),
             roots: self.roots.clone(),
             nodes: BTreeMap::new(),
-            waiting: Vec::new(),
+            waiting_grants: Vec::new(),
             signals: signal_sender,
             inputs: HostInputs { events, session, signals, is_keeper_gone: false },
             rebooter: Rebooter::start(Arc::clone(&context), self.config.hooks.reboot.clone()),
@@ -276,7 +279,10 @@ impl Supervisor {
         // An exit without a context is an earlier keeper's, and no attempt adopts it.
         let adopted_exits = exited.iter().filter(|(_, context)| !context.is_empty());
         self.folders.keep_stages(
-            running.iter().map(|one| &*one.key).chain(adopted_exits.map(|(exit, _)| &*exit.key)),
+            running
+                .iter()
+                .map(|process| &*process.key)
+                .chain(adopted_exits.map(|(exit, _)| &*exit.key)),
         );
         if let Err(error) = host.load(running, exited) {
             return GenerationEnd::Failed(format!(
@@ -287,17 +293,17 @@ impl Supervisor {
         if is_shutting_down {
             host.begin_shutdown();
         }
-        for event in told {
+        for event in early_events {
             host.on_keeper(event);
         }
 
-        let watch = load::LoadReporter {
+        let load_reporter = load::LoadReporter {
             outgoing: context.outgoing.clone(),
             data_dir: context.data_dir.clone(),
         };
-        actix_rt::spawn(watch.run());
-        actix_rt::spawn(condition::report(Arc::clone(&context), self.roots.clone()));
-        actix_rt::spawn(condition::share_cores(Arc::clone(&context)));
+        actix_rt::spawn(load_reporter.run());
+        actix_rt::spawn(health_report::report(Arc::clone(&context), self.roots.clone()));
+        actix_rt::spawn(health_report::share_cores(Arc::clone(&context)));
 
         let task = SessionTask {
             network: self.network.clone(),
@@ -305,7 +311,7 @@ impl Supervisor {
             outgoing: context.outgoing.clone(),
             clock: context.clock.clone(),
             on_lease: Box::new(move |at_ms, lease_ms| {
-                context.ask_keeper(Request::Deadline { at_ms, lease_ms });
+                context.send_to_keeper(KeeperRequest::Deadline { at_ms, lease_ms });
             }),
             events: session_sender,
             lease,
@@ -317,20 +323,20 @@ impl Supervisor {
     }
 }
 
-struct Node {
+struct NodeHandle {
     actor: Addr<NodeActor>,
     node_id: String,
     leaving: bool,
 }
 
-struct Host {
+struct HostLoop {
     config: WorkerConfig,
     context: Arc<HostContext>,
-    roots: Roots,
-    nodes: BTreeMap<NodeKey, Node>,
+    roots: ServedNodes,
+    nodes: BTreeMap<NodeKey, NodeHandle>,
     /// Nodes that cannot start yet, because an earlier node's directory of the same name is still
     /// being deleted.
-    waiting: Vec<NodeGrant>,
+    waiting_grants: Vec<NodeGrant>,
     /// The channel for nodes to report their end. It can be unbounded, because each node sends at
     /// most once.
     signals: mpsc::UnboundedSender<NodeExit>,
@@ -339,17 +345,17 @@ struct Host {
     is_shutting_down: bool,
 }
 
-impl Host {
+impl HostLoop {
     /// Loads the nodes from disk and gives each node its attempts that the keeper still tracks.
     fn load(
         &mut self,
-        running: Vec<lote_keeper::wire::Running>,
-        exited: Vec<(Exit, Vec<u8>)>,
+        running: Vec<lote_keeper::wire::ListedAttempt>,
+        exited: Vec<(AttemptExit, Vec<u8>)>,
     ) -> std::io::Result<()> {
         let mut adopted: BTreeMap<NodeKey, Vec<(AttemptName, Adopted)>> = BTreeMap::new();
-        let mut held: Vec<(String, Vec<u8>, Option<Exit>)> =
+        let mut tracked: Vec<(String, Vec<u8>, Option<AttemptExit>)> =
             running.into_iter().map(|running| (running.key, running.context, None)).collect();
-        held.extend(
+        tracked.extend(
             exited.into_iter().map(|(exit, context)| (exit.key.clone(), context, Some(exit))),
         );
 
@@ -372,31 +378,35 @@ impl Host {
             }
         }
 
-        for (key, context, exit) in held {
+        for (key, context, exit) in tracked {
             let known = parse_key(&key).filter(|(node, _)| found.contains_key(node));
             let subject = known.and_then(|(node, name)| {
                 let grant = &found.get(&node)?.1.grant;
-                let (subject, started_ms) = subject(name, SavedAttempt::decode(&context)?, grant)?;
+                let (subject, started_ms) =
+                    restore_subject(name, SavedAttempt::decode(&context)?, grant)?;
                 Some((node, name, subject, started_ms))
             });
             let Some((node, name, subject, started_ms)) = subject else {
                 // End and discard an attempt that cannot be adopted: its node is unknown, or its
                 // exit is from an earlier keeper.
-                self.context
-                    .ask_keeper(Request::End { key: key.clone(), grace_ms: self.context.grace_ms });
-                self.context.ask_keeper(Request::Acknowledge { key });
+                self.context.send_to_keeper(KeeperRequest::End {
+                    key: key.clone(),
+                    grace_ms: self.context.grace_ms,
+                });
+                self.context.send_to_keeper(KeeperRequest::Acknowledge { key });
                 continue;
             };
 
             let now = self.context.clock.now();
             let time = Timestamp(now.time.0.saturating_sub(now.ms.saturating_sub(started_ms)));
-            let end = exit.map(|exit| self.end_of(&exit));
-            let started = Now { ms: started_ms, time };
+            let end = exit.map(|exit| self.process_end(&exit));
+            let started = HostTime { ms: started_ms, time };
             adopted.entry(node).or_default().push((name, Adopted { subject, started, end }));
         }
 
-        let keys =
-            adopted.iter().flat_map(|(node, all)| all.iter().map(|(name, _)| key(*node, *name)));
+        let keys = adopted
+            .iter()
+            .flat_map(|(node, attempts)| attempts.iter().map(|(name, _)| key(*node, *name)));
         actix_rt::spawn(Arc::clone(&self.context.hooks).run(keys.collect()));
 
         for (node, (journal, found)) in found {
@@ -408,11 +418,12 @@ impl Host {
             let adopted: Vec<Adopted> = adopted.into_iter().map(|(_, adopted)| adopted).collect();
 
             let now = self.context.clock.now();
-            let mut made = NodeMachine::resume(found.grant.clone(), found.notes, start_run, now);
+            let mut machine_and_effects =
+                NodeMachine::resume(found.grant.clone(), found.notes, start_run, now);
             if !found.same_boot && adopted.is_empty() {
-                made.0.await_grant();
+                machine_and_effects.0.await_grant();
             }
-            self.start_node(&found.grant, made, Some(journal), adopted);
+            self.start_node(&found.grant, machine_and_effects, Some(journal), adopted);
         }
         Ok(())
     }
@@ -420,16 +431,25 @@ impl Host {
     fn start_node(
         &mut self,
         grant: &NodeGrant,
-        made: (NodeMachine, Vec<crate::node::machine::Effect>),
+        machine_and_effects: (NodeMachine, Vec<crate::node::state_machine::NodeEffect>),
         journal: Option<NodeJournal>,
         adopted: Vec<Adopted>,
     ) {
         let context = Arc::clone(&self.context);
         let roots = self.roots.clone();
-        let actor =
-            NodeActor::new(context, made, journal, adopted, self.signals.clone(), roots).start();
-        self.nodes
-            .insert(grant.node, Node { actor, node_id: grant.node_id.clone(), leaving: false });
+        let actor = NodeActor::new(
+            context,
+            machine_and_effects,
+            journal,
+            adopted,
+            self.signals.clone(),
+            roots,
+        )
+        .start();
+        self.nodes.insert(
+            grant.node,
+            NodeHandle { actor, node_id: grant.node_id.clone(), leaving: false },
+        );
     }
 
     async fn run(
@@ -441,7 +461,7 @@ impl Host {
             tokio::select! {
                 input = self.inputs.next() => {
                     if let (HostInput::Keeper(_), Some(keeper)) = (&input, &mut old_keeper) {
-                        keeper.postpone_look();
+                        keeper.postpone_check();
                     }
                     if let Err(fault) = self.on_input(input).await {
                         return GenerationEnd::Failed(fault);
@@ -455,8 +475,8 @@ impl Host {
                     Some(Control::ShutDown) => self.begin_shutdown(),
                     None => return GenerationEnd::Dropped,
                 },
-                Some(process) = OptionFuture::from(old_keeper.as_mut().map(OldKeeper::next_look)) => {
-                    if self.is_quiet().await && succession::is_childless(process).await {
+                Some(process) = OptionFuture::from(old_keeper.as_mut().map(OldKeeper::next_check)) => {
+                    if self.is_quiet().await && keeper_upgrade::is_childless(process).await {
                         return GenerationEnd::OldKeeperIdle;
                     }
                 }
@@ -489,103 +509,103 @@ impl Host {
         true
     }
 
-    fn end_of(&self, exit: &Exit) -> ProcessEnd {
-        ProcessEnd::of_exit(exit.exit_code, exit.cause, exit.survivors, self.is_shutting_down)
+    fn process_end(&self, exit: &AttemptExit) -> ProcessEnd {
+        ProcessEnd::from_exit(exit.exit_code, exit.cause, exit.survivors, self.is_shutting_down)
     }
 
-    fn on_keeper(&mut self, event: Event) {
+    fn on_keeper(&mut self, event: KeeperEvent) {
         let (key, end) = match event {
-            Event::Used { key, usage } => {
-                return self.on_keeper(Event::UsedAtMost { key, usage, peak_mib: 0 });
+            KeeperEvent::Used { key, usage } => {
+                return self.on_keeper(KeeperEvent::UsedAtMost { key, usage, peak_mib: 0 });
             }
-            Event::UsedAtMost { key, usage, peak_mib } => {
-                if let Some((number, AttemptName::Task(attempt))) = parse_key(&key)
-                    && let Some(node) = self.nodes.get(&number)
+            KeeperEvent::UsedAtMost { key, usage, peak_mib } => {
+                if let Some((node_key, AttemptName::Task(attempt))) = parse_key(&key)
+                    && let Some(node) = self.nodes.get(&node_key)
                 {
                     if let Some(load) =
-                        self.context.machine.gpus().mean_load_of((number, attempt.task))
+                        self.context.machine.gpus().mean_load((node_key, attempt.task))
                     {
-                        let members = Others::new(
-                            [(GPU_PERCENT.to_owned(), load.into())].into_iter().collect(),
+                        let properties = ExtraProperties::new(
+                            [(GPU_PERCENT_PROPERTY.to_owned(), load.into())].into_iter().collect(),
                         );
-                        signal(&node.actor, ToNode::Result { attempt, members });
+                        signal(&node.actor, ToNode::Result { attempt, members: properties });
                     }
                     signal(
                         &node.actor,
-                        ToNode::Used { attempt, usage: known_usage(usage), peak_mib },
+                        ToNode::Used { attempt, usage: usage_from_wire(usage), peak_mib },
                     );
                 }
                 return;
             }
-            Event::Result { key, members } => {
+            KeeperEvent::Result { key, members: properties } => {
                 if let Some((node, AttemptName::Task(attempt))) = parse_key(&key)
                     && let Some(node) = self.nodes.get(&node)
                 {
                     signal(
                         &node.actor,
-                        ToNode::Result { attempt, members: members.as_str().into() },
+                        ToNode::Result { attempt, members: properties.as_str().into() },
                     );
                 }
                 return;
             }
-            Event::Exited(exit) => (exit.key.clone(), self.end_of(&exit)),
-            Event::ShuttingDown => return self.begin_shutdown(),
-            Event::NotSpawned { key, error, message } => {
+            KeeperEvent::Exited(exit) => (exit.key.clone(), self.process_end(&exit)),
+            KeeperEvent::ShuttingDown => return self.begin_shutdown(),
+            KeeperEvent::NotSpawned { key, error, message } => {
                 (key, ProcessEnd::NotSpawned { error, message })
             }
-            Event::Hello { .. }
-            | Event::KnowsMore
-            | Event::KnowsTerms
-            | Event::KnowsBounds
-            | Event::KnowsTerminals
-            | Event::KnowsStart(_)
-            | Event::KnowsGroups(_)
-            | Event::Listing { .. }
-            | Event::Bye => return,
+            KeeperEvent::Hello { .. }
+            | KeeperEvent::KnowsMore
+            | KeeperEvent::KnowsTerms
+            | KeeperEvent::KnowsBounds
+            | KeeperEvent::KnowsTerminals
+            | KeeperEvent::KnowsStart(_)
+            | KeeperEvent::KnowsGroups(_)
+            | KeeperEvent::Listing { .. }
+            | KeeperEvent::Bye => return,
         };
 
         let node = parse_key(&key).and_then(|(node, name)| Some((self.nodes.get(&node)?, name)));
         match node {
             Some((node, name)) => signal(&node.actor, ToNode::Process { name, end }),
-            None => self.context.ask_keeper(Request::Acknowledge { key }),
+            None => self.context.send_to_keeper(KeeperRequest::Acknowledge { key }),
         }
     }
 
-    async fn on_session(&mut self, event: FromSession) {
+    async fn on_session(&mut self, event: SessionEvent) {
         match event {
-            FromSession::NeedHello(reply) => {
-                self.config.address.settle().await;
+            SessionEvent::NeedHello(reply) => {
+                self.config.address.resolve_guess().await;
                 let hello = self.hello().await;
                 let _ = reply.send(hello);
             }
-            FromSession::Welcome { welcome, restarted } => self.on_welcome(*welcome, restarted),
-            FromSession::Message(LeaderMessage::RebootMachine(order)) => {
+            SessionEvent::Welcome { welcome, restarted } => self.on_welcome(*welcome, restarted),
+            SessionEvent::Message(LeaderMessage::RebootMachine(order)) => {
                 // The leader repeats the order, so a worker that is still busy can skip it.
                 if let Some(rebooter) = &self.rebooter
                     && self.is_quiet().await
                 {
-                    actix_rt::spawn(rebooter.clone().obey(order));
+                    actix_rt::spawn(rebooter.clone().handle_order(order));
                 }
             }
-            FromSession::Message(message) => self.on_leader(message),
-            FromSession::Acknowledged(acknowledged) => {
+            SessionEvent::Message(message) => self.on_leader(message),
+            SessionEvent::Acknowledged(acknowledged) => {
                 for (node, attempts) in acknowledged {
                     if let Some(node) = self.nodes.get(&node) {
                         signal(&node.actor, ToNode::Acknowledged(attempts));
                     } else {
                         for attempt in attempts {
                             let key = key(node, AttemptName::Task(attempt));
-                            self.context.ask_keeper(Request::Acknowledge { key });
+                            self.context.send_to_keeper(KeeperRequest::Acknowledge { key });
                         }
                     }
                 }
             }
-            FromSession::Refused => {
+            SessionEvent::Refused => {
                 for node in self.nodes.values() {
                     signal(&node.actor, ToNode::Session { keep: Arc::default(), restarted: false });
                 }
             }
-            FromSession::Disconnected => {}
+            SessionEvent::Disconnected => {}
         }
     }
 
@@ -604,7 +624,7 @@ impl Host {
             name: self.config.name.clone(),
             boot: self.context.boot,
             capacity,
-            software: lote_types::software::name().to_owned(),
+            software: lote_types::build_name::name().to_owned(),
             address: self.config.address.get(),
             nodes: self.nodes.keys().copied().collect(),
             attempts,
@@ -617,10 +637,11 @@ impl Host {
             rebooter.report();
         }
 
-        self.context.outgoing.push(HostMessage::Survey(condition::survey(&self.context)));
-        self.context
-            .outgoing
-            .push(HostMessage::Condition(condition::now(&self.context, &self.roots)));
+        self.context.outgoing.push(HostMessage::Survey(health_report::survey(&self.context)));
+        self.context.outgoing.push(HostMessage::Condition(health_report::current_condition(
+            &self.context,
+            &self.roots,
+        )));
 
         let keep: Arc<BTreeSet<AttemptRef>> = Arc::new(welcome.keep.into_iter().collect());
         for node in self.nodes.values() {
@@ -628,7 +649,7 @@ impl Host {
         }
 
         let granted: BTreeSet<NodeKey> = welcome.grants.iter().map(|grant| grant.node).collect();
-        self.waiting.retain(|grant| granted.contains(&grant.node));
+        self.waiting_grants.retain(|grant| granted.contains(&grant.node));
         let unwanted: Vec<NodeKey> =
             self.nodes.keys().filter(|node| !granted.contains(node)).copied().collect();
         for node in unwanted {
@@ -653,7 +674,7 @@ impl Host {
                         signal(&node.actor, ToNode::Leader(message));
                     }
                     None if revoked => {
-                        self.waiting.retain(|grant| grant.node != key);
+                        self.waiting_grants.retain(|grant| grant.node != key);
                         self.context.outgoing.push(HostMessage::NodeGone { node: key });
                     }
                     // The leader sent the message before it learnt that the node is gone.
@@ -673,10 +694,10 @@ impl Host {
             return;
         }
 
-        let taken = self.nodes.values().any(|node| node.node_id == grant.node_id);
-        if taken || self.nodes.contains_key(&grant.node) {
-            self.waiting.retain(|waiting| waiting.node != grant.node);
-            self.waiting.push(grant);
+        let is_name_taken = self.nodes.values().any(|node| node.node_id == grant.node_id);
+        if is_name_taken || self.nodes.contains_key(&grant.node) {
+            self.waiting_grants.retain(|waiting| waiting.node != grant.node);
+            self.waiting_grants.push(grant);
             return;
         }
 
@@ -693,39 +714,39 @@ impl Host {
             .map_err(|error| tracing::error!(%error, "could not write the journal of a node"))
             .ok();
 
-        let made = NodeMachine::grant(grant.clone(), self.context.clock.now());
-        self.start_node(&grant, made, journal, Vec::new());
+        let machine_and_effects = NodeMachine::grant(grant.clone(), self.context.clock.now());
+        self.start_node(&grant, machine_and_effects, journal, Vec::new());
     }
 
     fn on_gone(&mut self, node: NodeKey) {
         self.nodes.remove(&node);
-        for grant in std::mem::take(&mut self.waiting) {
+        for grant in std::mem::take(&mut self.waiting_grants) {
             self.on_grant(grant);
         }
     }
 }
 
 /// Converts resource usage from the wire format of the keeper to the model's type.
-fn known_usage(usage: wire::Usage) -> Usage {
-    let wire::Usage { user_ms, kernel_ms, reads, writes, read_bytes, written_bytes } = usage;
+fn usage_from_wire(usage: wire::ProcessUsage) -> Usage {
+    let wire::ProcessUsage { user_ms, kernel_ms, reads, writes, read_bytes, written_bytes } = usage;
     Usage { user_ms, kernel_ms, reads, writes, read_bytes, written_bytes }
 }
 
 /// Rebuilds an attempt's task and start time from the data saved with the keeper.
-fn subject(
+fn restore_subject(
     name: AttemptName,
-    kept: SavedAttempt,
+    saved: SavedAttempt,
     grant: &NodeGrant,
 ) -> Option<(AttemptSubject, u64)> {
     let task = |attempt, job, launch: released::TaskLaunch, part| {
         let launch = launch.join(part, Grant::default());
         (launch.attempt == attempt)
-            .then(|| AttemptSubject::Task(Arc::new(Work { job: Arc::new(job), launch })))
+            .then(|| AttemptSubject::Task(Arc::new(AssignedAttempt { job: Arc::new(job), launch })))
     };
 
-    match (name, kept) {
+    match (name, saved) {
         (AttemptName::Task(attempt), SavedAttempt::Task { started_ms, job, launch }) => {
-            Some((task(attempt, job, *launch, Part::Whole)?, started_ms))
+            Some((task(attempt, job, *launch, AttemptRole::Whole)?, started_ms))
         }
         (AttemptName::Task(attempt), SavedAttempt::Part { started_ms, job, launch, part }) => {
             Some((task(attempt, job, *launch, part)?, started_ms))
@@ -740,6 +761,6 @@ fn subject(
 
 /// Whether a node id, which comes from the network, is safe to use as a directory name.
 fn is_directory_name(id: &str) -> bool {
-    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-    (1..=128).contains(&id.len()) && id.chars().all(plain) && !id.starts_with('.')
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+    (1..=128).contains(&id.len()) && id.chars().all(is_plain) && !id.starts_with('.')
 }

@@ -25,43 +25,43 @@
 pub mod attempt;
 mod context;
 pub mod disk;
-pub mod files;
-pub mod folders;
 pub mod hooks;
 pub mod host;
 pub mod machine;
 pub mod node;
+pub mod node_files;
 pub mod services;
 pub mod session;
 #[cfg(test)]
 #[path = "../keeper/src/small_disk.rs"]
 mod small_disk;
+pub mod snapshots;
 pub mod terminals;
 pub mod transfer;
 pub mod users;
 
 pub use session::Coordinator;
 
-use files::Roots;
-use files::logs::LogUploads;
-use folders::Folders;
-use folders::requests::FolderRequests;
 use futures::future::BoxFuture;
 use host::{Control, Supervisor};
 use lote_shared::chunks::{self, ChunkStore};
-use lote_shared::network::{self, Identity, Multiaddr, Network, PeerId, Protocol};
-use lote_shared::voucher::SOCKETS;
+use lote_shared::network::{self, Multiaddr, Network, PeerId, PeerIdentity, Protocol};
+use lote_shared::voucher::SOCKETS_FOLDER;
 use lote_types::model::{
     CONTAINERS_LABEL, HostCapacity, Machine, PortRange, USER_LABEL, USERS_LABEL,
 };
 use lote_types::protocol::files::LOGINS_LABEL;
 use lote_types::protocol::host::{PROTOCOL, PROTOCOL_LABEL};
+use node_files::ServedNodes;
+use node_files::log_uploads::LogUploads;
 use rustix::fs::Mode;
 use services::Services;
+use services::identity_socket::IdentitySocket;
 use services::logins::Logins;
-use services::people::Desk;
 use services::tunnel::{self, TunnelTargets};
-use session::coordinators::Coordinators;
+use session::coordinators::KnownCoordinators;
+use snapshots::SnapshotStore;
+use snapshots::requests::FolderRequests;
 use std::ffi::OsString;
 use std::io;
 use std::path::PathBuf;
@@ -72,9 +72,9 @@ use terminals::Terminals;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use transfer::Retries;
-use transfer::http::{HttpStore, Limits};
-use transfer::own::OwnStore;
-use transfer::swarm::{Rates, Swarm};
+use transfer::cluster_store::ClusterStore;
+use transfer::http::{HttpLimits, HttpStore};
+use transfer::swarm::{HostSwarm, Rates};
 use users::TaskUsers;
 
 /// The cap, in bytes, on the default disk reserve. The default is a tenth of the disk, which would
@@ -124,18 +124,18 @@ pub struct WorkerConfig {
     pub listen: Vec<Multiaddr>,
     /// The machine's resources, for tasks that request more than slots (such as cores or memory).
     /// Shared by all workers in one process.
-    pub shares: machine::Machine,
+    pub shares: machine::MachineResources,
     /// Whether coordinators are looked for on the local network.
     pub discover: bool,
     /// The host's network identity; if `None`, it is stored in `<data dir>/identity`.
-    pub identity: Option<Identity>,
+    pub identity: Option<PeerIdentity>,
     /// Identifies this machine; see [`lote_shared::machine`].
     pub machine: String,
     /// The time between SIGTERM and SIGKILL when a task is ended.
     pub grace: Duration,
     /// The grace period for jobs from Slurm's commands.
     pub slurm_grace_ms: u64,
-    pub transfers: Limits,
+    pub transfers: HttpLimits,
     /// Rate limits for large transfers to and from other machines.
     pub rates: Rates,
     pub retries: Retries,
@@ -171,7 +171,7 @@ pub struct Worker {
     /// The background tasks that limit the size of the chunk cache and store unsent results;
     /// aborted when the worker is dropped.
     _sweeper: JoinSet<()>,
-    desks: Vec<Desk>,
+    identity_sockets: Vec<IdentitySocket>,
 }
 
 impl Worker {
@@ -191,10 +191,11 @@ impl Worker {
     async fn open(mut config: WorkerConfig) -> Result<Worker, Error> {
         config.check()?;
 
-        let unusable = |path: PathBuf| move |source| Error::DataDir { path, source };
-        std::fs::create_dir_all(&config.data_dir).map_err(unusable(config.data_dir.clone()))?;
+        let data_dir_error = |path: PathBuf| move |source| Error::DataDir { path, source };
+        std::fs::create_dir_all(&config.data_dir)
+            .map_err(data_dir_error(config.data_dir.clone()))?;
         config.data_dir =
-            config.data_dir.canonicalize().map_err(unusable(config.data_dir.clone()))?;
+            config.data_dir.canonicalize().map_err(data_dir_error(config.data_dir.clone()))?;
         if config.data_dir.to_str().is_none() {
             return Err(Error::Config("the data directory's name must be UTF-8"));
         }
@@ -206,17 +207,17 @@ impl Worker {
             rustix::process::umask(Mode::WGRP | Mode::WOTH);
         }
         // Users who log in over SSH must also be able to traverse the data directory.
-        let is_entered = users != TaskUsers::Worker || config.login_port.is_some();
-        users::rights::open_host(&config.data_dir, is_entered)
-            .map_err(unusable(config.data_dir.clone()))?;
+        let is_traversable = users != TaskUsers::Worker || config.login_port.is_some();
+        users::permissions::set_host_permissions(&config.data_dir, is_traversable)
+            .map_err(data_dir_error(config.data_dir.clone()))?;
         config.task_users = Some(users);
 
-        let disk = rustix::fs::statvfs(&config.data_dir)
-            .map(|disk| disk.f_blocks.saturating_mul(disk.f_frsize))
-            .map_err(|source| unusable(config.data_dir.clone())(source.into()))?;
+        let disk_bytes = rustix::fs::statvfs(&config.data_dir)
+            .map(|disk_bytes| disk_bytes.f_blocks.saturating_mul(disk_bytes.f_frsize))
+            .map_err(|source| data_dir_error(config.data_dir.clone())(source.into()))?;
         node::reclaim::clear_unfinished(&config.data_dir);
         if config.reserved_disk_bytes == 0 {
-            config.reserved_disk_bytes = (disk / 10).min(RESERVED_DISK_MAX);
+            config.reserved_disk_bytes = (disk_bytes / 10).min(RESERVED_DISK_MAX);
         }
 
         for (name, value) in lote_types::versions::host::FEATURE_LABELS {
@@ -225,11 +226,11 @@ impl Worker {
         config.capacity.labels.push((PROTOCOL_LABEL.to_owned(), PROTOCOL.to_string()));
 
         let id = match config.machine.is_empty() {
-            true => lote_shared::machine::kernel(),
+            true => lote_shared::machine_id::kernel(),
             // Leave the host name out of the id for `lote up`, so that the id survives renaming the
             // machine.
             false if config.serves_root => config.machine.clone(),
-            false => lote_shared::machine::with_name(&config.machine),
+            false => lote_shared::machine_id::with_name(&config.machine),
         };
         let machine = Machine { id, has: config.shares.has() };
         config.capacity.labels.push(machine.label());
@@ -240,8 +241,8 @@ impl Worker {
             .push((CONTAINERS_LABEL.to_owned(), attempt::container::runtime_name()));
         config.capacity.labels.push((USERS_LABEL.to_owned(), users.name().to_owned()));
         if users == TaskUsers::Worker {
-            let own = format!("{} {}", rustix::process::geteuid().as_raw(), config.user);
-            config.capacity.labels.push((USER_LABEL.to_owned(), own));
+            let worker_user = format!("{} {}", rustix::process::geteuid().as_raw(), config.user);
+            config.capacity.labels.push((USER_LABEL.to_owned(), worker_user));
         }
 
         if let Some(port) = config.login_port {
@@ -256,78 +257,87 @@ impl Worker {
             config
                 .capacity
                 .labels
-                .push((lote_types::spec::slurm::mail::LABEL.to_owned(), String::new()));
+                .push((lote_types::spec::slurm::mail::MAIL_LABEL.to_owned(), String::new()));
         }
 
         let identity = match config.identity.clone() {
             Some(identity) => identity,
-            None => Identity::load_or_create(&config.data_dir.join("identity"))?,
+            None => PeerIdentity::load_or_create(&config.data_dir.join("identity"))?,
         };
-        let mut desks = Vec::new();
+        let mut identity_sockets = Vec::new();
         if users == TaskUsers::People {
-            desks.push(Desk::open(identity.clone()).map_err(|error| {
-                Error::Users(format!("no socket in {SOCKETS} for people of this machine: {error}"))
+            identity_sockets.push(IdentitySocket::open(identity.clone()).map_err(|error| {
+                Error::Users(format!(
+                    "no socket in {SOCKETS_FOLDER} for people of this machine: {error}"
+                ))
             })?);
         }
 
-        // If all tasks run as root anyway, no proof of the submitting user (voucher) is needed.
-        let is_alone = config.serves_root;
+        // If all tasks run as root anyway, no voucher is needed.
+        let is_local_cluster = config.serves_root;
         config.serves_root &= users != TaskUsers::Worker && rustix::process::geteuid().is_root();
         if config.serves_root {
-            match Desk::of_root(identity.clone()) {
-                Ok(desk) => desks.push(desk),
+            match IdentitySocket::open_for_root(identity.clone()) {
+                Ok(socket) => identity_sockets.push(socket),
                 Err(error) => {
-                    tracing::warn!(%error, "could not open a socket in {SOCKETS}; jobs that root submits with --here will not run as root")
+                    tracing::warn!(%error, "could not open a socket in {SOCKETS_FOLDER}; jobs that root submits with --here will not run as root")
                 }
             }
         }
 
-        let network = network::Config::new(identity, config.listen.clone());
+        let network = network::NetworkConfig::new(identity, config.listen.clone());
         let network =
-            Network::start(network::Config { discover: config.discover, ..network }).await?;
+            Network::start(network::NetworkConfig { discover: config.discover, ..network }).await?;
         let coordinators =
-            Coordinators::open(&config.data_dir, network.clone(), &config.coordinators);
+            KnownCoordinators::open(&config.data_dir, network.clone(), &config.coordinators);
 
         // Offer no keyless access if a local cluster (`lote up`) runs all tasks as root: every user
         // of the machine could become root.
-        let is_open = users != TaskUsers::Worker || !is_alone;
-        if rustix::process::geteuid().is_root() && is_open {
-            match Desk::of_people(network.clone(), coordinators.clone()) {
-                Ok(desk) => desks.push(desk),
+        let allows_keyless_access = users != TaskUsers::Worker || !is_local_cluster;
+        if rustix::process::geteuid().is_root() && allows_keyless_access {
+            match IdentitySocket::open_for_passes(network.clone(), coordinators.clone()) {
+                Ok(socket) => identity_sockets.push(socket),
                 Err(error) => {
-                    tracing::warn!(%error, "could not open a socket in {SOCKETS}; users of this machine must sign in with an account key")
+                    tracing::warn!(%error, "could not open a socket in {SOCKETS_FOLDER}; users of this machine must sign in with an account key")
                 }
             }
         }
 
-        let roots = Roots::default();
-        let cache_bytes = config.cache_bytes.unwrap_or_else(|| transfer::cache::default_size(disk));
+        let roots = ServedNodes::default();
+        let cache_bytes =
+            config.cache_bytes.unwrap_or_else(|| transfer::cache::default_size(disk_bytes));
         let cache = ChunkStore::open(&config.data_dir.join("chunks"))?;
-        let idle = config.transfers.idle;
-        let swarm = Swarm::new(network.clone(), cache.clone(), config.rates.clone(), idle);
+        let idle_timeout = config.transfers.idle;
+        let swarm =
+            HostSwarm::new(network.clone(), cache.clone(), config.rates.clone(), idle_timeout);
         tokio::spawn(swarm.clone().serve(network.accept(Protocol::Swarm)?));
-        let store =
-            OwnStore::new(network.clone(), cache, HttpStore::new(config.transfers)?, idle, swarm);
+        let store = ClusterStore::new(
+            network.clone(),
+            cache,
+            HttpStore::new(config.transfers)?,
+            idle_timeout,
+            swarm,
+        );
 
-        let folders = Arc::new(Folders::open(&config.data_dir, store.clone()));
+        let snapshots = Arc::new(SnapshotStore::open(&config.data_dir, store.clone()));
         let mut sweeper = JoinSet::new();
-        sweeper.spawn(folders::cache_limit::keep(
+        sweeper.spawn(snapshots::cache_limit::maintain(
             store.cache().clone(),
-            Arc::clone(&folders),
+            Arc::clone(&snapshots),
             cache_bytes,
         ));
-        sweeper.spawn(Arc::clone(&folders).keep_storing_unsent());
+        sweeper.spawn(Arc::clone(&snapshots).keep_storing_unsent());
 
         let logs = LogUploads { sink: Arc::new(store.clone()), retries: config.retries };
-        let nodes = config.data_dir.join("nodes");
-        let logins = config.login_port.map(|_| Logins::new(network.peer().to_string(), nodes));
+        let nodes_dir = config.data_dir.join("nodes");
+        let logins = config.login_port.map(|_| Logins::new(network.peer().to_string(), nodes_dir));
         let services = Services {
             roots: roots.clone(),
             logs,
             logins,
             machine: config.shares.clone(),
             folders: Arc::new(FolderRequests {
-                folders: Arc::clone(&folders),
+                folders: Arc::clone(&snapshots),
                 task_users: users,
                 serves_root: config.serves_root,
                 people: Default::default(),
@@ -337,22 +347,22 @@ impl Worker {
         tokio::spawn(services::serve(network.accept(Protocol::Files)?, services));
 
         let terminals = Terminals::new(config.data_dir.join("keeper"));
-        let reach = TunnelTargets {
+        let tunnel_targets = TunnelTargets {
             roots: roots.clone(),
             terminals: terminals.clone(),
             keeper: config.data_dir.join("keeper"),
         };
-        tokio::spawn(tunnel::serve(network.accept(Protocol::Tunnel)?, reach));
+        tokio::spawn(tunnel::serve(network.accept(Protocol::Tunnel)?, tunnel_targets));
 
         let (control, receiver) = mpsc::channel(1);
-        let network_of_session = network.clone();
+        let session_network = network.clone();
         let supervisor = Supervisor {
             config,
-            network: network_of_session,
+            network: session_network,
             coordinators,
             roots,
             terminals,
-            folders,
+            folders: snapshots,
             store,
             control: receiver,
         };
@@ -361,7 +371,7 @@ impl Worker {
             .name("lote-worker".to_owned())
             .spawn(move || supervisor.run())
             .map_err(Error::Thread)?;
-        Ok(Worker { control, thread: Some(thread), network, _sweeper: sweeper, desks })
+        Ok(Worker { control, thread: Some(thread), network, _sweeper: sweeper, identity_sockets })
     }
 
     /// This host's id in the network.
@@ -393,7 +403,7 @@ impl Worker {
     /// Stops this worker but leaves its tasks running, as for an upgrade. The next worker on the
     /// same directory adopts them.
     pub async fn detach(mut self) {
-        self.desks.drain(..).for_each(Desk::leave_for_successor);
+        self.identity_sockets.drain(..).for_each(IdentitySocket::leave_for_successor);
         let (control, _) = mpsc::channel(1);
         self.control = control;
         if let Some(thread) = self.thread.take() {

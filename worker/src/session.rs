@@ -1,26 +1,28 @@
 //! The session with the leader: finds the leader, shakes hands, then carries messages,
 //! acknowledgements, pings and leases until the stream breaks, and reconnects.
-//! [`crate::session::search`] chooses which coordinator to try.
+//! [`crate::session::leader_search`] chooses which coordinator to try.
 //!
 //! One task runs the session, and restarts with the host's actors. It makes no decisions about
 //! nodes: it forwards handshakes and messages to the host in order, through a bounded channel.
 //! Renewed lease deadlines go directly to the keeper.
 
 pub mod coordinators;
-pub mod outgoing;
-pub mod search;
+pub mod leader_search;
+pub mod outbox;
 
-use crate::machine::clock::Clock;
-use crate::session::coordinators::Coordinators;
-use crate::session::outgoing::{Acknowledged, LeaderBuild, Outgoing};
-use crate::session::search::{Search, Try};
-use crate::transfer::own::Home;
+use crate::machine::clock::HostClock;
+use crate::session::coordinators::KnownCoordinators;
+use crate::session::leader_search::{LeaderSearch, NextDial};
+use crate::session::outbox::{Acknowledged, HostOutbox, LeaderBuild};
+use crate::transfer::cluster_store::StorageEndpoints;
 use lote_keeper::sys::boottime_ms;
 use lote_shared::network::{
-    Multiaddr, Network, OpenError, PeerId, Protocol, ReceiveHalf, SendHalf, Stream, StreamError,
+    Multiaddr, Network, OpenError, PeerId, PeerStream, PeerStreamError, Protocol, ReceiveHalf,
+    SendHalf,
 };
 use lote_types::protocol::host::{
-    Answer, Frame, Greeting, Hello, HostMessage, LeaderMessage, LeaderRedirect, Lease, Welcome,
+    Greeting, Hello, HelloResponse, HostMessage, LeaderMessage, LeaderRedirect, LeaseRenewal,
+    SessionFrame, Welcome,
 };
 use lote_types::protocol::session;
 use lote_types::protocol::session::LeaseClock;
@@ -35,17 +37,17 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 /// The time limit for reaching a coordinator before the next is tried; it applies only if there are
 /// several.
-const OPEN_WITHIN: Duration = Duration::from_secs(1);
-const FRAMES_AT_ONCE: usize = 64;
+const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
+const FRAME_BATCH_MAX: usize = 64;
 /// The host logs a warning if no coordinator has accepted it for this many milliseconds.
-const ALONE_AFTER_MS: u64 = 30_000;
+const NO_SESSION_WARNING_MS: u64 = 30_000;
 
 /// A coordinator and where it may be reached.
 pub type Coordinator = (PeerId, Vec<Multiaddr>);
 
 /// An event from the session to the host; events arrive in order.
 #[derive(Debug)]
-pub enum FromSession {
+pub enum SessionEvent {
     /// A stream is open, and the session needs the host's `Hello` message, which lists the host's
     /// attempts.
     NeedHello(oneshot::Sender<Hello>),
@@ -66,17 +68,17 @@ enum Error {
     #[error(transparent)]
     Open(#[from] OpenError),
     #[error(transparent)]
-    Stream(#[from] StreamError),
+    Stream(#[from] PeerStreamError),
     #[error("the leader broke the rules of the session: {0}")]
     Session(#[from] session::Error),
     #[error("the coordinator closed the stream")]
     Closed,
     #[error("the coordinator did not go on with the handshake for {0} ms")]
-    Slow(u64),
+    HandshakeTimeout(u64),
     #[error("the leader has not renewed the lease for too long")]
-    Silence,
+    LeaseTimeout,
     #[error("this coordinator does not lead (term {}, leader {:?})", .0.term, .0.leader)]
-    Elsewhere(LeaderRedirect),
+    NotLeader(LeaderRedirect),
     #[error("the leader refuses this host: {0}")]
     Refused(String),
     #[error("the leader is of an older build, which cannot read a waiting message")]
@@ -87,50 +89,50 @@ enum Error {
 
 pub struct SessionTask {
     pub network: Network,
-    pub coordinators: Coordinators,
-    pub outgoing: Outgoing,
-    pub clock: Clock,
+    pub coordinators: KnownCoordinators,
+    pub outgoing: HostOutbox,
+    pub clock: HostClock,
     /// Called at each lease renewal with the lease's deadline (boot clock) and duration, in
     /// milliseconds.
     pub on_lease: Box<dyn Fn(u64, u64) + Send + Sync>,
-    pub events: mpsc::Sender<FromSession>,
+    pub events: mpsc::Sender<SessionEvent>,
     pub lease: Arc<Mutex<LeaseClock>>,
-    pub home: Home,
+    pub home: StorageEndpoints,
     /// `None` for a host that runs no processes, and so has no results to store.
-    pub folders: Option<Arc<crate::folders::Folders>>,
+    pub folders: Option<Arc<crate::snapshots::SnapshotStore>>,
 }
 
 impl SessionTask {
     /// Connects to the leader, and reconnects, until the worker shuts down.
     pub async fn run(self) {
-        let mut search = Search::default();
+        let mut search = LeaderSearch::default();
         // Since when no coordinator has accepted the host; `None` once the warning was logged.
-        let mut alone_since_ms = Some(boottime_ms());
+        let mut no_session_since_ms = Some(boottime_ms());
         loop {
             search.set_coordinators(&self.coordinators.peers());
             // There is always a coordinator to try, because an update with an empty list of
             // coordinators removes none.
-            let Some(next) = search.next() else { return };
-            if next.pause_ms > 0 {
+            let Some(dial) = search.next() else { return };
+            if dial.pause_ms > 0 {
                 let jittered_ms =
-                    rand::rng().random_range(next.pause_ms / 2..=next.pause_ms * 3 / 2);
+                    rand::rng().random_range(dial.pause_ms / 2..=dial.pause_ms * 3 / 2);
                 tokio::time::sleep(Duration::from_millis(jittered_ms)).await;
             }
 
-            let peer = next.peer;
+            let peer = dial.peer;
             let mut welcomed = false;
-            let error = match self.converse(next, &mut welcomed).await {
+            let error = match self.run_session(dial, &mut welcomed).await {
                 Err(Error::HostGone) => return,
                 Err(error) => error,
                 Ok(()) => Error::Closed,
             };
 
             match &error {
-                Error::Elsewhere(_) => {
+                Error::NotLeader(_) => {
                     tracing::debug!(%peer, %error, "coordinator does not lead; trying another")
                 }
                 Error::Refused(_) | Error::Open(OpenError::Removed) => {
-                    if self.events.send(FromSession::Refused).await.is_err() {
+                    if self.events.send(SessionEvent::Refused).await.is_err() {
                         return;
                     }
                     tracing::error!(%peer, %error, "no session: the leader refused this host; retrying")
@@ -143,9 +145,10 @@ impl SessionTask {
             }
 
             if !welcomed
-                && alone_since_ms.is_some_and(|since| boottime_ms() >= since + ALONE_AFTER_MS)
+                && no_session_since_ms
+                    .is_some_and(|since| boottime_ms() >= since + NO_SESSION_WARNING_MS)
             {
-                alone_since_ms = None;
+                no_session_since_ms = None;
                 tracing::warn!(
                     %peer, %error,
                     "no coordinator accepts this host; retrying. If the coordinators' addresses changed, or `lote host list` no longer shows \
@@ -154,21 +157,21 @@ impl SessionTask {
             }
 
             if welcomed {
-                alone_since_ms = Some(boottime_ms());
+                no_session_since_ms = Some(boottime_ms());
                 search.set_coordinators(&self.coordinators.peers());
                 search.welcomed(peer);
                 search.session_ended();
-                if matches!(error, Error::Silence) {
+                if matches!(error, Error::LeaseTimeout) {
                     search.fell_silent(peer);
                 }
-                if self.events.send(FromSession::Disconnected).await.is_err() {
+                if self.events.send(SessionEvent::Disconnected).await.is_err() {
                     return;
                 }
-            } else if let Error::Elsewhere(directions) = error {
-                self.coordinators.heard(&directions.coordinators);
+            } else if let Error::NotLeader(redirect) = error {
+                self.coordinators.add_hints(&redirect.coordinators);
                 search.set_coordinators(&self.coordinators.peers());
-                search.redirected(peer, directions.leader.and_then(|leader| leader.parse().ok()));
-            } else if let Error::Slow(_) = error {
+                search.redirected(peer, redirect.leader.and_then(|leader| leader.parse().ok()));
+            } else if let Error::HandshakeTimeout(_) = error {
                 search.slow(peer);
             } else {
                 search.failed(peer);
@@ -176,23 +179,23 @@ impl SessionTask {
         }
     }
 
-    async fn open(&self, peer: PeerId) -> Result<Stream, Error> {
+    async fn open(&self, peer: PeerId) -> Result<PeerStream, Error> {
         let open = self.network.open(peer, Protocol::Session);
         if self.coordinators.peers().len() < 2 {
             return Ok(open.await?);
         }
 
-        let opened = tokio::time::timeout(OPEN_WITHIN, open).await;
+        let opened = tokio::time::timeout(OPEN_TIMEOUT, open).await;
         Ok(opened.unwrap_or(Err(OpenError::Timeout))?)
     }
 
-    async fn tell(&self, event: FromSession) -> Result<(), Error> {
+    async fn send_event(&self, event: SessionEvent) -> Result<(), Error> {
         self.events.send(event).await.map_err(|_| Error::HostGone)
     }
 
-    async fn converse(
+    async fn run_session(
         &self,
-        Try { peer, patience_ms, .. }: Try<PeerId>,
+        NextDial { peer, patience_ms: timeout_ms, .. }: NextDial<PeerId>,
         welcomed: &mut bool,
     ) -> Result<(), Error> {
         let mut stream = self.open(peer).await?;
@@ -209,23 +212,23 @@ impl SessionTask {
         let outgoing = &self.outgoing;
 
         send.send(&outgoing.offer()).await?;
-        let resume = match answer(&mut receive, patience_ms).await? {
+        let resume = match receive_handshake(&mut receive, timeout_ms).await? {
             Greeting::Leads(resume) => resume,
-            Greeting::Elsewhere(directions) => return Err(Error::Elsewhere(directions)),
+            Greeting::Elsewhere(redirect) => return Err(Error::NotLeader(redirect)),
         };
         let (restarted, acknowledged) = outgoing.on_answer(resume)?;
-        self.tell(FromSession::Acknowledged(acknowledged)).await?;
+        self.send_event(SessionEvent::Acknowledged(acknowledged)).await?;
 
         let (reply, hello) = oneshot::channel();
-        self.tell(FromSession::NeedHello(reply)).await?;
+        self.send_event(SessionEvent::NeedHello(reply)).await?;
         let hello = hello.await.map_err(|_| Error::HostGone)?;
         let sent_ms = boottime_ms();
         self.lease.lock().asked(sent_ms);
         send.send(&hello).await?;
-        let mut welcome = match answer(&mut receive, patience_ms).await? {
-            Answer::Welcome(welcome) => welcome,
-            Answer::WelcomeReleased(welcome) => Box::new(Welcome::from(*welcome)),
-            Answer::Refused(why) => return Err(Error::Refused(why)),
+        let mut welcome = match receive_handshake(&mut receive, timeout_ms).await? {
+            HelloResponse::Welcome(welcome) => welcome,
+            HelloResponse::WelcomeReleased(welcome) => Box::new(Welcome::from(*welcome)),
+            HelloResponse::Refused(reason) => return Err(Error::Refused(reason)),
         };
 
         let is_released = welcome.protocol == 0;
@@ -235,97 +238,106 @@ impl SessionTask {
             LeaderBuild::Current { protocol: welcome.protocol }
         });
 
-        self.coordinators.told(peer, &std::mem::take(&mut welcome.members));
+        self.coordinators.update_from_leader(peer, &std::mem::take(&mut welcome.members));
         self.home.set(peer, std::mem::take(&mut welcome.storage_endpoints));
         self.home.set_coordinators(self.coordinators.peers());
 
         let lease_ms = welcome.lease_ms;
         // The leader's lease timer starts at the host's `Hello` message, so the host can safely
         // start its first lease from that time too.
-        self.renew(&Lease { sent_ms, lease_ms, now: welcome.now });
+        self.renew_lease(&LeaseRenewal { sent_ms, lease_ms, now: welcome.now });
         *welcomed = true;
-        self.tell(FromSession::Welcome { welcome, restarted }).await?;
+        self.send_event(SessionEvent::Welcome { welcome, restarted }).await?;
 
         let level = AtomicU64::new(outgoing.received());
-        let acks = Acks { level, wake: Notify::new(), asked: Notify::new() };
+        let signals = WriterSignals {
+            ack_level: level,
+            ack_wanted: Notify::new(),
+            ping_wanted: Notify::new(),
+        };
         tokio::select! {
-            ended = self.read(peer, &mut receive, &acks, lease_ms, is_released) => ended,
-            ended = self.write(&mut send, &acks, lease_ms, is_released) => ended,
+            result = self.read_loop(peer, &mut receive, &signals, lease_ms, is_released) => result,
+            result = self.write_loop(&mut send, &signals, lease_ms, is_released) => result,
         }
     }
 
-    fn renew(&self, lease: &Lease) {
-        self.clock.heard(lease.now);
+    fn renew_lease(&self, lease: &LeaseRenewal) {
+        self.clock.sync_to_leader(lease.now);
         let mut clock = self.lease.lock();
         if clock.renewed(lease)
-            && let Some(at_ms) = clock.deadline_ms()
+            && let Some(deadline_ms) = clock.deadline_ms()
         {
-            (self.on_lease)(at_ms, lease.lease_ms);
+            (self.on_lease)(deadline_ms, lease.lease_ms);
         }
     }
 
-    async fn read(
+    async fn read_loop(
         &self,
         peer: PeerId,
         receive: &mut ReceiveHalf,
-        acks: &Acks,
+        signals: &WriterSignals,
         lease_ms: u64,
         is_released: bool,
     ) -> Result<(), Error> {
         loop {
-            let patience_ms = self.lease.lock().patience(boottime_ms(), lease_ms);
+            let timeout_ms = self.lease.lock().renewal_timeout_ms(boottime_ms(), lease_ms);
             let frame = tokio::time::timeout(
-                Duration::from_millis(patience_ms),
-                self.receive(receive, is_released),
+                Duration::from_millis(timeout_ms),
+                self.receive_frame(receive, is_released),
             );
-            let frame = frame.await.map_err(|_| Error::Silence)??.ok_or(Error::Closed)?;
+            let frame = frame.await.map_err(|_| Error::LeaseTimeout)??.ok_or(Error::Closed)?;
 
             match frame {
-                Frame::Message { number, message } => {
-                    let (new, level) = self.outgoing.on_message(number)?;
+                SessionFrame::Message { number, message } => {
+                    let (is_new, level) = self.outgoing.on_message(number)?;
                     match message {
                         Some(LeaderMessage::Members { members, storage_endpoints }) => {
-                            self.coordinators.told(peer, &members);
+                            self.coordinators.update_from_leader(peer, &members);
                             self.home.set(peer, storage_endpoints);
                             self.home.set_coordinators(self.coordinators.peers());
                         }
-                        Some(message) if new => self.tell(FromSession::Message(message)).await?,
+                        Some(message) if is_new => {
+                            self.send_event(SessionEvent::Message(message)).await?
+                        }
                         _ => {}
                     }
 
                     if let Some(level) = level {
-                        acks.level.fetch_max(level, Ordering::Relaxed);
-                        acks.wake.notify_one();
+                        signals.ack_level.fetch_max(level, Ordering::Relaxed);
+                        signals.ack_wanted.notify_one();
                     }
                 }
-                Frame::Ack { up_to } => {
+                SessionFrame::Ack { up_to } => {
                     let acknowledged = self.outgoing.on_ack(up_to)?;
                     if !acknowledged.is_empty() {
-                        self.tell(FromSession::Acknowledged(acknowledged)).await?;
+                        self.send_event(SessionEvent::Acknowledged(acknowledged)).await?;
                     }
                 }
-                Frame::Lease(lease) => self.renew(&lease),
-                Frame::Ping { .. } => acks.asked.notify_one(),
+                SessionFrame::Lease(lease) => self.renew_lease(&lease),
+                SessionFrame::Ping { .. } => signals.ping_wanted.notify_one(),
             }
         }
     }
 
     /// Receives the next frame. Its message is `None` if it was only an older leader's request for
     /// attempt details.
-    async fn receive(
+    async fn receive_frame(
         &self,
         receive: &mut ReceiveHalf,
         is_released: bool,
-    ) -> Result<Option<Frame<Option<LeaderMessage>>>, StreamError> {
+    ) -> Result<Option<SessionFrame<Option<LeaderMessage>>>, PeerStreamError> {
         if !is_released {
             return Ok(receive
-                .receive::<Frame<LeaderMessage>>()
+                .receive::<SessionFrame<LeaderMessage>>()
                 .await?
                 .map(|frame| frame.map(Some)));
         }
 
-        let frame = receive.receive::<Frame<released::LeaderMessage>>().await?;
-        if let Some(Frame::Message { message: released::LeaderMessage::TellFailures, .. }) = frame {
+        let frame = receive.receive::<SessionFrame<released::LeaderMessage>>().await?;
+        if let Some(SessionFrame::Message {
+            message: released::LeaderMessage::TellFailures, ..
+        }) = frame
+        {
             self.outgoing.set_leader(LeaderBuild::Released { knows_failures: true });
         }
         Ok(frame.map(|frame| frame.map(released::LeaderMessage::into_today)))
@@ -334,23 +346,23 @@ impl SessionTask {
     async fn ping(&self, send: &mut SendHalf) -> Result<(), Error> {
         let sent_ms = boottime_ms();
         self.lease.lock().asked(sent_ms);
-        Ok(send.send(&Frame::<HostMessage>::Ping { sent_ms }).await?)
+        Ok(send.send(&SessionFrame::<HostMessage>::Ping { sent_ms }).await?)
     }
 
-    async fn write(
+    async fn write_loop(
         &self,
         send: &mut SendHalf,
-        acks: &Acks,
+        signals: &WriterSignals,
         lease_ms: u64,
         is_released: bool,
     ) -> Result<(), Error> {
         let mut pings =
             tokio::time::interval(Duration::from_millis(LeaseClock::ping_interval_ms(lease_ms)));
         pings.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut gathered = session::Acks::default();
+        let mut pending_acks = session::DelayedAcks::default();
 
         loop {
-            let frames = self.outgoing.take(FRAMES_AT_ONCE);
+            let frames = self.outgoing.take(FRAME_BATCH_MAX);
             if !frames.is_empty() {
                 for frame in frames {
                     if is_released {
@@ -363,46 +375,46 @@ impl SessionTask {
             }
 
             let now_ms = boottime_ms();
-            gathered.rose(now_ms, acks.level.load(Ordering::Relaxed));
-            if let Some(up_to) = gathered.take(now_ms) {
-                send.send(&Frame::<HostMessage>::Ack { up_to }).await?;
+            pending_acks.mark_durable(now_ms, signals.ack_level.load(Ordering::Relaxed));
+            if let Some(up_to) = pending_acks.take(now_ms) {
+                send.send(&SessionFrame::<HostMessage>::Ack { up_to }).await?;
                 continue;
             }
 
-            let ack_in_ms = gathered.due_ms().map(|due_ms| due_ms.saturating_sub(now_ms));
+            let ack_in_ms = pending_acks.due_ms().map(|due_ms| due_ms.saturating_sub(now_ms));
             tokio::select! {
                 () = self.outgoing.pushed() => {}
-                () = acks.wake.notified() => {}
+                () = signals.ack_wanted.notified() => {}
                 _ = pings.tick() => self.ping(send).await?,
-                () = acks.asked.notified() => self.ping(send).await?,
+                () = signals.ping_wanted.notified() => self.ping(send).await?,
                 () = tokio::time::sleep(Duration::from_millis(ack_in_ms.unwrap_or(0))), if ack_in_ms.is_some() => {}
             }
         }
     }
 }
 
-/// Converts a frame for a leader of an older release. [`Outgoing::push`] has already split the
+/// Converts a frame for a leader of an older release. [`HostOutbox::push`] has already split the
 /// message, so one old message results.
-fn to_released(frame: Frame<HostMessage>) -> Option<Frame<released::HostMessage>> {
-    let Frame::Message { number, message } = frame else { return None };
+fn to_released(frame: SessionFrame<HostMessage>) -> Option<SessionFrame<released::HostMessage>> {
+    let SessionFrame::Message { number, message } = frame else { return None };
     let message = released::HostMessage::for_leader(message, true).pop()?;
-    Some(Frame::Message { number, message })
+    Some(SessionFrame::Message { number, message })
 }
 
 /// Requests from the reading half of the session to the writing half.
-struct Acks {
+struct WriterSignals {
     /// The message number up to which to acknowledge.
-    level: AtomicU64,
-    wake: Notify,
+    ack_level: AtomicU64,
+    ack_wanted: Notify,
     /// Notified when the leader asks for a ping.
-    asked: Notify,
+    ping_wanted: Notify,
 }
 
-/// Receives the next part of the handshake, waiting at most `patience_ms`.
-async fn answer<T: DeserializeOwned>(
+/// Receives the next part of the handshake, waiting at most `timeout_ms`.
+async fn receive_handshake<T: DeserializeOwned>(
     receive: &mut ReceiveHalf,
-    patience_ms: u64,
+    timeout_ms: u64,
 ) -> Result<T, Error> {
-    let answer = tokio::time::timeout(Duration::from_millis(patience_ms), receive.receive()).await;
-    answer.map_err(|_| Error::Slow(patience_ms))??.ok_or(Error::Closed)
+    let result = tokio::time::timeout(Duration::from_millis(timeout_ms), receive.receive()).await;
+    result.map_err(|_| Error::HandshakeTimeout(timeout_ms))??.ok_or(Error::Closed)
 }

@@ -7,7 +7,7 @@
 mod screen;
 
 use lote_keeper::sys;
-use lote_keeper::terminals::{find, resize};
+use lote_keeper::terminals::{request_terminal, resize};
 use lote_types::model::TerminalSize;
 use lote_types::protocol::tunnel::BLOCK_MAX;
 use parking_lot::Mutex;
@@ -27,59 +27,59 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// The steps taken for a terminal without a viewer, each with its delay. At first the program
 /// waits, as a lost connection may come back. Processes that survive the hang-up are killed.
-const ALONE: [(Step, Duration); 3] = [
-    (Step::Release, Duration::from_secs(30)),
-    (Step::Signal(libc::SIGHUP), Duration::from_secs(600)),
-    (Step::Signal(libc::SIGKILL), Duration::from_secs(610)),
+const UNATTENDED_STEPS: [(UnattendedStep, Duration); 3] = [
+    (UnattendedStep::Release, Duration::from_secs(30)),
+    (UnattendedStep::Signal(libc::SIGHUP), Duration::from_secs(600)),
+    (UnattendedStep::Signal(libc::SIGKILL), Duration::from_secs(610)),
 ];
 /// How long a program's last output stays available after it exits.
-const KEPT_FOR: Duration = Duration::from_secs(60);
+const OUTPUT_RETENTION: Duration = Duration::from_secs(60);
 /// How long to wait for a terminal to appear, since its process or the worker may still be
 /// starting.
-const FOUND_WITHIN: Duration = Duration::from_secs(10);
+const FIND_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Copy)]
-enum Step {
+enum UnattendedStep {
     /// Stop holding back the program's output for an absent viewer.
     Release,
     Signal(i32),
 }
 
 /// Sends a signal to all processes of an attempt.
-type Signal = Box<dyn Fn(i32) + Send>;
+type SignalCallback = Box<dyn Fn(i32) + Send>;
 
 /// The terminals of this host's tasks, shared by the attempts' actors and the tunnel handlers.
 #[derive(Clone)]
 pub struct Terminals {
     keeper: PathBuf,
     runtime: Handle,
-    open: Arc<Mutex<BTreeMap<String, Arc<Terminal>>>>,
+    by_key: Arc<Mutex<BTreeMap<String, Arc<TaskTerminal>>>>,
 }
 
 impl Terminals {
     /// Tracks the terminals of the keeper in this directory. Needs a tokio runtime to read them.
     pub fn new(keeper: PathBuf) -> Terminals {
-        Terminals { keeper, runtime: Handle::current(), open: Arc::default() }
+        Terminals { keeper, runtime: Handle::current(), by_key: Arc::default() }
     }
 
     /// Reads the terminal of a new or adopted attempt until the attempt ends.
-    pub fn look_after(&self, key: String, signal: impl Fn(i32) + Send + 'static) {
-        let signal: Signal = Box::new(signal);
+    pub fn attach(&self, key: String, signal: impl Fn(i32) + Send + 'static) {
+        let signal: SignalCallback = Box::new(signal);
 
-        let terminal = match self.open.lock().entry(key.clone()) {
-            std::collections::btree_map::Entry::Occupied(known) => {
+        let terminal = match self.by_key.lock().entry(key.clone()) {
+            std::collections::btree_map::Entry::Occupied(entry) => {
                 // Replace the callback, because the worker has reconnected to the keeper.
-                *known.get().signal.lock() = signal;
+                *entry.get().signal.lock() = signal;
                 return;
             }
-            std::collections::btree_map::Entry::Vacant(place) => {
-                Arc::clone(place.insert(Arc::new(Terminal::new(signal))))
+            std::collections::btree_map::Entry::Vacant(entry) => {
+                Arc::clone(entry.insert(Arc::new(TaskTerminal::new(signal))))
             }
         };
 
-        let all = self.clone();
+        let terminals = self.clone();
         self.runtime.spawn(async move {
-            match all.descriptor(&key).await {
+            match terminals.fetch_descriptor(&key).await {
                 Some(descriptor) => terminal.run(descriptor).await,
                 None => {
                     tracing::warn!(
@@ -89,32 +89,32 @@ impl Terminals {
                 }
             }
 
-            sleep(KEPT_FOR).await;
-            all.open.lock().remove(&key);
+            sleep(OUTPUT_RETENTION).await;
+            terminals.by_key.lock().remove(&key);
         });
     }
 
     /// How long ago somebody typed in an attempt's terminal; `None` if nobody has.
     pub fn since_typing_ms(&self, key: &str) -> Option<u64> {
-        let typed = self.open.lock().get(key)?.state.lock().typed?;
-        typed.elapsed().as_millis().try_into().ok()
+        let last_input = self.by_key.lock().get(key)?.state.lock().last_input?;
+        last_input.elapsed().as_millis().try_into().ok()
     }
 
     /// Shows a line from Lote in an attempt's terminal, if it has one.
     pub fn notify(&self, key: &str, text: &str) {
-        let Some(terminal) = self.open.lock().get(key).cloned() else { return };
+        let Some(terminal) = self.by_key.lock().get(key).cloned() else { return };
         terminal.state.lock().screen.write(format!("\r\nlote: {text}\r\n").as_bytes());
-        terminal.news.send_replace(());
+        terminal.changes.send_replace(());
     }
 
-    async fn descriptor(&self, key: &str) -> Option<AsyncFd<OwnedFd>> {
-        let began = Instant::now();
+    async fn fetch_descriptor(&self, key: &str) -> Option<AsyncFd<OwnedFd>> {
+        let started = Instant::now();
         let mut pause = Duration::from_millis(1);
-        while began.elapsed() < FOUND_WITHIN {
+        while started.elapsed() < FIND_TIMEOUT {
             let keeper = self.keeper.clone();
             let key = key.to_owned();
             let found = tokio::task::spawn_blocking(move || {
-                let found = find(&keeper, &key)?;
+                let found = request_terminal(&keeper, &key)?;
                 if let Some(terminal) = &found {
                     fcntl_setfl(terminal, fcntl_getfl(terminal)? | OFlags::NONBLOCK)?;
                 }
@@ -122,7 +122,7 @@ impl Terminals {
             });
 
             if let Ok(Ok(Some(found))) = found.await {
-                return sys::watch(found).ok();
+                return sys::register_async(found).ok();
             }
 
             sleep(pause).await;
@@ -133,15 +133,15 @@ impl Terminals {
 
     /// Opens a view of an attempt's terminal from byte offset `after`; `None` shows the current
     /// screen.
-    pub async fn look(
+    pub async fn open_view(
         &self,
         key: &str,
         size: TerminalSize,
         after: Option<u64>,
-    ) -> Result<View, String> {
-        let terminal = self.open.lock().get(key).cloned();
+    ) -> Result<TerminalView, String> {
+        let terminal = self.by_key.lock().get(key).cloned();
         let terminal = terminal.ok_or("the task has no terminal, or has ended")?;
-        let found = timeout(FOUND_WITHIN, terminal.descriptor.wait()).await;
+        let found = timeout(FIND_TIMEOUT, terminal.descriptor.wait()).await;
         let descriptor = found.map_err(|_| "the task's terminal is not open")?;
 
         if after.is_none() {
@@ -150,55 +150,55 @@ impl Terminals {
         }
         let _ = resize(descriptor.get_ref(), size.rows, size.columns);
 
-        let news = terminal.news.subscribe();
+        let changes = terminal.changes.subscribe();
         let (viewer, from) = terminal.state.lock().join(after);
-        terminal.moved.notify_one();
-        Ok(View { terminal, viewer, from, news })
+        terminal.viewers_changed.notify_one();
+        Ok(TerminalView { terminal, viewer, from, changes })
     }
 }
 
-struct State {
+struct TerminalState {
     screen: Screen,
     /// Since when the terminal has had no viewer.
-    alone_since: Option<Instant>,
-    typed: Option<Instant>,
+    unattended_since: Option<Instant>,
+    last_input: Option<Instant>,
 }
 
-impl State {
+impl TerminalState {
     fn join(&mut self, after: Option<u64>) -> (u64, u64) {
-        self.alone_since = None;
+        self.unattended_since = None;
         self.screen.join(after)
     }
 
     fn leave(&mut self, viewer: u64) {
         self.screen.leave(viewer);
-        if self.screen.is_alone() {
-            self.alone_since = Some(Instant::now());
+        if self.screen.is_unattended() {
+            self.unattended_since = Some(Instant::now());
         }
     }
 }
 
-struct Terminal {
+struct TaskTerminal {
     descriptor: SetOnce<AsyncFd<OwnedFd>>,
-    state: Mutex<State>,
+    state: Mutex<TerminalState>,
     /// Notifies the terminal's viewers of a change, such as new output.
-    news: watch::Sender<()>,
+    changes: watch::Sender<()>,
     /// Notified when a viewer joins, acknowledges output, or leaves.
-    moved: Notify,
-    signal: Mutex<Signal>,
+    viewers_changed: Notify,
+    signal: Mutex<SignalCallback>,
 }
 
-impl Terminal {
-    fn new(signal: Signal) -> Terminal {
-        Terminal {
+impl TaskTerminal {
+    fn new(signal: SignalCallback) -> TaskTerminal {
+        TaskTerminal {
             descriptor: SetOnce::new(),
-            state: Mutex::new(State {
+            state: Mutex::new(TerminalState {
                 screen: Screen::new(),
-                alone_since: Some(Instant::now()),
-                typed: None,
+                unattended_since: Some(Instant::now()),
+                last_input: None,
             }),
-            news: watch::Sender::new(()),
-            moved: Notify::new(),
+            changes: watch::Sender::new(()),
+            viewers_changed: Notify::new(),
             signal: Mutex::new(signal),
         }
     }
@@ -211,54 +211,55 @@ impl Terminal {
 
         let descriptor = self.descriptor.wait().await;
         let mut block = vec![0; BLOCK_MAX];
-        // Since when the terminal has had no viewer, and how many steps of `ALONE` were taken.
+        // Since when the terminal has had no viewer, and how many steps of `UNATTENDED_STEPS` were
+        // taken.
         let mut since = None;
-        let mut taken = 0;
+        let mut steps_taken = 0;
 
         loop {
-            let (room, alone_since) = {
+            let (capacity, unattended_since) = {
                 let state = self.state.lock();
-                (state.screen.room().min(block.len()), state.alone_since)
+                (state.screen.free_capacity().min(block.len()), state.unattended_since)
             };
-            if alone_since != since {
-                (since, taken) = (alone_since, 0);
+            if unattended_since != since {
+                (since, steps_taken) = (unattended_since, 0);
             }
 
-            let next = ALONE.get(taken).zip(alone_since);
-            let next = next.map(|((step, after), since)| (*step, since + *after));
+            let next_step = UNATTENDED_STEPS.get(steps_taken).zip(unattended_since);
+            let next_step = next_step.map(|((step, after), since)| (*step, since + *after));
             tokio::select! {
                 read = descriptor.async_io(Interest::READABLE, |terminal| {
-                    Ok(rustix::io::read(terminal, &mut block[..room])?)
-                }), if room > 0 => match read {
+                    Ok(rustix::io::read(terminal, &mut block[..capacity])?)
+                }), if capacity > 0 => match read {
                     Ok(length) if length > 0 => {
                         self.state.lock().screen.write(&block[..length]);
-                        self.news.send_replace(());
+                        self.changes.send_replace(());
                     }
                     Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                     // Stop reading: the kernel returns an error once the last program has closed
                     // the terminal.
                     _ => break,
                 },
-                () = self.moved.notified() => {}
-                step = due(next) => {
-                    taken += 1;
+                () = self.viewers_changed.notified() => {}
+                step = wait_for_step(next_step) => {
+                    steps_taken += 1;
                     match step {
-                        Step::Release => self.state.lock().screen.release(),
-                        Step::Signal(signal) => (self.signal.lock())(signal),
+                        UnattendedStep::Release => self.state.lock().screen.release(),
+                        UnattendedStep::Signal(signal) => (self.signal.lock())(signal),
                     }
                 }
             }
         }
 
         self.state.lock().screen.end();
-        self.news.send_replace(());
+        self.changes.send_replace(());
     }
 }
 
-async fn due(next: Option<(Step, Instant)>) -> Step {
+async fn wait_for_step(next: Option<(UnattendedStep, Instant)>) -> UnattendedStep {
     match next {
-        Some((step, at)) => {
-            sleep_until(at).await;
+        Some((step, deadline)) => {
+            sleep_until(deadline).await;
             step
         }
         None => std::future::pending().await,
@@ -266,69 +267,69 @@ async fn due(next: Option<(Step, Instant)>) -> Step {
 }
 
 /// One connection that displays a terminal. A terminal may have several.
-pub struct View {
-    terminal: Arc<Terminal>,
+pub struct TerminalView {
+    terminal: Arc<TaskTerminal>,
     viewer: u64,
     /// The byte offset in the terminal's output at which this view starts.
     pub from: u64,
-    news: watch::Receiver<()>,
+    changes: watch::Receiver<()>,
 }
 
-impl View {
+impl TerminalView {
     /// Returns the terminal's next output; `None` at its end.
     pub async fn next(&mut self) -> Option<Vec<u8>> {
         loop {
-            self.news.mark_unchanged();
+            self.changes.mark_unchanged();
             {
                 let mut state = self.terminal.state.lock();
                 let bytes = state.screen.take(self.viewer, BLOCK_MAX);
                 if !bytes.is_empty() {
                     return Some(bytes);
                 }
-                if state.screen.is_over() {
+                if state.screen.has_ended() {
                     return None;
                 }
             }
-            self.news.changed().await.ok()?;
+            self.changes.changed().await.ok()?;
         }
     }
 
     /// Returns the handle for the viewer's input.
-    pub fn keyboard(&self) -> Keyboard {
-        Keyboard { terminal: Arc::clone(&self.terminal), viewer: self.viewer }
+    pub fn keyboard(&self) -> ViewerInput {
+        ViewerInput { terminal: Arc::clone(&self.terminal), viewer: self.viewer }
     }
 }
 
-impl Drop for View {
+impl Drop for TerminalView {
     fn drop(&mut self) {
         self.terminal.state.lock().leave(self.viewer);
-        self.terminal.moved.notify_one();
+        self.terminal.viewers_changed.notify_one();
     }
 }
 
 /// Sends a viewer's input to a terminal.
-pub struct Keyboard {
-    terminal: Arc<Terminal>,
+pub struct ViewerInput {
+    terminal: Arc<TaskTerminal>,
     viewer: u64,
 }
 
-impl Keyboard {
+impl ViewerInput {
     pub async fn write(&self, mut bytes: &[u8]) -> io::Result<()> {
-        self.terminal.state.lock().typed = Some(Instant::now());
+        self.terminal.state.lock().last_input = Some(Instant::now());
         let descriptor = self.terminal.descriptor.wait().await;
         while !bytes.is_empty() {
-            let write = descriptor
+            let written = descriptor
                 .async_io(Interest::WRITABLE, |terminal| Ok(rustix::io::write(terminal, bytes)?))
                 .await?;
-            bytes = bytes.get(write..).filter(|_| write > 0).ok_or(io::ErrorKind::WriteZero)?;
+            bytes = bytes.get(written..).filter(|_| written > 0).ok_or(io::ErrorKind::WriteZero)?;
         }
         Ok(())
     }
 
     /// Records that the viewer has displayed `seen` bytes of output.
     pub fn see(&self, seen: u64) {
-        self.terminal.state.lock().screen.see(self.viewer, seen);
-        self.terminal.moved.notify_one();
+        self.terminal.state.lock().screen.acknowledge(self.viewer, seen);
+        self.terminal.viewers_changed.notify_one();
     }
 
     pub async fn resize(&self, size: TerminalSize) {

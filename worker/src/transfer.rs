@@ -1,14 +1,14 @@
-//! The traits for downloads and uploads: [`Source`] and [`Sink`].
+//! The traits for downloads and uploads: [`DownloadSource`] and [`UploadSink`].
 //!
-//! `http` implements both for any URL. `own` wraps `http`: it recognises the cluster's own storage
-//! and hands everything else on. Content is streamed between network and disk; nothing here ever
-//! holds a whole file.
+//! `http` implements both for any URL. `cluster_store` wraps `http`: it recognises the cluster's
+//! own storage and hands everything else on. Content is streamed between network and disk; nothing
+//! here ever holds a whole file.
 
 pub mod cache;
+pub mod cluster_store;
 pub mod http;
-pub(crate) mod laying;
-pub mod own;
 pub mod swarm;
+pub(crate) mod write_from_cache;
 
 use futures::future::BoxFuture;
 use lote_shared::chunks::Manifest;
@@ -72,7 +72,7 @@ impl Error {
 
 /// A blob of a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Listed {
+pub struct ListedBlob {
     pub name: String,
     pub length: u64,
     /// The blob's manifest, if the store lists it.
@@ -96,16 +96,16 @@ impl FileToFetch {
 
 /// One page of a container's listing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Page {
-    pub blobs: Vec<Listed>,
+pub struct ContainerListPage {
+    pub blobs: Vec<ListedBlob>,
     /// The marker of the next page; `None` on the last page.
     pub next: Option<String>,
 }
 
 /// A store from which files are downloaded.
-pub trait Source: Send + Sync {
+pub trait DownloadSource: Send + Sync {
     /// Prefetches the files if one batch is cheaper than separate fetches, and returns the files
-    /// with any manifests found. Errors are left for [`Source::fetch`] to report.
+    /// with any manifests found. Errors are left for [`DownloadSource::fetch`] to report.
     fn gather(&self, files: Vec<FileToFetch>) -> BoxFuture<'_, Vec<FileToFetch>> {
         Box::pin(async { files })
     }
@@ -127,14 +127,14 @@ pub trait Source: Send + Sync {
         container: &'a str,
         prefix: &'a str,
         marker: Option<&'a str>,
-    ) -> BoxFuture<'a, Result<Page, Error>>;
+    ) -> BoxFuture<'a, Result<ContainerListPage, Error>>;
 
     /// The URL of one blob of a container.
     fn blob_url(&self, container: &str, name: &str) -> Result<String, Error>;
 }
 
 /// A store to which files are uploaded.
-pub trait Sink: Send + Sync {
+pub trait UploadSink: Send + Sync {
     /// Uploads `file` as blob `name` of the container, replacing any existing blob. Returns the
     /// number of bytes once the store confirms that they are durable. The cluster's own storage
     /// accepts the upload only while `producer` is the task's latest attempt.
@@ -177,7 +177,7 @@ pub async fn retrying<T, F>(retries: Retries, mut operation: impl FnMut() -> F) 
 where
     F: Future<Output = Result<T, Error>>,
 {
-    let mut left = retries.count;
+    let mut retries_left = retries.count;
     let mut delay = retries.first_delay;
     let mut waited = Duration::ZERO;
     loop {
@@ -186,10 +186,10 @@ where
             other => return other,
         };
 
-        let is_away = matches!(error, Error::Away(_)) && waited < retries.patience;
-        if !is_away {
-            left = match left.checked_sub(1) {
-                Some(left) => left,
+        let is_outage = matches!(error, Error::Away(_)) && waited < retries.patience;
+        if !is_outage {
+            retries_left = match retries_left.checked_sub(1) {
+                Some(retries_left) => retries_left,
                 None => return Err(error),
             };
         }
@@ -203,7 +203,7 @@ where
 }
 
 /// Makes a URL safe to display by removing its query (signatures) and user information.
-pub fn shown(url: &str) -> String {
+pub fn redact_url(url: &str) -> String {
     let bare = url.split(['?', '#']).next().unwrap_or_default();
     match bare.split_once("://") {
         Some((scheme, rest)) => {
@@ -227,7 +227,7 @@ mod tests {
             ("http://h", "http://h"),
             ("nonsense?sig=1", "nonsense"),
         ] {
-            assert_eq!(shown(url), expected);
+            assert_eq!(redact_url(url), expected);
         }
     }
 

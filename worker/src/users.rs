@@ -11,15 +11,15 @@
 //!
 //! A worker that is not root cannot switch users, so all its tasks run as the worker's user.
 
-pub mod here;
 pub(crate) mod ids;
+pub mod local_users;
 pub mod namespace;
 pub(crate) mod output_files;
-pub mod rights;
+pub mod permissions;
 pub mod user_process;
 
-use ids::{is_pool_id, number};
-use lote_keeper::users::Credentials;
+use ids::{id_for, is_pool_id};
+use lote_keeper::users::UnixCredentials;
 use lote_types::model::{
     AutoUserScope, ElevationLevel, FailureInfo, Owner, Person, TaskKey, UserIdentity,
 };
@@ -57,18 +57,18 @@ impl TaskUsers {
 
     /// Returns the requested mode, or why it is impossible. A root worker defaults to `Own`, so
     /// tasks run as root only on request.
-    pub fn choose(wanted: Option<TaskUsers>, data_dir: &Path) -> Result<TaskUsers, String> {
+    pub fn choose(requested: Option<TaskUsers>, data_dir: &Path) -> Result<TaskUsers, String> {
         let is_root = rustix::process::geteuid().is_root();
-        match wanted {
+        match requested {
             // A worker without root is on a personal machine, where tasks need no separate users.
             None if !is_root => Ok(TaskUsers::Worker),
             Some(TaskUsers::Worker) => Ok(TaskUsers::Worker),
-            Some(wanted) if !is_root => Err(format!(
+            Some(requested) if !is_root => Err(format!(
                 "task users `{}`: only a worker that runs as root can run tasks as other users",
-                wanted.name()
+                requested.name()
             )),
-            _ => rights::obstacle(data_dir, ids::open(data_dir)?)
-                .map_or(Ok(wanted.unwrap_or(TaskUsers::Own)), Err),
+            _ => permissions::find_obstacle(data_dir, ids::choose_range(data_dir)?)
+                .map_or(Ok(requested.unwrap_or(TaskUsers::Own)), Err),
         }
     }
 
@@ -76,47 +76,51 @@ impl TaskUsers {
     /// container, preparation and package folders.
     pub fn group_of_job(self, owner: Option<&Owner>, node: &NodeGrant) -> u32 {
         match owner {
-            Some(owner) => id_of(owner),
-            None if self == TaskUsers::People => number(&["unowned", &pool_of(node)]),
-            None => group_of(node),
+            Some(owner) => person_id(owner),
+            None if self == TaskUsers::People => id_for(&["unowned", &pool_name(node)]),
+            None => pool_group_id(node),
         }
     }
 
-    /// As [`TaskUsers::of`], for a task in a job of `owner`.
+    /// As [`TaskUsers::resolve`], for a task in a job of `owner`.
     pub fn in_job(
         self,
         serves_root: bool,
         (identity, owner): (&UserIdentity, Option<&Owner>),
         node: &NodeGrant,
         task: Option<TaskKey>,
-    ) -> Result<Option<User>, FailureInfo> {
-        let Some(user) = self.of(serves_root, identity, node, task)? else { return Ok(None) };
+    ) -> Result<Option<TaskUser>, FailureInfo> {
+        let Some(user) = self.resolve(serves_root, identity, node, task)? else { return Ok(None) };
 
         let mut user = match owner.filter(|_| !user.is_person) {
             None => user,
             Some(owner) => {
-                let credentials =
-                    Credentials { user: id_of(owner), group: id_of(owner), also: group_of(node) };
-                User { name: owner.name.clone(), credentials, ..user }
+                let credentials = UnixCredentials {
+                    user: person_id(owner),
+                    group: person_id(owner),
+                    also: pool_group_id(node),
+                };
+                TaskUser { name: owner.name.clone(), credentials, ..user }
             }
         };
 
-        let of_job = self.group_of_job(owner, node);
+        let job_group = self.group_of_job(owner, node);
         user.groups.extend(
-            (![user.credentials.group, user.credentials.also].contains(&of_job)).then_some(of_job),
+            (![user.credentials.group, user.credentials.also].contains(&job_group))
+                .then_some(job_group),
         );
         Ok(Some(user))
     }
 
     /// The user of a task, or of the start task; `None` = the worker's. `serves_root`: see
     /// [`crate::WorkerConfig`].
-    fn of(
+    fn resolve(
         self,
         serves_root: bool,
         identity: &UserIdentity,
         node: &NodeGrant,
         task: Option<TaskKey>,
-    ) -> Result<Option<User>, FailureInfo> {
+    ) -> Result<Option<TaskUser>, FailureInfo> {
         let refused = |message: String| Err(FailureInfo::user("CommandLaunchFailed", message));
         if let UserIdentity::NoAccount(name) = identity {
             return refused(format!("pool `{}` has no user account `{name}`", node.pool_id));
@@ -133,7 +137,7 @@ impl TaskUsers {
 
             let is_allowed = if person.is_root() { serves_root } else { self == TaskUsers::People };
             return match is_allowed {
-                true => Ok(Some(User::person(person, group_of(node)))),
+                true => Ok(Some(TaskUser::person(person, pool_group_id(node)))),
                 false if person.is_root() => refused(
                     "the task is to run as root, which only a `lote up` of root allows".to_owned(),
                 ),
@@ -149,8 +153,8 @@ impl TaskUsers {
             return Ok(None);
         }
 
-        let pool = pool_of(node);
-        let of_pool = group_of(node);
+        let pool = pool_name(node);
+        let pool_group = pool_group_id(node);
         let (name, user, group) = match identity {
             UserIdentity::AutoUser { elevation: ElevationLevel::Admin, .. }
                 if self == TaskUsers::Machine =>
@@ -166,16 +170,16 @@ impl TaskUsers {
             }
             UserIdentity::AutoUser { scope: AutoUserScope::Task, .. } => {
                 let task = task.map_or_else(|| "start".to_owned(), |task| task.to_string());
-                ("_azbatchtask", number(&["task", &node.node_id, &task]), of_pool)
+                ("_azbatchtask", id_for(&["task", &node.node_id, &task]), pool_group)
             }
             UserIdentity::AutoUser { elevation: ElevationLevel::Admin, .. } => {
-                ("_azbatchsudo", number(&["admin", &pool]), of_pool)
+                ("_azbatchsudo", id_for(&["admin", &pool]), pool_group)
             }
             // An older leader does not resolve user names, and sends only the name.
             UserIdentity::AutoUser { .. }
             | UserIdentity::UserName(_)
             | UserIdentity::NoAccount(_)
-            | UserIdentity::Person(_) => ("_azbatch", number(&["auto", &pool]), of_pool),
+            | UserIdentity::Person(_) => ("_azbatch", id_for(&["auto", &pool]), pool_group),
             UserIdentity::Account(account) => {
                 let name = account.name.as_str();
                 match account.ids {
@@ -184,7 +188,7 @@ impl TaskUsers {
                     {
                         (name, 0, 0)
                     }
-                    None => (name, number(&["account", &pool, name]), of_pool),
+                    None => (name, id_for(&["account", &pool, name]), pool_group),
                     Some((user, group)) if self == TaskUsers::Machine => (name, user, group),
                     Some((user, _)) => {
                         return refused(format!(
@@ -196,8 +200,13 @@ impl TaskUsers {
             }
         };
 
-        let credentials = Credentials { user, group, also: of_pool };
-        Ok(Some(User { name: name.to_owned(), credentials, groups: Vec::new(), is_person: false }))
+        let credentials = UnixCredentials { user, group, also: pool_group };
+        Ok(Some(TaskUser {
+            name: name.to_owned(),
+            credentials,
+            groups: Vec::new(),
+            is_person: false,
+        }))
     }
 }
 
@@ -214,24 +223,25 @@ impl FromStr for TaskUsers {
 
 /// A user that a process can run as.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct User {
+pub struct TaskUser {
     /// The value of `USER` and `LOGNAME`.
     pub name: String,
-    pub credentials: Credentials,
+    pub credentials: UnixCredentials,
     /// Supplementary groups.
     pub groups: Vec<u32>,
     /// Whether this is a real person's account, whose identity a worker has verified.
     pub is_person: bool,
 }
 
-impl User {
+impl TaskUser {
     /// Returns the user for a person, with the pool's group added for access to the node's root.
-    fn person(person: &Person, of_pool: u32) -> User {
-        let credentials = Credentials { user: person.user, group: person.group, also: of_pool };
-        User {
-            name: person.name.clone(),
+    fn person(from_person: &Person, pool_group: u32) -> TaskUser {
+        let credentials =
+            UnixCredentials { user: from_person.user, group: from_person.group, also: pool_group };
+        TaskUser {
+            name: from_person.name.clone(),
             credentials,
-            groups: person.groups.clone(),
+            groups: from_person.groups.clone(),
             is_person: true,
         }
     }
@@ -243,17 +253,17 @@ impl User {
 }
 
 /// The group that all users of a node have.
-pub fn group_of(node: &NodeGrant) -> u32 {
-    number(&["group", &pool_of(node)])
+pub fn pool_group_id(node: &NodeGrant) -> u32 {
+    id_for(&["group", &pool_name(node)])
 }
 
 /// A person's own user and group id, the same in every pool.
-fn id_of(owner: &Owner) -> u32 {
-    number(&["person", &owner.tag()])
+fn person_id(owner: &Owner) -> u32 {
+    id_for(&["person", &owner.tag()])
 }
 
 /// The pool's unique name in the cluster. Pool ids are case-insensitive.
-fn pool_of(node: &NodeGrant) -> String {
+fn pool_name(node: &NodeGrant) -> String {
     format!("{}/{}", node.account.0, node.pool_id.to_lowercase())
 }
 
@@ -296,7 +306,7 @@ mod tests {
         use AutoUserScope::{Pool, Task};
         use ElevationLevel::{Admin, NonAdmin};
         let of = |identity: &UserIdentity, node: &NodeGrant, name| {
-            TaskUsers::Own.of(false, identity, node, name).unwrap().unwrap().credentials
+            TaskUsers::Own.resolve(false, identity, node, name).unwrap().unwrap().credentials
         };
         let p1 = node("P", "n1");
         let p2 = node("p", "n2");
@@ -320,7 +330,8 @@ mod tests {
         assert_eq!(users.len(), all.len());
         assert!(users.iter().all(|user| (POOL_IDS_FIRST..0x8000_0000).contains(user)));
         assert!(
-            all[..5].iter().all(|one| one.also == group_of(&p1)) && all[5].also != group_of(&p1)
+            all[..5].iter().all(|one| one.also == pool_group_id(&p1))
+                && all[5].also != pool_group_id(&p1)
         );
     }
 
@@ -329,7 +340,7 @@ mod tests {
         let person = Person { user: 1_001, group: 100, groups: vec![27], name: "ann".into() };
         let node = node("p", "n");
         let identity = UserIdentity::Person(Box::new(person));
-        let user = TaskUsers::People.of(false, &identity, &node, task(1)).unwrap().unwrap();
+        let user = TaskUsers::People.resolve(false, &identity, &node, task(1)).unwrap().unwrap();
         assert_eq!(
             (user.credentials.user, user.credentials.group, &user.groups[..]),
             (1_001, 100, &[27][..])
@@ -337,7 +348,7 @@ mod tests {
         for users in [TaskUsers::Worker, TaskUsers::Own, TaskUsers::Machine] {
             assert!(
                 users
-                    .of(false, &identity, &node, task(1))
+                    .resolve(false, &identity, &node, task(1))
                     .unwrap_err()
                     .message
                     .contains("--task-users people")
@@ -346,9 +357,9 @@ mod tests {
         let root = Person { user: 0, group: 0, groups: Vec::new(), name: "root".into() };
         let identity = UserIdentity::Person(Box::new(root));
         for (_, users) in TaskUsers::NAMES {
-            assert!(users.of(false, &identity, &node, task(1)).is_err());
+            assert!(users.resolve(false, &identity, &node, task(1)).is_err());
             assert_eq!(
-                users.of(true, &identity, &node, task(1)).unwrap().unwrap().credentials.user,
+                users.resolve(true, &identity, &node, task(1)).unwrap().unwrap().credentials.user,
                 0
             );
         }
@@ -383,7 +394,7 @@ mod tests {
         let name = task(1);
         let user = |users: TaskUsers, identity: &UserIdentity| {
             users
-                .of(false, identity, &node, name)
+                .resolve(false, identity, &node, name)
                 .map(|user| user.map(|user| user.credentials.user))
         };
         assert_eq!(user(TaskUsers::Worker, &admin), Ok(None));

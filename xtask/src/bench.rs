@@ -202,7 +202,7 @@ pub fn run(steps: &mut Steps, bench: Bench, profile: &str, recorded: bool, more:
     let built = if recorded {
         dist::run(steps).then(dist::program)
     } else {
-        steps.make("optimised build of lote", || {
+        steps.run_for_value("optimised build of lote", || {
             Ok(workspace::build_optimised(profile)?.join("lote"))
         })
     };

@@ -21,67 +21,68 @@ pub const OLDEST: &str = "py14";
 const NEWEST: &str = "py16";
 /// The middle generation of azure-batch. It hardly differs from the newest, so only the documented
 /// workflow is tested with it.
-const BETWEEN: &str = "py15";
+const MIDDLE: &str = "py15";
 
 const WORKFLOW: &str = "test_workflow.py";
 /// The test that only [`real_lab`] runs.
 pub const REAL_LAB: &str = "test_packages_in_a_lab.py";
 
-/// Runs all tests but [`REAL_LAB`] with each generation, or those that `more` selects; `more` goes
-/// to pytest.
-pub fn run(steps: &mut Steps, others: &Others, more: &[String]) {
+/// Runs all tests but [`REAL_LAB`] with each generation, or those that `extra_args` selects;
+/// `extra_args` goes to pytest.
+pub fn run(steps: &mut Steps, tools: &TestTools, extra_args: &[String]) {
     let selection = [format!("--ignore={REAL_LAB}")];
     for generation in [OLDEST, NEWEST] {
-        match more {
-            [] => run_for_conformance(steps, generation, generation, others, selection.to_vec()),
-            _ => run_some(steps, generation, others, &selection, more),
+        match extra_args {
+            [] => run_for_conformance(steps, generation, generation, tools, selection.to_vec()),
+            _ => run_selected(steps, generation, tools, &selection, extra_args),
         }
     }
-    if more.is_empty() {
-        run_some(steps, BETWEEN, others, &[WORKFLOW.to_owned()], &[]);
+    if extra_args.is_empty() {
+        run_selected(steps, MIDDLE, tools, &[WORKFLOW.to_owned()], &[]);
     }
 }
 
 /// Runs a whole lab in an emulated machine. The test runs alone and with an optimised build,
 /// because starved workers lose their leases.
-pub fn real_lab(steps: &mut Steps, more: &[String]) {
-    let built = steps.make("optimised build of lote", || workspace::build_optimised("release"));
+pub fn real_lab(steps: &mut Steps, extra_args: &[String]) {
+    let built =
+        steps.run_for_value("optimised build of lote", || workspace::build_optimised("release"));
     if !built.is_some_and(|programs| package::run(steps, Some(&programs))) {
         return;
     }
 
-    let others = Others { packages: Some(target().join("packages")), ..Others::default() };
-    if let Some(pytest) = pytest(steps, OLDEST, &others) {
-        pytest.more(more).run(steps, "a real lab", &[REAL_LAB.to_owned()]);
+    let tools = TestTools { packages: Some(target().join("packages")), ..TestTools::default() };
+    if let Some(pytest) = pytest(steps, OLDEST, &tools) {
+        pytest.more(extra_args).run(steps, "a real lab", &[REAL_LAB.to_owned()]);
     }
 }
 
 /// Runs the tests of the short suite.
 pub fn short(steps: &mut Steps) {
     let tests = SHORT_CLIENT_TESTS.iter().map(|test| (*test).to_owned());
-    run_for_conformance(steps, OLDEST, "short", &Others::default(), tests.collect());
+    run_for_conformance(steps, OLDEST, "short", &TestTools::default(), tests.collect());
 }
 
 /// Runs the tests that CI adds to the short suite.
 pub fn rest_of_ci(steps: &mut Steps) {
-    let others = Others::quick_to_install(steps);
-    let left_out = SHORT_CLIENT_TESTS.iter().chain(LONG_CLIENT_TESTS);
-    let deselections = left_out.map(|test| format!("--deselect={test}"));
-    run_for_conformance(steps, OLDEST, OLDEST, &others, deselections.collect());
+    let tools = TestTools::quick_to_install(steps);
+    let excluded = SHORT_CLIENT_TESTS.iter().chain(LONG_CLIENT_TESTS);
+    let deselections = excluded.map(|test| format!("--deselect={test}"));
+    run_for_conformance(steps, OLDEST, OLDEST, &tools, deselections.collect());
 
     let tests = NEWEST_SDK_TESTS.iter().map(|test| (*test).to_owned());
-    run_for_conformance(steps, NEWEST, NEWEST, &others, tests.collect());
+    run_for_conformance(steps, NEWEST, NEWEST, &tools, tests.collect());
 }
 
-fn run_some(
+fn run_selected(
     steps: &mut Steps,
     generation: &str,
-    others: &Others,
+    tools: &TestTools,
     files: &[String],
-    more: &[String],
+    extra_args: &[String],
 ) {
-    if let Some(pytest) = pytest(steps, generation, others) {
-        pytest.more(more).run(steps, &format!("clients ({generation})"), files);
+    if let Some(pytest) = pytest(steps, generation, tools) {
+        pytest.more(extra_args).run(steps, &format!("clients ({generation})"), files);
     }
 }
 
@@ -90,27 +91,27 @@ fn run_for_conformance(
     steps: &mut Steps,
     generation: &str,
     label: &str,
-    others: &Others,
+    tools: &TestTools,
     mut selection: Vec<String>,
 ) {
-    let Some(pytest) = pytest(steps, generation, others) else { return };
+    let Some(pytest) = pytest(steps, generation, tools) else { return };
     let run = format!("clients-{label}");
-    selection.push(format!("--junitxml={}", conformance::results(&run).display()));
+    selection.push(format!("--junitxml={}", conformance::results_path(&run).display()));
     let second_tries =
-        pytest.side_by_side("loadgroup").run(steps, &format!("clients ({label})"), &selection);
-    if let Err(error) = conformance::keep_second_tries(&run, &second_tries) {
+        pytest.parallel("loadgroup").run(steps, &format!("clients ({label})"), &selection);
+    if let Err(error) = conformance::save_second_tries(&run, &second_tries) {
         steps.run("results for the conformance page", || Err(error));
     }
 }
 
-fn pytest(steps: &mut Steps, generation: &str, others: &Others) -> Option<Pytest> {
+fn pytest(steps: &mut Steps, generation: &str, tools: &TestTools) -> Option<Pytest> {
     let python = python(steps, generation)?;
-    Some(others.offer_to(Pytest::new(python, root().join("tests/clients"))))
+    Some(tools.pass_to(Pytest::new(python, root().join("tests/clients"))))
 }
 
 /// Like [`environment`], as a step of its own.
 pub fn python(steps: &mut Steps, generation: &str) -> Option<PathBuf> {
-    steps.make(&format!("packages of {generation}"), || environment(generation))
+    steps.run_for_value(&format!("packages of {generation}"), || environment(generation))
 }
 
 /// Returns the Python of this generation's virtual environment, and creates the environment if it
@@ -120,7 +121,7 @@ pub fn environment(generation: &str) -> Result<PathBuf> {
     let pinned = fs::read_to_string(&requirements)
         .with_context(|| format!("could not read {}", requirements.display()))?;
     let base = std::env::var("LOTE_PYTHON").unwrap_or_else(|_| "python3".to_owned());
-    let version = version_of(&base)?;
+    let version = python_version(&base)?;
 
     let folder = target().join("clients").join(generation);
     let python = folder.join("bin/python");
@@ -149,17 +150,17 @@ pub fn environment(generation: &str) -> Result<PathBuf> {
 }
 
 /// Returns the output of `python3 --version`. An error names the missing prerequisite.
-fn version_of(python: &str) -> Result<String> {
+fn python_version(python: &str) -> Result<String> {
     let output = Command::new(python)
         .args(["-c", "import sys; print(sys.version.split()[0], *sys.version_info[:2])"])
         .output()
         .with_context(|| format!("there is no `{python}`; LOTE_PYTHON may name another"))?;
 
     let text = String::from_utf8_lossy(&output.stdout).trim().to_owned();
-    let mut words = text.split(' ');
-    let version = words.next();
-    let major = words.next();
-    let minor = words.next();
+    let mut fields = text.split(' ');
+    let version = fields.next();
+    let major = fields.next();
+    let minor = fields.next();
     let number = |word: Option<&str>| word.and_then(|word| word.parse::<u32>().ok()).unwrap_or(0);
     let major = number(major);
     let minor = number(minor);
@@ -173,7 +174,7 @@ fn version_of(python: &str) -> Result<String> {
 /// The tools that tests need besides `lote` and the Python packages. A missing tool is skipped and
 /// noted in the summary, so that skipped tests are not mistaken for passes.
 #[derive(Debug, Default)]
-pub struct Others {
+pub struct TestTools {
     /// The folder with the JavaScript package.
     javascript: Option<PathBuf>,
     /// The test client that uses Microsoft's Rust crate.
@@ -184,43 +185,44 @@ pub struct Others {
     slurm: Option<PathBuf>,
 }
 
-impl Others {
+impl TestTools {
     /// Prepares only the tools that are quick to install.
-    fn quick_to_install(steps: &mut Steps) -> Others {
-        if !(is_here("npm") && has_node()) {
+    fn quick_to_install(steps: &mut Steps) -> TestTools {
+        if !(is_installed("npm") && has_node()) {
             steps.note(
                 "the tests with the JavaScript package were NOT RUN: there is no npm with Node.js \
                  20 or newer",
             );
-            return Others::default();
+            return TestTools::default();
         }
-        Others {
-            javascript: steps.make("packages of JavaScript", javascript_packages),
-            ..Others::default()
+        TestTools {
+            javascript: steps.run_for_value("packages of JavaScript", javascript_packages),
+            ..TestTools::default()
         }
     }
 
-    /// Prepares all tools that the tests selected by `more` may need.
-    pub fn all(steps: &mut Steps, more: &[String]) -> Others {
-        let javascript = Others::quick_to_install(steps).javascript;
+    /// Prepares all tools that the tests selected by `extra_args` may need.
+    pub fn all(steps: &mut Steps, extra_args: &[String]) -> TestTools {
+        let javascript = TestTools::quick_to_install(steps).javascript;
 
-        if !is_here("rclone") {
+        if !is_installed("rclone") {
             steps.note("the tests with rclone were NOT RUN: there is no rclone (Debian: rclone)");
         }
-        if !is_here("terraform") {
+        if !is_installed("terraform") {
             steps.note(
                 "the test with Terraform was NOT RUN: there is no terraform (conda-forge: \
                  terraform)",
             );
         }
 
-        let rust = steps.make("build of the client in Rust", rust_client);
-        let slurm = steps.make("packages of programs for Slurm", || environment("slurm"));
+        let rust = steps.run_for_value("build of the client in Rust", rust_client);
+        let slurm = steps.run_for_value("packages of programs for Slurm", || environment("slurm"));
         // Build the packages only if their tests are selected, because the build takes half a
         // minute.
-        let has_packages = (more.is_empty() || more.iter().any(|word| word.contains("packages")))
+        let has_packages = (extra_args.is_empty()
+            || extra_args.iter().any(|argument| argument.contains("packages")))
             && package::run(steps, Some(&target().join("debug")));
-        Others {
+        TestTools {
             javascript,
             rust,
             slurm,
@@ -229,7 +231,7 @@ impl Others {
     }
 
     /// Passes the paths of the tools to the tests.
-    pub fn offer_to(&self, mut pytest: Pytest) -> Pytest {
+    pub fn pass_to(&self, mut pytest: Pytest) -> Pytest {
         for (name, path) in [
             ("LOTE_JS", &self.javascript),
             ("LOTE_RUST_CLIENT", &self.rust),
@@ -272,18 +274,18 @@ fn has_node() -> bool {
     major.is_some_and(|major| major >= 20)
 }
 
-fn is_here(program: &str) -> bool {
+fn is_installed(program: &str) -> bool {
     Command::new(program).arg("--version").output().is_ok_and(|output| output.status.success())
 }
 
 /// Installs the packages of the lock file, unless they are already installed.
 fn javascript_packages() -> Result<PathBuf> {
-    let from = root().join("tests/clients/js");
+    let source = root().join("tests/clients/js");
     let folder = target().join("clients/js");
     fs::create_dir_all(&folder).with_context(|| format!("could not make {}", folder.display()))?;
 
     let lock = "package-lock.json";
-    let pinned = fs::read_to_string(from.join(lock)).context("could not read the lock file")?;
+    let pinned = fs::read_to_string(source.join(lock)).context("could not read the lock file")?;
     let stamp = folder.join("made-from.json");
     if fs::read_to_string(&stamp).is_ok_and(|text| text == pinned) {
         println!("{} is up to date", folder.display());
@@ -291,7 +293,7 @@ fn javascript_packages() -> Result<PathBuf> {
     }
 
     for file in ["package.json", lock] {
-        fs::copy(from.join(file), folder.join(file))
+        fs::copy(source.join(file), folder.join(file))
             .with_context(|| format!("could not copy {file}"))?;
     }
 

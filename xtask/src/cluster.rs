@@ -8,17 +8,17 @@ use crate::steps::Steps;
 use crate::workspace::root;
 
 /// Runs the tests one at a time, because some measure how soon a lost host is noticed. An empty
-/// `tests` selects all tests; `more` goes to pytest.
-pub fn run_alone(steps: &mut Steps, tests: &[&str], more: &[String]) {
+/// `tests` selects all tests; `extra_args` goes to pytest.
+pub fn run_alone(steps: &mut Steps, tests: &[&str], extra_args: &[String]) {
     if let Some(pytest) = pytest(steps) {
-        pytest.more(more).run(steps, "cluster", &owned(tests));
+        pytest.more(extra_args).run(steps, "cluster", &to_strings(tests));
     }
 }
 
 /// Runs several files at a time. Each test has its own namespaces, so they share only the cores.
 pub fn run_side_by_side(steps: &mut Steps, tests: &[&str]) {
     if let Some(pytest) = pytest(steps) {
-        pytest.side_by_side("loadfile").run(steps, "cluster, side by side", &owned(tests));
+        pytest.parallel("loadfile").run(steps, "cluster, side by side", &to_strings(tests));
     }
 }
 
@@ -27,6 +27,6 @@ fn pytest(steps: &mut Steps) -> Option<Pytest> {
     Some(Pytest::new(python, root().join("tests/cluster")))
 }
 
-fn owned(tests: &[&str]) -> Vec<String> {
+fn to_strings(tests: &[&str]) -> Vec<String> {
     tests.iter().map(|test| (*test).to_owned()).collect()
 }

@@ -28,31 +28,31 @@ const RUNS: [&str; 3] = ["unit", "clients-py14", "clients-py16"];
 const SHORT_RUN: &str = "clients-short";
 
 /// The path of a test run's results.
-pub fn results(run: &str) -> PathBuf {
+pub fn results_path(run: &str) -> PathBuf {
     target().join(format!("conformance/{run}.xml"))
 }
 
-fn keep(file: &Path, text: &str) -> Result<()> {
+fn save(file: &Path, text: &str) -> Result<()> {
     fs::create_dir_all(target().join("conformance"))
         .and_then(|()| fs::write(file, text))
         .with_context(|| format!("could not write {}", file.display()))
 }
 
 /// Saves nextest's latest results for this profile, before the next run overwrites them.
-pub fn keep_nextest(profile: &str) -> Result<()> {
-    let from = target().join("nextest").join(profile).join("junit.xml");
-    let text =
-        fs::read_to_string(&from).with_context(|| format!("could not read {}", from.display()))?;
-    keep(&results("unit"), &text)
+pub fn save_nextest_results(profile: &str) -> Result<()> {
+    let source = target().join("nextest").join(profile).join("junit.xml");
+    let text = fs::read_to_string(&source)
+        .with_context(|| format!("could not read {}", source.display()))?;
+    save(&results_path("unit"), &text)
 }
 
 /// Records the tests that a run's results list as failed but that passed on a retry.
-pub fn keep_second_tries(run: &str, tests: &[String]) -> Result<()> {
-    keep(&results(run).with_extension("second-tries"), &tests.join("\n"))
+pub fn save_second_tries(run: &str, tests: &[String]) -> Result<()> {
+    save(&results_path(run).with_extension("second-tries"), &tests.join("\n"))
 }
 
 /// Deletes the results of earlier runs, which may be of other code.
-pub fn forget_results() -> Result<()> {
+pub fn delete_results() -> Result<()> {
     let folder = target().join("conformance");
     if folder.exists() {
         fs::remove_dir_all(&folder)
@@ -64,14 +64,14 @@ pub fn forget_results() -> Result<()> {
 /// Regenerates the conformance page.
 pub fn write() -> Result<()> {
     let page = root().join(PAGE);
-    fs::write(&page, page_of_results()?)
+    fs::write(&page, page_from_results()?)
         .with_context(|| format!("could not write {}", page.display()))
 }
 
 /// Fails if the conformance page does not match the test results.
 pub fn check() -> Result<()> {
-    let found = page_of_results()?;
-    if fs::read_to_string(root().join(PAGE)).is_ok_and(|page| page == found) {
+    let expected = page_from_results()?;
+    if fs::read_to_string(root().join(PAGE)).is_ok_and(|page| page == expected) {
         return Ok(());
     }
     bail!(
@@ -79,11 +79,11 @@ pub fn check() -> Result<()> {
     );
 }
 
-fn page_of_results() -> Result<String> {
-    let mut seen: BTreeMap<String, BTreeMap<String, bool>> = BTreeMap::new();
-    let short_run = results(SHORT_RUN).exists().then_some(SHORT_RUN);
+fn page_from_results() -> Result<String> {
+    let mut coverage: BTreeMap<String, BTreeMap<String, bool>> = BTreeMap::new();
+    let short_run = results_path(SHORT_RUN).exists().then_some(SHORT_RUN);
     for run in RUNS.into_iter().chain(short_run) {
-        let file = results(run);
+        let file = results_path(run);
         let text = fs::read_to_string(&file).with_context(|| {
             format!("there are no results of `{run}`: run `cargo xtask test ci` first")
         })?;
@@ -92,30 +92,31 @@ fn page_of_results() -> Result<String> {
             fs::read_to_string(file.with_extension("second-tries")).unwrap_or_default();
         for (name, passed) in test_cases(&text) {
             let passed = passed || second_tries.lines().any(|test| bare_name(test) == name);
-            for row in rows(&name) {
-                let all = seen.entry(row).or_default().entry(name.clone()).or_insert(true);
-                *all &= passed;
+            for row in scenarios_in(&name) {
+                let always_passed =
+                    coverage.entry(row).or_default().entry(name.clone()).or_insert(true);
+                *always_passed &= passed;
             }
         }
     }
 
-    Ok(page(&seen))
+    Ok(render_page(&coverage))
 }
 
 /// Names of tests, and whether they passed.
 fn test_cases(junit: &str) -> Vec<(String, bool)> {
     let cases = junit.split("<testcase ").skip(1);
-    let case = |text: &str| {
+    let parse_case = |text: &str| {
         // Match the attribute `name`, not `classname`.
-        let named =
+        let from_name =
             text.strip_prefix("name=\"").or_else(|| Some(text.split_once(" name=\"")?.1))?;
-        let (name, _) = named.split_once('"')?;
+        let (name, _) = from_name.split_once('"')?;
         let name = bare_name(name);
         let body = text.split("</testcase>").next().unwrap_or_default();
         let failed = ["<failure", "<error", "<skipped"].iter().any(|word| body.contains(word));
         Some((name.to_owned(), !failed))
     };
-    cases.filter_map(case).collect()
+    cases.filter_map(parse_case).collect()
 }
 
 /// A test's name without its file, modules and parameters.
@@ -124,7 +125,7 @@ fn bare_name(test: &str) -> &str {
 }
 
 /// The scenarios that a test's name lists.
-fn rows(name: &str) -> BTreeSet<String> {
+fn scenarios_in(name: &str) -> BTreeSet<String> {
     let mut rows = BTreeSet::new();
     let Some((_, rest)) = name.split_once("spec_") else { return rows };
 
@@ -135,10 +136,10 @@ fn rows(name: &str) -> BTreeSet<String> {
         match (letters, word[letters.len()..].parse::<u32>()) {
             (letters, Ok(number)) if !letters.is_empty() && letters.len() <= 2 => {
                 let letters = letters.to_ascii_uppercase();
-                let from = last
-                    .filter(|(before, _)| is_range && *before == letters)
+                let first = last
+                    .filter(|(previous, _)| is_range && *previous == letters)
                     .map_or(number, |(_, n)| n);
-                rows.extend((from..=number).map(|n| format!("{letters}{n}")));
+                rows.extend((first..=number).map(|n| format!("{letters}{n}")));
                 (last, is_range) = (Some((letters, number)), false);
             }
             ("to", _) => is_range = true,
@@ -149,7 +150,7 @@ fn rows(name: &str) -> BTreeSet<String> {
     rows
 }
 
-fn page(seen: &BTreeMap<String, BTreeMap<String, bool>>) -> String {
+fn render_page(coverage: &BTreeMap<String, BTreeMap<String, bool>>) -> String {
     let mut page = String::from(
         "# Conformance\n\nWhich scenarios of the [rules](../reference/behaviour/) are seen by \
          which tests. Written by `cargo xtask conformance` from the results of\n`cargo xtask test \
@@ -159,22 +160,22 @@ fn page(seen: &BTreeMap<String, BTreeMap<String, bool>>) -> String {
     );
 
     for (file, tables) in TABLES {
-        let all: Vec<String> = tables
+        let rows: Vec<String> = tables
             .iter()
             .flat_map(|(letters, count)| (1..=*count).map(move |n| format!("{letters}{n}")))
             .collect();
-        let good = |row: &&String| {
-            seen.get(*row).is_some_and(|tests| tests.values().all(|passed| *passed))
+        let is_covered = |row: &&String| {
+            coverage.get(*row).is_some_and(|tests| tests.values().all(|passed| *passed))
         };
-        let count = all.iter().filter(good).count();
+        let count = rows.iter().filter(is_covered).count();
         let _ = write!(
             page,
             "\n## `{file}`: {count} of {}\n\n| | what happens | seen by |\n| --- | --- | --- |\n",
-            all.len()
+            rows.len()
         );
 
-        for row in &all {
-            let says = match seen.get(row) {
+        for row in &rows {
+            let tests_cell = match coverage.get(row) {
                 Some(tests) => {
                     let test = |(name, passed): (&String, &bool)| {
                         if *passed { format!("`{name}`") } else { format!("**failed**: `{name}`") }
@@ -183,13 +184,13 @@ fn page(seen: &BTreeMap<String, BTreeMap<String, bool>>) -> String {
                 }
                 None => "*no test*".to_owned(),
             };
-            let _ = writeln!(page, "| {row} | {} | {says} |", scenario(row));
+            let _ = writeln!(page, "| {row} | {} | {tests_cell} |", scenario_description(row));
         }
     }
     page
 }
 
-fn scenario(row: &str) -> &'static str {
+fn scenario_description(row: &str) -> &'static str {
     let sentence = |line: &'static str| line.strip_prefix(row)?.strip_prefix(' ');
     SCENARIOS.lines().find_map(sentence).unwrap_or_default()
 }
@@ -199,7 +200,7 @@ mod tests {
     use super::*;
 
     fn named(name: &str) -> Vec<String> {
-        rows(name).into_iter().collect()
+        scenarios_in(name).into_iter().collect()
     }
 
     #[test]
@@ -227,11 +228,11 @@ mod tests {
         let tests = |all: &[(&str, bool)]| {
             all.iter().map(|(name, passed)| ((*name).to_owned(), *passed)).collect()
         };
-        let seen = [
+        let coverage = [
             ("J1".to_owned(), tests(&[("a", true), ("b", true)])),
             ("J2".to_owned(), tests(&[("c", false)])),
         ];
-        let page = page(&seen.into());
+        let page = render_page(&coverage.into());
         assert!(page.contains("`jobs-and-tasks.md`: 1 of 86"), "{page}");
         assert!(page.contains(" | `a`, `b` |\n| J2 | ") && page.contains(" | **failed**: `c` |"));
         assert!(page.contains("| PR7 | ") && page.contains(" | *no test* |"));
@@ -242,7 +243,10 @@ mod tests {
         for (_, tables) in TABLES {
             for (letters, count) in tables {
                 for n in 1..=*count {
-                    assert!(!scenario(&format!("{letters}{n}")).is_empty(), "{letters}{n}");
+                    assert!(
+                        !scenario_description(&format!("{letters}{n}")).is_empty(),
+                        "{letters}{n}"
+                    );
                 }
             }
         }

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The training runs. Their seeds differ from the seeds of the benchmarks.
-const RECORDED: [(&[&str], &[&str]); 3] = [
+const TRAINING_RUNS: [(&[&str], &[&str]); 3] = [
     (
         &["sim", "sweep", "mixed-faults", "--jobs", "1", "--first", "101", "--seeds", "4"],
         &HUNDRED_STARTS,
@@ -33,29 +33,33 @@ pub fn program() -> PathBuf {
 /// Builds the optimised binary, and returns whether the build succeeded.
 pub fn run(steps: &mut Steps) -> bool {
     let folder = target().join("recorded");
-    let counts = folder.join("counts");
+    let raw_profiles = folder.join("counts");
     let merged = folder.join("lote.profdata");
-    let mut counting = PathBuf::new();
+    let mut instrumented = PathBuf::new();
 
     steps.run("build that counts", || {
-        merger()?; // Before the minutes that the build takes.
-        let flag = format!("-Cprofile-generate={}", counts.display());
-        counting = build(&folder.join("counting"), &flag)?;
+        find_llvm_profdata()?; // Before the minutes that the build takes.
+        let flag = format!("-Cprofile-generate={}", raw_profiles.display());
+        instrumented = build(&folder.join("counting"), &flag)?;
         Ok(())
     }) && steps.run("recorded run", || {
         // Delete the profile data of an earlier build, which may describe other code.
-        if counts.exists() {
-            std::fs::remove_dir_all(&counts)
+        if raw_profiles.exists() {
+            std::fs::remove_dir_all(&raw_profiles)
                 .context("could not remove the counts of the last time")?;
         }
 
-        for (arguments, changes) in RECORDED {
-            let changes = changes.iter().flat_map(|change| ["--set", change]);
-            workspace::run(Command::new(&counting).args(arguments).args(changes))?;
+        for (arguments, overrides) in TRAINING_RUNS {
+            let overrides = overrides.iter().flat_map(|change| ["--set", change]);
+            workspace::run(Command::new(&instrumented).args(arguments).args(overrides))?;
         }
 
         workspace::run(
-            Command::new(merger()?).arg("merge").arg("--output").arg(&merged).arg(&counts),
+            Command::new(find_llvm_profdata()?)
+                .arg("merge")
+                .arg("--output")
+                .arg(&merged)
+                .arg(&raw_profiles),
         )
     }) && steps.run("build by the counts", || {
         let built = build(&folder.join("final"), &format!("-Cprofile-use={}", merged.display()))?;
@@ -71,7 +75,7 @@ pub fn run(steps: &mut Steps) -> bool {
 /// Builds `lote` with a compiler flag. Naming a target keeps cargo from passing the flag to build
 /// scripts.
 fn build(folder: &Path, flag: &str) -> Result<PathBuf> {
-    let host = rustc("host-tuple")?;
+    let host = rustc_print("host-tuple")?;
     let mut command = cargo();
     command
         .args(["build", "--profile", "dist", "--quiet", "--target", &host])
@@ -82,8 +86,9 @@ fn build(folder: &Path, flag: &str) -> Result<PathBuf> {
 
 /// Finds `llvm-profdata`, which merges the profiles of all processes. It must come from the
 /// compiler's own toolchain.
-fn merger() -> Result<PathBuf> {
-    let tool = PathBuf::from(rustc("target-libdir")?).with_file_name("bin").join("llvm-profdata");
+fn find_llvm_profdata() -> Result<PathBuf> {
+    let tool =
+        PathBuf::from(rustc_print("target-libdir")?).with_file_name("bin").join("llvm-profdata");
     ensure!(
         tool.exists(),
         "{} is missing: `rustup component add llvm-tools` installs it",
@@ -93,13 +98,13 @@ fn merger() -> Result<PathBuf> {
 }
 
 /// Returns the output of `rustc --print` for this item.
-pub fn rustc(what: &str) -> Result<String> {
+pub fn rustc_print(item: &str) -> Result<String> {
     let output =
-        Command::new("rustc").args(["--print", what]).current_dir(workspace::root()).output();
+        Command::new("rustc").args(["--print", item]).current_dir(workspace::root()).output();
     let output = output.context("could not start rustc")?;
     ensure!(
         output.status.success(),
-        "rustc knows no {what}: {}",
+        "rustc knows no {item}: {}",
         String::from_utf8_lossy(&output.stderr)
     );
     Ok(String::from_utf8(output.stdout)?.trim().to_owned())

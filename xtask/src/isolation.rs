@@ -18,11 +18,11 @@ pub fn isolated(mut command: Command) -> Command {
 }
 
 fn is_dropped(name: &str) -> bool {
-    listed("drop ").any(|prefix| name.starts_with(prefix))
-        && listed("keep ").all(|kept| kept != name)
+    rule_values("drop ").any(|prefix| name.starts_with(prefix))
+        && rule_values("keep ").all(|kept| kept != name)
 }
 
-fn listed(verb: &str) -> impl Iterator<Item = &'static str> {
+fn rule_values(verb: &str) -> impl Iterator<Item = &'static str> {
     VARIABLES.lines().filter_map(move |line| line.strip_prefix(verb)?.split(' ').next())
 }
 

@@ -32,13 +32,13 @@ use suites::Suite;
 
 #[derive(Debug, Parser)]
 #[command(name = "cargo xtask", about = "Test, measure and check Lote")]
-struct Arguments {
+struct XtaskArguments {
     #[command(subcommand)]
-    task: Task,
+    task: XtaskCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Task {
+enum XtaskCommand {
     /// Runs the tests.
     Test {
         #[arg(value_enum, default_value = "short")]
@@ -86,20 +86,22 @@ enum Task {
 }
 
 fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+    let arguments = XtaskArguments::parse();
     let mut steps = Steps::default();
     match &arguments.task {
-        Task::Test { suite, more } => suites::run(&mut steps, *suite, more),
-        Task::Bench { name, profile, recorded, more } => {
-            bench::run(&mut steps, *name, profile, *recorded, more)
+        XtaskCommand::Test { suite, more: extra_args } => {
+            suites::run(&mut steps, *suite, extra_args)
         }
-        Task::Dist => drop(dist::run(&mut steps)),
-        Task::Package { programs } => drop(package::run(&mut steps, programs.as_deref())),
-        Task::Docs => drop(steps.run("the manual", write_manual)),
-        Task::Site => drop(steps.run("website of the manual", site::write)),
-        Task::Conformance => drop(steps.run("conformance", conformance::write)),
-        Task::Verify => verify(&mut steps),
-        Task::Fix => fix(&mut steps),
+        XtaskCommand::Bench { name, profile, recorded, more: extra_args } => {
+            bench::run(&mut steps, *name, profile, *recorded, extra_args)
+        }
+        XtaskCommand::Dist => drop(dist::run(&mut steps)),
+        XtaskCommand::Package { programs } => drop(package::run(&mut steps, programs.as_deref())),
+        XtaskCommand::Docs => drop(steps.run("the manual", write_manual)),
+        XtaskCommand::Site => drop(steps.run("website of the manual", site::write)),
+        XtaskCommand::Conformance => drop(steps.run("conformance", conformance::write)),
+        XtaskCommand::Verify => verify(&mut steps),
+        XtaskCommand::Fix => fix(&mut steps),
     }
     steps.finish()
 }
@@ -111,7 +113,7 @@ fn verify(steps: &mut Steps) {
         let clippy = ["clippy", "--workspace", "--all-targets", "--quiet", "--", "-D", "warnings"];
         workspace::run(workspace::cargo().args(clippy))
     });
-    steps.run("Python", python);
+    steps.run("Python", check_python);
     if workspace::has_cargo_command("deny") {
         steps.run("licences and advisories", || {
             workspace::run(workspace::cargo().args(["deny", "check"]))
@@ -122,7 +124,7 @@ fn verify(steps: &mut Steps) {
 }
 
 /// Checks the Python code. `ruff.toml` lists exceptions for files that predate this check.
-fn python() -> Result<()> {
+fn check_python() -> Result<()> {
     let ruff = clients::environment("lint")?.with_file_name("ruff");
     for check in [&["check", "--quiet"][..], &["format", "--check", "--quiet"]] {
         workspace::run(Command::new(&ruff).current_dir(workspace::root()).args(check))?;

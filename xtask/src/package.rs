@@ -8,7 +8,7 @@
 //! ```
 
 use crate::clients;
-use crate::dist::rustc;
+use crate::dist::rustc_print;
 use crate::steps::Steps;
 use crate::workspace::{self, cargo, root, target};
 use anyhow::{Context, Result, ensure};
@@ -28,10 +28,10 @@ const COMPLETIONS: [(&str, &str); 3] = [
     ("fish", "share/fish/vendor_completions.d/lote.fish"),
 ];
 /// The `chmod` mode that makes files readable for all users, whatever the umask was.
-const READABLE: &str = "u=rwX,go=rX";
+const READABLE_MODE: &str = "u=rwX,go=rX";
 /// The Debian package's configuration for `needrestart`, which restarts services after upgrades.
-const NEEDRESTART: &str = "/etc/needrestart/conf.d/lote.conf";
-const UNITS: [&str; 6] = [
+const NEEDRESTART_CONFIG: &str = "/etc/needrestart/conf.d/lote.conf";
+const SYSTEMD_UNITS: [&str; 6] = [
     "lote-up.service",
     "lote-backup.service",
     "lote-backup.timer",
@@ -42,7 +42,7 @@ const UNITS: [&str; 6] = [
 
 /// The manual's files outside `docs`. They keep their relative paths, so that links between pages
 /// work.
-const MANUAL: [&str; 7] = [
+const MANUAL_FILES: [&str; 7] = [
     "README.md",
     "ARCHITECTURE.md",
     "CONTRIBUTING.md",
@@ -56,17 +56,17 @@ const MANUAL: [&str; 7] = [
 /// also run on old systems.
 pub fn run(steps: &mut Steps, programs: Option<&Path>) -> bool {
     let folder = target().join("packages");
-    let tree = folder.join(format!("lote-{VERSION}"));
+    let prefix = folder.join(format!("lote-{VERSION}"));
     let built = match programs {
         Some(folder) => folder.to_owned(),
         None => {
             let mut built = PathBuf::new();
             let build = || {
                 built = build_for_old_machines()?;
-                let asked = glibc(&built)?;
+                let required = required_glibc(&built)?;
                 ensure!(
-                    asked <= OLDEST_GLIBC,
-                    "the programs ask for glibc 2.{asked}, not 2.{OLDEST_GLIBC}"
+                    required <= OLDEST_GLIBC,
+                    "the programs ask for glibc 2.{required}, not 2.{OLDEST_GLIBC}"
                 );
                 Ok(())
             };
@@ -79,13 +79,13 @@ pub fn run(steps: &mut Steps, programs: Option<&Path>) -> bool {
 
     steps.run("files of the packages", || {
         if folder.exists() {
-            remove(&folder)?;
+            remove_dir(&folder)?;
         }
-        lay_out(&built, &tree)
-    }) && steps.run("archive", || archive(&folder, &tree))
-        && steps.run("Debian package", || debian(&folder, &tree))
-        && steps.run("Python wheel", || wheel(&folder, &tree))
-        && steps.run("context of the container image", || container(&folder, &tree))
+        stage_files(&built, &prefix)
+    }) && steps.run("archive", || build_archive(&folder, &prefix))
+        && steps.run("Debian package", || build_debian_package(&folder, &prefix))
+        && steps.run("Python wheel", || build_wheel(&folder, &prefix))
+        && steps.run("context of the container image", || write_container_context(&folder, &prefix))
 }
 
 /// Builds the programs, and returns their folder. zig links them against an old glibc, so they run
@@ -93,10 +93,11 @@ pub fn run(steps: &mut Steps, programs: Option<&Path>) -> bool {
 fn build_for_old_machines() -> Result<PathBuf> {
     let python = clients::environment("release")?;
     let tools = python.parent().context("the Python is in no folder")?.to_owned();
-    let others = std::env::var_os("PATH").unwrap_or_default();
-    let path = std::env::join_paths([tools].into_iter().chain(std::env::split_paths(&others)))?;
+    let inherited_path = std::env::var_os("PATH").unwrap_or_default();
+    let path =
+        std::env::join_paths([tools].into_iter().chain(std::env::split_paths(&inherited_path)))?;
 
-    let host = rustc("host-tuple")?;
+    let host = rustc_print("host-tuple")?;
     let mut build = cargo();
     build.args(["zigbuild", "--profile", "dist", "--quiet", "--locked", "--target"]);
     build.arg(format!("{host}.2.{OLDEST_GLIBC}")).args(workspace::PROGRAMS).env("PATH", path);
@@ -105,53 +106,53 @@ fn build_for_old_machines() -> Result<PathBuf> {
 }
 
 /// Lays out all files as they are installed below a prefix such as `/usr/local`.
-fn lay_out(built: &Path, tree: &Path) -> Result<()> {
+fn stage_files(built: &Path, prefix: &Path) -> Result<()> {
     for name in PROGRAMS {
-        let program = copy(&built.join(name), &tree.join("bin").join(name), 0o755)?;
+        let program = copy(&built.join(name), &prefix.join("bin").join(name), 0o755)?;
         // Strip the debug information, which makes up most of a debug build.
         workspace::run(Command::new("strip").arg("--strip-debug").arg(program))?;
     }
 
-    let lote = tree.join("bin/lote");
-    for (shell, place) in COMPLETIONS {
+    let lote = prefix.join("bin/lote");
+    for (shell, path) in COMPLETIONS {
         write(
-            &tree.join(place),
-            said(Command::new(&lote).args(["completion", shell]))?.as_bytes(),
+            &prefix.join(path),
+            capture_stdout(Command::new(&lote).args(["completion", shell]))?.as_bytes(),
         )?;
     }
 
     // Run the demo as a smoke test: no other test uses this optimisation level, which has caused a
     // miscompilation before.
     workspace::run(Command::new(&lote).arg("demo"))?;
-    workspace::run(Command::new(&lote).arg("manual").arg(tree.join("share/man/man1")))?;
+    workspace::run(Command::new(&lote).arg("manual").arg(prefix.join("share/man/man1")))?;
 
-    for unit in UNITS {
+    for unit in SYSTEMD_UNITS {
         copy(
             &root().join("deploy").join(unit),
-            &tree.join("lib/systemd/system").join(unit),
+            &prefix.join("lib/systemd/system").join(unit),
             0o644,
         )?;
     }
     copy(
         &root().join("deploy/logind-lote.conf"),
-        &tree.join("lib/systemd/logind.conf.d/lote.conf"),
+        &prefix.join("lib/systemd/logind.conf.d/lote.conf"),
         0o644,
     )?;
     copy(
         &root().join("deploy/apparmor-lote"),
-        &tree.join("share/apparmor/extra-profiles/lote"),
+        &prefix.join("share/apparmor/extra-profiles/lote"),
         0o644,
     )?;
 
-    copy(&root().join("LICENSE"), &tree.join("share/doc/lote/copyright"), 0o644)?;
-    let manual = tree.join("share/doc/lote");
-    for page in MANUAL {
+    copy(&root().join("LICENSE"), &prefix.join("share/doc/lote/copyright"), 0o644)?;
+    let manual = prefix.join("share/doc/lote");
+    for page in MANUAL_FILES {
         copy(&root().join(page), &manual.join(page), 0o644)?;
     }
     workspace::run(Command::new("cp").arg("--recursive").arg(root().join("docs")).arg(&manual))
 }
 
-fn archive(folder: &Path, tree: &Path) -> Result<()> {
+fn build_archive(folder: &Path, prefix: &Path) -> Result<()> {
     let file = folder.join(format!("lote-{VERSION}-{}-linux.tar.gz", std::env::consts::ARCH));
     let mut tar = Command::new("tar");
     tar.args([
@@ -161,19 +162,19 @@ fn archive(folder: &Path, tree: &Path) -> Result<()> {
         "--owner=0",
         "--group=0",
         "--mode",
-        READABLE,
+        READABLE_MODE,
         "--file",
     ]);
     workspace::run(
-        tar.arg(file).arg("--directory").arg(folder).arg(tree.file_name().context("no name")?),
+        tar.arg(file).arg("--directory").arg(folder).arg(prefix.file_name().context("no name")?),
     )
 }
 
-fn debian(folder: &Path, tree: &Path) -> Result<()> {
+fn build_debian_package(folder: &Path, prefix: &Path) -> Result<()> {
     let staged = folder.join("debian");
-    make(&staged)?;
-    workspace::run(Command::new("cp").arg("--recursive").arg(tree).arg(staged.join("usr")))?;
-    for unit in UNITS {
+    create_dir(&staged)?;
+    workspace::run(Command::new("cp").arg("--recursive").arg(prefix).arg(staged.join("usr")))?;
+    for unit in SYSTEMD_UNITS {
         let path = staged.join("usr/lib/systemd/system").join(unit);
         write(&path, read(&path)?.replace("/usr/local/bin/", "/usr/bin/").as_bytes())?;
     }
@@ -182,7 +183,7 @@ fn debian(folder: &Path, tree: &Path) -> Result<()> {
         Command::new("gzip").args(["-n", "--recursive"]).arg(staged.join("usr/share/man")),
     )?;
 
-    let architecture = said(Command::new("dpkg").arg("--print-architecture"))?;
+    let architecture = capture_stdout(Command::new("dpkg").arg("--print-architecture"))?;
     let control = format!(
         "Package: lote\nVersion: {VERSION}\nArchitecture: {}\nMaintainer: Lote\nSection: \
          admin\nPriority: optional\nDepends: libc6 (>= 2.{}), libgcc-s1 | libgcc1, \
@@ -190,7 +191,7 @@ fn debian(folder: &Path, tree: &Path) -> Result<()> {
          interface\n Pools, jobs and tasks, and Blob storage for their files, on one machine or \
          on many.\n",
         architecture.trim(),
-        glibc(&tree.join("bin"))?
+        required_glibc(&prefix.join("bin"))?
     );
     write(&staged.join("DEBIAN/control"), control.as_bytes())?;
 
@@ -201,37 +202,42 @@ fn debian(folder: &Path, tree: &Path) -> Result<()> {
             0o755,
         )?;
     }
-    copy(&root().join("deploy/debian/needrestart.conf"), &staged.join(&NEEDRESTART[1..]), 0o644)?;
+    copy(
+        &root().join("deploy/debian/needrestart.conf"),
+        &staged.join(&NEEDRESTART_CONFIG[1..]),
+        0o644,
+    )?;
     // Mark the file as a conffile, so that upgrades keep the administrator's changes.
-    write(&staged.join("DEBIAN/conffiles"), format!("{NEEDRESTART}\n").as_bytes())?;
+    write(&staged.join("DEBIAN/conffiles"), format!("{NEEDRESTART_CONFIG}\n").as_bytes())?;
 
-    workspace::run(Command::new("chmod").args(["--recursive", READABLE]).arg(&staged))?;
+    workspace::run(Command::new("chmod").args(["--recursive", READABLE_MODE]).arg(&staged))?;
     let build = ["--build", "--root-owner-group", "-Zgzip", "-z6"];
     workspace::run(Command::new("dpkg-deb").args(build).arg(&staged).arg(folder))?;
-    remove(&staged)
+    remove_dir(&staged)
 }
 
-fn wheel(folder: &Path, tree: &Path) -> Result<()> {
+fn build_wheel(folder: &Path, prefix: &Path) -> Result<()> {
     let staged = folder.join("python");
     workspace::run(
         Command::new("cp").arg("--recursive").arg(root().join("deploy/python")).arg(&staged),
     )?;
     for name in PROGRAMS {
-        copy(&tree.join("bin").join(name), &staged.join("programs").join(name), 0o755)?;
+        copy(&prefix.join("bin").join(name), &staged.join("programs").join(name), 0o755)?;
     }
 
     let python = clients::environment("lint")?;
-    let platform = format!("manylinux_2_{}_{}", glibc(&tree.join("bin"))?, std::env::consts::ARCH);
+    let platform =
+        format!("manylinux_2_{}_{}", required_glibc(&prefix.join("bin"))?, std::env::consts::ARCH);
     let mut build = Command::new(python);
     build.args(["-m", "hatchling", "build", "--target", "wheel", "--directory"]).arg(folder);
     build.env("LOTE_VERSION", VERSION).env("LOTE_PLATFORM", platform).current_dir(&staged);
     workspace::run(&mut build)?;
-    remove(&staged)
+    remove_dir(&staged)
 }
 
 /// Writes the container build context. Reuses the last stage of `deploy/Containerfile`, so that the
 /// image is defined only once.
-fn container(folder: &Path, tree: &Path) -> Result<()> {
+fn write_container_context(folder: &Path, prefix: &Path) -> Result<()> {
     let context = folder.join("container");
     let file = read(&root().join("deploy/Containerfile"))?;
     let (_, image) =
@@ -244,13 +250,13 @@ fn container(folder: &Path, tree: &Path) -> Result<()> {
     )?;
 
     for name in PROGRAMS {
-        copy(&tree.join("bin").join(name), &context.join(name), 0o755)?;
+        copy(&prefix.join("bin").join(name), &context.join(name), 0o755)?;
     }
     Ok(())
 }
 
 /// The lowest minor version of glibc 2 that can run all programs in this folder.
-fn glibc(programs: &Path) -> Result<u32> {
+fn required_glibc(programs: &Path) -> Result<u32> {
     let newest = |name: &str| {
         let path = programs.join(name);
         let program =
@@ -262,19 +268,19 @@ fn glibc(programs: &Path) -> Result<u32> {
 }
 
 fn newest_glibc(program: &[u8]) -> Option<u32> {
-    let asked = program.windows(8).enumerate().filter(|(_, bytes)| bytes == b"GLIBC_2.");
-    let minor = |(at, _): (usize, &[u8])| {
-        let digits = program[at + 8..].iter().take_while(|byte| byte.is_ascii_digit());
+    let mentions = program.windows(8).enumerate().filter(|(_, bytes)| bytes == b"GLIBC_2.");
+    let minor = |(offset, _): (usize, &[u8])| {
+        let digits = program[offset + 8..].iter().take_while(|byte| byte.is_ascii_digit());
         digits.fold(0, |number: u32, digit| number * 10 + u32::from(digit - b'0'))
     };
-    asked.map(minor).max()
+    mentions.map(minor).max()
 }
 
-fn make(folder: &Path) -> Result<()> {
+fn create_dir(folder: &Path) -> Result<()> {
     fs::create_dir_all(folder).with_context(|| format!("could not make {}", folder.display()))
 }
 
-fn remove(folder: &Path) -> Result<()> {
+fn remove_dir(folder: &Path) -> Result<()> {
     fs::remove_dir_all(folder).with_context(|| format!("could not remove {}", folder.display()))
 }
 
@@ -283,20 +289,20 @@ fn read(path: &Path) -> Result<String> {
 }
 
 fn write(path: &Path, content: &[u8]) -> Result<()> {
-    make(path.parent().context("no folder")?)?;
+    create_dir(path.parent().context("no folder")?)?;
     fs::write(path, content).with_context(|| format!("could not write {}", path.display()))
 }
 
 /// Copies a file, sets its mode, and returns the new path.
 fn copy(from: &Path, to: &Path, mode: u32) -> Result<PathBuf> {
-    make(to.parent().context("no folder")?)?;
+    create_dir(to.parent().context("no folder")?)?;
     fs::copy(from, to).with_context(|| format!("could not copy {}", from.display()))?;
     fs::set_permissions(to, fs::Permissions::from_mode(mode))?;
     Ok(to.to_owned())
 }
 
 /// Runs a command and returns its output.
-fn said(command: &mut Command) -> Result<String> {
+fn capture_stdout(command: &mut Command) -> Result<String> {
     let output = command.output().with_context(|| format!("could not start {command:?}"))?;
     ensure!(
         output.status.success(),

@@ -3,7 +3,7 @@
 //! Such a test is marked as ignored, with the reason `needs root` or `needs docker`. A plain
 //! `cargo test` therefore skips it too, and xtask runs it wherever the prerequisite is met.
 
-use crate::sources::{self, File};
+use crate::sources::{self, SourceFile};
 use anyhow::Result;
 use std::process::Command;
 
@@ -25,7 +25,7 @@ impl Prerequisite {
     }
 
     /// The prerequisite that this line of code declares, if any.
-    pub fn of_attribute(line: &str) -> Option<Prerequisite> {
+    pub fn from_attribute(line: &str) -> Option<Prerequisite> {
         let attribute = line.trim().strip_prefix("#[")?;
         let reason = attribute.strip_prefix("ignore = \"")?.strip_suffix("\"]")?;
         Prerequisite::ALL.into_iter().find(|prerequisite| prerequisite.reason() == reason)
@@ -40,11 +40,11 @@ impl Prerequisite {
     }
 
     /// The names of the test functions that declare this prerequisite.
-    fn tests(self, files: &[File]) -> Vec<String> {
+    fn tests(self, files: &[SourceFile]) -> Vec<String> {
         let mut names = Vec::new();
         for file in files.iter().filter(|file| file.path.ends_with(".rs")) {
             let mut lines = file.text.lines();
-            while lines.any(|line| Prerequisite::of_attribute(line) == Some(self)) {
+            while lines.any(|line| Prerequisite::from_attribute(line) == Some(self)) {
                 let name = lines.find_map(|line| line.split_once("fn ")?.1.split('(').next());
                 names.extend(name.map(str::to_owned));
             }
@@ -55,9 +55,9 @@ impl Prerequisite {
 
 /// Returns the names of the tests whose prerequisite is not met, and counts them in `notes`.
 pub fn unrunnable_tests(notes: &mut Vec<String>) -> Result<Vec<String>> {
-    let files = sources::tree()?;
+    let files = sources::read_all()?;
     let mut unrunnable = Vec::new();
-    for prerequisite in Prerequisite::ALL.into_iter().filter(|it| !it.is_met()) {
+    for prerequisite in Prerequisite::ALL.into_iter().filter(|candidate| !candidate.is_met()) {
         let tests = prerequisite.tests(&files);
         notes.push(format!("unit tests: {} skipped: {}", tests.len(), prerequisite.reason()));
         unrunnable.extend(tests);
@@ -80,7 +80,7 @@ mod tests {
             marked("is slow", "fn waits"),
             marked("needs root", "#[tokio::test]\nasync fn changes_user"),
         ];
-        let files = [File { path: "tests.rs".to_owned(), text: text.concat() }];
+        let files = [SourceFile { path: "tests.rs".to_owned(), text: text.concat() }];
 
         assert_eq!(Prerequisite::Root.tests(&files), ["mounts", "changes_user"]);
         assert_eq!(Prerequisite::Docker.tests(&files), ["logs_in"]);

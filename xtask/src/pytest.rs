@@ -17,9 +17,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// pytest's exit code when tests ran and some failed.
-const FAILED: i32 = 1;
+const EXIT_TESTS_FAILED: i32 = 1;
 /// pytest's exit code when it ran nothing.
-const NO_TESTS: i32 = 5;
+const EXIT_NO_TESTS: i32 = 5;
 
 /// With more failures than this in one run, flakiness is unlikely and no test is retried.
 const SECOND_TRIES_MAX: usize = 5;
@@ -32,14 +32,14 @@ pub struct Pytest {
     plugins: Vec<&'static str>,
     variables: Vec<(&'static str, OsString)>,
     /// The `--dist` mode of xdist; `None` runs the tests one at a time.
-    dealing: Option<&'static str>,
+    dist_mode: Option<&'static str>,
     /// The caller's own arguments for pytest. They may select no test at all.
-    more: Vec<String>,
+    extra_args: Vec<String>,
 }
 
 /// The report that `tests/harness/failures.py` writes.
 #[derive(Debug, Default, Deserialize)]
-struct Report {
+struct PytestReport {
     /// Whether every test that was selected has run.
     is_complete: bool,
     /// How many tests passed. The harness of a release does not count them.
@@ -57,8 +57,8 @@ impl Pytest {
             folder,
             plugins: Vec::new(),
             variables: Vec::new(),
-            dealing: None,
-            more: Vec::new(),
+            dist_mode: None,
+            extra_args: Vec::new(),
         }
     }
 
@@ -72,14 +72,14 @@ impl Pytest {
         self
     }
 
-    pub fn more(self, more: &[String]) -> Pytest {
-        Pytest { more: more.to_vec(), ..self }
+    pub fn more(self, with_extra_args: &[String]) -> Pytest {
+        Pytest { extra_args: with_extra_args.to_vec(), ..self }
     }
 
-    /// Runs two tests on each core, as they mostly wait for processes. `dealing` is a value of
+    /// Runs two tests on each core, as they mostly wait for processes. `dist_mode` is a value of
     /// xdist's `--dist`.
-    pub fn side_by_side(self, dealing: &'static str) -> Pytest {
-        Pytest { dealing: Some(dealing), ..self }
+    pub fn parallel(self, dist_mode: &'static str) -> Pytest {
+        Pytest { dist_mode: Some(dist_mode), ..self }
     }
 
     /// Runs the tests that `selection` chooses, as one step. Returns the tests that passed only on
@@ -110,18 +110,21 @@ impl Pytest {
         passed
     }
 
-    fn first_try(&self, selection: &[String], notes: &mut Vec<String>) -> Result<Report> {
-        let mut arguments = [selection, &self.more].concat();
-        if let Some(dealing) = self.dealing {
+    fn first_try(&self, selection: &[String], notes: &mut Vec<String>) -> Result<PytestReport> {
+        let mut arguments = [selection, &self.extra_args].concat();
+        if let Some(dist_mode) = self.dist_mode {
             arguments.extend([
-                format!("--dist={dealing}"),
+                format!("--dist={dist_mode}"),
                 format!("--numprocesses={}", 2 * workspace::cores()),
             ]);
         }
 
-        let (code, report) = self.start(&arguments)?;
+        let (code, report) = self.invoke(&arguments)?;
         notes.extend(
-            fs::read_to_string(scratch("notes.txt")).unwrap_or_default().lines().map(str::to_owned),
+            fs::read_to_string(scratch_path("notes.txt"))
+                .unwrap_or_default()
+                .lines()
+                .map(str::to_owned),
         );
         notes.extend(
             report.skipped.iter().map(|(reason, count)| format!("{count} skipped: {reason}")),
@@ -129,8 +132,8 @@ impl Pytest {
 
         match code {
             0 => {}
-            FAILED if !report.failed.is_empty() => {}
-            NO_TESTS if !self.more.is_empty() => {
+            EXIT_TESTS_FAILED if !report.failed.is_empty() => {}
+            EXIT_NO_TESTS if !self.extra_args.is_empty() => {
                 notes.push("the selection matches no test".to_owned())
             }
             code => bail!("pytest ended with {code}"),
@@ -140,13 +143,13 @@ impl Pytest {
 
     /// Whether the test passes alone. A test that is skipped now has not passed.
     fn second_try(&self, test: &str) -> Result<bool> {
-        let (code, report) = self.start(&[test.to_owned()])?;
+        let (code, report) = self.invoke(&[test.to_owned()])?;
         Ok(code == 0 && report.skipped.is_empty())
     }
 
-    fn start(&self, arguments: &[String]) -> Result<(i32, Report)> {
-        let report = scratch("report.json");
-        let notes = scratch("notes.txt");
+    fn invoke(&self, arguments: &[String]) -> Result<(i32, PytestReport)> {
+        let report = scratch_path("report.json");
+        let notes = scratch_path("notes.txt");
         for file in [&report, &notes] {
             fs::write(file, "").with_context(|| format!("could not write {}", file.display()))?;
         }
@@ -165,22 +168,23 @@ impl Pytest {
             .env("PYTHONUNBUFFERED", "1");
 
         let code = workspace::run_for_code(&mut command)?;
-        Ok((code, Report::read(&report)?))
+        Ok((code, PytestReport::read(&report)?))
     }
 }
 
-impl Report {
+impl PytestReport {
     /// Reads the report. The file is empty if pytest ended before it collected tests.
-    fn read(file: &Path) -> Result<Report> {
+    fn read(file: &Path) -> Result<PytestReport> {
         let text = fs::read_to_string(file)
             .with_context(|| format!("could not read {}", file.display()))?;
-        if text.is_empty() { Ok(Report::default()) } else { Ok(serde_json::from_str(&text)?) }
+        if text.is_empty() { Ok(PytestReport::default()) } else { Ok(serde_json::from_str(&text)?) }
     }
 
     /// The tests to retry; an error if the run's failure is final.
     fn second_tries(&self) -> Result<Vec<&str>> {
-        if let Some((test, Some(why))) = self.failed.iter().find(|(_, why)| why.is_some()) {
-            bail!("{test} failed and gets no second try: {why}");
+        if let Some((test, Some(reason))) = self.failed.iter().find(|(_, reason)| reason.is_some())
+        {
+            bail!("{test} failed and gets no second try: {reason}");
         }
 
         let tests: Vec<&str> = self.failed.keys().map(String::as_str).collect();
@@ -199,14 +203,14 @@ impl Report {
 }
 
 /// The path of a scratch file next to the virtual environments.
-fn scratch(name: &str) -> PathBuf {
+fn scratch_path(name: &str) -> PathBuf {
     target().join("clients").join(name)
 }
 
 /// Records a retry of this test in the target folder, and returns the test's total number of
 /// retries.
 fn count_second_try(test: &str) -> Result<usize> {
-    let file = scratch("second-tries.txt");
+    let file = scratch_path("second-tries.txt");
     let list = fs::OpenOptions::new().create(true).append(true).open(&file);
     list.and_then(|mut list| writeln!(list, "{test}"))
         .with_context(|| format!("could not write {}", file.display()))?;
@@ -231,9 +235,11 @@ mod tests {
     use super::*;
 
     fn check(is_complete: bool, failed: &[(&str, Option<&str>)]) -> String {
-        let failed =
-            failed.iter().map(|(test, why)| ((*test).to_owned(), why.map(str::to_owned))).collect();
-        let report = Report { is_complete, failed, ..Report::default() };
+        let failed = failed
+            .iter()
+            .map(|(test, reason)| ((*test).to_owned(), reason.map(str::to_owned)))
+            .collect();
+        let report = PytestReport { is_complete, failed, ..PytestReport::default() };
         report.second_tries().map_or_else(|error| error.to_string(), |tests| tests.join(" "))
     }
 

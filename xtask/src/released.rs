@@ -5,7 +5,7 @@
 //! `test_released_data.py` opens a small data folder of each release. If `LOTE_COMPAT` or else
 //! `../shared/compat` has larger folders and backups, the `check.py` there opens them.
 
-use crate::clients::{self, Others};
+use crate::clients::{self, TestTools};
 use crate::isolation;
 use crate::pytest::Pytest;
 use crate::steps::Steps;
@@ -18,25 +18,25 @@ use std::process::Command;
 use std::time::Duration;
 use std::{fs, thread};
 
-const TESTS: &str = "tests/clients";
+const CLIENT_TESTS_DIR: &str = "tests/clients";
 
 /// The ports on which `check.py` listens.
 const CHECK_PORTS: [u16; 2] = [41_733, 41_734];
 const PORTS_WAIT_S: u32 = 120;
 
 /// A released build.
-struct Release {
+struct ReleasedBuild {
     commit: &'static str,
     /// Whether a root worker of this release ran tasks as root. The release's tests rely on that
     /// (`tests/released/before_task_users.py`).
     is_before_task_users: bool,
     /// The release's skipped tests, each with the reason. Most of them assert behaviour that was
     /// wrong.
-    corrected: &'static [(&'static str, &'static str)],
+    skipped_tests: &'static [(&'static str, &'static str)],
 }
 
 /// The reason for skipping tests of text output. Scripts read `--output json`, which is stable.
-const TEXT: &str = "what `lote` prints for people may change";
+const TEXT_OUTPUT_REASON: &str = "what `lote` prints for people may change";
 
 const SECOND_RETRY: (&str, &str) = (
     "test_job_command.py::test_what_failed_runs_again",
@@ -44,9 +44,9 @@ const SECOND_RETRY: (&str, &str) = (
 );
 
 /// The reason for skipping tests that expect a schedule to refuse these options.
-const SCHEDULE_OPTIONS: &str = "a schedule takes --cores, --memory and --stdout";
+const SCHEDULE_OPTIONS_REASON: &str = "a schedule takes --cores, --memory and --stdout";
 const SCHEDULE_REFUSALS: (&str, &str) =
-    ("test_schedule_command.py::test_what_is_refused_is_named", SCHEDULE_OPTIONS);
+    ("test_schedule_command.py::test_what_is_refused_is_named", SCHEDULE_OPTIONS_REASON);
 
 const NEAR_MISSES: (&str, &str) = (
     "test_submit.py::test_near_misses_are_understood_or_named",
@@ -64,28 +64,28 @@ const COUNT_OF_SERVICES: (&str, &str) = (
 );
 
 /// Further tests that are skipped for both releases 07d097f and 430dd06.
-const CORRECTED_IN_BOTH: [(&str, &str); 7] = [
+const SKIPPED_BEFORE_TASK_USERS: [(&str, &str); 7] = [
     SECOND_RETRY,
     (
         "test_join.py::test_two_workers_join_and_run_a_job",
         "`lote status` no longer shows a worker that was removed",
     ),
-    ("test_applications.py::test_lote_app", TEXT),
+    ("test_applications.py::test_lote_app", TEXT_OUTPUT_REASON),
     (
         "test_applications.py::test_what_cannot_be_used_is_refused_or_fails_the_task",
         "`lote app package add` refuses a package that no node can unpack",
     ),
-    ("test_job_command.py::test_all_of_it_by_the_command", TEXT),
-    ("test_job_command.py::test_what_goes_wrong_names_the_next_step", TEXT),
+    ("test_job_command.py::test_all_of_it_by_the_command", TEXT_OUTPUT_REASON),
+    ("test_job_command.py::test_what_goes_wrong_names_the_next_step", TEXT_OUTPUT_REASON),
     ("test_users.py", "tasks run as the worker's own user here"),
 ];
 
 /// All releases, oldest first.
-const RELEASES: [Release; 5] = [
-    Release {
+const RELEASES: [ReleasedBuild; 5] = [
+    ReleasedBuild {
         commit: "07d097f",
         is_before_task_users: true,
-        corrected: &[
+        skipped_tests: &[
             (
                 "test_blob_more.py::test_a_source_on_another_server",
                 "a copy whose source wants a signature is answered by 401, as in the cloud, not \
@@ -94,21 +94,24 @@ const RELEASES: [Release; 5] = [
             ("test_errors.py::TestNotBuiltYet", "some of what was refused is built"),
         ],
     },
-    Release {
+    ReleasedBuild {
         commit: "430dd06",
         is_before_task_users: true,
-        corrected: &[
+        skipped_tests: &[
             (
                 "test_cluster_health.\
                  py::test_a_drained_worker_ends_what_it_runs_and_goes_on_afterwards",
-                TEXT,
+                TEXT_OUTPUT_REASON,
             ),
             (
                 "test_cluster_health.\
                  py::test_the_cluster_of_one_machine_takes_others_with_all_it_has",
-                TEXT,
+                TEXT_OUTPUT_REASON,
             ),
-            ("test_resources.py::test_who_is_over_its_memory_ends_alone_and_says_so", TEXT),
+            (
+                "test_resources.py::test_who_is_over_its_memory_ends_alone_and_says_so",
+                TEXT_OUTPUT_REASON,
+            ),
             NEAR_MISSES,
             ("test_console", "pages for people may change"),
             (
@@ -126,10 +129,10 @@ const RELEASES: [Release; 5] = [
             ),
         ],
     },
-    Release {
+    ReleasedBuild {
         commit: "8974e15",
         is_before_task_users: false,
-        corrected: &[
+        skipped_tests: &[
             (
                 "test_job_command.py::test_several_jobs_at_a_time",
                 "a job that waits for another can be held as well",
@@ -159,10 +162,10 @@ const RELEASES: [Release; 5] = [
             ),
         ],
     },
-    Release {
+    ReleasedBuild {
         commit: "7732dae",
         is_before_task_users: false,
-        corrected: &[
+        skipped_tests: &[
             (
                 "test_console_timeline.py::test_a_retry_waits_behind_an_estimate",
                 "no start time is shown behind a task of unknown length",
@@ -187,22 +190,22 @@ const RELEASES: [Release; 5] = [
             (
                 "test_combinations.\
                  py::test_each_part_works_or_is_refused_with_its_reason[schedule-",
-                SCHEDULE_OPTIONS,
+                SCHEDULE_OPTIONS_REASON,
             ),
         ],
     },
-    Release { commit: "5a9d32bd", is_before_task_users: false, corrected: &[] },
+    ReleasedBuild { commit: "5a9d32bd", is_before_task_users: false, skipped_tests: &[] },
 ];
 
 /// Opens the folders that each release has written.
-pub fn folders(steps: &mut Steps) {
-    let written = std::env::var_os("LOTE_COMPAT")
+pub fn open_data_folders(steps: &mut Steps) {
+    let compat_dir = std::env::var_os("LOTE_COMPAT")
         .map_or_else(|| root().join("../shared/compat"), PathBuf::from);
-    for Release { commit, .. } in RELEASES {
-        if !written.join(commit).exists() {
-            let place = written.display();
+    for ReleasedBuild { commit, .. } in RELEASES {
+        if !compat_dir.join(commit).exists() {
+            let directory = compat_dir.display();
             steps.note(format!(
-                "the larger folders of {commit} were NOT OPENED: they are not in {place} \
+                "the larger folders of {commit} were NOT OPENED: they are not in {directory} \
                  (LOTE_COMPAT)"
             ));
             continue;
@@ -211,7 +214,7 @@ pub fn folders(steps: &mut Steps) {
         steps.run(&format!("folders that {commit} has written"), || {
             wait_for_ports()?;
             let mut check = isolation::isolated(Command::new("python3"));
-            check.arg(written.join("check.py")).arg(commit);
+            check.arg(compat_dir.join("check.py")).arg(commit);
             // Run tasks as the worker's user, because the archives do not keep the owners of files.
             workspace::run(check.env("LOTE", workspace::lote()).env("LOTE_TASK_USERS", "worker"))
         });
@@ -233,13 +236,13 @@ fn wait_for_ports() -> Result<()> {
 
 /// This file is skipped, because it needs newer sign-in packages than this environment has. The
 /// daily tests run it with those packages.
-const NEWER: &str = "test_sign_in.py";
+const NEEDS_NEWER_PACKAGES: &str = "test_sign_in.py";
 
 /// Runs the releases' client tests. Skips a file that equals its current version or a later
-/// release's version. `more` goes to pytest.
-pub fn client_tests(steps: &mut Steps, others: &Others, more: &[String]) {
+/// release's version. `extra_args` goes to pytest.
+pub fn client_tests(steps: &mut Steps, tools: &TestTools, extra_args: &[String]) {
     let Some(python) = clients::python(steps, clients::OLDEST) else { return };
-    let mut forms = BTreeSet::new();
+    let mut seen_versions = BTreeSet::new();
     for release in RELEASES.iter().rev() {
         let commit = release.commit;
         if git(&["cat-file", "-e", commit]).is_err() {
@@ -249,36 +252,36 @@ pub fn client_tests(steps: &mut Steps, others: &Others, more: &[String]) {
             continue;
         }
 
-        let unpacked = steps.make(&format!("files of {commit}"), || {
-            Ok((unpack(commit)?, changed_files(commit, &mut forms)?))
+        let unpacked = steps.run_for_value(&format!("files of {commit}"), || {
+            Ok((unpack(commit)?, changed_files(commit, &mut seen_versions)?))
         });
         let Some((folder, mut selection)) = unpacked.filter(|(_, files)| !files.is_empty()) else {
             continue;
         };
 
         let modules = [root().join("tests"), root().join("tests/released")];
-        let mut pytest = Pytest::new(python.clone(), folder.join(TESTS))
+        let mut pytest = Pytest::new(python.clone(), folder.join(CLIENT_TESTS_DIR))
             .variable("PYTHONPATH", std::env::join_paths(modules).unwrap_or_default())
             // Use a smaller file, because the current tests already transfer 5 GiB with the same
             // clients.
             .variable("LOTE_LARGE_FILE_MIB", "300")
             .plugin("harness.isolation")
             .plugin("harness.failures")
-            .side_by_side("loadfile");
+            .parallel("loadfile");
 
-        let mut corrected = release.corrected.to_vec();
+        let mut skipped_tests = release.skipped_tests.to_vec();
         if release.is_before_task_users {
             pytest = pytest.plugin("before_task_users");
-            corrected.extend(CORRECTED_IN_BOTH);
+            skipped_tests.extend(SKIPPED_BEFORE_TASK_USERS);
         } else {
-            pytest = others.offer_to(pytest);
+            pytest = tools.pass_to(pytest);
         }
 
-        for (test, right) in corrected {
-            println!("left out: {test}, since {right}");
+        for (test, reason) in skipped_tests {
+            println!("left out: {test}, since {reason}");
             selection.push(format!("--deselect={test}"));
         }
-        pytest.more(more).run(steps, &format!("client tests of {commit}"), &selection);
+        pytest.more(extra_args).run(steps, &format!("client tests of {commit}"), &selection);
     }
 }
 
@@ -305,14 +308,24 @@ fn unpack(commit: &str) -> Result<PathBuf> {
 }
 
 /// Returns the release's test files that differ from the current files and from all versions in
-/// `forms`, and adds them to `forms`.
-fn changed_files(commit: &str, forms: &mut BTreeSet<String>) -> Result<Vec<String>> {
-    let changed =
-        git(&["diff", "--name-only", "--no-renames", "--diff-filter=MD", commit, "--", TESTS])?;
-    let names = changed.lines().filter_map(|path| path.strip_prefix(TESTS)?.strip_prefix('/'));
+/// `seen_versions`, and adds them to `seen_versions`.
+fn changed_files(commit: &str, seen_versions: &mut BTreeSet<String>) -> Result<Vec<String>> {
+    let changed = git(&[
+        "diff",
+        "--name-only",
+        "--no-renames",
+        "--diff-filter=MD",
+        commit,
+        "--",
+        CLIENT_TESTS_DIR,
+    ])?;
+    let names =
+        changed.lines().filter_map(|path| path.strip_prefix(CLIENT_TESTS_DIR)?.strip_prefix('/'));
     let mut files = Vec::new();
-    for name in names.filter(|name| name.starts_with("test_") && *name != NEWER) {
-        if forms.insert(git(&["rev-parse", &format!("{commit}:{TESTS}/{name}")])?) {
+    for name in names.filter(|name| name.starts_with("test_") && *name != NEEDS_NEWER_PACKAGES) {
+        if seen_versions
+            .insert(git(&["rev-parse", &format!("{commit}:{CLIENT_TESTS_DIR}/{name}")])?)
+        {
             files.push(name.to_owned());
         }
     }

@@ -8,7 +8,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-const SETTINGS: &str =
+const BOOK_TOML: &str =
     "[book]\ntitle = \"Lote\"\nlanguage = \"en\"\n[output.html]\nno-section-label = true\n";
 
 /// Writes the website into `target/site/book`.
@@ -28,7 +28,7 @@ pub fn write() -> Result<()> {
 
     let contents = fs::read_to_string(root().join("docs/README.md"))?;
     fs::write(pages.join("SUMMARY.md"), summary(&contents, &pages)?)?;
-    fs::write(site.join("book.toml"), SETTINGS)?;
+    fs::write(site.join("book.toml"), BOOK_TOML)?;
 
     workspace::run(Command::new("mdbook").arg("build").arg(&site))
         .context("`mdbook` makes the website; conda-forge has it, or `cargo install mdbook`")?;
@@ -52,9 +52,9 @@ fn summary(contents: &str, pages: &Path) -> Result<String> {
             let path = path.split(')').next().unwrap_or_default();
             let path =
                 path.strip_prefix("../").map_or_else(|| format!("docs/{path}"), str::to_owned);
-            let mut capital = title.chars();
+            let mut letters = title.chars();
             let title: String =
-                capital.next().into_iter().flat_map(char::to_uppercase).chain(capital).collect();
+                letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).collect();
 
             if !pages.join(&path).is_dir() {
                 writeln!(summary, "- [{title}]({path})")?;

@@ -7,14 +7,14 @@ use std::process::Command;
 
 /// One file of the tree.
 #[derive(Debug)]
-pub struct File {
+pub struct SourceFile {
     /// Relative to the repository root, with `/` as the separator.
     pub path: String,
     pub text: String,
 }
 
 /// Every text file that git tracks or would add.
-pub fn tree() -> Result<Vec<File>> {
+pub fn read_all() -> Result<Vec<SourceFile>> {
     let output = Command::new("git")
         .current_dir(root())
         .args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
@@ -29,7 +29,7 @@ pub fn tree() -> Result<Vec<File>> {
         let path = String::from_utf8_lossy(path).into_owned();
         // Skip files that cannot be read as text: images, and files that were just deleted.
         if let Ok(text) = fs::read_to_string(root().join(&path)) {
-            files.push(File { path, text });
+            files.push(SourceFile { path, text });
         }
     }
     Ok(files)

@@ -8,19 +8,19 @@ use std::time::{Duration, Instant};
 /// The results of the steps that have run.
 #[derive(Debug, Default)]
 pub struct Steps {
-    done: Vec<Step>,
+    finished: Vec<FinishedStep>,
     notes: Vec<String>,
 }
 
 #[derive(Debug)]
-struct Step {
+struct FinishedStep {
     name: String,
-    took: Duration,
-    outcome: Outcome,
+    duration: Duration,
+    outcome: StepOutcome,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Outcome {
+enum StepOutcome {
     Passed,
     /// The step found nothing wrong, but this machine could run none of its tests.
     Skipped,
@@ -30,36 +30,38 @@ enum Outcome {
 impl Steps {
     /// Runs one step. Returns whether it passed, so that the caller can skip dependent steps.
     pub fn run(&mut self, name: &str, step: impl FnOnce() -> Result<()>) -> bool {
-        self.make(name, step).is_some()
+        self.run_for_value(name, step).is_some()
     }
 
     /// Runs one step, and returns its value if it passed.
-    pub fn make<T>(&mut self, name: &str, step: impl FnOnce() -> Result<T>) -> Option<T> {
+    pub fn run_for_value<T>(&mut self, name: &str, step: impl FnOnce() -> Result<T>) -> Option<T> {
         println!("\n=== {name}");
-        let begun = clock();
+        let started = now();
         let result = step();
-        let took = clock() - begun;
+        let duration = now() - started;
 
         let outcome = match &result {
-            Ok(_) => Outcome::Passed,
+            Ok(_) => StepOutcome::Passed,
             Err(error) => {
                 println!("=== {name} FAILED: {error:#}");
-                Outcome::Failed
+                StepOutcome::Failed
             }
         };
-        self.done.push(Step { name: name.to_owned(), took, outcome });
+        self.finished.push(FinishedStep { name: name.to_owned(), duration, outcome });
         result.ok()
     }
 
     /// Records that the last step skipped all of its tests, so that it does not count as passed.
     pub fn mark_last_as_skipped(&mut self) {
-        if let Some(step) = self.done.last_mut().filter(|step| step.outcome == Outcome::Passed) {
-            step.outcome = Outcome::Skipped;
+        if let Some(step) =
+            self.finished.last_mut().filter(|step| step.outcome == StepOutcome::Passed)
+        {
+            step.outcome = StepOutcome::Skipped;
         }
     }
 
-    fn count(&self, outcome: Outcome) -> usize {
-        self.done.iter().filter(|step| step.outcome == outcome).count()
+    fn count(&self, outcome: StepOutcome) -> usize {
+        self.finished.iter().filter(|step| step.outcome == outcome).count()
     }
 
     /// Adds a note to the final summary.
@@ -70,23 +72,23 @@ impl Steps {
     /// Prints the summary; the exit code says whether every step passed.
     pub fn finish(self) -> ExitCode {
         println!();
-        for step in &self.done {
+        for step in &self.finished {
             let outcome = match step.outcome {
-                Outcome::Passed => "passed",
-                Outcome::Skipped => "skipped",
-                Outcome::Failed => "FAILED",
+                StepOutcome::Passed => "passed",
+                StepOutcome::Skipped => "skipped",
+                StepOutcome::Failed => "FAILED",
             };
-            println!("{outcome:<7} {:>7.1} s  {}", step.took.as_secs_f64(), step.name);
+            println!("{outcome:<7} {:>7.1} s  {}", step.duration.as_secs_f64(), step.name);
         }
         for note in &self.notes {
             println!("note: {note}");
         }
 
-        let passed = self.count(Outcome::Passed);
-        let skipped = self.count(Outcome::Skipped);
-        let failed = self.count(Outcome::Failed);
-        let took: Duration = self.done.iter().map(|step| step.took).sum();
-        println!("all steps took {:.0} s", took.as_secs_f64());
+        let passed = self.count(StepOutcome::Passed);
+        let skipped = self.count(StepOutcome::Skipped);
+        let failed = self.count(StepOutcome::Failed);
+        let duration: Duration = self.finished.iter().map(|step| step.duration).sum();
+        println!("all steps took {:.0} s", duration.as_secs_f64());
         println!("steps: {passed} passed, {skipped} skipped, {failed} failed");
         if failed == 0 && passed > 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
     }
@@ -96,7 +98,7 @@ impl Steps {
     clippy::disallowed_methods,
     reason = "it measures its own steps; nothing is decided by it"
 )]
-fn clock() -> Instant {
+fn now() -> Instant {
     Instant::now()
 }
 
@@ -131,7 +133,8 @@ mod tests {
         steps.run("broken", || anyhow::bail!("it did not"));
         steps.mark_last_as_skipped();
 
-        let counts = [Outcome::Passed, Outcome::Skipped, Outcome::Failed].map(|it| steps.count(it));
+        let counts = [StepOutcome::Passed, StepOutcome::Skipped, StepOutcome::Failed]
+            .map(|it| steps.count(it));
         assert_eq!(counts, [0, 1, 1]);
     }
 }

@@ -1,6 +1,6 @@
 //! `cargo xtask test`: which steps each suite has.
 
-use crate::clients::{self, Others};
+use crate::clients::{self, TestTools};
 use crate::steps::Steps;
 use crate::unit::{self, UnitTests};
 use crate::{cluster, conformance, released, selection, workspace};
@@ -29,10 +29,10 @@ pub enum Suite {
     Lab,
 }
 
-/// Runs a suite; `more` goes to its test runners.
-pub fn run(steps: &mut Steps, suite: Suite, more: &[String]) {
-    if matches!(suite, Suite::Short | Suite::Ci | Suite::RestOfCi) && !more.is_empty() {
-        let hint = format!("cargo xtask test clients -- {}", more.join(" "));
+/// Runs a suite; `extra_args` goes to its test runners.
+pub fn run(steps: &mut Steps, suite: Suite, extra_args: &[String]) {
+    if matches!(suite, Suite::Short | Suite::Ci | Suite::RestOfCi) && !extra_args.is_empty() {
+        let hint = format!("cargo xtask test clients -- {}", extra_args.join(" "));
         steps.run("arguments", || {
             anyhow::bail!("arguments after `--` need one kind of tests, as in `{hint}`")
         });
@@ -41,7 +41,7 @@ pub fn run(steps: &mut Steps, suite: Suite, more: &[String]) {
 
     let is_built = if matches!(suite, Suite::Short | Suite::Ci | Suite::All) {
         steps.run("build of lote and the tests", || {
-            conformance::forget_results()?;
+            conformance::delete_results()?;
             workspace::build_lote_and_tests()
         })
     } else {
@@ -59,29 +59,29 @@ pub fn run(steps: &mut Steps, suite: Suite, more: &[String]) {
         }
         Suite::RestOfCi => rest_of_ci(steps),
         Suite::All => {
-            unit::run(steps, UnitTests::All, more);
-            let others = Others::all(steps, more);
-            clients::run(steps, &others, more);
-            cluster::run_alone(steps, &[], more);
-            released::folders(steps);
-            released::client_tests(steps, &others, more);
-            clients::real_lab(steps, more);
-            if more.is_empty() {
+            unit::run(steps, UnitTests::All, extra_args);
+            let tools = TestTools::all(steps, extra_args);
+            clients::run(steps, &tools, extra_args);
+            cluster::run_alone(steps, &[], extra_args);
+            released::open_data_folders(steps);
+            released::client_tests(steps, &tools, extra_args);
+            clients::real_lab(steps, extra_args);
+            if extra_args.is_empty() {
                 check_conformance(steps);
             }
         }
-        Suite::Unit => unit::run(steps, UnitTests::WithoutSimulator, more),
-        Suite::Sim => unit::run(steps, UnitTests::Simulator, more),
+        Suite::Unit => unit::run(steps, UnitTests::WithoutSimulator, extra_args),
+        Suite::Sim => unit::run(steps, UnitTests::Simulator, extra_args),
         Suite::Clients => {
-            let others = Others::all(steps, more);
-            clients::run(steps, &others, more);
+            let tools = TestTools::all(steps, extra_args);
+            clients::run(steps, &tools, extra_args);
         }
-        Suite::Cluster => cluster::run_alone(steps, &[], more),
-        Suite::Lab => clients::real_lab(steps, more),
+        Suite::Cluster => cluster::run_alone(steps, &[], extra_args),
+        Suite::Lab => clients::real_lab(steps, extra_args),
         Suite::Released => {
-            released::folders(steps);
-            let others = Others::all(steps, more);
-            released::client_tests(steps, &others, more);
+            released::open_data_folders(steps);
+            let tools = TestTools::all(steps, extra_args);
+            released::client_tests(steps, &tools, extra_args);
         }
     }
 }
@@ -97,7 +97,7 @@ fn rest_of_ci(steps: &mut Steps) {
     clients::rest_of_ci(steps);
     cluster::run_side_by_side(steps, selection::CI_CLUSTER_TESTS);
     cluster::run_alone(steps, selection::CI_CLUSTER_TESTS_ALONE, &[]);
-    released::folders(steps);
+    released::open_data_folders(steps);
     check_conformance(steps);
 }
 

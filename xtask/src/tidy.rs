@@ -8,7 +8,7 @@ mod manual;
 mod races;
 
 use crate::prerequisites::Prerequisite;
-use crate::sources::{File, tree};
+use crate::sources::{SourceFile, read_all};
 use anyhow::{Result, bail};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ const LINES_MAX: usize = 900;
 
 /// Debugging leftovers that must not be committed. Each is spelled in two parts so that this file
 /// passes the check.
-const LEFT_OVERS: [&str; 4] = [
+const DEBUG_LEFTOVERS: [&str; 4] = [
     concat!("todo", "!("),
     concat!("unimpl", "emented!("),
     concat!("dbg", "!("),
@@ -35,11 +35,11 @@ const CORES: [&str; 6] = [
 ];
 
 /// Folder of the behaviour rules that the code cites by number.
-const BEHAVIOUR: &str = "docs/reference/behaviour/";
+const BEHAVIOUR_DIR: &str = "docs/reference/behaviour/";
 
 /// Names that a core must not use: clocks, randomness, disk, threads, async, and unordered maps and
 /// sets.
-const DOORS: [&str; 12] = [
+const IMPURE_NAMES: [&str; 12] = [
     "SystemTime",
     "Instant",
     "HashMap",
@@ -56,21 +56,21 @@ const DOORS: [&str; 12] = [
 
 /// Runs all rules; prints every complaint and fails if there are any.
 pub fn check() -> Result<()> {
-    let files = tree()?;
+    let files = read_all()?;
     let rules = [
-        lengths,
-        left_overs,
-        stories,
-        examples,
-        cores,
-        named_tests,
-        citations,
-        dependencies,
-        manual::links,
-        manual::plain_words,
-        manual::quoted_errors,
-        races::sleeps,
-        races::sharing,
+        check_file_lengths,
+        check_leftovers,
+        check_module_docs,
+        check_no_doctests,
+        check_pure_cores,
+        check_named_tests,
+        check_citations,
+        check_dependencies,
+        manual::check_links,
+        manual::check_wording,
+        manual::check_quoted_errors,
+        races::check_sleeps,
+        races::check_shared_state,
     ];
 
     let complaints: Vec<String> = rules.iter().flat_map(|rule| rule(&files)).collect();
@@ -85,18 +85,18 @@ pub fn check() -> Result<()> {
     bail!("{} complaints", complaints.len());
 }
 
-fn rust(files: &[File]) -> impl Iterator<Item = &File> {
+fn rust_files(files: &[SourceFile]) -> impl Iterator<Item = &SourceFile> {
     files.iter().filter(|file| file.path.ends_with(".rs"))
 }
 
 /// The lines before the first test module, numbered from 1.
-fn code(file: &File) -> impl Iterator<Item = (usize, &str)> {
+fn production_lines(file: &SourceFile) -> impl Iterator<Item = (usize, &str)> {
     let lines = file.text.lines().take_while(|line| line.trim() != "#[cfg(test)]");
     lines.enumerate().map(|(index, line)| (index + 1, line))
 }
 
-fn lengths(files: &[File]) -> Vec<String> {
-    let too_long = rust(files).filter_map(|file| {
+fn check_file_lengths(files: &[SourceFile]) -> Vec<String> {
+    let too_long = rust_files(files).filter_map(|file| {
         let lines = file.text.lines().count();
         let complaint =
             format!("{}: {lines} lines; at most {LINES_MAX}. Does it tell one thing?", file.path);
@@ -105,14 +105,14 @@ fn lengths(files: &[File]) -> Vec<String> {
     too_long.collect()
 }
 
-fn left_overs(files: &[File]) -> Vec<String> {
+fn check_leftovers(files: &[SourceFile]) -> Vec<String> {
     let mut complaints = Vec::new();
-    for file in rust(files) {
+    for file in rust_files(files) {
         for (index, line) in file.text.lines().enumerate() {
-            if Prerequisite::of_attribute(line).is_some() {
+            if Prerequisite::from_attribute(line).is_some() {
                 continue;
             }
-            for word in LEFT_OVERS.iter().filter(|word| line.contains(**word)) {
+            for word in DEBUG_LEFTOVERS.iter().filter(|word| line.contains(**word)) {
                 complaints.push(format!("{}:{}: `{word}` is left", file.path, index + 1));
             }
         }
@@ -122,18 +122,19 @@ fn left_overs(files: &[File]) -> Vec<String> {
 
 /// Every module must open with a module doc comment. Test files are exempt, because their test
 /// names describe them.
-fn stories(files: &[File]) -> Vec<String> {
-    let told = |file: &File| file.text.trim_start().starts_with("//!");
-    let is_test = |file: &File| file.path.ends_with("/tests.rs") || file.path.contains("/tests/");
-    let without = rust(files).filter(|file| !is_test(file) && !told(file));
-    without.map(|file| format!("{}: does not open with `//!`", file.path)).collect()
+fn check_module_docs(files: &[SourceFile]) -> Vec<String> {
+    let has_module_doc = |file: &SourceFile| file.text.trim_start().starts_with("//!");
+    let is_test =
+        |file: &SourceFile| file.path.ends_with("/tests.rs") || file.path.contains("/tests/");
+    let undocumented = rust_files(files).filter(|file| !is_test(file) && !has_module_doc(file));
+    undocumented.map(|file| format!("{}: does not open with `//!`", file.path)).collect()
 }
 
 /// Forbids doctests: they are never run, and building them costs CI minutes. Code blocks in
 /// comments must be marked, e.g. as `text`.
-fn examples(files: &[File]) -> Vec<String> {
+fn check_no_doctests(files: &[SourceFile]) -> Vec<String> {
     let mut complaints = Vec::new();
-    for file in rust(files) {
+    for file in rust_files(files) {
         let fences = file.text.lines().enumerate().filter_map(|(index, line)| {
             let comment =
                 line.trim_start().strip_prefix("//!").or(line.trim_start().strip_prefix("///"))?;
@@ -151,18 +152,18 @@ fn examples(files: &[File]) -> Vec<String> {
     complaints
 }
 
-fn cores(files: &[File]) -> Vec<String> {
-    let in_core = |file: &&File| {
+fn check_pure_cores(files: &[SourceFile]) -> Vec<String> {
+    let in_core = |file: &&SourceFile| {
         CORES.iter().any(|core| file.path.starts_with(core)) && !file.path.ends_with("tests.rs")
     };
 
     let mut complaints = Vec::new();
-    for file in rust(files).filter(in_core) {
-        for (line, text) in code(file) {
+    for file in rust_files(files).filter(in_core) {
+        for (line, text) in production_lines(file) {
             let text = text.split("//").next().unwrap_or_default();
             let text = text.replace(".awaited", "");
-            for door in DOORS.iter().filter(|door| text.contains(**door)) {
-                complaints.push(format!("{}:{line}: a core mentions `{door}`", file.path));
+            for name in IMPURE_NAMES.iter().filter(|name| text.contains(**name)) {
+                complaints.push(format!("{}:{line}: a core mentions `{name}`", file.path));
             }
         }
     }
@@ -170,7 +171,7 @@ fn cores(files: &[File]) -> Vec<String> {
 }
 
 /// Every test that `docs/development/tested.md` names as evidence must exist.
-fn named_tests(files: &[File]) -> Vec<String> {
+fn check_named_tests(files: &[SourceFile]) -> Vec<String> {
     const PAGE: &str = "docs/development/tested.md";
     let Some(page) = files.iter().find(|file| file.path == PAGE) else {
         return vec![format!("{PAGE}: is missing")];
@@ -191,8 +192,9 @@ fn named_tests(files: &[File]) -> Vec<String> {
 
 /// Rules are cited by page and number, as in "`jobs-and-tasks.md` §7.4". Both the page and the
 /// number must exist.
-fn citations(files: &[File]) -> Vec<String> {
-    let pages = files.iter().filter_map(|file| Some((file.path.strip_prefix(BEHAVIOUR)?, file)));
+fn check_citations(files: &[SourceFile]) -> Vec<String> {
+    let pages =
+        files.iter().filter_map(|file| Some((file.path.strip_prefix(BEHAVIOUR_DIR)?, file)));
     let pages: BTreeMap<&str, BTreeSet<&str>> = pages
         .map(|(name, file)| (name, file.text.lines().filter_map(heading_number).collect()))
         .collect();
@@ -200,11 +202,11 @@ fn citations(files: &[File]) -> Vec<String> {
     let mut complaints = Vec::new();
     for file in files {
         for (number, line) in file.text.lines().enumerate() {
-            for (page, rule) in cited(line) {
-                let is_there = pages.get(page).is_some_and(|rules| rules.contains(rule));
-                if !is_there {
+            for (page, rule) in citations_in(line) {
+                let exists = pages.get(page).is_some_and(|rules| rules.contains(rule));
+                if !exists {
                     complaints.push(format!(
-                        "{}:{}: {BEHAVIOUR}{page} has no §{rule}",
+                        "{}:{}: {BEHAVIOUR_DIR}{page} has no §{rule}",
                         file.path,
                         number + 1
                     ));
@@ -223,13 +225,13 @@ fn heading_number(line: &str) -> Option<&str> {
 }
 
 /// Pages and numbers that a line cites; several numbers may follow one page.
-fn cited(line: &str) -> Vec<(&str, &str)> {
+fn citations_in(line: &str) -> Vec<(&str, &str)> {
     let is_name = |c: char| c.is_ascii_lowercase() || c == '-';
     let mut found = Vec::new();
-    for (at, _) in line.match_indices(".md") {
-        let from = line[..at].rfind(|c| !is_name(c)).map_or(0, |before| before + 1);
-        let page = &line[from..at + 3];
-        let mut rest = line[at + 3..].trim_start_matches('`');
+    for (index, _) in line.match_indices(".md") {
+        let start = line[..index].rfind(|c| !is_name(c)).map_or(0, |before| before + 1);
+        let page = &line[start..index + 3];
+        let mut rest = line[index + 3..].trim_start_matches('`');
         while let Some(next) =
             [" §", ", §", "–§", " and §"].iter().find_map(|gap| rest.strip_prefix(gap))
         {
@@ -243,13 +245,13 @@ fn cited(line: &str) -> Vec<(&str, &str)> {
 
 /// Every workspace dependency must be used by a crate and explained in
 /// `docs/development/dependencies.md`.
-fn dependencies(files: &[File]) -> Vec<String> {
+fn check_dependencies(files: &[SourceFile]) -> Vec<String> {
     let text_of = |path: &str| {
         files.iter().find(|file| file.path == path).map_or("", |file| file.text.as_str())
     };
     let manifest = text_of("Cargo.toml");
     let document = text_of("docs/development/dependencies.md");
-    let members: Vec<&File> =
+    let members: Vec<&SourceFile> =
         files.iter().filter(|file| file.path.ends_with("/Cargo.toml")).collect();
 
     let section = manifest.split("[workspace.dependencies]").nth(1).unwrap_or_default();
@@ -282,14 +284,14 @@ mod tests {
         }
     }
 
-    fn file(path: &str, text: &str) -> File {
-        File { path: path.to_owned(), text: text.to_owned() }
+    fn file(path: &str, text: &str) -> SourceFile {
+        SourceFile { path: path.to_owned(), text: text.to_owned() }
     }
 
     #[test]
     fn each_rule_finds_what_it_looks_for() {
         let long = "//! Long.\n".to_owned() + &"\n".repeat(LINES_MAX);
-        let left = format!("//! Left.\nfn f() {{ {}) }}\n", LEFT_OVERS[0]);
+        let left = format!("//! Left.\nfn f() {{ {}) }}\n", DEBUG_LEFTOVERS[0]);
         let core = "//! Core.\nuse std::time::Instant; // why\n// Instant in a comment is \
                     fine.\n#[cfg(test)]\nHashMap";
         let cargo =
@@ -315,20 +317,26 @@ mod tests {
             file("a/Cargo.toml", "[dependencies]\nused.workspace = true\n"),
             file("docs/development/dependencies.md", "`used` and `unused`"),
         ];
-        let found = |rule: fn(&[File]) -> Vec<String>| rule(&files).join("\n");
+        let found = |rule: fn(&[SourceFile]) -> Vec<String>| rule(&files).join("\n");
         assert_eq!(
-            found(lengths),
+            found(check_file_lengths),
             "a/src/long.rs: 901 lines; at most 900. Does it tell one thing?"
         );
-        assert_eq!(found(left_overs), format!("a/src/left.rs:2: `{}` is left", LEFT_OVERS[0]));
-        assert_eq!(found(stories), "a/src/silent.rs: does not open with `//!`");
         assert_eq!(
-            found(examples),
+            found(check_leftovers),
+            format!("a/src/left.rs:2: `{}` is left", DEBUG_LEFTOVERS[0])
+        );
+        assert_eq!(found(check_module_docs), "a/src/silent.rs: does not open with `//!`");
+        assert_eq!(
+            found(check_no_doctests),
             "a/src/shown.rs:5: an example that nobody runs; make it a test"
         );
-        assert_eq!(found(cores), "coordinator/core/src/state/x.rs:2: a core mentions `Instant`");
         assert_eq!(
-            found(named_tests),
+            found(check_pure_cores),
+            "coordinator/core/src/state/x.rs:2: a core mentions `Instant`"
+        );
+        assert_eq!(
+            found(check_named_tests),
             "docs/development/tested.md: there is no test `test_unknown`"
         );
         let cites = [
@@ -336,9 +344,9 @@ mod tests {
             "docs/reference/behaviour/c.md has no §1",
         ];
         assert_eq!(
-            found(citations),
+            found(check_citations),
             cites.map(|cites| format!("a/src/cites.rs:1: {cites}")).join("\n")
         );
-        assert_eq!(found(dependencies), "Cargo.toml: no crate uses `unused`");
+        assert_eq!(found(check_dependencies), "Cargo.toml: no crate uses `unused`");
     }
 }

@@ -32,12 +32,12 @@ impl UnitTests {
     }
 
     /// Parts of the names of the tests to run; empty for all.
-    fn only(self) -> &'static [&'static str] {
+    fn included(self) -> &'static [&'static str] {
         if self == UnitTests::RestOfCi { CI_UNIT_TESTS } else { &[] }
     }
 
     /// Parts of the names of the tests to leave out.
-    fn left_out(self) -> Vec<&'static str> {
+    fn excluded(self) -> Vec<&'static str> {
         if self == UnitTests::Short {
             [CI_UNIT_TESTS, LONG_UNIT_TESTS].concat()
         } else {
@@ -50,9 +50,9 @@ impl UnitTests {
     }
 }
 
-/// Runs the tests by nextest where it is installed; `more` goes to the runner. Tests that pass are
-/// not listed.
-pub fn run(steps: &mut Steps, tests: UnitTests, more: &[String]) {
+/// Runs the tests by nextest where it is installed; `extra_args` goes to the runner. Tests that
+/// pass are not listed.
+pub fn run(steps: &mut Steps, tests: UnitTests, extra_args: &[String]) {
     let has_nextest = has_cargo_command("nextest");
     let mut notes = Vec::new();
     if !has_nextest {
@@ -63,13 +63,13 @@ pub fn run(steps: &mut Steps, tests: UnitTests, more: &[String]) {
 
     steps.run(tests.step_name(), || {
         let unrunnable = prerequisites::unrunnable_tests(&mut notes)?;
-        let mut left_out: Vec<&str> = tests.left_out();
-        left_out.extend(unrunnable.iter().map(String::as_str));
+        let mut excluded: Vec<&str> = tests.excluded();
+        excluded.extend(unrunnable.iter().map(String::as_str));
 
         if has_nextest {
-            nextest(tests, &left_out, more)
+            nextest(tests, &excluded, extra_args)
         } else {
-            cargo_test(tests, &left_out, more)
+            cargo_test(tests, &excluded, extra_args)
         }
     });
     notes.into_iter().for_each(|note| steps.note(note));
@@ -81,13 +81,13 @@ fn is_slow() -> bool {
 
 /// Runs nextest. Passes the whole workspace and a filter, because cargo builds other variants of
 /// the dependencies for each selection of crates.
-fn nextest(tests: UnitTests, left_out: &[&str], more: &[String]) -> Result<()> {
+fn nextest(tests: UnitTests, excluded: &[&str], extra_args: &[String]) -> Result<()> {
     let mut filter = match tests {
         UnitTests::Simulator => format!("package({SIMULATOR})"),
         UnitTests::WithoutSimulator => format!("not package({SIMULATOR})"),
         UnitTests::All | UnitTests::Short | UnitTests::RestOfCi => "all()".to_owned(),
     };
-    filter.extend(left_out.iter().map(|name| format!(" and not test({name})")));
+    filter.extend(excluded.iter().map(|name| format!(" and not test({name})")));
 
     let profile = if is_slow() { "slow" } else { "default" };
     // Tests spend half of their time waiting for disks, processes and timers.
@@ -105,15 +105,15 @@ fn nextest(tests: UnitTests, left_out: &[&str], more: &[String]) -> Result<()> {
             "--test-threads",
             &threads.to_string(),
         ]);
-    workspace::run(command.args(tests.only()).args(more))?;
+    workspace::run(command.args(tests.included()).args(extra_args))?;
 
-    if tests.has_all_conformance_tests() && more.is_empty() {
-        conformance::keep_nextest(profile)?;
+    if tests.has_all_conformance_tests() && extra_args.is_empty() {
+        conformance::save_nextest_results(profile)?;
     }
     Ok(())
 }
 
-fn cargo_test(tests: UnitTests, left_out: &[&str], more: &[String]) -> Result<()> {
+fn cargo_test(tests: UnitTests, excluded: &[&str], extra_args: &[String]) -> Result<()> {
     // Time out the whole test binary: cargo cannot stop a single test, but it names each test that
     // has run for a minute.
     let limit = if is_slow() { "4h" } else { "20m" };
@@ -128,6 +128,6 @@ fn cargo_test(tests: UnitTests, left_out: &[&str], more: &[String]) -> Result<()
         UnitTests::All | UnitTests::Short | UnitTests::RestOfCi => command.args(TEST_PROGRAMS),
     };
     command.args(["--", "--include-ignored", &format!("--test-threads={}", 2 * cores())]);
-    command.args(left_out.iter().flat_map(|name| ["--skip", name]));
-    workspace::run(command.args(tests.only()).args(more))
+    command.args(excluded.iter().flat_map(|name| ["--skip", name]));
+    workspace::run(command.args(tests.included()).args(extra_args))
 }

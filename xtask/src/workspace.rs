@@ -25,9 +25,9 @@ pub fn cargo() -> Command {
     let mut command = Command::new(program);
     command.current_dir(root());
     for (name, _) in std::env::vars_os() {
-        let is_ours =
+        let is_set_by_cargo =
             |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
-        if name.to_str().is_some_and(is_ours) {
+        if name.to_str().is_some_and(is_set_by_cargo) {
             command.env_remove(name);
         }
     }
@@ -36,9 +36,9 @@ pub fn cargo() -> Command {
 
 /// Whether `cargo NAME` exists.
 pub fn has_cargo_command(name: &str) -> bool {
-    let mut look = cargo();
-    look.args([name, "--version"]).stdout(Stdio::null()).stderr(Stdio::null());
-    look.status().is_ok_and(|status| status.success())
+    let mut probe = cargo();
+    probe.args([name, "--version"]).stdout(Stdio::null()).stderr(Stdio::null());
+    probe.status().is_ok_and(|status| status.success())
 }
 
 /// The arguments of `cargo build` that select the installed programs.

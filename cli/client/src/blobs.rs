@@ -1,15 +1,17 @@
 //! Containers and blobs of the account.
 
-use super::coordinators::Repeat;
-use super::refused::Refused;
-use super::{Answer, BLOB_VERSION, Client, check, httpdate, path, status_of};
+use super::api_error::ApiError;
+use super::coordinators::ResendPolicy;
+use super::{
+    BLOB_VERSION, Client, StreamingResponse, check_status, encode_path, error_status, http_date_now,
+};
 use anyhow::Context;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use indicatif::{ProgressBar, ProgressStyle};
 use lote_shared::blob_list;
-use lote_shared::pass::Interfaces;
+use lote_shared::sign_in::CoordinatorUrls;
 use reqwest::Method;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
@@ -18,41 +20,41 @@ use tokio::io::AsyncReadExt;
 use tokio_util::io::ReaderStream;
 
 /// Large files are uploaded in blocks of this size; a blob has at most 50 000 blocks.
-const BLOCK: u64 = 16 * 1024 * 1024;
+const BLOCK_SIZE: u64 = 16 * 1024 * 1024;
 
 /// The header that names a copy's source. Callers give a path relative to the account, because the
 /// full URL must name the coordinator that gets the request.
-const COPY_SOURCE: &str = "x-ms-copy-source";
+const COPY_SOURCE_HEADER: &str = "x-ms-copy-source";
 
 /// The properties of a blob that a container listing returns.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Listed {
+pub struct BlobFingerprint {
     pub length: u64,
     pub md5: [u8; 16],
 }
 
 /// The body of an upload, in a form that can be sent again to another coordinator.
-enum Content<'a> {
+enum UploadBody<'a> {
     Bytes(Bytes),
     File { file: &'a Path, length: u64, bar: &'a ProgressBar },
 }
 
-impl From<Vec<u8>> for Content<'_> {
+impl From<Vec<u8>> for UploadBody<'_> {
     fn from(bytes: Vec<u8>) -> Self {
-        Content::Bytes(bytes.into())
+        UploadBody::Bytes(bytes.into())
     }
 }
 
-impl Content<'_> {
+impl UploadBody<'_> {
     /// The body and its length.
     async fn open(&self) -> anyhow::Result<(reqwest::Body, u64)> {
         match self {
-            Content::Bytes(bytes) => Ok((bytes.clone().into(), bytes.len() as u64)),
-            Content::File { file, length, bar } => {
-                let open = tokio::fs::File::open(file).await;
-                let open = open.with_context(|| format!("reading {}", file.display()))?;
+            UploadBody::Bytes(bytes) => Ok((bytes.clone().into(), bytes.len() as u64)),
+            UploadBody::File { file, length, bar } => {
+                let reader = tokio::fs::File::open(file).await;
+                let reader = reader.with_context(|| format!("reading {}", file.display()))?;
                 Ok((
-                    reqwest::Body::wrap_stream(ReaderStream::new(bar.wrap_async_read(open))),
+                    reqwest::Body::wrap_stream(ReaderStream::new(bar.wrap_async_read(reader))),
                     *length,
                 ))
             }
@@ -62,7 +64,7 @@ impl Content<'_> {
 
 impl Client {
     pub async fn create_container(&self, name: &str) -> anyhow::Result<()> {
-        self.blob(Method::PUT, &format!("/{name}"), &[("restype", "container")], None)
+        self.blob_request(Method::PUT, &format!("/{name}"), &[("restype", "container")], None)
             .await
             .map(drop)
     }
@@ -71,7 +73,9 @@ impl Client {
     pub async fn ensure_container(&self, name: &str) -> anyhow::Result<()> {
         match self.create_container(name).await {
             Err(error)
-                if error.downcast_ref::<Refused>().is_some_and(|refused| refused.status == 409) =>
+                if error
+                    .downcast_ref::<ApiError>()
+                    .is_some_and(|refused| refused.status == 409) =>
             {
                 Ok(())
             }
@@ -80,7 +84,9 @@ impl Client {
     }
 
     pub async fn delete_blob(&self, container: &str, name: &str) -> anyhow::Result<()> {
-        self.blob(Method::DELETE, &format!("/{container}/{name}"), &[], None).await.map(drop)
+        self.blob_request(Method::DELETE, &format!("/{container}/{name}"), &[], None)
+            .await
+            .map(drop)
     }
 
     /// Uploads a file and shows a progress bar.
@@ -109,10 +115,15 @@ impl Client {
         length: u64,
         bar: &ProgressBar,
     ) -> anyhow::Result<()> {
-        let content = Content::File { file, length, bar };
-        self.blob(Method::PUT, &format!("/{container}/{}", path(name)), &[], Some(content))
-            .await
-            .map(drop)
+        let content = UploadBody::File { file, length, bar };
+        self.blob_request(
+            Method::PUT,
+            &format!("/{container}/{}", encode_path(name)),
+            &[],
+            Some(content),
+        )
+        .await
+        .map(drop)
     }
 
     /// Uploads a large file in blocks. Block ids contain checksums, so the blocks of an interrupted
@@ -122,21 +133,21 @@ impl Client {
         container: &str,
         name: &str,
         file: &Path,
-        facts: &Listed,
+        fingerprint: &BlobFingerprint,
         bar: &ProgressBar,
     ) -> anyhow::Result<()> {
-        let stored = self.block_ids(container, name).await.unwrap_or_default();
+        let stored_ids = self.block_ids(container, name).await.unwrap_or_default();
         let mut source = tokio::fs::File::open(file).await?;
 
         let mut ids = Vec::new();
-        for number in 0..facts.length.div_ceil(BLOCK) {
+        for number in 0..fingerprint.length.div_ceil(BLOCK_SIZE) {
             let mut block = Vec::new();
-            (&mut source).take(BLOCK).read_to_end(&mut block).await?;
+            (&mut source).take(BLOCK_SIZE).read_to_end(&mut block).await?;
             let length = block.len() as u64;
 
             let id =
                 STANDARD.encode(format!("{number:05}{}", &blake3::hash(&block).to_hex()[..32]));
-            if !stored.contains(&id) {
+            if !stored_ids.contains(&id) {
                 self.put_block(container, name, &id, block).await?;
             }
             bar.inc(length);
@@ -147,7 +158,7 @@ impl Client {
             container,
             name,
             &ids,
-            &[("x-ms-blob-content-md5", &STANDARD.encode(facts.md5))],
+            &[("x-ms-blob-content-md5", &STANDARD.encode(fingerprint.md5))],
         )
         .await
         .map(drop)
@@ -157,11 +168,11 @@ impl Client {
     pub async fn block_ids(&self, container: &str, name: &str) -> anyhow::Result<BTreeSet<String>> {
         let query = [("blocklisttype", "all"), ("comp", "blocklist")];
         let list = match self
-            .blob(Method::GET, &format!("/{container}/{}", path(name)), &query, None)
+            .blob_request(Method::GET, &format!("/{container}/{}", encode_path(name)), &query, None)
             .await
         {
-            Err(error) if status_of(&error) == Some(404) => String::new(),
-            answer => String::from_utf8(self.whole(answer?).await?)?,
+            Err(error) if error_status(&error) == Some(404) => String::new(),
+            response => String::from_utf8(self.read_body(response?).await?)?,
         };
 
         Ok(list
@@ -177,9 +188,11 @@ impl Client {
         id: &str,
         block: Vec<u8>,
     ) -> anyhow::Result<()> {
-        let target = format!("/{container}/{}", path(name));
+        let target = format!("/{container}/{}", encode_path(name));
         let query = [("blockid", id), ("comp", "block")];
-        self.with_headers(Method::PUT, &target, &query, Some(block.into()), &[]).await.map(drop)
+        self.blob_request_with_headers(Method::PUT, &target, &query, Some(block.into()), &[])
+            .await
+            .map(drop)
     }
 
     /// Makes a blob of these blocks, and returns its ETag.
@@ -191,11 +204,11 @@ impl Client {
         headers: &[(&str, &str)],
     ) -> anyhow::Result<String> {
         let list: String = ids.iter().map(|id| format!("<Latest>{id}</Latest>")).collect();
-        let target = format!("/{container}/{}", path(name));
+        let target = format!("/{container}/{}", encode_path(name));
         let list = format!("<BlockList>{list}</BlockList>").into_bytes();
 
-        let answer = self
-            .with_headers(
+        let response = self
+            .blob_request_with_headers(
                 Method::PUT,
                 &target,
                 &[("comp", "blocklist")],
@@ -204,7 +217,7 @@ impl Client {
             )
             .await?;
 
-        Ok(answer
+        Ok(response
             .response
             .headers()
             .get("etag")
@@ -213,29 +226,30 @@ impl Client {
             .to_owned())
     }
 
-    /// Downloads a blob, starting at the offset `bytes`.
+    /// Downloads a blob, starting at the offset `offset`.
     pub async fn get_blob_after(
         &self,
         container: &str,
         name: &str,
-        bytes: u64,
+        offset: u64,
         out: &mut impl Write,
         bar: &ProgressBar,
     ) -> anyhow::Result<()> {
-        let range = format!("bytes={bytes}-");
-        let headers: &[_] = if bytes > 0 { &[("x-ms-range", range.as_str())] } else { &[] };
-        let target = format!("/{container}/{}", path(name));
+        let range = format!("bytes={offset}-");
+        let headers: &[_] = if offset > 0 { &[("x-ms-range", range.as_str())] } else { &[] };
+        let target = format!("/{container}/{}", encode_path(name));
 
-        let mut answer = match self.with_headers(Method::GET, &target, &[], None, headers).await {
-            Ok(answer) => answer,
-            // Status 416 means that the download was already complete.
-            Err(error) if bytes > 0 && status_of(&error) == Some(416) => return Ok(()),
-            Err(error) => return Err(error),
-        };
+        let mut response =
+            match self.blob_request_with_headers(Method::GET, &target, &[], None, headers).await {
+                Ok(response) => response,
+                // Status 416 means that the download was already complete.
+                Err(error) if offset > 0 && error_status(&error) == Some(416) => return Ok(()),
+                Err(error) => return Err(error),
+            };
 
-        while let Some(piece) = self.next_piece(&mut answer, Repeat::Never).await? {
-            out.write_all(&piece)?;
-            bar.inc(piece.len() as u64);
+        while let Some(chunk) = self.next_chunk(&mut response, ResendPolicy::Never).await? {
+            out.write_all(&chunk)?;
+            bar.inc(chunk.len() as u64);
         }
         Ok(())
     }
@@ -252,24 +266,28 @@ impl Client {
         to: (&str, &str),
         etag: Option<&str>,
     ) -> anyhow::Result<()> {
-        let source = format!("/{}/{}", from.0, path(from.1));
-        let target = format!("/{}/{}", to.0, path(to.1));
+        let source = format!("/{}/{}", from.0, encode_path(from.1));
+        let target = format!("/{}/{}", to.0, encode_path(to.1));
 
-        let headers: Vec<_> = [(COPY_SOURCE, source.as_str())]
+        let headers: Vec<_> = [(COPY_SOURCE_HEADER, source.as_str())]
             .into_iter()
             .chain(etag.map(|etag| ("x-ms-source-if-match", etag)))
             .collect();
-        self.with_headers(Method::PUT, &target, &[], None, &headers).await.map(drop)
+        self.blob_request_with_headers(Method::PUT, &target, &[], None, &headers).await.map(drop)
     }
 
     /// The blobs of a container by name.
-    pub async fn list_blobs(&self, container: &str) -> anyhow::Result<BTreeMap<String, Listed>> {
-        let blobs = self.entries(&format!("/{container}"), &[("restype", "container")]).await?;
-        let listed = |blob: blob_list::Entry| {
+    pub async fn list_blobs(
+        &self,
+        container: &str,
+    ) -> anyhow::Result<BTreeMap<String, BlobFingerprint>> {
+        let blobs =
+            self.list_entries(&format!("/{container}"), &[("restype", "container")]).await?;
+        let to_entry = |blob: blob_list::ListingEntry| {
             let md5 = STANDARD.decode(blob.md5).ok()?.try_into().ok()?;
-            Some((blob.name, Listed { length: blob.length, md5 }))
+            Some((blob.name, BlobFingerprint { length: blob.length, md5 }))
         };
-        Ok(blobs.into_iter().filter_map(listed).collect())
+        Ok(blobs.into_iter().filter_map(to_entry).collect())
     }
 
     /// Lists the blobs with this prefix, with their lengths and any known checksums; `None` if the
@@ -278,35 +296,35 @@ impl Client {
         &self,
         container: &str,
         prefix: &str,
-    ) -> anyhow::Result<Option<BTreeMap<String, (u64, Option<Listed>)>>> {
+    ) -> anyhow::Result<Option<BTreeMap<String, (u64, Option<BlobFingerprint>)>>> {
         let query: &[_] = if prefix.is_empty() { &[] } else { &[("prefix", prefix)] };
         let query = [query, &[("restype", "container")]].concat();
-        let blobs = match self.entries(&format!("/{container}"), &query).await {
+        let blobs = match self.list_entries(&format!("/{container}"), &query).await {
             Ok(blobs) => blobs,
-            Err(error) if status_of(&error) == Some(404) => return Ok(None),
+            Err(error) if error_status(&error) == Some(404) => return Ok(None),
             Err(error) => return Err(error),
         };
 
-        let known = |blob: blob_list::Entry| {
+        let to_entry = |blob: blob_list::ListingEntry| {
             let md5 = STANDARD.decode(&blob.md5).ok().and_then(|md5| md5.try_into().ok());
-            (blob.name, (blob.length, md5.map(|md5| Listed { length: blob.length, md5 })))
+            (blob.name, (blob.length, md5.map(|md5| BlobFingerprint { length: blob.length, md5 })))
         };
-        Ok(Some(blobs.into_iter().map(known).collect()))
+        Ok(Some(blobs.into_iter().map(to_entry).collect()))
     }
 
     /// Lists the names of the containers with this prefix.
     pub async fn list_containers(&self, prefix: &str) -> anyhow::Result<Vec<String>> {
-        let containers = self.entries("/", &[("prefix", prefix)]).await?;
+        let containers = self.list_entries("/", &[("prefix", prefix)]).await?;
         Ok(containers.into_iter().map(|container| container.name).collect())
     }
 
     /// All entries of a list, page by page.
-    async fn entries(
+    async fn list_entries(
         &self,
         path: &str,
         query: &[(&str, &str)],
-    ) -> anyhow::Result<Vec<blob_list::Entry>> {
-        let mut all = Vec::new();
+    ) -> anyhow::Result<Vec<blob_list::ListingEntry>> {
+        let mut entries = Vec::new();
         let mut marker = String::new();
         loop {
             let mut query: BTreeMap<&str, &str> =
@@ -316,14 +334,14 @@ impl Client {
             }
             let query: Vec<_> = query.into_iter().collect();
 
-            let answer = self.blob(Method::GET, path, &query, None).await?;
-            let answer = String::from_utf8(self.whole(answer).await?)?;
-            let page = blob_list::read(&answer).context("reading a list of the storage")?;
-            all.extend(page.entries);
+            let response = self.blob_request(Method::GET, path, &query, None).await?;
+            let response = String::from_utf8(self.read_body(response).await?)?;
+            let page = blob_list::read(&response).context("reading a list of the storage")?;
+            entries.extend(page.entries);
 
             match page.next {
                 Some(next) => marker = next,
-                None => return Ok(all),
+                None => return Ok(entries),
             }
         }
     }
@@ -334,7 +352,7 @@ impl Client {
         name: &str,
         content: Vec<u8>,
     ) -> anyhow::Result<()> {
-        self.blob(Method::PUT, &format!("/{container}/{name}"), &[], Some(content.into()))
+        self.blob_request(Method::PUT, &format!("/{container}/{name}"), &[], Some(content.into()))
             .await
             .map(drop)
     }
@@ -349,98 +367,108 @@ impl Client {
             return Ok(());
         }
         let range = format!("bytes={}-{}", range.start, range.end - 1);
-        let target = format!("/{container}/{}", path(name));
+        let target = format!("/{container}/{}", encode_path(name));
 
-        let mut answer =
-            self.with_headers(Method::GET, &target, &[], None, &[("x-ms-range", &range)]).await?;
-        while let Some(piece) = self.next_piece(&mut answer, Repeat::Never).await? {
-            out.write_all(&piece)?;
+        let mut response = self
+            .blob_request_with_headers(Method::GET, &target, &[], None, &[("x-ms-range", &range)])
+            .await?;
+        while let Some(chunk) = self.next_chunk(&mut response, ResendPolicy::Never).await? {
+            out.write_all(&chunk)?;
         }
         Ok(())
     }
 
     pub async fn get_blob(&self, container: &str, name: &str) -> anyhow::Result<Vec<u8>> {
-        self.whole(self.blob(Method::GET, &format!("/{container}/{name}"), &[], None).await?).await
+        self.read_body(
+            self.blob_request(Method::GET, &format!("/{container}/{name}"), &[], None).await?,
+        )
+        .await
     }
 
-    async fn whole(&self, mut answer: Answer) -> anyhow::Result<Vec<u8>> {
+    async fn read_body(&self, mut response: StreamingResponse) -> anyhow::Result<Vec<u8>> {
         let mut bytes = Vec::new();
-        while let Some(piece) = self.next_piece(&mut answer, Repeat::Never).await? {
-            bytes.extend_from_slice(&piece);
+        while let Some(chunk) = self.next_chunk(&mut response, ResendPolicy::Never).await? {
+            bytes.extend_from_slice(&chunk);
         }
         Ok(bytes)
     }
 
     pub async fn delete_container(&self, name: &str) -> anyhow::Result<()> {
-        self.blob(Method::DELETE, &format!("/{name}"), &[("restype", "container")], None)
+        self.blob_request(Method::DELETE, &format!("/{name}"), &[("restype", "container")], None)
             .await
             .map(drop)
     }
 
     /// Makes one signed Blob call. `path` is relative to the account and needs no encoding. A
     /// request body is uploaded as a whole blob.
-    async fn blob(
+    async fn blob_request(
         &self,
         method: Method,
         path: &str,
         query: &[(&str, &str)],
-        body: Option<Content<'_>>,
-    ) -> anyhow::Result<Answer> {
+        body: Option<UploadBody<'_>>,
+    ) -> anyhow::Result<StreamingResponse> {
         let headers: &[_] = if body.is_some() { &[("x-ms-blob-type", "BlockBlob")] } else { &[] };
-        self.with_headers(method, path, query, body, headers).await
+        self.blob_request_with_headers(method, path, query, body, headers).await
     }
 
     /// A signed Blob call with extra `x-ms-` headers. The query must be sorted by name.
-    async fn with_headers(
+    async fn blob_request_with_headers(
         &self,
         method: Method,
         path: &str,
         query: &[(&str, &str)],
-        body: Option<Content<'_>>,
+        body: Option<UploadBody<'_>>,
         headers: &[(&str, &str)],
-    ) -> anyhow::Result<Answer> {
-        let repeat = if method == Method::GET { Repeat::Safe } else { Repeat::Never };
-        let call =
-            |there| self.send_blob_request(there, (&method, path, query), body.as_ref(), headers);
+    ) -> anyhow::Result<StreamingResponse> {
+        let repeat = if method == Method::GET { ResendPolicy::Safe } else { ResendPolicy::Never };
+        let call = |endpoints| {
+            self.send_blob_request(endpoints, (&method, path, query), body.as_ref(), headers)
+        };
         self.coordinators.call(repeat, call).await
     }
 
     async fn send_blob_request(
         &self,
-        there: Interfaces,
+        endpoints: CoordinatorUrls,
         (method, path, query): (&Method, &str, &[(&str, &str)]),
-        body: Option<&Content<'_>>,
+        body: Option<&UploadBody<'_>>,
         headers: &[(&str, &str)],
-    ) -> anyhow::Result<Answer> {
-        let url = format!("{}{path}", there.blob);
+    ) -> anyhow::Result<StreamingResponse> {
+        let url = format!("{}{path}", endpoints.blob);
         let raw_path = reqwest::Url::parse(&url)?.path().to_owned();
-        let date = httpdate();
+        let date = http_date_now();
         let (body, length) = match body {
             Some(content) => content.open().await?,
             None => (reqwest::Body::default(), 0),
         };
 
         let length_line = if length == 0 { String::new() } else { length.to_string() };
-        let usual = [("x-ms-date", date.as_str()), ("x-ms-version", BLOB_VERSION)];
-        let mut headers: BTreeMap<&str, &str> = headers.iter().copied().chain(usual).collect();
-        let source = headers.get(COPY_SOURCE).map(|source| format!("{}{source}", there.blob));
-        headers.extend(source.as_deref().map(|source| (COPY_SOURCE, source)));
+        let standard_headers = [("x-ms-date", date.as_str()), ("x-ms-version", BLOB_VERSION)];
+        let mut headers: BTreeMap<&str, &str> =
+            headers.iter().copied().chain(standard_headers).collect();
+        let source =
+            headers.get(COPY_SOURCE_HEADER).map(|source| format!("{}{source}", endpoints.blob));
+        headers.extend(source.as_deref().map(|source| (COPY_SOURCE_HEADER, source)));
 
-        let mut text = format!("{method}\n\n\n{length_line}\n\n\n\n\n\n\n\n\n");
+        let mut string_to_sign = format!("{method}\n\n\n{length_line}\n\n\n\n\n\n\n\n\n");
         for (name, value) in &headers {
-            text.push_str(&format!("{name}:{value}\n"));
+            string_to_sign.push_str(&format!("{name}:{value}\n"));
         }
-        text.push_str(&format!("/{}{raw_path}", self.account));
+        string_to_sign.push_str(&format!("/{}{raw_path}", self.account));
         for (name, value) in query {
-            text.push_str(&format!("\n{name}:{value}"));
+            string_to_sign.push_str(&format!("\n{name}:{value}"));
         }
 
         let request = self.http.request(method.clone(), url).query(query);
         let request =
             headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
-        let request = request.header("authorization", self.authorization(&text));
+        let request = request.header("authorization", self.authorization(&string_to_sign));
         let response = request.header("content-length", length).body(body).send().await;
-        let response = response.with_context(|| format!("{} does not answer", there.blob))?;
-        Ok(Answer { response: check(method.clone(), path, response).await?, from: there })
+        let response = response.with_context(|| format!("{} does not answer", endpoints.blob))?;
+        Ok(StreamingResponse {
+            response: check_status(method.clone(), path, response).await?,
+            coordinator: endpoints,
+        })
     }
 }

@@ -5,9 +5,9 @@
 //! has failed. While a request is pending, the client probes `/readyz`, and fails over if the probe
 //! gets no answer and another coordinator is ready.
 
-use super::refused::Refused;
+use super::api_error::ApiError;
 use futures::future::select_ok;
-use lote_shared::pass::Interfaces;
+use lote_shared::sign_in::CoordinatorUrls;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -15,24 +15,24 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 /// Pauses between rounds of retries while coordinators are busy, usually because of an election.
-const PAUSES_MS: [u64; 4] = [200, 400, 800, 1_600];
+const RETRY_DELAYS_MS: [u64; 4] = [200, 400, 800, 1_600];
 /// How long a request is pending before the first probe, if there is another coordinator to go to.
-const FIRST_PROBE: Duration = Duration::from_secs(1);
-const PROBE_EVERY: Duration = Duration::from_secs(4);
+const FIRST_PROBE_DELAY: Duration = Duration::from_secs(1);
+const PROBE_INTERVAL: Duration = Duration::from_secs(4);
 /// How long the current coordinator has to answer a probe before the others are probed too.
 const HEAD_START: Duration = Duration::from_secs(1);
 /// Timeout for probing another coordinator. It is longer than the time that `/readyz` waits for a
 /// quorum.
-const PROBE_OTHER_WITHIN: Duration = Duration::from_secs(3);
+const PROBE_OTHER_TIMEOUT: Duration = Duration::from_secs(3);
 /// A coordinator that has answered within this time is assumed to be alive.
-const FRESH: Duration = Duration::from_secs(2);
+const ASSUME_ALIVE_FOR: Duration = Duration::from_secs(2);
 /// How long to wait for a silent coordinator when the request cannot go to another one. Also the
 /// time after which no retry starts.
-pub(super) const PATIENCE: Duration = Duration::from_secs(30);
+pub(super) const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Whether a request may be sent again although a coordinator may have received it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Repeat {
+pub(super) enum ResendPolicy {
     /// A duplicate request changes nothing, even if a frozen coordinator carries it out much later.
     Safe,
     Never,
@@ -40,15 +40,15 @@ pub(super) enum Repeat {
 
 /// A coordinator did not answer in time.
 #[derive(Debug)]
-pub(super) struct Unanswered {
+pub(super) struct CoordinatorTimeout {
     pub endpoint: String,
     /// Whether another coordinator is ready and has become the current one.
     pub is_replaced: bool,
 }
 
-impl std::error::Error for Unanswered {}
+impl std::error::Error for CoordinatorTimeout {}
 
-impl fmt::Display for Unanswered {
+impl fmt::Display for CoordinatorTimeout {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
@@ -60,7 +60,7 @@ impl fmt::Display for Unanswered {
 
 /// Why a request failed; this decides whether it is retried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Failure {
+enum RequestFailure {
     NotSent,
     /// The request may have arrived, but no answer came back.
     Lost,
@@ -70,139 +70,151 @@ enum Failure {
     Final,
 }
 
-impl Failure {
-    fn of(error: &anyhow::Error) -> Failure {
-        if let Some(refused) = error.downcast_ref::<Refused>() {
-            return if refused.is_busy() { Failure::Busy } else { Failure::Final };
+impl RequestFailure {
+    fn from_error(error: &anyhow::Error) -> RequestFailure {
+        if let Some(refused) = error.downcast_ref::<ApiError>() {
+            return if refused.is_busy() { RequestFailure::Busy } else { RequestFailure::Final };
         }
-        if let Some(unanswered) = error.downcast_ref::<Unanswered>() {
-            return if unanswered.is_replaced { Failure::Replaced } else { Failure::Lost };
+        if let Some(timed_out) = error.downcast_ref::<CoordinatorTimeout>() {
+            return if timed_out.is_replaced {
+                RequestFailure::Replaced
+            } else {
+                RequestFailure::Lost
+            };
         }
         match error.downcast_ref::<reqwest::Error>() {
-            Some(error) if error.is_connect() => Failure::NotSent,
-            Some(error) if !error.is_builder() => Failure::Lost,
-            _ => Failure::Final,
+            Some(error) if error.is_connect() => RequestFailure::NotSent,
+            Some(error) if !error.is_builder() => RequestFailure::Lost,
+            _ => RequestFailure::Final,
         }
     }
 }
 
 /// The result of probing the current coordinator.
-enum Verdict {
-    Answers,
+enum ProbeVerdict {
+    Alive,
     Silent,
-    GoTo(Interfaces),
+    FailOver(CoordinatorUrls),
 }
 
 /// The coordinators of a cluster. Their Blob endpoints include the account's name.
 #[derive(Debug)]
-pub(super) struct Coordinators {
+pub(super) struct CoordinatorSelector {
     http: reqwest::Client,
     /// The `lote.env` that listed the coordinators. A coordinator that restarts may write new
     /// addresses into it.
-    source: Option<PathBuf>,
-    known: Mutex<Known>,
+    env_file: Option<PathBuf>,
+    state: Mutex<SelectorState>,
 }
 
 #[derive(Debug)]
-struct Known {
+struct SelectorState {
     /// The endpoints of all coordinators; never empty. The first coordinator gets the next request.
-    all: Vec<Interfaces>,
+    coordinators: Vec<CoordinatorUrls>,
     /// When the first coordinator in `all` last answered.
-    answered: Option<Instant>,
+    last_answered: Option<Instant>,
     has_ever_answered: bool,
 }
 
-impl Coordinators {
+impl CoordinatorSelector {
     /// Creates the list of coordinators. `all` must not be empty.
     pub fn new(
         http: reqwest::Client,
-        all: Vec<Interfaces>,
-        source: Option<PathBuf>,
-    ) -> Coordinators {
-        Coordinators {
+        all: Vec<CoordinatorUrls>,
+        env_file: Option<PathBuf>,
+    ) -> CoordinatorSelector {
+        CoordinatorSelector {
             http,
-            source,
-            known: Mutex::new(Known { all, answered: None, has_ever_answered: false }),
+            env_file,
+            state: Mutex::new(SelectorState {
+                coordinators: all,
+                last_answered: None,
+                has_ever_answered: false,
+            }),
         }
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, SelectorState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn current(&self) -> Interfaces {
-        self.known().all[0].clone()
+    pub fn current(&self) -> CoordinatorUrls {
+        self.lock().coordinators[0].clone()
     }
 
-    pub fn all(&self) -> Vec<Interfaces> {
-        self.known().all.clone()
+    pub fn all(&self) -> Vec<CoordinatorUrls> {
+        self.lock().coordinators.clone()
     }
 
     pub fn has_ever_answered(&self) -> bool {
-        self.known().has_ever_answered
+        self.lock().has_ever_answered
     }
 
     fn count(&self) -> usize {
-        self.known().all.len()
+        self.lock().coordinators.len()
     }
 
-    /// Sends a request to one coordinator after the other, until one answers it or `repeat` forbids
+    /// Sends a request to one coordinator after the other, until one answers it or `resend` forbids
     /// another try.
     pub async fn call<T, F>(
         &self,
-        repeat: Repeat,
-        send: impl Fn(Interfaces) -> F,
+        resend: ResendPolicy,
+        send: impl Fn(CoordinatorUrls) -> F,
     ) -> anyhow::Result<T>
     where
         F: Future<Output = anyhow::Result<T>>,
     {
-        let began = Instant::now();
-        let mut pauses = PAUSES_MS.into_iter();
+        let started = Instant::now();
+        let mut delays = RETRY_DELAYS_MS.into_iter();
         let mut tried = 0;
         let mut is_any_busy = false;
-        let mut kept = None;
+        let mut previous_error = None;
 
         loop {
-            if repeat == Repeat::Never {
-                self.choose().await;
+            if resend == ResendPolicy::Never {
+                self.select_ready().await;
             }
 
-            let there = self.current();
-            let may_leave = repeat == Repeat::Safe && began.elapsed() < PATIENCE;
-            let answer = self.watched(&there, may_leave, send(there.clone())).await;
-            let failure = answer.as_ref().err().map_or(Failure::Final, Failure::of);
-            let error = match answer {
-                Err(error) if failure != Failure::Final => error,
-                answer => {
-                    self.note_answer(&there);
-                    return answer;
+            let coordinator = self.current();
+            let may_fail_over =
+                resend == ResendPolicy::Safe && started.elapsed() < COORDINATOR_TIMEOUT;
+            let result =
+                self.run_monitored(&coordinator, may_fail_over, send(coordinator.clone())).await;
+            let failure =
+                result.as_ref().err().map_or(RequestFailure::Final, RequestFailure::from_error);
+            let error = match result {
+                Err(error) if failure != RequestFailure::Final => error,
+                result => {
+                    self.record_answer(&coordinator);
+                    return result;
                 }
             };
 
-            tracing::debug!(%error, coordinator = there.batch, "a request failed");
-            self.leave(&there);
-            if failure == Failure::Replaced {
+            tracing::debug!(%error, coordinator = coordinator.batch, "a request failed");
+            self.demote(&coordinator);
+            if failure == RequestFailure::Replaced {
                 continue;
             }
 
-            if (repeat == Repeat::Never && failure != Failure::NotSent)
-                || began.elapsed() >= PATIENCE
+            if (resend == ResendPolicy::Never && failure != RequestFailure::NotSent)
+                || started.elapsed() >= COORDINATOR_TIMEOUT
             {
                 return Err(error);
             }
 
             tried += 1;
-            is_any_busy |= failure == Failure::Busy;
+            is_any_busy |= failure == RequestFailure::Busy;
             // Prefer the error of a busy coordinator: it says what is wrong with the cluster, which
             // a connection error does not.
-            let error = kept.take().filter(|_| failure != Failure::Busy).unwrap_or(error);
+            let error =
+                previous_error.take().filter(|_| failure != RequestFailure::Busy).unwrap_or(error);
             if tried < self.count() {
-                kept = Some(error);
+                previous_error = Some(error);
                 continue;
             }
 
-            match pauses.next() {
-                Some(pause) if is_any_busy => sleep(Duration::from_millis(pause)).await,
+            match delays.next() {
+                Some(delay) if is_any_busy => sleep(Duration::from_millis(delay)).await,
                 Some(_) if self.reload() => {}
                 _ => return Err(error),
             }
@@ -210,61 +222,64 @@ impl Coordinators {
         }
     }
 
-    /// Runs `work`, which waits for the coordinator `there`, and fails if that coordinator stops
-    /// answering. With `may_leave`, also fails as soon as another coordinator is ready and this one
-    /// is not.
-    pub async fn watched<T>(
+    /// Runs `work`, which waits for the coordinator `coordinator`, and fails if that coordinator
+    /// stops answering. With `may_fail_over`, also fails as soon as another coordinator is ready
+    /// and this one is not.
+    pub async fn run_monitored<T>(
         &self,
-        there: &Interfaces,
-        may_leave: bool,
+        coordinator: &CoordinatorUrls,
+        may_fail_over: bool,
         work: impl Future<Output = anyhow::Result<T>>,
     ) -> anyhow::Result<T> {
         tokio::select! {
             biased;
-            done = work => done,
-            is_replaced = self.watch(there, may_leave && self.count() > 1) => {
-                Err(Unanswered { endpoint: there.batch.clone(), is_replaced }.into())
+            result = work => result,
+            is_replaced = self.monitor(coordinator, may_fail_over && self.count() > 1) => {
+                Err(CoordinatorTimeout { endpoint: coordinator.batch.clone(), is_replaced }.into())
             }
         }
     }
 
     /// Returns when the client should give up on the coordinator; `true` if another coordinator has
     /// replaced it.
-    async fn watch(&self, there: &Interfaces, may_leave: bool) -> bool {
-        let mut heard = Instant::now();
-        sleep(if may_leave { FIRST_PROBE } else { PROBE_EVERY }).await;
+    async fn monitor(&self, coordinator: &CoordinatorUrls, may_fail_over: bool) -> bool {
+        let mut last_answered = Instant::now();
+        sleep(if may_fail_over { FIRST_PROBE_DELAY } else { PROBE_INTERVAL }).await;
 
         loop {
             // Box the probes, so that they do not enlarge the future of every request.
-            match Box::pin(self.judge(there, may_leave)).await {
-                Verdict::Answers => heard = Instant::now(),
-                Verdict::Silent if heard.elapsed() >= PATIENCE => return false,
-                Verdict::Silent => {}
-                Verdict::GoTo(other) => {
+            match Box::pin(self.assess(coordinator, may_fail_over)).await {
+                ProbeVerdict::Alive => last_answered = Instant::now(),
+                ProbeVerdict::Silent if last_answered.elapsed() >= COORDINATOR_TIMEOUT => {
+                    return false;
+                }
+                ProbeVerdict::Silent => {}
+                ProbeVerdict::FailOver(other) => {
                     self.prefer(&other);
                     return true;
                 }
             }
-            sleep(PROBE_EVERY).await;
+            sleep(PROBE_INTERVAL).await;
         }
     }
 
     /// Makes a ready coordinator the current one, for a request that gets only one try.
-    async fn choose(&self) {
-        let is_fresh = self.known().answered.is_some_and(|at| at.elapsed() < FRESH);
+    async fn select_ready(&self) {
+        let is_fresh = self.lock().last_answered.is_some_and(|at| at.elapsed() < ASSUME_ALIVE_FOR);
         if self.count() > 1
             && !is_fresh
-            && let Verdict::GoTo(other) = Box::pin(self.judge(&self.current(), true)).await
+            && let ProbeVerdict::FailOver(other) =
+                Box::pin(self.assess(&self.current(), true)).await
         {
             self.prefer(&other);
         }
     }
 
-    async fn judge(&self, there: &Interfaces, may_leave: bool) -> Verdict {
+    async fn assess(&self, coordinator: &CoordinatorUrls, may_fail_over: bool) -> ProbeVerdict {
         let other = async {
             loop {
                 sleep(HEAD_START).await;
-                if let Some(other) = self.ready_other(there).await {
+                if let Some(other) = self.find_ready_other(coordinator).await {
                     return other;
                 }
             }
@@ -272,33 +287,34 @@ impl Coordinators {
 
         let is_ready = tokio::select! {
             biased;
-            is_ready = self.probe(there, PATIENCE) => is_ready,
-            other = other, if may_leave => return Verdict::GoTo(other),
+            is_ready = self.probe(coordinator, COORDINATOR_TIMEOUT) => is_ready,
+            other = other, if may_fail_over => return ProbeVerdict::FailOver(other),
         };
 
-        if may_leave
+        if may_fail_over
             && is_ready != Some(true)
-            && let Some(other) = self.ready_other(there).await
+            && let Some(other) = self.find_ready_other(coordinator).await
         {
-            return Verdict::GoTo(other);
+            return ProbeVerdict::FailOver(other);
         }
 
-        if is_ready.is_some() { Verdict::Answers } else { Verdict::Silent }
+        if is_ready.is_some() { ProbeVerdict::Alive } else { ProbeVerdict::Silent }
     }
 
     /// Whether a coordinator is ready; `None` if it does not answer.
-    async fn probe(&self, there: &Interfaces, within: Duration) -> Option<bool> {
-        let answer = timeout(within, self.http.get(format!("{}/readyz", there.batch)).send()).await;
+    async fn probe(&self, coordinator: &CoordinatorUrls, limit: Duration) -> Option<bool> {
+        let answer =
+            timeout(limit, self.http.get(format!("{}/readyz", coordinator.batch)).send()).await;
         Some(answer.ok()?.ok()?.status().is_success())
     }
 
-    /// Probes all coordinators except `there`, and returns the first that is ready.
-    async fn ready_other(&self, there: &Interfaces) -> Option<Interfaces> {
-        let others = self.all().into_iter().filter(|other| other != there);
+    /// Probes all coordinators except `coordinator`, and returns the first that is ready.
+    async fn find_ready_other(&self, coordinator: &CoordinatorUrls) -> Option<CoordinatorUrls> {
+        let others = self.all().into_iter().filter(|other| other != coordinator);
         let probes: Vec<_> = others
             .map(|other| {
                 Box::pin(async move {
-                    let is_ready = self.probe(&other, PROBE_OTHER_WITHIN).await == Some(true);
+                    let is_ready = self.probe(&other, PROBE_OTHER_TIMEOUT).await == Some(true);
                     if is_ready { Ok(other) } else { Err(()) }
                 })
             })
@@ -310,42 +326,43 @@ impl Coordinators {
         select_ok(probes).await.ok().map(|(other, _)| other)
     }
 
-    fn note_answer(&self, there: &Interfaces) {
-        let mut known = self.known();
-        known.has_ever_answered = true;
-        if known.all[0] == *there {
-            known.answered = Some(Instant::now());
+    fn record_answer(&self, coordinator: &CoordinatorUrls) {
+        let mut state = self.lock();
+        state.has_ever_answered = true;
+        if state.coordinators[0] == *coordinator {
+            state.last_answered = Some(Instant::now());
         }
     }
 
-    fn prefer(&self, there: &Interfaces) {
-        let mut known = self.known();
-        known.all.sort_by_key(|other| other != there);
-        known.answered = Some(Instant::now());
+    fn prefer(&self, coordinator: &CoordinatorUrls) {
+        let mut state = self.lock();
+        state.coordinators.sort_by_key(|other| other != coordinator);
+        state.last_answered = Some(Instant::now());
     }
 
     /// Moves a coordinator to the end of the list.
-    pub fn leave(&self, there: &Interfaces) {
-        let mut known = self.known();
-        if known.all[0] == *there {
-            known.answered = None;
+    pub fn demote(&self, coordinator: &CoordinatorUrls) {
+        let mut state = self.lock();
+        if state.coordinators[0] == *coordinator {
+            state.last_answered = None;
         }
-        known.all.sort_by_key(|other| other == there);
+        state.coordinators.sort_by_key(|other| other == coordinator);
     }
 
     /// Reads `lote.env` again; returns whether it names a coordinator that was not known.
     fn reload(&self) -> bool {
-        let env = self.source.as_deref().and_then(|path| crate::env_file::read_env(path).ok());
-        let Some(all) = env.and_then(|env| crate::env_file::coordinators(&env).ok()) else {
+        let env = self.env_file.as_deref().and_then(|path| crate::env_file::read_env(path).ok());
+        let Some(all) = env.and_then(|env| crate::env_file::parse_coordinators(&env).ok()) else {
             return false;
         };
 
-        let mut known = self.known();
-        let is_news = all.iter().any(|there| !known.all.contains(there));
-        if is_news {
-            known.all = all;
+        let mut state = self.lock();
+        let has_new_coordinator =
+            all.iter().any(|coordinator| !state.coordinators.contains(coordinator));
+        if has_new_coordinator {
+            state.coordinators = all;
         }
-        is_news
+        has_new_coordinator
     }
 }
 

@@ -1,7 +1,7 @@
 //! Finds a cluster's data folder, and tells what kind of folder it is.
 
 use crate::env_file::ENV_FILE;
-use crate::{pass, personal};
+use crate::{personal_queue, sign_in};
 use anyhow::Context;
 use base64::Engine as _;
 use clap::builder::{PathBufValueParser, TypedValueParser};
@@ -18,9 +18,9 @@ pub const CA_FILE: &str = "ca.pem";
 pub const JOINABLE_FILE: &str = "joinable.json";
 pub const ACCOUNT_FILE: &str = "account.json";
 /// Where commands look for the cluster if no folder is named.
-pub const NEAREST: &str = ".lote";
+pub const DEFAULT_DATA_DIR: &str = ".lote";
 /// The data folder of `lote-coordinator.service`.
-pub const OF_SERVICE: &str = "/var/lib/lote/coordinator";
+pub const SERVICE_DATA_DIR: &str = "/var/lib/lote/coordinator";
 
 /// The parser of a client's `--data-dir`. Only the default value may lead to the personal queue.
 pub fn parser() -> impl TypedValueParser<Value = PathBuf> {
@@ -50,7 +50,7 @@ impl TypedValueParser for DataDirParser {
         source: ValueSource,
     ) -> Result<PathBuf, clap::Error> {
         if source == ValueSource::DefaultValue {
-            Ok(unnamed())
+            Ok(find_default())
         } else {
             self.parse_ref(command, arg, value)
         }
@@ -58,21 +58,25 @@ impl TypedValueParser for DataDirParser {
 }
 
 /// The folder of a client that has no `--data-dir`.
-pub fn usual() -> PathBuf {
-    let named = std::env::var_os("LOTE_DATA_DIR").filter(|named| !named.is_empty());
-    named.map_or_else(unnamed, |named| find(named.into()))
+pub fn from_env_or_default() -> PathBuf {
+    let path = std::env::var_os("LOTE_DATA_DIR").filter(|path| !path.is_empty());
+    path.map_or_else(find_default, |path| find(path.into()))
 }
 
 /// The nearest `.lote`, or else the personal queue. Any other cluster of this user comes first even
 /// if it is down, because jobs must not go elsewhere during an outage.
-fn unnamed() -> PathBuf {
-    let nearest = find(NEAREST.into());
-    match personal::folder() {
-        Some(queue) if is_none(&nearest) && personal::is_own(&queue) && !pass::is_configured() => {
+fn find_default() -> PathBuf {
+    let nearest = find(DEFAULT_DATA_DIR.into());
+    match personal_queue::default_data_dir() {
+        Some(queue)
+            if is_unavailable(&nearest)
+                && personal_queue::is_own(&queue)
+                && !sign_in::is_configured() =>
+        {
             queue
         }
-        _ if is_none(&nearest) && is_root_of_service() && !pass::is_configured() => {
-            OF_SERVICE.into()
+        _ if is_unavailable(&nearest) && is_root_on_coordinator() && !sign_in::is_configured() => {
+            SERVICE_DATA_DIR.into()
         }
         _ => nearest,
     }
@@ -80,52 +84,54 @@ fn unnamed() -> PathBuf {
 
 /// Whether the caller is root on a coordinator's machine. Root is no person, so no worker signs it
 /// in.
-fn is_root_of_service() -> bool {
-    rustix::process::geteuid().is_root() && is_member(Path::new(OF_SERVICE))
+fn is_root_on_coordinator() -> bool {
+    rustix::process::geteuid().is_root() && is_member(Path::new(SERVICE_DATA_DIR))
 }
 
-/// Returns `named`. For [`NEAREST`], searches the current folder and its parents.
-pub fn find(named: PathBuf) -> PathBuf {
+/// Returns `path`. For [`DEFAULT_DATA_DIR`], searches the current folder and its parents.
+pub fn find(path: PathBuf) -> PathBuf {
     match std::env::current_dir() {
-        Ok(here) if named == Path::new(NEAREST) && !named.exists() => {
-            above(&here, rustix::process::geteuid().as_raw()).unwrap_or(named)
+        Ok(current_dir) if path == Path::new(DEFAULT_DATA_DIR) && !path.exists() => {
+            find_in_ancestors(&current_dir, rustix::process::geteuid().as_raw()).unwrap_or(path)
         }
-        _ => named,
+        _ => path,
     }
 }
 
 /// The folder in which programs keep this user's state.
 pub fn state_home() -> Option<PathBuf> {
-    let named = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
-    named("XDG_STATE_HOME").or_else(|| Some(named("HOME")?.join(".local/state")))
+    let absolute_path_from_env =
+        |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
+    absolute_path_from_env("XDG_STATE_HOME")
+        .or_else(|| Some(absolute_path_from_env("HOME")?.join(".local/state")))
 }
 
-/// Searches the folders above `here` for a data folder. Skips other users' folders, which could
-/// send our jobs to another cluster, and root's folders that we cannot read.
-fn above(here: &Path, user: u32) -> Option<PathBuf> {
-    let is_ours = |folder: &PathBuf| {
+/// Searches the folders above `current_dir` for a data folder. Skips other users' folders, which
+/// could send our jobs to another cluster, and root's folders that we cannot read.
+fn find_in_ancestors(current_dir: &Path, uid: u32) -> Option<PathBuf> {
+    let is_trusted = |folder: &PathBuf| {
         fs::symlink_metadata(folder)
-            .is_ok_and(|facts| facts.is_dir() && [0, user].contains(&facts.uid()))
-            && !is_closed(folder)
+            .is_ok_and(|metadata| metadata.is_dir() && [0, uid].contains(&metadata.uid()))
+            && !is_access_denied(folder)
     };
-    here.ancestors().skip(1).map(|folder| folder.join(NEAREST)).find(is_ours)
+    current_dir.ancestors().skip(1).map(|folder| folder.join(DEFAULT_DATA_DIR)).find(is_trusted)
 }
 
 /// Whether no data folder was named and no usable one was found. The command then tries to sign in
 /// through a saved login or a local worker.
-pub fn is_none(data_dir: &Path) -> bool {
-    data_dir == Path::new(NEAREST) && (!data_dir.exists() || is_closed(data_dir))
+pub fn is_unavailable(data_dir: &Path) -> bool {
+    data_dir == Path::new(DEFAULT_DATA_DIR) && (!data_dir.exists() || is_access_denied(data_dir))
 }
 
 /// Whether this user may not read the folder's key.
-fn is_closed(folder: &Path) -> bool {
+fn is_access_denied(folder: &Path) -> bool {
     File::open(folder.join(ENV_FILE))
         .is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied)
 }
 
 /// Whether the data folder belongs to a cluster started by `lote up`, whose workers are on this
 /// machine.
-pub fn is_up(data_dir: &Path) -> bool {
+pub fn is_embedded_cluster(data_dir: &Path) -> bool {
     data_dir.join(ACCOUNT_FILE).exists()
         && data_dir.join("workers").is_dir()
         && !is_member(data_dir)
@@ -133,13 +139,13 @@ pub fn is_up(data_dir: &Path) -> bool {
 
 /// The one account of an embedded cluster.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Account {
+pub struct EmbeddedAccount {
     pub name: String,
     /// The key in Base64, as clients expect it.
     pub key: String,
 }
 
-impl Account {
+impl EmbeddedAccount {
     pub fn set_key(&mut self, key: &[u8]) {
         self.key = base64::engine::general_purpose::STANDARD.encode(key);
     }
@@ -152,7 +158,7 @@ impl Account {
 }
 
 /// Makes git ignore the folder, because it holds keys and is often created inside a project.
-pub fn keep_out_of_git(folder: &Path) -> anyhow::Result<()> {
+pub fn write_gitignore(folder: &Path) -> anyhow::Result<()> {
     let file = folder.join(".gitignore");
     if file.exists() {
         Ok(())
@@ -177,11 +183,15 @@ mod tests {
         fs::create_dir_all(&deep).unwrap();
         fs::create_dir(dir.path().join(".lote")).unwrap();
         let owner = fs::metadata(dir.path()).unwrap().uid();
-        assert_eq!(above(&deep, owner), Some(dir.path().join(".lote")));
+        assert_eq!(find_in_ancestors(&deep, owner), Some(dir.path().join(".lote")));
         std::os::unix::fs::symlink(dir.path(), dir.path().join("a/.lote")).unwrap();
-        assert_eq!(above(&deep, owner), Some(dir.path().join(".lote")), "a link may lead anywhere");
+        assert_eq!(
+            find_in_ancestors(&deep, owner),
+            Some(dir.path().join(".lote")),
+            "a link may lead anywhere"
+        );
         if owner != 0 {
-            assert_ne!(above(&deep, owner + 1), Some(dir.path().join(".lote")));
+            assert_ne!(find_in_ancestors(&deep, owner + 1), Some(dir.path().join(".lote")));
         }
     }
 }

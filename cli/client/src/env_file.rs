@@ -1,12 +1,12 @@
 //! `lote.env`: the variables that tell clients where a cluster is, and its key.
 
-use crate::data_dir::{ACCOUNT_FILE, Account, OF_SERVICE};
-use crate::pass::is_loopback;
-use crate::{personal, text};
+use crate::data_dir::{ACCOUNT_FILE, EmbeddedAccount, SERVICE_DATA_DIR};
+use crate::sign_in::is_loopback;
+use crate::{personal_queue, text_encoding};
 use anyhow::Context;
-use lote_api::credentials::access_token::Claim;
-use lote_shared::pass::Interfaces;
-use lote_shared::trust;
+use lote_api::credentials::access_token::AccessTokenClaims;
+use lote_shared::ca_bundle;
+use lote_shared::sign_in::CoordinatorUrls;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -18,50 +18,58 @@ pub const STOPPED_ENV_FILE: &str = "stopped.lote.env";
 
 /// The variable of `lote.env` that lists the other coordinators, each as `BATCH_URL,BLOB_URL`, with
 /// spaces between them.
-pub const OTHERS: &str = "LOTE_OTHER_COORDINATORS";
+pub const OTHER_COORDINATORS_VARIABLE: &str = "LOTE_OTHER_COORDINATORS";
 
 /// The URLs of the Batch and Blob interfaces.
 #[derive(Debug, Clone)]
-pub struct Endpoints {
+pub struct ClientEndpoints {
     pub batch: String,
     /// The Blob endpoint, which ends in `/ACCOUNT`.
     pub blob: String,
     /// The CA certificate of the endpoints; `None` for plain HTTP.
     pub ca_file: Option<PathBuf>,
     /// The other coordinators of the cluster.
-    pub others: Vec<Interfaces>,
+    pub others: Vec<CoordinatorUrls>,
 }
 
-pub fn setting(env: &BTreeMap<String, String>, name: &str) -> anyhow::Result<String> {
+pub fn required_variable(env: &BTreeMap<String, String>, name: &str) -> anyhow::Result<String> {
     env.get(name).cloned().with_context(|| format!("{name} is missing in lote.env"))
 }
 
 /// The coordinators that a `lote.env` lists, starting with the one that wrote the file. Their Blob
 /// endpoints include the account's name.
-pub fn coordinators(env: &BTreeMap<String, String>) -> anyhow::Result<Vec<Interfaces>> {
-    let batch = setting(env, "AZURE_BATCH_ENDPOINT")?;
-    let blob = setting(env, "AZURE_STORAGE_BLOB_ENDPOINT")?;
-    let account = setting(env, "AZURE_BATCH_ACCOUNT")?;
+pub fn parse_coordinators(env: &BTreeMap<String, String>) -> anyhow::Result<Vec<CoordinatorUrls>> {
+    let batch = required_variable(env, "AZURE_BATCH_ENDPOINT")?;
+    let blob = required_variable(env, "AZURE_STORAGE_BLOB_ENDPOINT")?;
+    let account = required_variable(env, "AZURE_BATCH_ACCOUNT")?;
 
-    let mut all = vec![Interfaces { batch, blob }];
-    for pair in env.get(OTHERS).into_iter().flat_map(|others| others.split_whitespace()) {
+    let mut coordinators = vec![CoordinatorUrls { batch, blob }];
+    for pair in env
+        .get(OTHER_COORDINATORS_VARIABLE)
+        .into_iter()
+        .flat_map(|others| others.split_whitespace())
+    {
         let urls = pair.split_once(',');
-        let (batch, blob) =
-            urls.with_context(|| format!("{OTHERS} has `{pair}`, not BATCH_URL,BLOB_URL"))?;
-        if all.iter().all(|known| known.batch != batch) {
-            all.push(of_account(
-                &Interfaces { batch: batch.to_owned(), blob: blob.to_owned() },
+        let (batch, blob) = urls.with_context(|| {
+            format!("{OTHER_COORDINATORS_VARIABLE} has `{pair}`, not BATCH_URL,BLOB_URL")
+        })?;
+        if coordinators.iter().all(|known| known.batch != batch) {
+            coordinators.push(with_account(
+                &CoordinatorUrls { batch: batch.to_owned(), blob: blob.to_owned() },
                 &account,
             ));
         }
     }
 
-    Ok(all)
+    Ok(coordinators)
 }
 
 /// Adds the account to the Blob endpoint.
-pub fn of_account(there: &Interfaces, account: &str) -> Interfaces {
-    Interfaces { batch: there.batch.clone(), blob: format!("{}/{account}", there.blob) }
+pub fn with_account(endpoints: &CoordinatorUrls, account: &str) -> CoordinatorUrls {
+    CoordinatorUrls {
+        batch: endpoints.batch.clone(),
+        blob: format!("{}/{account}", endpoints.blob),
+    }
 }
 
 /// Whether a client of the endpoint `own` can also use `other`. The client must not fall back from
@@ -72,10 +80,10 @@ fn is_alternative(own: &str, other: &str) -> bool {
 }
 
 /// Returns the variables for clients, and writes the list of trusted authorities into the folder.
-pub fn settings(
+pub fn client_variables(
     folder: &Path,
-    account: &Account,
-    endpoints: &Endpoints,
+    account: &EmbeddedAccount,
+    endpoints: &ClientEndpoints,
 ) -> anyhow::Result<Vec<(&'static str, String)>> {
     let name = account.name.clone();
     let key = account.key.clone();
@@ -85,7 +93,7 @@ pub fn settings(
         endpoints.blob
     );
 
-    let mut pairs = vec![
+    let mut variables = vec![
         ("AZURE_BATCH_ACCOUNT", name.clone()),
         ("AZURE_BATCH_ACCESS_KEY", key.clone()),
         ("AZURE_BATCH_ENDPOINT", endpoints.batch.clone()),
@@ -102,37 +110,39 @@ pub fn settings(
     let others: Vec<String> =
         others.map(|other| format!("{},{}", other.batch, other.blob)).collect();
     if !others.is_empty() {
-        pairs.push((OTHERS, others.join(" ")));
+        variables.push((OTHER_COORDINATORS_VARIABLE, others.join(" ")));
     }
 
     if let Some(path) = &endpoints.ca_file {
-        pairs.push(("LOTE_CA_FILE", path.display().to_string()));
+        variables.push(("LOTE_CA_FILE", path.display().to_string()));
         let authority =
             std::fs::read_to_string(path).with_context(|| format!("reading {}", path.display()))?;
-        let all = folder.join("trust.pem");
-        trust::write(&all, &authority).with_context(|| format!("writing {}", all.display()))?;
-        pairs.extend(trust::variables(&all));
+        let trust_file = folder.join("trust.pem");
+        ca_bundle::write(&trust_file, &authority)
+            .with_context(|| format!("writing {}", trust_file.display()))?;
+        variables.extend(ca_bundle::variables(&trust_file));
 
         // `DefaultAzureCredential` signs in with these two variables. It requires HTTPS.
-        let secret = Claim::of_key_holder(&account.name).sign(&account.key_bytes()?);
-        pairs.push(("IDENTITY_ENDPOINT", format!("{}/lote/identity/token", endpoints.batch)));
-        pairs.push(("IDENTITY_HEADER", secret));
+        let secret = AccessTokenClaims::for_key_holder(&account.name).sign(&account.key_bytes()?);
+        variables.push(("IDENTITY_ENDPOINT", format!("{}/lote/identity/token", endpoints.batch)));
+        variables.push(("IDENTITY_HEADER", secret));
     }
 
-    Ok(pairs)
+    Ok(variables)
 }
 
 /// Formats variables in shell syntax.
-pub fn env_text(pairs: &[(&str, String)]) -> String {
+pub fn format_env(variables: &[(&str, String)]) -> String {
     let line =
         |(name, value): &(&str, String)| format!("{name}='{}'\n", value.replace('\'', r"'\''"));
-    pairs.iter().map(line).collect()
+    variables.iter().map(line).collect()
 }
 
 /// Parses `lote.env` by shell rules, so that a file edited by hand also works.
 pub fn read_env(path: &Path) -> anyhow::Result<std::collections::BTreeMap<String, String>> {
-    let bytes = fs::read(path).map_err(|error| anyhow::anyhow!(unreadable(path, &error)))?;
-    let words = text::decoded(&bytes).and_then(|text| Ok(shell_words::split(&text)?));
+    let bytes =
+        fs::read(path).map_err(|error| anyhow::anyhow!(read_error_message(path, &error)))?;
+    let words = text_encoding::decode(&bytes).and_then(|text| Ok(shell_words::split(&text)?));
     let words = words.with_context(|| format!("{} is damaged", path.display()))?;
 
     let pair = |word: &String| {
@@ -142,18 +152,20 @@ pub fn read_env(path: &Path) -> anyhow::Result<std::collections::BTreeMap<String
 }
 
 /// The error message for an unreadable `lote.env`, with the cause and a remedy.
-fn unreadable(path: &Path, error: &std::io::Error) -> String {
+fn read_error_message(path: &Path, error: &std::io::Error) -> String {
     let folder = path.parent().unwrap_or(path).display();
     let file = path.display();
     if error.kind() != std::io::ErrorKind::NotFound {
         return format!("cannot read {file}: {error}");
     }
 
-    if let Some(message) = path.parent().and_then(personal::down_message) {
+    if let Some(message) = path.parent().and_then(personal_queue::down_message) {
         return message;
     }
 
-    if path.parent() == Some(Path::new(OF_SERVICE)) && path.with_file_name(ACCOUNT_FILE).exists() {
+    if path.parent() == Some(Path::new(SERVICE_DATA_DIR))
+        && path.with_file_name(ACCOUNT_FILE).exists()
+    {
         return format!(
             "no coordinator answers for {folder}; `systemctl status lote-coordinator` shows why"
         );

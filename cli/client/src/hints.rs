@@ -8,14 +8,17 @@ use std::path::Path;
 pub const TEMPORARY_CLUSTER: &str = "LOTE_TEMPORARY";
 
 /// Suggests these commands as the next step. A temporary cluster is gone by then, so the hint names
-/// its logs instead: `place` is a path below the log folder.
-pub fn next_step(commands: String, place: &str) -> String {
+/// its logs instead: `log_subpath` is a path below the log folder.
+pub fn next_step(commands: String, log_subpath: &str) -> String {
     match std::env::var_os(TEMPORARY_CLUSTER) {
         Some(logs) if !io::stdout().is_terminal() => {
             if logs.is_empty() {
                 "`lote up --keep-logs FOLDER -- COMMAND` keeps what tasks wrote".to_owned()
             } else {
-                format!("what was written is kept in {}", Path::new(&logs).join(place).display())
+                format!(
+                    "what was written is kept in {}",
+                    Path::new(&logs).join(log_subpath).display()
+                )
             }
         }
         _ => commands,

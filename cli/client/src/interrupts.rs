@@ -18,21 +18,22 @@ impl Interrupts {
             ignored.and_then(|bits| u64::from_str_radix(bits.trim(), 16).ok()).unwrap_or(0);
 
         let kinds = [SignalKind::hangup(), SignalKind::interrupt(), SignalKind::terminate()];
-        let heard =
+        let signals =
             kinds.into_iter().filter(|kind| (ignored >> (kind.as_raw_value() - 1)) & 1 == 0);
-        let code = |kind: SignalKind| u8::try_from(128 + kind.as_raw_value()).unwrap_or(u8::MAX);
-        let heard = heard.map(|kind| anyhow::Ok((listen(kind)?, code(kind))));
-        Ok(Interrupts(heard.collect::<anyhow::Result<Vec<_>>>()?))
+        let exit_code =
+            |kind: SignalKind| u8::try_from(128 + kind.as_raw_value()).unwrap_or(u8::MAX);
+        let signals = signals.map(|kind| anyhow::Ok((listen(kind)?, exit_code(kind))));
+        Ok(Interrupts(signals.collect::<anyhow::Result<Vec<_>>>()?))
     }
 
     /// Waits for a signal, and returns the exit code that shells report for it.
     pub async fn next(&mut self) -> u8 {
         std::future::poll_fn(|context| {
-            let ended = self
+            let received = self
                 .0
                 .iter_mut()
                 .find_map(|(signal, code)| signal.poll_recv(context).is_ready().then_some(*code));
-            ended.map_or(Poll::Pending, Poll::Ready)
+            received.map_or(Poll::Pending, Poll::Ready)
         })
         .await
     }

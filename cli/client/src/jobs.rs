@@ -7,26 +7,32 @@ pub mod signal;
 pub mod start;
 
 use crate::options::plain_sentence;
-use crate::{Client, part};
+use crate::{Client, encode_segment};
+use lote_api::change_resources::{self, ChangedNeeds, NeedsChange};
 use lote_api::inspect::JobDetails;
-use lote_api::needs::{self, ChangedNeeds, NeedsChange};
 
 pub async fn details(client: &Client, job: &str) -> anyhow::Result<JobDetails> {
-    Ok(serde_json::from_value(client.get(&format!("/lote/inspect/jobs/{}", part(job))).await?)?)
+    Ok(serde_json::from_value(
+        client.get(&format!("/lote/inspect/jobs/{}", encode_segment(job))).await?,
+    )?)
 }
 
 /// Returns the reason why the job's first waiting tasks wait, if it is known.
-pub async fn why_it_waits(client: &Client, job: &str) -> Option<String> {
+pub async fn waiting_reason(client: &Client, job: &str) -> Option<String> {
     Some(plain_sentence(&details(client, job).await.ok()?.waiting.first()?.because))
 }
 
 /// Changes the time limit or the resources of a job's tasks.
-pub async fn change_needs(
+pub async fn change_resources(
     client: &Client,
     job: &str,
     change: &NeedsChange,
 ) -> anyhow::Result<ChangedNeeds> {
-    let answer =
-        client.post_repeatable(&needs::path(&part(job)), &serde_json::to_value(change)?).await;
-    Ok(serde_json::from_slice(&answer.map_err(crate::queue::of_older)?)?)
+    let response = client
+        .post_repeatable(
+            &change_resources::path(&encode_segment(job)),
+            &serde_json::to_value(change)?,
+        )
+        .await;
+    Ok(serde_json::from_slice(&response.map_err(crate::queue::explain_older_coordinator)?)?)
 }

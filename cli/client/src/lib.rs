@@ -6,6 +6,7 @@
 //! the rest to `reqwest`. The client knows all coordinators; `coordinators` decides which one gets
 //! a request, and whether the request is repeated.
 
+pub mod api_error;
 mod blobs;
 mod coordinators;
 pub mod data_dir;
@@ -16,26 +17,25 @@ pub mod jobs;
 pub mod local_worker;
 pub mod members;
 pub mod options;
-pub mod outage;
-pub mod pass;
+pub mod outage_retry;
 pub mod person;
-pub mod personal;
+pub mod personal_queue;
 pub mod private_file;
 mod queue;
-pub mod refused;
 pub mod runtime;
 pub mod secret_arguments;
 pub mod secrets;
-pub mod socket;
+pub mod sign_in;
 #[doc(hidden)]
 pub mod testing;
-pub mod text;
+pub mod text_encoding;
 pub mod tls;
+pub mod websocket;
 
-pub use blobs::Listed;
-use coordinators::{Coordinators, PATIENCE, Repeat, Unanswered};
+use api_error::ApiError;
+pub use blobs::BlobFingerprint;
+use coordinators::{COORDINATOR_TIMEOUT, CoordinatorSelector, CoordinatorTimeout, ResendPolicy};
 use lote_api::credentials::sign;
-use refused::Refused;
 use serde::de::DeserializeOwned;
 
 use crate::data_dir::CA_FILE;
@@ -43,11 +43,11 @@ use anyhow::{Context, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use lote_shared::pass::Interfaces;
-use pass::Holder;
+use lote_shared::sign_in::CoordinatorUrls;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::{Method, RequestBuilder, Response};
 use serde_json::Value;
+use sign_in::RenewingPass;
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
@@ -58,43 +58,43 @@ use tokio::time::{Instant, sleep, timeout};
 
 const API_VERSION: &str = "2024-02-01.19.0";
 const BLOB_VERSION: &str = "2023-11-03";
-const JSON: &str = "application/json; odata=minimalmetadata; charset=utf-8";
+const JSON_CONTENT_TYPE: &str = "application/json; odata=minimalmetadata; charset=utf-8";
 
 /// Timeout for a response of the Batch API, and for each piece of a file, from a coordinator that
 /// is otherwise alive.
-const ANSWER_WITHIN: Duration = Duration::from_secs(120);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a command that follows a job waits for the cluster to come back.
 const OUTAGE_MAX: Duration = Duration::from_secs(10 * 60);
 /// Shorter outages are not reported to the user. A command that has never reached the cluster gives
 /// up after this time.
-const OUTAGE_SHORT: Duration = Duration::from_secs(6);
-const OUTAGE_PAUSE: Duration = Duration::from_millis(300);
+const OUTAGE_REPORT_DELAY: Duration = Duration::from_secs(6);
+const OUTAGE_RETRY_INTERVAL: Duration = Duration::from_millis(300);
 
 /// The endpoints of a cluster, and the caller's credentials for it.
 #[derive(Debug, Clone)]
 pub struct Client {
-    /// The first Batch endpoint in `lote.env` or in the user's pass (sign-in credential).
-    /// [`Client::current`] returns the endpoints in use.
+    /// The first Batch endpoint in `lote.env` or in the user's pass. [`Client::current`] returns
+    /// the endpoints in use.
     pub batch_endpoint: String,
     /// The Blob endpoint, which ends in `/ACCOUNT`.
     pub blob_endpoint: String,
     pub account: String,
-    proof: Proof,
+    credentials: ClientCredentials,
     http: reqwest::Client,
-    coordinators: Arc<Coordinators>,
+    coordinators: Arc<CoordinatorSelector>,
 }
 
 /// The credentials with which the client authenticates.
 #[derive(Debug, Clone)]
-enum Proof {
+enum ClientCredentials {
     /// The account's key.
     Key(Vec<u8>),
-    Pass(Arc<Holder>),
+    Pass(Arc<RenewingPass>),
 }
 
 /// A response whose body has not been read yet.
-struct Answer {
-    from: Interfaces,
+struct StreamingResponse {
+    coordinator: CoordinatorUrls,
     response: Response,
 }
 
@@ -105,16 +105,16 @@ impl Client {
 
         // If the CA file is missing, look next to `lote.env`: both files may have been copied from
         // another machine.
-        let beside = path.with_file_name(CA_FILE);
+        let adjacent_ca_file = path.with_file_name(CA_FILE);
         if let Some(file) = env.get_mut("LOTE_CA_FILE").filter(|file| !Path::new(file).exists()) {
             ensure!(
-                beside.exists(),
+                adjacent_ca_file.exists(),
                 "{} is missing: the cluster is served over HTTPS, and clients know it by that \
                  file. Copy it from where {} comes from; it lies beside it there",
-                beside.display(),
+                adjacent_ca_file.display(),
                 path.display()
             );
-            *file = beside.display().to_string();
+            *file = adjacent_ca_file.display().to_string();
         }
 
         Client::with_key(&env, Some(path))
@@ -124,34 +124,34 @@ impl Client {
         Client::with_key(env, None)
     }
 
-    fn with_key(env: &BTreeMap<String, String>, source: Option<&Path>) -> anyhow::Result<Client> {
-        let all = env_file::coordinators(env)?;
-        let account = env_file::setting(env, "AZURE_BATCH_ACCOUNT")?;
-        let key = STANDARD.decode(env_file::setting(env, "AZURE_BATCH_ACCESS_KEY")?);
-        let proof = Proof::Key(key.context("the access key is not base64")?);
+    fn with_key(env: &BTreeMap<String, String>, env_path: Option<&Path>) -> anyhow::Result<Client> {
+        let coordinators = env_file::parse_coordinators(env)?;
+        let account = env_file::required_variable(env, "AZURE_BATCH_ACCOUNT")?;
+        let key = STANDARD.decode(env_file::required_variable(env, "AZURE_BATCH_ACCESS_KEY")?);
+        let credentials = ClientCredentials::Key(key.context("the access key is not base64")?);
         let http = tls::http_client(env.get("LOTE_CA_FILE").map(Path::new))?;
-        Client::new(http, all, (account, proof), source)
+        Client::new(http, coordinators, (account, credentials), env_path)
     }
 
     fn new(
         http: reqwest::ClientBuilder,
-        all: Vec<Interfaces>,
-        (account, proof): (String, Proof),
-        source: Option<&Path>,
+        endpoints: Vec<CoordinatorUrls>,
+        (account, credentials): (String, ClientCredentials),
+        env_path: Option<&Path>,
     ) -> anyhow::Result<Client> {
-        let first = all.first().context("no coordinator is known")?.clone();
-        let http = http.connect_timeout(PATIENCE).build()?;
+        let first = endpoints.first().context("no coordinator is known")?.clone();
+        let http = http.connect_timeout(COORDINATOR_TIMEOUT).build()?;
 
         // Always reload from `lote.env`, which replaces `stopped.lote.env` when the coordinator
         // restarts.
-        let source = source.map(|path| path.with_file_name(env_file::ENV_FILE));
-        let coordinators = Arc::new(Coordinators::new(http.clone(), all, source));
+        let env_path = env_path.map(|path| path.with_file_name(env_file::ENV_FILE));
+        let coordinators = Arc::new(CoordinatorSelector::new(http.clone(), endpoints, env_path));
 
         Ok(Client {
             batch_endpoint: first.batch,
             blob_endpoint: first.blob,
             account,
-            proof,
+            credentials,
             http,
             coordinators,
         })
@@ -159,83 +159,99 @@ impl Client {
 
     /// A client for the cluster of a data folder. If the folder's coordinator is stopped, the
     /// client uses the other coordinators.
-    pub fn of(data_dir: &Path) -> anyhow::Result<Client> {
-        Client::of_running(data_dir).or_else(|error| {
+    pub fn from_data_dir(data_dir: &Path) -> anyhow::Result<Client> {
+        Client::from_running_cluster(data_dir).or_else(|error| {
             Client::from_env_file(&data_dir.join(env_file::STOPPED_ENV_FILE)).map_err(|_| error)
         })
     }
 
     /// A client that asks only the folder's own coordinator, for commands that report that
     /// coordinator's view.
-    pub fn of_one(data_dir: &Path) -> anyhow::Result<Client> {
-        let client = Client::of_running(data_dir)?;
+    pub fn for_own_coordinator(data_dir: &Path) -> anyhow::Result<Client> {
+        let client = Client::from_running_cluster(data_dir)?;
         let coordinators =
-            Arc::new(Coordinators::new(client.http.clone(), vec![client.current()], None));
+            Arc::new(CoordinatorSelector::new(client.http.clone(), vec![client.current()], None));
         Ok(Client { coordinators, ..client })
     }
 
     /// Creates a client from the data folder or, if there is no such folder, from the user's pass
-    /// (sign-in credential) or the environment.
-    fn of_running(data_dir: &Path) -> anyhow::Result<Client> {
+    /// or the environment.
+    fn from_running_cluster(data_dir: &Path) -> anyhow::Result<Client> {
         let error = match Client::from_env_file(&data_dir.join(env_file::ENV_FILE)) {
-            Ok(client) => match personal::down_message(data_dir) {
+            Ok(client) => match personal_queue::down_message(data_dir) {
                 // A power cut leaves `lote.env` behind.
-                Some(message) if !pass::connects(&client.batch_endpoint) => bail!(message),
+                Some(message) if !sign_in::accepts_connections(&client.batch_endpoint) => {
+                    bail!(message)
+                }
                 _ => return Ok(client),
             },
             Err(error) => error,
         };
 
-        if data_dir::is_none(data_dir)
-            && let Some((holder, interfaces)) = pass::find()?
+        if data_dir::is_unavailable(data_dir)
+            && let Some((renewing_pass, interfaces)) = sign_in::find()?
         {
-            return Client::from_pass(holder, interfaces);
+            return Client::from_pass(renewing_pass, interfaces);
         }
 
         // Users other than the operator may have the variables of `lote.env` without access to its
         // folder.
-        let is_said =
-            std::env::var_os("LOTE_DATA_DIR").is_some_and(|said| said == data_dir.as_os_str());
-        let said = std::env::vars_os().filter_map(|(name, value)| {
+        let is_named_in_env =
+            std::env::var_os("LOTE_DATA_DIR").is_some_and(|env| env == data_dir.as_os_str());
+        let env = std::env::vars_os().filter_map(|(name, value)| {
             Some((name.into_string().ok()?, value.into_string().ok()?))
         });
-        is_said.then(|| Client::from_env(&said.collect()).ok()).flatten().ok_or(error)
+        is_named_in_env.then(|| Client::from_env(&env.collect()).ok()).flatten().ok_or(error)
     }
 
-    /// Creates a client from a pass (sign-in credential). `interfaces` names a reachable
-    /// coordinator, which is asked first.
-    pub fn from_pass(holder: Holder, interfaces: Interfaces) -> anyhow::Result<Client> {
-        let pass = holder.pass();
-        let mut all: Vec<&Interfaces> = pass::safe_coordinators(&pass).collect();
-        all.sort_by_key(|there| **there != interfaces);
-        let all = all.into_iter().map(|there| env_file::of_account(there, &pass.account)).collect();
+    /// Creates a client from a pass. `interfaces` names a reachable coordinator, which is asked
+    /// first.
+    pub fn from_pass(
+        renewing_pass: RenewingPass,
+        interfaces: CoordinatorUrls,
+    ) -> anyhow::Result<Client> {
+        let pass = renewing_pass.pass();
+        let mut coordinators: Vec<&CoordinatorUrls> = sign_in::safe_coordinators(&pass).collect();
+        coordinators.sort_by_key(|endpoints| **endpoints != interfaces);
+        let coordinators = coordinators
+            .into_iter()
+            .map(|endpoints| env_file::with_account(endpoints, &pass.account))
+            .collect();
 
-        let http = tls::http_client_of(pass.authority.as_deref())?;
-        Client::new(http, all, (pass.account, Proof::Pass(Arc::new(holder))), None)
+        let http = tls::http_client_for_fingerprint(pass.authority.as_deref())?;
+        Client::new(
+            http,
+            coordinators,
+            (pass.account, ClientCredentials::Pass(Arc::new(renewing_pass))),
+            None,
+        )
     }
 
     /// The endpoints of the coordinator that gets the next request. The Blob endpoint includes the
     /// account.
-    pub fn current(&self) -> Interfaces {
+    pub fn current(&self) -> CoordinatorUrls {
         self.coordinators.current()
     }
 
     /// The endpoints of all coordinators but the one that is named first, as `lote.env` lists them.
-    pub fn others(&self) -> Vec<Interfaces> {
-        let others =
-            self.coordinators.all().into_iter().filter(|there| there.batch != self.batch_endpoint);
-        let base = |there: Interfaces| {
-            let blob = there.blob.strip_suffix(&format!("/{}", self.account))?.to_owned();
-            Some(Interfaces { blob, ..there })
+    pub fn others(&self) -> Vec<CoordinatorUrls> {
+        let others = self
+            .coordinators
+            .all()
+            .into_iter()
+            .filter(|endpoints| endpoints.batch != self.batch_endpoint);
+        let without_account = |endpoints: CoordinatorUrls| {
+            let blob = endpoints.blob.strip_suffix(&format!("/{}", self.account))?.to_owned();
+            Some(CoordinatorUrls { blob, ..endpoints })
         };
-        others.filter_map(base).collect()
+        others.filter_map(without_account).collect()
     }
 
     /// Returns the user's self-renewing sign-in credential, if the client has no account key.
-    pub fn holder(&self) -> Option<&Holder> {
-        match &self.proof {
-            Proof::Key(_) => None,
-            Proof::Pass(holder) => Some(holder),
+    pub fn holder(&self) -> Option<&RenewingPass> {
+        match &self.credentials {
+            ClientCredentials::Key(_) => None,
+            ClientCredentials::Pass(renewing_pass) => Some(renewing_pass),
         }
     }
 
@@ -252,12 +268,12 @@ impl Client {
     /// Like [`Client::get`], for commands that follow a job: waits for a cluster that restarts or
     /// has lost its majority.
     pub async fn get_patiently(&self, path: &str) -> anyhow::Result<Value> {
-        let began = Instant::now();
-        let mut is_said = false;
+        let started = Instant::now();
+        let mut is_reported = false;
         loop {
             let error = match self.get_bytes(path).await {
                 Ok(bytes) => {
-                    if is_said {
+                    if is_reported {
                         eprintln!("lote: the cluster answers again");
                     }
                     return Ok(serde_json::from_slice(&bytes)?);
@@ -265,126 +281,133 @@ impl Client {
                 Err(error) => error,
             };
 
-            let limit =
-                if self.coordinators.has_ever_answered() { OUTAGE_MAX } else { OUTAGE_SHORT };
-            if !is_passing(&error) || began.elapsed() >= limit {
+            let limit = if self.coordinators.has_ever_answered() {
+                OUTAGE_MAX
+            } else {
+                OUTAGE_REPORT_DELAY
+            };
+            if !is_transient(&error) || started.elapsed() >= limit {
                 return Err(error);
             }
 
-            if !is_said && began.elapsed() >= OUTAGE_SHORT {
+            if !is_reported && started.elapsed() >= OUTAGE_REPORT_DELAY {
                 eprintln!(
                     "lote: {error}\nlote: trying again for {} minutes",
                     OUTAGE_MAX.as_secs() / 60
                 );
-                is_said = true;
+                is_reported = true;
             }
-            sleep(OUTAGE_PAUSE).await;
+            sleep(OUTAGE_RETRY_INTERVAL).await;
         }
     }
 
-    /// Fetches up to `most` elements of a list, page by page.
-    pub async fn list(&self, path: &str, most: usize) -> anyhow::Result<Vec<Value>> {
+    /// Fetches up to `limit` elements of a list, page by page.
+    pub async fn list(&self, path: &str, limit: usize) -> anyhow::Result<Vec<Value>> {
         let mut all = Vec::new();
         let mut next = Some(path.to_owned());
-        while let Some(path) = next.filter(|_| all.len() < most) {
+        while let Some(path) = next.filter(|_| all.len() < limit) {
             let mut page = self.get(&path).await?;
             if let Value::Array(elements) = page["value"].take() {
                 all.extend(elements);
             }
-            next = page["odata.nextLink"].as_str().map(path_of).transpose()?;
+            next = page["odata.nextLink"].as_str().map(path_and_query).transpose()?;
         }
 
-        all.truncate(most);
+        all.truncate(limit);
         Ok(all)
     }
 
-    /// Streams a file to `out` from the offset `bytes`, and advances `bytes`. An interrupted
+    /// Streams a file to `out` from the offset `offset`, and advances `offset`. An interrupted
     /// transfer resumes at that offset.
     pub async fn get_after(
         &self,
         path: &str,
-        bytes: &mut u64,
+        offset: &mut u64,
         out: &mut impl Write,
     ) -> anyhow::Result<()> {
-        let first = *bytes;
-        let mut fruitless = 0;
+        let initial_offset = *offset;
+        let mut tries_without_progress = 0;
         loop {
-            let before = *bytes;
-            let mut answer = match self
-                .open(path, (before > 0).then(|| format!("bytes={before}-")))
+            let start = *offset;
+            let mut response = match self
+                .open_download(path, (start > 0).then(|| format!("bytes={start}-")))
                 .await
             {
                 // The connection broke after the last byte, so the download is complete.
-                Err(error) if before > first && code_of(&error) == "InvalidRange" => return Ok(()),
-                answer => answer?,
+                Err(error) if start > initial_offset && error_code(&error) == "InvalidRange" => {
+                    return Ok(());
+                }
+                response => response?,
             };
 
             let error = loop {
-                match self.next_piece(&mut answer, Repeat::Safe).await {
-                    Ok(Some(piece)) => {
-                        out.write_all(&piece).and_then(|()| out.flush())?;
-                        *bytes += piece.len() as u64;
+                match self.next_chunk(&mut response, ResendPolicy::Safe).await {
+                    Ok(Some(chunk)) => {
+                        out.write_all(&chunk).and_then(|()| out.flush())?;
+                        *offset += chunk.len() as u64;
                     }
                     Ok(None) => return Ok(()),
                     Err(error) => break error,
                 }
             };
 
-            self.coordinators.leave(&answer.from);
-            fruitless = if *bytes == before { fruitless + 1 } else { 0 };
-            if fruitless > self.coordinators.all().len() {
+            self.coordinators.demote(&response.coordinator);
+            tries_without_progress = if *offset == start { tries_without_progress + 1 } else { 0 };
+            if tries_without_progress > self.coordinators.all().len() {
                 return Err(error);
             }
         }
     }
 
     pub async fn get_bytes(&self, path: &str) -> anyhow::Result<Vec<u8>> {
-        self.batch(Method::GET, path, None, Repeat::Safe).await
+        self.batch_request(Method::GET, path, None, ResendPolicy::Safe).await
     }
 
     /// Saves the response in a file that only its owner can read, and syncs the file to disk.
     pub async fn get_to_file(&self, path: &str, file: &Path) -> anyhow::Result<()> {
-        let mut answer = self.open(path, None).await?;
-        let at = || format!("writing {}", file.display());
+        let mut response = self.open_download(path, None).await?;
+        let context = || format!("writing {}", file.display());
         let mut out = std::fs::OpenOptions::new();
-        let mut out = out.write(true).create_new(true).mode(0o600).open(file).with_context(at)?;
+        let mut out =
+            out.write(true).create_new(true).mode(0o600).open(file).with_context(context)?;
 
-        while let Some(piece) = self.next_piece(&mut answer, Repeat::Never).await? {
-            out.write_all(&piece).with_context(at)?;
+        while let Some(chunk) = self.next_chunk(&mut response, ResendPolicy::Never).await? {
+            out.write_all(&chunk).with_context(context)?;
         }
-        out.sync_all().with_context(at)
+        out.sync_all().with_context(context)
     }
 
     pub async fn post(&self, path: &str, body: &Value) -> anyhow::Result<Vec<u8>> {
-        self.make(path, body, body["id"].as_str().unwrap_or_default()).await
+        self.create(path, body, body["id"].as_str().unwrap_or_default()).await
     }
 
     /// Like [`Client::post`], for a request that creates the resource `id`. Errors name that id.
-    pub async fn make(&self, path: &str, body: &Value, id: &str) -> anyhow::Result<Vec<u8>> {
-        self.make_with(path, body, id, Repeat::Never).await
+    pub async fn create(&self, path: &str, body: &Value, id: &str) -> anyhow::Result<Vec<u8>> {
+        self.create_with(path, body, id, ResendPolicy::Never).await
     }
 
-    /// Like [`Client::make`], for a request with an idempotency key.
-    pub async fn make_repeatable(
+    /// Like [`Client::create`], for a request with an idempotency key.
+    pub async fn create_repeatable(
         &self,
         path: &str,
         body: &Value,
         id: &str,
     ) -> anyhow::Result<Vec<u8>> {
-        self.make_with(path, body, id, Repeat::Safe).await
+        self.create_with(path, body, id, ResendPolicy::Safe).await
     }
 
-    async fn make_with(
+    async fn create_with(
         &self,
         path: &str,
         body: &Value,
         id: &str,
-        repeat: Repeat,
+        resend: ResendPolicy,
     ) -> anyhow::Result<Vec<u8>> {
-        let answer = self.batch(Method::POST, path, Some(serde_json::to_vec(body)?), repeat).await;
-        answer.map_err(|mut error| {
-            if let Some(refused) = error.downcast_mut::<Refused>() {
-                id.clone_into(&mut refused.made);
+        let response =
+            self.batch_request(Method::POST, path, Some(serde_json::to_vec(body)?), resend).await;
+        response.map_err(|mut error| {
+            if let Some(refused) = error.downcast_mut::<ApiError>() {
+                id.clone_into(&mut refused.new_resource_id);
             }
             error
         })
@@ -393,90 +416,109 @@ impl Client {
     /// Like [`Client::post`], for an idempotent request: a duplicate changes nothing, however late
     /// it arrives.
     pub async fn post_repeatable(&self, path: &str, body: &Value) -> anyhow::Result<Vec<u8>> {
-        self.batch(Method::POST, path, Some(serde_json::to_vec(body)?), Repeat::Safe).await
+        self.batch_request(Method::POST, path, Some(serde_json::to_vec(body)?), ResendPolicy::Safe)
+            .await
     }
 
     pub async fn patch(&self, path: &str, body: &Value) -> anyhow::Result<()> {
-        self.batch(Method::PATCH, path, Some(serde_json::to_vec(body)?), Repeat::Never)
-            .await
-            .map(drop)
+        self.batch_request(
+            Method::PATCH,
+            path,
+            Some(serde_json::to_vec(body)?),
+            ResendPolicy::Never,
+        )
+        .await
+        .map(drop)
     }
 
     pub async fn put(&self, path: &str, body: &Value) -> anyhow::Result<()> {
-        self.batch(Method::PUT, path, Some(serde_json::to_vec(body)?), Repeat::Never)
+        self.batch_request(Method::PUT, path, Some(serde_json::to_vec(body)?), ResendPolicy::Never)
             .await
             .map(drop)
     }
 
     pub async fn delete(&self, path: &str) -> anyhow::Result<Vec<u8>> {
-        self.batch(Method::DELETE, path, None, Repeat::Never).await
+        self.batch_request(Method::DELETE, path, None, ResendPolicy::Never).await
     }
 
     /// Makes a signed Batch call. `path` starts with `/` and may have a query. This function
     /// encodes the query, but the caller must write a `&` in a value as `%26`.
-    async fn batch(
+    async fn batch_request(
         &self,
         method: Method,
         path: &str,
         body: Option<Vec<u8>>,
-        repeat: Repeat,
+        resend: ResendPolicy,
     ) -> anyhow::Result<Vec<u8>> {
         let method = &method;
         let body = &body;
-        let call = |there: Interfaces| async move {
-            let whole = async {
-                let response =
-                    send(&there, self.request(&there, method, path, body.clone(), None)).await?;
-                Ok(check(method.clone(), path, response).await?.bytes().await?.to_vec())
+        let call = |endpoints: CoordinatorUrls| async move {
+            let exchange = async {
+                let response = send(
+                    &endpoints,
+                    self.signed_request(&endpoints, method, path, body.clone(), None),
+                )
+                .await?;
+                Ok(check_status(method.clone(), path, response).await?.bytes().await?.to_vec())
             };
-            in_time(&there, whole).await
+            with_response_timeout(&endpoints, exchange).await
         };
-        self.renewing(|| self.coordinators.call(repeat, call)).await
+        self.with_token_renewal(|| self.coordinators.call(resend, call)).await
     }
 
     /// Begins to read a file, or a part of it.
-    async fn open(&self, path: &str, range: Option<String>) -> anyhow::Result<Answer> {
+    async fn open_download(
+        &self,
+        path: &str,
+        range: Option<String>,
+    ) -> anyhow::Result<StreamingResponse> {
         let range = &range;
-        let call = |from: Interfaces| async move {
-            let response =
-                send(&from, self.request(&from, &Method::GET, path, None, range.clone())).await?;
-            Ok(Answer { response: check(Method::GET, path, response).await?, from })
+        let call = |coordinator: CoordinatorUrls| async move {
+            let response = send(
+                &coordinator,
+                self.signed_request(&coordinator, &Method::GET, path, None, range.clone()),
+            )
+            .await?;
+            Ok(StreamingResponse {
+                response: check_status(Method::GET, path, response).await?,
+                coordinator,
+            })
         };
-        self.renewing(|| self.coordinators.call(Repeat::Safe, call)).await
+        self.with_token_renewal(|| self.coordinators.call(ResendPolicy::Safe, call)).await
     }
 
-    /// Reads the next piece of a response body. `repeat` says whether the caller can get the rest
+    /// Reads the next piece of a response body. `resend` says whether the caller can get the rest
     /// from another coordinator.
-    async fn next_piece(
+    async fn next_chunk(
         &self,
-        answer: &mut Answer,
-        repeat: Repeat,
+        streaming: &mut StreamingResponse,
+        resend: ResendPolicy,
     ) -> anyhow::Result<Option<Bytes>> {
-        let Answer { from, response } = answer;
-        let piece = in_time(from, async { Ok(response.chunk().await?) });
-        self.coordinators.watched(from, repeat == Repeat::Safe, piece).await
+        let StreamingResponse { coordinator, response } = streaming;
+        let chunk = with_response_timeout(coordinator, async { Ok(response.chunk().await?) });
+        self.coordinators.run_monitored(coordinator, resend == ResendPolicy::Safe, chunk).await
     }
 
     /// Makes a call, and repeats it once with a new token if the cluster refuses a person's token.
-    async fn renewing<T, F>(&self, call: impl Fn() -> F) -> anyhow::Result<T>
+    async fn with_token_renewal<T, F>(&self, call: impl Fn() -> F) -> anyhow::Result<T>
     where
         F: Future<Output = anyhow::Result<T>>,
     {
-        let token = self.holder().map(Holder::token);
-        let answer = call().await;
-        if let (Some(holder), Some(token)) = (self.holder(), token)
-            && answer.as_ref().is_err_and(|error| code_of(error) == "AuthenticationFailed")
+        let token = self.holder().map(RenewingPass::token);
+        let result = call().await;
+        if let (Some(renewing_pass), Some(token)) = (self.holder(), token)
+            && result.as_ref().is_err_and(|error| error_code(error) == "AuthenticationFailed")
         {
-            holder.replace(&token)?;
+            renewing_pass.replace(&token)?;
             return call().await;
         }
-        answer
+        result
     }
 
     /// A signed request.
-    fn request(
+    fn signed_request(
         &self,
-        there: &Interfaces,
+        endpoints: &CoordinatorUrls,
         method: &Method,
         path: &str,
         body: Option<Vec<u8>>,
@@ -488,39 +530,39 @@ impl Client {
             pairs.map(|(name, value)| (name, value.replace("%26", "&"))).collect();
         parameters.insert("api-version", API_VERSION.to_owned());
 
-        let date = httpdate();
+        let date = http_date_now();
         let length = match (&body, method) {
             (Some(body), _) => body.len().to_string(),
             (None, &Method::GET) => String::new(),
             (None, _) => "0".to_owned(),
         };
-        let content_type = if body.is_some() { JSON } else { "" };
+        let content_type = if body.is_some() { JSON_CONTENT_TYPE } else { "" };
         let range_line =
             range.as_ref().map_or_else(String::new, |range| format!("ocp-range:{range}\n"));
-        let mut text = format!(
+        let mut string_to_sign = format!(
             "{method}\n\n\n{length}\n\n{content_type}\n\n\n\n\n\n\nocp-date:{date}\n{range_line}/\
              {}{resource}",
             self.account
         );
         for (name, value) in &parameters {
-            text.push_str(&format!("\n{name}:{value}"));
+            string_to_sign.push_str(&format!("\n{name}:{value}"));
         }
 
         let encoded = |value: &str| utf8_percent_encode(value, NON_ALPHANUMERIC).to_string();
         let pairs: Vec<String> =
             parameters.iter().map(|(name, value)| format!("{name}={}", encoded(value))).collect();
-        let url = format!("{}{resource}?{}", there.batch, pairs.join("&"));
+        let url = format!("{}{resource}?{}", endpoints.batch, pairs.join("&"));
         let mut request = self
             .http
             .request(method.clone(), url)
             .header("ocp-date", date)
-            .header("authorization", self.authorization(&text));
+            .header("authorization", self.authorization(&string_to_sign));
 
         if let Some(range) = range {
             request = request.header("ocp-range", range);
         }
         if body.is_some() {
-            request = request.header("content-type", JSON);
+            request = request.header("content-type", JSON_CONTENT_TYPE);
         }
         if !length.is_empty() {
             request = request.header("content-length", length);
@@ -528,22 +570,22 @@ impl Client {
         request.body(body.unwrap_or_default())
     }
 
-    fn authorization(&self, text: &str) -> String {
-        match &self.proof {
-            Proof::Key(key) => {
-                format!("SharedKey {}:{}", self.account, STANDARD.encode(sign(key, text)))
+    fn authorization(&self, string_to_sign: &str) -> String {
+        match &self.credentials {
+            ClientCredentials::Key(key) => {
+                format!("SharedKey {}:{}", self.account, STANDARD.encode(sign(key, string_to_sign)))
             }
-            Proof::Pass(holder) => format!("Bearer {}", holder.token()),
+            ClientCredentials::Pass(renewing_pass) => format!("Bearer {}", renewing_pass.token()),
         }
     }
 
     /// A stable identifier of the caller in this cluster: the account key, or else the cluster's id
     /// and the person's name.
     pub fn identity(&self) -> Vec<u8> {
-        match &self.proof {
-            Proof::Key(key) => key.clone(),
-            Proof::Pass(holder) => {
-                let pass = holder.pass();
+        match &self.credentials {
+            ClientCredentials::Key(key) => key.clone(),
+            ClientCredentials::Pass(renewing_pass) => {
+                let pass = renewing_pass.pass();
                 format!("{} {}", pass.cluster, pass.person).into_bytes()
             }
         }
@@ -551,131 +593,141 @@ impl Client {
 
     /// The caller's user name, if the caller is signed in as a person.
     pub fn person(&self) -> Option<String> {
-        match &self.proof {
-            Proof::Key(_) => None,
-            Proof::Pass(holder) => Some(holder.pass().person.to_string()),
+        match &self.credentials {
+            ClientCredentials::Key(_) => None,
+            ClientCredentials::Pass(renewing_pass) => Some(renewing_pass.pass().person.to_string()),
         }
     }
 
     /// The secret of this client: the account key as written in `lote.env`, or a token.
     pub fn secret(&self) -> String {
-        match &self.proof {
-            Proof::Key(key) => STANDARD.encode(key),
-            Proof::Pass(holder) => holder.token(),
+        match &self.credentials {
+            ClientCredentials::Key(key) => STANDARD.encode(key),
+            ClientCredentials::Pass(renewing_pass) => renewing_pass.token(),
         }
     }
 }
 
-async fn send(there: &Interfaces, request: RequestBuilder) -> anyhow::Result<Response> {
+async fn send(endpoints: &CoordinatorUrls, request: RequestBuilder) -> anyhow::Result<Response> {
     request
         .send()
         .await
-        .with_context(|| format!("{} does not answer; is the cluster running?", there.batch))
+        .with_context(|| format!("{} does not answer; is the cluster running?", endpoints.batch))
 }
 
-async fn in_time<T>(
-    there: &Interfaces,
+async fn with_response_timeout<T>(
+    endpoints: &CoordinatorUrls,
     work: impl Future<Output = anyhow::Result<T>>,
 ) -> anyhow::Result<T> {
-    let late = |_| Unanswered { endpoint: there.batch.clone(), is_replaced: false };
-    timeout(ANSWER_WITHIN, work).await.map_err(late)?
+    let timed_out =
+        |_| CoordinatorTimeout { endpoint: endpoints.batch.clone(), is_replaced: false };
+    timeout(RESPONSE_TIMEOUT, work).await.map_err(timed_out)?
 }
 
 /// Percent-encodes a name as one path segment.
-pub fn part(name: &str) -> String {
+pub fn encode_segment(name: &str) -> String {
     const PLAIN: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
     utf8_percent_encode(name, PLAIN).to_string()
 }
 
 /// Percent-encodes a name as a path, keeping its slashes.
-pub fn path(name: &str) -> String {
-    name.split('/').map(part).collect::<Vec<_>>().join("/")
+pub fn encode_path(name: &str) -> String {
+    name.split('/').map(encode_segment).collect::<Vec<_>>().join("/")
 }
 
 /// Extracts the path and query from a link in a response, for use in the next request.
-fn path_of(link: &str) -> anyhow::Result<String> {
+fn path_and_query(link: &str) -> anyhow::Result<String> {
     let url = reqwest::Url::parse(link).with_context(|| format!("`{link}` is no link"))?;
     let pairs: Vec<String> =
         url.query_pairs().map(|(name, value)| format!("{name}={value}")).collect();
     Ok(format!("{}?{}", url.path(), pairs.join("&")))
 }
 
-fn httpdate() -> String {
+fn http_date_now() -> String {
     lote_shared::clock::wall().to_http_date()
 }
 
-async fn check(method: Method, path: &str, response: Response) -> anyhow::Result<Response> {
+async fn check_status(method: Method, path: &str, response: Response) -> anyhow::Result<Response> {
     let status = response.status().as_u16();
     if (200..300).contains(&status) {
         return Ok(response);
     }
 
-    let header = response.headers().get("x-ms-error-code").and_then(|code| code.to_str().ok());
-    let header = header.unwrap_or_default().to_owned();
+    let header_code = response.headers().get("x-ms-error-code").and_then(|code| code.to_str().ok());
+    let header_code = header_code.unwrap_or_default().to_owned();
     let text = response.text().await.unwrap_or_default();
     let body: Value = serde_json::from_str(&text).unwrap_or_default();
-    let code = body["code"].as_str().map_or(header, str::to_owned);
+    let code = body["code"].as_str().map_or(header_code, str::to_owned);
 
     // Errors of Blob Storage are XML.
-    let tagged = text.split_once("<Message>").and_then(|(_, rest)| rest.split_once("</Message>"));
-    let message = match tagged {
-        _ if body["message"]["value"].is_string() => message_of(&body),
+    let xml_message =
+        text.split_once("<Message>").and_then(|(_, rest)| rest.split_once("</Message>"));
+    let message = match xml_message {
+        _ if body["message"]["value"].is_string() => batch_error_message(&body),
         Some((message, _)) => message.lines().next().unwrap_or_default().to_owned(),
         None => text,
     };
 
-    bail!(Refused { method, path: path.to_owned(), status, code, message, made: String::new() });
+    bail!(ApiError {
+        method,
+        path: path.to_owned(),
+        status,
+        code,
+        message,
+        new_resource_id: String::new()
+    });
 }
 
 /// Returns the message of a Batch error, with the values that the error names.
-pub fn message_of(error: &Value) -> String {
+pub fn batch_error_message(error: &Value) -> String {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let message = text(&error["message"]["value"]);
-    let said: Vec<&str> =
+    let lines: Vec<&str> =
         message.lines().take_while(|line| !line.starts_with("RequestId:")).collect();
-    if said.len() > 1 {
-        return said.join(" ");
+    if lines.len() > 1 {
+        return lines.join(" ");
     }
 
-    let message = said.concat();
+    let message = lines.concat();
     let values = error["values"].as_array().into_iter().flatten();
     let values: Vec<String> =
         values.map(|value| format!("{}: {}", text(&value["key"]), text(&value["value"]))).collect();
     if values.is_empty() { message } else { format!("{message} ({})", values.join(", ")) }
 }
 
-pub fn status_of(error: &anyhow::Error) -> Option<u16> {
-    error.downcast_ref::<Refused>().map(|refused| refused.status)
+pub fn error_status(error: &anyhow::Error) -> Option<u16> {
+    error.downcast_ref::<ApiError>().map(|refused| refused.status)
 }
 
 /// The cluster's error code; empty if the error is not a refusal.
-pub fn code_of(error: &anyhow::Error) -> &str {
-    error.downcast_ref::<Refused>().map_or("", |refused| refused.code.as_str())
+pub fn error_code(error: &anyhow::Error) -> &str {
+    error.downcast_ref::<ApiError>().map_or("", |refused| refused.code.as_str())
 }
 
 /// The ways in which a request can go unanswered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Silence {
+pub enum UnansweredKind {
     Absent,
     /// A timeout or a server error; the cluster may still have carried out the request.
     Late,
 }
 
 /// Classifies an unanswered request; `None` for any other error.
-pub fn silence(error: &anyhow::Error) -> Option<Silence> {
-    match error.downcast_ref::<Refused>() {
-        Some(refused) => (refused.status >= 500).then_some(Silence::Late),
-        None if error.is::<Unanswered>() => Some(Silence::Late),
+pub fn unanswered_kind(error: &anyhow::Error) -> Option<UnansweredKind> {
+    match error.downcast_ref::<ApiError>() {
+        Some(refused) => (refused.status >= 500).then_some(UnansweredKind::Late),
+        None if error.is::<CoordinatorTimeout>() => Some(UnansweredKind::Late),
         None => {
             let error = error.chain().find_map(|cause| cause.downcast_ref::<reqwest::Error>())?;
-            Some(if error.is_timeout() { Silence::Late } else { Silence::Absent })
+            Some(if error.is_timeout() { UnansweredKind::Late } else { UnansweredKind::Absent })
         }
     }
 }
 
 /// Whether the error is transient, so that a retry may succeed.
-pub fn is_passing(error: &anyhow::Error) -> bool {
-    !error.is::<pass::LoginEnded>() && error.downcast_ref::<Refused>().is_none_or(Refused::is_busy)
+pub fn is_transient(error: &anyhow::Error) -> bool {
+    !error.is::<sign_in::LoginEnded>()
+        && error.downcast_ref::<ApiError>().is_none_or(ApiError::is_busy)
 }
 
 #[cfg(test)]
@@ -691,30 +743,29 @@ mod tests {
         let client = testing::client_of(&listener).unwrap();
         let mut served = 0;
         let serve = async {
-            for answer in answers {
+            for response in answers {
                 let (mut connection, _) = listener.accept().await.unwrap();
                 let _ = connection.read(&mut [0; 4_096]).await.unwrap();
                 served += 1;
-                let answer = format!(
-                    "HTTP/1.1 {answer}\r\ncontent-length: 2\r\nconnection: close\r\n\r\n{{}}"
+                let response = format!(
+                    "HTTP/1.1 {response}\r\ncontent-length: 2\r\nconnection: close\r\n\r\n{{}}"
                 );
-                connection.write_all(answer.as_bytes()).await.unwrap();
+                connection.write_all(response.as_bytes()).await.unwrap();
             }
             std::future::pending().await
         };
-        let answer =
-            tokio::select! { answer = client.get("/jobs") => answer, () = serve => unreachable!() };
-        (answer, served)
+        let response = tokio::select! { response = client.get("/jobs") => response, () = serve => unreachable!() };
+        (response, served)
     }
 
     #[tokio::test]
     async fn a_busy_coordinator_is_asked_again_and_one_that_refuses_is_not() {
         let busy = "503 Service Unavailable";
-        let (answer, times) = asked(&[busy, busy, "200 OK"]).await;
-        assert_eq!((answer.unwrap(), times), (serde_json::json!({}), 3));
-        let (answer, times) = asked(&["404 Not Found", "200 OK"]).await;
-        assert!(answer.is_err() && times == 1);
-        let (answer, times) = asked(&[busy; 6]).await;
-        assert!(answer.is_err() && times == 5, "it ends: {times}");
+        let (response, times) = asked(&[busy, busy, "200 OK"]).await;
+        assert_eq!((response.unwrap(), times), (serde_json::json!({}), 3));
+        let (response, times) = asked(&["404 Not Found", "200 OK"]).await;
+        assert!(response.is_err() && times == 1);
+        let (response, times) = asked(&[busy; 6]).await;
+        assert!(response.is_err() && times == 5, "it ends: {times}");
     }
 }

@@ -11,8 +11,8 @@ use std::sync::LazyLock;
 use std::time::Duration;
 use tokio::time::Instant;
 
-const RESTART_WITHIN: Duration = Duration::from_secs(10);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub fn is_listening(socket: &Path) -> bool {
     UnixStream::connect(socket).is_ok()
@@ -35,11 +35,11 @@ pub fn connect(socket: &Path) -> anyhow::Result<UnixStream> {
         }
 
         ensure!(
-            FIRST_REFUSAL.elapsed() < RESTART_WITHIN,
+            FIRST_REFUSAL.elapsed() < RESTART_TIMEOUT,
             "the worker of this machine, which tells the cluster who you are, is not running; try \
              again later or on another machine, or ask an operator to start it"
         );
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 

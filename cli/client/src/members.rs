@@ -1,46 +1,51 @@
 //! Finds a cluster's members by their names, and drains and reboots workers.
 
+use crate::api_error::UNKNOWN_ROUTE_CODES;
 use crate::options::{ClientOptions, client};
-use crate::refused::NO_ROUTE;
-use crate::{Client, code_of};
+use crate::{Client, error_code};
 use anyhow::{Context, bail};
 use lote_api::hosts::{HostDetails, RebootRequest, reboot_path};
-use lote_api::members::{Machine, Maintenance, Member, Members};
+use lote_api::members::{MachineSummary, MaintenanceRequest, MemberDetails, MemberListing};
 use lote_api::states::MemberState;
-use lote_api::status::{Host, PATH, Status};
+use lote_api::status::{ClusterStatus, HostStatusReport, PATH};
 use lote_terminal::output::one_line;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::time::Duration;
 
 /// Poll interval while a host drains.
-pub const DRAIN_LOOK: Duration = Duration::from_millis(300);
+pub const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// How many times to poll for a worker that has just started and not yet reported its capacity.
-const JOIN_LOOKS: u32 = 30;
+const JOIN_POLLS_MAX: u32 = 30;
 
-pub async fn members(client: &Client) -> anyhow::Result<Vec<Member>> {
-    let found = client.get("/lote/members").await?;
-    Ok(Members::deserialize(&found).context("reading the coordinator's list of members")?.members)
+pub async fn members(client: &Client) -> anyhow::Result<Vec<MemberDetails>> {
+    let response = client.get("/lote/members").await?;
+    Ok(MemberListing::deserialize(&response)
+        .context("reading the coordinator's list of members")?
+        .members)
 }
 
 /// Drains a host of the default cluster for this reason; `None` resumes it.
 pub async fn set_drain(host: &str, reason: Option<&str>) -> anyhow::Result<()> {
-    let body =
-        Maintenance { begins: reason.is_some(), at: None, reason: reason.map(str::to_owned) };
-    maintain(&ClientOptions::from_environment(), host, &body).await.map(drop)
+    let body = MaintenanceRequest {
+        begins: reason.is_some(),
+        at: None,
+        reason: reason.map(str::to_owned),
+    };
+    request_maintenance(&ClientOptions::from_environment(), host, &body).await.map(drop)
 }
 
-pub async fn maintain(
+pub async fn request_maintenance(
     common: &ClientOptions,
     host: &str,
-    body: &Maintenance,
+    body: &MaintenanceRequest,
 ) -> anyhow::Result<(Client, String, Value)> {
     let client = client(common)?;
     let verb = if body.begins { "drain" } else { "resume" };
     let peer = find_worker(&client, common, verb, host).await?;
 
-    let answer = client.post(&format!("/lote/members/{peer}/maintenance"), &json!(body)).await?;
-    Ok((client, peer, serde_json::from_slice(&answer)?))
+    let response = client.post(&format!("/lote/members/{peer}/maintenance"), &json!(body)).await?;
+    Ok((client, peer, serde_json::from_slice(&response)?))
 }
 
 /// Asks for the reboot of a worker's machine. Returns the worker's peer id, and its details from
@@ -53,12 +58,12 @@ pub async fn reboot(
 ) -> anyhow::Result<(String, HostDetails)> {
     let peer = find_worker(client, common, "reboot", host).await?;
     match client.post(&reboot_path(&peer), &json!(RebootRequest { reason })).await {
-        Err(error) if NO_ROUTE.contains(&code_of(&error)) => {
+        Err(error) if UNKNOWN_ROUTE_CODES.contains(&error_code(&error)) => {
             bail!(
                 "the coordinator is older than this `lote` and cannot reboot machines; upgrade it"
             )
         }
-        answer => Ok((peer, serde_json::from_slice(&answer?)?)),
+        response => Ok((peer, serde_json::from_slice(&response?)?)),
     }
 }
 
@@ -69,63 +74,67 @@ async fn find_worker(
     verb: &str,
     host: &str,
 ) -> anyhow::Result<String> {
-    let mut found = members(client).await?;
-    keep_workers(&mut found, host);
-    let peer = find(&found, host, |peer| common.host_command(verb, peer))?;
+    let mut all_members = members(client).await?;
+    prefer_workers(&mut all_members, host);
+    let peer = find(&all_members, host, |peer| common.host_command(verb, peer))?;
 
-    for _ in 0..JOIN_LOOKS {
-        let is_new = |member: &Member| member.public.is_worker() && member.public.state.is_none();
-        if !found.iter().filter(|member| member.peer == peer).any(is_new) {
+    for _ in 0..JOIN_POLLS_MAX {
+        let is_new =
+            |member: &MemberDetails| member.public.is_worker() && member.public.state.is_none();
+        if !all_members.iter().filter(|member| member.peer == peer).any(is_new) {
             break;
         }
-        tokio::time::sleep(DRAIN_LOOK).await;
-        found = members(client).await?;
+        tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
+        all_members = members(client).await?;
     }
     Ok(peer)
 }
 
 /// Narrows down an ambiguous name for commands that apply only to workers. A machine's coordinator
 /// and worker usually have the same name, and so do a lost worker and its replacement.
-pub fn keep_workers(members: &mut Vec<Member>, name: &str) {
-    let is_worker = |member: &Member| member.public.name == name && member.public.is_worker();
-    let lives = |member: &Member| is_worker(member) && !member.public.is_in(MemberState::Lost);
-    for is_meant in [&is_worker as &dyn Fn(&Member) -> bool, &lives] {
-        if members.iter().any(is_meant) {
-            members.retain(|member| member.public.name != name || is_meant(member));
+pub fn prefer_workers(members: &mut Vec<MemberDetails>, name: &str) {
+    let is_worker =
+        |member: &MemberDetails| member.public.name == name && member.public.is_worker();
+    let is_live_worker =
+        |member: &MemberDetails| is_worker(member) && !member.public.is_in(MemberState::Lost);
+    for is_preferred in [&is_worker as &dyn Fn(&MemberDetails) -> bool, &is_live_worker] {
+        if members.iter().any(is_preferred) {
+            members.retain(|member| member.public.name != name || is_preferred(member));
         }
     }
 }
 
-/// The peer id of the member with this name or id. If the name is ambiguous, `again` builds the
-/// suggested command for a peer id.
+/// The peer id of the member with this name or id. If the name is ambiguous, `suggest_command`
+/// builds the suggested command for a peer id.
 pub fn find(
-    members: &[Member],
-    wanted: &str,
-    again: impl Fn(&str) -> String,
+    members: &[MemberDetails],
+    name_or_id: &str,
+    suggest_command: impl Fn(&str) -> String,
 ) -> anyhow::Result<String> {
-    let named =
-        members.iter().filter(|member| member.peer == wanted || member.public.name == wanted);
-    let named: Vec<&Member> = named.collect();
+    let matching = members
+        .iter()
+        .filter(|member| member.peer == name_or_id || member.public.name == name_or_id);
+    let matching: Vec<&MemberDetails> = matching.collect();
 
-    match named.as_slice() {
+    match matching.as_slice() {
         [member] => Ok(member.peer.clone()),
-        [] => bail!("no member is called `{wanted}`; `lote host list` shows them"),
+        [] => bail!("no member is called `{name_or_id}`; `lote host list` shows them"),
         _ => {
-            let line = |member: &&Member| {
-                let what = format!(
+            let line = |member: &&MemberDetails| {
+                let description = format!(
                     "{}, a member since {}",
                     role_and_state(&member.public),
                     one_line(&member.admitted)
                 );
-                format!("\n  {what}:\n    {}", again(&member.peer))
+                format!("\n  {description}:\n    {}", suggest_command(&member.peer))
             };
-            let lines: String = named.iter().map(line).collect();
-            bail!("{} members are called `{wanted}`. Say which one:{lines}", named.len())
+            let lines: String = matching.iter().map(line).collect();
+            bail!("{} members are called `{name_or_id}`. Say which one:{lines}", matching.len())
         }
     }
 }
 
-pub fn role_and_state(member: &Machine) -> String {
+pub fn role_and_state(member: &MachineSummary) -> String {
     match &member.state {
         Some(state) => one_line(&format!("{}, {state}", member.role)),
         None => one_line(member.role.as_str()),
@@ -135,16 +144,16 @@ pub fn role_and_state(member: &Machine) -> String {
 impl ClientOptions {
     /// Builds a `lote host` command line for this member, to suggest to the user.
     pub fn host_command(&self, verb: &str, host: &str) -> String {
-        let mut words = vec!["lote", "host", verb, host];
+        let mut arguments = vec!["lote", "host", verb, host];
         let folder = self.data_dir.to_string_lossy();
-        if self.data_dir != crate::data_dir::usual() {
-            words.extend(["--data-dir", &folder]);
+        if self.data_dir != crate::data_dir::from_env_or_default() {
+            arguments.extend(["--data-dir", &folder]);
         }
-        shell_words::join(words)
+        shell_words::join(arguments)
     }
 }
 
 /// Fetches the workers of a cluster.
-pub async fn hosts(client: &Client) -> anyhow::Result<Vec<Host>> {
-    Ok(Status::deserialize(&client.get(PATH).await?)?.hosts)
+pub async fn hosts(client: &Client) -> anyhow::Result<Vec<HostStatusReport>> {
+    Ok(ClusterStatus::deserialize(&client.get(PATH).await?)?.hosts)
 }

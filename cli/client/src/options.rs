@@ -3,7 +3,7 @@
 
 use crate::{Client, data_dir};
 use lote_api::wording;
-use lote_terminal::output::{Output, one_line};
+use lote_terminal::output::{OutputFormat, one_line};
 use serde_json::Value;
 use std::io::IsTerminal;
 use std::path::PathBuf;
@@ -15,36 +15,36 @@ pub struct ClientOptions {
     pub data_dir: PathBuf,
     /// Output format: text for people, or JSON for programs
     #[arg(long, value_enum, default_value_t)]
-    pub output: Output,
+    pub output: OutputFormat,
 }
 
 pub fn client(common: &ClientOptions) -> anyhow::Result<Client> {
-    Client::of(&common.data_dir)
+    Client::from_data_dir(&common.data_dir)
 }
 
 /// Chooses the wording of a line that scripts match: `plain` for a terminal, and the wording of
 /// earlier releases for a pipe.
-pub fn reworded<T>(plain: T, released: T) -> T {
-    if is_for_a_person() { plain } else { released }
+pub fn choose_wording<T>(plain: T, legacy: T) -> T {
+    if stdout_is_terminal() { plain } else { legacy }
 }
 
 /// Whether the output goes to a terminal. Text that goes to a pipe keeps the form of earlier
 /// releases.
-pub fn is_for_a_person() -> bool {
+pub fn stdout_is_terminal() -> bool {
     std::io::stdout().is_terminal()
 }
 
 /// One line of the cluster's own text; in a terminal, without the names of Azure's interface.
 pub fn plain_sentence(text: &str) -> String {
-    if is_for_a_person() { one_line(&wording::sentence(text)) } else { one_line(text) }
+    if stdout_is_terminal() { one_line(&wording::sentence(text)) } else { one_line(text) }
 }
 
 /// The code of a task's failure; in a terminal, plain words for it.
 pub fn plain_failure(code: &str, message: &str) -> String {
-    one_line(reworded(wording::failure(code, message), code))
+    one_line(choose_wording(wording::failure(code, message), code))
 }
 
-pub fn show(value: &Value) -> anyhow::Result<()> {
+pub fn print_json_value(value: &Value) -> anyhow::Result<()> {
     println!("{}", serde_json::to_string_pretty(value)?);
     Ok(())
 }
@@ -52,6 +52,6 @@ pub fn show(value: &Value) -> anyhow::Result<()> {
 impl ClientOptions {
     /// The default options, for Slurm's commands, which have no `--data-dir`.
     pub fn from_environment() -> ClientOptions {
-        ClientOptions { data_dir: data_dir::usual(), output: Output::default() }
+        ClientOptions { data_dir: data_dir::from_env_or_default(), output: OutputFormat::default() }
     }
 }

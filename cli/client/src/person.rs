@@ -1,13 +1,13 @@
 //! Runs tasks as their submitter. A worker on this machine vouches for the submitter: it confirms
 //! the user's identity in a voucher that is sent with the request.
 
-use crate::pass::Source;
+use crate::sign_in::PassSource;
 use crate::{Client, local_worker, members};
 use anyhow::{Context, bail, ensure};
 use lote_api::states::MemberState;
-use lote_api::status::Host;
-use lote_shared::pass::SOCKET_END;
-use lote_shared::voucher::{SOCKETS, Voucher, socket_of_root};
+use lote_api::status::HostStatusReport;
+use lote_shared::sign_in::SOCKET_SUFFIX;
+use lote_shared::voucher::{SOCKETS_FOLDER, Voucher, root_socket_name};
 use lote_types::model::Person as Known;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -17,83 +17,97 @@ use tokio::net::UnixStream;
 
 /// Timeout for the worker's answer. It is long, because the worker looks up the user in the
 /// directory service.
-const ANSWER_WITHIN: Duration = Duration::from_secs(30);
-const VOUCHER_MAX: u64 = 1024 * 1024;
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+const VOUCHER_BYTES_MAX: u64 = 1024 * 1024;
 
 /// The submitter, as identified by a local worker.
 #[derive(Debug, Clone)]
-pub struct Person {
+pub struct VouchedSubmitter {
     socket: PathBuf,
 }
 
-impl Person {
+impl VouchedSubmitter {
     /// Whether these hosts can run tasks as the current user.
-    pub fn is_among(hosts: &[Host]) -> bool {
-        let found = Person::among(hosts, rustix::process::geteuid().as_raw(), Path::new(SOCKETS));
+    pub fn is_among(hosts: &[HostStatusReport]) -> bool {
+        let found = VouchedSubmitter::find_among(
+            hosts,
+            rustix::process::geteuid().as_raw(),
+            Path::new(SOCKETS_FOLDER),
+        );
         found.is_ok_and(|person| person.is_some())
     }
 
     /// The person who is signed in through this machine's worker, if that worker runs tasks as
     /// people.
-    pub fn signed_in(client: &Client) -> Option<Person> {
-        let Source::Machine(of_passes) = &client.holder()?.source else { return None };
-        let socket = PathBuf::from(of_passes.to_str()?.strip_suffix(SOCKET_END)?);
+    pub fn signed_in(client: &Client) -> Option<VouchedSubmitter> {
+        let PassSource::Machine(pass_socket) = &client.holder()?.source else { return None };
+        let socket = PathBuf::from(pass_socket.to_str()?.strip_suffix(SOCKET_SUFFIX)?);
 
         // A worker that is away will listen again. One that runs without listening has been given
         // other task users.
-        let is_away = socket.exists() && !local_worker::is_listening(of_passes);
-        (is_away || local_worker::is_listening(&socket)).then_some(Person { socket })
+        let is_away = socket.exists() && !local_worker::is_listening(pass_socket);
+        (is_away || local_worker::is_listening(&socket)).then_some(VouchedSubmitter { socket })
     }
 
     /// Finds a worker that can confirm the user's identity. `None` if tasks already run as this
     /// user, or as isolated users. Fails if they would run as another user, or if no worker can
     /// vouch.
-    pub async fn find(client: &Client) -> anyhow::Result<Option<Person>> {
+    pub async fn find(client: &Client) -> anyhow::Result<Option<VouchedSubmitter>> {
         // A coordinator of an earlier build does not report this.
         let Ok(hosts) = members::hosts(client).await else { return Ok(None) };
-        Person::among(&hosts, rustix::process::geteuid().as_raw(), Path::new(SOCKETS))
+        VouchedSubmitter::find_among(
+            &hosts,
+            rustix::process::geteuid().as_raw(),
+            Path::new(SOCKETS_FOLDER),
+        )
     }
 
     /// Returns the Unix user that tasks run as by default; `None` if that is the current user.
-    pub async fn others(client: &Client) -> Option<String> {
+    pub async fn default_task_user(client: &Client) -> Option<String> {
         let hosts = members::hosts(client).await.ok()?;
-        let own = rustix::process::geteuid().as_raw();
+        let own_uid = rustix::process::geteuid().as_raw();
         let hosts = hosts.iter().filter(|host| host.state != MemberState::Lost);
-        hosts.filter_map(|host| user_of(host, own).err()).next()
+        hosts.filter_map(|host| check_task_user(host, own_uid).err()).next()
     }
 
-    fn among(hosts: &[Host], own: u32, sockets: &Path) -> anyhow::Result<Option<Person>> {
+    fn find_among(
+        hosts: &[HostStatusReport],
+        own_uid: u32,
+        socket_dir: &Path,
+    ) -> anyhow::Result<Option<VouchedSubmitter>> {
         let hosts = || hosts.iter().filter(|host| host.state != MemberState::Lost);
-        let of_people: Vec<&str> = hosts()
+        let vouching_peers: Vec<&str> = hosts()
             .filter(|host| host.task_users.as_deref() == Some("people"))
             .map(|host| host.peer.as_str())
             .collect();
 
-        let of_root = || hosts().map(|host| sockets.join(socket_of_root(&host.peer)));
-        if own == 0
-            && let Some(socket) = of_root().find(|socket| socket.exists())
+        let root_sockets = || hosts().map(|host| socket_dir.join(root_socket_name(&host.peer)));
+        if own_uid == 0
+            && let Some(socket) = root_sockets().find(|socket| socket.exists())
         {
-            return Ok(Some(Person { socket }));
+            return Ok(Some(VouchedSubmitter { socket }));
         }
 
-        if !of_people.is_empty() && own >= Known::FIRST_USER {
-            let socket =
-                of_people.iter().map(|peer| sockets.join(peer)).find(|socket| socket.exists());
+        if !vouching_peers.is_empty() && own_uid >= Known::FIRST_USER {
+            let socket = vouching_peers
+                .iter()
+                .map(|peer| socket_dir.join(peer))
+                .find(|socket| socket.exists());
             let socket = socket.context(
                 "--here: tasks are to run as you, and no worker of this cluster is on this \
                  machine to vouch for you; submit from one that has a worker, or send the files \
                  with `lote job submit --folder .`",
             )?;
-            return Ok(Some(Person { socket }));
+            return Ok(Some(VouchedSubmitter { socket }));
         }
 
-        let others = hosts().map(|host| {
-            let (id, name) = host.user()?;
-            (id != own).then(|| name.to_owned())
+        let other_users = hosts().map(|host| {
+            let (uid, name) = host.user()?;
+            (uid != own_uid).then(|| name.to_owned())
         });
         // One host that runs tasks as this user, or as isolated users, is enough.
-        if let Some(all) = others.collect::<Option<Vec<String>>>()
-            && let Some(name) = all.first()
+        if let Some(names) = other_users.collect::<Option<Vec<String>>>()
+            && let Some(name) = names.first()
         {
             bail!(
                 "--here: the workers of this cluster run tasks as {name}, not as you; leave it \
@@ -108,38 +122,41 @@ impl Person {
     /// Wraps the request with a voucher: the local worker's confirmation that this person makes the
     /// request.
     pub async fn vouched(&self, request: String) -> anyhow::Result<Value> {
-        let voucher = tokio::time::timeout(ANSWER_WITHIN, self.voucher(request.as_bytes())).await;
+        let voucher =
+            tokio::time::timeout(RESPONSE_TIMEOUT, self.request_voucher(request.as_bytes())).await;
         let voucher = voucher.context("the worker of this machine does not answer")??;
         Ok(json!({ "request": request, "voucher": voucher }))
     }
 
-    async fn voucher(&self, request: &[u8]) -> anyhow::Result<Voucher> {
-        let at = || format!("asking the worker at {}", self.socket.display());
+    async fn request_voucher(&self, request: &[u8]) -> anyhow::Result<Voucher> {
+        let context = || format!("asking the worker at {}", self.socket.display());
         let socket = self.socket.clone();
         let stream = tokio::task::spawn_blocking(move || local_worker::connect(&socket)).await??;
-        stream.set_nonblocking(true).with_context(at)?;
-        let mut stream = UnixStream::from_std(stream).with_context(at)?;
+        stream.set_nonblocking(true).with_context(context)?;
+        let mut stream = UnixStream::from_std(stream).with_context(context)?;
 
-        stream.write_all(blake3::hash(request).as_bytes()).await.with_context(at)?;
-        let mut answer = Vec::new();
-        stream.take(VOUCHER_MAX).read_to_end(&mut answer).await.with_context(at)?;
+        stream.write_all(blake3::hash(request).as_bytes()).await.with_context(context)?;
+        let mut response = Vec::new();
+        stream.take(VOUCHER_BYTES_MAX).read_to_end(&mut response).await.with_context(context)?;
 
         ensure!(
-            !answer.is_empty(),
+            !response.is_empty(),
             "the worker of this machine did not get your name from the directory service in time"
         );
-        if let Ok(local_worker::WorkerRefusal { refused: why }) = serde_json::from_slice(&answer) {
-            bail!("the worker of this machine does not vouch for you: {why}");
+        if let Ok(local_worker::WorkerRefusal { refused: reason }) =
+            serde_json::from_slice(&response)
+        {
+            bail!("the worker of this machine does not vouch for you: {reason}");
         }
-        serde_json::from_slice(&answer).with_context(at)
+        serde_json::from_slice(&response).with_context(context)
     }
 }
 
-/// Checks that a host runs all tasks as the user `own`. The error names the user that it uses
+/// Checks that a host runs all tasks as the user `own_uid`. The error names the user that it uses
 /// instead.
-fn user_of(host: &Host, own: u32) -> Result<(), String> {
+fn check_task_user(host: &HostStatusReport, own_uid: u32) -> Result<(), String> {
     match host.user() {
-        Some((id, _)) if id == own => Ok(()),
+        Some((uid, _)) if uid == own_uid => Ok(()),
         Some((_, name)) => Err(name.to_owned()),
         None => Err("users of their pools".to_owned()),
     }
@@ -148,7 +165,7 @@ fn user_of(host: &Host, own: u32) -> Result<(), String> {
 /// Builds the body of a request. With `person`, adds a local worker's proof of that person's
 /// identity.
 pub async fn vouched_body(
-    person: Option<&Person>,
+    person: Option<&VouchedSubmitter>,
     request: &impl serde::Serialize,
 ) -> anyhow::Result<serde_json::Value> {
     match person {
@@ -164,24 +181,24 @@ mod tests {
     #[test]
     fn who_tasks_run_as_is_looked_up_first() {
         let sockets = tempfile::tempdir().unwrap();
-        let host = |peer: &str, users: &str, user: Option<&str>| Host {
+        let host = |peer: &str, users: &str, user: Option<&str>| HostStatusReport {
             peer: peer.to_owned(),
             task_users: Some(users.to_owned()),
             task_user: user.map(str::to_owned),
-            ..Host::default()
+            ..HostStatusReport::default()
         };
-        let find = |hosts: &[Host], own| {
-            Person::among(hosts, own, sockets.path())
+        let find = |hosts: &[HostStatusReport], own_uid| {
+            VouchedSubmitter::find_among(hosts, own_uid, sockets.path())
                 .map(|person| person.is_some())
                 .map_err(|error| error.to_string())
         };
         let ann = host("a", "worker", Some("1001 ann"));
-        let own = host("b", "own", None);
+        let own_uid = host("b", "own", None);
         assert_eq!(find(std::slice::from_ref(&ann), 1_001), Ok(false));
         assert!(
             find(std::slice::from_ref(&ann), 1_002).unwrap_err().contains("as ann, not as you")
         );
-        assert_eq!(find(&[ann, own], 1_002), Ok(false));
+        assert_eq!(find(&[ann, own_uid], 1_002), Ok(false));
         let people = host("c", "people", None);
         assert!(find(std::slice::from_ref(&people), 1_002).unwrap_err().contains("no worker"));
         std::fs::write(sockets.path().join("c"), "").unwrap();

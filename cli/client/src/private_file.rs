@@ -27,13 +27,13 @@ pub fn write_with_mode(path: &Path, content: &[u8], mode: u32) -> anyhow::Result
         file.sync_all()?;
 
         fs::rename(&temporary, path)?;
-        path.parent().map_or(Ok(()), sync)
+        path.parent().map_or(Ok(()), sync_directory)
     };
 
     write().with_context(|| format!("writing {}", path.display()))
 }
 
-pub fn sync(folder: &Path) -> std::io::Result<()> {
+pub fn sync_directory(folder: &Path) -> std::io::Result<()> {
     File::open(folder)?.sync_all()
 }
 

@@ -12,6 +12,6 @@ pub fn block_on<F: Future>(work: F) -> anyhow::Result<F::Output> {
 
 /// Runs a few requests on one thread, because starting more threads would take longer than the
 /// requests.
-pub fn block_on_one<F: Future>(work: F) -> anyhow::Result<F::Output> {
+pub fn block_on_current_thread<F: Future>(work: F) -> anyhow::Result<F::Output> {
     Ok(Builder::new_current_thread().enable_all().build()?.block_on(work))
 }

@@ -1,17 +1,17 @@
 //! Keeps the cluster's credentials on this machine: they are not sent with tasks.
 
-use crate::data_dir::{self, ACCOUNT_FILE, Account};
+use crate::data_dir::{self, ACCOUNT_FILE, EmbeddedAccount};
 use crate::env_file::ENV_FILE;
-use crate::pass;
+use crate::sign_in;
 use anyhow::ensure;
-use lote_api::credentials::access_token::Claim;
-use lote_api::credentials::join_token::Token;
-use lote_shared::trust;
+use lote_api::credentials::access_token::AccessTokenClaims;
+use lote_api::credentials::join_token::JoinToken;
+use lote_shared::ca_bundle;
 use std::fs;
 use std::path::Path;
 
 /// The variables that `lote.env` sets, except `LOTE_…` and the paths of certificate authorities.
-const SETTINGS: [&str; 9] = [
+const ENV_FILE_VARIABLES: [&str; 9] = [
     "AZURE_BATCH_ACCESS_KEY",
     "AZURE_BATCH_ACCOUNT",
     "AZURE_BATCH_ENDPOINT",
@@ -25,51 +25,54 @@ const SETTINGS: [&str; 9] = [
 
 /// Whether a variable is a setting of `lote.env`, or contains the account's key (in base64) or a
 /// token.
-pub fn is_variable(name: &str, value: &str, key: &str) -> bool {
-    let is_token =
-        || Claim::parse(value).is_some() || Token::parse(value).is_ok() || pass::is_in(value);
+pub fn is_credential_variable(name: &str, value: &str, key: &str) -> bool {
+    let is_token = || {
+        AccessTokenClaims::parse(value).is_some()
+            || JoinToken::parse(value).is_ok()
+            || sign_in::contains_pass(value)
+    };
     name.starts_with("LOTE_")
-        || SETTINGS.contains(&name)
-        || is_authority_of_cluster(name, Path::new(value))
+        || ENV_FILE_VARIABLES.contains(&name)
+        || is_cluster_ca_variable(name, Path::new(value))
         || (!key.is_empty() && value.contains(key))
         || is_token()
 }
 
 /// Whether a variable names the cluster's CA file rather than the user's own CA list. The cluster's
 /// file is next to the cluster's keys, and exists only on this machine.
-fn is_authority_of_cluster(name: &str, file: &Path) -> bool {
-    let is_list = trust::variables(file).iter().any(|(variable, _)| *variable == name);
-    is_list && (!file.exists() || file.parent().is_some_and(|folder| key_file(folder).is_some()))
+fn is_cluster_ca_variable(name: &str, file: &Path) -> bool {
+    let is_ca_variable = ca_bundle::variables(file).iter().any(|(variable, _)| *variable == name);
+    is_ca_variable
+        && (!file.exists() || file.parent().is_some_and(|folder| find_key_file(folder).is_some()))
 }
 
 /// Finds a file that shows that the folder holds keys: a member's data, a backup, a person's
 /// logins, or an account's settings.
-fn key_file(folder: &Path) -> Option<&'static str> {
-    let is_account = || match fs::read(folder.join(ACCOUNT_FILE)) {
+fn find_key_file(folder: &Path) -> Option<&'static str> {
+    let has_account_file = || match fs::read(folder.join(ACCOUNT_FILE)) {
         // Check the content, because users may have unrelated files with this name.
-        Ok(bytes) => {
-            serde_json::from_slice(&bytes).is_ok_and(|account: Account| account.key_bytes().is_ok())
-        }
+        Ok(bytes) => serde_json::from_slice(&bytes)
+            .is_ok_and(|account: EmbeddedAccount| account.key_bytes().is_ok()),
         Err(error) => error.kind() == std::io::ErrorKind::PermissionDenied,
     };
 
-    if is_account() {
+    if has_account_file() {
         return Some(ACCOUNT_FILE);
     }
     if data_dir::is_member(folder) && folder.join("identity").exists() {
         return Some("identity");
     }
-    if pass::is_kept_in(folder) {
-        return Some(pass::LOGIN_FILE);
+    if sign_in::has_pass_file(folder) {
+        return Some(sign_in::LOGIN_FILE);
     }
     folder.join(ENV_FILE).exists().then_some(ENV_FILE)
 }
 
 /// Refuses to send a folder of keys. A folder whose only such file is `lote.env` counts as a
 /// project. `remedy` explains how to send single files.
-pub fn check_folder(folder: &Path, remedy: &str) -> anyhow::Result<()> {
+pub fn refuse_key_folder(folder: &Path, remedy: &str) -> anyhow::Result<()> {
     ensure!(
-        key_file(folder).is_none_or(|file| file == ENV_FILE),
+        find_key_file(folder).is_none_or(|file| file == ENV_FILE),
         "{} is the data folder of a cluster, a backup or a folder of logins, and has its keys; \
          {remedy}",
         folder.display()
@@ -78,9 +81,9 @@ pub fn check_folder(folder: &Path, remedy: &str) -> anyhow::Result<()> {
 }
 
 /// Whether a folder entry contains keys and must not be sent. If so, prints a note.
-pub fn keeps_back(entry: &walkdir::DirEntry) -> bool {
+pub fn should_withhold(entry: &walkdir::DirEntry) -> bool {
     let has_keys = if entry.file_type().is_dir() {
-        key_file(entry.path()).is_some()
+        find_key_file(entry.path()).is_some()
     } else {
         entry.file_name() == ENV_FILE
     };
@@ -93,7 +96,7 @@ pub fn keeps_back(entry: &walkdir::DirEntry) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env_file::{Endpoints, settings};
+    use crate::env_file::{ClientEndpoints, client_variables};
 
     #[test]
     fn all_that_lote_env_can_have_stays_and_what_is_peoples_own_goes() {
@@ -102,23 +105,24 @@ mod tests {
             fs::write(folder.path().join(name), text).unwrap();
             folder.path().join(name)
         };
-        let account = Account { name: "team1".to_owned(), key: "a2V5IG9mIHRlYW0x".to_owned() };
+        let account =
+            EmbeddedAccount { name: "team1".to_owned(), key: "a2V5IG9mIHRlYW0x".to_owned() };
         let ca_file = Some(file("ca.pem", "-----BEGIN CERTIFICATE-----\n"));
-        let endpoints = Endpoints {
+        let endpoints = ClientEndpoints {
             batch: "https://b".to_owned(),
             blob: "https://s/team1".to_owned(),
             ca_file,
             others: Vec::new(),
         };
-        let set = settings(folder.path(), &account, &endpoints).unwrap();
+        let set = client_variables(folder.path(), &account, &endpoints).unwrap();
         assert!(set.len() > 12, "with HTTPS it has all");
         file(ENV_FILE, "");
         for (name, value) in &set {
-            assert!(is_variable(name, value, ""), "{name}");
+            assert!(is_credential_variable(name, value, ""), "{name}");
         }
         let token = &set.iter().find(|(name, _)| *name == "IDENTITY_HEADER").unwrap().1;
-        assert!(is_variable("AZURE_CLIENT_SECRET", token, &account.key));
-        assert!(is_variable("MINE", &format!("key={};", account.key), &account.key));
+        assert!(is_credential_variable("AZURE_CLIENT_SECRET", token, &account.key));
+        assert!(is_credential_variable("MINE", &format!("key={};", account.key), &account.key));
 
         let elsewhere = tempfile::tempdir().unwrap();
         fs::write(elsewhere.path().join("all.pem"), "").unwrap();
@@ -129,7 +133,7 @@ mod tests {
             ("AZURE_CLIENT_SECRET", "of the cloud"),
             ("PATH", "/opt/lote1.2/bin:/opt/lote2.0/bin"),
         ] {
-            assert!(!is_variable(name, value, &account.key), "{name}");
+            assert!(!is_credential_variable(name, value, &account.key), "{name}");
         }
     }
 
@@ -138,25 +142,29 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path();
         fs::write(path.join(ACCOUNT_FILE), r#"{"name": "Ann", "balance": 7}"#).unwrap();
-        assert_eq!(key_file(path), None);
+        assert_eq!(find_key_file(path), None);
         fs::write(path.join(ENV_FILE), "").unwrap();
-        assert_eq!(key_file(path), Some(ENV_FILE));
+        assert_eq!(find_key_file(path), Some(ENV_FILE));
         fs::write(path.join(ACCOUNT_FILE), r#"{"name": "lote", "key": "a2V5"}"#).unwrap();
-        assert_eq!(key_file(path), Some(ACCOUNT_FILE));
+        assert_eq!(find_key_file(path), Some(ACCOUNT_FILE));
     }
 
     #[test]
     fn a_login_stays_as_a_variable_and_as_a_file() {
         let text = r#"{"person": "ann", "account": "lote", "cluster": "c", "token": "t", "expires": 1, "coordinators": []}"#;
-        let login = pass::to_text(&serde_json::from_str(text).unwrap()).unwrap();
-        assert!(is_variable("MINE", &login, ""));
-        assert!(!is_variable("HOST", "lote-login.example.org", ""));
+        let login = sign_in::to_text(&serde_json::from_str(text).unwrap()).unwrap();
+        assert!(is_credential_variable("MINE", &login, ""));
+        assert!(!is_credential_variable("HOST", "lote-login.example.org", ""));
         for (name, content, has_keys) in
             [("login.json", text, true), ("pass-w1.json", text, true), ("login.json", "{}", false)]
         {
             let folder = tempfile::tempdir().unwrap();
             fs::write(folder.path().join(name), content).unwrap();
-            assert_eq!(check_folder(folder.path(), "").is_err(), has_keys, "{name}: {content}");
+            assert_eq!(
+                refuse_key_folder(folder.path(), "").is_err(),
+                has_keys,
+                "{name}: {content}"
+            );
         }
     }
 }

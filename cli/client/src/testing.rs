@@ -18,7 +18,7 @@ pub fn client_of_all(endpoints: &[&str]) -> anyhow::Result<Client> {
         ("AZURE_STORAGE_BLOB_ENDPOINT", endpoints[0]),
         ("AZURE_BATCH_ACCOUNT", "a"),
         ("AZURE_BATCH_ACCESS_KEY", "a2V5"),
-        (env_file::OTHERS, &others.join(" ")),
+        (env_file::OTHER_COORDINATORS_VARIABLE, &others.join(" ")),
     ];
     let env = env.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
     Client::from_env(&env)

@@ -8,27 +8,29 @@ use std::path::Path;
 
 /// An HTTP client that trusts only the certificate authority in `ca_file`.
 pub fn http_client(ca_file: Option<&Path>) -> anyhow::Result<reqwest::ClientBuilder> {
-    let Some(path) = ca_file else { return pinned(None) };
+    let Some(path) = ca_file else { return pinned_client(None) };
     let pem = std::fs::read(path).with_context(|| format!("reading {}", path.display()))?;
-    pinned(Some(fingerprint_of(&pem).with_context(|| path.display().to_string())?))
+    pinned_client(Some(pem_fingerprint(&pem).with_context(|| path.display().to_string())?))
 }
 
 /// An HTTP client that trusts only the certificate authority with this hexadecimal fingerprint.
-pub fn http_client_of(authority: Option<&str>) -> anyhow::Result<reqwest::ClientBuilder> {
+pub fn http_client_for_fingerprint(
+    authority: Option<&str>,
+) -> anyhow::Result<reqwest::ClientBuilder> {
     let hash = authority.map(blake3::Hash::from_hex).transpose();
-    pinned(hash.context("the authority's hash is no such")?.map(Into::into))
+    pinned_client(hash.context("the authority's hash is no such")?.map(Into::into))
 }
 
-fn pinned(fingerprint: Option<[u8; 32]>) -> anyhow::Result<reqwest::ClientBuilder> {
+fn pinned_client(fingerprint: Option<[u8; 32]>) -> anyhow::Result<reqwest::ClientBuilder> {
     let builder = reqwest::Client::builder().no_proxy();
     Ok(match fingerprint {
-        Some(fingerprint) => builder.use_preconfigured_tls(pin::client(fingerprint)?),
+        Some(fingerprint) => builder.use_preconfigured_tls(pin::client_config(fingerprint)?),
         None => builder,
     })
 }
 
 /// The fingerprint of a PEM certificate.
-pub fn fingerprint_of(pem: &[u8]) -> anyhow::Result<[u8; 32]> {
+pub fn pem_fingerprint(pem: &[u8]) -> anyhow::Result<[u8; 32]> {
     let certificate = CertificateDer::from_pem_slice(pem).context("not a certificate")?;
     Ok(fingerprint(&certificate))
 }

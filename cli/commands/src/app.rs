@@ -2,10 +2,10 @@
 
 use anyhow::{Context, ensure};
 use lote_api::applications::ApplicationList;
-use lote_client::options::{ClientOptions, client, show};
-use lote_client::{Client, code_of};
-use lote_terminal::output::{Output, one_line, say, table};
-use lote_types::model::application::{APPLICATIONS, blob_name};
+use lote_client::options::{ClientOptions, client, print_json_value};
+use lote_client::{Client, error_code};
+use lote_terminal::output::{OutputFormat, one_line, print_result, table};
+use lote_types::model::application::{APPLICATIONS_CONTAINER, blob_name};
 use lote_types::model::{ApplicationId, PackageReference, PackageVersion};
 use serde::Deserialize;
 use serde_json::json;
@@ -13,16 +13,16 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 /// Size limit of one Put Blob request.
-const ZIP_MAX: u64 = 5_000 * 1024 * 1024;
+const ZIP_BYTES_MAX: u64 = 5_000 * 1024 * 1024;
 /// The signatures with which a zip file can start: that of an entry, or that of the end record in
 /// an empty zip.
-const ZIP_STARTS: [&[u8]; 2] = [b"PK\x03\x04", b"PK\x05\x06"];
+const ZIP_SIGNATURES: [&[u8]; 2] = [b"PK\x03\x04", b"PK\x05\x06"];
 
 #[derive(Debug, clap::Subcommand)]
-pub enum App {
+pub enum AppCommand {
     /// Add and delete packages.
     #[command(subcommand)]
-    Package(Package),
+    Package(PackageCommand),
     /// List the applications with their packages.
     List {
         #[command(flatten)]
@@ -54,7 +54,7 @@ pub enum App {
 }
 
 #[derive(Debug, clap::Subcommand)]
-pub enum Package {
+pub enum PackageCommand {
     /// Upload a zip as a version of an application; replaces an existing one.
     Add {
         /// Id of the application
@@ -82,10 +82,10 @@ pub enum Package {
     },
 }
 
-pub fn main(command: App) -> anyhow::Result<ExitCode> {
+pub fn main(command: AppCommand) -> anyhow::Result<ExitCode> {
     lote_client::runtime::block_on(async move {
         match command {
-            App::Package(Package::Add { name, version, zip, default, common }) => {
+            AppCommand::Package(PackageCommand::Add { name, version, zip, default, common }) => {
                 let client = client(&common)?;
                 upload(&client, &name, &version, &zip).await?;
                 let path = format!("/lote/applications/{name}/versions/{version}");
@@ -93,28 +93,30 @@ pub fn main(command: App) -> anyhow::Result<ExitCode> {
 
                 let package = PackageReference { application: name, version: Some(version) };
                 let text = format!("{package} can be used");
-                say(common.output, &json!({ "added": package.to_string() }), &text)?;
+                print_result(common.output, &json!({ "added": package.to_string() }), &text)?;
             }
-            App::Package(Package::Delete { name, version, common }) => {
+            AppCommand::Package(PackageCommand::Delete { name, version, common }) => {
                 let client = client(&common)?;
-                let container = container_of(&client, &name, &version).await?;
+                let container = find_package_container(&client, &name, &version).await?;
                 let deleted =
                     client.delete(&format!("/lote/applications/{name}/versions/{version}")).await;
-                missing_version(&client, &name, Some(&version), deleted).await?;
+                explain_missing_version(&client, &name, Some(&version), deleted).await?;
                 client.delete_blob(&container, &blob_name(&name, &version)).await?;
 
                 let package = PackageReference { application: name, version: Some(version) };
                 let text = format!("{package} is deleted");
-                say(common.output, &json!({ "deleted": package.to_string() }), &text)?;
+                print_result(common.output, &json!({ "deleted": package.to_string() }), &text)?;
             }
-            App::List { common } => {
-                let found = client(&common)?.get("/lote/applications").await?;
+            AppCommand::List { common } => {
+                let response = client(&common)?.get("/lote/applications").await?;
                 match common.output {
-                    Output::Json => show(&found)?,
-                    Output::Text => println!("{}", text(&ApplicationList::deserialize(&found)?)),
+                    OutputFormat::Json => print_json_value(&response)?,
+                    OutputFormat::Text => {
+                        println!("{}", render_table(&ApplicationList::deserialize(&response)?))
+                    }
                 }
             }
-            App::Set { name, default_version, allow_updates, display_name, common } => {
+            AppCommand::Set { name, default_version, allow_updates, display_name, common } => {
                 let body = json!({
                     "defaultVersion": default_version.as_ref().map(PackageVersion::to_string),
                     "allowUpdates": allow_updates,
@@ -122,17 +124,17 @@ pub fn main(command: App) -> anyhow::Result<ExitCode> {
                 });
                 let client = client(&common)?;
                 let changed = client.post(&format!("/lote/applications/{name}"), &body).await;
-                missing_version(&client, &name, default_version.as_ref(), changed).await?;
+                explain_missing_version(&client, &name, default_version.as_ref(), changed).await?;
 
-                say(
+                print_result(
                     common.output,
                     &json!({ "changed": name.to_string() }),
                     &format!("{name} is changed"),
                 )?;
             }
-            App::Delete { name, common } => {
+            AppCommand::Delete { name, common } => {
                 client(&common)?.delete(&format!("/lote/applications/{name}")).await?;
-                say(
+                print_result(
                     common.output,
                     &json!({ "deleted": name.to_string() }),
                     &format!("{name} is deleted"),
@@ -146,22 +148,22 @@ pub fn main(command: App) -> anyhow::Result<ExitCode> {
 
 /// Clarifies the error, because the cluster reports a missing version and a missing application in
 /// the same way.
-async fn missing_version<T>(
+async fn explain_missing_version<T>(
     client: &Client,
     name: &ApplicationId,
     version: Option<&PackageVersion>,
-    answer: anyhow::Result<T>,
+    result: anyhow::Result<T>,
 ) -> anyhow::Result<T> {
-    if let (Err(error), Some(version)) = (&answer, version)
-        && code_of(error) == "ApplicationNotFound"
+    if let (Err(error), Some(version)) = (&result, version)
+        && error_code(error) == "ApplicationNotFound"
     {
-        let found: ApplicationList = client.fetch("/lote/applications").await?;
+        let list: ApplicationList = client.fetch("/lote/applications").await?;
         ensure!(
-            found.applications.iter().all(|known| known.id != name.as_str()),
+            list.applications.iter().all(|application| application.id != name.as_str()),
             "`{name}` has no version `{version}`; `lote app list` shows those that it has"
         );
     }
-    answer
+    result
 }
 
 async fn upload(
@@ -170,18 +172,18 @@ async fn upload(
     version: &PackageVersion,
     zip: &Path,
 ) -> anyhow::Result<()> {
-    let at = || format!("reading {}", zip.display());
-    let length = std::fs::metadata(zip).with_context(at)?.len();
+    let context = || format!("reading {}", zip.display());
+    let length = std::fs::metadata(zip).with_context(context)?.len();
     ensure!(
-        length <= ZIP_MAX,
-        "{} has {length} bytes; a package may have {ZIP_MAX}",
+        length <= ZIP_BYTES_MAX,
+        "{} has {length} bytes; a package may have {ZIP_BYTES_MAX}",
         zip.display()
     );
 
-    let mut start = [0; 4];
-    let mut file = std::fs::File::open(zip).with_context(at)?;
-    let is_zip = std::io::Read::read_exact(&mut file, &mut start).is_ok()
-        && ZIP_STARTS.contains(&&start[..]);
+    let mut signature = [0; 4];
+    let mut file = std::fs::File::open(zip).with_context(context)?;
+    let is_zip = std::io::Read::read_exact(&mut file, &mut signature).is_ok()
+        && ZIP_SIGNATURES.contains(&&signature[..]);
     ensure!(
         is_zip,
         "{} is no zip; a package is one, e.g. made with `zip -r app.zip bin lib`",
@@ -191,29 +193,31 @@ async fn upload(
         format!("no node could unpack {}; make it with `zip -r`", zip.display())
     })?;
 
-    let known: ApplicationList = client.fetch("/lote/applications").await?;
-    let container = known.container.as_deref().unwrap_or(APPLICATIONS);
+    let list: ApplicationList = client.fetch("/lote/applications").await?;
+    let container = list.container.as_deref().unwrap_or(APPLICATIONS_CONTAINER);
     client.ensure_container(container).await?;
     client.put_blob_file(container, &blob_name(name, version), zip, length).await
 }
 
 /// The container that holds a package's zip. It is looked up because each person has separate
 /// containers.
-async fn container_of(
+async fn find_package_container(
     client: &Client,
     name: &ApplicationId,
     version: &PackageVersion,
 ) -> anyhow::Result<String> {
     let known: ApplicationList = client.fetch("/lote/applications").await?;
-    let named = known.applications.into_iter().filter(|known| known.id == name.as_str());
+    let matching = known.applications.into_iter().filter(|known| known.id == name.as_str());
     let package =
-        named.flat_map(|known| known.packages).find(|known| known.version == version.as_str());
-    Ok(package.and_then(|package| package.container).unwrap_or_else(|| APPLICATIONS.to_owned()))
+        matching.flat_map(|known| known.packages).find(|known| known.version == version.as_str());
+    Ok(package
+        .and_then(|package| package.container)
+        .unwrap_or_else(|| APPLICATIONS_CONTAINER.to_owned()))
 }
 
-fn text(found: &ApplicationList) -> String {
+fn render_table(list: &ApplicationList) -> String {
     let mut rows = Vec::new();
-    for application in &found.applications {
+    for application in &list.applications {
         for package in &application.packages {
             let is_default = application.default_version.as_ref() == Some(&package.version);
             let mark = if is_default { "default" } else { "" };
@@ -236,7 +240,7 @@ mod tests {
             ]},
             { "id": "empty", "defaultVersion": null, "packages": [] },
         ]});
-        let text = text(&ApplicationList::deserialize(&found).unwrap());
+        let text = render_table(&ApplicationList::deserialize(&found).unwrap());
         let lines: Vec<&str> = text.lines().map(str::trim_end).collect();
         assert_eq!(lines.len(), 3, "{text}");
         assert!(

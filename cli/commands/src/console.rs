@@ -3,7 +3,7 @@
 use anyhow::Context;
 use lote_api::accounts::ConsoleLink;
 use lote_client::options::{ClientOptions, client};
-use lote_terminal::output::{one_line, say};
+use lote_terminal::output::{one_line, print_result};
 use serde_json::json;
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use std::process::{Command, ExitCode, Stdio};
 const OPENER: &str = "xdg-open";
 
 #[derive(Debug, clap::Args)]
-pub struct Arguments {
+pub struct ConsoleArguments {
     /// Open it without the right to change anything or see secrets, e.g. for a screen on the wall
     #[arg(long)]
     read_only: bool,
@@ -24,21 +24,21 @@ pub struct Arguments {
     common: ClientOptions,
 }
 
-pub fn main(arguments: &Arguments) -> anyhow::Result<ExitCode> {
+pub fn main(arguments: &ConsoleArguments) -> anyhow::Result<ExitCode> {
     lote_client::runtime::block_on(async {
         let client = client(&arguments.common)?;
-        let made =
+        let response =
             client.post("/lote/console", &json!({ "readOnly": arguments.read_only })).await?;
-        let made: ConsoleLink = serde_json::from_slice(&made)?;
-        let link = one_line(&made.link);
-        say(arguments.common.output, &json!(made), &link)?;
+        let response: ConsoleLink = serde_json::from_slice(&response)?;
+        let link = one_line(&response.link);
+        print_result(arguments.common.output, &json!(response), &link)?;
 
         let has_desktop =
             ["DISPLAY", "WAYLAND_DISPLAY"].iter().any(|name| std::env::var_os(name).is_some());
         if !arguments.print && has_desktop {
             // Ignore a failure: the printed link still works if there is no browser, or the browser
             // may not read the redirect file.
-            let _ = open(&link);
+            let _ = open_in_browser(&link);
         }
         Ok(ExitCode::SUCCESS)
     })?
@@ -46,17 +46,17 @@ pub fn main(arguments: &Arguments) -> anyhow::Result<ExitCode> {
 
 /// Opens the link through a redirect file. Other users can read a program's arguments, and could
 /// use the link first.
-fn open(link: &str) -> anyhow::Result<()> {
+fn open_in_browser(link: &str) -> anyhow::Result<()> {
     let folder =
         std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from).filter(|folder| folder.is_dir());
-    let file = leading_to(link, &folder.unwrap_or_else(std::env::temp_dir))?;
+    let file = write_redirect_file(link, &folder.unwrap_or_else(std::env::temp_dir))?;
     Command::new(OPENER).arg(file).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
     Ok(())
 }
 
 /// Writes the redirect file. Each user has one such file, which is overwritten; its link works only
 /// once.
-fn leading_to(link: &str, folder: &Path) -> anyhow::Result<PathBuf> {
+fn write_redirect_file(link: &str, folder: &Path) -> anyhow::Result<PathBuf> {
     let mut file = tempfile::NamedTempFile::new_in(folder)?;
     let link = link.replace('&', "&amp;").replace('"', "&quot;").replace('<', "&lt;");
     writeln!(
@@ -78,8 +78,8 @@ mod tests {
     #[test]
     fn the_file_that_leads_on_is_for_its_owner() {
         let folder = tempfile::tempdir().unwrap();
-        leading_to("http://h/?a=\"", folder.path()).unwrap();
-        let path = leading_to("http://h/lote/ui/in?code=1&b", folder.path()).unwrap();
+        write_redirect_file("http://h/?a=\"", folder.path()).unwrap();
+        let path = write_redirect_file("http://h/lote/ui/in?code=1&b", folder.path()).unwrap();
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         let said = std::fs::read_to_string(&path).unwrap();
         assert!(said.contains("content=\"0;url=http://h/lote/ui/in?code=1&amp;b\""), "{said}");

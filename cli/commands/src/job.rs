@@ -1,42 +1,42 @@
 //! `lote job`: submits a command as the tasks of a job, once or for each number of a range, and
 //! shows a job's progress.
 
+pub mod cancel_delete_hold;
 pub mod cat;
 pub mod list;
-mod queue;
 pub mod retention;
 pub mod retry;
 pub mod set;
-pub mod several;
 pub mod signal;
 pub mod tasks;
+mod terminal_table;
 
 use crate::times;
 use anyhow::bail;
+use cancel_delete_hold::JobAction;
 use lote_client::jobs::{reference, runs};
 use lote_client::options::{ClientOptions, client};
-use lote_client::{Client, part};
-use lote_jobs::files::collect;
-use lote_jobs::folder::pull;
+use lote_client::{Client, encode_segment};
 use lote_jobs::follow::failures;
 use lote_jobs::follow::progress::wait_for_all;
-use lote_jobs::submit::{self, Submit};
-use lote_terminal::output::{self, Column, cell};
+use lote_jobs::sent_files::collect;
+use lote_jobs::snapshot::pull;
+use lote_jobs::submit::{self, SubmitArguments};
+use lote_terminal::output::{self, TableColumn, cell};
 use serde_json::{Value, json};
-use several::JobAction;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 /// `lote job last` searches this many recent jobs for one that a user submitted.
-const LAST_AMONG: usize = 100;
+const LAST_JOB_SEARCH_LIMIT: usize = 100;
 
 #[derive(Debug, clap::Subcommand)]
-pub enum Job {
+pub enum JobCommand {
     /// Create a job that runs a command once, or for each number of a range or line of a file.
-    Submit(Box<Submit>),
+    Submit(Box<SubmitArguments>),
     /// List the jobs, the newest first, with their states and task counts.
     #[command(visible_alias = "ls")]
-    List(list::List),
+    List(list::JobListArguments),
     /// Show the state of a job, and why its tasks wait.
     #[command(visible_alias = "status", alias = "info")]
     Show {
@@ -54,7 +54,7 @@ pub enum Job {
         common: ClientOptions,
     },
     /// List the tasks of a job: state, exit code, machine, input.
-    Tasks(tasks::Tasks),
+    Tasks(tasks::JobTasksArguments),
     /// Show why tasks failed, grouped by reason.
     Failures {
         /// Id of the job, @NUMBER or @last
@@ -64,18 +64,18 @@ pub enum Job {
     },
     /// Print the output of a task, or of all tasks.
     #[command(visible_alias = "logs", alias = "log")]
-    Cat(cat::Cat),
+    Cat(cat::CatArguments),
     /// Run failed tasks again; jobs that were skipped because of them wait again.
-    Retry(retry::Retry),
+    Retry(retry::RetryArguments),
     /// End jobs, or some tasks of one; records and files are kept.
     #[command(alias = "kill")]
-    Cancel(several::Cancel),
+    Cancel(cancel_delete_hold::JobCancelArguments),
     /// Send a signal to the running tasks of a job.
-    Signal(signal::Signal),
+    Signal(signal::JobSignalArguments),
     /// Change a job's time limits, resources, priority and visibility.
-    Set(set::Set),
+    Set(set::JobSetArguments),
     /// Show or set how long jobs are kept after they end. By default they are kept forever.
-    Retention(retention::Retention),
+    Retention(retention::RetentionArguments),
     /// List the files of a task.
     Files {
         /// Id of the job, @NUMBER or @last
@@ -100,7 +100,7 @@ pub enum Job {
         common: ClientOptions,
     },
     /// Bring back the files that a job wrote in a snapshot of your folder.
-    Pull(pull::Pull),
+    Pull(pull::PullArguments),
     /// Print the id of the newest job of any user; `@last` names your own.
     Last {
         #[command(flatten)]
@@ -108,49 +108,57 @@ pub enum Job {
     },
     /// Delete jobs with their tasks and files; running tasks are ended.
     #[command(alias = "rm")]
-    Delete(several::Jobs),
+    Delete(cancel_delete_hold::JobIdsArguments),
     /// Start no more tasks of these jobs until `lote job release`; running tasks continue.
-    Hold(several::Jobs),
+    Hold(cancel_delete_hold::JobIdsArguments),
     /// Lift the hold of jobs; a job that is not held starts without waiting for other jobs or its
     /// begin time.
-    Release(several::Release),
+    Release(cancel_delete_hold::JobReleaseArguments),
 }
 
-pub fn main(command: Job) -> anyhow::Result<ExitCode> {
+pub fn main(command: JobCommand) -> anyhow::Result<ExitCode> {
     lote_client::runtime::block_on(async move {
         match command {
-            Job::Submit(submit) => return submit::submit(*submit).await,
-            Job::Wait { job, common } => {
+            JobCommand::Submit(submit) => return submit::submit(*submit).await,
+            JobCommand::Wait { job, common } => {
                 let client = client(&common)?;
                 let mut ids = Vec::new();
-                for word in &job {
-                    ids.push(reference::to_read(&client, word).await?);
+                for argument in &job {
+                    ids.push(reference::resolve_lenient(&client, argument).await?);
                 }
                 return wait_for_all(&client, &ids, common.output).await;
             }
-            Job::List(list) => list::main(&list).await?,
-            Job::Show { job, common } => crate::operate::inspect::show_job(job, common).await?,
-            Job::Tasks(tasks) => tasks::main(&tasks).await?,
-            Job::Failures { job, common } => failures::show(&common, &job).await?,
-            Job::Pull(pull) => pull::main(&pull).await?,
-            Job::Signal(signal) => signal::main(&signal).await?,
-            Job::Cat(cat) => cat::main(&cat).await?,
-            Job::Retry(retry) => return retry::main(&retry).await,
-            Job::Cancel(cancel) => return several::cancel(&cancel).await,
-            Job::Delete(jobs) => return several::main(JobAction::Delete, &jobs).await,
-            Job::Hold(jobs) => return several::main(JobAction::Hold, &jobs).await,
-            Job::Release(release) => return several::release(release).await,
-            Job::Set(set) => set::main(&set).await?,
-            Job::Retention(retention) => retention::main(&retention).await?,
-            Job::Files { job, task, common } => files_of(&common, &job, &task).await?,
-            Job::Collect { job, patterns, to, common } => {
-                let client = client(&common)?;
-                let job = reference::to_read(&client, &job).await?;
-                collect::all(&client, &job, &patterns, &to, None).await?;
+            JobCommand::List(list) => list::main(&list).await?,
+            JobCommand::Show { job, common } => {
+                crate::admin::inspect::show_job(job, common).await?
             }
-            Job::Last { common } => {
-                let name = last(&client(&common)?).await?;
-                output::say(common.output, &json!({ "job": name }), &name)?;
+            JobCommand::Tasks(tasks) => tasks::main(&tasks).await?,
+            JobCommand::Failures { job, common } => failures::show(&common, &job).await?,
+            JobCommand::Pull(pull) => pull::main(&pull).await?,
+            JobCommand::Signal(signal) => signal::main(&signal).await?,
+            JobCommand::Cat(cat) => cat::main(&cat).await?,
+            JobCommand::Retry(retry) => return retry::main(&retry).await,
+            JobCommand::Cancel(cancel) => return cancel_delete_hold::cancel(&cancel).await,
+            JobCommand::Delete(jobs) => {
+                return cancel_delete_hold::main(JobAction::Delete, &jobs).await;
+            }
+            JobCommand::Hold(jobs) => {
+                return cancel_delete_hold::main(JobAction::Hold, &jobs).await;
+            }
+            JobCommand::Release(release) => return cancel_delete_hold::release(release).await,
+            JobCommand::Set(set) => set::main(&set).await?,
+            JobCommand::Retention(retention) => retention::main(&retention).await?,
+            JobCommand::Files { job, task, common } => {
+                list_task_files(&common, &job, &task).await?
+            }
+            JobCommand::Collect { job, patterns, to, common } => {
+                let client = client(&common)?;
+                let job = reference::resolve_lenient(&client, &job).await?;
+                collect::collect_files(&client, &job, &patterns, &to, None).await?;
+            }
+            JobCommand::Last { common } => {
+                let name = find_last_job(&client(&common)?).await?;
+                output::print_result(common.output, &json!({ "job": name }), &name)?;
             }
         }
 
@@ -159,8 +167,9 @@ pub fn main(command: Job) -> anyhow::Result<ExitCode> {
 }
 
 /// The newest job, ignoring the notification jobs that `--notify` creates.
-async fn last(client: &Client) -> anyhow::Result<String> {
-    let (newest, _) = list::newest(client, &list::Filter::default(), LAST_AMONG).await?;
+async fn find_last_job(client: &Client) -> anyhow::Result<String> {
+    let (newest, _) =
+        list::fetch_newest(client, &list::JobListFilter::default(), LAST_JOB_SEARCH_LIMIT).await?;
     for name in newest.into_iter().map(|job| job.job) {
         if matches!(reference::is_notification(client, &name).await, Ok(false)) {
             return Ok(name);
@@ -169,14 +178,19 @@ async fn last(client: &Client) -> anyhow::Result<String> {
     bail!("there are no jobs")
 }
 
-async fn files_of(common: &ClientOptions, job: &str, task: &str) -> anyhow::Result<()> {
+async fn list_task_files(common: &ClientOptions, job: &str, task: &str) -> anyhow::Result<()> {
     let client = client(common)?;
-    let job = reference::to_read(&client, job).await?;
-    let job = runs::of_task(&client, &job, task).await?;
+    let job = reference::resolve_lenient(&client, job).await?;
+    let job = runs::find_latest_run(&client, &job, task).await?;
 
-    let path = format!("/jobs/{}/tasks/{}/files?recursive=true", part(&job), part(task));
-    let found = client.list(&path, usize::MAX).await?;
-    let files: Vec<Value> = found.into_iter().filter(|file| file["isDirectory"] != true).collect();
+    let path = format!(
+        "/jobs/{}/tasks/{}/files?recursive=true",
+        encode_segment(&job),
+        encode_segment(task)
+    );
+    let entries = client.list(&path, usize::MAX).await?;
+    let files: Vec<Value> =
+        entries.into_iter().filter(|file| file["isDirectory"] != true).collect();
 
     let row = |file: &Value| {
         let properties = &file["properties"];
@@ -186,6 +200,7 @@ async fn files_of(common: &ClientOptions, job: &str, task: &str) -> anyhow::Resu
             times::ago(&properties["lastModified"]),
         ]
     };
-    let columns = [Column::Name("FILE"), Column::Number("BYTES"), Column::Words("CHANGED")];
-    output::list(common.output, "files", &files, &columns, row)
+    let columns =
+        [TableColumn::Name("FILE"), TableColumn::Number("BYTES"), TableColumn::Words("CHANGED")];
+    output::print_list(common.output, "files", &files, &columns, row)
 }

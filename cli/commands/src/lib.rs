@@ -1,10 +1,10 @@
 //! The commands of `lote` that only talk to a running cluster.
 
+pub mod admin;
 pub mod app;
 pub mod console;
 pub mod job;
 pub mod login;
-pub mod operate;
 pub mod pool;
 pub mod schedule;
 mod spreadsheet;

@@ -4,13 +4,13 @@ use anyhow::{Context, bail, ensure};
 use lote_api::accounts::CallerIdentity;
 use lote_api::people::EndedLogins;
 use lote_client::Client;
-use lote_client::options::{ClientOptions, client, reworded};
-use lote_client::pass::{self, Source};
-use lote_shared::pass::{ANSWER_MAX, Pass, Wish};
-use lote_shared::voucher::SOCKETS;
+use lote_client::options::{ClientOptions, choose_wording, client};
+use lote_client::sign_in::{self, PassSource};
+use lote_shared::sign_in::{Pass, PassRequest, RESPONSE_BYTES_MAX};
+use lote_shared::voucher::SOCKETS_FOLDER;
 use lote_terminal::output;
 use lote_terminal::output::one_line;
-use lote_types::typed::duration::Seconds;
+use lote_types::parse::duration::Seconds;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -20,7 +20,7 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 
 #[derive(Debug, clap::Args)]
-pub struct Login {
+pub struct LoginArguments {
     /// Print a login for use on another machine. Run this on a trusted machine of the cluster
     /// (`lote host trust`)
     #[arg(long)]
@@ -36,7 +36,7 @@ pub struct Login {
 }
 
 #[derive(Debug, clap::Args)]
-pub struct Logout {
+pub struct LogoutArguments {
     /// End all logins that you printed for other machines, e.g. after a laptop was lost. It works
     /// where `lote login --token` does
     #[arg(long)]
@@ -46,25 +46,31 @@ pub struct Logout {
 }
 
 #[derive(Debug, clap::Args)]
-pub struct Whoami {
+pub struct WhoamiArguments {
     #[command(flatten)]
     common: ClientOptions,
 }
 
-pub fn login(login: Login) -> anyhow::Result<ExitCode> {
-    let Login { token, person, expires, common } = login;
+pub fn login(arguments: LoginArguments) -> anyhow::Result<ExitCode> {
+    let LoginArguments { token, person, expires, common } = arguments;
     if !token {
-        return take(&common);
+        return login_from_stdin(&common);
     }
 
     let pass = match person {
-        Some(person) => lote_client::runtime::block_on(of_operator(&common, &person, expires.0))??,
-        None => at_machine(&Wish::Login { account: pass::account(), seconds: expires.0 })?,
+        Some(person) => {
+            lote_client::runtime::block_on(issue_login_as_operator(&common, &person, expires.0))??
+        }
+        None => request_from_local_workers(&PassRequest::Login {
+            account: sign_in::chosen_account(),
+            seconds: expires.0,
+        })?,
     };
 
-    let text = pass::to_text(&pass)?;
-    let told = json!({ "person": pass.person, "login": text, "expires": pass.expires.to_string() });
-    output::say(common.output, &told, &text)?;
+    let text = sign_in::to_text(&pass)?;
+    let report =
+        json!({ "person": pass.person, "login": text, "expires": pass.expires.to_string() });
+    output::print_result(common.output, &report, &text)?;
     eprintln!(
         "lote: run `lote login` on the other machine and paste this line. Anyone who has it can \
          use the cluster as {} until {}",
@@ -74,7 +80,7 @@ pub fn login(login: Login) -> anyhow::Result<ExitCode> {
 }
 
 /// Reads a login from standard input and saves it.
-fn take(common: &ClientOptions) -> anyhow::Result<ExitCode> {
+fn login_from_stdin(common: &ClientOptions) -> anyhow::Result<ExitCode> {
     let text = if std::io::stdin().is_terminal() {
         eprintln!(
             "Paste the line that `lote login --token` printed on a machine of the cluster, and \
@@ -86,50 +92,51 @@ fn take(common: &ClientOptions) -> anyhow::Result<ExitCode> {
         })?
     } else {
         let mut text = String::new();
-        std::io::stdin().take(2 * ANSWER_MAX as u64).read_to_string(&mut text)?;
+        std::io::stdin().take(2 * RESPONSE_BYTES_MAX as u64).read_to_string(&mut text)?;
         text
     };
 
-    let pass = pass::from_text(&text)?;
+    let pass = sign_in::from_text(&text)?;
     ensure!(lote_shared::clock::wall() < pass.expires, "this login ended at {}", pass.expires);
 
-    let (holder, interfaces) = pass::take(pass.clone())?;
-    let client = Client::from_pass(holder, interfaces)?;
+    let (renewing_pass, interfaces) = sign_in::use_login(pass.clone())?;
+    let client = Client::from_pass(renewing_pass, interfaces)?;
     // Check that the cluster accepts the login before saving it.
     lote_client::runtime::block_on(async move { client.get("/lote/whoami").await })??;
-    let file = pass::set_login(&pass)?;
+    let file = sign_in::save_login(&pass)?;
 
-    let told = json!({ "person": pass.person, "expires": pass.expires.to_string(), "file": file });
+    let report =
+        json!({ "person": pass.person, "expires": pass.expires.to_string(), "file": file });
     let text = format!("you are {} until {}; `lote logout` forgets it", pass.person, pass.expires);
-    output::say(common.output, &told, &text)?;
+    output::print_result(common.output, &report, &text)?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Turns off the terminal's echo, so that a secret does not stay on the screen.
 fn without_echo<T>(read: impl FnOnce() -> std::io::Result<T>) -> anyhow::Result<T> {
     let terminal = std::io::stdin();
-    let before = tcgetattr(&terminal)?;
+    let original = tcgetattr(&terminal)?;
 
-    let mut silent = before.clone();
+    let mut silent = original.clone();
     silent.local_modes.remove(LocalModes::ECHO);
     tcsetattr(&terminal, OptionalActions::Now, &silent)?;
 
     let read = read();
-    tcsetattr(&terminal, OptionalActions::Now, &before)?;
+    tcsetattr(&terminal, OptionalActions::Now, &original)?;
     Ok(read?)
 }
 
 /// Sends the request to each worker of this machine until one grants it.
-fn at_machine<T: DeserializeOwned>(wish: &Wish) -> anyhow::Result<T> {
-    let mut refused = None;
-    for socket in pass::sockets(Path::new(SOCKETS)) {
-        match pass::ask(&socket, wish) {
+fn request_from_local_workers<T: DeserializeOwned>(request: &PassRequest) -> anyhow::Result<T> {
+    let mut first_error = None;
+    for socket in sign_in::worker_sockets(Path::new(SOCKETS_FOLDER)) {
+        match sign_in::request_from_worker(&socket, request) {
             Ok(granted) => return Ok(granted),
-            Err(error) => refused = Some(refused.unwrap_or(error)),
+            Err(error) => first_error = Some(first_error.unwrap_or(error)),
         }
     }
 
-    match refused {
+    match first_error {
         Some(error) => Err(error),
         None => bail!(
             "no worker that runs as root is on this machine to vouch for you; do this on a \
@@ -138,70 +145,81 @@ fn at_machine<T: DeserializeOwned>(wish: &Wish) -> anyhow::Result<T> {
     }
 }
 
-async fn of_operator(common: &ClientOptions, person: &str, seconds: u64) -> anyhow::Result<Pass> {
-    let found =
+async fn issue_login_as_operator(
+    common: &ClientOptions,
+    person: &str,
+    seconds: u64,
+) -> anyhow::Result<Pass> {
+    let output =
         Command::new("getent").args(["passwd", "--", person]).output().context("running getent")?;
-    let line = String::from_utf8_lossy(&found.stdout).into_owned();
-    let user = line.split(':').nth(2).and_then(|id| id.parse::<u32>().ok()).with_context(|| {
+    let line = String::from_utf8_lossy(&output.stdout).into_owned();
+    let uid = line.split(':').nth(2).and_then(|id| id.parse::<u32>().ok()).with_context(|| {
         format!(
             "this machine knows no user `{person}` (`getent passwd {person}`); run it where that \
              user is known"
         )
     })?;
 
-    let wanted =
-        json!({ "person": person, "user": user, "account": pass::account(), "seconds": seconds });
-    Ok(serde_json::from_slice(&client(common)?.post("/lote/logins", &wanted).await?)?)
+    let request = json!({ "person": person, "user": uid, "account": sign_in::chosen_account(), "seconds": seconds });
+    Ok(serde_json::from_slice(&client(common)?.post("/lote/logins", &request).await?)?)
 }
 
-pub fn logout(logout: &Logout) -> anyhow::Result<ExitCode> {
-    let is_forgotten = pass::forget_login()?;
-    let ended = if logout.everywhere {
-        Some(at_machine::<EndedLogins>(&Wish::Logout)?.ended)
+pub fn logout(arguments: &LogoutArguments) -> anyhow::Result<ExitCode> {
+    let is_deleted = sign_in::delete_login()?;
+    let ended = if arguments.everywhere {
+        Some(request_from_local_workers::<EndedLogins>(&PassRequest::Logout)?.ended)
     } else {
         None
     };
 
-    let text = match (ended, is_forgotten) {
+    let text = match (ended, is_deleted) {
         (Some(ended), _) => format!("{ended} logins of yours for other machines have ended"),
         (None, true) => "the login is forgotten here".to_owned(),
         (None, false) => "there was no login here".to_owned(),
     };
-    output::say(
-        logout.common.output,
-        &json!({ "forgotten": is_forgotten, "ended": ended }),
+    output::print_result(
+        arguments.common.output,
+        &json!({ "forgotten": is_deleted, "ended": ended }),
         &text,
     )?;
     Ok(ExitCode::SUCCESS)
 }
 
-pub fn whoami(whoami: &Whoami) -> anyhow::Result<ExitCode> {
-    let common = &whoami.common;
+pub fn whoami(arguments: &WhoamiArguments) -> anyhow::Result<ExitCode> {
+    let common = &arguments.common;
     let client = client(common)?;
-    let mut told = lote_client::runtime::block_on(client.get("/lote/whoami"))??;
-    let caller = CallerIdentity::deserialize(&told)?;
+    let mut report = lote_client::runtime::block_on(client.get("/lote/whoami"))??;
+    let caller = CallerIdentity::deserialize(&report)?;
 
-    let at = client.batch_endpoint.clone();
-    let (by, how) = match client.holder().map(|holder| (holder.pass().expires, &holder.source)) {
+    let endpoint = client.batch_endpoint.clone();
+    let (method, method_text) = match client
+        .holder()
+        .map(|renewing_pass| (renewing_pass.pass().expires, &renewing_pass.source))
+    {
         None => ("key", format!("the key in {}", common.data_dir.join("lote.env").display())),
-        Some((expires, Source::Login)) => {
-            told["expires"] = expires.to_string().into();
+        Some((expires, PassSource::Login)) => {
+            report["expires"] = expires.to_string().into();
             ("login", format!("`lote login`, until {expires}"))
         }
-        Some((_, Source::Machine(_))) => (
+        Some((_, PassSource::Machine(_))) => (
             "machine",
-            reworded("your Unix login on this machine", "the word of this machine").to_owned(),
+            choose_wording("your Unix login on this machine", "the word of this machine")
+                .to_owned(),
         ),
     };
-    (told["by"], told["endpoint"]) = (by.into(), at.clone().into());
+    (report["by"], report["endpoint"]) = (method.into(), endpoint.clone().into());
 
     let account = one_line(&caller.account);
-    let who = match (caller.person, caller.is_operator) {
+    let identity = match (caller.person, caller.is_operator) {
         (Some(person), _) => person,
         (None, true) => format!("an operator (account {account})"),
         (None, false) => format!("account {account}"),
     };
-    let start = reworded("signed in as ", "");
-    output::say(common.output, &told, &format!("{start}{who}, by {how}, at {at}"))?;
+    let prefix = choose_wording("signed in as ", "");
+    output::print_result(
+        common.output,
+        &report,
+        &format!("{prefix}{identity}, by {method_text}, at {endpoint}"),
+    )?;
     Ok(ExitCode::SUCCESS)
 }

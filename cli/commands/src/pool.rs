@@ -2,34 +2,34 @@
 
 pub mod rules;
 
-use crate::operate::node::Tasks;
+use crate::admin::node::RunningTaskPolicy;
 use anyhow::{Context, bail, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
-use lote_api::azure_pool::{self, machine};
+use lote_api::azure_pool::{self, vm_configuration};
 use lote_api::wording;
 use lote_client::options::{ClientOptions, client};
-use lote_client::{Client, code_of, data_dir, hints, part};
-use lote_jobs::local_pool::{HERE, cores_here, of_machine};
-use lote_terminal::output::{self, Output, cell, say};
-use lote_types::model::catalogue::{Catalogue, named_cores};
-use lote_types::model::pool::{CONTAINERS, GIVES_WAY, WHOLE_MACHINE};
+use lote_client::{Client, data_dir, encode_segment, error_code, hints};
+use lote_jobs::local_pool::{HERE_METADATA_KEY, local_cores, pool_definition};
+use lote_terminal::output::{self, OutputFormat, cell, print_result};
+use lote_types::model::pool::{CONTAINERS_METADATA, GIVES_WAY_METADATA, WHOLE_MACHINE};
+use lote_types::model::size_catalogue::{Catalogue, parse_cores};
 use serde_json::{Value, json};
 use std::process::ExitCode;
 use std::time::Duration;
 
-const LOOK_EVERY: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// Maximum number of tries for a resize while an earlier resize is being stopped.
-const TRIES: u32 = 100;
+const RESIZE_TRIES_MAX: u32 = 100;
 /// After this many polls without a new node, the command prints the reason.
-const SAY_WHY_AFTER: u32 = 10;
+const EXPLAIN_AFTER_POLLS: u32 = 10;
 /// The size of nodes if the user names none.
-const SIZE: &str = "standard_a1_v2";
+const DEFAULT_NODE_SIZE: &str = "standard_a1_v2";
 
 #[derive(Debug, clap::Subcommand)]
-pub enum Pool {
+pub enum PoolCommand {
     /// Create a pool of nodes. A node is a part of a worker's machine. With `lote up`, the default
     /// is one node with a slot for each core.
-    Create(Create),
+    Create(PoolCreateArguments),
     /// List the pools with their numbers of nodes.
     List {
         #[command(flatten)]
@@ -37,16 +37,16 @@ pub enum Pool {
     },
     /// Change a pool's rules: whether it is the default, time limits, default memory. Without
     /// options it shows them.
-    Set(rules::Set),
+    Set(rules::PoolSetArguments),
     /// Change the number of nodes of a pool; replaces a resize that is under way.
     Resize {
         /// Id of the pool
         pool: String,
         #[command(flatten)]
-        nodes: Nodes,
+        nodes: NodeCountOptions,
         /// How to treat the tasks of removed nodes.
         #[arg(long, value_enum, default_value_t)]
-        tasks: Tasks,
+        tasks: RunningTaskPolicy,
         /// Wait until the pool has the new number of nodes.
         #[arg(long)]
         wait: bool,
@@ -64,7 +64,7 @@ pub enum Pool {
 }
 
 #[derive(Debug, Clone, Copy, clap::Args)]
-pub struct Nodes {
+pub struct NodeCountOptions {
     /// Number of dedicated nodes.
     #[arg(long, allow_negative_numbers = true, value_parser = clap::value_parser!(u32).range(0..=i32::MAX as i64))]
     nodes: Option<u32>,
@@ -73,17 +73,17 @@ pub struct Nodes {
     low_priority: Option<u32>,
 }
 
-impl Nodes {
-    fn is_nothing(self) -> bool {
+impl NodeCountOptions {
+    fn is_empty(self) -> bool {
         self.nodes.is_none() && self.low_priority.is_none()
     }
 
-    fn sum(self) -> u64 {
+    fn total(self) -> u64 {
         u64::from(self.nodes.unwrap_or(0)) + u64::from(self.low_priority.unwrap_or(0))
     }
 
     /// Adds the node counts to a request. An omitted count stays unchanged, or is 0 in a new pool.
-    fn ask(self, body: &mut Value) {
+    fn add_to_request(self, body: &mut Value) {
         let targets =
             [("targetDedicatedNodes", self.nodes), ("targetLowPriorityNodes", self.low_priority)];
         for (name, nodes) in targets.into_iter().filter_map(|(name, nodes)| Some((name, nodes?))) {
@@ -93,11 +93,11 @@ impl Nodes {
 }
 
 #[derive(Debug, clap::Args)]
-pub struct Create {
+pub struct PoolCreateArguments {
     /// Id of the pool.
     pool: String,
     #[command(flatten)]
-    nodes: Nodes,
+    nodes: NodeCountOptions,
     /// One node on each machine, with all of its cores, memory and GPUs, as machines come and go.
     /// It takes no room from other pools
     #[arg(long, conflicts_with_all = ["nodes", "low_priority", "size", "cores", "slots"])]
@@ -138,34 +138,35 @@ pub struct Create {
     common: ClientOptions,
 }
 
-pub fn main(command: Pool) -> anyhow::Result<ExitCode> {
+pub fn main(command: PoolCommand) -> anyhow::Result<ExitCode> {
     lote_client::runtime::block_on(async move {
         match command {
-            Pool::Create(create) => self::create(&create).await?,
-            Pool::Set(set) => rules::main(set).await?,
-            Pool::List { common } => list(&common).await?,
-            Pool::Resize { pool, nodes, tasks, wait, common } => {
-                ensure!(!nodes.is_nothing(), "to how many? --nodes or --low-priority says it");
+            PoolCommand::Create(arguments) => self::create(&arguments).await?,
+            PoolCommand::Set(arguments) => rules::main(arguments).await?,
+            PoolCommand::List { common } => list(&common).await?,
+            PoolCommand::Resize { pool, nodes, tasks, wait, common } => {
+                ensure!(!nodes.is_empty(), "to how many? --nodes or --low-priority says it");
                 let mut body = json!({ "nodeDeallocationOption": tasks.as_str() });
-                nodes.ask(&mut body);
+                nodes.add_to_request(&mut body);
 
                 let client = client(&common)?;
-                if data_dir::is_up(&common.data_dir) {
-                    let size = &client.get(&format!("/pools/{}", part(&pool))).await?["vmSize"];
-                    have_cores(&cell(size), nodes.sum(), cores_here())?;
+                if data_dir::is_embedded_cluster(&common.data_dir) {
+                    let size =
+                        &client.get(&format!("/pools/{}", encode_segment(&pool))).await?["vmSize"];
+                    check_cores(&cell(size), nodes.total(), local_cores())?;
                 }
 
                 resize(&client, &pool, &body).await?;
-                settle(&client, &pool, wait, common.output).await?;
+                report_or_wait(&client, &pool, wait, common.output).await?;
             }
-            Pool::Delete { pool, common } => {
-                match client(&common)?.delete(&format!("/pools/{}", part(&pool))).await {
-                    Err(error) if code_of(&error) == "PoolBeingDeleted" => {}
+            PoolCommand::Delete { pool, common } => {
+                match client(&common)?.delete(&format!("/pools/{}", encode_segment(&pool))).await {
+                    Err(error) if error_code(&error) == "PoolBeingDeleted" => {}
                     deleted => drop(deleted?),
                 }
 
-                let state = lote_client::options::reworded("being deleted", "given up");
-                say(
+                let state = lote_client::options::choose_wording("being deleted", "given up");
+                print_result(
                     common.output,
                     &json!({ "deleting": pool }),
                     &format!("pool {pool} is {state}"),
@@ -179,14 +180,15 @@ pub fn main(command: Pool) -> anyhow::Result<ExitCode> {
 
 /// Resizes a pool, and stops any resize that is under way.
 async fn resize(client: &Client, pool: &str, body: &Value) -> anyhow::Result<()> {
-    for _ in 0..TRIES {
-        match client.post(&format!("/pools/{}/resize", part(pool)), body).await {
-            Err(error) if code_of(&error) == "PoolBeingResized" => {}
+    for _ in 0..RESIZE_TRIES_MAX {
+        match client.post(&format!("/pools/{}/resize", encode_segment(pool)), body).await {
+            Err(error) if error_code(&error) == "PoolBeingResized" => {}
             resized => return resized.map(drop),
         }
         // Ignore a failure, because the earlier resize may just have ended.
-        let _ = client.post(&format!("/pools/{}/stopresize", part(pool)), &json!({})).await;
-        tokio::time::sleep(LOOK_EVERY).await;
+        let _ =
+            client.post(&format!("/pools/{}/stopresize", encode_segment(pool)), &json!({})).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     bail!(
         "the pool `{pool}` is still being resized; `lote inspect pool {pool}` shows what it waits \
@@ -196,35 +198,38 @@ async fn resize(client: &Client, pool: &str, body: &Value) -> anyhow::Result<()>
 
 /// Checks `--cores` against this machine's real cores, because `lote up` offers more than exist so
 /// that cloud sizes fit.
-fn have_cores(size: &str, nodes: u64, cores_here: u64) -> anyhow::Result<()> {
-    let Some(cores) = named_cores(size).map(u64::from) else { return Ok(()) };
-    let fitting = match cores_here / cores {
-        0 => format!("--cores {cores_here}"),
-        fitting => format!("--nodes {fitting}"),
+fn check_cores(size: &str, nodes: u64, local_cores: u64) -> anyhow::Result<()> {
+    let Some(cores) = parse_cores(size).map(u64::from) else { return Ok(()) };
+    let suggestion = match local_cores / cores {
+        0 => format!("--cores {local_cores}"),
+        suggestion => format!("--nodes {suggestion}"),
     };
     ensure!(
-        cores * nodes <= cores_here,
+        cores * nodes <= local_cores,
         "{nodes} node(s) with {cores} core(s) each need {} cores, and this machine has \
-         {cores_here}: try {fitting}, or a cloud's --size such as {SIZE}, whose cores need not \
+         {local_cores}: try {suggestion}, or a cloud's --size such as {DEFAULT_NODE_SIZE}, whose cores need not \
          exist",
         cores * nodes
     );
     Ok(())
 }
 
-async fn create(create: &Create) -> anyhow::Result<()> {
+async fn create(arguments: &PoolCreateArguments) -> anyhow::Result<()> {
     let sizes = Catalogue::default();
-    let is_up = data_dir::is_up(&create.common.data_dir);
-    let mut pool = if create.machines {
-        azure_pool::pool_of_machines(&create.pool)
-    } else if create.nodes.is_nothing() {
-        ensure!(is_up, "how many nodes? --machines makes one on each machine, --nodes N makes N");
-        of_machine(&create.pool)
+    let is_embedded = data_dir::is_embedded_cluster(&arguments.common.data_dir);
+    let mut pool = if arguments.machines {
+        azure_pool::pool_of_machines(&arguments.pool)
+    } else if arguments.nodes.is_empty() {
+        ensure!(
+            is_embedded,
+            "how many nodes? --machines makes one on each machine, --nodes N makes N"
+        );
+        pool_definition(&arguments.pool)
     } else {
-        json!({ "id": create.pool, "vmSize": SIZE, "virtualMachineConfiguration": machine(), "taskSlotsPerNode": 1 })
+        json!({ "id": arguments.pool, "vmSize": DEFAULT_NODE_SIZE, "virtualMachineConfiguration": vm_configuration(), "taskSlotsPerNode": 1 })
     };
 
-    if let Some(name) = &create.size {
+    if let Some(name) = &arguments.size {
         let size = sizes.size(name);
         if !sizes.lists(name) {
             eprintln!(
@@ -235,10 +240,10 @@ async fn create(create: &Create) -> anyhow::Result<()> {
         pool["vmSize"] = json!(name);
     }
 
-    if let Some(cores) = create.cores {
+    if let Some(cores) = arguments.cores {
         azure_pool::set_cores(&mut pool, cores);
     }
-    if let Some(slots) = create.slots.or(create.multi_node.then_some(1)) {
+    if let Some(slots) = arguments.slots.or(arguments.multi_node.then_some(1)) {
         pool["taskSlotsPerNode"] = json!(slots);
     }
 
@@ -250,147 +255,160 @@ async fn create(create: &Create) -> anyhow::Result<()> {
         sizes.slots_max(&size),
     );
 
-    if create.multi_node {
+    if arguments.multi_node {
         pool["enableInterNodeCommunication"] = json!(true);
     }
-    if create.allow_images {
+    if arguments.allow_images {
         pool["virtualMachineConfiguration"]["containerConfiguration"] =
             json!({ "type": "dockerCompatible" });
     }
 
-    create.nodes.ask(&mut pool);
-    let cores = cores_here();
-    if is_up {
-        let nodes = if create.nodes.is_nothing() { 1 } else { create.nodes.sum() };
-        have_cores(&size, nodes, cores)?;
+    arguments.nodes.add_to_request(&mut pool);
+    let cores = local_cores();
+    if is_embedded {
+        let nodes = if arguments.nodes.is_empty() { 1 } else { arguments.nodes.total() };
+        check_cores(&size, nodes, cores)?;
     }
 
-    let all = slots * pool["targetDedicatedNodes"].as_u64().unwrap_or(0);
-    if is_up && create.size.is_none() && all > 4 * cores {
+    let total_slots = slots * pool["targetDedicatedNodes"].as_u64().unwrap_or(0);
+    if is_embedded && arguments.size.is_none() && total_slots > 4 * cores {
         eprintln!(
-            "lote: {all} tasks will share the {cores} cores of this machine; without --nodes it \
+            "lote: {total_slots} tasks will share the {cores} cores of this machine; without --nodes it \
              is one for each core"
         );
     }
 
-    if let Some(command) = &create.start {
+    if let Some(command) = &arguments.start {
         pool["startTask"] = azure_pool::start_task(command);
     }
 
-    let here = create.here.then(|| (HERE, "true".to_owned()));
-    let containers =
-        (!create.containers.is_empty()).then(|| (CONTAINERS, create.containers.join(",")));
-    let shares = (!create.machines).then(|| (GIVES_WAY, "true".to_owned()));
-    let metadata = here.into_iter().chain(containers).chain(shares);
+    let here = arguments.here.then(|| (HERE_METADATA_KEY, "true".to_owned()));
+    let containers = (!arguments.containers.is_empty())
+        .then(|| (CONTAINERS_METADATA, arguments.containers.join(",")));
+    let gives_way = (!arguments.machines).then(|| (GIVES_WAY_METADATA, "true".to_owned()));
+    let metadata = here.into_iter().chain(containers).chain(gives_way);
     pool["metadata"] =
         metadata.map(|(name, value)| json!({ "name": name, "value": value })).collect();
 
-    let client = client(&create.common)?;
+    let client = client(&arguments.common)?;
     client.post("/pools", &pool).await?;
-    settle(&client, &create.pool, create.wait, create.common.output).await
+    report_or_wait(&client, &arguments.pool, arguments.wait, arguments.common.output).await
 }
 
-/// Reports that the nodes are requested. With `waits`, waits for them and explains any delay.
-async fn settle(client: &Client, pool: &str, waits: bool, output: Output) -> anyhow::Result<()> {
+/// Reports that the nodes are requested. With `should_wait`, waits for them and explains any delay.
+async fn report_or_wait(
+    client: &Client,
+    pool: &str,
+    should_wait: bool,
+    output: OutputFormat,
+) -> anyhow::Result<()> {
     let bar = ProgressBar::new(0);
     bar.set_style(ProgressStyle::with_template("{bar:40} {pos}/{len} nodes")?);
 
-    let mut still = 0;
-    let wanted = loop {
-        let found = client.get(&format!("/pools/{}", part(pool))).await?;
-        let sum = |of: &str| {
-            let count = |kind: &str| found[format!("{of}{kind}Nodes")].as_u64().unwrap_or(0);
+    let mut polls_without_progress = 0;
+    let target = loop {
+        let details = client.get(&format!("/pools/{}", encode_segment(pool))).await?;
+        let sum = |prefix: &str| {
+            let count = |kind: &str| details[format!("{prefix}{kind}Nodes")].as_u64().unwrap_or(0);
             count("Dedicated") + count("LowPriority")
         };
-        let has = sum("current");
-        let wanted = sum("target");
+        let current = sum("current");
+        let target = sum("target");
 
-        if !waits {
-            let text = if found["vmSize"] == WHOLE_MACHINE {
+        if !should_wait {
+            let text = if details["vmSize"] == WHOLE_MACHINE {
                 format!(
                     "pool {pool} gets a node on each machine; `lote pool list` shows how many it \
                      has"
                 )
             } else {
-                format!("pool {pool} gets {wanted} node(s); `lote pool list` shows how many it has")
+                format!("pool {pool} gets {target} node(s); `lote pool list` shows how many it has")
             };
-            return say(output, &json!({ "pool": pool, "nodes": wanted }), &text);
+            return print_result(output, &json!({ "pool": pool, "nodes": target }), &text);
         }
 
-        if let Some(error) = found["resizeErrors"].as_array().and_then(|errors| errors.first()) {
+        if let Some(error) = details["resizeErrors"].as_array().and_then(|errors| errors.first()) {
             bail!("pool {pool}: {}: {}", cell(&error["code"]), cell(&error["message"]));
         }
 
         // A pool of whole machines has no target size, and its first machine may be about to join.
-        let awaits_machines = wanted == 0 && found["vmSize"] == WHOLE_MACHINE;
-        if found["allocationState"] == "steady" && !awaits_machines {
+        let awaits_machines = target == 0 && details["vmSize"] == WHOLE_MACHINE;
+        if details["allocationState"] == "steady" && !awaits_machines {
             bar.finish_and_clear();
-            break wanted;
+            break target;
         }
 
-        still = if bar.position() == has { still + 1 } else { 0 };
-        bar.set_length(wanted);
-        bar.set_position(has);
+        polls_without_progress =
+            if bar.position() == current { polls_without_progress + 1 } else { 0 };
+        bar.set_length(target);
+        bar.set_position(current);
 
-        if still == SAY_WHY_AFTER && awaits_machines {
+        if polls_without_progress == EXPLAIN_AFTER_POLLS && awaits_machines {
             bar.suspend(|| {
                 eprintln!("lote: no worker has joined yet; `lote token create` lets one join")
             });
         }
-        if still == SAY_WHY_AFTER && has < wanted {
+        if polls_without_progress == EXPLAIN_AFTER_POLLS && current < target {
             bar.suspend(|| {
                 eprintln!(
-                    "lote: {has} of {wanted} nodes; no worker has room for another one yet (`lote \
+                    "lote: {current} of {target} nodes; no worker has room for another one yet (`lote \
                      status` shows them)"
                 );
             });
         }
 
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     };
 
-    be_ready(client, pool).await?;
-    say(
+    wait_until_ready(client, pool).await?;
+    print_result(
         output,
-        &json!({ "pool": pool, "nodes": wanted }),
-        &format!("pool {pool} has {wanted} node(s)"),
+        &json!({ "pool": pool, "nodes": target }),
+        &format!("pool {pool} has {target} node(s)"),
     )
 }
 
 /// Waits until every node accepts tasks, or reports which node cannot and why.
-async fn be_ready(client: &Client, pool: &str) -> anyhow::Result<()> {
+async fn wait_until_ready(client: &Client, pool: &str) -> anyhow::Result<()> {
     loop {
-        let nodes = client.list(&format!("/pools/{}/nodes", part(pool)), usize::MAX).await?;
-        let is = |node: &Value, states: &[&str]| states.iter().any(|state| node["state"] == *state);
+        let nodes =
+            client.list(&format!("/pools/{}/nodes", encode_segment(pool)), usize::MAX).await?;
+        let is_in_state =
+            |node: &Value, states: &[&str]| states.iter().any(|state| node["state"] == *state);
 
-        if let Some(node) = nodes.iter().find(|node| is(node, &["starttaskfailed", "unusable"])) {
+        if let Some(node) =
+            nodes.iter().find(|node| is_in_state(node, &["starttaskfailed", "unusable"]))
+        {
             let id = cell(&node["id"]);
             let info = &node["startTaskInfo"];
             let error = &node["errors"][0]["code"];
-            let why = if error.is_null() { &info["failureInfo"]["code"] } else { error };
-            let next =
+            let reason = if error.is_null() { &info["failureInfo"]["code"] } else { error };
+            let hint =
                 format!("`lote node cat {pool} {id}` shows what its start task wrote to stderr");
-            let next = hints::next_step(next, &format!("nodes/{id}"));
+            let hint = hints::next_step(hint, &format!("nodes/{id}"));
             bail!(
-                "node {id} is {}: {}, exit code {}; {next}",
+                "node {id} is {}: {}, exit code {}; {hint}",
                 cell(&node["state"]),
-                cell(why),
+                cell(reason),
                 cell(&info["exitCode"])
             );
         }
 
         if !nodes.iter().any(|node| {
-            is(node, &["creating", "starting", "waitingforstarttask", "rebooting", "reimaging"])
+            is_in_state(
+                node,
+                &["creating", "starting", "waitingforstarttask", "rebooting", "reimaging"],
+            )
         }) {
             return Ok(());
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 async fn list(common: &ClientOptions) -> anyhow::Result<()> {
     let pools = client(common)?.list("/pools", usize::MAX).await.context("listing pools")?;
-    let of = |pool: &Value, kind: &str| {
+    let current_and_target = |pool: &Value, kind: &str| {
         format!("{} of {}", pool[format!("current{kind}Nodes")], pool[format!("target{kind}Nodes")])
     };
 
@@ -399,9 +417,9 @@ async fn list(common: &ClientOptions) -> anyhow::Result<()> {
         vec![
             cell(&pool["id"]),
             cell(&pool["state"]),
-            of(pool, "Dedicated"),
-            of(pool, "LowPriority"),
-            lote_client::options::reworded(wording::size(&size), size),
+            current_and_target(pool, "Dedicated"),
+            current_and_target(pool, "LowPriority"),
+            lote_client::options::choose_wording(wording::size(&size), size),
             match pool["vmSize"] == WHOLE_MACHINE {
                 true => "by cores".to_owned(),
                 false => cell(&pool["taskSlotsPerNode"]),
@@ -410,16 +428,16 @@ async fn list(common: &ClientOptions) -> anyhow::Result<()> {
     };
 
     let headings = ["POOL", "STATE", "NODES", "LOW PRIORITY", "SIZE", "SLOTS"];
-    output::list(common.output, "pools", &pools, &headings, row)?;
+    output::print_list(common.output, "pools", &pools, &headings, row)?;
 
-    if common.output == Output::Text {
-        pools.iter().flat_map(lacks).for_each(|line| println!("{line}"));
+    if common.output == OutputFormat::Text {
+        pools.iter().flat_map(shortfall_reasons).for_each(|line| println!("{line}"));
     }
     Ok(())
 }
 
 /// The reasons why a pool has fewer nodes than its target.
-fn lacks(pool: &Value) -> Vec<String> {
+fn shortfall_reasons(pool: &Value) -> Vec<String> {
     let id = cell(&pool["id"]);
     let errors = pool["resizeErrors"].as_array().into_iter().flatten();
     let errors: Vec<String> = errors
@@ -427,7 +445,7 @@ fn lacks(pool: &Value) -> Vec<String> {
         .collect();
 
     let missing = |kind: &str| {
-        let count = |which: &str| pool[format!("{which}{kind}Nodes")].as_u64().unwrap_or(0);
+        let count = |prefix: &str| pool[format!("{prefix}{kind}Nodes")].as_u64().unwrap_or(0);
         count("target").saturating_sub(count("current"))
     };
     match missing("Dedicated") + missing("LowPriority") {
@@ -448,7 +466,7 @@ mod tests {
     #[test]
     fn cores_that_are_counted_have_to_exist() {
         let refusal =
-            |size: &str, nodes| have_cores(size, nodes, 2).err().map(|error| error.to_string());
+            |size: &str, nodes| check_cores(size, nodes, 2).err().map(|error| error.to_string());
         assert_eq!(refusal("standard_d4_v3", 62), None);
         assert_eq!((refusal("1cores", 2), refusal("3cores", 0)), (None, None));
         let many = refusal("1cores", 62).unwrap();
@@ -459,7 +477,7 @@ mod tests {
     #[test]
     fn a_pool_that_lacks_nodes_says_why() {
         let pool = |current: u32, state: &str, errors: Value| {
-            lacks(
+            shortfall_reasons(
                 &json!({ "id": "p", "currentDedicatedNodes": current, "targetDedicatedNodes": 4, "allocationState": state, "resizeErrors": errors }),
             )
         };

@@ -1,65 +1,65 @@
 //! `lote schedule`: jobs that are created at set times.
 
-use crate::times::{self, Coming};
+use crate::times::{self, FutureTime};
 use anyhow::{Context, ensure};
-use lote_api::filter::{JobFilter, TaskDetail};
+use lote_api::job_filter::{QueueFilter, TaskDetail};
 use lote_api::schedule::{ScheduleSubmission, ScheduleTimes};
 use lote_api::views::JobStatus;
-use lote_client::options::{ClientOptions, client, reworded, show};
-use lote_client::{Client, part};
-use lote_jobs::submit::{self, Submit};
-use lote_jobs::{files, local_time};
-use lote_terminal::output::{self, Column, Output, cell};
-use lote_types::typed::duration::Seconds;
+use lote_client::options::{ClientOptions, choose_wording, client, print_json_value};
+use lote_client::{Client, encode_segment};
+use lote_jobs::submit::{self, SubmitArguments};
+use lote_jobs::{local_time, sent_files};
+use lote_terminal::output::{self, OutputFormat, TableColumn, cell};
+use lote_types::parse::duration::Seconds;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-const JOBS_SHOWN: usize = 10;
+const JOBS_SHOWN_MAX: usize = 10;
 /// The ids are part of a URL, whose length is limited.
 const IDS_PER_QUERY: usize = 50;
-const COLUMNS: [Column<'_>; 6] = [
-    Column::Name("SCHEDULE"),
-    Column::Whole("STATE"),
-    Column::Words("POOL"),
-    Column::Whole("EVERY"),
-    Column::Whole("NEXT JOB"),
-    Column::Name("LATEST JOB"),
+const COLUMNS: [TableColumn<'_>; 6] = [
+    TableColumn::Name("SCHEDULE"),
+    TableColumn::Whole("STATE"),
+    TableColumn::Words("POOL"),
+    TableColumn::Whole("EVERY"),
+    TableColumn::Whole("NEXT JOB"),
+    TableColumn::Name("LATEST JOB"),
 ];
 
 #[derive(Debug, clap::Subcommand)]
-pub enum Schedule {
+pub enum ScheduleCommand {
     /// Create a schedule. Each of its jobs runs one command, and starts when the one before has
     /// ended.
-    Create(Box<Create>),
+    Create(Box<ScheduleCreateArguments>),
     /// List the schedules, and when each creates its next job.
     List {
         #[command(flatten)]
         common: ClientOptions,
     },
     /// Show a schedule and its latest jobs.
-    Show(One),
+    Show(ScheduleIdArguments),
     /// Change when jobs are created. `create --replace` changes what they run.
     Change {
         /// Id of the schedule
         schedule: String,
         #[command(flatten)]
-        times: Times,
+        times: ScheduleTimeOptions,
         #[command(flatten)]
         common: ClientOptions,
     },
     /// Create no more jobs until `lote schedule enable`; a running job continues.
-    Disable(One),
+    Disable(ScheduleIdArguments),
     /// Create jobs again, from the next time on.
-    Enable(One),
+    Enable(ScheduleIdArguments),
     /// End a schedule for ever, and its running job; its jobs are kept.
-    End(One),
+    End(ScheduleIdArguments),
     /// Delete a schedule with all of its jobs, their tasks and files.
-    Delete(One),
+    Delete(ScheduleIdArguments),
 }
 
 #[derive(Debug, clap::Args)]
-pub struct One {
+pub struct ScheduleIdArguments {
     /// Id of the schedule
     schedule: String,
     #[command(flatten)]
@@ -67,17 +67,17 @@ pub struct One {
 }
 
 #[derive(Debug, Clone, Copy, clap::Args)]
-pub struct Times {
+pub struct ScheduleTimeOptions {
     /// Interval between jobs, at least a minute, e.g. 10m, 1h, 1d [default: only one job]
     #[arg(long, value_name = "TIME")]
     every: Option<Seconds>,
     /// When the first job is created: 02:00 (local time), 2026-12-24T02:00Z, or 8h from now
     /// [default: now]
     #[arg(long, value_name = "TIME")]
-    start_after: Option<Coming>,
+    start_after: Option<FutureTime>,
     /// Create no more jobs after this time: 2026-12-31, or 30d from now
     #[arg(long, value_name = "TIME")]
-    end: Option<Coming>,
+    end: Option<FutureTime>,
     /// Skip a job that could not be created within this time, e.g. because the one before still
     /// runs [default: until the next]
     #[arg(long, value_name = "TIME")]
@@ -85,85 +85,90 @@ pub struct Times {
 }
 
 #[derive(Debug, clap::Args)]
-pub struct Create {
+pub struct ScheduleCreateArguments {
     /// Id of the schedule; its jobs are called SCHEDULE:job-1, SCHEDULE:job-2, …
     schedule: String,
     #[command(flatten)]
-    times: Times,
+    times: ScheduleTimeOptions,
     /// Replace the times and the command of a schedule that exists; its jobs stay
     #[arg(long)]
     replace: bool,
     #[command(flatten)]
-    submit: Submit,
+    submit: SubmitArguments,
 }
 
-impl From<Times> for ScheduleTimes {
-    fn from(times: Times) -> ScheduleTimes {
+impl From<ScheduleTimeOptions> for ScheduleTimes {
+    fn from(times: ScheduleTimeOptions) -> ScheduleTimes {
         ScheduleTimes {
             every_s: times.every.map(|Seconds(seconds)| seconds),
             window_s: times.window.map(|Seconds(seconds)| seconds),
-            start_after: times.start_after.map(|Coming(at)| at),
-            end: times.end.map(|Coming(at)| at),
+            start_after: times.start_after.map(|FutureTime(at)| at),
+            end: times.end.map(|FutureTime(at)| at),
         }
     }
 }
 
-impl Times {
+impl ScheduleTimeOptions {
     /// Writes the given options into the schedule, and keeps its other values.
     fn apply(self, schedule: &mut Value) {
         let span = |Seconds(seconds)| json!(format!("PT{seconds}S"));
-        let time = |Coming(at)| json!(at.to_string());
-        let members = [
+        let time = |FutureTime(at)| json!(at.to_string());
+        let properties = [
             ("recurrenceInterval", self.every.map(span)),
             ("startWindow", self.window.map(span)),
             ("doNotRunUntil", self.start_after.map(time)),
             ("doNotRunAfter", self.end.map(time)),
         ];
-        for (name, value) in members.into_iter().filter_map(|(name, value)| Some((name, value?))) {
+        for (name, value) in properties.into_iter().filter_map(|(name, value)| Some((name, value?)))
+        {
             schedule[name] = value;
         }
     }
 }
 
-pub fn main(command: Schedule) -> anyhow::Result<ExitCode> {
+pub fn main(command: ScheduleCommand) -> anyhow::Result<ExitCode> {
     lote_client::runtime::block_on(async move {
         match command {
-            Schedule::Create(create) => self::create(*create).await?,
-            Schedule::List { common } => list(&common).await?,
-            Schedule::Show(one) => self::show_one(&one).await?,
-            Schedule::Change { schedule, times, common } => {
+            ScheduleCommand::Create(arguments) => self::create(*arguments).await?,
+            ScheduleCommand::List { common } => list(&common).await?,
+            ScheduleCommand::Show(arguments) => self::show_schedule(&arguments).await?,
+            ScheduleCommand::Change { schedule, times, common } => {
                 let client = client(&common)?;
-                let mut known = client.get(&path(&schedule)).await?["schedule"].take();
-                let before = known.clone();
-                times.apply(&mut known);
+                let mut settings = client.get(&schedule_path(&schedule)).await?["schedule"].take();
+                let before = settings.clone();
+                times.apply(&mut settings);
                 ensure!(
-                    known != before,
+                    settings != before,
                     "nothing to change: give --every, --start-after, --end or --window"
                 );
 
-                client.patch(&path(&schedule), &json!({ "schedule": known })).await?;
-                say(&client, &schedule, common.output).await?;
+                client.patch(&schedule_path(&schedule), &json!({ "schedule": settings })).await?;
+                report_next_job(&client, &schedule, common.output).await?;
             }
-            Schedule::Disable(one) => {
+            ScheduleCommand::Disable(arguments) => {
                 let text = "creates no more jobs; `lote schedule enable` lets it continue";
-                one.tell("disable", "disabled", text).await?;
+                arguments.send_action("disable", "disabled", text).await?;
             }
-            Schedule::Enable(one) => one.tell("enable", "enabled", "creates jobs again").await?,
-            Schedule::End(one) => {
-                one.tell("terminate", "ended", "ends, and its running job with it").await?
+            ScheduleCommand::Enable(arguments) => {
+                arguments.send_action("enable", "enabled", "creates jobs again").await?
             }
-            Schedule::Delete(One { schedule, common }) => {
+            ScheduleCommand::End(arguments) => {
+                arguments
+                    .send_action("terminate", "ended", "ends, and its running job with it")
+                    .await?
+            }
+            ScheduleCommand::Delete(ScheduleIdArguments { schedule, common }) => {
                 let client = client(&common)?;
-                let found = client.get(&path(&schedule)).await?;
-                client.delete(&path(&schedule)).await?;
+                let details = client.get(&schedule_path(&schedule)).await?;
+                client.delete(&schedule_path(&schedule)).await?;
 
-                if let Some(container) = files::of_job(&found["jobSpecification"]) {
-                    let cleaned = files::clean_up(&client, container).await;
+                if let Some(container) = sent_files::job_container(&details["jobSpecification"]) {
+                    let cleaned = sent_files::delete_container_if_unused(&client, container).await;
                     cleaned.context("removing the files that were sent with the schedule")?;
                 }
 
                 let text = format!("schedule {schedule} is being removed with its jobs");
-                output::say(common.output, &json!({ "deleting": schedule }), &text)?;
+                output::print_result(common.output, &json!({ "deleting": schedule }), &text)?;
             }
         }
 
@@ -171,24 +176,24 @@ pub fn main(command: Schedule) -> anyhow::Result<ExitCode> {
     })?
 }
 
-fn path(schedule: &str) -> String {
-    format!("/jobschedules/{}", part(schedule))
+fn schedule_path(schedule: &str) -> String {
+    format!("/jobschedules/{}", encode_segment(schedule))
 }
 
-impl One {
-    async fn tell(&self, verb: &str, done: &str, text: &str) -> anyhow::Result<()> {
-        let One { schedule, common } = self;
-        client(common)?.post(&format!("{}/{verb}", path(schedule)), &json!({})).await?;
-        output::say(
+impl ScheduleIdArguments {
+    async fn send_action(&self, verb: &str, json_key: &str, outcome: &str) -> anyhow::Result<()> {
+        let ScheduleIdArguments { schedule, common } = self;
+        client(common)?.post(&format!("{}/{verb}", schedule_path(schedule)), &json!({})).await?;
+        output::print_result(
             common.output,
-            &json!({ done: schedule }),
-            &format!("schedule {schedule} {text}"),
+            &json!({ json_key: schedule }),
+            &format!("schedule {schedule} {outcome}"),
         )
     }
 }
 
-async fn create(create: Create) -> anyhow::Result<()> {
-    let Create { schedule, times, replace, mut submit } = create;
+async fn create(arguments: ScheduleCreateArguments) -> anyhow::Result<()> {
+    let ScheduleCreateArguments { schedule, times, replace, mut submit } = arguments;
     let client = client(&submit.common)?;
     let request = ScheduleSubmission {
         id: schedule.clone(),
@@ -198,25 +203,29 @@ async fn create(create: Create) -> anyhow::Result<()> {
     };
     let receipt = submit::schedule::send(&client, &mut submit, request).await?;
 
-    if let Some(Coming(at)) = times.start_after {
-        eprintln!("lote: the schedule starts at {}", local_time::shown(at));
+    if let Some(FutureTime(at)) = times.start_after {
+        eprintln!("lote: the schedule starts at {}", local_time::format_local(at));
     }
     for warning in &receipt.warnings {
         eprintln!("lote: {}", output::plain(warning));
     }
     if let Some(container) = &receipt.replaced_files {
-        files::clean_up(&client, container)
+        sent_files::delete_container_if_unused(&client, container)
             .await
             .context("removing the files of the old command")?;
     }
 
-    say(&client, &schedule, submit.common.output).await
+    report_next_job(&client, &schedule, submit.common.output).await
 }
 
 /// Prints when the schedule creates its next job.
-async fn say(client: &Client, schedule: &str, output: Output) -> anyhow::Result<()> {
-    let found = client.get(&path(schedule)).await?;
-    let info = &found["executionInfo"];
+async fn report_next_job(
+    client: &Client,
+    schedule: &str,
+    output: OutputFormat,
+) -> anyhow::Result<()> {
+    let details = client.get(&schedule_path(schedule)).await?;
+    let info = &details["executionInfo"];
     let latest = match &info["recentJob"]["id"] {
         Value::Null => String::new(),
         job => format!("; `lote job cat {}` shows what its latest job writes", cell(job)),
@@ -226,40 +235,40 @@ async fn say(client: &Client, schedule: &str, output: Output) -> anyhow::Result<
         next => format!("creates its next job {}", times::when(next)),
     };
 
-    output::say(output, &found, &format!("schedule {schedule} {next}{latest}"))
+    output::print_result(output, &details, &format!("schedule {schedule} {next}{latest}"))
 }
 
 async fn list(common: &ClientOptions) -> anyhow::Result<()> {
     let client = client(common)?;
     let schedules = client.list("/jobschedules", usize::MAX).await.context("listing schedules")?;
-    output::list(common.output, "schedules", &schedules, &COLUMNS, row)?;
+    output::print_list(common.output, "schedules", &schedules, &COLUMNS, row)?;
 
-    if common.output == Output::Text {
+    if common.output == OutputFormat::Text {
         let latest: Vec<&Value> =
-            schedules.iter().map(|one| &one["executionInfo"]["recentJob"]).collect();
-        tell_failures(&statuses(&client, &latest).await);
+            schedules.iter().map(|schedule| &schedule["executionInfo"]["recentJob"]).collect();
+        report_failures(&fetch_job_statuses(&client, &latest).await);
     }
     Ok(())
 }
 
 /// The status of each job by its id. Azure's answers call a job `completed` even if it has failed.
-async fn statuses(client: &Client, jobs: &[&Value]) -> BTreeMap<String, JobStatus> {
+async fn fetch_job_statuses(client: &Client, jobs: &[&Value]) -> BTreeMap<String, JobStatus> {
     let ids: Vec<String> =
         jobs.iter().filter_map(|job| job["id"].as_str().map(str::to_owned)).collect();
 
-    let mut found = BTreeMap::new();
+    let mut statuses = BTreeMap::new();
     for ids in ids.chunks(IDS_PER_QUERY) {
         let query =
-            JobFilter { ids: ids.to_vec(), ..JobFilter::default() }.with(TaskDetail::Counts);
+            QueueFilter { ids: ids.to_vec(), ..QueueFilter::default() }.with(TaskDetail::Counts);
         match client.jobs(query).await {
-            Ok(list) => found.extend(list.into_jobs().map(|job| (job.id, job.standing))),
+            Ok(list) => statuses.extend(list.into_jobs().map(|job| (job.id, job.standing))),
             Err(error) => eprintln!("lote: cannot tell whether jobs have failed: {error:#}"),
         }
     }
-    found
+    statuses
 }
 
-fn tell_failures(statuses: &BTreeMap<String, JobStatus>) {
+fn report_failures(statuses: &BTreeMap<String, JobStatus>) {
     for (job, status) in statuses {
         if matches!(status, JobStatus::Failed | JobStatus::TimedOut) {
             eprintln!("lote: {job} has failed; `lote job show {job}` says why");
@@ -283,33 +292,35 @@ fn row(schedule: &Value) -> Vec<String> {
     ]
 }
 
-async fn show_one(One { schedule, common }: &One) -> anyhow::Result<()> {
+async fn show_schedule(
+    ScheduleIdArguments { schedule, common }: &ScheduleIdArguments,
+) -> anyhow::Result<()> {
     let client = client(common)?;
-    let mut found = client.get(&path(schedule)).await?;
-    let jobs = client.list(&format!("{}/jobs", path(schedule)), usize::MAX).await?;
-    if common.output == Output::Json {
-        found["jobs"] = jobs.iter().map(|job| job["id"].clone()).collect();
-        return show(&found);
+    let mut details = client.get(&schedule_path(schedule)).await?;
+    let jobs = client.list(&format!("{}/jobs", schedule_path(schedule)), usize::MAX).await?;
+    if common.output == OutputFormat::Json {
+        details["jobs"] = jobs.iter().map(|job| job["id"].clone()).collect();
+        return print_json_value(&details);
     }
 
-    println!("{}", output::table(&COLUMNS, &[row(&found)]));
-    let times = &found["schedule"];
-    for (name, what) in [("doNotRunUntil", "first job"), ("doNotRunAfter", "no jobs after")] {
+    println!("{}", output::table(&COLUMNS, &[row(&details)]));
+    let times = &details["schedule"];
+    for (name, label) in [("doNotRunUntil", "first job"), ("doNotRunAfter", "no jobs after")] {
         if !times[name].is_null() {
-            println!("{what}: {}", cell(&times[name]));
+            println!("{label}: {}", cell(&times[name]));
         }
     }
     if !times["startWindow"].is_null() {
         println!("a job that is {} late is skipped", times::span(&times["startWindow"]));
     }
 
-    let command = &found["jobSpecification"]["jobManagerTask"]["commandLine"];
+    let command = &details["jobSpecification"]["jobManagerTask"]["commandLine"];
     if !command.is_null() {
         println!("runs: {}", cell(command));
     }
 
-    let latest: Vec<&Value> = jobs.iter().rev().take(JOBS_SHOWN).collect();
-    let statuses = statuses(&client, &latest).await;
+    let latest: Vec<&Value> = jobs.iter().rev().take(JOBS_SHOWN_MAX).collect();
+    let statuses = fetch_job_statuses(&client, &latest).await;
     let rows: Vec<_> = latest
         .iter()
         .map(|job| {
@@ -317,7 +328,7 @@ async fn show_one(One { schedule, common }: &One) -> anyhow::Result<()> {
             let status = statuses.get(&cell(&job["id"])).map(|status| status.word().to_owned());
             vec![
                 cell(&job["id"]),
-                reworded(status, None).unwrap_or_else(|| cell(&job["state"])),
+                choose_wording(status, None).unwrap_or_else(|| cell(&job["state"])),
                 times::ago(&job["creationTime"]),
                 times::took(&job["creationTime"], &info["endTime"]),
             ]
@@ -326,14 +337,14 @@ async fn show_one(One { schedule, common }: &One) -> anyhow::Result<()> {
 
     if !rows.is_empty() {
         let columns = [
-            Column::Name("JOB"),
-            Column::Whole("STATE"),
-            Column::Number("CREATED"),
-            Column::Number("TOOK"),
+            TableColumn::Name("JOB"),
+            TableColumn::Whole("STATE"),
+            TableColumn::Number("CREATED"),
+            TableColumn::Number("TOOK"),
         ];
         println!("\n{}", output::table(&columns, &rows));
     }
 
-    tell_failures(&statuses);
+    report_failures(&statuses);
     Ok(())
 }

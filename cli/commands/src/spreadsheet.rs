@@ -13,14 +13,14 @@ pub fn write(
     let mut writer = csv::Writer::from_writer(Vec::new());
     writer.write_record(header)?;
     for row in rows {
-        writer.write_record(row.iter().map(|cell| as_text(cell)))?;
+        writer.write_record(row.iter().map(|cell| escape_formula(cell)))?;
     }
     Ok(out.write_all(&writer.into_inner()?)?)
 }
 
 /// Puts an apostrophe before a cell that a spreadsheet would run as a formula. A signed number
 /// stays a number.
-fn as_text(cell: &str) -> String {
+fn escape_formula(cell: &str) -> String {
     let is_formula = cell.trim_start().starts_with(['=', '+', '-', '@'])
         && !cell.parse().is_ok_and(f64::is_finite);
     if is_formula { format!("'{}", plain(cell)) } else { plain(cell) }
@@ -33,8 +33,8 @@ mod tests {
     #[test]
     fn a_cell_is_never_a_formula() {
         for formula in ["=1+1", "\t=A1", "@SUM(A1)", "-1+2", "+x", "-inf"] {
-            assert_eq!(as_text(formula), format!("'{formula}"));
+            assert_eq!(escape_formula(formula), format!("'{formula}"));
         }
-        assert_eq!(["-0.5", "a=b", ""].map(as_text), ["-0.5", "a=b", ""]);
+        assert_eq!(["-0.5", "a=b", ""].map(escape_formula), ["-0.5", "a=b", ""]);
     }
 }

@@ -3,18 +3,18 @@
 
 mod copy;
 mod files;
-mod place;
-mod upkeep;
+mod location;
+mod maintenance;
 
 use lote_client::options::{ClientOptions, client};
 use lote_types::model::file::COPIES_MAX;
-use lote_types::typed::duration::Seconds;
+use lote_types::parse::duration::Seconds;
+use maintenance::StorageOperation;
 use serde_json::{Value, json};
 use std::process::ExitCode;
-use upkeep::Upkeep;
 
 #[derive(Debug, clap::Subcommand)]
-pub enum Storage {
+pub enum StorageCommand {
     /// List containers, or the files and folders in one.
     Ls {
         #[command(flatten)]
@@ -96,45 +96,52 @@ pub enum Storage {
     },
 }
 
-async fn run(command: &Storage) -> anyhow::Result<ExitCode> {
-    let done = |common: &ClientOptions, told: Value, text: String| {
-        lote_terminal::output::say(common.output, &told, &text)
+async fn run(command: &StorageCommand) -> anyhow::Result<ExitCode> {
+    let report = |common: &ClientOptions, json: Value, text: String| {
+        lote_terminal::output::print_result(common.output, &json, &text)
     };
 
     match command {
-        Storage::Ls { common, place } => {
-            files::list(&client(common)?, place.as_deref(), common.output).await?
+        StorageCommand::Ls { common, place: location } => {
+            files::list(&client(common)?, location.as_deref(), common.output).await?
         }
-        Storage::Cp { common, from, to } => {
+        StorageCommand::Cp { common, from, to } => {
             let copied = copy::copy(&client(common)?, from, to).await?;
-            let told = json!({ "files": copied.files, "bytes": copied.bytes, "same": copied.same });
-            done(common, told, copied.to_string())?;
+            let json =
+                json!({ "files": copied.files, "bytes": copied.bytes, "same": copied.unchanged });
+            report(common, json, copied.to_string())?;
         }
-        Storage::Rm { common, place, yes } => {
-            let text = files::remove(&client(common)?, place, *yes).await?;
-            done(common, json!({ "deleted": place }), text)?;
+        StorageCommand::Rm { common, place: location, yes } => {
+            let text = files::remove(&client(common)?, location, *yes).await?;
+            report(common, json!({ "deleted": location }), text)?;
         }
-        Storage::Link { common, place, revoke: true, .. } => {
-            let text = files::revoke(&client(common)?, place).await?;
-            done(common, json!({ "revoked": place }), text)?;
+        StorageCommand::Link { common, place: location, revoke: true, .. } => {
+            let text = files::revoke(&client(common)?, location).await?;
+            report(common, json!({ "revoked": location }), text)?;
         }
-        Storage::Link { common, place, expires, .. } => {
-            let link = files::link(&client(common)?, place, *expires).await?;
-            done(common, json!({ "link": link }), link.clone())?;
+        StorageCommand::Link { common, place: location, expires, .. } => {
+            let link = files::link(&client(common)?, location, *expires).await?;
+            report(common, json!({ "link": link }), link.clone())?;
         }
-        Storage::Status { common } => upkeep::show_status(common).await?,
-        Storage::Copies { common, copies } => {
+        StorageCommand::Status { common } => maintenance::show_status(common).await?,
+        StorageCommand::Copies { common, copies } => {
             client(common)?.post("/lote/storage/copies", &json!({ "copies": copies })).await?;
-            upkeep::show_status(common).await?;
+            maintenance::show_status(common).await?;
         }
-        Storage::Verify { common } => return upkeep::run(common, Upkeep::Verify).await,
-        Storage::Repair { common } => return upkeep::run(common, Upkeep::Repair).await,
-        Storage::Free { common } => return upkeep::run(common, Upkeep::Free).await,
+        StorageCommand::Verify { common } => {
+            return maintenance::run(common, StorageOperation::Verify).await;
+        }
+        StorageCommand::Repair { common } => {
+            return maintenance::run(common, StorageOperation::Repair).await;
+        }
+        StorageCommand::Free { common } => {
+            return maintenance::run(common, StorageOperation::Free).await;
+        }
     }
 
     Ok(ExitCode::SUCCESS)
 }
 
-pub fn main(command: Storage) -> anyhow::Result<ExitCode> {
+pub fn main(command: StorageCommand) -> anyhow::Result<ExitCode> {
     lote_client::runtime::block_on(run(&command))?
 }

@@ -2,39 +2,41 @@
 
 use lote_jobs::local_time;
 use lote_shared::clock;
+use lote_types::format;
 use lote_types::model::{Span, Timestamp};
-use lote_types::typed::duration::Seconds;
-use lote_types::words;
+use lote_types::parse::duration::Seconds;
 use serde_json::Value;
 use std::str::FromStr;
 
-fn time(value: &Value) -> Option<Timestamp> {
+fn parse_timestamp(value: &Value) -> Option<Timestamp> {
     value.as_str().and_then(Timestamp::parse)
 }
 
 /// The time since `at`, e.g. `2 min`.
 pub fn age(at: &Value) -> String {
-    time(at).map_or_else(|| "-".to_owned(), |at| words::age(clock::wall().since_ms(at)))
+    parse_timestamp(at).map_or_else(|| "-".to_owned(), |at| format::age(clock::wall().since_ms(at)))
 }
 
 /// Formats a past time as `2 min ago`.
 pub fn ago(at: &Value) -> String {
-    time(at).map_or_else(
+    parse_timestamp(at).map_or_else(
         || "-".to_owned(),
-        |at| format!("{} ago", words::age(clock::wall().since_ms(at))),
+        |at| format!("{} ago", format::age(clock::wall().since_ms(at))),
     )
 }
 
 /// `in 50 min`, or `2 min ago` for a past time.
 pub fn when(at: &Value) -> String {
-    let left = time(at).map_or(0, |at| at.since_ms(clock::wall()));
-    if left > 0 { format!("in {}", words::age(left)) } else { ago(at) }
+    let left = parse_timestamp(at).map_or(0, |at| at.since_ms(clock::wall()));
+    if left > 0 { format!("in {}", format::age(left)) } else { ago(at) }
 }
 
 /// The duration from `from` to `until`, or to now if `until` is missing.
 pub fn took(from: &Value, until: &Value) -> String {
-    let until = if until.is_null() { Some(clock::wall()) } else { time(until) };
-    let took = time(from).zip(until).map(|(from, until)| words::duration(until.since_ms(from)));
+    let until = if until.is_null() { Some(clock::wall()) } else { parse_timestamp(until) };
+    let took = parse_timestamp(from)
+        .zip(until)
+        .map(|(from, until)| format::duration(until.since_ms(from)));
     took.unwrap_or_else(|| "-".to_owned())
 }
 
@@ -68,13 +70,13 @@ impl FromStr for Since {
 
 /// A future time, as given on the command line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Coming(pub Timestamp);
+pub struct FutureTime(pub Timestamp);
 
-impl FromStr for Coming {
+impl FromStr for FutureTime {
     type Err = String;
 
-    fn from_str(text: &str) -> Result<Coming, String> {
-        local_time::coming(text).map(Coming)
+    fn from_str(text: &str) -> Result<FutureTime, String> {
+        local_time::parse_future(text).map(FutureTime)
     }
 }
 

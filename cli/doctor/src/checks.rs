@@ -1,4 +1,4 @@
-//! Makes the checks: each module runs its probes, and judges their answers.
+//! Runs the checks: each module runs its probes, and judges their answers.
 //!
 //! Machines are checked at the same time, but each runs only one task of the doctor at once. So one
 //! free core is enough.
@@ -11,12 +11,12 @@ mod network;
 mod people;
 mod services;
 
-use crate::Arguments;
-use crate::machines::{Machine, Place};
+use crate::DoctorArguments;
+use crate::machines::{CheckedMachine, PoolPlacement};
 use crate::probes::Probe;
-use crate::probes::system::SystemFacts;
-use crate::report::{Check, Finding, Outcome, Topic};
-use crate::runner::{Identity, Job, NoAnswer, Runner};
+use crate::probes::system::SystemProbeResult;
+use crate::report::{CheckOutcome, DoctorCheck, Finding, Topic};
+use crate::runner::{ProbeError, ProbeIdentity, ProbeJob, ProbeRunner};
 use futures::future::join_all;
 use lote_shared::clock;
 use serde::de::DeserializeOwned;
@@ -24,56 +24,57 @@ use std::cell::RefCell;
 use std::ops::RangeInclusive;
 
 /// The most machines that are checked at once, and compared with each other.
-const GROUP_MAX: usize = 32;
+const GROUP_SIZE_MAX: usize = 32;
 
 /// A machine on which the doctor's tasks run.
-struct Target<'a> {
-    runner: &'a Runner,
-    machine: &'a Machine,
-    place: &'a Place,
+struct CheckTarget<'a> {
+    runner: &'a ProbeRunner,
+    machine: &'a CheckedMachine,
+    placement: &'a PoolPlacement,
     findings: &'a Findings,
-    system: SystemFacts,
+    system: SystemProbeResult,
     /// The caller's clock before and after the task that read `system`.
-    asked_ms: RangeInclusive<u64>,
+    probe_window_ms: RangeInclusive<u64>,
     /// Whether a task ran as the caller; `None` if the caller's tasks never do that here.
-    as_person: Option<Result<(), NoAnswer>>,
+    as_person: Option<Result<(), ProbeError>>,
 }
 
 #[derive(Default)]
 struct Findings(RefCell<Vec<Finding>>);
 
 impl Findings {
-    fn add(&self, machine: &Machine, check: Check, outcome: Outcome) {
+    fn add(&self, machine: &CheckedMachine, check: DoctorCheck, outcome: CheckOutcome) {
         self.0.borrow_mut().push(Finding { check, host: machine.name.clone(), outcome });
     }
 }
 
-impl Arguments {
+impl DoctorArguments {
     fn includes(&self, topic: Topic) -> bool {
         self.only.is_empty() || self.only.contains(&topic)
     }
 }
 
-pub async fn make_all(
-    runner: &Runner,
-    machines: &[Machine],
-    arguments: &Arguments,
+pub async fn run_all(
+    runner: &ProbeRunner,
+    machines: &[CheckedMachine],
+    arguments: &DoctorArguments,
 ) -> Vec<Finding> {
     let findings = Findings::default();
     // A worker reports its faults even while its machine is full or drained.
     for machine in machines {
         for fault in &machine.member.faults {
-            findings.add(machine, Check::Worker, judge_fault(&fault.message, fault.is_fatal));
+            findings.add(machine, DoctorCheck::Worker, judge_fault(&fault.message, fault.is_fatal));
         }
     }
 
     // Groups of equal size leave no machine without a partner.
-    let groups = machines.len().div_ceil(GROUP_MAX).max(1);
+    let groups = machines.len().div_ceil(GROUP_SIZE_MAX).max(1);
     for group in machines.chunks(machines.len().div_ceil(groups).max(1)) {
         runner.begin_group();
         let reached =
-            join_all(group.iter().map(|machine| Target::reach(runner, machine, &findings))).await;
-        let targets: Vec<Target> = reached.into_iter().flatten().collect();
+            join_all(group.iter().map(|machine| CheckTarget::connect(runner, machine, &findings)))
+                .await;
+        let targets: Vec<CheckTarget> = reached.into_iter().flatten().collect();
 
         compare_machines(&targets, arguments).await;
         join_all(targets.iter().map(|target| check_machine(target, arguments))).await;
@@ -82,12 +83,16 @@ pub async fn make_all(
 }
 
 /// A worker's message ends with the remedy, after a semicolon.
-fn judge_fault(message: &str, is_fatal: bool) -> Outcome {
+fn judge_fault(message: &str, is_fatal: bool) -> CheckOutcome {
     let (cause, remedy) = message.rsplit_once("; ").unwrap_or((message, "read the worker's log"));
-    if is_fatal { Outcome::failed(cause, remedy) } else { Outcome::warning(cause, remedy) }
+    if is_fatal {
+        CheckOutcome::failed(cause, remedy)
+    } else {
+        CheckOutcome::warning(cause, remedy)
+    }
 }
 
-async fn compare_machines(targets: &[Target<'_>], arguments: &Arguments) {
+async fn compare_machines(targets: &[CheckTarget<'_>], arguments: &DoctorArguments) {
     let with_tasks = async {
         if arguments.includes(Topic::Network) {
             network::check(targets).await;
@@ -108,11 +113,11 @@ async fn compare_machines(targets: &[Target<'_>], arguments: &Arguments) {
     tokio::join!(with_tasks, without_tasks);
 }
 
-async fn check_machine(target: &Target<'_>, arguments: &Arguments) {
+async fn check_machine(target: &CheckTarget<'_>, arguments: &DoctorArguments) {
     if target.machine.member.faults.is_empty() {
         target.record(
-            Check::Worker,
-            Outcome::passed("the worker reports no fault of its machine or GPU driver"),
+            DoctorCheck::Worker,
+            CheckOutcome::passed("the worker reports no fault of its machine or GPU driver"),
         );
     }
 
@@ -120,13 +125,13 @@ async fn check_machine(target: &Target<'_>, arguments: &Arguments) {
         services::check(target).await;
     }
     if let Some(mail) = &arguments.mail {
-        target.record(Check::Mail, services::send_mail(target, mail).await);
+        target.record(DoctorCheck::Mail, services::send_mail(target, mail).await);
     }
     if arguments.includes(Topic::Limits) {
-        target.record(Check::MemoryLimit, limits::check(target).await);
+        target.record(DoctorCheck::MemoryLimit, limits::check(target).await);
     }
     if arguments.includes(Topic::Folder) {
-        target.record(Check::Snapshot, folder::check_snapshot(target).await);
+        target.record(DoctorCheck::Snapshot, folder::check_snapshot(target).await);
     }
 
     // GPUs come last, because a driver in trouble can take all the remaining time.
@@ -135,64 +140,89 @@ async fn check_machine(target: &Target<'_>, arguments: &Arguments) {
     }
 }
 
-impl<'a> Target<'a> {
+impl<'a> CheckTarget<'a> {
     /// Runs a first task under each identity, and records the outcome. Returns `None` if no task
     /// runs.
-    async fn reach(
-        runner: &'a Runner,
-        machine: &'a Machine,
+    async fn connect(
+        runner: &'a ProbeRunner,
+        machine: &'a CheckedMachine,
         findings: &'a Findings,
-    ) -> Option<Target<'a>> {
-        let record = |outcome| findings.add(machine, Check::Tasks, outcome);
-        let place = machine.place.as_ref().map_err(|why| record(Outcome::not_made(why))).ok()?;
-        let ask = async |identity| {
-            runner.ask::<SystemFacts>(&Job::new(place, identity, &Probe::System)).await
+    ) -> Option<CheckTarget<'a>> {
+        let record = |outcome| findings.add(machine, DoctorCheck::Tasks, outcome);
+        let placement = machine
+            .placement
+            .as_ref()
+            .map_err(|reason| record(CheckOutcome::skipped(reason)))
+            .ok()?;
+        let probe_system = async |identity| {
+            runner
+                .run_probe::<SystemProbeResult>(&ProbeJob::new(placement, identity, &Probe::System))
+                .await
         };
 
         let before_ms = clock::wall().0;
-        let system = ask(Identity::Default).await.map_err(|reason| record(reason.into())).ok()?;
-        let asked_ms = before_ms..=clock::wall().0;
+        let system = probe_system(ProbeIdentity::Default)
+            .await
+            .map_err(|reason| record(reason.into()))
+            .ok()?;
+        let probe_window_ms = before_ms..=clock::wall().0;
 
         let mut as_person = None;
-        if machine.serves_people && runner.person(Identity::Person).is_some() {
-            as_person = Some(ask(Identity::Person).await.map(drop));
+        if machine.serves_people && runner.person(ProbeIdentity::Person).is_some() {
+            as_person = Some(probe_system(ProbeIdentity::Person).await.map(drop));
         }
 
         let versions = format!("Lote {}, Linux {}", machine.software, system.kernel);
         record(match &as_person {
-            None => Outcome::passed(format!("tasks run as the default user ({versions})")),
-            Some(Ok(())) => {
-                Outcome::passed(format!("tasks run as you and as the default user ({versions})"))
-            }
+            None => CheckOutcome::passed(format!("tasks run as the default user ({versions})")),
+            Some(Ok(())) => CheckOutcome::passed(format!(
+                "tasks run as you and as the default user ({versions})"
+            )),
             Some(Err(reason)) => {
-                Outcome::from(reason.clone()).with_context(Identity::Person.phrase())
+                CheckOutcome::from(reason.clone()).with_context(ProbeIdentity::Person.phrase())
             }
         });
-        Some(Target { runner, machine, place, findings, system, asked_ms, as_person })
+        Some(CheckTarget {
+            runner,
+            machine,
+            placement,
+            findings,
+            system,
+            probe_window_ms,
+            as_person,
+        })
     }
 
     /// The identity of the caller's usual jobs, if that works here.
-    fn identity(&self) -> Identity {
-        if matches!(self.as_person, Some(Ok(()))) { Identity::Person } else { Identity::Default }
+    fn identity(&self) -> ProbeIdentity {
+        if matches!(self.as_person, Some(Ok(()))) {
+            ProbeIdentity::Person
+        } else {
+            ProbeIdentity::Default
+        }
     }
 
-    fn identities(&self) -> Vec<Identity> {
-        let mut identities = vec![self.identity(), Identity::Default];
+    fn identities(&self) -> Vec<ProbeIdentity> {
+        let mut identities = vec![self.identity(), ProbeIdentity::Default];
         identities.dedup();
         identities
     }
 
-    fn job(&self, probe: &Probe) -> Job {
-        Job::new(self.place, self.identity(), probe)
+    fn job(&self, probe: &Probe) -> ProbeJob {
+        ProbeJob::new(self.placement, self.identity(), probe)
     }
 
-    fn record(&self, check: Check, outcome: Outcome) {
+    fn record(&self, check: DoctorCheck, outcome: CheckOutcome) {
         self.findings.add(self.machine, check, outcome);
     }
 
     /// Runs the job. Without an answer, records the reason for each of the checks that needed it.
-    async fn ask_for<T: DeserializeOwned>(&self, checks: &[Check], job: Job) -> Option<T> {
-        let answer = self.runner.ask(&job).await;
+    async fn probe_for_checks<T: DeserializeOwned>(
+        &self,
+        checks: &[DoctorCheck],
+        job: ProbeJob,
+    ) -> Option<T> {
+        let answer = self.runner.run_probe(&job).await;
         if let Err(reason) = &answer {
             checks.iter().for_each(|check| self.record(*check, reason.clone().into()));
         }
@@ -201,16 +231,17 @@ impl<'a> Target<'a> {
 }
 
 /// Runs a job on each machine, and returns the answers that came.
-async fn ask_all<'a, T: DeserializeOwned>(
-    targets: &'a [Target<'a>],
-    checks: &[Check],
-    job: impl Fn(&Target) -> Job,
-) -> Vec<(&'a Target<'a>, T)> {
-    let answers = join_all(targets.iter().map(|target| target.ask_for(checks, job(target)))).await;
+async fn probe_all<'a, T: DeserializeOwned>(
+    targets: &'a [CheckTarget<'a>],
+    checks: &[DoctorCheck],
+    job: impl Fn(&CheckTarget) -> ProbeJob,
+) -> Vec<(&'a CheckTarget<'a>, T)> {
+    let answers =
+        join_all(targets.iter().map(|target| target.probe_for_checks(checks, job(target)))).await;
     targets.iter().zip(answers).filter_map(|(target, answer)| Some((target, answer?))).collect()
 }
 
 /// Rounds a short time up, so that sound machines share a line of the report.
-fn within(time: std::time::Duration) -> String {
+fn format_within(time: std::time::Duration) -> String {
     format!("within {} s", time.as_secs() + 1)
 }

@@ -17,17 +17,17 @@ mod runner;
 use anyhow::anyhow;
 use lote_client::interrupts::Interrupts;
 use lote_client::options::{ClientOptions, client};
-use lote_client::runtime::block_on_one;
+use lote_client::runtime::block_on_current_thread;
 use lote_terminal::output;
-use lote_types::spec::slurm::mail::{Event, Mail};
-use report::{Report, Topic};
-use runner::Runner;
+use lote_types::spec::slurm::mail::{Mail, MailEvent};
+use report::{DoctorReport, Topic};
+use runner::ProbeRunner;
 use std::io::IsTerminal;
 use std::pin::pin;
 use std::process::ExitCode;
 
 #[derive(Debug, clap::Args)]
-pub struct Arguments {
+pub struct DoctorArguments {
     /// Check only these machines
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     host: Vec<String>,
@@ -45,25 +45,26 @@ pub struct Arguments {
 }
 
 fn parse_mail(address: &str) -> anyhow::Result<Mail> {
-    let mail = Mail { to: vec![address.to_owned()], events: vec![Event::Begin], ..Mail::default() };
-    mail.check().map_err(|why| anyhow!(why))?;
+    let mail =
+        Mail { to: vec![address.to_owned()], events: vec![MailEvent::Begin], ..Mail::default() };
+    mail.check().map_err(|reason| anyhow!(reason))?;
     Ok(mail)
 }
 
-pub fn main(arguments: &Arguments) -> anyhow::Result<ExitCode> {
-    block_on_one(run(arguments))?
+pub fn main(arguments: &DoctorArguments) -> anyhow::Result<ExitCode> {
+    block_on_current_thread(run(arguments))?
 }
 
-async fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
+async fn run(arguments: &DoctorArguments) -> anyhow::Result<ExitCode> {
     let client = client(&arguments.common)?;
     let cluster = machines::find(&client, arguments).await?;
-    let runner = Runner::new(client);
+    let runner = ProbeRunner::new(client);
     if std::io::stderr().is_terminal() {
         eprintln!("lote: running a few short tasks on each machine");
     }
 
     let mut interrupts = Interrupts::listen()?;
-    let mut checking = pin!(checks::make_all(&runner, &cluster.machines, arguments));
+    let mut checking = pin!(checks::run_all(&runner, &cluster.machines, arguments));
     let findings = tokio::select! {
         findings = &mut checking => findings,
         code = interrupts.next() => {
@@ -77,8 +78,12 @@ async fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         }
     };
 
-    let report = Report::new(cluster.software, runner.client.person(), findings);
-    output::say(arguments.common.output, &serde_json::to_value(&report)?, &report.text())?;
+    let report = DoctorReport::new(cluster.software, runner.client.person(), findings);
+    output::print_result(
+        arguments.common.output,
+        &serde_json::to_value(&report)?,
+        &report.render(),
+    )?;
     let lacks_answers =
         runner.has_given_up() || cluster.machines.iter().any(|machine| machine.is_down);
     Ok(ExitCode::from(report.exit_code(lacks_answers)))

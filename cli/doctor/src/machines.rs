@@ -1,29 +1,29 @@
 //! Finds the machines to check, and the pool through which tasks reach each machine.
 
-use crate::Arguments;
+use crate::DoctorArguments;
 use anyhow::ensure;
-use lote_api::members::{self, Members};
+use lote_api::members::{self, MemberListing};
 use lote_api::partitions::{self, Partitions};
 use lote_api::states::MemberState;
-use lote_api::status::{self, Status};
+use lote_api::status::{self, ClusterStatus};
 use lote_client::Client;
-use lote_jobs::submit::pools;
+use lote_jobs::submit::default_pool;
 use lote_types::model::PoolState;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
 /// How often, and at which interval, the command looks for the nodes of a new pool.
-const NEW_POOL_LOOKS: u32 = 50;
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const NEW_POOL_POLLS_MAX: u32 = 50;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-pub struct Cluster {
+pub struct ClusterInventory {
     pub software: String,
-    pub machines: Vec<Machine>,
+    pub machines: Vec<CheckedMachine>,
 }
 
 /// A worker as the cluster knows it.
-pub struct Machine {
+pub struct CheckedMachine {
     pub name: String,
     pub software: String,
     /// Whether the worker runs tasks as their submitters.
@@ -32,21 +32,24 @@ pub struct Machine {
     pub has_one_user: bool,
     /// Whether the machine does not answer, although no operator has drained it.
     pub is_down: bool,
-    pub member: members::Machine,
+    pub member: members::MachineSummary,
     /// The error says why the machine takes no tasks.
-    pub place: Result<Place, String>,
+    pub placement: Result<PoolPlacement, String>,
 }
 
 /// A machine as a part of one pool.
-pub struct Place {
+pub struct PoolPlacement {
     pub pool: String,
     pub max_time_s: Option<u64>,
     /// The free GPUs that the caller may have at once.
     pub available_gpus: u32,
-    pub host: partitions::Host,
+    pub host: partitions::PartitionHost,
 }
 
-pub async fn find(client: &Client, arguments: &Arguments) -> anyhow::Result<Cluster> {
+pub async fn find(
+    client: &Client,
+    arguments: &DoctorArguments,
+) -> anyhow::Result<ClusterInventory> {
     let mut pools = fetch_pools(client, &arguments.common.data_dir).await?;
     pools.partitions.retain(|pool| pool.state != PoolState::Deleting);
     pools.partitions.sort_by_key(|pool| (!pool.is_default, !pool.of_machines));
@@ -58,7 +61,7 @@ pub async fn find(client: &Client, arguments: &Arguments) -> anyhow::Result<Clus
         );
     }
 
-    let Status { software, health, mut hosts, .. } = client.fetch(status::PATH).await?;
+    let ClusterStatus { software, health, mut hosts, .. } = client.fetch(status::PATH).await?;
     for name in &arguments.host {
         ensure!(
             hosts.iter().any(|host| host.name == *name),
@@ -69,21 +72,21 @@ pub async fn find(client: &Client, arguments: &Arguments) -> anyhow::Result<Clus
     // A lost worker may have the name of its replacement.
     hosts.sort_by_key(|host| host.state == MemberState::Lost);
     let mut names = BTreeSet::new();
-    hosts.retain(|host| names.insert(host.name.clone()) && is_wanted(host, &pools, arguments));
+    hosts.retain(|host| names.insert(host.name.clone()) && is_selected(host, &pools, arguments));
 
     // The cluster's health leaves out drained machines, which may be switched off on purpose.
     let misses_workers = health.kinds.iter().any(|kind| kind == "lost_worker");
-    let listed: Members<members::Machine> = client.fetch("/lote/machines").await?;
+    let listed: MemberListing<members::MachineSummary> = client.fetch("/lote/machines").await?;
 
-    let describe = |host: status::Host| {
-        let named =
+    let describe = |host: status::HostStatusReport| {
+        let matching =
             listed.members.iter().filter(|member| member.is_worker() && member.name == host.name);
-        Machine {
-            member: named
+        CheckedMachine {
+            member: matching
                 .min_by_key(|member| member.is_in(MemberState::Lost))
                 .cloned()
                 .unwrap_or_default(),
-            place: place(&host, &pools),
+            placement: find_placement(&host, &pools),
             serves_people: host.task_users.as_deref() == Some("people"),
             has_one_user: host.user().is_some(),
             is_down: is_silent(&host) && misses_workers,
@@ -91,42 +94,52 @@ pub async fn find(client: &Client, arguments: &Arguments) -> anyhow::Result<Clus
             software: host.software,
         }
     };
-    Ok(Cluster { software, machines: hosts.into_iter().map(describe).collect() })
+    Ok(ClusterInventory { software, machines: hosts.into_iter().map(describe).collect() })
 }
 
 /// A new `lote up` gets its pool here, as it would with its first job.
 async fn fetch_pools(client: &Client, data_dir: &Path) -> anyhow::Result<Partitions> {
-    let mut found: Partitions = client.fetch(partitions::PATH).await?;
-    if !found.partitions.is_empty() {
-        return Ok(found);
+    let mut partitions: Partitions = client.fetch(partitions::PATH).await?;
+    if !partitions.partitions.is_empty() {
+        return Ok(partitions);
     }
 
-    pools::only(client, data_dir).await?;
-    for _ in 0..NEW_POOL_LOOKS {
-        tokio::time::sleep(LOOK_EVERY).await;
-        found = client.fetch(partitions::PATH).await?;
-        if found.hosts().iter().any(|(host, _)| host.usable > 0) {
+    default_pool::find_or_create(client, data_dir).await?;
+    for _ in 0..NEW_POOL_POLLS_MAX {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        partitions = client.fetch(partitions::PATH).await?;
+        if partitions.hosts().iter().any(|(host, _)| host.usable > 0) {
             break;
         }
     }
-    Ok(found)
+    Ok(partitions)
 }
 
-fn is_wanted(host: &status::Host, pools: &Partitions, arguments: &Arguments) -> bool {
+fn is_selected(
+    host: &status::HostStatusReport,
+    pools: &Partitions,
+    arguments: &DoctorArguments,
+) -> bool {
     if !arguments.host.is_empty() {
         return arguments.host.contains(&host.name);
     }
 
-    let is_in_pool =
-        pools.partitions.iter().flat_map(|pool| &pool.hosts).any(|part| part.host == host.name);
+    let is_in_pool = pools
+        .partitions
+        .iter()
+        .flat_map(|pool| &pool.hosts)
+        .any(|pool_host| pool_host.host == host.name);
     is_in_pool || (arguments.pool.is_none() && !host.shares_machine)
 }
 
-fn is_silent(host: &status::Host) -> bool {
+fn is_silent(host: &status::HostStatusReport) -> bool {
     host.state == MemberState::Unknown || host.state == MemberState::Lost
 }
 
-fn place(host: &status::Host, pools: &Partitions) -> Result<Place, String> {
+fn find_placement(
+    host: &status::HostStatusReport,
+    pools: &Partitions,
+) -> Result<PoolPlacement, String> {
     if is_silent(host) {
         return Err("the machine does not answer".to_owned());
     }
@@ -134,20 +147,23 @@ fn place(host: &status::Host, pools: &Partitions) -> Result<Place, String> {
         return Err(format!("the machine is {}", host.state));
     }
 
-    let parts =
-        pools.partitions.iter().flat_map(|pool| pool.hosts.iter().map(move |part| (pool, part)));
-    let best =
-        parts.filter(|(_, part)| part.host == host.name).min_by_key(|(_, part)| part.usable == 0);
-    let (pool, part) = best.ok_or("the worker has no node in the pool")?;
-    if let Some(outage) = &part.outage {
+    let pool_hosts = pools
+        .partitions
+        .iter()
+        .flat_map(|pool| pool.hosts.iter().map(move |pool_host| (pool, pool_host)));
+    let best = pool_hosts
+        .filter(|(_, pool_host)| pool_host.host == host.name)
+        .min_by_key(|(_, pool_host)| pool_host.usable == 0);
+    let (pool, pool_host) = best.ok_or("the worker has no node in the pool")?;
+    if let Some(outage) = &pool_host.outage {
         return Err(format!("the machine takes no tasks: {}", outage.reason));
     }
 
     let gpus_max = pools.each.gpus.and_then(|each| u32::try_from(each).ok()).unwrap_or(u32::MAX);
-    Ok(Place {
+    Ok(PoolPlacement {
         pool: pool.pool.clone(),
         max_time_s: pool.max_time_s,
-        available_gpus: part.free_gpus.min(gpus_max),
-        host: part.clone(),
+        available_gpus: pool_host.free_gpus.min(gpus_max),
+        host: pool_host.clone(),
     })
 }

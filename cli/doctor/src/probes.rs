@@ -14,7 +14,7 @@ pub(crate) mod services;
 pub(crate) mod system;
 
 use anyhow::{Context, anyhow};
-use lote_client::runtime::block_on_one;
+use lote_client::runtime::block_on_current_thread;
 use serde::{Deserialize, Serialize};
 use std::io::Write;
 use std::process::{ExitCode, Output};
@@ -23,10 +23,10 @@ use std::time::Duration;
 /// The hidden command of `lote` that runs a probe.
 pub const COMMAND: &str = "doctor-probe";
 /// The exit code for an unknown probe. Builds without [`COMMAND`] end with the same code.
-pub(crate) const UNKNOWN_PROBE: u8 = 2;
+pub(crate) const UNKNOWN_PROBE_EXIT_CODE: u8 = 2;
 /// Tells answers apart from the output of libraries.
-const ANSWER_MARK: &str = "lote-doctor: ";
-const TOOL_WITHIN: Duration = Duration::from_secs(5);
+const ANSWER_PREFIX: &str = "lote-doctor: ";
+const TOOL_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -39,13 +39,13 @@ pub(crate) enum Probe {
     Memory,
     Folder,
     Addresses,
-    Connections(network::Meeting),
+    Connections(network::ConnectionTest),
 }
 
 impl Probe {
     pub fn command(&self) -> Vec<String> {
         let script = format!(
-            r#"[ -n "$LOTE_PROGRAM" ] || exit {UNKNOWN_PROBE}; exec "$LOTE_PROGRAM" {COMMAND} "$1""#
+            r#"[ -n "$LOTE_PROGRAM" ] || exit {UNKNOWN_PROBE_EXIT_CODE}; exec "$LOTE_PROGRAM" {COMMAND} "$1""#
         );
         ["/bin/sh", "-c", &script, "sh", &serde_json::json!(self).to_string()]
             .map(str::to_owned)
@@ -54,15 +54,15 @@ impl Probe {
 
     async fn run(self) -> anyhow::Result<()> {
         match self {
-            Probe::System => answer(&system::look()),
-            Probe::People => answer(&people::look().await),
-            Probe::Services => answer(&services::look().await),
-            Probe::Mpi => answer(&mpi::look()),
-            Probe::Gpus => answer(&gpu::look()),
+            Probe::System => print_answer(&system::probe()),
+            Probe::People => print_answer(&people::probe().await),
+            Probe::Services => print_answer(&services::probe().await),
+            Probe::Mpi => print_answer(&mpi::probe()),
+            Probe::Gpus => print_answer(&gpu::probe()),
             Probe::Memory => limits::exceed_memory().await,
             Probe::Folder => folder::change(),
-            Probe::Addresses => answer(&network::addresses().await),
-            Probe::Connections(meeting) => network::meet(meeting).await,
+            Probe::Addresses => print_answer(&network::probe_addresses().await),
+            Probe::Connections(meeting) => network::run_connection_test(meeting).await,
         }
     }
 }
@@ -70,29 +70,29 @@ impl Probe {
 pub fn main(request: &str) -> anyhow::Result<ExitCode> {
     let Ok(probe) = serde_json::from_str::<Probe>(request) else {
         eprintln!("lote: this build does not know the probe; use `lote doctor` of the same build");
-        return Ok(ExitCode::from(UNKNOWN_PROBE));
+        return Ok(ExitCode::from(UNKNOWN_PROBE_EXIT_CODE));
     };
-    block_on_one(probe.run())??;
+    block_on_current_thread(probe.run())??;
     Ok(ExitCode::SUCCESS)
 }
 
-fn answer(value: &impl Serialize) -> anyhow::Result<()> {
-    Ok(writeln!(std::io::stdout(), "\n{ANSWER_MARK}{}", serde_json::to_string(value)?)?)
+fn print_answer(value: &impl Serialize) -> anyhow::Result<()> {
+    Ok(writeln!(std::io::stdout(), "\n{ANSWER_PREFIX}{}", serde_json::to_string(value)?)?)
 }
 
 /// The complete answers in a task's output.
-pub(crate) fn answers(output: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn parse_answers(output: &str) -> impl Iterator<Item = &str> {
     output
         .split_inclusive('\n')
-        .filter_map(|line| line.strip_prefix(ANSWER_MARK)?.strip_suffix('\n'))
+        .filter_map(|line| line.strip_prefix(ANSWER_PREFIX)?.strip_suffix('\n'))
 }
 
 /// Runs one of the machine's programs, for a limited time.
 async fn run_tool(program: &str, arguments: &[&str]) -> anyhow::Result<Output> {
     let mut command = tokio::process::Command::new(program);
     command.args(arguments).kill_on_drop(true);
-    let output = tokio::time::timeout(TOOL_WITHIN, command.output()).await;
+    let output = tokio::time::timeout(TOOL_TIMEOUT, command.output()).await;
     output
-        .map_err(|_| anyhow!("`{program}` gave no answer in {} s", TOOL_WITHIN.as_secs()))?
+        .map_err(|_| anyhow!("`{program}` gave no answer in {} s", TOOL_TIMEOUT.as_secs()))?
         .with_context(|| format!("running `{program}`"))
 }

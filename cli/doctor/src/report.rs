@@ -1,11 +1,11 @@
 //! The outcomes of the checks, as text and as JSON. Pure.
 
 use lote_terminal::output::one_line;
-use lote_types::typed::hostlist::sort_key;
+use lote_types::parse::hostlist::sort_key;
 use serde::{Deserialize, Serialize, Serializer};
 
 /// The exit code if a machine did not answer in time, or none could be checked.
-const INCOMPLETE: u8 = 3;
+const INCOMPLETE_EXIT_CODE: u8 = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Topic {
@@ -20,7 +20,7 @@ pub enum Topic {
 
 /// The checks, in the order of the report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Check {
+pub enum DoctorCheck {
     Tasks,
     Worker,
     GpuUse,
@@ -41,40 +41,40 @@ pub enum Check {
     Mail,
 }
 
-impl Check {
+impl DoctorCheck {
     fn name(self) -> &'static str {
         match self {
-            Check::Tasks => "tasks",
-            Check::Worker => "worker",
-            Check::GpuUse => "gpu.use",
-            Check::GpuHidden => "gpu.hidden",
-            Check::Connections => "network.connections",
-            Check::HostName => "network.name",
-            Check::Pmix => "mpi.pmix",
-            Check::LockedMemory => "mpi.memlock",
-            Check::SharedFolder => "folder.shared",
-            Check::Snapshot => "folder.snapshot",
-            Check::UserIds => "people.ids",
-            Check::Directory => "people.directory",
-            Check::MemoryLimit => "limits.memory",
-            Check::Units => "services.units",
-            Check::RemoveIpc => "services.logind",
-            Check::Nosuid => "services.nosuid",
-            Check::Clock => "services.clock",
-            Check::Mail => "services.mail",
+            DoctorCheck::Tasks => "tasks",
+            DoctorCheck::Worker => "worker",
+            DoctorCheck::GpuUse => "gpu.use",
+            DoctorCheck::GpuHidden => "gpu.hidden",
+            DoctorCheck::Connections => "network.connections",
+            DoctorCheck::HostName => "network.name",
+            DoctorCheck::Pmix => "mpi.pmix",
+            DoctorCheck::LockedMemory => "mpi.memlock",
+            DoctorCheck::SharedFolder => "folder.shared",
+            DoctorCheck::Snapshot => "folder.snapshot",
+            DoctorCheck::UserIds => "people.ids",
+            DoctorCheck::Directory => "people.directory",
+            DoctorCheck::MemoryLimit => "limits.memory",
+            DoctorCheck::Units => "services.units",
+            DoctorCheck::RemoveIpc => "services.logind",
+            DoctorCheck::Nosuid => "services.nosuid",
+            DoctorCheck::Clock => "services.clock",
+            DoctorCheck::Mail => "services.mail",
         }
     }
 }
 
-impl Serialize for Check {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_str(self.name())
+impl Serialize for DoctorCheck {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.name())
     }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "result", rename_all = "camelCase")]
-pub enum Outcome {
+pub enum CheckOutcome {
     Passed {
         detail: String,
     },
@@ -92,57 +92,57 @@ pub enum Outcome {
     },
 }
 
-impl Outcome {
-    pub fn passed(detail: impl Into<String>) -> Outcome {
-        Outcome::Passed { detail: detail.into() }
+impl CheckOutcome {
+    pub fn passed(detail: impl Into<String>) -> CheckOutcome {
+        CheckOutcome::Passed { detail: detail.into() }
     }
 
-    pub fn not_made(reason: impl Into<String>) -> Outcome {
-        Outcome::NotMade { detail: reason.into() }
+    pub fn skipped(reason: impl Into<String>) -> CheckOutcome {
+        CheckOutcome::NotMade { detail: reason.into() }
     }
 
-    pub fn warning(cause: impl Into<String>, remedy: impl Into<String>) -> Outcome {
-        Outcome::Warning { detail: cause.into(), remedy: remedy.into() }
+    pub fn warning(cause: impl Into<String>, remedy: impl Into<String>) -> CheckOutcome {
+        CheckOutcome::Warning { detail: cause.into(), remedy: remedy.into() }
     }
 
-    pub fn failed(cause: impl Into<String>, remedy: impl Into<String>) -> Outcome {
-        Outcome::Failed { detail: cause.into(), remedy: remedy.into() }
+    pub fn failed(cause: impl Into<String>, remedy: impl Into<String>) -> CheckOutcome {
+        CheckOutcome::Failed { detail: cause.into(), remedy: remedy.into() }
     }
 
     /// Puts the circumstances of the check before its detail.
-    pub fn with_context(mut self, context: &str) -> Outcome {
-        let (Outcome::Passed { detail }
-        | Outcome::NotMade { detail }
-        | Outcome::Warning { detail, .. }
-        | Outcome::Failed { detail, .. }) = &mut self;
+    pub fn with_context(mut self, context: &str) -> CheckOutcome {
+        let (CheckOutcome::Passed { detail }
+        | CheckOutcome::NotMade { detail }
+        | CheckOutcome::Warning { detail, .. }
+        | CheckOutcome::Failed { detail, .. }) = &mut self;
         *detail = format!("{context}: {detail}");
         self
     }
 
     pub fn has_passed(&self) -> bool {
-        matches!(self, Outcome::Passed { .. })
+        matches!(self, CheckOutcome::Passed { .. })
     }
 
     fn is_warning(&self) -> bool {
-        matches!(self, Outcome::Warning { .. })
+        matches!(self, CheckOutcome::Warning { .. })
     }
 
     fn has_failed(&self) -> bool {
-        matches!(self, Outcome::Failed { .. })
+        matches!(self, CheckOutcome::Failed { .. })
     }
 }
 
 #[derive(Debug, Serialize)]
 pub struct Finding {
-    pub check: Check,
+    pub check: DoctorCheck,
     pub host: String,
     #[serde(flatten)]
-    pub outcome: Outcome,
+    pub outcome: CheckOutcome,
 }
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Report {
+pub struct DoctorReport {
     /// The coordinator's build.
     software: String,
     /// The caller; `None` with an account's key.
@@ -154,34 +154,34 @@ pub struct Report {
     checks: Vec<Finding>,
 }
 
-impl Report {
-    pub fn new(software: String, person: Option<String>, mut checks: Vec<Finding>) -> Report {
-        checks.sort_by(|one, other| {
-            (one.check, sort_key(&one.host)).cmp(&(other.check, sort_key(&other.host)))
+impl DoctorReport {
+    pub fn new(software: String, person: Option<String>, mut checks: Vec<Finding>) -> DoctorReport {
+        checks.sort_by(|left, right| {
+            (left.check, sort_key(&left.host)).cmp(&(right.check, sort_key(&right.host)))
         });
 
         let passed = checks.iter().filter(|finding| finding.outcome.has_passed()).count();
         let failed = checks.iter().filter(|finding| finding.outcome.has_failed()).count();
         let warnings = checks.iter().filter(|finding| finding.outcome.is_warning()).count();
         let not_made = checks.len() - passed - failed - warnings;
-        Report { software, person, passed, failed, warnings, not_made, checks }
+        DoctorReport { software, person, passed, failed, warnings, not_made, checks }
     }
 
     pub fn exit_code(&self, lacks_answers: bool) -> u8 {
         let has_run =
-            |finding: &Finding| finding.check == Check::Tasks && finding.outcome.has_passed();
+            |finding: &Finding| finding.check == DoctorCheck::Tasks && finding.outcome.has_passed();
         if self.failed > 0 {
             1
         } else if !lacks_answers && self.checks.iter().any(has_run) {
             0
         } else {
-            INCOMPLETE
+            INCOMPLETE_EXIT_CODE
         }
     }
 
     /// Machines with the same outcome share a line. Failures come last, where a terminal still
     /// shows them.
-    pub fn text(&self) -> String {
+    pub fn render(&self) -> String {
         let mut groups: Vec<(&Finding, Vec<&str>)> = Vec::new();
         for finding in &self.checks {
             let is_same =
@@ -199,16 +199,20 @@ impl Report {
         let mut lines =
             vec![format!("Lote {}, checked with the rights of {caller}", self.software)];
         for (first, hosts) in groups {
-            let (word, detail, remedy) = match &first.outcome {
-                Outcome::Passed { detail } => ("ok", detail, None),
-                Outcome::NotMade { detail } => ("not made", detail, None),
-                Outcome::Warning { detail, remedy } => ("warning", detail, Some(remedy)),
-                Outcome::Failed { detail, remedy } => ("FAILED", detail, Some(remedy)),
+            let (label, detail, remedy) = match &first.outcome {
+                CheckOutcome::Passed { detail } => ("ok", detail, None),
+                CheckOutcome::NotMade { detail } => ("not made", detail, None),
+                CheckOutcome::Warning { detail, remedy } => ("warning", detail, Some(remedy)),
+                CheckOutcome::Failed { detail, remedy } => ("FAILED", detail, Some(remedy)),
             };
-            lines.push(format!("{word:9} {:20} {}: {detail}", first.check.name(), hosts.join(",")));
+            lines.push(format!(
+                "{label:9} {:20} {}: {detail}",
+                first.check.name(),
+                hosts.join(",")
+            ));
             lines.extend(remedy.map(|remedy| format!("{:9} remedy: {remedy}", "")));
         }
-        let Report { passed, failed, warnings, not_made, .. } = self;
+        let DoctorReport { passed, failed, warnings, not_made, .. } = self;
         lines.push(format!(
             "{passed} passed, {failed} failed, {warnings} with a warning, {not_made} not made"
         ));

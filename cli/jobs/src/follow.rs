@@ -3,4 +3,4 @@
 pub mod failures;
 pub mod progress;
 pub mod task;
-pub mod used;
+pub mod usage_summary;

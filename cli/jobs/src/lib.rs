@@ -4,14 +4,14 @@
 //! * [`submit`]: turns options and a command into a submission, and sends it.
 //! * [`shell`]: terminals and forwarded ports.
 //! * [`follow`]: progress, output and the exit code.
-//! * [`files`]: the files that a job takes along by name, and those that it collects.
-//! * [`folder`]: snapshots of the user's folder, and their results.
+//! * [`sent_files`]: the files that a job takes along by name, and those that it collects.
+//! * [`snapshot`]: snapshots of the user's folder, and their results.
 
-pub mod files;
-pub mod folder;
 pub mod follow;
 pub mod local_pool;
 pub mod local_time;
 mod script;
+pub mod sent_files;
 pub mod shell;
+pub mod snapshot;
 pub mod submit;

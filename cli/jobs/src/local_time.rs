@@ -3,20 +3,21 @@
 use chrono::{DateTime, Local, NaiveTime};
 use lote_shared::clock;
 use lote_types::model::Timestamp;
-use lote_types::typed::moment;
+use lote_types::parse::timestamp;
 
-/// Like [`moment::coming`], but `22:00` is the next time that the local clock shows this.
-pub fn coming(text: &str) -> Result<Timestamp, String> {
+/// Like [`timestamp::parse_future_time`], but `22:00` is the next time that the local clock shows
+/// this.
+pub fn parse_future(text: &str) -> Result<Timestamp, String> {
     let now = clock::wall();
-    moment::coming(text, now).or_else(|why| {
+    timestamp::parse_future_time(text, now).or_else(|reason| {
         next_time_of_day(text, now)
-            .ok_or_else(|| format!("{why}; a time of day like 22:00 is local"))
+            .ok_or_else(|| format!("{reason}; a time of day like 22:00 is local"))
     })
 }
 
 fn next_time_of_day(text: &str, now: Timestamp) -> Option<Timestamp> {
     let time = NaiveTime::parse_from_str(text, "%H:%M").ok()?;
-    let now = local(now)?;
+    let now = to_local(now)?;
 
     // Tomorrow may lack this time, if daylight saving begins.
     let days = now.date_naive().iter_days().take(3);
@@ -27,10 +28,10 @@ fn next_time_of_day(text: &str, now: Timestamp) -> Option<Timestamp> {
 }
 
 /// Formats a moment as `2027-01-31 22:00 +01:00`.
-pub fn shown(at: Timestamp) -> String {
-    local(at).map_or_else(|| at.to_string(), |at| at.format("%Y-%m-%d %H:%M %:z").to_string())
+pub fn format_local(at: Timestamp) -> String {
+    to_local(at).map_or_else(|| at.to_string(), |at| at.format("%Y-%m-%d %H:%M %:z").to_string())
 }
 
-fn local(at: Timestamp) -> Option<DateTime<Local>> {
+fn to_local(at: Timestamp) -> Option<DateTime<Local>> {
     DateTime::from_timestamp_millis(at.0.try_into().ok()?).map(DateTime::from)
 }

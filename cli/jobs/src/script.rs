@@ -11,13 +11,13 @@ pub const INTERPRETERS: [&str; 14] = [
 pub const PYTHON: &str = "python";
 
 /// The script that a command runs, as its program or by an interpreter.
-pub fn script(command: &[String]) -> Option<&Path> {
-    let (program, words) = command.split_first()?;
+pub fn find_script(command: &[String]) -> Option<&Path> {
+    let (program, arguments) = command.split_first()?;
     let name = Path::new(program).file_name().and_then(|name| name.to_str()).unwrap_or_default();
     let is_interpreter = INTERPRETERS.contains(&name) || name.starts_with(PYTHON);
 
     let script = if is_interpreter {
-        words.iter().find(|word| !word.starts_with('-'))
+        arguments.iter().find(|word| !word.starts_with('-'))
     } else {
         Some(program).filter(|program| program.contains('/'))
     };

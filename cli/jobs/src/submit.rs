@@ -1,21 +1,16 @@
 //! `lote job submit`: a command, once or for each number of a range or line of a file, as the tasks
 //! of a job.
 
-pub mod after;
-pub mod batch;
 mod column_names;
+pub mod default_pool;
 mod dry_run;
 pub mod env_file;
 pub mod getopt;
-pub mod input;
 pub mod lists;
 pub mod notify;
 pub mod output;
-pub mod place;
-pub mod pools;
 mod prepare;
 pub mod resources;
-mod results;
 mod resume;
 pub mod run;
 pub mod schedule;
@@ -24,42 +19,47 @@ mod script_variables;
 pub mod send;
 pub mod shell;
 pub mod slurm;
+pub mod slurm_settings;
+pub mod start_conditions;
+pub mod stdin;
+mod store_option;
 mod sweep_checks;
 pub mod table;
 mod task_command;
 mod task_set;
+pub mod workdir_and_env;
 
-use crate::files::{FileOptions, collect, sent};
-use crate::{folder, follow, local_time};
-use after::After;
+use crate::sent_files::{FileOptions, collect, origin_record};
+use crate::{follow, local_time, snapshot};
 use anyhow::{bail, ensure};
-use batch::SlurmSettings;
 use lote_client::jobs::reference;
-use lote_client::options::{ClientOptions, client, show};
-use lote_client::{Client, code_of, hints, secret_arguments};
+use lote_client::options::{ClientOptions, client, print_json_value};
+use lote_client::{Client, error_code, hints, secret_arguments};
 use lote_shared::clock;
-use lote_terminal::output::Output;
+use lote_terminal::output::OutputFormat;
 use lote_types::model::Terminal;
-use lote_types::typed::duration::Seconds;
-use lote_types::typed::numbers::Numbers;
-use place::PlaceOptions;
-use prepare::{Destination, PreparedJob};
-use resources::ResourceOptions;
+use lote_types::parse::duration::Seconds;
+use lote_types::parse::numbers::TaskNumbers;
+use prepare::{PreparedJob, SubmitDestination};
+use resources::ResourceArguments;
 use resume::ResumedJob;
 use script_options::SubmittedScript;
 use serde_json::json;
 use slurm::JobRequest;
+use slurm_settings::SlurmSettings;
+use start_conditions::AfterSpec;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use task_set::TaskSet;
+use task_set::TasksToSubmit;
+use workdir_and_env::PlaceArguments;
 
 /// How many characters of a job's name go into its id. Ids are limited to 64 characters, including
 /// a `-notify` suffix.
-const ID_BEGINS_MAX: usize = 48;
+const ID_PREFIX_MAX: usize = 48;
 
 #[derive(Debug, Default, clap::Args)]
-pub struct Submit {
+pub struct SubmitArguments {
     /// Pool that runs the job; it may be created later [default: the default pool, or else the
     /// oldest]
     #[arg(long)]
@@ -84,7 +84,7 @@ pub struct Submit {
     /// One task for each number: `1-100`, `0-1000:10`, `20-25,3,7`, `0001-0100`. It replaces `{}`
     /// and is in LOTE_ARRAY_INDEX
     #[arg(long)]
-    pub array: Option<Numbers>,
+    pub array: Option<TaskNumbers>,
     /// One task for each line of this file, or of standard input (`-`). It replaces `{}` and is in
     /// LOTE_ENTRY
     #[arg(long, value_name = "FILE", group = "rows", conflicts_with = "array")]
@@ -124,9 +124,9 @@ pub struct Submit {
     /// in both cases, `JOB:started` once all its tasks have started. `JOB/TASK` names one task;
     /// with `JOB:each`, each task starts when the task of JOB with its number has succeeded
     #[arg(long, value_name = "JOB", value_delimiter = ',')]
-    pub after: Vec<After>,
+    pub after: Vec<AfterSpec>,
     #[command(flatten)]
-    pub when: after::StartOptions,
+    pub when: start_conditions::StartArguments,
     /// When the job ends, run this shell command on a node, or post to this URL. LOTE_AFTER has the
     /// result
     #[arg(long, value_name = "COMMAND|URL", env = notify::VARIABLE, hide_env_values = true)]
@@ -157,17 +157,17 @@ pub struct Submit {
     #[arg(long, value_name = "TIME")]
     keep_output: Option<Seconds>,
     #[command(flatten)]
-    pub wants: ResourceOptions,
+    pub wants: ResourceArguments,
     #[command(flatten)]
-    place: PlaceOptions,
+    place: PlaceArguments,
     #[command(flatten)]
-    bringing: folder::Options,
+    snapshot: snapshot::SnapshotArguments,
     #[command(flatten)]
-    carried: FileOptions,
+    files: FileOptions,
     #[command(flatten)]
-    stored: results::StoreOptions,
+    store: store_option::StoreArguments,
     #[command(flatten)]
-    streams: output::OutputOptions,
+    output: output::OutputArguments,
     /// Send standard input to the command. `lote run` sends piped input without this option
     #[arg(long)]
     stdin: bool,
@@ -202,15 +202,15 @@ pub struct Submit {
     command: Vec<String>,
 }
 
-pub async fn submit(mut submit: Submit) -> anyhow::Result<ExitCode> {
+pub async fn submit(mut arguments: SubmitArguments) -> anyhow::Result<ExitCode> {
     ensure!(
-        submit.wait || submit.collect.is_empty(),
+        arguments.wait || arguments.collect.is_empty(),
         "--collect needs --wait; later, `lote job collect JOB PATTERN` brings files here"
     );
 
-    if let Some(program) = submit.program()
-        && !(submit.stdin || submit.no_stdin || submit.reads_list_from_stdin())
-        && input::is_unsent(program, submit.command.len())
+    if let Some(program) = arguments.program()
+        && !(arguments.stdin || arguments.no_stdin || arguments.reads_list_from_stdin())
+        && stdin::is_unsent(program, arguments.command.len())
     {
         eprintln!(
             "lote: standard input is not sent to `{program}`; --stdin sends it, and without a \
@@ -218,55 +218,58 @@ pub async fn submit(mut submit: Submit) -> anyhow::Result<ExitCode> {
         );
     }
 
-    submit.take_input()?;
-    script_options::follow(&mut submit)?;
-    if submit.dry_run {
-        return dry_run::print(&submit).await;
+    arguments.take_input()?;
+    script_options::apply_directives(&mut arguments)?;
+    if arguments.dry_run {
+        return dry_run::print(&arguments).await;
     }
 
-    let begun = clock::wall();
-    let client = client(&submit.common)?;
-    submit.resolve_jobs(&client).await?;
-    let (id, count) = make(&client, &submit).await?;
-    if submit.wait {
-        sent::Collected::remember(&client, &id, &submit.collect);
-        let ended = follow::progress::wait(&client, &id, submit.common.output).await;
-        collect::all(&client, &id, &submit.collect, Path::new("."), Some(begun)).await?;
-        return ended;
+    let started_at = clock::wall();
+    let client = client(&arguments.common)?;
+    arguments.resolve_jobs(&client).await?;
+    let (id, count) = create_job(&client, &arguments).await?;
+    if arguments.wait {
+        origin_record::CollectRecord::remember(&client, &id, &arguments.collect);
+        let exit_code = follow::progress::wait(&client, &id, arguments.common.output).await;
+        collect::collect_files(&client, &id, &arguments.collect, Path::new("."), Some(started_at))
+            .await?;
+        return exit_code;
     }
 
-    match submit.common.output {
-        Output::Json => show(&json!({ "job": id, "pool": submit.pool, "tasks": count }))?,
-        Output::Text => {
-            let all = if count > 1 || submit.resume { " --all" } else { "" };
-            let next = format!(
-                "`lote job wait {id}` follows it, `lote job cat {id}{all}` shows what it wrote"
+    match arguments.common.output {
+        OutputFormat::Json => {
+            print_json_value(&json!({ "job": id, "pool": arguments.pool, "tasks": count }))?
+        }
+        OutputFormat::Text => {
+            let all_flag = if count > 1 || arguments.resume { " --all" } else { "" };
+            let hint = format!(
+                "`lote job wait {id}` follows it, `lote job cat {id}{all_flag}` shows what it wrote"
             );
-            let next = hints::next_step(next, &format!("tasks/{id}"));
-            println!("job {id}: {count} task(s); {next}")
+            let hint = hints::next_step(hint, &format!("tasks/{id}"));
+            println!("job {id}: {count} task(s); {hint}")
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
-pub fn new_name() -> String {
-    named("job")
+pub fn new_job_id() -> String {
+    job_id_from_name("job")
 }
 
 /// Generates a unique job id from a name that several jobs may share.
-fn named(name: &str) -> String {
+fn job_id_from_name(name: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
     let name: String =
-        name.chars().take(ID_BEGINS_MAX).map(|c| if is_plain(c) { c } else { '-' }).collect();
+        name.chars().take(ID_PREFIX_MAX).map(|c| if is_plain(c) { c } else { '-' }).collect();
     // Commands would take an id with a leading `-` for an option.
     let prefix = if name.starts_with('-') { "job" } else { "" };
     format!("{prefix}{name}-{}", &uuid::Uuid::new_v4().simple().to_string()[..8])
 }
 
-impl Submit {
+impl SubmitArguments {
     /// Takes the parts of a Slurm request that every submitting command treats the same. Options
     /// that are already set take precedence.
-    fn adopt(&mut self, request: &JobRequest, resources: ResourceOptions) {
+    fn apply_slurm_request(&mut self, request: &JobRequest, resources: ResourceArguments) {
         self.wants = resources;
         self.time_limit = self.time_limit.or(request.time_limit_s.map(Seconds));
         self.no_requeue |= request.no_requeue;
@@ -281,7 +284,7 @@ impl Submit {
         }
     }
 
-    fn is_many(&self) -> bool {
+    fn is_sweep(&self) -> bool {
         self.array.is_some() || self.list_file().is_some() || lists::has_lists(&self.command)
     }
 
@@ -310,7 +313,7 @@ impl Submit {
     /// Puts the shell and the line of `--shell` before the command's lists.
     fn add_shell(&mut self) -> anyhow::Result<()> {
         let Some(line) = &self.shell else { return Ok(()) };
-        if let Some(word) = self.command.first().filter(|word| !lists::is_mark(word)) {
+        if let Some(word) = self.command.first().filter(|word| !lists::is_list_separator(word)) {
             bail!(
                 "--shell takes the whole line as one argument, but `{word}` follows it; put the \
                  line in single quotes"
@@ -325,7 +328,7 @@ impl Submit {
 
     fn job_name(&self) -> Option<&str> {
         match &self.batch {
-            Some(batch) => Some(&batch.order.name),
+            Some(slurm) => Some(&slurm.order.name),
             None => self.name.as_deref().or_else(|| self.script.as_ref()?.job_name.as_deref()),
         }
     }
@@ -333,13 +336,13 @@ impl Submit {
     /// Replaces `@17` and `@last` in the options that name an existing job.
     async fn resolve_jobs(&mut self, client: &Client) -> anyhow::Result<()> {
         for after in &mut self.after {
-            after.id = reference::exact(client, &after.id).await?;
+            after.id = reference::resolve_exact(client, &after.id).await?;
         }
 
         if self.resume
             && let Some(id) = &mut self.id
         {
-            *id = reference::exact(client, id).await?;
+            *id = reference::resolve_exact(client, id).await?;
         }
         Ok(())
     }
@@ -357,26 +360,29 @@ impl Submit {
                 !std::io::stdin().is_terminal(),
                 "there is nothing to run: end with a command, or give a script by standard input"
             );
-            let script = input::read()?;
+            let script = stdin::read()?;
             ensure!(
                 !script.is_empty(),
                 "there is nothing to run: the script that came by standard input is empty"
             );
             self.input = Some(script);
         } else if self.stdin {
-            self.input = Some(input::read()?).filter(|input| !input.is_empty());
+            self.input = Some(stdin::read()?).filter(|input| !input.is_empty());
         }
         Ok(())
     }
 }
 
 /// Creates the job with all of its tasks. Returns the job's id and the number of tasks.
-pub async fn make(client: &Client, submit: &Submit) -> anyhow::Result<(String, u64)> {
+pub async fn create_job(
+    client: &Client,
+    arguments: &SubmitArguments,
+) -> anyhow::Result<(String, u64)> {
     // The list is read first, so that an error in it leaves no job behind.
-    let mut task_set = TaskSet::of(submit)?;
+    let mut task_set = TasksToSubmit::from_arguments(arguments)?;
     let mut resumed = None;
-    if let Some(job) = submit.id.as_ref()
-        && submit.resume
+    if let Some(job) = arguments.id.as_ref()
+        && arguments.resume
     {
         resumed = ResumedJob::find(client, job, &mut task_set).await?;
         if task_set.tasks.count() == 0 {
@@ -384,33 +390,35 @@ pub async fn make(client: &Client, submit: &Submit) -> anyhow::Result<(String, u
         }
     }
 
-    let mut destination = Destination::find(client, submit).await?;
+    let mut destination = SubmitDestination::find(client, arguments).await?;
     ensure!(
-        destination.place.is_here() || !submit.bringing.is_typed(),
+        destination.place.is_here() || !arguments.snapshot.is_any_given(),
         "--bring, --with and --sync are for a job that runs in your folder; add --here"
     );
-    if submit.carried.has_folder() && submit.image.is_none() {
-        destination.trees = folder::container_of_trees(client, &destination.pool).await?;
+    if arguments.files.has_folder() && arguments.image.is_none() {
+        destination.tree_container =
+            snapshot::find_tree_container(client, &destination.pool).await?;
     }
 
     let PreparedJob { mut submission, origin, person } =
-        PreparedJob::make(client, submit, task_set, &destination).await?;
+        PreparedJob::build(client, arguments, task_set, &destination).await?;
     if destination.place.is_here() {
-        folder::arrange(client, &submit.bringing, person.as_ref(), &mut submission).await?;
+        snapshot::choose_placement(client, &arguments.snapshot, person.as_ref(), &mut submission)
+            .await?;
     }
 
-    if let Some(batch) = &submit.batch {
-        batch.allow_division(&mut submission);
+    if let Some(slurm) = &arguments.batch {
+        slurm.allow_division(&mut submission);
     }
 
     let id = submission.id.clone();
     let count = submission.tasks.count();
-    let sent = submission.sent.clone();
+    let sent_container = submission.sent.clone();
     if let Some(resumed) = resumed {
         resumed.apply(&mut submission);
     }
 
-    if !submit.wait
+    if !arguments.wait
         && submission.snapshot.as_ref().is_some_and(|snapshot| snapshot.courier.is_none())
     {
         eprintln!(
@@ -419,9 +427,11 @@ pub async fn make(client: &Client, submit: &Submit) -> anyhow::Result<(String, u
         );
     }
 
-    let run = submission.id.clone();
-    let receipt = match send::all(client, person.as_ref(), submission, &submit.after).await {
-        Err(error) if run != id && code_of(&error) == "JobExists" => {
+    let run_id = submission.id.clone();
+    let receipt = match send::send_submission(client, person.as_ref(), submission, &arguments.after)
+        .await
+    {
+        Err(error) if run_id != id && error_code(&error) == "JobExists" => {
             bail!(
                 "another command has just resumed the job `{id}`, so this one added nothing; run \
                  it again"
@@ -430,19 +440,19 @@ pub async fn make(client: &Client, submit: &Submit) -> anyhow::Result<(String, u
         receipt => receipt?,
     };
 
-    if let Some(container) = &sent {
-        origin.remember(client, &run, container);
+    if let Some(container) = &sent_container {
+        origin.remember(client, &run_id, container);
     }
 
-    if let Some(batch) = &submit.batch {
-        let _ = batch.number.set(receipt.number);
-    } else if submit.when.hold {
-        eprintln!("lote: the job is held; `lote job release {run}` lets it start");
+    if let Some(slurm) = &arguments.batch {
+        let _ = slurm.number.set(receipt.number);
+    } else if arguments.when.hold {
+        eprintln!("lote: the job is held; `lote job release {run_id}` lets it start");
     }
-    if let Some(begin) = submit.when.begin {
-        eprintln!("lote: the job starts no earlier than {}", local_time::shown(begin));
+    if let Some(begin) = arguments.when.begin {
+        eprintln!("lote: the job starts no earlier than {}", local_time::format_local(begin));
     }
-    if destination.found.is_err_and(|error| code_of(&error) == "PoolNotFound") {
+    if destination.pool_lookup.is_err_and(|error| error_code(&error) == "PoolNotFound") {
         eprintln!("lote: there is no pool `{}` yet; the job waits for it", destination.pool);
     }
 

@@ -4,18 +4,18 @@
 //! certificate authority, by which joined workers recognise the cluster after a restart and after
 //! `lote init`.
 
-use super::cluster::{self, SavedCoordinator};
-use super::folder::Folder;
 use super::https;
-use super::settings::{JoinSettings, UpSettings};
+use super::locked_data_dir::LockedDataDir;
+use super::saved_membership::{self, SavedCoordinator};
+use super::up_settings::{JoinSettings, UpSettings};
 use anyhow::{Context, ensure};
-use lote_api::members::{MadeToken, NewToken};
+use lote_api::members::{CreatedJoinToken, JoinTokenRequest};
 use lote_client::Client;
 use lote_client::data_dir::JOINABLE_FILE;
-use lote_coordinator::join::Joinable;
+use lote_coordinator::join::JoinConfig;
 use lote_core::state::Cluster;
 use lote_shared::network::PeerId;
-use lote_shared::voucher::{SOCKETS, socket_of_root};
+use lote_shared::voucher::{SOCKETS_FOLDER, root_socket_name};
 use lote_types::model::MemberRole;
 use lote_worker::users::TaskUsers;
 use serde::{Deserialize, Serialize};
@@ -25,11 +25,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 
-const TOKEN_SECONDS: u64 = 60 * 60;
+const TOKEN_LIFETIME_S: u64 = 60 * 60;
 
 /// The settings that must survive a restart.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Saved {
+pub struct SavedJoinSettings {
     pub coordinator: SavedCoordinator,
     /// The port that joined workers dial. It is saved so that `--p2p-port 0` chooses a port only
     /// once.
@@ -37,35 +37,35 @@ pub struct Saved {
 }
 
 /// Reads the saved settings; `None` if the folder was never started with `--allow-join`.
-pub fn saved(data_dir: &Path) -> anyhow::Result<Option<Saved>> {
-    cluster::read(data_dir, JOINABLE_FILE)
+pub fn read_saved(data_dir: &Path) -> anyhow::Result<Option<SavedJoinSettings>> {
+    saved_membership::read(data_dir, JOINABLE_FILE)
 }
 
 /// The addresses and keys with which other machines reach this one.
 #[derive(Debug)]
-pub struct Opening {
-    pub joinable: Joinable,
+pub struct JoinEndpoints {
+    pub joinable: JoinConfig,
     pub p2p_bind: SocketAddr,
     /// The name or address of this machine.
     pub host: String,
 }
 
-impl Opening {
+impl JoinEndpoints {
     pub fn prepare(
-        folder: &Folder,
+        data_dir: &LockedDataDir,
         settings: &UpSettings,
         join: &JoinSettings,
-    ) -> anyhow::Result<Opening> {
+    ) -> anyhow::Result<JoinEndpoints> {
         let host = join.advertise.clone().map_or_else(outward_host, Ok)?;
-        let any = match host.parse() {
+        let unspecified = match host.parse() {
             Ok(IpAddr::V6(_)) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
             _ => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
         };
 
-        let earlier = saved(folder.path())?;
+        let earlier = read_saved(data_dir.path())?;
         let p2p_port = match (settings.p2p_port, &earlier) {
             (0, Some(earlier)) => earlier.p2p_port,
-            (0, None) => std::net::TcpListener::bind((any, 0))
+            (0, None) => std::net::TcpListener::bind((unspecified, 0))
                 .context("finding a free port")?
                 .local_addr()?
                 .port(),
@@ -73,34 +73,38 @@ impl Opening {
         };
 
         let coordinator =
-            SavedCoordinator::founder(folder, "coordinator".to_owned(), settings.lease_ms)?;
-        let bind = SocketAddr::new(any, join.port);
+            SavedCoordinator::founder(data_dir, "coordinator".to_owned(), settings.lease_ms)?;
+        let bind = SocketAddr::new(unspecified, join.port);
         let domain = settings.domain.as_deref().unwrap_or(https::DOMAIN);
-        let names = cluster::certificate_names(
+        let names = saved_membership::certificate_names(
             Some(&host),
             Some(domain),
             &[bind],
             &settings.certificate_names,
         );
 
-        let joinable = Joinable {
+        let joinable = JoinConfig {
             settings: coordinator.settings(),
             name: coordinator.name.clone(),
             authority: Arc::new(coordinator.authority.clone()),
-            tls: coordinator.tls(folder, &names)?,
+            tls: coordinator.tls(data_dir, &names)?,
             bind,
             advertise: Some(host.clone()),
             peers: Vec::new(),
             is_embedded: true,
         };
 
-        cluster::write(folder, JOINABLE_FILE, &Saved { coordinator, p2p_port })?;
-        Ok(Opening { joinable, p2p_bind: SocketAddr::new(any, p2p_port), host })
+        saved_membership::write(
+            data_dir,
+            JOINABLE_FILE,
+            &SavedJoinSettings { coordinator, p2p_port },
+        )?;
+        Ok(JoinEndpoints { joinable, p2p_bind: SocketAddr::new(unspecified, p2p_port), host })
     }
 }
 
 fn outward_host() -> anyhow::Result<String> {
-    let address = cluster::outward_address();
+    let address = saved_membership::outward_address();
     ensure!(
         !address.is_loopback(),
         "--allow-join: this machine has no IPv4 address besides {address}; connect it to a \
@@ -113,8 +117,8 @@ fn outward_host() -> anyhow::Result<String> {
 /// the coordinator now refuses such confirmations. The worker still runs the tasks that root
 /// submitted earlier.
 pub fn stop_vouching_for_root(worker: PeerId) -> anyhow::Result<()> {
-    let socket = Path::new(SOCKETS).join(socket_of_root(&worker.to_string()));
-    if socket.exists() { super::folder::remove(&socket) } else { Ok(()) }
+    let socket = Path::new(SOCKETS_FOLDER).join(root_socket_name(&worker.to_string()));
+    if socket.exists() { super::locked_data_dir::remove_if_exists(&socket) } else { Ok(()) }
 }
 
 /// The notice for root that names the user that new tasks run as.
@@ -134,7 +138,7 @@ pub fn root_notice(users: TaskUsers) -> &'static str {
 
 /// Prints how to add a machine.
 pub async fn print_invitation(env: &BTreeMap<String, String>) {
-    match line(env).await {
+    match create_join_command(env).await {
         Ok(line) => println!(
             "To add a machine, run this line there. It works once, within an hour; `lote token \
              create` makes another token:\n  {line}"
@@ -148,27 +152,31 @@ pub async fn print_invitation(env: &BTreeMap<String, String>) {
 }
 
 /// Makes a token for one worker, and returns the command that uses it.
-pub async fn line(env: &BTreeMap<String, String>) -> anyhow::Result<String> {
+pub async fn create_join_command(env: &BTreeMap<String, String>) -> anyhow::Result<String> {
     let token =
-        create_token(&Client::from_env(env)?, &worker_token("lote up --allow-join")).await?;
+        create_token(&Client::from_env(env)?, &worker_token_request("lote up --allow-join"))
+            .await?;
     Ok(format!("lote worker --join {token}"))
 }
 
 /// The request for a token that admits one worker within an hour.
-pub(crate) fn worker_token(note: &str) -> NewToken {
-    NewToken {
+pub(crate) fn worker_token_request(note: &str) -> JoinTokenRequest {
+    JoinTokenRequest {
         role: MemberRole::Worker,
         uses: 1,
-        expires_seconds: TOKEN_SECONDS,
+        expires_seconds: TOKEN_LIFETIME_S,
         note: note.to_owned(),
         grants_trust: false,
     }
 }
 
-pub(crate) async fn create_token(client: &Client, wanted: &NewToken) -> anyhow::Result<String> {
-    let made: MadeToken =
-        serde_json::from_slice(&client.post("/lote/tokens", &json!(wanted)).await?)?;
-    Ok(made.token)
+pub(crate) async fn create_token(
+    client: &Client,
+    request: &JoinTokenRequest,
+) -> anyhow::Result<String> {
+    let created: CreatedJoinToken =
+        serde_json::from_slice(&client.post("/lote/tokens", &json!(request)).await?)?;
+    Ok(created.token)
 }
 
 /// The reason why other machines will get no work, if there is one.

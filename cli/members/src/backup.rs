@@ -10,20 +10,20 @@
 
 pub(crate) mod rotation;
 
-use crate::folder::Folder;
+use crate::locked_data_dir::LockedDataDir;
 use anyhow::{Context, bail, ensure};
 use futures::{StreamExt, TryStreamExt};
-use lote_client::refused::NO_ROUTE;
-use lote_client::{Client, code_of, is_passing};
+use lote_client::api_error::UNKNOWN_ROUTE_CODES;
+use lote_client::{Client, error_code, is_transient};
+use lote_coordinator::hold_after_restore;
 use lote_coordinator::replication::recover::{read_snapshot, restore as restore_state};
-use lote_coordinator::restored;
 use lote_core::state::{Cluster, ClusterVersion};
 use lote_keeper::removal::remove_tree;
 use lote_shared::chunks::read::references;
 use lote_shared::chunks::seal::{self, Seal};
 use lote_shared::chunks::{self, ChunkId, ChunkStore, Manifest};
 use lote_shared::clock;
-use lote_terminal::output::Output;
+use lote_terminal::output::OutputFormat;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -34,24 +34,24 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 /// The version of the backup layout that this build writes.
-const FORMAT: u32 = 1;
-const SNAPSHOT: &str = "state.snapshot";
-const CONTENT: &str = "content";
-const LIST: &str = "backup.json";
+const FORMAT_VERSION: u32 = 1;
+const SNAPSHOT_FILE: &str = "state.snapshot";
+const CONTENT_DIR: &str = "content";
+const INFO_FILE: &str = "backup.json";
 /// Marker file in an incomplete backup.
-const UNFINISHED: &str = "unfinished";
+const UNFINISHED_FILE: &str = "unfinished";
 /// Small files of the data folder that describe the cluster rather than this machine. Some may be
 /// missing.
-const FILES: [&str; 4] =
+const CLUSTER_FILES: [&str; 4] =
     ["account.json", "cluster.json", "ca.pem", lote_client::data_dir::JOINABLE_FILE];
-/// Size limit for each file in `FILES`.
+/// Size limit for each file in `CLUSTER_FILES`.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 /// Maximum number of chunks that are fetched concurrently.
-const FETCHES: usize = 8;
+const CONCURRENT_FETCHES: usize = 8;
 /// How long to retry a chunk that no coordinator sends, because a coordinator may have just died.
-const FETCH_WITHIN: Duration = Duration::from_secs(60);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause between two tries to fetch a chunk.
-const FETCH_AGAIN: Duration = Duration::from_secs(1);
+const FETCH_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
 pub struct BackupArguments {
@@ -66,7 +66,7 @@ pub struct BackupArguments {
     #[arg(long, env = "LOTE_DATA_DIR", default_value = ".lote", value_parser = lote_client::data_dir::parser())]
     data_dir: PathBuf,
     #[arg(long, value_enum, default_value_t)]
-    output: Output,
+    output: OutputFormat,
 }
 
 #[derive(Debug, clap::Args)]
@@ -77,13 +77,13 @@ pub struct RestoreArguments {
     #[arg(long)]
     data_dir: PathBuf,
     #[arg(long, value_enum, default_value_t)]
-    output: Output,
+    output: OutputFormat,
 }
 
 /// Describes the contents of a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct List {
+struct BackupInfo {
     format: u32,
     software: String,
     created: String,
@@ -97,26 +97,26 @@ struct List {
 }
 
 pub fn backup(arguments: BackupArguments) -> anyhow::Result<ExitCode> {
-    let take_into = |folder: &Path, previous: Option<&Path>| {
-        crate::block_on(take(&arguments, folder, previous))?
+    let create_in = |folder: &Path, previous: Option<&Path>| {
+        crate::block_on(create_backup(&arguments, folder, previous))?
     };
-    let list = match arguments.keep {
-        Some(keep) => rotation::add(&arguments.destination, keep, take_into)?,
-        None => take_into(&arguments.destination, None)?,
+    let info = match arguments.keep {
+        Some(keep) => rotation::add(&arguments.destination, keep, create_in)?,
+        None => create_in(&arguments.destination, None)?,
     };
-    print(arguments.output, "backed up", &list)
+    print_summary(arguments.output, "backed up", &info)
 }
 
 pub fn restore(arguments: RestoreArguments) -> anyhow::Result<ExitCode> {
-    let (list, cluster) = bring_back(&arguments.source, &arguments.data_dir)?;
-    let code = print(arguments.output, "restored", &list)?;
-    if arguments.output == Output::Text {
-        print_held(&cluster);
+    let (info, cluster) = restore_backup(&arguments.source, &arguments.data_dir)?;
+    let code = print_summary(arguments.output, "restored", &info)?;
+    if arguments.output == OutputFormat::Text {
+        print_held_jobs(&cluster);
     }
     Ok(code)
 }
 
-fn print_held(cluster: &Cluster) {
+fn print_held_jobs(cluster: &Cluster) {
     let mut jobs = cluster.jobs_to_hold_after_restore().peekable();
     if jobs.peek().is_none() {
         return;
@@ -132,34 +132,39 @@ fn print_held(cluster: &Cluster) {
     }
 
     let stays_old = cluster.version_held().is_some() && cluster.version() < ClusterVersion::V12;
-    let release = if stays_old { "lote job release JOB" } else { restored::RELEASE };
+    let release =
+        if stays_old { "lote job release JOB" } else { hold_after_restore::RELEASE_COMMAND };
     println!("cancel those that must not run again, then release the others with `{release}`");
 }
 
-fn print(output: Output, done: &str, list: &List) -> anyhow::Result<ExitCode> {
+fn print_summary(
+    output: OutputFormat,
+    action: &str,
+    info: &BackupInfo,
+) -> anyhow::Result<ExitCode> {
     match output {
-        Output::Json => println!("{}", serde_json::to_string_pretty(list)?),
-        Output::Text => {
-            let index = list.index.map_or("nothing".to_owned(), |index| index.to_string());
-            println!("{done} the state as of entry {index} and {} chunks", list.chunks);
-            println!("state hash {}", list.state_hash);
+        OutputFormat::Json => println!("{}", serde_json::to_string_pretty(info)?),
+        OutputFormat::Text => {
+            let index = info.index.map_or("nothing".to_owned(), |index| index.to_string());
+            println!("{action} the state as of entry {index} and {} chunks", info.chunks);
+            println!("state hash {}", info.state_hash);
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// Creates a folder that only its owner can read, because it will hold the account's keys.
-fn make_private(folder: &Path) -> anyhow::Result<()> {
-    let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(folder);
-    made.with_context(|| format!("making {}", folder.display()))
+fn create_private_dir(folder: &Path) -> anyhow::Result<()> {
+    let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(folder);
+    created.with_context(|| format!("making {}", folder.display()))
 }
 
 /// Creates the backup folder, or reuses that of an interrupted backup, whose chunks are still
 /// valid.
-fn make_destination(folder: &Path) -> anyhow::Result<()> {
-    let unfinished = folder.join(UNFINISHED);
-    if !unfinished.exists() || folder.join(LIST).exists() {
-        make_private(folder)?;
+fn prepare_destination(folder: &Path) -> anyhow::Result<()> {
+    let unfinished = folder.join(UNFINISHED_FILE);
+    if !unfinished.exists() || folder.join(INFO_FILE).exists() {
+        create_private_dir(folder)?;
         let mut entries =
             fs::read_dir(folder).with_context(|| format!("reading {}", folder.display()))?;
         ensure!(
@@ -170,15 +175,15 @@ fn make_destination(folder: &Path) -> anyhow::Result<()> {
         return lote_client::private_file::write_private(&unfinished, b"");
     }
 
-    for name in FILES.into_iter().chain([SNAPSHOT]).map(|name| folder.join(name)) {
-        if name.exists() {
-            fs::remove_file(&name).with_context(|| format!("removing {}", name.display()))?;
+    for path in CLUSTER_FILES.into_iter().chain([SNAPSHOT_FILE]).map(|path| folder.join(path)) {
+        if path.exists() {
+            fs::remove_file(&path).with_context(|| format!("removing {}", path.display()))?;
         }
     }
     Ok(())
 }
 
-pub(crate) fn hash_of(path: &Path) -> anyhow::Result<String> {
+pub(crate) fn hash_file(path: &Path) -> anyhow::Result<String> {
     let mut hasher = blake3::Hasher::new();
     let file = fs::File::open(path).with_context(|| format!("reading {}", path.display()))?;
     hasher.update_reader(file).with_context(|| format!("reading {}", path.display()))?;
@@ -195,35 +200,35 @@ fn copy_file(name: &str, from: &Path, to: &Path) -> anyhow::Result<()> {
 }
 
 /// Makes a backup in `folder`, which shares its unchanged content with the `previous` backup.
-async fn take(
+async fn create_backup(
     arguments: &BackupArguments,
     folder: &Path,
     previous: Option<&Path>,
-) -> anyhow::Result<List> {
-    make_destination(folder)?;
-    lote_client::data_dir::keep_out_of_git(folder)?;
+) -> anyhow::Result<BackupInfo> {
+    prepare_destination(folder)?;
+    lote_client::data_dir::write_gitignore(folder)?;
 
     let client = Client::from_env_file(&arguments.data_dir.join("lote.env"))?;
-    let snapshot = folder.join(SNAPSHOT);
+    let snapshot = folder.join(SNAPSHOT_FILE);
     client.get_to_file("/lote/backup/snapshot", &snapshot).await.context("fetching the state")?;
     let (index, state_hash, cluster) = read_snapshot(&snapshot)?;
 
-    make_private(&folder.join(CONTENT))?;
-    let store = ChunkStore::open(&folder.join(CONTENT))?;
+    create_private_dir(&folder.join(CONTENT_DIR))?;
+    let store = ChunkStore::open(&folder.join(CONTENT_DIR))?;
     let mut manifests = Vec::new();
     cluster.blobs().for_each_manifest(|manifest| manifests.push(*manifest));
-    let previous = previous.and_then(content_to_share);
+    let previous = previous.and_then(open_previous_content);
     let chunks = fetch_content(&client, &store, previous.as_ref(), &manifests).await?;
 
-    let mut files = BTreeMap::from([(SNAPSHOT.to_owned(), hash_of(&snapshot)?)]);
-    for name in FILES.into_iter().filter(|name| arguments.data_dir.join(name).exists()) {
+    let mut files = BTreeMap::from([(SNAPSHOT_FILE.to_owned(), hash_file(&snapshot)?)]);
+    for name in CLUSTER_FILES.into_iter().filter(|name| arguments.data_dir.join(name).exists()) {
         copy_file(name, &arguments.data_dir, folder)?;
-        files.insert(name.to_owned(), hash_of(&folder.join(name))?);
+        files.insert(name.to_owned(), hash_file(&folder.join(name))?);
     }
 
-    let list = List {
-        format: FORMAT,
-        software: lote_types::software::name().to_owned(),
+    let info = BackupInfo {
+        format: FORMAT_VERSION,
+        software: lote_types::build_name::name().to_owned(),
         created: clock::wall().to_string(),
         index,
         state_hash,
@@ -231,14 +236,14 @@ async fn take(
         files,
     };
     lote_client::private_file::write_private(
-        &folder.join(LIST),
-        &serde_json::to_vec_pretty(&list)?,
+        &folder.join(INFO_FILE),
+        &serde_json::to_vec_pretty(&info)?,
     )?;
 
-    let unfinished = folder.join(UNFINISHED);
+    let unfinished = folder.join(UNFINISHED_FILE);
     fs::remove_file(&unfinished).with_context(|| format!("removing {}", unfinished.display()))?;
     record_in_cluster(&client).await;
-    Ok(list)
+    Ok(info)
 }
 
 /// Tells the cluster that it has a new backup. The backup is good even if the cluster cannot record
@@ -246,7 +251,7 @@ async fn take(
 async fn record_in_cluster(client: &Client) {
     if let Err(error) =
         client.post(lote_api::status::BACKUP_TAKEN_PATH, &serde_json::json!({})).await
-        && !NO_ROUTE.contains(&code_of(&error))
+        && !UNKNOWN_ROUTE_CODES.contains(&error_code(&error))
     {
         eprintln!("lote: the backup is complete, but `lote status` will not show it: {error:#}");
     }
@@ -267,7 +272,7 @@ async fn fetch_content(
             }) {
                 Ok(()) => break,
                 // A chunk list is missing; its children are known only after it is fetched.
-                Err(chunks::Error::Missing(id)) => fetch(client, store, id).await?,
+                Err(chunks::Error::Missing(id)) => fetch_chunk(client, store, id).await?,
                 Err(error) => return Err(error.into()),
             }
         }
@@ -279,15 +284,15 @@ async fn fetch_content(
 
     let missing = needed.iter().copied().filter(|id| !store.contains(*id));
     futures::stream::iter(missing)
-        .map(|id| fetch(client, store, id))
-        .buffer_unordered(FETCHES)
+        .map(|id| fetch_chunk(client, store, id))
+        .buffer_unordered(CONCURRENT_FETCHES)
         .try_collect::<()>()
         .await?;
     Ok(needed.len() as u64)
 }
 
-fn content_to_share(backup: &Path) -> Option<ChunkStore> {
-    let opened = ChunkStore::open(&backup.join(CONTENT));
+fn open_previous_content(backup: &Path) -> Option<ChunkStore> {
+    let opened = ChunkStore::open(&backup.join(CONTENT_DIR));
     opened
         .inspect_err(|error| eprintln!("lote: warning: cannot reuse {}: {error}", backup.display()))
         .ok()
@@ -296,20 +301,20 @@ fn content_to_share(backup: &Path) -> Option<ChunkStore> {
 /// Hard-links an intact chunk. A chunk that cannot be linked stays missing, and is fetched.
 fn link_chunk(from: &ChunkStore, to: &ChunkStore, id: ChunkId) -> anyhow::Result<()> {
     if fs::hard_link(from.path(id), to.path(id)).is_ok() && to.read(id).is_err() {
-        crate::folder::remove(&to.path(id))?;
+        crate::locked_data_dir::remove_if_exists(&to.path(id))?;
     }
     Ok(())
 }
 
-async fn fetch(client: &Client, store: &ChunkStore, id: ChunkId) -> anyhow::Result<()> {
-    let deadline = clock::monotonic() + FETCH_WITHIN;
+async fn fetch_chunk(client: &Client, store: &ChunkStore, id: ChunkId) -> anyhow::Result<()> {
+    let deadline = clock::monotonic() + FETCH_TIMEOUT;
     let bytes = loop {
         match client.get_bytes(&format!("/lote/backup/chunks/{id}")).await {
-            Err(error) if is_passing(&error) && clock::monotonic() < deadline => {
-                tokio::time::sleep(FETCH_AGAIN).await;
+            Err(error) if is_transient(&error) && clock::monotonic() < deadline => {
+                tokio::time::sleep(FETCH_RETRY_DELAY).await;
             }
-            answer => {
-                break answer.context(
+            response => {
+                break response.context(
                     "the backup is not finished; run the same command again to continue it",
                 )?;
             }
@@ -317,12 +322,12 @@ async fn fetch(client: &Client, store: &ChunkStore, id: ChunkId) -> anyhow::Resu
     };
 
     let tail = &bytes[bytes.len().saturating_sub(seal::MAX)..];
-    let damaged = |why: &str| anyhow::anyhow!("chunk {id} arrived damaged: {why}");
+    let damaged = |reason: &str| anyhow::anyhow!("chunk {id} arrived damaged: {reason}");
     let seal = Seal::decode(id, tail, bytes.len() as u64).map_err(damaged)?;
-    let is_true = |index: usize| {
+    let is_intact = |index: usize| {
         bytes.get(seal.unit_range(index)).is_some_and(|unit| seal.check_unit(index, unit))
     };
-    ensure!((0..seal.units.len()).all(is_true), damaged("a part of it does not have its hash"));
+    ensure!((0..seal.units.len()).all(is_intact), damaged("a part of it does not have its hash"));
 
     let data = bytes.get(..seal.length).ok_or_else(|| damaged("it is too short"))?;
     let mut group = store.group();
@@ -330,71 +335,86 @@ async fn fetch(client: &Client, store: &ChunkStore, id: ChunkId) -> anyhow::Resu
     Ok(group.commit()?)
 }
 
-fn bring_back(source: &Path, data_dir: &Path) -> anyhow::Result<(List, Cluster)> {
-    let path = source.join(LIST);
+fn restore_backup(source: &Path, data_dir: &Path) -> anyhow::Result<(BackupInfo, Cluster)> {
+    let path = source.join(INFO_FILE);
     let text = fs::read(&path).with_context(|| {
         format!(
             "{} cannot be read: this is no backup, or one that was not finished",
             path.display()
         )
     })?;
-    let list: List =
+    let info: BackupInfo =
         serde_json::from_slice(&text).with_context(|| format!("{} is damaged", path.display()))?;
 
-    if list.format > FORMAT {
+    if info.format > FORMAT_VERSION {
         bail!(
             "{} was made by a newer lote (format {}); use that version",
             source.display(),
-            list.format
+            info.format
         );
     }
 
-    ensure!(list.files.contains_key(SNAPSHOT), "{} names no state; it is damaged", path.display());
-    let names = FILES.into_iter().chain([SNAPSHOT]);
-    for (name, expected) in names.filter_map(|name| Some((name, list.files.get(name)?))) {
-        let found = hash_of(&source.join(name))?;
+    ensure!(
+        info.files.contains_key(SNAPSHOT_FILE),
+        "{} names no state; it is damaged",
+        path.display()
+    );
+    let names = CLUSTER_FILES.into_iter().chain([SNAPSHOT_FILE]);
+    for (name, expected) in names.filter_map(|name| Some((name, info.files.get(name)?))) {
+        let actual = hash_file(&source.join(name))?;
         ensure!(
-            found == *expected,
-            "{name} in the backup is damaged: its hash is {found}, not {expected}"
+            actual == *expected,
+            "{name} in the backup is damaged: its hash is {actual}, not {expected}"
         );
     }
 
-    let (_, _, cluster) = read_snapshot(&source.join(SNAPSHOT))?;
-    let folder = Folder::open_to_fill(data_dir)?;
-    let filled = fill(&folder, source, &list, &cluster).and_then(|()| folder.set_filled());
+    let (_, _, cluster) = read_snapshot(&source.join(SNAPSHOT_FILE))?;
+    let destination = LockedDataDir::open_to_fill(data_dir)?;
+    let filled = fill_data_dir(&destination, source, &info, &cluster)
+        .and_then(|()| destination.set_filled());
     filled.with_context(|| {
         format!("{} cannot be started until it is restored in full", data_dir.display())
     })?;
-    Ok((list, cluster))
+    Ok((info, cluster))
 }
 
-fn fill(folder: &Folder, source: &Path, list: &List, cluster: &Cluster) -> anyhow::Result<()> {
-    let home = folder.path().join("coordinator");
+fn fill_data_dir(
+    data_dir: &LockedDataDir,
+    source: &Path,
+    info: &BackupInfo,
+    cluster: &Cluster,
+) -> anyhow::Result<()> {
+    let coordinator_dir = data_dir.path().join("coordinator");
     // Delete files that an earlier attempt may have restored from another backup.
-    for old in FILES.into_iter().map(|name| folder.path().join(name)).chain([home.clone()]) {
+    for old in CLUSTER_FILES
+        .into_iter()
+        .map(|name| data_dir.path().join(name))
+        .chain([coordinator_dir.clone()])
+    {
         remove_tree(&old).with_context(|| format!("removing {}", old.display()))?;
     }
 
-    for name in FILES.into_iter().filter(|name| list.files.contains_key(*name)) {
-        copy_file(name, source, folder.path())?;
+    for name in CLUSTER_FILES.into_iter().filter(|name| info.files.contains_key(*name)) {
+        copy_file(name, source, data_dir.path())?;
     }
 
-    make_private(&home)?;
+    create_private_dir(&coordinator_dir)?;
     let mut manifests = Vec::new();
     cluster.blobs().for_each_manifest(|manifest| manifests.push(*manifest));
-    copy_content(&source.join(CONTENT), &home.join("chunks"), &manifests)?;
+    copy_content(&source.join(CONTENT_DIR), &coordinator_dir.join("chunks"), &manifests)?;
 
-    let restored = restore_state(&source.join(SNAPSHOT), &home)?;
+    let restored = restore_state(&source.join(SNAPSHOT_FILE), &coordinator_dir)?;
     ensure!(
-        restored.state_hash == list.state_hash && restored.index == list.index,
+        restored.state_hash == info.state_hash && restored.index == info.index,
         "the restored state has hash {} at {:?}, the backup {} at {:?}",
         restored.state_hash,
         restored.index,
-        list.state_hash,
-        list.index
+        info.state_hash,
+        info.index
     );
 
-    restored::mark(&home).with_context(|| format!("marking {} as restored", home.display()))
+    hold_after_restore::mark(&coordinator_dir)
+        .with_context(|| format!("marking {} as restored", coordinator_dir.display()))
 }
 
 /// Copies and verifies the chunks that the manifests refer to.
@@ -426,16 +446,16 @@ mod tests {
     fn only_a_backup_that_was_interrupted_goes_on() {
         let home = tempfile::tempdir().unwrap();
         let folder = home.path().join("monday");
-        make_destination(&folder).unwrap();
-        fs::write(folder.join(SNAPSHOT), "half").unwrap();
-        make_private(&folder.join(CONTENT)).unwrap();
-        make_destination(&folder).unwrap();
-        assert!(folder.join(CONTENT).exists() && !folder.join(SNAPSHOT).exists());
-        fs::write(folder.join(LIST), "{}").unwrap();
-        assert!(make_destination(&folder).unwrap_err().to_string().contains("is not empty"));
+        prepare_destination(&folder).unwrap();
+        fs::write(folder.join(SNAPSHOT_FILE), "half").unwrap();
+        create_private_dir(&folder.join(CONTENT_DIR)).unwrap();
+        prepare_destination(&folder).unwrap();
+        assert!(folder.join(CONTENT_DIR).exists() && !folder.join(SNAPSHOT_FILE).exists());
+        fs::write(folder.join(INFO_FILE), "{}").unwrap();
+        assert!(prepare_destination(&folder).unwrap_err().to_string().contains("is not empty"));
         let other = home.path().join("other");
-        make_private(&other).unwrap();
+        create_private_dir(&other).unwrap();
         fs::write(other.join("mine"), "").unwrap();
-        assert!(make_destination(&other).unwrap_err().to_string().contains("is not empty"));
+        assert!(prepare_destination(&other).unwrap_err().to_string().contains("is not empty"));
     }
 }

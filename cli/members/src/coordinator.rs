@@ -1,23 +1,23 @@
 //! `lote coordinator`: runs one coordinator, which creates a new cluster or joins an existing one.
 
-use crate::announce::announce;
-use crate::cluster::{self, Joined, SavedCoordinator};
 use crate::discover;
-use crate::folder::Folder;
-use crate::kept_workers::KeptWorkers;
+use crate::embedded_workers::EmbeddedWorkers;
+use crate::locked_data_dir::LockedDataDir;
 use crate::member_settings::{CoordinatorArguments, CoordinatorSettings};
-use crate::stop::Signals;
+use crate::saved_membership::{self, SavedCoordinator, SavedJoin};
+use crate::signals::StopSignals;
+use crate::write_env_file::write_when_ready;
 use anyhow::{Context, bail, ensure};
-use lote_client::data_dir::{Account, CA_FILE};
-use lote_client::env_file::{self, Endpoints};
+use lote_client::data_dir::{CA_FILE, EmbeddedAccount};
+use lote_client::env_file::{self, ClientEndpoints};
 use lote_client::secret_arguments;
 
-use lote_coordinator::join::client::Newcomer;
+use lote_coordinator::join::client::JoiningMember;
 use lote_coordinator::join::message::check_name;
-use lote_coordinator::join::token::Token;
-use lote_coordinator::join::{Front, Https, Joinable, base_url};
+use lote_coordinator::join::token::JoinToken;
+use lote_coordinator::join::{HttpsConfig, JoinConfig, PublicEndpoints, base_url};
 use lote_coordinator::service::{Coordinator, CoordinatorConfig};
-use lote_shared::network::{Identity, multiaddr};
+use lote_shared::network::{PeerIdentity, multiaddr};
 use lote_types::model::MemberRole;
 use std::convert::Infallible;
 use std::process::ExitCode;
@@ -26,7 +26,7 @@ use std::time::Duration;
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often a coordinator prints its progress while it catches up.
-const TELL_EVERY: Duration = Duration::from_secs(3);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 
 pub fn main(mut arguments: CoordinatorArguments) -> anyhow::Result<ExitCode> {
     arguments.join = secret_arguments::take_token(arguments.join)?;
@@ -37,87 +37,95 @@ pub fn main(mut arguments: CoordinatorArguments) -> anyhow::Result<ExitCode> {
 /// Chooses the address to advertise, if the settings imply none.
 pub(crate) fn choose_address(settings: &mut CoordinatorSettings) {
     if settings.advertise.is_none() && settings.p2p_bind.ip().is_unspecified() {
-        settings.advertise = Some(cluster::outward_address().to_string());
+        settings.advertise = Some(saved_membership::outward_address().to_string());
     }
 }
 
 async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
     choose_address(&mut settings);
-    let token = settings.join.as_deref().map(Token::parse).transpose()?;
-    let folder = Folder::open(&settings.data_dir)?;
-    folder.remove_env()?;
+    let token = settings.join.as_deref().map(JoinToken::parse).transpose()?;
+    let data_dir = LockedDataDir::open(&settings.data_dir)?;
+    data_dir.remove_env()?;
 
-    let facts = match (cluster::facts::<SavedCoordinator>(folder.path())?, token) {
-        (Some(facts), token) => {
+    let saved = match (
+        saved_membership::read_membership::<SavedCoordinator>(data_dir.path())?,
+        token,
+    ) {
+        (Some(saved), token) => {
             if let Some(token) = token {
-                let authority = facts.authority.fingerprint()?;
-                cluster::check_token(folder.path(), &facts.cluster_id, &authority, &token)?;
+                let authority = saved.authority.fingerprint()?;
+                saved_membership::check_token(
+                    data_dir.path(),
+                    &saved.cluster_id,
+                    &authority,
+                    &token,
+                )?;
                 ensure!(
-                    facts.has_joined_by(&token),
+                    saved.has_joined_by(&token),
                     "{} is that of a coordinator already; start it without --join, or join with \
                      an empty --data-dir",
-                    folder.path().display()
+                    data_dir.path().display()
                 );
             }
 
             // Only warn about `--replace`, because the option may have been left in a unit file.
-            if let Some(old) = &settings.replace {
+            if let Some(replaced) = &settings.replace {
                 eprintln!(
                     "lote: --replace counts only when a coordinator joins, and this one has \
-                     joined before; if {old} is still a member, `lote host remove {old}` removes \
+                     joined before; if {replaced} is still a member, `lote host remove {replaced}` removes \
                      it"
                 );
             }
-            facts
+            saved
         }
         (None, Some(token)) => {
             // Check the ports first: a coordinator that joins and then cannot listen counts towards
             // the quorum but cannot vote.
             settings.check_ports()?;
-            join(&settings, &folder, &token).await?
+            join(&settings, &data_dir, &token).await?
         }
         (None, None) => bail!(
             "{} belongs to no cluster; make one with `lote init --data-dir {0}`, or join one with \
              --join TOKEN",
-            folder.path().display()
+            data_dir.path().display()
         ),
     };
 
-    let account = folder.account()?;
-    let joinable = joinable(&settings, &folder, &facts)?;
-    let kept = KeptWorkers::find(folder.path())?;
+    let account = data_dir.account()?;
+    let joinable = build_joinable(&settings, &data_dir, &saved)?;
+    let embedded_workers = EmbeddedWorkers::find(data_dir.path())?;
     let config = CoordinatorConfig {
-        data_dir: folder.path().join("coordinator"),
+        data_dir: data_dir.path().join("coordinator"),
         account_name: account.name.clone(),
         account_key: account.key_bytes()?,
         batch_bind: settings.batch_bind,
         blob_bind: settings.blob_bind,
         p2p_bind: settings.p2p_bind,
         discover: settings.discover,
-        admit: kept.admissions(),
-        front: Front {
-            https: settings.https.then(|| Https {
+        admit: embedded_workers.admissions(),
+        front: PublicEndpoints {
+            https: settings.https.then(|| HttpsConfig {
                 tls: joinable.tls.clone(),
-                authority: facts.authority.certificate.clone(),
+                authority: saved.authority.certificate.clone(),
             }),
             domain: settings.domain.clone(),
             names: settings.certificate_names.clone(),
             origins: settings.origins.clone(),
         },
         joinable: Some(joinable.clone()),
-        joined: facts.joined.as_ref().map(Joined::seat),
-        lease_ms: facts.lease_ms,
+        joined: saved.joined.as_ref().map(SavedJoin::join_info),
+        lease_ms: saved.lease_ms,
         storage: settings.storage,
         faults: Default::default(),
     };
 
     let coordinator = Coordinator::start_with_console(lote_console::routes, config).await?;
-    kept.introduce(&coordinator, &facts)?;
+    embedded_workers.save_memberships(&coordinator, &saved)?;
     if let Some(command) = &settings.status_command {
-        coordinator.report_status_to(command.clone(), folder.path().join("reported-status"));
+        coordinator.report_status_to(command.clone(), data_dir.path().join("reported-status"));
     }
 
-    let endpoints = Endpoints {
+    let endpoints = ClientEndpoints {
         batch: base_url(Some(&joinable), settings.https, coordinator.batch_address()),
         blob: match &settings.domain {
             Some(domain) => {
@@ -133,34 +141,37 @@ async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
                 format!("{base}/{}", account.name)
             }
         },
-        ca_file: settings.https.then(|| folder.path().join(CA_FILE)),
+        ca_file: settings.https.then(|| data_dir.path().join(CA_FILE)),
         others: coordinator.others(),
     };
 
     // Listen for signals before announcing the start, because a script may send a signal at once.
-    let mut signals = Signals::listen()?;
+    let mut signals = StopSignals::listen()?;
     let mut workers = Vec::new();
-    let serves = async {
+    let serving = async {
         tokio::select! {
-            announced = announce(&folder, &account, &endpoints, false) => announced?,
-            never = tell_progress(&coordinator) => match never {},
+            announced = write_when_ready(&data_dir, &account, &endpoints, false) => announced?,
+            never = print_progress(&coordinator) => match never {},
         };
 
-        println!("coordinator {} of cluster {} is up", facts.name, facts.cluster_id);
+        println!("coordinator {} of cluster {} is up", saved.name, saved.cluster_id);
         println!("  batch     {}", endpoints.batch);
         println!("  blob      {}", endpoints.blob);
         if let Some(address) = coordinator.join_address() {
             println!("  join      {}", joinable.join_address(address));
         }
-        println!("  settings  {}", folder.env_path().display());
-        println!("Let a worker in with:  lote token create --data-dir {}", folder.path().display());
+        println!("  settings  {}", data_dir.env_path().display());
+        println!(
+            "Let a worker in with:  lote token create --data-dir {}",
+            data_dir.path().display()
+        );
 
-        workers = kept.start(&coordinator, &settings)?;
-        keep_announced(&coordinator, &folder, account.clone(), endpoints.clone()).await
+        workers = embedded_workers.start(&coordinator, &settings)?;
+        keep_env_file_current(&coordinator, &data_dir, account.clone(), endpoints.clone()).await
     };
 
     let failure = tokio::select! {
-        ended = serves => ended.err(),
+        result = serving => result.err(),
         _ = signals.next() => None,
         reason = coordinator.stopped() => Some(anyhow::anyhow!("the coordinator stopped by itself: {reason}")),
     };
@@ -171,7 +182,7 @@ async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
         futures::future::join_all(workers).await;
     }
 
-    folder.remove_env()?;
+    data_dir.remove_env()?;
     tokio::time::timeout(STOP_TIMEOUT, coordinator.shutdown()).await.with_context(|| {
         format!("the coordinator did not stop within {} s", STOP_TIMEOUT.as_secs())
     })?;
@@ -180,61 +191,62 @@ async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
 }
 
 /// Prints the coordinator's progress through the replicated log while it catches up.
-async fn tell_progress(coordinator: &Coordinator) -> Infallible {
-    let mut before = coordinator.progress();
+async fn print_progress(coordinator: &Coordinator) -> Infallible {
+    let mut previous = coordinator.progress();
     loop {
-        tokio::time::sleep(TELL_EVERY).await;
-        let now = coordinator.progress();
-        if now != before {
-            let (applied, received) = now;
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
+        let current = coordinator.progress();
+        if current != previous {
+            let (applied, received) = current;
             eprintln!(
                 "lote: catching up with the other coordinators: {applied} of {received} log \
                  entries so far"
             );
-            before = now;
+            previous = current;
         }
     }
 }
 
 /// Rewrites `lote.env` when the account's key changes, or when coordinators join, leave or change
 /// their address.
-async fn keep_announced(
+async fn keep_env_file_current(
     coordinator: &Coordinator,
-    folder: &Folder,
-    mut account: Account,
-    mut endpoints: Endpoints,
+    data_dir: &LockedDataDir,
+    mut account: EmbeddedAccount,
+    mut endpoints: ClientEndpoints,
 ) -> anyhow::Result<Infallible> {
     loop {
-        let known = account.key_bytes()?;
+        let known_key = account.key_bytes()?;
         tokio::select! {
-            key = coordinator.other_key(&account.name, &known) => {
+            key = coordinator.other_key(&account.name, &known_key) => {
                 account.set_key(&key);
-                folder.keep_account(&account)?;
+                data_dir.save_account(&account)?;
             }
             others = coordinator.changed_others(&endpoints.others) => endpoints.others = others,
         }
 
         // Do not probe the interfaces first: a new key must be written even while the cluster has
         // no majority.
-        folder.write_env(&env_file::settings(folder.path(), &account, &endpoints)?)?;
+        data_dir.write_env(&env_file::client_variables(data_dir.path(), &account, &endpoints)?)?;
     }
 }
 
-fn joinable(
+fn build_joinable(
     settings: &CoordinatorSettings,
-    folder: &Folder,
-    facts: &SavedCoordinator,
-) -> anyhow::Result<Joinable> {
+    data_dir: &LockedDataDir,
+    saved: &SavedCoordinator,
+) -> anyhow::Result<JoinConfig> {
     let bound = [settings.batch_bind, settings.blob_bind, settings.p2p_bind, settings.join_bind];
     let advertise = settings.advertise.as_deref();
     let domain = settings.domain.as_deref();
-    let names = cluster::certificate_names(advertise, domain, &bound, &settings.certificate_names);
+    let names =
+        saved_membership::certificate_names(advertise, domain, &bound, &settings.certificate_names);
 
-    Ok(Joinable {
-        settings: facts.settings(),
-        name: facts.name.clone(),
-        authority: Arc::new(facts.authority.clone()),
-        tls: facts.tls(folder, &names)?,
+    Ok(JoinConfig {
+        settings: saved.settings(),
+        name: saved.name.clone(),
+        authority: Arc::new(saved.authority.clone()),
+        tls: saved.tls(data_dir, &names)?,
         bind: settings.join_bind,
         advertise: settings.advertise.clone(),
         peers: settings.peers.clone(),
@@ -245,8 +257,8 @@ fn joinable(
 /// Joins the cluster, and saves the membership in the data folder.
 pub(crate) async fn join(
     settings: &CoordinatorSettings,
-    folder: &Folder,
-    token: &Token,
+    data_dir: &LockedDataDir,
+    token: &JoinToken,
 ) -> anyhow::Result<SavedCoordinator> {
     ensure!(
         token.role == MemberRole::Coordinator,
@@ -254,37 +266,42 @@ pub(crate) async fn join(
         token.role
     );
 
-    let name = settings.name.clone().unwrap_or_else(cluster::machine_name);
+    let name = settings.name.clone().unwrap_or_else(saved_membership::machine_name);
     check_name(&name).map_err(anyhow::Error::msg)?;
     let port = settings.p2p_bind.port();
     ensure!(port != 0, "a coordinator that joins needs a fixed port: --p2p-bind ADDRESS:PORT");
     let host = settings.advertise.clone().unwrap_or_else(|| settings.p2p_bind.ip().to_string());
 
-    let home = folder.path().join("coordinator");
-    std::fs::create_dir_all(&home).with_context(|| format!("making {}", home.display()))?;
-    let identity = Identity::load_or_create(&home.join("identity"))?;
+    let coordinator_dir = data_dir.path().join("coordinator");
+    std::fs::create_dir_all(&coordinator_dir)
+        .with_context(|| format!("making {}", coordinator_dir.display()))?;
+    let identity = PeerIdentity::load_or_create(&coordinator_dir.join("identity"))?;
 
-    let newcomer = Newcomer {
+    let joining_member = JoiningMember {
         name: name.clone(),
         addresses: vec![multiaddr(&host, port).to_string()],
-        machine: lote_shared::machine::hash(),
+        machine: lote_shared::machine_id::hash(),
         replaces: settings.replace.clone(),
     };
-    let answer = discover::join(token, &identity, &newcomer, settings.discover).await?;
+    let response = discover::join(token, &identity, &joining_member, settings.discover).await?;
     let (Some(member), Some(authority), Some(account)) =
-        (answer.member, answer.authority, answer.account)
+        (response.member, response.authority, response.account)
     else {
         bail!("the cluster's answer lacks what a coordinator needs; is it of another version?");
     };
 
-    folder.keep_account(&Account { name: account.name, key: account.key })?;
-    let facts = SavedCoordinator {
+    data_dir.save_account(&EmbeddedAccount { name: account.name, key: account.key })?;
+    let saved = SavedCoordinator {
         name,
-        cluster_id: answer.cluster_id,
-        lease_ms: answer.lease_ms,
+        cluster_id: response.cluster_id,
+        lease_ms: response.lease_ms,
         authority,
-        joined: Some(Joined { member, coordinators: answer.members, token: token.id.to_string() }),
+        joined: Some(SavedJoin {
+            member,
+            coordinators: response.members,
+            token: token.id.to_string(),
+        }),
     };
-    facts.write(folder)?;
-    Ok(facts)
+    saved.write(data_dir)?;
+    Ok(saved)
 }

@@ -7,11 +7,11 @@
 mod application;
 mod cluster;
 mod processes;
-mod words;
+mod word_count;
 mod workflow;
 
-use crate::stop::Signals;
-use crate::temporary::Temporary;
+use crate::signals::StopSignals;
+use crate::temp_data_dir::TempDataDir;
 use anyhow::{Context, anyhow};
 use cluster::{COORDINATORS, DemoCluster, WORKERS};
 use processes::MemberProcesses;
@@ -24,30 +24,30 @@ use tokio::signal::unix::{SignalKind, signal};
 /// The demo takes seconds. This limit only keeps a broken cluster from blocking it for ever.
 const TIME_LIMIT: Duration = Duration::from_secs(300);
 /// The exit code that shells report for a command that Ctrl-C has ended.
-const INTERRUPTED: u8 = 130;
+const INTERRUPTED_EXIT_CODE: u8 = 130;
 
 #[derive(Debug, clap::Args)]
-pub struct Arguments {
+pub struct DemoArguments {
     /// Keep the cluster's data and logs in a new folder in this one, instead of deleting them
     #[arg(long)]
     data_dir: Option<PathBuf>,
 }
 
-pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
+pub fn main(arguments: DemoArguments) -> anyhow::Result<ExitCode> {
     crate::block_on(async move {
         // Catch the signals before anything exists that would have to be removed.
-        let mut signals = Signals::listen()?;
+        let mut signals = StopSignals::listen()?;
         let mut hangups = signal(SignalKind::hangup())?;
 
-        let temporary = Temporary::create()?;
+        let temporary = TempDataDir::create()?;
         let kept_folder = arguments.data_dir.as_deref().map(create_kept_folder).transpose()?;
         let mut processes =
             MemberProcesses::new(kept_folder.as_deref().unwrap_or(temporary.path()))?;
 
         let outcome = tokio::select! {
             outcome = tokio::time::timeout(TIME_LIMIT, run(&mut processes)) => outcome,
-            _ = signals.next() => return Ok(ExitCode::from(INTERRUPTED)),
-            _ = hangups.recv() => return Ok(ExitCode::from(INTERRUPTED)),
+            _ = signals.next() => return Ok(ExitCode::from(INTERRUPTED_EXIT_CODE)),
+            _ = hangups.recv() => return Ok(ExitCode::from(INTERRUPTED_EXIT_CODE)),
         };
         outcome
             .unwrap_or_else(|_| Err(anyhow!("it did not finish in {} s", TIME_LIMIT.as_secs())))

@@ -3,14 +3,14 @@
 //! The command prepares the data folder, and runs itself again with `--background`. That process
 //! logs into the folder, and prints one line when it is ready.
 
-use crate::folder::Folder;
-use crate::settings::{UpArguments, UpSettings};
+use crate::locked_data_dir::LockedDataDir;
 use crate::up_process::UpProcess;
-use crate::{allow_join, neighbours};
+use crate::up_settings::{UpArguments, UpSettings};
+use crate::{allow_join, other_instances};
 use anyhow::{Context, ensure};
-use lote_client::data_dir::{self, ACCOUNT_FILE, NEAREST};
+use lote_client::data_dir::{self, ACCOUNT_FILE, DEFAULT_DATA_DIR};
 use lote_client::env_file::{ENV_FILE, read_env};
-use lote_client::personal::{self, PersonalQueue};
+use lote_client::personal_queue::{self, PersonalQueue};
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, BufRead, BufReader};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
@@ -21,15 +21,18 @@ const LOG_FILE: &str = "lote.log";
 const EARLIER_LOG_FILE: &str = "lote.log.1";
 
 /// The nearest `.lote`, or else the folder of the personal queue.
-pub fn default_folder() -> anyhow::Result<PathBuf> {
-    let nearest = data_dir::find(NEAREST.into());
-    if !data_dir::is_none(&nearest) {
+pub fn default_data_dir() -> anyhow::Result<PathBuf> {
+    let nearest = data_dir::find(DEFAULT_DATA_DIR.into());
+    if !data_dir::is_unavailable(&nearest) {
         return Ok(nearest);
     }
 
-    let folder = personal::folder().context("HOME is not set; name a folder with --data-dir")?;
-    let owner =
-        folder.ancestors().find_map(|above| fs::metadata(above).ok()).map(|facts| facts.uid());
+    let folder = personal_queue::default_data_dir()
+        .context("HOME is not set; name a folder with --data-dir")?;
+    let owner = folder
+        .ancestors()
+        .find_map(|ancestor| fs::metadata(ancestor).ok())
+        .map(|metadata| metadata.uid());
     ensure!(
         owner.is_none_or(|owner| [0, rustix::process::geteuid().as_raw()].contains(&owner)),
         "{} is in another user's folder; set HOME, or name a folder with --data-dir",
@@ -58,19 +61,19 @@ pub fn main(arguments: &UpArguments) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
 
-    let folder = Folder::open(data_dir)?;
+    let locked = LockedDataDir::open(data_dir)?;
     let is_new = is_new(data_dir);
     if is_new {
         fs::set_permissions(data_dir, Permissions::from_mode(0o700))
             .with_context(|| format!("making {} private", data_dir.display()))?;
-        PersonalQueue { machine: lote_shared::machine::name(), exports_all: true }
+        PersonalQueue { machine: lote_shared::machine_id::name(), exports_all: true }
             .write(data_dir)?;
     }
 
     set_export(data_dir, arguments.export_choice().or(is_new.then_some(true)))?;
     let log = open_log(data_dir)
         .with_context(|| format!("opening {LOG_FILE} in {}", data_dir.display()))?;
-    drop(folder);
+    drop(locked);
 
     let is_ready = start_background(log).context("starting `lote up` in the background")?;
     // So far the log has only the notes or the error of this start.
@@ -118,10 +121,12 @@ fn open_log(data_dir: &Path) -> io::Result<File> {
 fn start_background(log: File) -> anyhow::Result<bool> {
     // An inherited pipe or lock would keep the caller, such as `ssh` or `flock`, waiting for as
     // long as the cluster runs.
-    lote_keeper::sys::keep_files();
+    lote_keeper::sys::set_close_on_exec();
 
     let mut command = Command::new(std::env::current_exe()?);
-    command.args(std::env::args_os().skip(1).filter(|word| word != "--")).arg("--background");
+    command
+        .args(std::env::args_os().skip(1).filter(|argument| argument != "--"))
+        .arg("--background");
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log).spawn()?;
 
     let mut output = BufReader::new(child.stdout.take().context("it has no output")?);
@@ -134,7 +139,7 @@ fn start_background(log: File) -> anyhow::Result<bool> {
 
 /// Prints the variable to set, if commands would not find this cluster.
 pub fn print_how_to_select(data_dir: &Path) -> anyhow::Result<()> {
-    if data_dir::usual().canonicalize().ok() != Some(data_dir.canonicalize()?) {
+    if data_dir::from_env_or_default().canonicalize().ok() != Some(data_dir.canonicalize()?) {
         let folder = data_dir.to_string_lossy();
         println!(
             "Commands use this cluster only after:  export LOTE_DATA_DIR={}",
@@ -170,17 +175,17 @@ pub fn enter_background(arguments: UpArguments) -> anyhow::Result<UpSettings> {
     rustix::process::setsid().context("leaving the terminal")?;
 
     let data_dir = arguments.clone().resolve()?.data_dir.canonicalize()?;
-    let has_neighbour = neighbours::has_other_worker(&data_dir);
+    let has_other_instance = other_instances::has_other_worker(&data_dir);
     // Machines that have joined know the earlier port, which 0 selects.
-    let has_saved_port = allow_join::saved(&data_dir)?.is_some();
+    let has_saved_port = allow_join::read_saved(&data_dir)?.is_some();
     let is_usable = |port| {
         let is_replaced = has_saved_port && port == crate::member_settings::P2P_BIND.port();
-        !has_neighbour && !is_replaced && neighbours::is_port_free(port)
+        !has_other_instance && !is_replaced && other_instances::is_port_free(port)
     };
     let mut settings =
         arguments.resolve_with_ports(|port| if is_usable(port) { port } else { 0 })?;
 
-    if has_neighbour {
+    if has_other_instance {
         eprintln!(
             "lote: another Lote runs on this machine, and neither knows of the other's tasks. \
              This one takes free ports, and GPUs only with --gpus"
@@ -197,10 +202,11 @@ pub fn enter_background(arguments: UpArguments) -> anyhow::Result<UpSettings> {
 /// Refuses a new `./.lote` on the port of the running personal queue. It could not start, and its
 /// folder would hide that queue.
 pub fn check_second_cluster(settings: &UpSettings) -> anyhow::Result<()> {
-    let is_queue_up = personal::folder().is_some_and(|folder| UpProcess::find(&folder).is_some());
+    let is_queue_up =
+        personal_queue::default_data_dir().is_some_and(|folder| UpProcess::find(&folder).is_some());
     ensure!(
-        !(is_queue_up && data_dir::is_none(&settings.data_dir))
-            || neighbours::is_port_free(settings.batch_port),
+        !(is_queue_up && data_dir::is_unavailable(&settings.data_dir))
+            || other_instances::is_port_free(settings.batch_port),
         "your queue is already up, and `lote submit` works from any folder; `lote down` stops it"
     );
     Ok(())

@@ -3,80 +3,82 @@
 //! Multicast only supplies addresses. The token authenticates the coordinator there, as at any
 //! other address.
 
-use lote_coordinator::join::client::{self, Error, Newcomer};
-use lote_coordinator::join::message::Answer;
-use lote_coordinator::join::token::{ADDRESSES_MAX, Token};
-use lote_shared::network::{Config, Identity, Multiaddr, Network, multiaddr};
+use lote_coordinator::join::client::{self, Error, JoiningMember};
+use lote_coordinator::join::message::JoinResponse;
+use lote_coordinator::join::token::{ADDRESSES_MAX, JoinToken};
+use lote_shared::network::{Multiaddr, Network, NetworkConfig, PeerIdentity, multiaddr};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
-const LOOKS: u32 = 40;
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLLS_MAX: u32 = 40;
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub async fn join(
-    token: &Token,
-    identity: &Identity,
-    newcomer: &Newcomer,
-    discovers: bool,
-) -> anyhow::Result<Answer> {
-    match client::join(token, identity, newcomer).await {
-        Err(Error::Unreachable(why)) if discovers => {
+    token: &JoinToken,
+    identity: &PeerIdentity,
+    joining_member: &JoiningMember,
+    may_discover: bool,
+) -> anyhow::Result<JoinResponse> {
+    match client::join(token, identity, joining_member).await {
+        Err(Error::Unreachable(reason)) if may_discover => {
             println!(
                 "no coordinator answers where the token says; looking on the local network ..."
             );
-            look_around(token, identity, newcomer, why).await
+            join_by_discovery(token, identity, joining_member, reason).await
         }
-        answer => Ok(answer?),
+        result => Ok(result?),
     }
 }
 
-async fn look_around(
-    token: &Token,
-    identity: &Identity,
-    newcomer: &Newcomer,
-    mut why: String,
-) -> anyhow::Result<Answer> {
+async fn join_by_discovery(
+    token: &JoinToken,
+    identity: &PeerIdentity,
+    joining_member: &JoiningMember,
+    mut reason: String,
+) -> anyhow::Result<JoinResponse> {
     // Use a throwaway identity, because this machine is not a member yet.
-    let config = Config::new(Identity::ephemeral(), vec![multiaddr("0.0.0.0", 0)]);
-    let network = Network::start(Config { discover: true, ..config }).await?;
+    let config = NetworkConfig::new(PeerIdentity::ephemeral(), vec![multiaddr("0.0.0.0", 0)]);
+    let network = Network::start(NetworkConfig { discover: true, ..config }).await?;
 
-    let mut looks = 0;
+    let mut polls = 0;
     let mut tried = BTreeSet::new();
     let ports: BTreeSet<&str> =
         token.addresses.iter().filter_map(|address| Some(address.rsplit_once(':')?.1)).collect();
-    let answer = loop {
-        looks += 1;
-        let machines: BTreeSet<IpAddr> = network.neighbours().iter().filter_map(ip_of).collect();
-        let new =
+    let result = loop {
+        polls += 1;
+        let machines: BTreeSet<IpAddr> = network.neighbours().iter().filter_map(parse_ip).collect();
+        let new_machines =
             machines.into_iter().filter(|machine| !tried.contains(machine)).collect::<Vec<_>>();
-        tried.extend(new.iter().copied());
-        let addresses: Vec<String> = new
+        tried.extend(new_machines.iter().copied());
+        let addresses: Vec<String> = new_machines
             .iter()
             .flat_map(|ip| ports.iter().map(move |port| join_address(*ip, port)))
             .collect();
 
-        let mut found = None;
-        for some in addresses.chunks(ADDRESSES_MAX) {
-            let there = Token { addresses: some.to_vec(), ..token.clone() };
-            match client::join(&there, identity, newcomer).await {
-                Err(Error::Unreachable(more)) => why = format!("{why}; {more}"),
-                answer => found = Some(answer),
+        let mut outcome = None;
+        for address_group in addresses.chunks(ADDRESSES_MAX) {
+            let candidate_token = JoinToken { addresses: address_group.to_vec(), ..token.clone() };
+            match client::join(&candidate_token, identity, joining_member).await {
+                Err(Error::Unreachable(other_reason)) => {
+                    reason = format!("{reason}; {other_reason}")
+                }
+                result => outcome = Some(result),
             }
-            if found.is_some() {
+            if outcome.is_some() {
                 break;
             }
         }
 
-        match found {
-            Some(answer) => break answer,
-            None if looks == LOOKS => break Err(Error::Unreachable(why)),
-            None => tokio::time::sleep(LOOK_EVERY).await,
+        match outcome {
+            Some(result) => break result,
+            None if polls == POLLS_MAX => break Err(Error::Unreachable(reason)),
+            None => tokio::time::sleep(POLL_INTERVAL).await,
         }
     };
 
     network.shutdown().await;
-    Ok(answer?)
+    Ok(result?)
 }
 
 fn join_address(ip: IpAddr, port: &str) -> String {
@@ -86,6 +88,6 @@ fn join_address(ip: IpAddr, port: &str) -> String {
     }
 }
 
-fn ip_of(address: &Multiaddr) -> Option<IpAddr> {
+fn parse_ip(address: &Multiaddr) -> Option<IpAddr> {
     address.to_string().split('/').nth(2)?.parse().ok()
 }

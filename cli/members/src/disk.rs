@@ -2,28 +2,28 @@
 //! folder, so it helps even when the disk is too full to start the cluster.
 
 use anyhow::Context;
-use lote_client::options::show;
-use lote_shared::large_files::{self, Large};
-use lote_terminal::output::{Column, Output, table};
+use lote_client::options::print_json_value;
+use lote_shared::large_files::{self, LargeFile};
+use lote_terminal::output::{OutputFormat, TableColumn, table};
 use lote_worker::node::reclaim;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-const SHOWN: usize = 20;
+const LISTED_MAX: usize = 20;
 /// How many folder levels below the data folder are reported separately; enough for
 /// `workers/0/chunks`.
-const DEPTH: usize = 3;
+const GROUP_DEPTH: usize = 3;
 const MIB: u64 = 1 << 20;
 
 #[derive(Debug, clap::Subcommand)]
-pub enum Disk {
+pub enum DiskCommand {
     /// List the largest files and folders of the data folder, and the free space of its disk.
     Show {
         #[command(flatten)]
-        folder: Folder,
+        folder: DataDirArguments,
         #[arg(long, value_enum, default_value_t)]
-        output: Output,
+        output: OutputFormat,
     },
     /// Delete files or folders of tasks, or application packages, and free their space at once.
     Remove {
@@ -31,21 +31,21 @@ pub enum Disk {
         #[arg(required = true)]
         paths: Vec<PathBuf>,
         #[command(flatten)]
-        folder: Folder,
+        folder: DataDirArguments,
     },
 }
 
 #[derive(Debug, clap::Args)]
-pub struct Folder {
+pub struct DataDirArguments {
     /// Data folder of `lote up`, a coordinator or a worker on this machine
     #[arg(long, env = "LOTE_DATA_DIR", default_value = ".lote", value_parser = lote_client::data_dir::parser())]
     data_dir: PathBuf,
 }
 
-pub fn main(disk: Disk) -> anyhow::Result<ExitCode> {
-    match disk {
-        Disk::Show { folder, output } => show_largest(&folder.data_dir, output)?,
-        Disk::Remove { paths, folder } => {
+pub fn main(command: DiskCommand) -> anyhow::Result<ExitCode> {
+    match command {
+        DiskCommand::Show { folder, output } => show_largest(&folder.data_dir, output)?,
+        DiskCommand::Remove { paths, folder } => {
             for path in paths {
                 reclaim::remove(&folder.data_dir, &path)
                     .with_context(|| format!("removing {}", path.display()))?;
@@ -56,24 +56,28 @@ pub fn main(disk: Disk) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn show_largest(folder: &Path, output: Output) -> anyhow::Result<()> {
-    let folder = folder
+fn show_largest(data_dir: &Path, output: OutputFormat) -> anyhow::Result<()> {
+    let data_dir = data_dir
         .canonicalize()
-        .with_context(|| format!("there is no data folder {}", folder.display()))?;
-    let disk = rustix::fs::statvfs(&folder)?;
+        .with_context(|| format!("there is no data folder {}", data_dir.display()))?;
+    let disk = rustix::fs::statvfs(&data_dir)?;
     let [free, total] =
         [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
     let (largest, folders) =
-        large_files::with_folders(&folder, SHOWN, |file| group_of(&folder, file));
+        large_files::largest_files_and_folders(&data_dir, LISTED_MAX, |file| {
+            group_folder(&data_dir, file)
+        });
 
-    if output == Output::Json {
-        let listed = |all: &[Large]| {
+    if output == OutputFormat::Json {
+        let render = |entries: &[LargeFile]| {
             Vec::from_iter(
-                all.iter().map(|Large { bytes, path }| json!({ "bytes": bytes, "path": path })),
+                entries
+                    .iter()
+                    .map(|LargeFile { bytes, path }| json!({ "bytes": bytes, "path": path })),
             )
         };
-        return show(
-            &json!({ "freeBytes": free, "totalBytes": total, "largest": listed(&largest), "folders": listed(&folders) }),
+        return print_json_value(
+            &json!({ "freeBytes": free, "totalBytes": total, "largest": render(&largest), "folders": render(&folders) }),
         );
     }
 
@@ -81,28 +85,28 @@ fn show_largest(folder: &Path, output: Output) -> anyhow::Result<()> {
         "{} MiB of {} MiB are free on the disk of {}\n",
         free / MIB,
         total / MIB,
-        folder.display()
+        data_dir.display()
     );
 
-    let listed = |kind, all: &[Large]| {
-        let rows = all.iter().map(|Large { bytes, path }| {
+    let render = |kind, entries: &[LargeFile]| {
+        let rows = entries.iter().map(|LargeFile { bytes, path }| {
             vec![bytes.div_ceil(MIB).to_string(), path.display().to_string()]
         });
-        table(&[Column::Number("MIB"), Column::Whole(kind)], &rows.collect::<Vec<_>>())
+        table(&[TableColumn::Number("MIB"), TableColumn::Whole(kind)], &rows.collect::<Vec<_>>())
     };
-    println!("{}\n\n{}", listed("FILE", &largest), listed("FOLDER", &folders));
+    println!("{}\n\n{}", render("FILE", &largest), render("FOLDER", &folders));
     Ok(())
 }
 
 /// The folder that a file's size is added to: its job's folder on a node, or else a folder near the
 /// top of the data folder.
-fn group_of<'a>(data_dir: &Path, file: &'a Path) -> &'a Path {
-    let mut above = file.ancestors().skip(1).take_while(|folder| folder.starts_with(data_dir));
-    let of_job = above
+fn group_folder<'a>(data_dir: &Path, file: &'a Path) -> &'a Path {
+    let mut ancestors = file.ancestors().skip(1).take_while(|folder| folder.starts_with(data_dir));
+    let job_folder = ancestors
         .clone()
         .filter(|folder| folder.parent().is_some_and(|parent| parent.ends_with("workitems")))
         .last();
     let is_near_top =
-        |folder: &&Path| folder.components().count() <= data_dir.components().count() + DEPTH;
-    of_job.or_else(|| above.find(is_near_top)).unwrap_or(file)
+        |folder: &&Path| folder.components().count() <= data_dir.components().count() + GROUP_DEPTH;
+    job_folder.or_else(|| ancestors.find(is_near_top)).unwrap_or(file)
 }

@@ -1,10 +1,10 @@
 //! `lote down`: stops a `lote up` that runs on this machine.
 
-use crate::folder::Folder;
+use crate::locked_data_dir::LockedDataDir;
 use crate::up_process::UpProcess;
-use crate::{detach, neighbours, up};
+use crate::{detach, other_instances, up};
 use anyhow::{Context, ensure};
-use lote_api::filter::{JobFilter, TaskDetail};
+use lote_api::job_filter::{QueueFilter, TaskDetail};
 use lote_client::Client;
 use lote_client::data_dir::ACCOUNT_FILE;
 use lote_types::model::TaskState;
@@ -12,11 +12,11 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-const LOOK_EVERY: Duration = Duration::from_millis(20);
-const EXIT_WITHIN: Duration = up::STOP_TIMEOUT.saturating_add(Duration::from_secs(10));
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const EXIT_TIMEOUT: Duration = up::STOP_TIMEOUT.saturating_add(Duration::from_secs(10));
 
 #[derive(Debug, clap::Args)]
-pub struct Arguments {
+pub struct DownArguments {
     /// End the running tasks; they start again from the beginning with the next `lote up`
     #[arg(long)]
     force: bool,
@@ -25,8 +25,8 @@ pub struct Arguments {
     data_dir: Option<PathBuf>,
 }
 
-pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
-    let data_dir = arguments.data_dir.map_or_else(detach::default_folder, Ok)?;
+pub fn main(arguments: DownArguments) -> anyhow::Result<ExitCode> {
+    let data_dir = arguments.data_dir.map_or_else(detach::default_data_dir, Ok)?;
     let Some(process) = UpProcess::find(&data_dir) else {
         if data_dir.join(ACCOUNT_FILE).exists() {
             check_nothing_runs(&data_dir)?;
@@ -37,7 +37,7 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
 
     lote_client::runtime::block_on(async {
         if !arguments.force {
-            let running = running_tasks(&data_dir).await;
+            let running = count_running_tasks(&data_dir).await;
             let running = running
                 .context("cannot tell whether tasks run (`lote down --force` stops anyway)")?;
             ensure!(
@@ -50,12 +50,12 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
         process.terminate()?;
         let exit = async {
             while process.is_running() {
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        let ended = tokio::time::timeout(EXIT_WITHIN, exit).await;
-        ended.with_context(|| {
-            format!("`lote up` did not stop within {} s", EXIT_WITHIN.as_secs())
+        let result = tokio::time::timeout(EXIT_TIMEOUT, exit).await;
+        result.with_context(|| {
+            format!("`lote up` did not stop within {} s", EXIT_TIMEOUT.as_secs())
         })?;
 
         println!("lote is down. Its jobs stay in {}", data_dir.display());
@@ -65,20 +65,20 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
 
 /// Checks a folder that has no `lote up` for processes that this command cannot stop.
 fn check_nothing_runs(data_dir: &Path) -> anyhow::Result<()> {
-    let folder = Folder::open(data_dir)
+    let folder = LockedDataDir::open(data_dir)
         .context("`lote down` stops only your own `lote up` on this machine")?;
     let was_killed = folder.env_path().exists();
     ensure!(
         !(was_killed
-            && neighbours::keeper_folders().any(|keeper| keeper.starts_with(folder.path()))),
+            && other_instances::keeper_folders().any(|keeper| keeper.starts_with(folder.path()))),
         "`lote up` was killed, and its tasks may still run; `lote up --detach` finds them again"
     );
     Ok(())
 }
 
-async fn running_tasks(data_dir: &Path) -> anyhow::Result<usize> {
-    let query = JobFilter { open: true, ..JobFilter::default() }.with(TaskDetail::Open);
-    let jobs = Client::of(data_dir)?.jobs(query).await?;
+async fn count_running_tasks(data_dir: &Path) -> anyhow::Result<usize> {
+    let query = QueueFilter { open: true, ..QueueFilter::default() }.with(TaskDetail::Open);
+    let jobs = Client::from_data_dir(data_dir)?.jobs(query).await?;
 
     // A worker reports a start a moment late, so the tasks that it has received count too.
     let starting = jobs.starting().count();

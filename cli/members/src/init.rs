@@ -1,23 +1,23 @@
 //! `lote init`: prepares the data folder of a cluster's first coordinator, from an empty folder or
 //! from a folder that `lote up` created.
 
-use crate::cluster::{self, SavedCoordinator};
-use crate::folder::Folder;
+use crate::locked_data_dir::LockedDataDir;
+use crate::saved_membership::{self, SavedCoordinator};
 use anyhow::{bail, ensure};
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use lote_client::data_dir;
 use lote_coordinator::join::authority::hex;
 use lote_coordinator::join::message::check_name;
-use lote_terminal::output::Output;
-use lote_types::typed::duration::Seconds;
+use lote_terminal::output::OutputFormat;
+use lote_types::parse::duration::Seconds;
 use serde_json::json;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 #[derive(Debug, clap::Args)]
-pub struct Arguments {
+pub struct InitArguments {
     /// Data folder of the coordinator: a new one, or that of a stopped `lote up`.
-    #[arg(long, env = "LOTE_DATA_DIR", default_value = data_dir::NEAREST, value_parser = PathBufValueParser::new().map(data_dir::find))]
+    #[arg(long, env = "LOTE_DATA_DIR", default_value = data_dir::DEFAULT_DATA_DIR, value_parser = PathBufValueParser::new().map(data_dir::find))]
     data_dir: PathBuf,
     /// How long a worker may be cut off before it ends tasks that have `--if-cut-off stop`;
     /// `lote host lease` changes it later.
@@ -27,57 +27,57 @@ pub struct Arguments {
     #[arg(long)]
     name: Option<String>,
     #[arg(long, value_enum, default_value_t)]
-    output: Output,
+    output: OutputFormat,
 }
 
-pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
+pub fn main(arguments: InitArguments) -> anyhow::Result<ExitCode> {
     ensure!((2..=3_600).contains(&arguments.lease.0), "--lease must be 2s to 1h");
-    let name = arguments.name.unwrap_or_else(cluster::machine_name);
+    let name = arguments.name.unwrap_or_else(saved_membership::machine_name);
     check_name(&name).map_err(anyhow::Error::msg)?;
 
-    let folder = Folder::open(&arguments.data_dir)?;
-    if data_dir::is_member(folder.path()) {
-        bail!("{} holds a cluster already; choose another --data-dir", folder.path().display());
+    let data_dir = LockedDataDir::open(&arguments.data_dir)?;
+    if data_dir::is_member(data_dir.path()) {
+        bail!("{} holds a cluster already; choose another --data-dir", data_dir.path().display());
     }
 
-    let has_grown = folder.path().join("coordinator").exists();
-    folder.account()?;
-    let facts = SavedCoordinator::founder(&folder, name, arguments.lease.0 * 1000)?;
+    let was_embedded = data_dir.path().join("coordinator").exists();
+    data_dir.account()?;
+    let saved = SavedCoordinator::founder(&data_dir, name, arguments.lease.0 * 1000)?;
     // Written last, because this file marks the folder as initialised.
-    facts.write(&folder)?;
+    saved.write(&data_dir)?;
 
-    let authority = hex(&facts.authority.fingerprint()?);
+    let authority = hex(&saved.authority.fingerprint()?);
     match arguments.output {
-        Output::Json => println!(
+        OutputFormat::Json => println!(
             "{}",
             serde_json::to_string_pretty(&json!({
-                "clusterId": facts.cluster_id,
-                "name": facts.name,
-                "dataDir": folder.path(),
+                "clusterId": saved.cluster_id,
+                "name": saved.name,
+                "dataDir": data_dir.path(),
                 "authority": authority,
             }))?
         ),
-        Output::Text => {
-            if has_grown {
+        OutputFormat::Text => {
+            if was_embedded {
                 println!(
                     "The cluster in {} takes other machines from now on; `lote up` does not start \
                      it any more.",
-                    folder.path().display()
+                    data_dir.path().display()
                 );
             }
 
-            println!("cluster   {}", facts.cluster_id);
+            println!("cluster   {}", saved.cluster_id);
             println!("authority {authority}");
             println!(
                 "The keys of the cluster are in {}; keep the folder to yourself.",
-                folder.path().display()
+                data_dir.path().display()
             );
             println!(
                 "Start its first coordinator with:  lote coordinator --data-dir {}",
-                folder.path().display()
+                data_dir.path().display()
             );
 
-            if has_grown {
+            if was_embedded {
                 println!(
                     "The workers of `lote up` keep running in it until `lote host remove` removes \
                      them."

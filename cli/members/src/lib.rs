@@ -2,32 +2,32 @@
 //! replay a log.
 
 pub mod allow_join;
-pub mod announce;
 pub mod backup;
-pub mod cluster;
 pub mod coordinator;
 pub mod demo;
 mod detach;
 pub mod discover;
 pub mod disk;
 pub mod down;
-pub mod folder;
-pub mod fresh;
+mod embedded_workers;
 pub mod https;
 pub mod init;
-mod kept_workers;
+pub mod locked_data_dir;
 pub mod member_settings;
-mod neighbours;
+mod other_instances;
 pub mod recover;
+pub mod saved_membership;
 pub mod service;
-pub mod settings;
+pub mod signals;
 pub mod sim;
-pub mod stop;
-pub mod temporary;
+pub mod temp_data_dir;
 pub mod up;
 mod up_process;
+pub mod up_settings;
+pub mod up_with_command;
 pub mod worker;
 mod worker_address;
+pub mod write_env_file;
 
 use std::pin::Pin;
 

@@ -1,11 +1,11 @@
 //! Settings of `lote coordinator` and `lote worker`. Flags override the environment, which
 //! overrides the file.
 
-use crate::folder;
-use crate::settings::{self, read_file};
+use crate::locked_data_dir;
+use crate::up_settings::{self, read_settings_file};
 use anyhow::{Context, bail, ensure};
 use lote_client::data_dir;
-use lote_coordinator::data::upkeep;
+use lote_coordinator::chunks::maintenance;
 use lote_shared::network::{Multiaddr, multiaddr};
 use lote_types::model::PortRange;
 use lote_types::spec::slurm;
@@ -176,7 +176,7 @@ pub struct WorkerArguments {
 /// The settings file, which a coordinator and a worker may share.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct File {
+struct MemberSettingsFile {
     data_dir: Option<PathBuf>,
     join: Option<String>,
     name: Option<String>,
@@ -236,7 +236,7 @@ pub struct CoordinatorSettings {
     /// Whether Batch and Blob use HTTPS. That is the default unless they listen only on loopback.
     pub https: bool,
     /// The settings for the background maintenance of stored file chunks.
-    pub storage: upkeep::Settings,
+    pub storage: maintenance::MaintenanceSettings,
     pub status_command: Option<String>,
 }
 
@@ -284,17 +284,19 @@ impl CoordinatorSettings {
 }
 
 /// The settings for chunk maintenance with this grace period.
-pub fn storage(grace_seconds: Option<u64>) -> anyhow::Result<upkeep::Settings> {
-    let seconds = grace_seconds.unwrap_or(upkeep::GRACE.as_secs());
+pub fn storage_settings(
+    grace_seconds: Option<u64>,
+) -> anyhow::Result<maintenance::MaintenanceSettings> {
+    let seconds = grace_seconds.unwrap_or(maintenance::DEFAULT_GRACE.as_secs());
     ensure!(
         (1..=31_536_000).contains(&seconds),
         "--storage-grace-seconds {seconds} must be 1 to 31536000"
     );
-    Ok(upkeep::Settings::of_grace(Duration::from_secs(seconds)))
+    Ok(maintenance::MaintenanceSettings::from_grace(Duration::from_secs(seconds)))
 }
 
 /// Parses a `--peer` address, whose port is optional.
-fn peer_address(text: &str) -> anyhow::Result<Multiaddr> {
+fn parse_peer_address(text: &str) -> anyhow::Result<Multiaddr> {
     if text.parse::<IpAddr>().is_ok() {
         return Ok(multiaddr(text, P2P_BIND.port()));
     }
@@ -305,7 +307,7 @@ fn peer_address(text: &str) -> anyhow::Result<Multiaddr> {
     };
     let host = host.trim_start_matches('[').trim_end_matches(']');
     match port {
-        Some(port) if settings::is_host(host) => Ok(multiaddr(host, port)),
+        Some(port) if up_settings::is_host(host) => Ok(multiaddr(host, port)),
         _ => bail!(
             "--peer {text} is no address; give HOST or HOST:PORT, e.g. 10.0.0.7:{}",
             P2P_BIND.port()
@@ -315,17 +317,18 @@ fn peer_address(text: &str) -> anyhow::Result<Multiaddr> {
 
 /// The default data folder of a coordinator. A joining coordinator never uses a folder that
 /// `lote up` created, because joining would replace that folder's account.
-fn nearest_cluster() -> Option<PathBuf> {
-    Some(data_dir::find(data_dir::NEAREST.into())).filter(|folder| data_dir::is_member(folder))
+fn default_coordinator_dir() -> Option<PathBuf> {
+    Some(data_dir::find(data_dir::DEFAULT_DATA_DIR.into()))
+        .filter(|folder| data_dir::is_member(folder))
 }
 
 /// The default data folder of a worker. Fails unless the worker has joined or is joining, so that a
 /// mistaken start creates no folder.
-fn worker_folder(joins: bool) -> anyhow::Result<PathBuf> {
-    let folder =
-        folder::of_worker().context("HOME is not set; choose a data folder with --data-dir")?;
+fn default_worker_dir(is_joining: bool) -> anyhow::Result<PathBuf> {
+    let folder = locked_data_dir::default_for_worker()
+        .context("HOME is not set; choose a data folder with --data-dir")?;
     ensure!(
-        joins || data_dir::is_member(&folder),
+        is_joining || data_dir::is_member(&folder),
         "{} belongs to no cluster; join one with --join TOKEN, or choose another folder with \
          --data-dir",
         folder.display()
@@ -335,15 +338,16 @@ fn worker_folder(joins: bool) -> anyhow::Result<PathBuf> {
 
 impl CoordinatorArguments {
     pub fn resolve(self) -> anyhow::Result<CoordinatorSettings> {
-        let file: File = self.config.as_deref().map(read_file).transpose()?.unwrap_or_default();
+        let file: MemberSettingsFile =
+            self.config.as_deref().map(read_settings_file).transpose()?.unwrap_or_default();
         let p2p_bind = self.p2p_bind.or(file.p2p_bind).unwrap_or(P2P_BIND);
         let batch_bind = self.batch_bind.or(file.batch_bind).unwrap_or(BATCH_BIND);
         let blob_bind = self.blob_bind.or(file.blob_bind).unwrap_or(BLOB_BIND);
-        let on_this_machine = batch_bind.ip().is_loopback() && blob_bind.ip().is_loopback();
+        let is_loopback_only = batch_bind.ip().is_loopback() && blob_bind.ip().is_loopback();
         let insecure = self.insecure_http || file.insecure_http.unwrap_or(false);
         let peers = if self.peer.is_empty() { file.peer.unwrap_or_default() } else { self.peer };
 
-        let data_dir = self.data_dir.or(file.data_dir).or_else(nearest_cluster);
+        let data_dir = self.data_dir.or(file.data_dir).or_else(default_coordinator_dir);
         let data_dir = data_dir.context(
             "no .lote here belongs to a cluster; run `lote init`, or choose a folder with \
              --data-dir",
@@ -363,15 +367,18 @@ impl CoordinatorArguments {
                 .unwrap_or(SocketAddr::new(p2p_bind.ip(), JOIN_PORT)),
             advertise: self.advertise.or(file.advertise),
             domain: self.domain.or(file.domain),
-            origins: settings::origins(self.allow_origin, file.allow_origin)?,
-            certificate_names: settings::certificate_names(
+            origins: up_settings::resolve_origins(self.allow_origin, file.allow_origin)?,
+            certificate_names: up_settings::resolve_certificate_names(
                 self.certificate_name,
                 file.certificate_name,
             )?,
-            peers: peers.iter().map(|peer| peer_address(peer)).collect::<anyhow::Result<_>>()?,
+            peers: peers
+                .iter()
+                .map(|peer| parse_peer_address(peer))
+                .collect::<anyhow::Result<_>>()?,
             discover: self.discover || file.discover.unwrap_or(false),
-            https: !on_this_machine && !insecure,
-            storage: storage(self.storage_grace_seconds.or(file.storage_grace_seconds))?,
+            https: !is_loopback_only && !insecure,
+            storage: storage_settings(self.storage_grace_seconds.or(file.storage_grace_seconds))?,
             status_command: self.status_command.or(file.status_command),
         };
 
@@ -386,9 +393,11 @@ impl CoordinatorArguments {
 
 impl WorkerArguments {
     pub fn resolve(self) -> anyhow::Result<WorkerSettings> {
-        let file: File = self.config.as_deref().map(read_file).transpose()?.unwrap_or_default();
-        let joins = self.join.is_some() || file.join.is_some();
-        let data_dir = self.data_dir.or(file.data_dir).map_or_else(|| worker_folder(joins), Ok)?;
+        let file: MemberSettingsFile =
+            self.config.as_deref().map(read_settings_file).transpose()?.unwrap_or_default();
+        let is_joining = self.join.is_some() || file.join.is_some();
+        let data_dir =
+            self.data_dir.or(file.data_dir).map_or_else(|| default_worker_dir(is_joining), Ok)?;
 
         let settings = WorkerSettings {
             data_dir,

@@ -3,13 +3,13 @@
 
 use anyhow::{Context, bail};
 use lote_coordinator::replication::recover::{Recovery, force_single};
-use lote_terminal::output::Output;
+use lote_terminal::output::OutputFormat;
 use serde_json::json;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 #[derive(Debug, clap::Args)]
-pub struct Arguments {
+pub struct RecoverArguments {
     /// Data folder of the stopped coordinator.
     #[arg(long, env = "LOTE_DATA_DIR", default_value = ".lote")]
     data_dir: PathBuf,
@@ -17,13 +17,13 @@ pub struct Arguments {
     #[arg(long)]
     force_single: bool,
     #[arg(long, value_enum, default_value_t)]
-    output: Output,
+    output: OutputFormat,
 }
 
-pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
+pub fn main(arguments: RecoverArguments) -> anyhow::Result<ExitCode> {
     // `lote up` keeps the coordinator's data in a subfolder.
-    let inner = arguments.data_dir.join("coordinator");
-    let folder = if inner.is_dir() { inner } else { arguments.data_dir };
+    let coordinator_dir = arguments.data_dir.join("coordinator");
+    let folder = if coordinator_dir.is_dir() { coordinator_dir } else { arguments.data_dir };
 
     if !arguments.force_single {
         bail!(
@@ -38,13 +38,15 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
     let recovery =
         force_single(&folder).with_context(|| format!("recovering {}", folder.display()))?;
     match arguments.output {
-        Output::Json => println!("{}", serde_json::to_string_pretty(&as_json(&recovery))?),
-        Output::Text => println!("{}", as_text(&recovery)),
+        OutputFormat::Json => {
+            println!("{}", serde_json::to_string_pretty(&render_json(&recovery))?)
+        }
+        OutputFormat::Text => println!("{}", render_text(&recovery)),
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn as_json(recovery: &Recovery) -> serde_json::Value {
+fn render_json(recovery: &Recovery) -> serde_json::Value {
     json!({
         "member": recovery.member,
         "index": recovery.index,
@@ -56,7 +58,7 @@ fn as_json(recovery: &Recovery) -> serde_json::Value {
     })
 }
 
-fn as_text(recovery: &Recovery) -> String {
+fn render_text(recovery: &Recovery) -> String {
     let mut lines: Vec<String> =
         recovery.flaws.iter().map(|flaw| format!("found: {flaw}")).collect();
     let index = recovery.index.map_or("nothing".to_owned(), |index| format!("entry {index}"));
@@ -113,6 +115,6 @@ mod tests {
             lost: entries 71 to 90, and any after that which stood only in what is damaged
             it is member 4 now, alone; start it as usual
             what was there before is in `replaced` until the next recovery"]]
-        .assert_eq(&as_text(&recovery));
+        .assert_eq(&render_text(&recovery));
     }
 }

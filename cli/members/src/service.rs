@@ -2,35 +2,35 @@
 //!
 //! For root, `survey` looks at the machine, `plan` decides the steps, and `execute` takes them;
 //! `--dry-run` only prints them. Each run starts from what it finds, so a second run completes an
-//! interrupted one. For other users, see `personal`.
+//! interrupted one. For other users, see `personal_queue`.
 
+mod environment_file;
 mod execute;
 mod invite;
 mod layout;
-mod personal;
+mod personal_queue;
 mod plan;
 mod prepare;
 mod process;
 mod survey;
 mod system;
-mod variables;
 
 use crate::member_settings::{CoordinatorArguments, WorkerArguments};
 use anyhow::ensure;
 use lote_client::secret_arguments;
-use lote_coordinator::join::token::Token;
+use lote_coordinator::join::token::JoinToken;
 use plan::{InstallRequest, InstallStep};
 use std::path::Path;
 use std::process::ExitCode;
 use survey::Survey;
 
 #[derive(Debug, clap::Subcommand)]
-pub enum Service {
+pub enum ServiceCommand {
     /// As root: create a lab on this machine, or join one (`lote docs sharing`). As another user:
     /// start your personal queue at boot.
     Install(InstallArguments),
     /// Print the line that adds machines to the lab.
-    Invite(invite::Arguments),
+    Invite(invite::InviteArguments),
     /// Undo `install`, and keep all data. As root, this ends the tasks on this machine.
     Uninstall {
         /// Print the steps, and change nothing
@@ -65,23 +65,25 @@ pub struct InstallArguments {
     up_options: Vec<String>,
 }
 
-pub fn main(command: Service) -> anyhow::Result<ExitCode> {
+pub fn main(command: ServiceCommand) -> anyhow::Result<ExitCode> {
     let is_root = rustix::process::geteuid().is_root();
     match command {
-        Service::Install(arguments) if is_root => install(arguments),
-        Service::Install(arguments) => personal::install(&arguments),
-        Service::Uninstall { dry_run } if is_root => uninstall(dry_run),
-        Service::Uninstall { dry_run } => personal::uninstall(dry_run),
-        Service::Invite(arguments) => invite::main(&arguments),
-        Service::PrepareCoordinator(arguments) => prepare::coordinator(*arguments),
-        Service::PrepareWorker(arguments) => prepare::worker(*arguments),
+        ServiceCommand::Install(arguments) if is_root => install(arguments),
+        ServiceCommand::Install(arguments) => personal_queue::install(&arguments),
+        ServiceCommand::Uninstall { dry_run } if is_root => uninstall(dry_run),
+        ServiceCommand::Uninstall { dry_run } => personal_queue::uninstall(dry_run),
+        ServiceCommand::Invite(arguments) => invite::main(&arguments),
+        ServiceCommand::PrepareCoordinator(arguments) => prepare::coordinator(*arguments),
+        ServiceCommand::PrepareWorker(arguments) => prepare::worker(*arguments),
     }?;
     Ok(ExitCode::SUCCESS)
 }
 
 fn install(arguments: InstallArguments) -> anyhow::Result<()> {
-    let token =
-        secret_arguments::take_token(arguments.join)?.as_deref().map(Token::parse).transpose()?;
+    let token = secret_arguments::take_token(arguments.join)?
+        .as_deref()
+        .map(JoinToken::parse)
+        .transpose()?;
     ensure!(
         arguments.up_options.is_empty(),
         "options after `--` are for a personal queue; those of a lab go into \
@@ -89,13 +91,13 @@ fn install(arguments: InstallArguments) -> anyhow::Result<()> {
     );
     if let Some(host) = &arguments.advertise {
         ensure!(
-            crate::settings::is_host(host),
+            crate::up_settings::is_host(host),
             "--advertise {host}: give a name or an address, without a port"
         );
     }
 
     let _lock = system::lock()?;
-    let survey = Survey::take()?;
+    let survey = Survey::collect()?;
     let request =
         InstallRequest { token, advertise: arguments.advertise, links_slurm: !arguments.no_slurm };
     let plan = plan::install(&survey, &request)?;
@@ -103,14 +105,14 @@ fn install(arguments: InstallArguments) -> anyhow::Result<()> {
         eprintln!("lote: {note}");
     }
 
-    take_steps(&plan.steps, arguments.dry_run)?;
+    run_steps(&plan.steps, arguments.dry_run)?;
     if arguments.dry_run {
         return Ok(());
     }
 
     println!("Lote runs on this machine, and starts at boot.");
     if plan.creates_cluster {
-        invite::print(Path::new(lote_client::data_dir::OF_SERVICE), false)?;
+        invite::print(Path::new(lote_client::data_dir::SERVICE_DATA_DIR), false)?;
     } else if request.token.is_none() {
         println!(
             "`lote service invite` on a coordinator's machine prints the line that adds machines."
@@ -121,28 +123,28 @@ fn install(arguments: InstallArguments) -> anyhow::Result<()> {
 
 fn uninstall(dry_run: bool) -> anyhow::Result<()> {
     let _lock = system::lock()?;
-    take_steps(&plan::uninstall(&survey::Installation::find()?), dry_run)?;
+    run_steps(&plan::uninstall(&survey::Installation::find()?), dry_run)?;
     println!(
         "The program, its settings, the user {}, {} and {} stay. `lote service install` starts \
          Lote again.",
         layout::USER,
-        layout::DATA,
-        layout::BACKUPS
+        layout::DATA_ROOT,
+        layout::BACKUP_DIR
     );
     Ok(())
 }
 
-fn take_steps(steps: &[InstallStep], dry_run: bool) -> anyhow::Result<()> {
+fn run_steps(steps: &[InstallStep], dry_run: bool) -> anyhow::Result<()> {
     // Root's own umask may close new folders to the user `lote` and to tasks.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
-    steps.iter().try_for_each(|step| announce(step, dry_run, || execute::step(step)))
+    steps.iter().try_for_each(|step| print_and_run(step, dry_run, || execute::step(step)))
 }
 
 /// Prints a step, and takes it unless this is a dry run.
-fn announce(
+fn print_and_run(
     step: impl std::fmt::Display,
     dry_run: bool,
-    take: impl FnOnce() -> anyhow::Result<()>,
+    run: impl FnOnce() -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     if dry_run {
         println!("would {step}");
@@ -150,5 +152,5 @@ fn announce(
     }
 
     println!("- {step}");
-    take().map_err(|error| anyhow::anyhow!("could not {step}: {error:#}"))
+    run().map_err(|error| anyhow::anyhow!("could not {step}: {error:#}"))
 }

@@ -2,58 +2,63 @@
 //! takes minutes to compile, so a source build compiles it on first use. `lote` itself lists the
 //! scenarios, and replays job logs, which needs only the scheduler.
 
-mod log;
-mod page;
+mod html_report;
+mod job_log;
 mod replay;
 mod sacct;
 mod summary;
 
 use anyhow::{Context, ensure};
-use lote_terminal::sim::Sim;
+use lote_terminal::sim::SimCommand;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 const PROGRAM: &str = "lote-sim";
 
-pub fn main(command: Sim) -> anyhow::Result<ExitCode> {
+pub fn main(command: SimCommand) -> anyhow::Result<ExitCode> {
     match command {
-        Sim::Replay { what, log, what_if, seed: None, .. } => {
+        SimCommand::Replay { what, log, what_if, seed: None, .. } => {
             replay::main(Path::new(&what.scenario), &log, &what_if)
         }
-        Sim::List => {
+        SimCommand::List => {
             println!("{}", lote_terminal::scenarios::list());
             Ok(ExitCode::SUCCESS)
         }
-        _ => become_simulator(),
+        _ => exec_simulator(),
     }
 }
 
 /// Replaces this process with the simulator, which parses the same arguments.
-fn become_simulator() -> anyhow::Result<ExitCode> {
-    let own = std::env::current_exe().context("could not find out where this program lies")?;
-    let beside = own.with_file_name(PROGRAM);
+fn exec_simulator() -> anyhow::Result<ExitCode> {
+    let current_exe =
+        std::env::current_exe().context("could not find out where this program lies")?;
+    let simulator = current_exe.with_file_name(PROGRAM);
 
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap_or(Path::new("/"));
     let source = root.join("simulations");
     let has_source = source.join("Cargo.toml").exists();
-    let checkout = target_of(&own).filter(|_| has_source);
-    if checkout.is_some() || !beside.exists() {
+    let checkout = find_cargo_target(&current_exe).filter(|_| has_source);
+    if checkout.is_some() || !simulator.exists() {
         ensure!(
             has_source,
             "the simulator is missing: `{PROGRAM}` belongs into {}, and packages of Lote have it",
-            own.parent().unwrap_or(&own).display()
+            current_exe.parent().unwrap_or(&current_exe).display()
         );
-        build(&source, checkout, &beside)?;
+        build(&source, checkout, &simulator)?;
     }
 
-    let error = Command::new(&beside).args(std::env::args_os().skip(1)).exec();
-    Err(error).with_context(|| format!("could not start {}", beside.display()))
+    let error = Command::new(&simulator).args(std::env::args_os().skip(1)).exec();
+    Err(error).with_context(|| format!("could not start {}", simulator.display()))
 }
 
 /// Builds the simulator. In a checkout cargo runs every time, because only cargo knows whether the
 /// source has changed.
-fn build(source: &Path, checkout: Option<(PathBuf, String)>, wanted: &Path) -> anyhow::Result<()> {
+fn build(
+    source: &Path,
+    checkout: Option<(PathBuf, String)>,
+    simulator: &Path,
+) -> anyhow::Result<()> {
     let mut command = Command::new("cargo");
     command.current_dir(source);
     match checkout {
@@ -64,11 +69,11 @@ fn build(source: &Path, checkout: Option<(PathBuf, String)>, wanted: &Path) -> a
         // `cargo install` puts programs into the folder `bin` of a root.
         None => {
             let root =
-                wanted.parent().filter(|folder| folder.ends_with("bin")).and_then(Path::parent);
+                simulator.parent().filter(|folder| folder.ends_with("bin")).and_then(Path::parent);
             let root = root.with_context(|| {
                 format!(
                     "{} is missing: `cargo install --path {}` makes it",
-                    wanted.display(),
+                    simulator.display(),
                     source.display()
                 )
             })?;
@@ -76,7 +81,7 @@ fn build(source: &Path, checkout: Option<(PathBuf, String)>, wanted: &Path) -> a
         }
     };
 
-    if !wanted.exists() {
+    if !simulator.exists() {
         eprintln!("lote: building the simulator, which takes a minute or more the first time");
     }
 
@@ -86,8 +91,8 @@ fn build(source: &Path, checkout: Option<(PathBuf, String)>, wanted: &Path) -> a
 }
 
 /// Cargo's output folder and profile, if this program runs from that folder.
-fn target_of(own: &Path) -> Option<(PathBuf, String)> {
-    let folder = own.parent()?;
+fn find_cargo_target(current_exe: &Path) -> Option<(PathBuf, String)> {
+    let folder = current_exe.parent()?;
     let target = folder.parent().filter(|target| target.join("CACHEDIR.TAG").exists())?;
     let profile = match folder.file_name()?.to_str()? {
         "debug" => "dev",

@@ -1,26 +1,26 @@
 //! `lote up`: one coordinator and some workers in this process, over real sockets. Without
 //! `--allow-join` all are on loopback.
 
-use crate::allow_join::{self, Opening};
-use crate::announce::announce;
-use crate::folder::Folder;
-use crate::settings::{UpArguments, UpSettings};
+use crate::allow_join::{self, JoinEndpoints};
+use crate::locked_data_dir::LockedDataDir;
 use crate::up_process::UpProcess;
+use crate::up_settings::{UpArguments, UpSettings};
+use crate::write_env_file::write_when_ready;
 use crate::{detach, https};
 use anyhow::{Context, bail, ensure};
-use lote_client::data_dir::{self, Account, CA_FILE, NEAREST};
-use lote_client::env_file::Endpoints;
-use lote_client::personal::{self, PersonalQueue};
+use lote_client::data_dir::{self, CA_FILE, DEFAULT_DATA_DIR, EmbeddedAccount};
+use lote_client::env_file::ClientEndpoints;
+use lote_client::personal_queue::{self, PersonalQueue};
 use lote_client::private_file::write_private;
-use lote_coordinator::join::{Front, base_url};
+use lote_coordinator::join::{PublicEndpoints, base_url};
 use lote_coordinator::service::{Coordinator, CoordinatorConfig};
-use lote_core::state::Admission;
-use lote_shared::network::{Identity, multiaddr};
+use lote_core::state::AdmissionRequest;
+use lote_shared::network::{PeerIdentity, multiaddr};
 use lote_types::model::{HostCapacity, MemberRole};
-use lote_worker::machine::Machine;
+use lote_worker::machine::MachineResources;
 use lote_worker::machine::address::AnnouncedAddress;
 use lote_worker::users::TaskUsers;
-use lote_worker::users::rights::let_through;
+use lote_worker::users::permissions::allow_traversal;
 use lote_worker::{Worker, WorkerConfig};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -34,13 +34,13 @@ use tokio::signal::unix::{SignalKind, signal};
 /// Timeout for stopping the cluster. A slower stop counts as a failure.
 pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for the workers to connect.
-const CONNECT_WITHIN: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Poll interval while waiting for the workers to connect.
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 pub fn main(arguments: UpArguments) -> anyhow::Result<ExitCode> {
     if !arguments.command.is_empty() {
-        return crate::fresh::main(arguments);
+        return crate::up_with_command::main(arguments);
     }
 
     let is_in_background = arguments.background;
@@ -54,15 +54,15 @@ pub fn main(arguments: UpArguments) -> anyhow::Result<ExitCode> {
         arguments.resolve()?
     };
     detach::check_second_cluster(&settings)?;
-    if settings.join.is_some() && personal::exports_all(&settings.data_dir)? {
-        personal::warn_of_variables("--allow-join", "the machines that join");
+    if settings.join.is_some() && personal_queue::exports_all(&settings.data_dir)? {
+        personal_queue::warn_about_exported_variables("--allow-join", "the machines that join");
     }
 
     crate::block_on(async move {
-        let mut cluster = Cluster::start(&settings).await?;
+        let mut cluster = EmbeddedCluster::start(&settings).await?;
         // Listen for signals before announcing the start, because a script may send a signal at
         // once.
-        let mut signals = crate::stop::Signals::listen()?;
+        let mut signals = crate::signals::StopSignals::listen()?;
         // Outlive a closed terminal. The signal is caught and not ignored, because child processes
         // would inherit that.
         let _hangups = signal(SignalKind::hangup())?;
@@ -72,7 +72,7 @@ pub fn main(arguments: UpArguments) -> anyhow::Result<ExitCode> {
 
         // Announce the cluster even if its workers cannot connect, because the operator needs
         // `lote.env` to find the cause.
-        let _ = tokio::time::timeout(CONNECT_WITHIN, cluster.workers_connected()).await;
+        let _ = tokio::time::timeout(CONNECT_TIMEOUT, cluster.wait_for_workers()).await;
         cluster.announce().await?;
 
         let allows_join = settings.join.is_some();
@@ -83,40 +83,40 @@ pub fn main(arguments: UpArguments) -> anyhow::Result<ExitCode> {
         }
 
         if is_in_background {
-            say("ready");
+            print_status("ready");
         } else {
             cluster.print_banner(allows_join).await;
         }
 
         let failure = loop {
-            let known = cluster.account.key_bytes()?;
+            let current_key = cluster.account.key_bytes()?;
             let key = tokio::select! {
                 _ = signals.next() => break None,
                 reason = cluster.stopped() => break Some(anyhow::anyhow!("the coordinator stopped by itself: {reason}")),
-                key = cluster.coordinator.other_key(&cluster.account.name, &known) => key,
+                key = cluster.coordinator.other_key(&cluster.account.name, &current_key) => key,
             };
 
             cluster.account.set_key(&key);
-            cluster.folder.keep_account(&cluster.account)?;
+            cluster.folder.save_account(&cluster.account)?;
             cluster.announce().await?;
         };
 
-        say("stopping ...");
+        print_status("stopping ...");
         cluster.stop().await?;
-        say("stopped");
+        print_status("stopped");
         failure.map_or(Ok(ExitCode::SUCCESS), Err)
     })?
 }
 
 /// Prints a line that may have no reader any more, because the terminal is closed.
-fn say(line: &str) {
+fn print_status(line: &str) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }
 
 /// A running embedded cluster.
-pub struct Cluster {
-    pub folder: Folder,
-    pub account: Account,
+pub struct EmbeddedCluster {
+    pub folder: LockedDataDir,
+    pub account: EmbeddedAccount,
     pub batch_endpoint: String,
     /// The Blob endpoint, including the account's name.
     pub blob_endpoint: String,
@@ -130,12 +130,12 @@ pub struct Cluster {
     grace: Duration,
 }
 
-impl Cluster {
-    /// Starts the cluster. Clients cannot find it until [`Cluster::announce`].
-    pub async fn start(settings: &UpSettings) -> anyhow::Result<Cluster> {
-        let folder = Folder::open(&settings.data_dir)?;
+impl EmbeddedCluster {
+    /// Starts the cluster. Clients cannot find it until [`EmbeddedCluster::announce`].
+    pub async fn start(settings: &UpSettings) -> anyhow::Result<EmbeddedCluster> {
+        let folder = LockedDataDir::open(&settings.data_dir)?;
         folder.remove_env()?;
-        remove_ready(settings.ready_file.as_deref())?;
+        remove_ready_file(settings.ready_file.as_deref())?;
         let account = folder.account()?;
         ensure!(
             !data_dir::is_member(folder.path()),
@@ -150,8 +150,8 @@ impl Cluster {
 
         // Tasks claim the machine's real cores, memory and GPUs, whatever capacity the workers
         // offer to pools.
-        let mut machine = Machine::with_gpus(settings.gpus).map_err(anyhow::Error::msg)?;
-        let is_personal = personal::is_personal(folder.path());
+        let mut machine = MachineResources::with_gpus(settings.gpus).map_err(anyhow::Error::msg)?;
+        let is_personal = personal_queue::is_personal(folder.path());
         if is_personal {
             ensure!(
                 settings.workers == 1,
@@ -160,30 +160,31 @@ impl Cluster {
             machine = machine.offering(settings.cores, u64::MAX);
         }
 
-        let mut admit = Vec::new();
-        let mut homes = Vec::new();
+        let mut admissions = Vec::new();
+        let mut worker_setups = Vec::new();
         for number in 0..settings.workers {
-            let home = worker_home(folder.path(), number);
-            std::fs::create_dir_all(&home).with_context(|| format!("making {}", home.display()))?;
-            let identity = Identity::load_or_create(&home.join("identity"))?;
-            admit.push(admission(worker_name(folder.path(), number)?, &identity));
-            homes.push((home, identity));
+            let worker_dir = worker_data_dir(folder.path(), number);
+            std::fs::create_dir_all(&worker_dir)
+                .with_context(|| format!("making {}", worker_dir.display()))?;
+            let identity = PeerIdentity::load_or_create(&worker_dir.join("identity"))?;
+            admissions.push(admission(worker_name(folder.path(), number)?, &identity));
+            worker_setups.push((worker_dir, identity));
         }
 
-        let task_users = whom(settings, &folder)?;
+        let task_users = choose_task_users(settings, &folder)?;
         let domain = settings.domain.as_deref().unwrap_or(https::DOMAIN);
         if settings.domain.is_some() {
             for kind in ["blob", "batch"] {
-                leads_here(&format!("{}.{kind}.{domain}", account.name)).await?;
+                check_resolves_to_loopback(&format!("{}.{kind}.{domain}", account.name)).await?;
             }
         }
 
         let https = settings
             .tls
-            .then(|| https::on_loopback(&folder, domain, &settings.certificate_names))
+            .then(|| https::for_loopback(&folder, domain, &settings.certificate_names))
             .transpose()?;
         let ca_file = https.as_ref().map(|_| folder.path().join(CA_FILE));
-        let front = Front {
+        let public_endpoints = PublicEndpoints {
             https,
             domain: Some(domain.to_owned()),
             names: settings.certificate_names.clone(),
@@ -191,13 +192,14 @@ impl Cluster {
         };
 
         let loopback = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let opening = settings
+        let join_endpoints = settings
             .join
             .as_ref()
-            .map(|join| Opening::prepare(&folder, settings, join))
+            .map(|join| JoinEndpoints::prepare(&folder, settings, join))
             .transpose()?;
-        let p2p_bind =
-            opening.as_ref().map_or(loopback(settings.p2p_port), |opening| opening.p2p_bind);
+        let p2p_bind = join_endpoints
+            .as_ref()
+            .map_or(loopback(settings.p2p_port), |join_endpoints| join_endpoints.p2p_bind);
 
         let config = CoordinatorConfig {
             data_dir: folder.path().join("coordinator"),
@@ -207,9 +209,9 @@ impl Cluster {
             blob_bind: loopback(settings.blob_port),
             p2p_bind,
             discover: false,
-            admit,
-            front,
-            joinable: opening.as_ref().map(|opening| opening.joinable.clone()),
+            admit: admissions,
+            front: public_endpoints,
+            joinable: join_endpoints.as_ref().map(|join_endpoints| join_endpoints.joinable.clone()),
             joined: None,
             lease_ms: settings.lease_ms,
             storage: settings.storage,
@@ -217,7 +219,7 @@ impl Cluster {
         };
         let coordinator = Coordinator::start_with_console(lote_console::routes, config).await?;
 
-        let mut cluster = Cluster {
+        let mut cluster = EmbeddedCluster {
             batch_endpoint: base_url(None, settings.tls, coordinator.batch_address()),
             blob_endpoint: blob_endpoint(settings, &account.name, coordinator.blob_address()),
             ca_file,
@@ -230,22 +232,22 @@ impl Cluster {
             account,
         };
 
-        for (number, (home, identity)) in homes.into_iter().enumerate() {
+        for (number, (worker_dir, identity)) in worker_setups.into_iter().enumerate() {
             let share = |cores: u32| {
                 cores / settings.workers + u32::from((number as u32) < cores % settings.workers)
             };
-            let mut offered = capacity(share(settings.cores));
+            let mut offered = offered_capacity(share(settings.cores));
             if is_personal {
                 offered.memory_mib = machine.has().memory_mib;
             }
-            let real = share(machine.has().cores).clamp(1, offered.cores);
+            let real_cores = share(machine.has().cores).clamp(1, offered.cores);
 
             let coordinator = (cluster.coordinator.peer(), cluster.coordinator.p2p_addresses());
             let mut config = WorkerConfig::new(
-                home,
+                worker_dir,
                 worker_name(cluster.folder.path(), number as u32)?,
                 vec![coordinator],
-                offered.having(real),
+                offered.with_real_cores(real_cores),
                 keeper_command()?,
             );
 
@@ -259,14 +261,14 @@ impl Cluster {
             config.login_port = settings.node_users;
             config.kept_logs = settings.kept_logs.clone();
             config.listen = vec![multiaddr(&p2p_bind.ip().to_string(), 0)];
-            if let Some(opening) = &opening {
-                config.address = AnnouncedAddress::fixed(opening.host.clone());
+            if let Some(join_endpoints) = &join_endpoints {
+                config.address = AnnouncedAddress::fixed(join_endpoints.host.clone());
             }
 
             cluster.workers.push(Worker::start(config).await?);
         }
 
-        if opening.is_some() && rustix::process::geteuid().is_root() {
+        if join_endpoints.is_some() && rustix::process::geteuid().is_root() {
             cluster
                 .workers
                 .iter()
@@ -279,23 +281,23 @@ impl Cluster {
 
     /// Waits until the coordinator has a session with each worker, so that a script's first request
     /// finds them.
-    async fn workers_connected(&self) {
+    async fn wait_for_workers(&self) {
         for worker in &self.workers {
             while !self.coordinator.has_session(worker.peer()).await {
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
     }
 
     /// Publishes the cluster's endpoints and key for clients.
     pub async fn announce(&mut self) -> anyhow::Result<()> {
-        let endpoints = Endpoints {
+        let endpoints = ClientEndpoints {
             batch: self.batch_endpoint.clone(),
             blob: self.blob_endpoint.clone(),
             ca_file: self.ca_file.clone(),
             others: Vec::new(),
         };
-        self.env = announce(&self.folder, &self.account, &endpoints, true).await?;
+        self.env = write_when_ready(&self.folder, &self.account, &endpoints, true).await?;
         if let Some(path) = &self.ready_file {
             let path = std::path::absolute(path)
                 .with_context(|| format!("--ready-file {}", path.display()))?;
@@ -306,8 +308,12 @@ impl Cluster {
 
     async fn print_banner(&self, allows_join: bool) {
         let quoted = |path: &Path| shell_words::quote(&path.display().to_string()).into_owned();
-        let found = std::env::var_os("LOTE_DATA_DIR").map_or_else(|| NEAREST.into(), PathBuf::from);
-        let option = if found.canonicalize().is_ok_and(|found| found == self.folder.path()) {
+        let default_dir = std::env::var_os("LOTE_DATA_DIR")
+            .map_or_else(|| DEFAULT_DATA_DIR.into(), PathBuf::from);
+        let option = if default_dir
+            .canonicalize()
+            .is_ok_and(|default_dir| default_dir == self.folder.path())
+        {
             String::new()
         } else {
             format!(" --data-dir {}", quoted(self.folder.path()))
@@ -317,7 +323,7 @@ impl Cluster {
         println!("  batch     {}", self.batch_endpoint);
         println!("  blob      {}", self.blob_endpoint);
         println!("  account   {}", self.account.name);
-        println!("  console   {}", self.console().await);
+        println!("  console   {}", self.console_hint().await);
         println!("  settings  {}", self.folder.env_path().display());
         println!(
             "Point a client at it with:  set -a; . {}; set +a",
@@ -332,7 +338,7 @@ impl Cluster {
 
     /// Tells the user how to open the console. Redirected output gets no sign-in link, because
     /// others may read logs.
-    async fn console(&self) -> String {
+    async fn console_hint(&self) -> String {
         if std::io::stdout().is_terminal()
             && let Some(path) = self.coordinator.console_link(&self.account.name).await
         {
@@ -351,7 +357,7 @@ impl Cluster {
 
     /// Stops the tasks with a grace period, then the rest of the cluster.
     pub async fn stop(self) -> anyhow::Result<()> {
-        let told = self.folder.remove_env().and(remove_ready(self.ready_file.as_deref()));
+        let removal = self.folder.remove_env().and(remove_ready_file(self.ready_file.as_deref()));
         let stop = async {
             let workers = self.workers.into_iter().map(|worker| worker.shutdown(self.grace));
             futures::future::join_all(workers).await;
@@ -361,7 +367,7 @@ impl Cluster {
         tokio::time::timeout(STOP_TIMEOUT, stop).await.with_context(|| {
             format!("the cluster did not stop within {} s", STOP_TIMEOUT.as_secs())
         })?;
-        told
+        removal
     }
 }
 
@@ -377,25 +383,25 @@ fn blob_endpoint(settings: &UpSettings, account: &str, bound: SocketAddr) -> Str
 }
 
 /// Fails unless `name` resolves to this machine, because clients would not reach the cluster.
-async fn leads_here(name: &str) -> anyhow::Result<()> {
-    let found = tokio::net::lookup_host((name, 0)).await.into_iter().flatten();
-    let found: Vec<IpAddr> = found.map(|address| address.ip()).collect();
-    let elsewhere = found.iter().find(|address| !address.is_loopback());
-    let is = match elsewhere {
+async fn check_resolves_to_loopback(name: &str) -> anyhow::Result<()> {
+    let addresses = tokio::net::lookup_host((name, 0)).await.into_iter().flatten();
+    let addresses: Vec<IpAddr> = addresses.map(|address| address.ip()).collect();
+    let remote = addresses.iter().find(|address| !address.is_loopback());
+    let problem = match remote {
         Some(address) => format!("is {address}"),
         None => "has no address".to_owned(),
     };
 
     ensure!(
-        !found.is_empty() && elsewhere.is_none(),
-        "--domain: {name} {is}; it has to be this machine, as by the line `127.0.0.1 {name}` in \
+        !addresses.is_empty() && remote.is_none(),
+        "--domain: {name} {problem}; it has to be this machine, as by the line `127.0.0.1 {name}` in \
          /etc/hosts"
     );
     Ok(())
 }
 
 /// The folder of an embedded worker.
-pub fn worker_home(data_dir: &Path, number: u32) -> PathBuf {
+pub fn worker_data_dir(data_dir: &Path, number: u32) -> PathBuf {
     data_dir.join("workers").join(number.to_string())
 }
 
@@ -404,13 +410,13 @@ pub(super) fn worker_name(data_dir: &Path, number: u32) -> anyhow::Result<String
         .map_or_else(|| format!("worker-{number}"), |queue| queue.machine))
 }
 
-pub(super) fn admission(name: String, identity: &Identity) -> Admission {
-    Admission {
+pub(super) fn admission(name: String, identity: &PeerIdentity) -> AdmissionRequest {
+    AdmissionRequest {
         peer: identity.peer().to_string(),
         role: MemberRole::Worker,
         name,
         addresses: Vec::new(),
-        machine: lote_shared::machine::hash(),
+        machine: lote_shared::machine_id::hash(),
         endpoints: None,
         replaces: None,
     }
@@ -418,9 +424,9 @@ pub(super) fn admission(name: String, identity: &Identity) -> Admission {
 
 /// Chooses the users that tasks run as. A single-machine cluster must work in any folder, so this
 /// function only warns if tasks must run as root.
-fn whom(settings: &UpSettings, folder: &Folder) -> anyhow::Result<TaskUsers> {
+fn choose_task_users(settings: &UpSettings, folder: &LockedDataDir) -> anyhow::Result<TaskUsers> {
     // Other users cannot enter the folder of a personal queue.
-    if personal::is_personal(folder.path()) && settings.task_users.is_none() {
+    if personal_queue::is_personal(folder.path()) && settings.task_users.is_none() {
         ensure!(
             settings.join.is_none() || !rustix::process::geteuid().is_root(),
             "--allow-join: the tasks of root's personal queue run as root; if they may, add \
@@ -433,18 +439,19 @@ fn whom(settings: &UpSettings, folder: &Folder) -> anyhow::Result<TaskUsers> {
     if rustix::process::geteuid().is_root() && settings.task_users != Some(TaskUsers::Worker) {
         // Separate task users must be able to enter their nodes' folders, whatever the umask was
         // when these folders were created.
-        for made in [folder.path(), &workers] {
-            let_through(made).with_context(|| format!("opening {}", made.display()))?;
+        for directory in [folder.path(), &workers] {
+            allow_traversal(directory)
+                .with_context(|| format!("opening {}", directory.display()))?;
         }
     }
 
     match TaskUsers::choose(settings.task_users, &workers) {
-        Err(why) if settings.task_users.is_none() && settings.join.is_some() => bail!(
-            "--allow-join: tasks would run as root, since {why}; if they may be root, add \
+        Err(reason) if settings.task_users.is_none() && settings.join.is_some() => bail!(
+            "--allow-join: tasks would run as root, since {reason}; if they may be root, add \
              --task-users worker"
         ),
-        Err(why) if settings.task_users.is_none() => {
-            eprintln!("lote: tasks run as root, since {why}");
+        Err(reason) if settings.task_users.is_none() => {
+            eprintln!("lote: tasks run as root, since {reason}");
             Ok(TaskUsers::Worker)
         }
         chosen => chosen.map_err(anyhow::Error::msg),
@@ -452,7 +459,7 @@ fn whom(settings: &UpSettings, folder: &Folder) -> anyhow::Result<TaskUsers> {
 }
 
 /// Removes the ready file, whose presence means that the cluster answers.
-fn remove_ready(file: Option<&Path>) -> anyhow::Result<()> {
+fn remove_ready_file(file: Option<&Path>) -> anyhow::Result<()> {
     let Some(file) = file else { return Ok(()) };
     match std::fs::remove_file(file) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
@@ -464,7 +471,7 @@ fn remove_ready(file: Option<&Path>) -> anyhow::Result<()> {
 
 /// The capacity that an embedded worker offers to pools. It may exceed the machine's real capacity,
 /// because programs request cloud VM sizes.
-fn capacity(cores: u32) -> HostCapacity {
+fn offered_capacity(cores: u32) -> HostCapacity {
     const MEMORY_MIB_PER_CORE: u64 = 4 * 1024;
     HostCapacity {
         cores,

@@ -1,13 +1,13 @@
 //! Records which process runs a `lote up`, so that other commands can find and stop it.
 
-use crate::cluster;
-use crate::folder::Folder;
+use crate::locked_data_dir::LockedDataDir;
+use crate::saved_membership;
 use anyhow::Context;
 use rustix::process::{Pid, Signal, getpid, kill_process};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 
-const FILE: &str = "process.json";
+const PROCESS_FILE: &str = "process.json";
 
 /// A process id alone could mean another process: after a crash, after a reboot, or on another
 /// machine that shares the folder.
@@ -19,19 +19,19 @@ pub struct UpProcess {
 }
 
 impl UpProcess {
-    pub fn record(folder: &Folder) -> anyhow::Result<()> {
-        let own = UpProcess::with_id(getpid().as_raw_nonzero().get())
+    pub fn record(folder: &LockedDataDir) -> anyhow::Result<()> {
+        let process = UpProcess::from_pid(getpid().as_raw_nonzero().get())
             .context("/proc does not list this process")?;
-        cluster::write(folder, FILE, &own)
+        saved_membership::write(folder, PROCESS_FILE, &process)
     }
 
     /// The `lote up` that runs on this folder and on this machine.
     pub fn find(data_dir: &Path) -> Option<UpProcess> {
-        cluster::read(data_dir, FILE).ok()?.filter(UpProcess::is_running)
+        saved_membership::read(data_dir, PROCESS_FILE).ok()?.filter(UpProcess::is_running)
     }
 
     pub fn is_running(&self) -> bool {
-        UpProcess::with_id(self.id).as_ref() == Some(self)
+        UpProcess::from_pid(self.id).as_ref() == Some(self)
     }
 
     pub fn terminate(&self) -> anyhow::Result<()> {
@@ -43,7 +43,7 @@ impl UpProcess {
         kill_process(id, signal).with_context(|| format!("stopping process {}", self.id))
     }
 
-    pub fn with_id(id: i32) -> Option<UpProcess> {
+    pub fn from_pid(id: i32) -> Option<UpProcess> {
         // Positions after the program's name, which may contain spaces and brackets.
         const STATE: usize = 0;
         const THREADS: usize = 17;
@@ -55,7 +55,7 @@ impl UpProcess {
 
         // The folder stays locked until the last thread has ended.
         let has_ended = fields[STATE] == "Z" && fields[THREADS] == "1";
-        (!has_ended).then(|| UpProcess { id, boot: lote_shared::machine::kernel(), start_ticks })
+        (!has_ended).then(|| UpProcess { id, boot: lote_shared::machine_id::kernel(), start_ticks })
     }
 }
 
@@ -66,14 +66,14 @@ mod tests {
     #[test]
     fn another_process_with_the_same_id_is_not_found() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = Folder::open(dir.path()).unwrap();
+        let folder = LockedDataDir::open(dir.path()).unwrap();
         UpProcess::record(&folder).unwrap();
         let own = || UpProcess::find(dir.path()).unwrap();
 
         let earlier = UpProcess { start_ticks: own().start_ticks - 1, ..own() };
         let elsewhere = UpProcess { boot: "another".to_owned(), ..own() };
         for other in [earlier, elsewhere] {
-            cluster::write(&folder, FILE, &other).unwrap();
+            saved_membership::write(&folder, PROCESS_FILE, &other).unwrap();
             assert_eq!(UpProcess::find(dir.path()), None);
         }
     }

@@ -1,26 +1,26 @@
 //! `lote worker`: one host of a cluster.
 //!
 //! The first start needs a join token; the worker then saves its identity and its cluster in the
-//! data folder. SIGTERM ends this process and leaves the tasks to the keeper (their supervisor
-//! process), so that the next worker process adopts them, as in an upgrade. Ctrl-C also ends the
-//! tasks, and so does SIGTERM while systemd shuts the machine down.
+//! data folder. SIGTERM ends this process and leaves the tasks to the keeper, so that the next
+//! worker process adopts them, as in an upgrade. Ctrl-C also ends the tasks, and so does SIGTERM
+//! while systemd shuts the machine down.
 
-use crate::cluster::{self, SavedWorker};
 use crate::discover;
-use crate::folder::Folder;
+use crate::locked_data_dir::LockedDataDir;
 use crate::member_settings::{WorkerArguments, WorkerSettings};
-use crate::stop::{Signals, Stop};
+use crate::saved_membership::{self, SavedWorker};
+use crate::signals::{StopSignal, StopSignals};
 use anyhow::{Context, anyhow, bail, ensure};
 use lote_client::secret_arguments;
 
-use lote_coordinator::join::client::Newcomer;
-use lote_coordinator::join::message::{Member, check_name};
-use lote_coordinator::join::token::Token;
+use lote_coordinator::join::client::JoiningMember;
+use lote_coordinator::join::message::{ListedMember, check_name};
+use lote_coordinator::join::token::JoinToken;
 use lote_keeper::scope::is_machine_stopping;
-use lote_shared::network::{Identity, Multiaddr, PeerId, multiaddr};
+use lote_shared::network::{Multiaddr, PeerId, PeerIdentity, multiaddr};
 use lote_types::model::{HostCapacity, MemberRole};
 use lote_worker::machine::address::AnnouncedAddress;
-use lote_worker::machine::{Machine, memory_mib};
+use lote_worker::machine::{MachineResources, memory_mib};
 use lote_worker::transfer::swarm::Rates;
 use lote_worker::users::TaskUsers;
 use lote_worker::{Worker, WorkerConfig};
@@ -48,28 +48,30 @@ pub fn main(mut arguments: WorkerArguments) -> anyhow::Result<ExitCode> {
 /// Runs the worker until a signal stops it. `signals` is the process's existing listener, if any.
 pub(super) async fn run(
     settings: WorkerSettings,
-    signals: Option<Signals>,
+    signals: Option<StopSignals>,
 ) -> anyhow::Result<ExitCode> {
-    let token = settings.join.as_deref().map(Token::parse).transpose()?;
-    let folder = Folder::open(&settings.data_dir)?;
+    let token = settings.join.as_deref().map(JoinToken::parse).transpose()?;
+    let folder = LockedDataDir::open(&settings.data_dir)?;
 
     // Check before joining, because a worker that fails afterwards would remain a member.
     let task_users = TaskUsers::choose(settings.task_users, folder.path());
-    let task_users = task_users.map_err(|why| match settings.task_users {
+    let task_users = task_users.map_err(|reason| match settings.task_users {
         None => anyhow!(
-            "tasks would run as root, since {why}; if they may be root, add --task-users worker"
+            "tasks would run as root, since {reason}; if they may be root, add --task-users worker"
         ),
-        Some(_) => anyhow!(why),
+        Some(_) => anyhow!(reason),
     })?;
 
-    let machine = Machine::with_gpus(settings.gpus).map_err(anyhow::Error::msg)?;
-    let identity = Identity::load_or_create(&folder.path().join("identity"))?;
+    let machine = MachineResources::with_gpus(settings.gpus).map_err(anyhow::Error::msg)?;
+    let identity = PeerIdentity::load_or_create(&folder.path().join("identity"))?;
 
-    let known = cluster::facts::<SavedWorker>(folder.path())?;
-    let facts = match (known, token) {
-        (Some(facts), None) => facts,
-        (Some(facts), Some(token)) if facts.tokens().contains(&token.id.to_string()) => facts,
-        (known, Some(token)) => join(&settings, &folder, &identity, &token, known.as_ref()).await?,
+    let previous = saved_membership::read_membership::<SavedWorker>(folder.path())?;
+    let saved = match (previous, token) {
+        (Some(saved), None) => saved,
+        (Some(saved), Some(token)) if saved.tokens().contains(&token.id.to_string()) => saved,
+        (previous, Some(token)) => {
+            join(&settings, &folder, &identity, &token, previous.as_ref()).await?
+        }
         (None, None) => bail!(
             "{} belongs to no cluster; join one with --join TOKEN (`lote token create` on a \
              coordinator)",
@@ -78,20 +80,20 @@ pub(super) async fn run(
     };
 
     let coordinators =
-        facts.coordinators.iter().map(coordinator).collect::<anyhow::Result<Vec<_>>>()?;
-    let capacity = capacity(&settings, folder.path())?;
+        saved.coordinators.iter().map(parse_coordinator).collect::<anyhow::Result<Vec<_>>>()?;
+    let capacity = host_capacity(&settings, folder.path())?;
     let machine = machine.offering(capacity.cores, capacity.memory_mib);
 
     let mut config = WorkerConfig::new(
         folder.path().to_owned(),
-        settings.name.clone().unwrap_or_else(|| facts.name.clone()),
+        settings.name.clone().unwrap_or_else(|| saved.name.clone()),
         coordinators,
         capacity,
         crate::up::keeper_command()?,
     );
     config.address = crate::worker_address::find(&settings, &config.coordinators).await;
     config.step_ports = settings.step_ports;
-    let bind = settings.p2p_bind.unwrap_or_else(|| any_port(&config.address));
+    let bind = settings.p2p_bind.unwrap_or_else(|| default_p2p_bind(&config.address));
     config.listen = vec![multiaddr(&bind.ip().to_string(), bind.port())];
     config.slurm_grace_ms = settings.slurm_grace_ms;
     config.grace = Duration::from_millis(settings.grace_ms);
@@ -105,33 +107,33 @@ pub(super) async fn run(
     config.rates = Rates::of_mbit(settings.upload_mbit, settings.download_mbit);
 
     let grace = config.grace;
-    let stop_within = config.longest_grace() + STOP_TIMEOUT;
+    let stop_timeout = config.longest_grace() + STOP_TIMEOUT;
     // Listen for signals first, or an early one would leave the worker's sockets and keeper behind.
-    let mut signals = signals.map_or_else(Signals::listen, Ok)?;
+    let mut signals = signals.map_or_else(StopSignals::listen, Ok)?;
     let worker = Worker::start(config).await?;
-    println!("worker {} ({}) of cluster {} is up", facts.name, worker.peer(), facts.cluster_id);
+    println!("worker {} ({}) of cluster {} is up", saved.name, worker.peer(), saved.cluster_id);
 
-    let how = signals.next().await;
-    let stopped = async {
-        match how {
-            Stop::Interrupt => {
+    let signal = signals.next().await;
+    let stop = async {
+        match signal {
+            StopSignal::Interrupt => {
                 println!("ending tasks ...");
                 worker.shutdown(grace).await;
             }
-            Stop::Terminate if is_machine_stopping() => {
+            StopSignal::Terminate if is_machine_stopping() => {
                 println!("the machine shuts down; ending tasks ...");
                 worker.stop_with_machine().await;
             }
-            Stop::Terminate => {
+            StopSignal::Terminate => {
                 println!("leaving tasks to the keeper ...");
                 worker.detach().await;
             }
         }
     };
 
-    tokio::time::timeout(stop_within, stopped)
+    tokio::time::timeout(stop_timeout, stop)
         .await
-        .with_context(|| format!("the worker did not stop within {} s", stop_within.as_secs()))?;
+        .with_context(|| format!("the worker did not stop within {} s", stop_timeout.as_secs()))?;
     println!("stopped");
     Ok(ExitCode::SUCCESS)
 }
@@ -139,70 +141,70 @@ pub(super) async fn run(
 /// Joins the cluster, and saves the cluster's id and coordinators.
 pub(crate) async fn join(
     settings: &WorkerSettings,
-    folder: &Folder,
-    identity: &Identity,
-    token: &Token,
-    known: Option<&SavedWorker>,
+    folder: &LockedDataDir,
+    identity: &PeerIdentity,
+    token: &JoinToken,
+    previous: Option<&SavedWorker>,
 ) -> anyhow::Result<SavedWorker> {
     ensure!(
         token.role == MemberRole::Worker,
         "the token is for a {}; make one with `lote token create --role worker`",
         token.role
     );
-    if let Some(SavedWorker { cluster_id, authority: Some(authority), .. }) = known {
-        cluster::check_token(folder.path(), cluster_id, authority, token)?;
+    if let Some(SavedWorker { cluster_id, authority: Some(authority), .. }) = previous {
+        saved_membership::check_token(folder.path(), cluster_id, authority, token)?;
     }
 
-    let name = settings.name.clone().unwrap_or_else(cluster::machine_name);
+    let name = settings.name.clone().unwrap_or_else(saved_membership::machine_name);
     check_name(&name).map_err(anyhow::Error::msg)?;
-    let newcomer = Newcomer {
+    let joining_member = JoiningMember {
         name: name.clone(),
-        machine: lote_shared::machine::hash(),
-        ..Newcomer::default()
+        machine: lote_shared::machine_id::hash(),
+        ..JoiningMember::default()
     };
-    let answer = discover::join(token, identity, &newcomer, settings.discover).await?;
+    let response = discover::join(token, identity, &joining_member, settings.discover).await?;
 
-    if let Some(known) = known.filter(|known| known.cluster_id != answer.cluster_id) {
+    if let Some(previous) = previous.filter(|previous| previous.cluster_id != response.cluster_id) {
         bail!(
             "{} belongs to cluster {}, the token to {}; choose another --data-dir",
             folder.path().display(),
-            known.cluster_id,
-            answer.cluster_id
+            previous.cluster_id,
+            response.cluster_id
         );
     }
 
-    let facts = SavedWorker {
+    let saved = SavedWorker {
         name,
-        cluster_id: answer.cluster_id,
-        coordinators: answer.members,
+        cluster_id: response.cluster_id,
+        coordinators: response.members,
         token: token.id.to_string(),
-        earlier_tokens: known.map(SavedWorker::tokens).unwrap_or_default(),
+        earlier_tokens: previous.map(SavedWorker::tokens).unwrap_or_default(),
         authority: Some(token.authority),
     };
-    facts.write(folder)?;
-    Ok(facts)
+    saved.write(folder)?;
+    Ok(saved)
 }
 
-fn coordinator(member: &Member) -> anyhow::Result<(PeerId, Vec<Multiaddr>)> {
+fn parse_coordinator(member: &ListedMember) -> anyhow::Result<(PeerId, Vec<Multiaddr>)> {
     let peer = member.peer.parse().with_context(|| format!("`{}` is no peer id", member.peer))?;
     Ok((peer, member.addresses.iter().filter_map(|address| address.parse().ok()).collect()))
 }
 
 /// The address at which peers fetch content. A host with a loopback address listens only on
 /// loopback.
-fn any_port(address: &AnnouncedAddress) -> SocketAddr {
-    let is_near = address.fault().is_none()
+fn default_p2p_bind(address: &AnnouncedAddress) -> SocketAddr {
+    let is_loopback = address.fault().is_none()
         && address.get().parse().is_ok_and(|address: IpAddr| address.is_loopback());
-    let ip = if is_near { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
+    let ip = if is_loopback { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
     SocketAddr::from((ip, 0))
 }
 
 /// The machine's whole capacity, unless the settings name other amounts.
-fn capacity(settings: &WorkerSettings, folder: &Path) -> anyhow::Result<HostCapacity> {
+fn host_capacity(settings: &WorkerSettings, data_dir: &Path) -> anyhow::Result<HostCapacity> {
     let cores = std::thread::available_parallelism()
         .map_or(1, |cores| u32::try_from(cores.get()).unwrap_or(1));
-    let disk =
-        rustix::fs::statvfs(folder).with_context(|| format!("looking at {}", folder.display()))?;
+    let disk = rustix::fs::statvfs(data_dir)
+        .with_context(|| format!("looking at {}", data_dir.display()))?;
 
     let mut capacity = HostCapacity {
         cores: settings.cores.unwrap_or(cores),
@@ -212,7 +214,7 @@ fn capacity(settings: &WorkerSettings, folder: &Path) -> anyhow::Result<HostCapa
     };
 
     for label in &settings.labels {
-        capacity.say(label).map_err(|why| anyhow!("--label {why}"))?;
+        capacity.add_operator_label(label).map_err(|reason| anyhow!("--label {reason}"))?;
     }
     Ok(capacity)
 }

@@ -1,8 +1,8 @@
 //! Finds the address that a worker announces: the one in the network over which the machines reach
 //! the coordinators.
 
-use crate::cluster::{address_towards, local_addresses, outward_address};
 use crate::member_settings::WorkerSettings;
+use crate::saved_membership::{address_towards, local_addresses, outward_address};
 use lote_worker::Coordinator;
 use lote_worker::machine::address::AnnouncedAddress;
 use std::net::{IpAddr, Ipv4Addr, ToSocketAddrs};
@@ -18,11 +18,11 @@ pub async fn find(settings: &WorkerSettings, coordinators: &[Coordinator]) -> An
         .filter_map(|address| Some(address.to_string().split('/').nth(2)?.to_owned()))
         .collect();
 
-    let knows_any = !hosts.is_empty();
+    let has_hosts = !hosts.is_empty();
     hosts.retain(|host| {
         host != "localhost" && !host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
     });
-    if knows_any && hosts.is_empty() {
+    if has_hosts && hosts.is_empty() {
         return AnnouncedAddress::fixed(Ipv4Addr::LOCALHOST.to_string());
     }
 
@@ -31,38 +31,41 @@ pub async fn find(settings: &WorkerSettings, coordinators: &[Coordinator]) -> An
             AnnouncedAddress::fixed(bound.ip().to_string())
         }
         _ => {
-            AnnouncedAddress::find(outward_address().to_string(), Arc::new(move || towards(&hosts)))
-                .await
+            AnnouncedAddress::find(
+                outward_address().to_string(),
+                Arc::new(move || find_route_address(&hosts)),
+            )
+            .await
         }
     }
 }
 
 /// This machine's address on the route to one of the coordinators' hosts.
-fn towards(hosts: &[String]) -> Result<String, String> {
+fn find_route_address(hosts: &[String]) -> Result<String, String> {
     let mut own_name = None;
-    let mut why = "no IPv4 route leads to a coordinator".to_owned();
+    let mut reason = "no IPv4 route leads to a coordinator".to_owned();
 
     for host in hosts {
         let Ok(addresses) = (host.as_str(), 0).to_socket_addrs() else {
-            why = format!("the name `{host}` cannot be resolved");
+            reason = format!("the name `{host}` cannot be resolved");
             continue;
         };
         for address in addresses {
             if address.ip().is_loopback() {
                 own_name = Some(host);
             } else if let IpAddr::V4(ip) = address.ip()
-                && let Some(own) = address_towards(ip)
+                && let Some(local_address) = address_towards(ip)
             {
-                return Ok(own.to_string());
+                return Ok(local_address.to_string());
             }
         }
     }
 
     // Debian resolves a machine's own name to 127.0.1.1, which does not tell the network. But the
     // other machines reach the coordinator by that name, so they reach this worker by it too.
-    let name = own_name.ok_or(why)?;
+    let name = own_name.ok_or(reason)?;
     let outward = outward_address();
-    let has_one_network =
-        !outward.is_loopback() && local_addresses().iter().all(|own| *own == outward);
+    let has_one_network = !outward.is_loopback()
+        && local_addresses().iter().all(|local_address| *local_address == outward);
     Ok(if has_one_network { outward.to_string() } else { name.clone() })
 }

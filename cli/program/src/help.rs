@@ -1,10 +1,10 @@
 //! Lays out `--help`: commands grouped by purpose, options under headings with the general ones
 //! last, and examples.
 
+pub mod completion;
 pub mod docs;
 #[cfg(test)]
 mod manual;
-pub mod names;
 #[cfg(test)]
 mod released;
 mod short;
@@ -14,12 +14,12 @@ use clap::{Arg, ArgAction, Command, CommandFactory};
 use std::ffi::OsString;
 use std::fmt::Write;
 
-const GENERAL: &str = "General options";
+const GENERAL_HEADING: &str = "General options";
 /// The display order of global options: last among the general options.
-const LAST: usize = 1_000;
+const LAST_DISPLAY_ORDER: usize = 1_000;
 
 /// All commands that are shown, each in one group.
-const COMMANDS: [(&str, &[&str]); 7] = [
+const COMMAND_GROUPS: [(&str, &[&str]); 7] = [
     (
         "Run commands",
         &[
@@ -53,7 +53,7 @@ const COMMANDS: [(&str, &[&str]); 7] = [
 ];
 
 /// Options of `lote run` and `lote job submit`, by their ids.
-const OPTIONS: [(&str, &[&str]); 9] = [
+const OPTION_GROUPS: [(&str, &[&str]); 9] = [
     ("The job", &["name", "id", "shell", "dry_run", "resume", "wait", "notify", "share", "keep"]),
     ("Many tasks", &["array", "each", "table", "null", "colsep", "header", "max_parallel"]),
     (
@@ -86,7 +86,7 @@ const OPTIONS: [(&str, &[&str]); 9] = [
 ];
 
 /// Options that `lote schedule create` does not support.
-const NOT_OF_SCHEDULE: [&str; 23] = [
+const HIDDEN_IN_SCHEDULE: [&str; 23] = [
     "after_any",
     "hold",
     "begin",
@@ -113,15 +113,15 @@ const NOT_OF_SCHEDULE: [&str; 23] = [
 ];
 
 /// Options that `lote run` refuses or implies.
-const NOT_OF_RUN: [&str; 9] =
+const HIDDEN_IN_RUN: [&str; 9] =
     ["resume", "array", "each", "table", "null", "colsep", "header", "max_parallel", "wait"];
 
 /// Options that make no sense for `lote shell`.
-const NOT_OF_SHELL: [&str; 6] = ["dry_run", "image", "collect", "stdin", "no_stdin", "retries"];
+const HIDDEN_IN_SHELL: [&str; 6] = ["dry_run", "image", "collect", "stdin", "no_stdin", "retries"];
 
-const COMMAND_OF_SHELL: &str =
+const SHELL_COMMAND_HELP: &str =
     "Command and arguments [default: the shell of the user whom the task runs as]";
-const COMMAND_OF_RUN: &str =
+const RUN_COMMAND_HELP: &str =
     "Command and arguments, run without a shell. Without a command, standard input is the script";
 
 const EXAMPLES: [(&str, &str); 21] = [
@@ -205,22 +205,23 @@ pub fn parser() -> Command {
         .action(ArgAction::Version)
         .help("Print version");
 
-    let root = crate::Arguments::command().disable_help_flag(true).disable_version_flag(true);
+    let root = crate::LoteArguments::command().disable_help_flag(true).disable_version_flag(true);
     root.args([help, version].map(|arg| arg.global(true)))
 }
 
 /// The arguments of the program, with their help.
 pub fn command() -> Command {
-    let root = parser().mut_args(|arg| arg.help_heading(GENERAL).display_order(LAST));
+    let root = parser()
+        .mut_args(|arg| arg.help_heading(GENERAL_HEADING).display_order(LAST_DISPLAY_ORDER));
     let root = with_help(root, "");
-    let template = template(&root);
+    let template = root_template(&root);
     root.help_template(template)
 }
 
-/// Like [`command`], with the short help if the words ask for it.
-pub fn for_words(words: &[OsString]) -> Command {
-    let asked = words.iter().find(|word| *word == "-h" || *word == "--help");
-    if asked.is_some_and(|word| word == "-h") { short::apply(command()) } else { command() }
+/// Like [`command`], with the short help if the arguments ask for it.
+pub fn command_for_arguments(arguments: &[OsString]) -> Command {
+    let help_flag = arguments.iter().find(|word| *word == "-h" || *word == "--help");
+    if help_flag.is_some_and(|word| word == "-h") { short::apply(command()) } else { command() }
 }
 
 /// Adds the help layout to a command. `path` is the command's name without `lote`.
@@ -231,20 +232,22 @@ fn with_help(command: Command, path: &str) -> Command {
 
     let mut command = command.mut_args(|arg| {
         let id = arg.get_id().as_str();
-        let group = OPTIONS.iter().find(|(_, ids)| takes_command && ids.contains(&id));
-        let is_for_one = ["run", "shell"].contains(&path);
-        let is_hidden = is_for_one && NOT_OF_RUN.contains(&id)
-            || path == "shell" && NOT_OF_SHELL.contains(&id)
-            || path == "schedule create" && NOT_OF_SCHEDULE.contains(&id);
+        let group = OPTION_GROUPS.iter().find(|(_, ids)| takes_command && ids.contains(&id));
+        let is_single_task = ["run", "shell"].contains(&path);
+        let is_hidden = is_single_task && HIDDEN_IN_RUN.contains(&id)
+            || path == "shell" && HIDDEN_IN_SHELL.contains(&id)
+            || path == "schedule create" && HIDDEN_IN_SCHEDULE.contains(&id);
 
         match group {
             _ if is_hidden => arg.hide(true),
             None if ["run", "schedule create"].contains(&path) && id == "command" => {
-                arg.help(COMMAND_OF_RUN)
+                arg.help(RUN_COMMAND_HELP)
             }
-            None if path == "shell" && id == "command" => arg.help(COMMAND_OF_SHELL),
+            None if path == "shell" && id == "command" => arg.help(SHELL_COMMAND_HELP),
             Some((title, _)) => arg.help_heading(*title),
-            None if is_client && ["data_dir", "output"].contains(&id) => arg.help_heading(GENERAL),
+            None if is_client && ["data_dir", "output"].contains(&id) => {
+                arg.help_heading(GENERAL_HEADING)
+            }
             None => arg,
         }
     });
@@ -252,39 +255,40 @@ fn with_help(command: Command, path: &str) -> Command {
     if takes_command {
         // clap prints headings in the order of their first options, and `mut_arg` moves an option
         // to the end.
-        let ids = OPTIONS.iter().flat_map(|(_, ids)| ids.iter()).chain(&["data_dir", "output"]);
-        for (place, id) in ids.enumerate() {
-            command = command.mut_arg(id, |arg| arg.display_order(place));
+        let ids =
+            OPTION_GROUPS.iter().flat_map(|(_, ids)| ids.iter()).chain(&["data_dir", "output"]);
+        for (position, id) in ids.enumerate() {
+            command = command.mut_arg(id, |arg| arg.display_order(position));
         }
     }
 
-    if let Some((_, examples)) =
-        EXAMPLES.iter().find(|(of, _)| *of == path || (*of, path) == ("job submit", "submit"))
-    {
-        let mut text = heading(command.get_styles(), "Examples");
+    if let Some((_, examples)) = EXAMPLES.iter().find(|(example_path, _)| {
+        *example_path == path || (*example_path, path) == ("job submit", "submit")
+    }) {
+        let mut text = render_heading(command.get_styles(), "Examples");
         examples.lines().for_each(|line| write!(text, "\n  {line}").expect("text grows"));
         command = command.after_help(StyledStr::from(text));
     }
 
-    command.mut_subcommands(|below| {
-        let path = format!("{path} {}", below.get_name());
-        with_help(below, path.trim_start())
+    command.mut_subcommands(|subcommand| {
+        let path = format!("{path} {}", subcommand.get_name());
+        with_help(subcommand, path.trim_start())
     })
 }
 
-fn heading(styles: &Styles, title: &str) -> String {
+fn render_heading(styles: &Styles, title: &str) -> String {
     let header = styles.get_header();
     format!("{header}{title}:{header:#}")
 }
 
 /// Builds the template of `lote --help`, because clap cannot group commands.
-fn template(root: &Command) -> StyledStr {
+fn root_template(root: &Command) -> StyledStr {
     let styles = root.get_styles();
     let mut text = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
     let literal = styles.get_literal();
 
-    for (title, names) in COMMANDS {
-        write!(text, "\n{}\n", heading(styles, title)).expect("text grows");
+    for (title, names) in COMMAND_GROUPS {
+        write!(text, "\n{}\n", render_heading(styles, title)).expect("text grows");
         for name in names {
             let about =
                 root.find_subcommand(name).and_then(Command::get_about).map(ToString::to_string);
@@ -293,7 +297,7 @@ fn template(root: &Command) -> StyledStr {
         }
     }
 
-    write!(text, "\n{}\n{{options}}", heading(styles, GENERAL)).expect("text grows");
+    write!(text, "\n{}\n{{options}}", render_heading(styles, GENERAL_HEADING)).expect("text grows");
     StyledStr::from(text)
 }
 
@@ -316,7 +320,7 @@ mod tests {
         let shown =
             root.get_subcommands().filter(|below| !below.is_hide_set()).map(Command::get_name);
         let mut shown: Vec<&str> = shown.chain(["help"]).collect();
-        let mut grouped = COMMANDS.map(|(_, names)| names).concat();
+        let mut grouped = COMMAND_GROUPS.map(|(_, names)| names).concat();
         shown.sort_unstable();
         grouped.sort_unstable();
         assert_eq!(shown, grouped);
@@ -363,13 +367,16 @@ mod tests {
     fn options_are_grouped_and_the_general_ones_come_last() {
         for path in ["run", "job submit", "pool create", "up", "job list"] {
             let text = help(path);
-            let last = text.find(GENERAL).unwrap_or_else(|| panic!("{path}: {text}"));
+            let last = text.find(GENERAL_HEADING).unwrap_or_else(|| panic!("{path}: {text}"));
             assert!(text[last..].contains("--log ") && !text[..last].contains("--log "), "{text}");
             let end = text.find("Examples:").unwrap_or(text.len());
             assert!(!text[last..end].contains("--wait"), "{text}");
         }
-        let ids: Vec<&str> =
-            OPTIONS.iter().flat_map(|(_, ids)| ids.iter().copied()).chain(NOT_OF_RUN).collect();
+        let ids: Vec<&str> = OPTION_GROUPS
+            .iter()
+            .flat_map(|(_, ids)| ids.iter().copied())
+            .chain(HIDDEN_IN_RUN)
+            .collect();
         let root = command();
         let submit = root.find_subcommand("submit").unwrap();
         let known = |id: &&str| submit.get_arguments().any(|arg| arg.get_id().as_str() == *id);

@@ -4,7 +4,7 @@ use lote_terminal::output::one_line;
 
 /// A piece of a format: literal text, or a field with its width and alignment.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Piece<T> {
+pub enum FormatPiece<T> {
     Text(String),
     Field { field: T, width: usize, is_right: bool },
 }
@@ -14,15 +14,15 @@ pub fn fit(text: &str, width: usize, is_right: bool) -> String {
     if width == 0 {
         return text.to_owned();
     }
-    let cut: String = text.chars().take(width).collect();
-    if is_right { format!("{cut:>width$}") } else { format!("{cut:<width$}") }
+    let truncated: String = text.chars().take(width).collect();
+    if is_right { format!("{truncated:>width$}") } else { format!("{truncated:<width$}") }
 }
 
 /// Parses a format such as `%.18i %t|%10j`. The error holds the letter of an unknown field.
-pub fn of_format<T>(
+pub fn parse_letter_format<T>(
     format: &str,
-    field: impl Fn(char) -> Option<T>,
-) -> Result<Vec<Piece<T>>, char> {
+    find_field: impl Fn(char) -> Option<T>,
+) -> Result<Vec<FormatPiece<T>>, char> {
     let mut pieces = Vec::new();
     let mut text = String::new();
     let mut letters = format.chars().peekable();
@@ -45,49 +45,53 @@ pub fn of_format<T>(
             Some('%') => text.push('%'),
             Some(letter) => {
                 if !text.is_empty() {
-                    pieces.push(Piece::Text(std::mem::take(&mut text)));
+                    pieces.push(FormatPiece::Text(std::mem::take(&mut text)));
                 }
-                pieces.push(Piece::Field { field: field(letter).ok_or(letter)?, width, is_right });
+                pieces.push(FormatPiece::Field {
+                    field: find_field(letter).ok_or(letter)?,
+                    width,
+                    is_right,
+                });
             }
         }
     }
 
     if !text.is_empty() {
-        pieces.push(Piece::Text(text));
+        pieces.push(FormatPiece::Text(text));
     }
     Ok(pieces)
 }
 
 const WIDTH_MAX: usize = 10_000;
 /// The default width of a column of `-O`.
-const WIDTH_USUAL: usize = 20;
+const DEFAULT_WIDTH: usize = 20;
 
 /// Parses a format such as `JobArrayID,State:.10,Name:|`. If the format names an unknown field, the
 /// error holds that name.
-pub fn of_names<T>(
+pub fn parse_name_format<T>(
     format: &str,
-    field: impl Fn(&str) -> Option<T>,
-) -> Result<Vec<Piece<T>>, String> {
+    find_field: impl Fn(&str) -> Option<T>,
+) -> Result<Vec<FormatPiece<T>>, String> {
     let mut pieces = Vec::new();
     for part in format.split(',').filter(|part| !part.is_empty()) {
-        let (name, behind) =
+        let (name, layout) =
             part.split_once(':').map_or((part, None), |(name, rest)| (name, Some(rest)));
-        let rest = behind.unwrap_or_default();
+        let rest = layout.unwrap_or_default();
         let (is_right, rest) = rest.strip_prefix('.').map_or((false, rest), |rest| (true, rest));
         let digits = rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len());
         let (width, suffix) = rest.split_at(digits);
 
         // With a colon and no number, a field is as wide as its value.
-        let usual = if behind.is_none() { WIDTH_USUAL } else { 0 };
-        let width = width.parse::<usize>().unwrap_or(usual).min(WIDTH_MAX);
+        let default_width = if layout.is_none() { DEFAULT_WIDTH } else { 0 };
+        let width = width.parse::<usize>().unwrap_or(default_width).min(WIDTH_MAX);
 
-        pieces.push(Piece::Field {
-            field: field(name.trim()).ok_or_else(|| name.to_owned())?,
+        pieces.push(FormatPiece::Field {
+            field: find_field(name.trim()).ok_or_else(|| name.to_owned())?,
             width,
             is_right,
         });
         if !suffix.is_empty() {
-            pieces.push(Piece::Text(suffix.to_owned()));
+            pieces.push(FormatPiece::Text(suffix.to_owned()));
         }
     }
     Ok(pieces)
@@ -105,29 +109,29 @@ fn sort_key(text: &str) -> Vec<(Option<u64>, Vec<u8>)> {
 pub fn sort<R, T>(
     rows: &mut [R],
     order: &str,
-    field: impl Fn(&str) -> Option<T>,
+    find_field: impl Fn(&str) -> Option<T>,
     value: impl Fn(&R, &T) -> String,
 ) -> Result<(), String> {
     // The sort is stable, so sorting by the keys in reverse gives the first key precedence.
     for key in order.split(',').filter(|key| !key.is_empty()).rev() {
-        let found =
-            field(key.trim_start_matches(['+', '-', '#', '%'])).ok_or_else(|| key.to_owned())?;
+        let field = find_field(key.trim_start_matches(['+', '-', '#', '%']))
+            .ok_or_else(|| key.to_owned())?;
         if key.starts_with('-') {
-            rows.sort_by_cached_key(|row| std::cmp::Reverse(sort_key(&value(row, &found))))
+            rows.sort_by_cached_key(|row| std::cmp::Reverse(sort_key(&value(row, &field))))
         } else {
-            rows.sort_by_cached_key(|row| sort_key(&value(row, &found)))
+            rows.sort_by_cached_key(|row| sort_key(&value(row, &field)))
         }
     }
     Ok(())
 }
 
 /// A line of fields, without blanks at its end.
-pub fn line<T>(pieces: &[Piece<T>], value: impl Fn(&T) -> String) -> String {
+pub fn render_line<T>(pieces: &[FormatPiece<T>], value: impl Fn(&T) -> String) -> String {
     let mut text = String::new();
     for piece in pieces {
         match piece {
-            Piece::Text(between) => text += between,
-            Piece::Field { field, width, is_right } => {
+            FormatPiece::Text(literal) => text += literal,
+            FormatPiece::Field { field, width, is_right } => {
                 text += &fit(&one_line(&value(field)), *width, *is_right)
             }
         }
@@ -141,8 +145,9 @@ mod tests {
 
     fn told(format: &str) -> String {
         let pieces =
-            of_format(format, |letter| letter.is_ascii_alphabetic().then_some(letter)).unwrap();
-        line(&pieces, |letter| format!("<{letter}>"))
+            parse_letter_format(format, |letter| letter.is_ascii_alphabetic().then_some(letter))
+                .unwrap();
+        render_line(&pieces, |letter| format!("<{letter}>"))
     }
 
     #[test]
@@ -150,13 +155,14 @@ mod tests {
         assert_eq!(told("%i %.5t|%5j|%2u"), "<i>   <t>|<j>  |<u");
         assert_eq!(told("100%% %"), "100% %");
         assert_eq!(
-            of_format("%i %!", |letter| letter.is_ascii_alphabetic().then_some(letter)),
+            parse_letter_format("%i %!", |letter| letter.is_ascii_alphabetic().then_some(letter)),
             Err('!')
         );
         let names = |format: &str| {
             let pieces =
-                of_names(format, |name| Some(name.to_owned()).filter(|name| name != "no")).ok()?;
-            Some(line(&pieces, String::clone))
+                parse_name_format(format, |name| Some(name.to_owned()).filter(|name| name != "no"))
+                    .ok()?;
+            Some(render_line(&pieces, String::clone))
         };
         assert_eq!(
             names("State:.7,Name:|,Id").as_deref(),

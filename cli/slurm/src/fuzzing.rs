@@ -1,24 +1,26 @@
 //! Entry points to the option parsers for `tests/fuzz`.
 
 use crate::sbatch::{self, JobDraft};
-use crate::selection::Selection;
+use crate::selection::JobSelection;
 use crate::srun;
 use lote_steps::layout::JobNode;
 use lote_steps::request::StepRequest;
 
 /// Reads the words as ids of jobs, and as the options of `sbatch` and of `srun`.
 pub fn read_options(words: &[String]) {
-    let _ = Selection::of_ids(words.iter().map(String::as_str));
+    let _ = JobSelection::from_ids(words.iter().map(String::as_str));
     let options = sbatch::COMMAND
-        .read(words, true)
-        .and_then(|call| sbatch::merge_options(&call, "", std::iter::empty()));
-    let _ =
-        options.and_then(|options| JobDraft::read(&options)?.size_on(1 + words.len() as u32 % 3));
+        .parse(words, true)
+        .and_then(|invocation| sbatch::merge_options(&invocation, "", std::iter::empty()));
+    let _ = options.and_then(|options| {
+        JobDraft::from_directives(&options)?.size_on(1 + words.len() as u32 % 3)
+    });
 
     let nodes: Vec<JobNode> =
         (1..=3).map(|n| JobNode { host: format!("n{n}"), cores: 2 * n, gpus: n }).collect();
-    if let Ok(call) = srun::COMMAND.read(&[words, &["program".to_owned()]].concat(), true)
-        && let Ok(StepRequest { demand, .. }) = srun::request::read(call, |_| None)
+    if let Ok(invocation) = srun::COMMAND.parse(&[words, &["program".to_owned()]].concat(), true)
+        && let Ok(StepRequest { demand, .. }) =
+            srun::request::parse_step_request(invocation, |_| None)
         && let Ok(shape) = demand.shape(&nodes)
     {
         let claims = shape.place(&nodes, &[]).unwrap_or_default();

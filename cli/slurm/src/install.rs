@@ -10,10 +10,10 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::ExitCode;
 
-pub fn main(words: &[String]) -> ExitCode {
-    match link(words) {
-        Ok(said) => {
-            println!("{said}");
+pub fn main(arguments: &[String]) -> ExitCode {
+    match run(arguments) {
+        Ok(output) => {
+            println!("{output}");
             ExitCode::SUCCESS
         }
         Err(error) => {
@@ -23,8 +23,8 @@ pub fn main(words: &[String]) -> ExitCode {
     }
 }
 
-fn link(words: &[String]) -> anyhow::Result<String> {
-    let folder = match words {
+fn run(arguments: &[String]) -> anyhow::Result<String> {
+    let folder = match arguments {
         [word] if word == "--help" || word == "-h" => {
             return Ok(format!(
                 "Makes links to `lote` with the names of Slurm's commands: {}\n\nUsage: lote \
@@ -37,15 +37,16 @@ fn link(words: &[String]) -> anyhow::Result<String> {
     };
 
     let program = std::env::current_exe().context("looking for the program of this command")?;
-    place(Path::new(folder), &program)?;
+    create_links(Path::new(folder), &program)?;
     Ok(format!("{} now has {}; put it on your PATH", folder, NAMES.join(", ")))
 }
 
-pub fn place(folder: &Path, program: &Path) -> anyhow::Result<()> {
+pub fn create_links(folder: &Path, program: &Path) -> anyhow::Result<()> {
     fs::create_dir_all(folder).with_context(|| format!("making {}", folder.display()))?;
 
-    let taken = |path: &Path| fs::symlink_metadata(path).is_ok_and(|facts| !facts.is_symlink());
-    if let Some(name) = NAMES.into_iter().find(|name| taken(&folder.join(name))) {
+    let is_taken =
+        |path: &Path| fs::symlink_metadata(path).is_ok_and(|metadata| !metadata.is_symlink());
+    if let Some(name) = NAMES.into_iter().find(|name| is_taken(&folder.join(name))) {
         bail!("{} has a program `{name}` that is no link; choose another folder", folder.display());
     }
 
@@ -79,13 +80,16 @@ mod tests {
         let old = Path::new("/old/lote");
         let new = Path::new("/new/lote");
         for program in [old, new, new] {
-            place(folder.path(), program).unwrap();
+            create_links(folder.path(), program).unwrap();
             assert_eq!(fs::read_link(folder.path().join("sbatch")).unwrap(), program);
         }
         fs::remove_file(folder.path().join("squeue")).unwrap();
         fs::write(folder.path().join("squeue"), "Slurm's own").unwrap();
         assert!(
-            place(folder.path(), old).unwrap_err().to_string().contains("`squeue` that is no link")
+            create_links(folder.path(), old)
+                .unwrap_err()
+                .to_string()
+                .contains("`squeue` that is no link")
         );
         assert_eq!(
             fs::read_link(folder.path().join("sbatch")).unwrap(),

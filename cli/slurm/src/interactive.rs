@@ -4,16 +4,16 @@
 //! The command given to `salloc` runs on the job's host, like the shell with Slurm's
 //! `use_interactive_step`.
 
-use crate::call::{self, Call, Command, End};
-use crate::sbatch::{self, Script, SubmitMode};
+use crate::invocation::{self, EarlyExit, SlurmCommand, SlurmInvocation};
+use crate::sbatch::{self, JobScript, SubmitMode};
 use crate::srun::{request, take_input};
 use lote_client::Client;
-use lote_jobs::follow::task::code_of_task;
-use lote_jobs::submit::Submit;
-use lote_jobs::submit::getopt::Takes::{Maybe, Nothing};
+use lote_jobs::follow::task::task_exit_code;
+use lote_jobs::submit::SubmitArguments;
+use lote_jobs::submit::getopt::ValueKind::{Maybe, Nothing};
 use lote_jobs::submit::getopt::{OptionSpec, ignored, works};
-use lote_jobs::submit::run::{attend, begin};
-use lote_jobs::submit::shell::open;
+use lote_jobs::submit::run::{run_attached, submit_and_await_start};
+use lote_jobs::submit::shell::submit_and_attach;
 use lote_jobs::submit::slurm::OPTIONS;
 use lote_steps::environment::variable;
 use lote_steps::launcher::terminal_size;
@@ -22,8 +22,8 @@ use std::io::IsTerminal;
 use std::ops::ControlFlow;
 use std::process::ExitCode;
 
-pub const COMMAND: Command =
-    Command { name: "salloc", options: &ALL_OPTIONS, operands: "[COMMAND [ARGUMENT…]]" };
+pub const COMMAND: SlurmCommand =
+    SlurmCommand { name: "salloc", options: &ALL_OPTIONS, operands: "[COMMAND [ARGUMENT…]]" };
 
 /// The options that `sbatch` lacks.
 pub const OWN_OPTIONS: [OptionSpec; 4] = [
@@ -45,7 +45,7 @@ const ALL_OPTIONS: [OptionSpec; OPTIONS.len() + OWN_OPTIONS.len()] = {
     all
 };
 /// Options that only `sbatch` has.
-pub const OF_SCRIPTS: [&str; 9] =
+pub const SBATCH_ONLY_OPTIONS: [&str; 9] =
     ["array", "error", "input", "open-mode", "output", "parsable", "test-only", "wait", "wrap"];
 const VARIABLES: [(&str, &str); 5] = [
     ("SALLOC_ACCOUNT", "account"),
@@ -56,7 +56,7 @@ const VARIABLES: [(&str, &str); 5] = [
 ];
 
 /// How a command is attached to its job.
-pub enum Mode {
+pub enum AttachMode {
     Terminal,
     /// The command prints the job's output. The value is the job's input.
     Command(Option<Vec<u8>>),
@@ -64,73 +64,79 @@ pub enum Mode {
     Detached,
 }
 
-pub struct Allocation {
+pub struct InteractiveAllocation {
     /// The command's name: `salloc` or `srun`.
     pub command: &'static str,
-    pub call: Call,
-    pub script: Script,
-    pub mode: Mode,
+    pub call: SlurmInvocation,
+    pub script: JobScript,
+    pub mode: AttachMode,
 }
 
-pub fn salloc(words: &[String]) -> ExitCode {
+pub fn salloc(arguments: &[String]) -> ExitCode {
     COMMAND
-        .read(words, true)
-        .and_then(allocation)
-        .and_then(Allocation::run)
-        .unwrap_or_else(|end| call::end(Err(end)))
+        .parse(arguments, true)
+        .and_then(build_allocation)
+        .and_then(InteractiveAllocation::run)
+        .unwrap_or_else(|early_exit| invocation::finish(Err(early_exit)))
 }
 
-fn allocation(mut call: Call) -> Result<Allocation, End> {
-    if let Some(name) = OF_SCRIPTS.iter().find(|name| call.has(name)) {
-        return Err(End::Failed(format!("salloc: unrecognized option '--{name}'")));
+fn build_allocation(mut invocation: SlurmInvocation) -> Result<InteractiveAllocation, EarlyExit> {
+    if let Some(name) = SBATCH_ONLY_OPTIONS.iter().find(|name| invocation.has(name)) {
+        return Err(EarlyExit::Failed(format!("salloc: unrecognized option '--{name}'")));
     }
 
-    call.add_defaults(&VARIABLES, variable);
-    if call.has("no-shell") {
-        let script = Script::of_words(
+    invocation.add_defaults(&VARIABLES, variable);
+    if invocation.has("no-shell") {
+        let script = JobScript::from_command_line(
             "salloc",
             "while :; do sleep 86400; done",
             vec!["no-shell".to_owned()],
         );
-        return Ok(Allocation { command: "salloc", call, script, mode: Mode::Detached });
+        return Ok(InteractiveAllocation {
+            command: "salloc",
+            call: invocation,
+            script,
+            mode: AttachMode::Detached,
+        });
     }
 
-    let is_shell = call.operands.is_empty();
-    let mut words = call.operands.clone();
-    words.extend(is_shell.then(|| variable("SHELL").unwrap_or_else(|| "/bin/sh".to_owned())));
+    let is_shell = invocation.operands.is_empty();
+    let mut command_line = invocation.operands.clone();
+    command_line
+        .extend(is_shell.then(|| variable("SHELL").unwrap_or_else(|| "/bin/sh".to_owned())));
     let mode = if terminal_size().is_some() && (is_shell || std::io::stdout().is_terminal()) {
-        Mode::Terminal
+        AttachMode::Terminal
     } else {
-        Mode::Command(take_input(is_shell, "salloc", "`cat | salloc …` sends it")?)
+        AttachMode::Command(take_input(is_shell, "salloc", "`cat | salloc …` sends it")?)
     };
 
-    Ok(Allocation {
+    Ok(InteractiveAllocation {
         command: "salloc",
-        call,
-        script: Script::of_words("salloc", "exec \"$@\"", words),
+        call: invocation,
+        script: JobScript::from_command_line("salloc", "exec \"$@\"", command_line),
         mode,
     })
 }
 
-impl Allocation {
-    pub fn run(self) -> Result<ExitCode, End> {
+impl InteractiveAllocation {
+    pub fn run(self) -> Result<ExitCode, EarlyExit> {
         let command = self.command;
-        call::talk(self.submit()).map_err(|end| match end {
-            End::Failed(why) => {
-                End::Failed(why.replace("sbatch: ", &format!("{command}: ")).replace(
+        invocation::block_on(self.submit()).map_err(|early_exit| match early_exit {
+            EarlyExit::Failed(reason) => {
+                EarlyExit::Failed(reason.replace("sbatch: ", &format!("{command}: ")).replace(
                     "Batch job submission failed: Unable to allocate",
                     "Unable to allocate",
                 ))
             }
-            end => end,
+            early_exit => early_exit,
         })
     }
 
-    async fn submit(self) -> Result<ExitCode, End> {
-        let Allocation { command, call, mut script, mut mode } = self;
-        let patience = request::patience(&call).map_err(sbatch::failed)?;
+    async fn submit(self) -> Result<ExitCode, EarlyExit> {
+        let InteractiveAllocation { command, call: invocation, mut script, mut mode } = self;
+        let start_timeout = request::parse_immediate(&invocation).map_err(sbatch::failure)?;
 
-        let input = if let Mode::Command(input) = &mut mode {
+        let input = if let AttachMode::Command(input) = &mut mode {
             input.take().filter(|input| !input.is_empty())
         } else {
             None
@@ -141,54 +147,57 @@ impl Allocation {
                 .extend(format!(" < \"$AZ_BATCH_TASK_WORKING_DIR/{INPUT_FILE}\"").bytes());
         }
 
-        let says = command == "salloc" && !call.has("quiet");
+        let is_verbose = command == "salloc" && !invocation.has("quiet");
         // The parser has already warned of the options that have no effect.
         let options = sbatch::merge_options(
-            &call.only(|name| sbatch::COMMAND.follows(name)),
+            &invocation.retain_options(|name| sbatch::COMMAND.honours(name)),
             "",
             std::iter::empty(),
         )?;
 
         let (client, mut submit) =
-            sbatch::prepare(script, &options, SubmitMode::Attended(command)).await?;
-        if let Some(batch) = &mut submit.batch {
-            (batch.input, batch.patience) = (input, patience);
+            sbatch::prepare(script, &options, SubmitMode::Attached(command)).await?;
+        if let Some(slurm_settings) = &mut submit.batch {
+            (slurm_settings.input, slurm_settings.patience) = (input, start_timeout);
         }
 
-        stay(&client, &mut submit, &mode, says).await.map_err(|error| sbatch::refused(&error))
+        attach(&client, &mut submit, &mode, is_verbose)
+            .await
+            .map_err(|error| sbatch::submission_failure(&error))
     }
 }
 
-async fn stay(
+async fn attach(
     client: &Client,
-    submit: &mut Submit,
-    mode: &Mode,
-    says: bool,
+    submit: &mut SubmitArguments,
+    mode: &AttachMode,
+    is_verbose: bool,
 ) -> anyhow::Result<ExitCode> {
-    let say = |verb: &str, submit: &Submit| {
+    let report = |verb: &str, submit: &SubmitArguments| {
         if let Some(number) =
-            submit.batch.as_ref().and_then(|batch| batch.number.get()).filter(|_| says)
+            submit.batch.as_ref().and_then(|batch| batch.number.get()).filter(|_| is_verbose)
         {
             eprintln!("salloc: {verb} job allocation {number}");
         }
     };
-    let granted = |submit: &Submit| say("Granted", submit);
+    let on_granted = |submit: &SubmitArguments| report("Granted", submit);
 
     let code = match mode {
-        Mode::Terminal => open(client, submit, granted).await?,
-        Mode::Command(_) => match attend(client, submit, granted).await? {
+        AttachMode::Terminal => submit_and_attach(client, submit, on_granted).await?,
+        AttachMode::Command(_) => match run_attached(client, submit, on_granted).await? {
             ControlFlow::Continue(task) => {
-                code_of_task(&task).unwrap_or_else(|error| call::end(Err(error.into())))
+                task_exit_code(&task).unwrap_or_else(|error| invocation::finish(Err(error.into())))
             }
             ControlFlow::Break(code) => code,
         },
-        Mode::Detached => {
-            let begun = begin(client, submit).await?.map_continue(|_| granted(submit));
-            return Ok(begun.break_value().unwrap_or(ExitCode::SUCCESS));
+        AttachMode::Detached => {
+            let started =
+                submit_and_await_start(client, submit).await?.map_continue(|_| on_granted(submit));
+            return Ok(started.break_value().unwrap_or(ExitCode::SUCCESS));
         }
     };
 
-    say("Relinquishing", submit);
+    report("Relinquishing", submit);
     Ok(code)
 }
 
@@ -198,6 +207,6 @@ mod tests {
 
     #[test]
     fn all_names_are_options() {
-        assert_eq!(OF_SCRIPTS.iter().find(|name| !COMMAND.follows(name)), None);
+        assert_eq!(SBATCH_ONLY_OPTIONS.iter().find(|name| !COMMAND.honours(name)), None);
     }
 }

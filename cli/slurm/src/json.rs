@@ -1,13 +1,13 @@
-//! The output of `--json`, in the shapes of Slurm's data parsers since v0.0.41. A member for which
-//! Lote has no value is left out. Pure.
+//! The output of `--json`, in the shapes of Slurm's data parsers since v0.0.41. A property for
+//! which Lote has no value is left out. Pure.
 
 pub mod accounting;
 pub mod jobs;
 pub mod nodes;
 
 use crate::VERSION;
-use crate::call::Call;
-use lote_types::spec::slurm::steps::Exit;
+use crate::invocation::SlurmInvocation;
+use lote_types::spec::slurm::steps::StepExit;
 use serde_json::{Map, Value, json};
 
 /// The data parsers whose shapes this output has.
@@ -15,8 +15,8 @@ const PARSERS: [&str; 5] = ["v0.0.41", "v0.0.42", "v0.0.43", "v0.0.44", NEWEST_P
 const NEWEST_PARSER: &str = "v0.0.45";
 
 /// Whether the command is to print JSON, which YAML includes.
-pub fn is_wanted(call: &Call) -> anyhow::Result<bool> {
-    let Some(parser) = call.get("json").or(call.get("yaml")) else { return Ok(false) };
+pub fn is_requested(invocation: &SlurmInvocation) -> anyhow::Result<bool> {
+    let Some(parser) = invocation.get("json").or(invocation.get("yaml")) else { return Ok(false) };
     let is_known = matches!(parser, "" | "latest") || PARSERS.contains(&parser);
     anyhow::ensure!(
         is_known,
@@ -45,15 +45,15 @@ pub fn document(name: &str, items: impl IntoIterator<Item = Value>) -> String {
     format!("{document:#}\n")
 }
 
-/// Joins the members of several objects.
-fn joined(parts: impl IntoIterator<Item = Value>) -> Value {
-    let mut all = Map::new();
+/// Merges the properties of several objects.
+fn merge(parts: impl IntoIterator<Item = Value>) -> Value {
+    let mut merged = Map::new();
     for part in parts {
-        if let Value::Object(members) = part {
-            all.extend(members);
+        if let Value::Object(properties) = part {
+            merged.extend(properties);
         }
     }
-    all.into()
+    merged.into()
 }
 
 /// Slurm's form of a number that may be missing.
@@ -79,20 +79,20 @@ fn infinite() -> Value {
 }
 
 /// A time limit, which Slurm counts in minutes.
-fn limit(seconds: Option<u64>) -> Value {
+fn time_limit(seconds: Option<u64>) -> Value {
     seconds.map_or_else(infinite, |seconds| number(seconds.div_ceil(60)))
 }
 
-fn exit_code(exit: Exit) -> Value {
+fn exit_code(exit: StepExit) -> Value {
     let (status, code, signal) = match exit {
-        Exit { code: 0, signal: 0 } => ("SUCCESS", Some(0), None),
-        Exit { code, signal: 0 } => ("ERROR", Some(code), None),
-        Exit { signal, .. } => ("SIGNALED", None, Some(signal)),
+        StepExit { code: 0, signal: 0 } => ("SUCCESS", Some(0), None),
+        StepExit { code, signal: 0 } => ("ERROR", Some(code), None),
+        StepExit { signal, .. } => ("SIGNALED", None, Some(signal)),
     };
     json!({ "status": [status], "return_code": optional(code), "signal": { "id": optional(signal), "name": "" } })
 }
 
 /// A value of Slurm's tables, without their words for "none".
-fn text(cell: String) -> String {
+fn text_or_empty(cell: String) -> String {
     if matches!(cell.as_str(), "(null)" | "N/A") { String::new() } else { cell }
 }

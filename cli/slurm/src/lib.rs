@@ -3,20 +3,20 @@
 //!
 //! `lote` runs them if it is started by one of their names, or as `lote slurm NAME`.
 
-mod call;
+mod array_elements;
 mod columns;
-mod elements;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
-mod inside;
 mod install;
 mod interactive;
+mod invocation;
+mod job_rows;
+mod job_wrapper;
 mod json;
-mod machines;
 #[cfg(test)]
 mod manual;
 mod node;
-mod record;
+mod partitions;
 #[cfg(test)]
 mod released;
 mod reports;
@@ -38,7 +38,7 @@ mod user;
 #[cfg(feature = "fuzzing")]
 pub use lote_steps::mpi::pmi;
 
-use lote_types::typed::hostlist;
+use lote_types::parse::hostlist;
 use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
@@ -48,32 +48,33 @@ const VERSION: &str = "26.05.3";
 
 /// Runs the command that the first word names, which may be a path as in `argv[0]`. Returns `None`
 /// for an unknown command.
-pub fn main(words: &[OsString]) -> Option<ExitCode> {
-    let (name, words) = words.split_first()?;
+pub fn main(arguments: &[OsString]) -> Option<ExitCode> {
+    let (name, arguments) = arguments.split_first()?;
     if name == "inside" {
-        return Some(inside::main(words));
+        return Some(job_wrapper::main(arguments));
     }
 
-    let words: Vec<String> = words.iter().map(|word| word.to_string_lossy().into_owned()).collect();
-    if let Some(code) = lote_steps::hosts::main(name.to_str()?, &words) {
+    let arguments: Vec<String> =
+        arguments.iter().map(|word| word.to_string_lossy().into_owned()).collect();
+    if let Some(code) = lote_steps::hosts::main(name.to_str()?, &arguments) {
         return Some(code);
     }
 
     Some(match Path::new(name).file_name()?.to_str()? {
-        "install" => install::main(&words),
-        "sacct" => sacct::main(&words),
-        "salloc" => interactive::salloc(&words),
-        "sbatch" => sbatch::main(&words),
-        "scancel" => scancel::main(&words),
-        "scontrol" => scontrol::main(&words),
-        "sinfo" => sinfo::main(&words),
-        "squeue" => squeue::main(&words),
-        "srun" => srun::main(&words),
-        "sacctmgr" => reports::sacctmgr::main(&words),
-        "seff" => reports::seff::main(&words),
-        "sprio" => reports::sprio::main(&words),
-        "sshare" => reports::sshare::main(&words),
-        "sstat" => reports::sstat::main(&words),
+        "install" => install::main(&arguments),
+        "sacct" => sacct::main(&arguments),
+        "salloc" => interactive::salloc(&arguments),
+        "sbatch" => sbatch::main(&arguments),
+        "scancel" => scancel::main(&arguments),
+        "scontrol" => scontrol::main(&arguments),
+        "sinfo" => sinfo::main(&arguments),
+        "squeue" => squeue::main(&arguments),
+        "srun" => srun::main(&arguments),
+        "sacctmgr" => reports::sacctmgr::main(&arguments),
+        "seff" => reports::seff::main(&arguments),
+        "sprio" => reports::sprio::main(&arguments),
+        "sshare" => reports::sshare::main(&arguments),
+        "sstat" => reports::sstat::main(&arguments),
         _ => return None,
     })
 }

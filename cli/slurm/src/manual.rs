@@ -1,12 +1,12 @@
 //! Writes `docs/reference/slurm.md` from the tables of options: `cargo xtask docs`.
 
-use crate::call::{Command, written};
+use crate::invocation::{SlurmCommand, option_syntax};
 use crate::reports::{sacctmgr, seff, sprio, sshare, sstat};
 use crate::{VERSION, interactive, sacct, sbatch, scancel, scontrol, sinfo, squeue, srun};
-use lote_jobs::submit::getopt::Does;
+use lote_jobs::submit::getopt::OptionSupport;
 use std::fmt::Write;
 
-pub const COMMANDS: [&Command; 13] = [
+pub const COMMANDS: [&SlurmCommand; 13] = [
     &sbatch::COMMAND,
     &interactive::COMMAND,
     &squeue::COMMAND,
@@ -23,12 +23,12 @@ pub const COMMANDS: [&Command; 13] = [
 ];
 
 /// The part of the page that is written by hand.
-const BEGIN: &str = include_str!("manual.txt");
+const INTRODUCTION: &str = include_str!("manual.txt");
 
 /// Everything that the tests of these programs install, with versions.
-const PINNED: &str = include_str!("../../../tests/clients/requirements/slurm.txt");
+const PINNED_REQUIREMENTS: &str = include_str!("../../../tests/clients/requirements/slurm.txt");
 /// Programs that the tests in `tests/clients` run unmodified, and how they call the commands.
-const PROGRAMS: [(&str, &str); 5] = [
+const TESTED_PROGRAMS: [(&str, &str); 5] = [
     ("submitit", "single functions and arrays; a failure and a cancellation"),
     (
         "snakemake-executor-plugin-slurm",
@@ -40,21 +40,21 @@ const PROGRAMS: [(&str, &str); 5] = [
     ("parsl", "functions in a block of `srun`; a failure, and the end of the block"),
 ];
 /// Programs that no test runs.
-const BY_HAND: &str = "These have run a few jobs each, but have no automatic test: Cromwell 89, \
+const HAND_TESTED_PROGRAMS: &str = "These have run a few jobs each, but have no automatic test: Cromwell 89, \
                        executorlib 1.11.0, ipyparallel 9.2.0, psij-python 0.9.11, pysqa 1.1.1, \
                        qtoolkit 0.1.7, reframe-hpc 4.10.4 and toil 9.6.0. The monitors \
                        slurm-viewer 1.0.4 and slurmtui 0.6.3 were tried by hand too.";
 
-fn cell(text: &str) -> String {
+fn escape_cell(text: &str) -> String {
     text.replace('|', "\\|")
 }
 
-fn write_command(page: &mut String, command: &Command) {
+fn write_command(page: &mut String, command: &SlurmCommand) {
     write!(page, "\n## `{}`\n", command.name).expect("text grows");
     if command.name == scontrol::COMMAND.name {
         page.push_str("\n| command | |\n| --- | --- |\n");
-        for (words, note) in scontrol::WORDS {
-            writeln!(page, "| `{words}` | {} |", cell(note)).expect("text grows");
+        for (syntax, note) in scontrol::SUBCOMMANDS {
+            writeln!(page, "| `{syntax}` | {} |", escape_cell(note)).expect("text grows");
         }
     }
 
@@ -64,43 +64,50 @@ fn write_command(page: &mut String, command: &Command) {
         writeln!(
             page,
             "\nIt has the options of `sbatch`, except `--{}`. It also has these.",
-            interactive::OF_SCRIPTS.join("`, `--")
+            interactive::SBATCH_ONLY_OPTIONS.join("`, `--")
         )
         .expect("text grows");
     }
 
     let kinds = [
-        (Does::Works, "works", "what it does here"),
-        (Does::Nothing, "has no effect", "because"),
-        (Does::Warns, "has no effect, with a warning", "because"),
-        (Does::Refused, "refused", "instead"),
+        (OptionSupport::Works, "works", "what it does here"),
+        (OptionSupport::Nothing, "has no effect", "because"),
+        (OptionSupport::Warns, "has no effect, with a warning", "because"),
+        (OptionSupport::Refused, "refused", "instead"),
     ];
-    for (does, title, note) in kinds {
-        let known: Vec<_> = options.iter().filter(|known| known.does == does).collect();
+    for (support, title, note) in kinds {
+        let known: Vec<_> = options.iter().filter(|known| known.does == support).collect();
         if known.is_empty() {
             continue;
         }
 
         write!(page, "\n| {title} | {note} |\n| --- | --- |\n").expect("text grows");
         for known in known {
-            writeln!(page, "| `{}` | {} |", cell(&written(known)), cell(known.note))
-                .expect("text grows");
+            writeln!(
+                page,
+                "| `{}` | {} |",
+                escape_cell(&option_syntax(known)),
+                escape_cell(known.note)
+            )
+            .expect("text grows");
         }
     }
 }
 
 #[test]
 fn the_manual_has_all_options_of_slurm() {
-    let mut page = BEGIN.to_owned();
+    let mut page = INTRODUCTION.to_owned();
     writeln!(page, "\n`--version` says `slurm {VERSION}`, as programs choose their options by it.")
         .expect("text grows");
     page.push_str("\n| program | tested with |\n| --- | --- |\n");
-    for (name, what) in PROGRAMS {
-        let version = PINNED.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix("=="));
+    for (name, what) in TESTED_PROGRAMS {
+        let version = PINNED_REQUIREMENTS
+            .lines()
+            .find_map(|line| line.strip_prefix(name)?.strip_prefix("=="));
         writeln!(page, "| {name} {} | {what} |", version.expect("it is installed"))
             .expect("text grows");
     }
-    writeln!(page, "\n{BY_HAND}").expect("text grows");
+    writeln!(page, "\n{HAND_TESTED_PROGRAMS}").expect("text grows");
     COMMANDS.into_iter().for_each(|command| write_command(&mut page, command));
     expect_test::expect_file!["../../../docs/reference/slurm.md"].assert_eq(&page);
 }

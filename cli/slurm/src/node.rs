@@ -1,8 +1,8 @@
 //! Presents machines as the nodes of `sinfo` and `scontrol show`. Pure.
 
-use crate::table::Units;
+use crate::table::MemoryUnits;
 use lote_api::hosts::RebootPhase;
-use lote_api::partitions::Host;
+use lote_api::partitions::PartitionHost;
 use lote_api::states::MemberState;
 use lote_types::model::Resources;
 
@@ -29,7 +29,7 @@ pub trait SlurmNode {
     fn operating_system(&self) -> String;
 }
 
-impl SlurmNode for Host {
+impl SlurmNode for PartitionHost {
     fn state(&self) -> &'static str {
         match self.state.known() {
             Some(MemberState::Joined) if self.usable == 0 && self.tasks == 0 => "drained",
@@ -61,15 +61,15 @@ impl SlurmNode for Host {
     }
 
     fn gres(&self) -> String {
-        gres_of_host(self, self.gpus)
+        host_gres(self, self.gpus)
     }
 
     fn gres_used(&self) -> String {
-        gres_of_host(self, self.allocated().gpus)
+        host_gres(self, self.allocated().gpus)
     }
 
     fn state_and_flags(&self) -> Vec<&'static str> {
-        let mut words = match self.state() {
+        let mut flags = match self.state() {
             "idle" => vec!["IDLE"],
             "mixed" => vec!["MIXED"],
             "allocated" => vec!["ALLOCATED"],
@@ -77,11 +77,11 @@ impl SlurmNode for Host {
             "drained" => vec!["IDLE", "DRAIN"],
             _ => vec!["DOWN"],
         };
-        words.extend(self.reboot.map(|phase| match phase {
+        flags.extend(self.reboot.map(|phase| match phase {
             RebootPhase::Requested => "REBOOT_REQUESTED",
             RebootPhase::Issued | RebootPhase::Overdue => "REBOOT_ISSUED",
         }));
-        words
+        flags
     }
 
     fn allocated(&self) -> Resources {
@@ -98,16 +98,16 @@ impl SlurmNode for Host {
     }
 
     fn allocated_tres(&self) -> String {
-        let taken = self.allocated();
-        if taken.is_nothing() {
+        let allocated = self.allocated();
+        if allocated.is_nothing() {
             return String::new();
         }
 
         format!(
             "cpu={}{}{}",
-            taken.cores,
-            memory_tres(taken.memory_mib),
-            gpu_tres(self.gpu_type.as_deref(), taken.gpus)
+            allocated.cores,
+            memory_tres(allocated.memory_mib),
+            gpu_tres(self.gpu_type.as_deref(), allocated.gpus)
         )
     }
 
@@ -146,7 +146,7 @@ pub fn gres(gpu_type: Option<&str>, count: u32) -> String {
     format!("{}:{count}", gpu_name(gpu_type))
 }
 
-fn gres_of_host(host: &Host, count: u32) -> String {
+fn host_gres(host: &PartitionHost, count: u32) -> String {
     if host.gpus > 0 { gres(host.gpu_type.as_deref(), count) } else { "(null)".to_owned() }
 }
 
@@ -154,7 +154,7 @@ fn memory_tres(mib: u64) -> String {
     if mib == 0 {
         String::new()
     } else {
-        format!(",mem={}", Units::Exact.requested(mib.saturating_mul(1_024)))
+        format!(",mem={}", MemoryUnits::Exact.format_requested(mib.saturating_mul(1_024)))
     }
 }
 
@@ -168,15 +168,15 @@ fn gpu_tres(gpu_type: Option<&str>, count: u32) -> String {
 
 /// Nodes or cores by their use. Shown as `allocated/idle/other/total`.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Tally {
+pub struct AllocationTally {
     pub allocated: u32,
     pub idle: u32,
     pub other: u32,
 }
 
-impl Tally {
-    pub fn of_nodes<'a>(hosts: impl IntoIterator<Item = &'a Host>) -> Tally {
-        let mut tally = Tally::default();
+impl AllocationTally {
+    pub fn count_nodes<'a>(hosts: impl IntoIterator<Item = &'a PartitionHost>) -> AllocationTally {
+        let mut tally = AllocationTally::default();
         for host in hosts {
             match host.state() {
                 "allocated" | "mixed" => tally.allocated += 1,
@@ -187,14 +187,14 @@ impl Tally {
         tally
     }
 
-    pub fn of_cores<'a>(hosts: impl IntoIterator<Item = &'a Host>) -> Tally {
-        let mut tally = Tally::default();
+    pub fn count_cores<'a>(hosts: impl IntoIterator<Item = &'a PartitionHost>) -> AllocationTally {
+        let mut tally = AllocationTally::default();
         for host in hosts {
             tally.allocated += host.taken_cores();
-            let rest = host.cores - host.taken_cores();
+            let unallocated = host.cores - host.taken_cores();
             match host.state() {
-                "down" | "drained" => tally.other += rest,
-                _ => tally.idle += rest,
+                "down" | "drained" => tally.other += unallocated,
+                _ => tally.idle += unallocated,
             }
         }
         tally
@@ -205,7 +205,7 @@ impl Tally {
     }
 }
 
-impl std::fmt::Display for Tally {
+impl std::fmt::Display for AllocationTally {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}/{}/{}/{}", self.allocated, self.idle, self.other, self.total())
     }

@@ -6,9 +6,9 @@ pub mod sprio;
 pub mod sshare;
 pub mod sstat;
 
-use lote_api::usage::{FairShare, Share};
+use lote_api::usage::{FairShare, PersonShare};
 use lote_client::Client;
-use lote_jobs::submit::getopt::Takes::{Nothing, Value};
+use lote_jobs::submit::getopt::ValueKind::{Nothing, Value};
 use lote_jobs::submit::getopt::{OptionSpec, works};
 
 const FORMAT: OptionSpec = works("format", 'o', Value, "the columns");
@@ -21,14 +21,14 @@ const VERSION: OptionSpec =
 
 /// The recent usage that decides the fair-share order.
 #[derive(Debug)]
-struct Shares {
-    people: Vec<Share>,
+struct FairShareUsage {
+    people: Vec<PersonShare>,
 }
 
-impl Shares {
-    async fn ask(client: &Client) -> anyhow::Result<Shares> {
+impl FairShareUsage {
+    async fn fetch(client: &Client) -> anyhow::Result<FairShareUsage> {
         let FairShare { people, .. } = serde_json::from_value(client.get("/lote/turns").await?)?;
-        Ok(Shares { people })
+        Ok(FairShareUsage { people })
     }
 
     fn used_by(&self, person: Option<&str>) -> u64 {

@@ -1,24 +1,24 @@
 //! `sacct`: the history of jobs. There is no accounting database, so it shows only the jobs that
 //! the cluster still keeps.
 
-use crate::call::{self, Call, Command};
-use crate::record::Row;
-use crate::selection::Selection;
-use crate::squeue::{Style, features, tres, uid};
-use crate::state::State;
-use crate::steps::{self, Step};
-use crate::table::{self, Columns, Table};
+use crate::invocation::{self, SlurmCommand, SlurmInvocation};
+use crate::job_rows::JobRow;
+use crate::selection::JobSelection;
+use crate::squeue::{ValueStyle, features, tres, uid};
+use crate::state::SlurmState;
+use crate::steps::{self, JobStep};
+use crate::table::{self, AccountingTable, ColumnWidths};
 use crate::{json, times, user};
 use anyhow::Context;
-use lote_api::filter::TaskDetail;
-use lote_jobs::submit::getopt::Takes::{Maybe, Nothing, Value};
-use lote_jobs::submit::getopt::{OptionSpec, ignored, refused, same, warns, works};
-use lote_jobs::submit::slurm::moments;
-use lote_jobs::submit::slurm::rare::PRIORITY_BASE;
+use lote_api::job_filter::TaskDetail;
+use lote_jobs::submit::getopt::ValueKind::{Maybe, Nothing, Value};
+use lote_jobs::submit::getopt::{OptionSpec, alias, ignored, refused, warns, works};
+use lote_jobs::submit::slurm::rare_options::PRIORITY_BASE;
+use lote_jobs::submit::slurm::timestamps;
 use lote_shared::clock;
 use std::process::ExitCode;
 
-pub const COMMAND: Command = Command { name: "sacct", options: OPTIONS, operands: "" };
+pub const COMMAND: SlurmCommand = SlurmCommand { name: "sacct", options: OPTIONS, operands: "" };
 
 const OPTIONS: &[OptionSpec] = &[
     works("accounts", 'A', Value, "jobs of these accounts"),
@@ -37,7 +37,7 @@ const OPTIONS: &[OptionSpec] = &[
     ),
     works("endtime", 'E', Value, "jobs that were submitted before"),
     ignored("federation", ' ', Nothing, "there is one cluster"),
-    same("fields", "format", Value),
+    alias("fields", "format", Value),
     refused("file", 'f', Value, "there is no such file"),
     works("format", 'o', Value, "columns, as `State%20`"),
     refused("gid", ' ', Value, "--user has the users"),
@@ -63,7 +63,7 @@ const OPTIONS: &[OptionSpec] = &[
     ),
     works("state", 's', Value, "jobs in these states"),
     works("truncate", 'T', Nothing, "cuts times to --starttime and --endtime"),
-    same("uid", "user", Value),
+    alias("uid", "user", Value),
     works("units", ' ', Value, "memory in `K`, `M`, `G`, `T` or `P`"),
     works("usage", ' ', Nothing, "names the options that work"),
     works("user", 'u', Value, "jobs of these users [default: yours; for root, of all]"),
@@ -75,12 +75,12 @@ const OPTIONS: &[OptionSpec] = &[
     works("yaml", ' ', Maybe, "the same as --json, which YAML includes"),
 ];
 
-const USUAL: &str = "JobID,JobName,Partition,Account,AllocCPUS,State,ExitCode";
-const BRIEF: &str = "JobID,State,ExitCode";
-const LONG: &str = "JobID,JobName,Partition,User,Submit,Start,End,Elapsed,AllocCPUS,ReqMem,MaxRSS,\
+const DEFAULT_FORMAT: &str = "JobID,JobName,Partition,Account,AllocCPUS,State,ExitCode";
+const BRIEF_FORMAT: &str = "JobID,State,ExitCode";
+const LONG_FORMAT: &str = "JobID,JobName,Partition,User,Submit,Start,End,Elapsed,AllocCPUS,ReqMem,MaxRSS,\
                     TotalCPU,State,ExitCode,NodeList";
 
-const COLUMNS: Columns = &[
+const COLUMNS: ColumnWidths = &[
     ("Account", 10),
     ("AdminComment", 19),
     ("AllocCPUS", 10),
@@ -162,60 +162,64 @@ const COLUMNS: Columns = &[
     ("WorkDir", 20),
 ];
 
-pub fn main(words: &[String]) -> ExitCode {
-    COMMAND.run(words, list)
+pub fn main(arguments: &[String]) -> ExitCode {
+    COMMAND.run(arguments, list)
 }
 
-async fn list(call: Call) -> anyhow::Result<String> {
-    if call.has("helpformat") {
-        return Ok(table::names(COLUMNS));
+async fn list(invocation: SlurmInvocation) -> anyhow::Result<String> {
+    if invocation.has("helpformat") {
+        return Ok(table::list_column_names(COLUMNS));
     }
 
-    let mut table = new_table(&call)?;
-    let style = Style::of(&call)?;
-    let mut selection = Selection::of_call(&call, [])?;
-    let is_json = json::is_wanted(&call)?;
+    let mut table = new_table(&invocation)?;
+    let style = ValueStyle::from_invocation(&invocation)?;
+    let mut selection = JobSelection::from_invocation(&invocation, [])?;
+    let is_json = json::is_requested(&invocation)?;
 
     let now = clock::wall().0;
-    let time = |name: &str| {
-        let read = |text| {
-            moments::read(text, now).with_context(|| format!("Invalid time specification: {text}"))
+    let time_option = |name: &str| {
+        let parse = |text| {
+            timestamps::parse(text, now)
+                .with_context(|| format!("Invalid time specification: {text}"))
         };
-        call.get(name).map(read).transpose()
+        invocation.get(name).map(parse).transpose()
     };
-    let since = time("starttime")?
-        .or_else(|| moments::read("today", now).filter(|_| selection.ids.is_empty()));
+    let since = time_option("starttime")?
+        .or_else(|| timestamps::parse("today", now).filter(|_| selection.ids.is_empty()));
     let since = since.unwrap_or(0);
-    let until = time("endtime")?.unwrap_or(u64::MAX);
+    let until = time_option("endtime")?.unwrap_or(u64::MAX);
 
-    let client = call::client()?;
-    let is_of_all = call.has("allusers") || !selection.ids.is_empty() || user::own().0 == 0;
-    if selection.filter.users.is_empty() && !is_of_all {
-        selection.filter.users = vec![user::me(&client)];
+    let client = invocation::client()?;
+    let shows_all_users =
+        invocation.has("allusers") || !selection.ids.is_empty() || user::current().0 == 0;
+    if selection.filter.users.is_empty() && !shows_all_users {
+        selection.filter.users = vec![user::caller_name(&client)];
     }
     selection.filter.since = since;
 
-    let queue = selection.queue(&client, TaskDetail::Usage).await?;
-    let mut rows = selection.rows(queue, call.has("array"));
+    let jobs = selection.fetch_jobs(&client, TaskDetail::Usage).await?;
+    let mut rows = selection.select_rows(jobs, invocation.has("array"));
     rows.retain(|row| row.job.created <= until);
 
-    let shows_steps = !call.has("allocations") || selection.ids.iter().any(|id| id.step.is_some());
+    let shows_steps =
+        !invocation.has("allocations") || selection.ids.iter().any(|id| id.step.is_some());
     let steps = if shows_steps {
-        steps::of_rows(&client, &rows).await
+        steps::fetch_for_rows(&client, &rows).await
     } else {
         rows.iter().map(steps::reported).collect()
     };
 
     let mut objects = Vec::new();
     for (mut row, mut steps) in rows.into_iter().zip(steps) {
-        if call.has("truncate") {
-            let of_job = [Some(&mut row.now), row.task.started.as_mut(), row.task.ended.as_mut()];
-            let of_steps = steps
+        if invocation.has("truncate") {
+            let job_times =
+                [Some(&mut row.now), row.task.started.as_mut(), row.task.ended.as_mut()];
+            let step_times = steps
                 .iter_mut()
                 .flat_map(|step| [Some(&mut step.record.started), step.ended.as_mut()]);
-            of_job
+            job_times
                 .into_iter()
-                .chain(of_steps)
+                .chain(step_times)
                 .flatten()
                 .for_each(|at| *at = since.max(*at).min(until));
         }
@@ -230,35 +234,35 @@ async fn list(call: Call) -> anyhow::Result<String> {
         }
 
         if selection.has_step(&row, None) {
-            table.add(|name| of_job(&row, &steps, name, &style));
+            table.add_row(|name| job_cell(&row, &steps, name, &style));
         }
         for step in shown {
-            table.add(|name| of_step(&row, step, name, &style));
+            table.add_row(|name| step_cell(&row, step, name, &style));
         }
     }
 
     Ok(if is_json { json::document("jobs", objects) } else { table.text })
 }
 
-fn new_table(call: &Call) -> anyhow::Result<Table> {
+fn new_table(invocation: &SlurmInvocation) -> anyhow::Result<AccountingTable> {
     let variable = std::env::var("SACCT_FORMAT").ok();
-    let usual = match (call.has("brief"), call.has("long")) {
-        (true, _) => BRIEF,
-        (_, true) => LONG,
-        _ => variable.as_deref().unwrap_or(USUAL),
+    let default_format = match (invocation.has("brief"), invocation.has("long")) {
+        (true, _) => BRIEF_FORMAT,
+        (_, true) => LONG_FORMAT,
+        _ => variable.as_deref().unwrap_or(DEFAULT_FORMAT),
     };
-    Table::new(call, COLUMNS, usual)
+    AccountingTable::new(invocation, COLUMNS, default_format)
 }
 
 /// Formats the columns that are computed in the same way for jobs and steps.
-fn of_either(
-    row: &Row,
+fn shared_cell(
+    row: &JobRow,
     name: &str,
     (elapsed, cpus): (u64, u32),
     (cpu_ms, kernel_ms): (u64, u64),
 ) -> String {
     match name {
-        "Account" => row.job.order.account.clone().unwrap_or_default(),
+        "Account" => row.job.slurm_options.account.clone().unwrap_or_default(),
         "AllocCPUS" | "NCPUS" | "ReqCPUS" => cpus.to_string(),
         "Cluster" => "lote".to_owned(),
         "CPUTime" => times::long(elapsed.saturating_mul(cpus.into())),
@@ -273,12 +277,13 @@ fn of_either(
     }
 }
 
-fn of_job(row: &Row, steps: &[Step], name: &str, style: &Style) -> String {
+fn job_cell(row: &JobRow, steps: &[JobStep], name: &str, style: &ValueStyle) -> String {
     let job = &row.job;
-    let order = &row.job.order;
+    let slurm_options = &row.job.slurm_options;
     let task = &row.task;
-    let time =
-        |at: Option<u64>| at.map_or_else(|| "Unknown".to_owned(), |at| style.clock.write(at));
+    let time = |at: Option<u64>| {
+        at.map_or_else(|| "Unknown".to_owned(), |at| style.time_format.format(at))
+    };
     let limit =
         |write: fn(u64) -> String| row.limit_s().map_or_else(|| "UNLIMITED".to_owned(), write);
 
@@ -290,8 +295,8 @@ fn of_job(row: &Row, steps: &[Step], name: &str, style: &Style) -> String {
         "AllocNodes" | "NNodes" | "ReqNodes" => row.nodes().to_string(),
         "AllocTRES" if task.started.is_none() => String::new(),
         "AllocTRES" | "ReqTRES" => tres(row, style.units),
-        "State" if row.state == State::Cancelled => format!("CANCELLED by {}", uid(row)),
-        "State" => row.state.long().to_owned(),
+        "State" if row.state == SlurmState::Cancelled => format!("CANCELLED by {}", uid(row)),
+        "State" => row.state.long_name().to_owned(),
         "ExitCode" => row.exit().to_string(),
         "DerivedExitCode" => steps::worst_exit(steps).to_string(),
         "Submit" => time(Some(job.created)),
@@ -304,31 +309,33 @@ fn of_job(row: &Row, steps: &[Step], name: &str, style: &Style) -> String {
         ),
         "Timelimit" => limit(times::long),
         "TimelimitRaw" => limit(|seconds| seconds.div_ceil(60).to_string()),
-        "ReqMem" => style.units.requested(row.memory_kib()),
+        "ReqMem" => style.units.format_requested(row.memory_kib()),
         "NodeList" if task.host.is_none() => "None assigned".to_owned(),
         "NodeList" => row.host_list(),
         "User" => job.user().to_owned(),
         "UID" => uid(row).to_string(),
-        "GID" => order.gid.to_string(),
-        "Group" => user::group(order.gid),
-        "QOS" => order.qos.clone().unwrap_or_else(|| "normal".to_owned()),
+        "GID" => slurm_options.gid.to_string(),
+        "Group" => user::group_name(slurm_options.gid),
+        "QOS" => slurm_options.qos.clone().unwrap_or_else(|| "normal".to_owned()),
         "Priority" => (job.priority + PRIORITY_BASE).to_string(),
-        "Comment" => order.comment.clone().unwrap_or_default(),
+        "Comment" => slurm_options.comment.clone().unwrap_or_default(),
         "Constraints" => features(row).replace("(null)", ""),
-        "WCKey" => order.wckey.clone().unwrap_or_default(),
+        "WCKey" => slurm_options.wckey.clone().unwrap_or_default(),
         "Restarts" => task.requeues.to_string(),
         "SystemComment" => row.system_comment().unwrap_or_default(),
         "Reason" => row.reason.text().to_owned(),
-        "WorkDir" => order.work_dir.clone(),
-        "SubmitLine" => order.command.clone(),
-        "StdIn" | "StdOut" | "StdErr" => crate::squeue::value(row, &name.to_lowercase(), style),
-        _ => of_either(row, name, (row.elapsed(), row.cpus()), steps::cpu_ms(row, steps)),
+        "WorkDir" => slurm_options.work_dir.clone(),
+        "SubmitLine" => slurm_options.command.clone(),
+        "StdIn" | "StdOut" | "StdErr" => {
+            crate::squeue::field_value(row, &name.to_lowercase(), style)
+        }
+        _ => shared_cell(row, name, (row.elapsed(), row.cpus()), steps::cpu_ms(row, steps)),
     }
 }
 
-fn of_step(row: &Row, step: &Step, name: &str, style: &Style) -> String {
+fn step_cell(row: &JobRow, step: &JobStep, name: &str, style: &ValueStyle) -> String {
     let record = &step.record;
-    let peak = step.peak_kib.map(|kib| style.units.measured(kib));
+    let peak = step.peak_kib.map(|kib| style.units.format_measured(kib));
     let cpu = |tasks: u32| times::long(step.cpu_ms.0 / u64::from(tasks.max(1)) / 1_000);
     // Only the largest process is measured, so omit memory from the mean and the sum of several
     // tasks.
@@ -336,10 +343,10 @@ fn of_step(row: &Row, step: &Step, name: &str, style: &Style) -> String {
         let memory = peak.as_ref().filter(|_| has_memory).map(|peak| format!("mem={peak}"));
         cpu.map(|cpu| format!("cpu={cpu}")).into_iter().chain(memory).collect::<Vec<_>>().join(",")
     };
-    let is_one = record.tasks == 1;
+    let is_single_task = record.tasks == 1;
 
     match name {
-        "JobID" | "JobIDRaw" => step.id_in(row),
+        "JobID" | "JobIDRaw" => step.full_id(row),
         "JobName" => record.name.clone(),
         "State"
             if record.end.is_some_and(|end| {
@@ -348,42 +355,42 @@ fn of_step(row: &Row, step: &Step, name: &str, style: &Style) -> String {
         {
             format!("CANCELLED by {}", uid(row))
         }
-        "State" => step.state.long().to_owned(),
+        "State" => step.state.long_name().to_owned(),
         "ExitCode" => step.exit.to_string(),
         "AllocNodes" | "NNodes" | "ReqNodes" => record.nodes.to_string(),
         "NTasks" => record.tasks.to_string(),
         "NodeList" => record.hosts.clone(),
         "AllocTRES" => step.tres(row, style.units),
-        "Submit" | "Eligible" | "Start" => style.clock.write(record.started),
-        "End" => step.ended.map_or_else(|| "Unknown".to_owned(), |at| style.clock.write(at)),
+        "Submit" | "Eligible" | "Start" => style.time_format.format(record.started),
+        "End" => step.ended.map_or_else(|| "Unknown".to_owned(), |at| style.time_format.format(at)),
         "AveCPU" => cpu(record.tasks),
         "MaxRSS" => peak.unwrap_or_default(),
-        "AveRSS" if is_one => peak.unwrap_or_default(),
+        "AveRSS" if is_single_task => peak.unwrap_or_default(),
         "MaxRSSNode" if record.nodes == 1 => record.hosts.clone(),
-        "MaxRSSTask" if is_one => "0".to_owned(),
-        "TRESUsageInAve" => usage(Some(cpu(record.tasks)), is_one),
-        "TRESUsageInMax" => usage(is_one.then(|| cpu(1)), true),
-        "TRESUsageInTot" => usage(Some(cpu(1)), is_one),
-        _ => of_either(row, name, (step.elapsed(row.now), record.cpus), step.cpu_ms),
+        "MaxRSSTask" if is_single_task => "0".to_owned(),
+        "TRESUsageInAve" => usage(Some(cpu(record.tasks)), is_single_task),
+        "TRESUsageInMax" => usage(is_single_task.then(|| cpu(1)), true),
+        "TRESUsageInTot" => usage(Some(cpu(1)), is_single_task),
+        _ => shared_cell(row, name, (step.elapsed(row.now), record.cpus), step.cpu_ms),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::tests::{array, queue};
+    use crate::job_rows::tests::{array, queue};
     use serde_json::json;
 
     /// Returns the output of `sacct` with these options for a sample array.
     fn printed(line: &str) -> String {
-        let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
-        let call = COMMAND.read(&words, false).unwrap();
-        let mut table = new_table(&call).unwrap();
-        let style = Style::default();
-        for row in queue(&json!([array()])).rows(false) {
-            table.add(|name| of_job(&row, &[], name, &style));
-            for step in steps::reported(&row).iter().filter(|_| !call.has("allocations")) {
-                table.add(|name| of_step(&row, step, name, &style));
+        let arguments: Vec<String> = line.split(' ').map(str::to_owned).collect();
+        let invocation = COMMAND.parse(&arguments, false).unwrap();
+        let mut table = new_table(&invocation).unwrap();
+        let style = ValueStyle::default();
+        for row in queue(&json!([array()])).into_rows(false) {
+            table.add_row(|name| job_cell(&row, &[], name, &style));
+            for step in steps::reported(&row).iter().filter(|_| !invocation.has("allocations")) {
+                table.add_row(|name| step_cell(&row, step, name, &style));
             }
         }
         table.text
@@ -409,15 +416,16 @@ mod tests {
 
     #[test]
     fn columns_that_there_are_not_are_an_error() {
-        let call = COMMAND.read(&["-o".to_owned(), "JobID,Colour".to_owned()], false).unwrap();
+        let invocation =
+            COMMAND.parse(&["-o".to_owned(), "JobID,Colour".to_owned()], false).unwrap();
         assert!(
-            matches!(new_table(&call), Err(why) if why.to_string().contains("Invalid field requested: \"Colour\""))
+            matches!(new_table(&invocation), Err(why) if why.to_string().contains("Invalid field requested: \"Colour\""))
         );
         // Snakemake interprets this failure as a cluster without accounts.
-        let words = ["-nu", "anna", "-o", "Account%256", "|", "tail", "-1"].map(str::to_owned);
+        let arguments = ["-nu", "anna", "-o", "Account%256", "|", "tail", "-1"].map(str::to_owned);
         assert!(
-            matches!(COMMAND.read(&words, false), Err(call::End::Failed(why)) if why.contains("invalid option -- '1'"))
+            matches!(COMMAND.parse(&arguments, false), Err(invocation::EarlyExit::Failed(why)) if why.contains("invalid option -- '1'"))
         );
-        assert!(table::names(COLUMNS).contains("JobIDRaw"));
+        assert!(table::list_column_names(COLUMNS).contains("JobIDRaw"));
     }
 }

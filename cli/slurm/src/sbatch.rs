@@ -1,81 +1,81 @@
 //! `sbatch`: submits a script that runs as the caller, with the caller's environment.
 
 mod job;
+mod option_sources;
 mod script;
-mod sources;
 
 #[cfg(any(test, feature = "fuzzing"))]
 pub use job::JobDraft;
 pub use job::{SubmitMode, prepare};
-pub use script::Script;
-pub use sources::merge_options;
+pub use option_sources::merge_options;
+pub use script::JobScript;
 
-use crate::call::{self, Call, Command, End};
-use crate::squeue::ask;
-use crate::state::State;
-use lote_api::filter::JobQuery;
-use lote_client::{Client, code_of};
+use crate::invocation::{self, EarlyExit, SlurmCommand, SlurmInvocation};
+use crate::squeue::fetch_jobs;
+use crate::state::SlurmState;
+use lote_api::job_filter::JobQuery;
+use lote_client::{Client, error_code};
 use lote_jobs::submit;
-use lote_jobs::submit::send::Unconfirmed;
-use lote_jobs::submit::slurm::{OPTIONS, foreign_directive};
+use lote_jobs::submit::send::UnconfirmedSubmission;
+use lote_jobs::submit::slurm::{OPTIONS, find_foreign_directive};
 use std::process::ExitCode;
 use std::time::Duration;
 
-pub const COMMAND: Command =
-    Command { name: "sbatch", options: OPTIONS, operands: "[SCRIPT [ARGUMENT…]]" };
+pub const COMMAND: SlurmCommand =
+    SlurmCommand { name: "sbatch", options: OPTIONS, operands: "[SCRIPT [ARGUMENT…]]" };
 
-const LOOK_FIRST: Duration = Duration::from_millis(100);
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(100);
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
-pub fn main(words: &[String]) -> ExitCode {
-    let call = match COMMAND.read(words, true) {
-        Ok(call) => call,
-        Err(end) => return call::end(Err(end)),
+pub fn main(arguments: &[String]) -> ExitCode {
+    let invocation = match COMMAND.parse(arguments, true) {
+        Ok(invocation) => invocation,
+        Err(early_exit) => return invocation::finish(Err(early_exit)),
     };
-    match call::talk(run(call)) {
+    match invocation::block_on(run(invocation)) {
         Ok(code) => ExitCode::from(code),
-        Err(end) => call::end(Err(end)),
+        Err(early_exit) => invocation::finish(Err(early_exit)),
     }
 }
 
-pub fn failed(why: impl std::fmt::Display) -> End {
+pub fn failure(reason: impl std::fmt::Display) -> EarlyExit {
     let lines =
-        why.to_string().lines().map(|line| format!("sbatch: error: {line}")).collect::<Vec<_>>();
-    End::Failed(lines.join("\n"))
+        reason.to_string().lines().map(|line| format!("sbatch: error: {line}")).collect::<Vec<_>>();
+    EarlyExit::Failed(lines.join("\n"))
 }
 
-pub fn refused(error: &anyhow::Error) -> End {
-    if let Some(Unconfirmed { why, .. }) = error.downcast_ref() {
-        return failed(format!(
-            "It is not known whether the job was submitted: {why}\nLook with `squeue --me` and \
+pub fn submission_failure(error: &anyhow::Error) -> EarlyExit {
+    if let Some(UnconfirmedSubmission { why: reason, .. }) = error.downcast_ref() {
+        return failure(format!(
+            "It is not known whether the job was submitted: {reason}\nLook with `squeue --me` and \
              `sacct` before you submit it again"
         ));
     }
 
-    match code_of(error) {
-        "JobNotFound" | "TaskNotFound" => dependency_problem(call::said(error)),
-        "PoolNotFound" => failed(format!(
+    match error_code(error) {
+        "JobNotFound" | "TaskNotFound" => dependency_problem(invocation::format_error(error)),
+        "PoolNotFound" => failure(format!(
             "invalid partition specified: {}\nBatch job submission failed: Invalid partition name \
              specified",
-            lote_client::refused::text(error)
+            lote_client::api_error::format_error(error)
         )),
-        _ => failed(format!("Batch job submission failed: {}", call::said(error))),
+        _ => failure(format!("Batch job submission failed: {}", invocation::format_error(error))),
     }
 }
 
-fn dependency_problem(why: impl std::fmt::Display) -> End {
-    failed(format!("Batch job submission failed: Job dependency problem: {why}"))
+fn dependency_problem(reason: impl std::fmt::Display) -> EarlyExit {
+    failure(format!("Batch job submission failed: Job dependency problem: {reason}"))
 }
 
-async fn run(call: Call) -> Result<u8, End> {
-    let script = Script::of(&call)?;
+async fn run(invocation: SlurmInvocation) -> Result<u8, EarlyExit> {
+    let script = JobScript::load(&invocation)?;
     let text = String::from_utf8_lossy(&script.content);
     let variables = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-    let options = merge_options(&call, &text, variables)?;
+    let options = merge_options(&invocation, &text, variables)?;
 
     if !options.has("ignore-pbs")
-        && let Some((line, text)) = foreign_directive(&text)
+        && let Some((line, text)) = find_foreign_directive(&text)
     {
         eprintln!(
             "sbatch: warning: line {line} of the script, `{text}`, and others like it are not \
@@ -85,14 +85,18 @@ async fn run(call: Call) -> Result<u8, End> {
 
     let mode = if options.has("test-only") { SubmitMode::Test } else { SubmitMode::Batch };
     let (client, submit) = prepare(script, &options, mode).await?;
-    let (id, _) = submit::make(&client, &submit).await.map_err(|error| refused(&error))?;
+    let (id, _) =
+        submit::create_job(&client, &submit).await.map_err(|error| submission_failure(&error))?;
     if mode == SubmitMode::Test {
         eprintln!("sbatch: the job would be accepted");
         return Ok(0);
     }
 
-    let number =
-        submit.batch.as_ref().and_then(|batch| batch.number.get().copied()).unwrap_or_default();
+    let number = submit
+        .batch
+        .as_ref()
+        .and_then(|slurm_settings| slurm_settings.number.get().copied())
+        .unwrap_or_default();
     if options.has("parsable") {
         println!("{number}");
     } else if !options.has("quiet") {
@@ -103,28 +107,28 @@ async fn run(call: Call) -> Result<u8, End> {
         return Ok(0);
     }
 
-    let code = wait(&client, number).await?;
-    lote_jobs::folder::pull::finish(&client, &id, true).await?;
+    let code = wait_for_job(&client, number).await?;
+    lote_jobs::snapshot::pull::pull_and_report(&client, &id, true).await?;
     Ok(code)
 }
 
 /// Waits for all tasks. Returns the highest exit code, or 1 for any other failure.
-async fn wait(client: &Client, number: u64) -> Result<u8, End> {
-    let mut pause = LOOK_FIRST;
+async fn wait_for_job(client: &Client, number: u64) -> Result<u8, EarlyExit> {
+    let mut interval = POLL_INTERVAL_MIN;
     loop {
-        tokio::time::sleep(pause).await;
-        pause = (pause + pause / 8).min(LOOK_EVERY);
+        tokio::time::sleep(interval).await;
+        interval = (interval + interval / 8).min(POLL_INTERVAL_MAX);
 
         // Keep polling after an error, because the cluster may be back soon.
-        let Ok(queue) = ask(client, JobQuery::numbers([number])).await else { continue };
-        let rows = queue.rows(false);
+        let Ok(jobs) = fetch_jobs(client, JobQuery::numbers([number])).await else { continue };
+        let rows = jobs.into_rows(false);
         if rows.iter().any(|row| row.state.is_open()) {
             continue;
         }
 
         let codes = rows.iter().map(|row| match (row.state, row.task.exit_code) {
-            (State::Completed, _) => 0,
-            (State::Failed, Some(code)) => u8::try_from(code).unwrap_or(1).max(1),
+            (SlurmState::Completed, _) => 0,
+            (SlurmState::Failed, Some(code)) => u8::try_from(code).unwrap_or(1).max(1),
             _ => 1,
         });
         return Ok(codes.max().unwrap_or(0));

@@ -1,24 +1,24 @@
 //! `scancel`: ends jobs, tasks of arrays and steps, or sends them a signal.
 
-use crate::call::{self, Call, Command};
-use crate::record::{Part, Row};
-use crate::selection::{Selection, StepId};
-use crate::state::State;
+use crate::invocation::{self, SlurmCommand, SlurmInvocation};
+use crate::job_rows::{JobRow, RowScope};
+use crate::selection::{JobSelection, StepId};
+use crate::state::SlurmState;
 use crate::user;
 use anyhow::{anyhow, bail, ensure};
-use lote_api::filter::{JobFilter, TaskDetail};
-use lote_api::running::Signal;
-use lote_client::jobs::runs::Latest;
+use lote_api::job_filter::{QueueFilter, TaskDetail};
+use lote_api::running_tasks::SignalRequest;
+use lote_client::jobs::runs::LatestRuns;
 use lote_client::jobs::signal;
-use lote_client::{Client, code_of, part};
-use lote_jobs::submit::getopt::Takes::{Nothing, Value};
+use lote_client::{Client, encode_segment, error_code};
+use lote_jobs::submit::getopt::ValueKind::{Nothing, Value};
 use lote_jobs::submit::getopt::{OptionSpec, ignored, refused, works};
 use lote_types::model::SignalTarget;
 use serde_json::json;
 use std::process::ExitCode;
 
-pub const COMMAND: Command =
-    Command { name: "scancel", options: OPTIONS, operands: "[JOB[.STEP]…]" };
+pub const COMMAND: SlurmCommand =
+    SlurmCommand { name: "scancel", options: OPTIONS, operands: "[JOB[.STEP]…]" };
 
 const OPTIONS: &[OptionSpec] = &[
     works("account", 'A', Value, "jobs of this account"),
@@ -31,7 +31,7 @@ const OPTIONS: &[OptionSpec] = &[
     refused("interactive", 'i', Nothing, "name the jobs, and look at them with squeue"),
     works("jobname", 'n', Value, "jobs with this name"),
     works("me", ' ', Nothing, "your jobs"),
-    lote_jobs::submit::getopt::same("name", "jobname", Value),
+    lote_jobs::submit::getopt::alias("name", "jobname", Value),
     works("nodelist", 'w', Value, "jobs on these hosts"),
     works("partition", 'p', Value, "jobs of this partition"),
     works("qos", 'q', Value, "jobs with this QOS"),
@@ -49,95 +49,108 @@ const OPTIONS: &[OptionSpec] = &[
 
 const KILL: u8 = 9;
 /// Maximum number of job numbers in the body of one request.
-const NUMBERS_AT_ONCE: usize = 50_000;
+const NUMBERS_PER_REQUEST: usize = 50_000;
 
-pub fn main(words: &[String]) -> ExitCode {
-    COMMAND.run(words, async |call| run(&call).await.map(|()| String::new()))
+pub fn main(arguments: &[String]) -> ExitCode {
+    COMMAND.run(arguments, async |invocation| run(&invocation).await.map(|()| String::new()))
 }
 
-async fn run(call: &Call) -> anyhow::Result<()> {
-    let signal = call
+async fn run(invocation: &SlurmInvocation) -> anyhow::Result<()> {
+    let signal = invocation
         .get("signal")
         .map_or(Ok(KILL), signal::parse)
-        .map_err(|why| anyhow!("Unknown job signal: {why}"))?;
+        .map_err(|reason| anyhow!("Unknown job signal: {reason}"))?;
 
-    let mut selection = Selection::of_call(call, call.operands.iter().map(String::as_str))?;
+    let mut selection =
+        JobSelection::from_invocation(invocation, invocation.operands.iter().map(String::as_str))?;
     // An option with an empty value, as from a variable that is not set, must not select every job.
-    let has_condition =
-        call.has("me") || selection.filter != JobFilter::default() || selection.has_row_condition();
+    let has_condition = invocation.has("me")
+        || selection.filter != QueueFilter::default()
+        || selection.has_row_condition();
     ensure!(has_condition || !selection.ids.is_empty(), "No job identification provided");
 
-    let client = call::client()?;
-    if call.has("me") {
-        selection.filter.users = vec![user::me(&client)];
+    let client = invocation::client()?;
+    if invocation.has("me") {
+        selection.filter.users = vec![user::caller_name(&client)];
     }
 
     let steps: Vec<_> = selection.ids.extract_if(.., |id| id.step.is_some()).collect();
     let mut results = Vec::new();
     for id in &steps {
-        let to = match id.step {
+        let target = match id.step {
             Some(StepId::Number(step)) => SignalTarget::Step(step),
             Some(StepId::Batch) => SignalTarget::Main,
             _ => bail!("job {} has only the step `batch` and numbered ones", id.job),
         };
-        let mut one = selection.clone();
-        one.ids = vec![id.clone()];
-        results.push(send(&client, call, one, Signal { signal, to }).await);
+        let mut step_selection = selection.clone();
+        step_selection.ids = vec![id.clone()];
+        results.push(
+            send_signal(&client, invocation, step_selection, SignalRequest { signal, to: target })
+                .await,
+        );
     }
 
     if steps.is_empty() || !selection.ids.is_empty() {
-        let to = match (call.has("full"), call.has("batch")) {
+        let target = match (invocation.has("full"), invocation.has("batch")) {
             (true, _) => SignalTarget::All,
             (_, true) => SignalTarget::Main,
             _ => SignalTarget::Steps,
         };
         results.push(match signal {
-            KILL => cancel(&client, call, selection).await,
-            _ => send(&client, call, selection, Signal { signal, to }).await,
+            KILL => cancel(&client, invocation, selection).await,
+            _ => {
+                send_signal(&client, invocation, selection, SignalRequest { signal, to: target })
+                    .await
+            }
         });
     }
     results.into_iter().collect()
 }
 
-async fn send(
+async fn send_signal(
     client: &Client,
-    call: &Call,
-    mut selection: Selection,
-    signal: Signal,
+    invocation: &SlurmInvocation,
+    mut selection: JobSelection,
+    signal: SignalRequest,
 ) -> anyhow::Result<()> {
     selection.filter.open = true;
-    let rows = selection.rows_once_started(client, TaskDetail::Open).await?;
-    let running: Vec<&Row> = rows.iter().filter(|row| row.state == State::Running).collect();
-    for row in running.iter().filter(|_| call.has("verbose")) {
+    let rows = selection.fetch_rows_once_started(client, TaskDetail::Open).await?;
+    let running: Vec<&JobRow> =
+        rows.iter().filter(|row| row.state == SlurmState::Running).collect();
+    for row in running.iter().filter(|_| invocation.has("verbose")) {
         eprintln!("scancel: Signal {} to job {}", signal.signal, row.id());
     }
 
     let tasks = running.iter().flat_map(|row| {
-        let tasks = if row.part == Part::Whole {
+        let tasks = if row.part == RowScope::WholeJob {
             &row.job.tasks[..]
         } else {
             std::slice::from_ref(&row.task)
         };
         tasks
             .iter()
-            .filter(|task| State::of_task(task).0 == State::Running)
+            .filter(|task| SlurmState::from_task(task).0 == SlurmState::Running)
             .map(|task| (&**row.job, task))
     });
-    let sent = signal::send(client, tasks, signal).await?;
+    let sent_count = signal::send(client, tasks, signal).await?;
 
-    for id in selection.ids.iter().filter(|id| !running.iter().any(|row| id.names(row))) {
-        let waits = rows.iter().any(|row| id.names(row) && row.state == State::Pending);
+    for id in selection.ids.iter().filter(|id| !running.iter().any(|row| id.matches(row))) {
+        let is_pending = rows.iter().any(|row| id.matches(row) && row.state == SlurmState::Pending);
         ensure!(
-            !waits,
+            !is_pending,
             "Kill job error on job id {}: Job is pending execution; without --signal it is \
              cancelled",
             id.job
         );
-        ensure!(call.has("quiet"), "Kill job error on job id {}: Invalid job id specified", id.job);
+        ensure!(
+            invocation.has("quiet"),
+            "Kill job error on job id {}: Invalid job id specified",
+            id.job
+        );
     }
 
     match (signal.to, running.first()) {
-        _ if sent > 0 || call.has("quiet") => {}
+        _ if sent_count > 0 || invocation.has("quiet") => {}
         (SignalTarget::Step(step), Some(row)) => {
             bail!("Kill job error on job step id {}.{step}: Invalid job id specified", row.id())
         }
@@ -150,29 +163,33 @@ async fn send(
     Ok(())
 }
 
-async fn cancel(client: &Client, call: &Call, mut selection: Selection) -> anyhow::Result<()> {
+async fn cancel(
+    client: &Client,
+    invocation: &SlurmInvocation,
+    mut selection: JobSelection,
+) -> anyhow::Result<()> {
     selection.resolve(client).await?;
     if !selection.has_row_condition()
         && selection.ids.iter().all(|id| id.tasks.is_empty())
-        && !call.has("verbose")
+        && !invocation.has("verbose")
     {
-        return end_jobs(client, selection.filter).await;
+        return cancel_jobs(client, selection.filter).await;
     }
 
     selection.filter.open = true;
-    let rows = selection.queue(client, TaskDetail::Open).await?.rows(true);
-    let meant: Vec<&Row> =
-        rows.iter().filter(|row| row.state.is_open() && selection.passes(row)).collect();
+    let rows = selection.fetch_jobs(client, TaskDetail::Open).await?.into_rows(true);
+    let selected: Vec<&JobRow> =
+        rows.iter().filter(|row| row.state.is_open() && selection.matches(row)).collect();
 
-    for row in meant.iter().filter(|_| call.has("verbose")) {
+    for row in selected.iter().filter(|_| invocation.has("verbose")) {
         eprintln!("scancel: Terminating job {}", row.id());
     }
-    end(client, &rows, &meant).await
+    cancel_rows(client, &rows, &selected).await
 }
 
 /// Whether the error says that the target has already ended, which counts as success.
-fn is_over(error: &anyhow::Error) -> bool {
-    const OVER: [&str; 7] = [
+fn is_already_ended(error: &anyhow::Error) -> bool {
+    const ENDED_CODES: [&str; 7] = [
         "JobNotFound",
         "JobCompleted",
         "JobTerminating",
@@ -181,14 +198,14 @@ fn is_over(error: &anyhow::Error) -> bool {
         "TaskNotFound",
         "TaskCompleted",
     ];
-    OVER.contains(&code_of(error))
+    ENDED_CODES.contains(&error_code(error))
 }
 
 /// Asks the coordinator to cancel all jobs that match the filter.
-async fn end_jobs(client: &Client, filter: JobFilter) -> anyhow::Result<()> {
-    let answer = client.cancel(filter).await?;
-    let mut lines = answer.reasons;
-    let unnamed = answer.refused.saturating_sub(lines.len() as u64);
+async fn cancel_jobs(client: &Client, filter: QueueFilter) -> anyhow::Result<()> {
+    let response = client.cancel(filter).await?;
+    let mut lines = response.reasons;
+    let unnamed = response.refused.saturating_sub(lines.len() as u64);
     if unnamed > 0 {
         lines.push(format!("{unnamed} more jobs were not cancelled"));
     }
@@ -197,34 +214,37 @@ async fn end_jobs(client: &Client, filter: JobFilter) -> anyhow::Result<()> {
 
 /// Cancels a whole job if all of its remaining tasks are selected, and single tasks otherwise. Rows
 /// are grouped by job.
-async fn end(client: &Client, rows: &[Row], meant: &[&Row]) -> anyhow::Result<()> {
+async fn cancel_rows(client: &Client, rows: &[JobRow], selected: &[&JobRow]) -> anyhow::Result<()> {
     let mut numbers = Vec::new();
-    for tasks in meant.chunk_by(|one, other| one.job.number == other.job.number) {
+    for tasks in selected.chunk_by(|left, right| left.job.number == right.job.number) {
         let job = &tasks[0].job;
-        let of_job = rows[rows.partition_point(|row| row.job.number < job.number)..].iter();
-        let of_job = of_job.take_while(|row| row.job.number == job.number);
-        if of_job.filter(|row| row.state.is_open()).count() == tasks.len() {
+        let job_rows = rows[rows.partition_point(|row| row.job.number < job.number)..].iter();
+        let job_rows = job_rows.take_while(|row| row.job.number == job.number);
+        if job_rows.filter(|row| row.state.is_open()).count() == tasks.len() {
             numbers.push(job.number);
             continue;
         }
 
-        let latest = Latest::of(client, &job.id).await?;
+        let latest_runs = LatestRuns::fetch(client, &job.id).await?;
         for row in tasks {
-            let Part::One(index) = row.part else { continue };
-            let run = part(latest.run(&index.to_string()));
-            done(client.post(&format!("/jobs/{run}/tasks/{index}/terminate"), &json!({})).await)?;
+            let RowScope::ArrayTask(index) = row.part else { continue };
+            let run = encode_segment(latest_runs.run(&index.to_string()));
+            ignore_already_ended(
+                client.post(&format!("/jobs/{run}/tasks/{index}/terminate"), &json!({})).await,
+            )?;
         }
     }
 
-    for numbers in numbers.chunks(NUMBERS_AT_ONCE) {
-        end_jobs(client, JobFilter { numbers: numbers.to_vec(), ..JobFilter::default() }).await?;
+    for numbers in numbers.chunks(NUMBERS_PER_REQUEST) {
+        cancel_jobs(client, QueueFilter { numbers: numbers.to_vec(), ..QueueFilter::default() })
+            .await?;
     }
     Ok(())
 }
 
-fn done(answer: anyhow::Result<Vec<u8>>) -> anyhow::Result<()> {
-    match answer {
-        Err(error) if !is_over(&error) => Err(error),
+fn ignore_already_ended(result: anyhow::Result<Vec<u8>>) -> anyhow::Result<()> {
+    match result {
+        Err(error) if !is_already_ended(&error) => Err(error),
         _ => Ok(()),
     }
 }

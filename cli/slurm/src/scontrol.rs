@@ -2,27 +2,30 @@
 
 mod nodes;
 
-use crate::call::{self, Call, Command, End};
-use crate::record::{Part, Row};
-use crate::selection::{Selection, split};
-use crate::squeue::{JOB_AGE_MS, Style, ask, covers, features, tres, uid, value};
-use crate::table::Units;
-use crate::times::{self, Clock};
-use crate::{VERSION, elements, hostlist, json, machines, steps, update};
-use lote_api::filter::{JobQuery, TaskDetail};
-use lote_api::retry::{Retry, Which};
-use lote_client::jobs::runs::Latest;
-use lote_client::{Client, code_of, jobs, part};
-use lote_jobs::submit::getopt::Takes::{Maybe, Nothing, Value};
+use crate::invocation::{self, EarlyExit, SlurmCommand, SlurmInvocation};
+use crate::job_rows::{JobRow, RowScope};
+use crate::selection::{JobSelection, split_ids};
+use crate::squeue::{
+    MIN_JOB_AGE_MS, ValueStyle, features, fetch_jobs, field_value, includes_task, tres, uid,
+};
+use crate::table::MemoryUnits;
+use crate::times::{self, TimeFormat};
+use crate::{VERSION, array_elements, hostlist, json, partitions, steps, update};
+use lote_api::job_filter::{JobQuery, TaskDetail};
+use lote_api::retry::{RetryRequest, RetrySelection};
+use lote_client::jobs::runs::LatestRuns;
+use lote_client::{Client, encode_segment, error_code, jobs};
+use lote_jobs::submit::getopt::ValueKind::{Maybe, Nothing, Value};
 use lote_jobs::submit::getopt::{OptionSpec, ignored, refused, works};
-use lote_jobs::submit::slurm::dependency::{self, job_and_index};
+use lote_jobs::submit::slurm::dependency::{self, parse_job_and_index};
 use lote_terminal::output::one_line;
 use lote_types::model::HostChoice;
 use lote_types::spec::StartChange;
 use serde_json::json;
 use std::process::ExitCode;
 
-pub const COMMAND: Command = Command { name: "scontrol", options: OPTIONS, operands: "COMMAND" };
+pub const COMMAND: SlurmCommand =
+    SlurmCommand { name: "scontrol", options: OPTIONS, operands: "COMMAND" };
 
 const OPTIONS: &[OptionSpec] = &[
     ignored("all", 'a', Nothing, "no partition is hidden"),
@@ -50,7 +53,7 @@ const OPTIONS: &[OptionSpec] = &[
 ];
 
 /// The subcommands of `scontrol`, and how Lote treats each.
-pub const WORDS: &[(&str, &str)] = &[
+pub const SUBCOMMANDS: &[(&str, &str)] = &[
     ("show job [N]", "jobs that the cluster still has"),
     ("show step [N[.STEP]]", "running steps"),
     ("show partition [NAME]", "pools"),
@@ -63,7 +66,7 @@ pub const WORDS: &[(&str, &str)] = &[
     ("release N", "lifts the hold; a begin time and dependencies stay"),
     ("requeue N", "starts a job, or a task of an array, again; also after its end"),
     ("requeuehold N", "the same, but the job then waits for `release`"),
-    ("update JobId=N NAME=VALUE…", update::MEMBERS),
+    ("update JobId=N NAME=VALUE…", update::UPDATABLE_FIELDS),
     (
         "update NodeName=LIST State=DRAIN Reason=TEXT",
         "drains hosts; `State=RESUME` takes that back",
@@ -79,29 +82,32 @@ pub const WORDS: &[(&str, &str)] = &[
 
 /// The error codes with which the cluster refuses to restart a task in its own job, so that a retry
 /// job is needed.
-const NEEDS_A_RETRY: [&str; 3] = ["JobCompleted", "JobBeingTerminated", "TaskSucceeded"];
+const NEEDS_RETRY_CODES: [&str; 3] = ["JobCompleted", "JobBeingTerminated", "TaskSucceeded"];
 /// Exclusive upper limit for the task indexes of an array.
-const ARRAY_MAX: u64 = 4_000_001;
+const ARRAY_SIZE_MAX: u64 = 4_000_001;
 
-pub fn main(words: &[String]) -> ExitCode {
-    call::end(COMMAND.read(words, false).and_then(|call| run(&call)))
+pub fn main(arguments: &[String]) -> ExitCode {
+    invocation::finish(COMMAND.parse(arguments, false).and_then(|invocation| run(&invocation)))
 }
 
-fn failed(why: impl std::fmt::Display) -> End {
-    End::Failed(format!("scontrol: error: {why}"))
+fn failure(reason: impl std::fmt::Display) -> EarlyExit {
+    EarlyExit::Failed(format!("scontrol: error: {reason}"))
 }
 
-/// How `show` prints its records.
+/// How `show_nodes` prints its records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Form {
+enum ShowFormat {
     Blocks,
     Lines,
     Json,
 }
 
-impl Form {
-    fn of(call: &Call, words: &[&str]) -> Result<Form, End> {
-        const WITH_JSON: [&str; 8] = [
+impl ShowFormat {
+    fn from_invocation(
+        invocation: &SlurmInvocation,
+        arguments: &[&str],
+    ) -> Result<ShowFormat, EarlyExit> {
+        const JSON_ENTITIES: [&str; 8] = [
             "jobs",
             "jobid",
             "steps",
@@ -112,113 +118,133 @@ impl Form {
             "reservations",
         ];
 
-        if !json::is_wanted(call).map_err(failed)? {
-            return Ok(if call.has("oneliner") { Form::Lines } else { Form::Blocks });
+        if !json::is_requested(invocation).map_err(failure)? {
+            return Ok(if invocation.has("oneliner") {
+                ShowFormat::Lines
+            } else {
+                ShowFormat::Blocks
+            });
         }
 
-        match words {
-            ["show", what, ..] if WITH_JSON.iter().any(|whole| begins(what, whole)) => {
-                Ok(Form::Json)
+        match arguments {
+            ["show", entity, ..]
+                if JSON_ENTITIES.iter().any(|keyword| abbreviates(entity, keyword)) =>
+            {
+                Ok(ShowFormat::Json)
             }
-            _ => Err(failed(
+            _ => Err(failure(
                 "--json works only with show job, step, node, partition and reservation",
             )),
         }
     }
 }
 
-fn run(call: &Call) -> Result<String, End> {
-    let words = spelled_out(&call.operands);
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    let form = Form::of(call, &words)?;
+fn run(invocation: &SlurmInvocation) -> Result<String, EarlyExit> {
+    let arguments = expand_abbreviations(&invocation.operands);
+    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    let format = ShowFormat::from_invocation(invocation, &arguments)?;
 
-    match words.as_slice() {
+    match arguments.as_slice() {
         ["version"] => Ok(format!("slurm {VERSION}\n")),
-        ["show", "config"] => Ok(config()),
-        ["show", what, list @ ..] if begins(what, "hostnames") => hostnames(list),
-        ["show", "hostlist", names @ ..] => Ok(hostlist::fold(&expanded(&names.join(","))?) + "\n"),
+        ["show", "config"] => Ok(show_config()),
+        ["show", entity, list @ ..] if abbreviates(entity, "hostnames") => show_hostnames(list),
+        ["show", "hostlist", names @ ..] => {
+            Ok(hostlist::fold(&expand_hostlist(&names.join(","))?) + "\n")
+        }
         ["write", "batch_script", job, file @ ..] => {
-            call::talk(write_script(job, file.first().copied()))
+            invocation::block_on(write_script(job, file.first().copied()))
         }
-        ["create" | "delete", what, ..] if what.to_lowercase().starts_with("res") => Err(failed(
-            "reservations are not supported; `lote host drain --at` keeps a machine free",
-        )),
+        ["create" | "delete", entity, ..] if entity.to_lowercase().starts_with("res") => Err(
+            failure("reservations are not supported; `lote host drain --at` keeps a machine free"),
+        ),
         ["show", "hostlistsorted", names @ ..] => {
-            Ok(hostlist::join(expanded(&names.join(","))?) + "\n")
+            Ok(hostlist::join(expand_hostlist(&names.join(","))?) + "\n")
         }
-        ["show", what, ..] if begins(what, "reservations") && form == Form::Json => {
+        ["show", entity, ..]
+            if abbreviates(entity, "reservations") && format == ShowFormat::Json =>
+        {
             Ok(json::document("reservations", []))
         }
-        ["show", what, rest @ ..] if begins(what, "steps") => {
-            call::talk(running_steps(rest.first().copied(), form))
+        ["show", entity, rest @ ..] if abbreviates(entity, "steps") => {
+            invocation::block_on(show_steps(rest.first().copied(), format))
         }
-        ["show", what, ..] if begins(what, "reservations") => {
+        ["show", entity, ..] if abbreviates(entity, "reservations") => {
             Ok("No reservations in the system\n".to_owned())
         }
-        ["show", what, rest @ ..] if begins(what, "jobs") || *what == "jobid" => {
-            let wanted = rest.first().map(|text| text.trim_start_matches("JobId=").to_owned());
-            call::talk(jobs(wanted, form))
+        ["show", entity, rest @ ..] if abbreviates(entity, "jobs") || *entity == "jobid" => {
+            let job_id = rest.first().map(|text| text.trim_start_matches("JobId=").to_owned());
+            invocation::block_on(show_jobs(job_id, format))
         }
-        ["show", what, rest @ ..] if begins(what, "partitions") || *what == "partitionname" => {
-            call::talk(nodes::show_partitions(rest.first().map(|name| (*name).to_owned()), form))
-        }
-        ["show", what, rest @ ..] if begins(what, "nodes") || *what == "nodename" => {
-            call::talk(nodes::show(rest.first().map(|name| (*name).to_owned()), form))
-        }
-        ["show", what, ..] => Err(failed(format!("invalid entity:{what} for keyword:show"))),
-        ["reboot", rest @ ..] if !rest.is_empty() => call::talk(nodes::reboot(rest)),
-        ["ping"] => call::talk(async {
-            let client = call::client().map_err(|error| failed(call::said(&error)))?;
-            Ok(machines::ask(&client).await.map(|_| "Slurmctld(primary) is UP\n".to_owned())?)
-        }),
-        [verb @ ("hold" | "uhold" | "release" | "requeue" | "requeuehold"), texts @ ..]
-            if !texts.is_empty() =>
+        ["show", entity, rest @ ..]
+            if abbreviates(entity, "partitions") || *entity == "partitionname" =>
         {
-            let texts: Vec<String> =
-                texts.iter().flat_map(|text| split(text)).map(str::to_owned).collect();
-            call::talk(change(verb, texts))
+            invocation::block_on(nodes::show_partitions(
+                rest.first().map(|name| (*name).to_owned()),
+                format,
+            ))
         }
-        ["update", changes @ ..] if !changes.is_empty() => call::talk(async {
+        ["show", entity, rest @ ..] if abbreviates(entity, "nodes") || *entity == "nodename" => {
+            invocation::block_on(nodes::show_nodes(
+                rest.first().map(|name| (*name).to_owned()),
+                format,
+            ))
+        }
+        ["show", entity, ..] => Err(failure(format!("invalid entity:{entity} for keyword:show"))),
+        ["reboot", rest @ ..] if !rest.is_empty() => invocation::block_on(nodes::reboot(rest)),
+        ["ping"] => invocation::block_on(async {
+            let client =
+                invocation::client().map_err(|error| failure(invocation::format_error(&error)))?;
+            Ok(partitions::fetch(&client).await.map(|_| "Slurmctld(primary) is UP\n".to_owned())?)
+        }),
+        [verb @ ("hold" | "uhold" | "release" | "requeue" | "requeuehold"), ids @ ..]
+            if !ids.is_empty() =>
+        {
+            let ids: Vec<String> =
+                ids.iter().flat_map(|text| split_ids(text)).map(str::to_owned).collect();
+            invocation::block_on(hold_release_or_requeue(verb, ids))
+        }
+        ["update", changes @ ..] if !changes.is_empty() => invocation::block_on(async {
             update::update(&connect().await?, changes).await.map(|()| String::new())
         }),
-        [verb, ..] if WORDS.iter().any(|(word, _)| word.split(' ').next() == Some(*verb)) => {
-            Err(failed(format!("too few arguments for keyword:{verb}")))
+        [verb, ..] if SUBCOMMANDS.iter().any(|(word, _)| word.split(' ').next() == Some(*verb)) => {
+            Err(failure(format!("too few arguments for keyword:{verb}")))
         }
-        [verb, ..] => Err(failed(format!(
+        [verb, ..] => Err(failure(format!(
             "{verb} has no equal here; `lote --help` has the commands of the cluster"
         ))),
-        [] => Err(failed("it has no command line of its own; `scontrol show job` shows jobs")),
+        [] => Err(failure("it has no command line of its own; `scontrol show job` shows jobs")),
     }
 }
 
 /// Expands abbreviated arguments: `sho JobId=12` becomes `show jobid 12`.
-fn spelled_out(words: &[String]) -> Vec<String> {
-    let Some((verb, rest)) = words.split_first() else { return Vec::new() };
+fn expand_abbreviations(arguments: &[String]) -> Vec<String> {
+    let Some((verb, rest)) = arguments.split_first() else { return Vec::new() };
     let verb = ["show", "update"]
         .into_iter()
-        .find(|whole| begins(verb, whole))
+        .find(|keyword| abbreviates(verb, keyword))
         .map_or_else(|| verb.to_lowercase(), str::to_owned);
 
     match rest.split_first().filter(|_| verb == "show") {
-        Some((what, rest)) => {
-            let (what, name) = what
+        Some((entity, rest)) => {
+            let (entity, name) = entity
                 .split_once('=')
-                .map_or((&**what, None), |(what, name)| (what, Some(name.to_owned())));
-            [&[verb, what.to_lowercase()], name.as_slice(), rest].concat()
+                .map_or((&**entity, None), |(entity, name)| (entity, Some(name.to_owned())));
+            [&[verb, entity.to_lowercase()], name.as_slice(), rest].concat()
         }
         None => [&[verb], rest].concat(),
     }
 }
 
-async fn write_script(id: &str, file: Option<&str>) -> Result<String, End> {
+async fn write_script(id: &str, file: Option<&str>) -> Result<String, EarlyExit> {
     let client = connect().await?;
-    let job = Selection::of_ids([id])?.queue(&client, TaskDetail::Counts).await?.jobs.pop();
+    let job =
+        JobSelection::from_ids([id])?.fetch_jobs(&client, TaskDetail::Counts).await?.jobs.pop();
     let job = job
         .filter(|_| !id.is_empty())
-        .ok_or_else(|| failed("job script retrieval failed: Invalid job id specified"))?;
+        .ok_or_else(|| failure("job script retrieval failed: Invalid job id specified"))?;
 
     let script = client
-        .get(&lote_api::labels::script_path(&part(&job.id)))
+        .get(&lote_api::slurm_options::script_path(&encode_segment(&job.id)))
         .await?
         .as_str()
         .unwrap_or_default()
@@ -228,22 +254,22 @@ async fn write_script(id: &str, file: Option<&str>) -> Result<String, End> {
     }
 
     let file = file.map_or_else(|| format!("slurm-{id}.sh"), str::to_owned);
-    std::fs::write(&file, script).map_err(|error| failed(format!("writing {file}: {error}")))?;
+    std::fs::write(&file, script).map_err(|error| failure(format!("writing {file}: {error}")))?;
     Ok(format!("batch script for job {id} written to {file}\n"))
 }
 
-/// Whether `word` is an abbreviation of `whole`, as in `job`, `part` or `nodes`.
-fn begins(word: &str, whole: &str) -> bool {
-    word.len() > 2 && whole.starts_with(&word.to_lowercase())
+/// Whether `word` is an abbreviation of `keyword`, as in `job`, `part` or `nodes`.
+fn abbreviates(word: &str, keyword: &str) -> bool {
+    word.len() > 2 && keyword.starts_with(&word.to_lowercase())
 }
 
 /// The output of `scontrol show config`. Programs read the first two values on every poll.
-fn config() -> String {
+fn show_config() -> String {
     let pairs = [
         ("ClusterName", "lote".to_owned()),
-        ("MaxArraySize", ARRAY_MAX.to_string()),
+        ("MaxArraySize", ARRAY_SIZE_MAX.to_string()),
         ("MaxJobCount", u32::MAX.to_string()),
-        ("MinJobAge", format!("{} sec", JOB_AGE_MS / 1_000)),
+        ("MinJobAge", format!("{} sec", MIN_JOB_AGE_MS / 1_000)),
         ("AccountingStorageType", "accounting_storage/none".to_owned()),
         ("MpiDefault", "pmix".to_owned()),
         ("SLURM_VERSION", VERSION.to_owned()),
@@ -251,21 +277,21 @@ fn config() -> String {
     pairs.iter().map(|(name, value)| format!("{name:<23} = {value}\n")).collect()
 }
 
-fn hostnames(list: &[&str]) -> Result<String, End> {
+fn show_hostnames(list: &[&str]) -> Result<String, EarlyExit> {
     let variable = || {
         ["SLURM_NODELIST", "SLURM_JOB_NODELIST"].iter().find_map(|name| std::env::var(name).ok())
     };
     let list = if list.is_empty() { variable() } else { Some(list.join(",")) };
-    let list = list.ok_or_else(|| failed("name hosts, as SLURM_NODELIST is not set"))?;
-    Ok(expanded(&list)?.iter().map(|host| format!("{host}\n")).collect())
+    let list = list.ok_or_else(|| failure("name hosts, as SLURM_NODELIST is not set"))?;
+    Ok(expand_hostlist(&list)?.iter().map(|host| format!("{host}\n")).collect())
 }
 
-fn expanded(list: &str) -> Result<Vec<String>, End> {
-    hostlist::expand(list).ok_or_else(|| failed(format!("Invalid hostlist: {list}")))
+fn expand_hostlist(list: &str) -> Result<Vec<String>, EarlyExit> {
+    hostlist::expand(list).ok_or_else(|| failure(format!("Invalid hostlist: {list}")))
 }
 
 /// Formats a block of `Name=Value` pairs, several per line.
-fn block(lines: &[Vec<(&str, String)>], form: Form) -> String {
+fn render_block(lines: &[Vec<(&str, String)>], format: ShowFormat) -> String {
     let lines = lines.iter().map(|pairs| {
         pairs
             .iter()
@@ -274,82 +300,89 @@ fn block(lines: &[Vec<(&str, String)>], form: Form) -> String {
             .join(" ")
     });
     let lines: Vec<String> = lines.collect();
-    if form == Form::Lines { lines.join(" ") + "\n" } else { lines.join("\n   ") + "\n\n" }
+    if format == ShowFormat::Lines { lines.join(" ") + "\n" } else { lines.join("\n   ") + "\n\n" }
 }
 
-async fn connect() -> Result<Client, End> {
-    call::client()
-        .map_err(|error| End::Failed(format!("slurm_load_jobs error: {}", call::said(&error))))
+async fn connect() -> Result<Client, EarlyExit> {
+    invocation::client().map_err(|error| {
+        EarlyExit::Failed(format!("slurm_load_jobs error: {}", invocation::format_error(&error)))
+    })
 }
 
-async fn jobs(wanted: Option<String>, form: Form) -> Result<String, End> {
-    let unknown = || End::Failed("slurm_load_jobs error: Invalid job id specified".to_owned());
-    let mut selection = Selection::of_ids(wanted.as_deref()).map_err(|_| unknown())?;
+async fn show_jobs(job_id: Option<String>, format: ShowFormat) -> Result<String, EarlyExit> {
+    let unknown =
+        || EarlyExit::Failed("slurm_load_jobs error: Invalid job id specified".to_owned());
+    let mut selection = JobSelection::from_ids(job_id.as_deref()).map_err(|_| unknown())?;
 
     // Fetch the terminating signal only for a named job, because the coordinator must read it from
     // disk.
-    let detail = if wanted.is_some() { TaskDetail::Usage } else { TaskDetail::All };
-    let queue = selection.queue(&connect().await?, detail).await;
-    let rows = selection.rows(
-        queue.map_err(|error| {
-            End::Failed(format!("slurm_load_jobs error: {}", call::said(&error)))
+    let detail = if job_id.is_some() { TaskDetail::Usage } else { TaskDetail::All };
+    let jobs = selection.fetch_jobs(&connect().await?, detail).await;
+    let rows = selection.select_rows(
+        jobs.map_err(|error| {
+            EarlyExit::Failed(format!(
+                "slurm_load_jobs error: {}",
+                invocation::format_error(&error)
+            ))
         })?,
         false,
     );
-    if wanted.is_some() && (rows.is_empty() || selection.ids.is_empty()) {
+    if job_id.is_some() && (rows.is_empty() || selection.ids.is_empty()) {
         return Err(unknown());
     }
 
-    if form == Form::Json {
-        return Ok(json::jobs::of_rows(&rows));
+    if format == ShowFormat::Json {
+        return Ok(json::jobs::render_jobs(&rows));
     }
     if rows.is_empty() {
         return Ok("No jobs in the system\n".to_owned());
     }
 
-    let clock = Clock::of_environment();
-    Ok(rows.iter().map(|row| block(&of_job(row, &clock), form)).collect())
+    let time_format = TimeFormat::from_environment();
+    Ok(rows.iter().map(|row| render_block(&job_fields(row, &time_format), format)).collect())
 }
 
-fn of_job<'a>(row: &Row, clock: &Clock) -> Vec<Vec<(&'a str, String)>> {
+fn job_fields<'a>(row: &JobRow, time_format: &TimeFormat) -> Vec<Vec<(&'a str, String)>> {
     let job = &row.job;
-    let order = &row.job.order;
-    let style = Style { clock: clock.clone(), ..Style::default() };
-    let field = |name: &str| value(row, name, &style);
-    let time = |at: Option<u64>| at.map_or_else(|| "Unknown".to_owned(), |at| clock.write(at));
+    let slurm_options = &row.job.slurm_options;
+    let style = ValueStyle { time_format: time_format.clone(), ..ValueStyle::default() };
+    let field = |name: &str| field_value(row, name, &style);
+    let time =
+        |at: Option<u64>| at.map_or_else(|| "Unknown".to_owned(), |at| time_format.format(at));
     let label = |label: &Option<String>| label.clone().unwrap_or_else(|| "(null)".to_owned());
-    let list = |of: fn(&HostChoice) -> &Vec<String>| {
-        let names = job.hosts.as_ref().map(|hosts| of(hosts).join(","));
+    let host_list = |select: fn(&HostChoice) -> &Vec<String>| {
+        let names = job.hosts.as_ref().map(|hosts| select(hosts).join(","));
         names.filter(|names| !names.is_empty()).unwrap_or_else(|| "(null)".to_owned())
     };
 
     let host = row.task.host.clone();
-    let mut first = vec![("JobId", row.own_number().to_string())];
+    let mut first_line = vec![("JobId", row.own_number().to_string())];
     if let Some(index) = row.index() {
-        first.extend([("ArrayJobId", job.number.to_string()), ("ArrayTaskId", index)]);
-        first.extend(
+        first_line.extend([("ArrayJobId", job.number.to_string()), ("ArrayTaskId", index)]);
+        first_line.extend(
             (job.max_parallel_tasks > 0)
                 .then(|| ("ArrayTaskThrottle", job.max_parallel_tasks.to_string())),
         );
     }
-    first.push(("JobName", job.name.clone()));
+    first_line.push(("JobName", job.name.clone()));
 
-    let memory = if order.mem_per_cpu_mib.is_some() { "MinMemoryCPU" } else { "MinMemoryNode" };
+    let memory_key =
+        if slurm_options.mem_per_cpu_mib.is_some() { "MinMemoryCPU" } else { "MinMemoryNode" };
     let mut lines = vec![
-        first,
+        first_line,
         vec![
             ("UserId", format!("{}({})", job.user(), uid(row))),
-            ("GroupId", format!("{}({})", field("groupname"), order.gid)),
+            ("GroupId", format!("{}({})", field("groupname"), slurm_options.gid)),
             ("MCS_label", "N/A".to_owned()),
         ],
         vec![
             ("Priority", (job.priority + 1_000).to_string()),
             ("Nice", field("nice")),
-            ("Account", label(&order.account)),
-            ("QOS", order.qos.clone().unwrap_or_else(|| "normal".to_owned())),
+            ("Account", label(&slurm_options.account)),
+            ("QOS", slurm_options.qos.clone().unwrap_or_else(|| "normal".to_owned())),
         ],
         vec![
-            ("JobState", row.state.long().to_owned()),
+            ("JobState", row.state.long_name().to_owned()),
             ("Reason", row.reason.text().to_owned()),
             ("Dependency", field("dependency")),
         ],
@@ -371,11 +404,11 @@ fn of_job<'a>(row: &Row, clock: &Clock) -> Vec<Vec<(&'a str, String)>> {
         vec![("StartTime", time(row.start().or(row.task.ended))), ("EndTime", time(row.end()))],
         vec![
             ("Partition", job.pool.clone()),
-            ("AllocNode:Sid", format!("{}:0", order.submit_host)),
+            ("AllocNode:Sid", format!("{}:0", slurm_options.submit_host)),
         ],
         vec![
-            ("ReqNodeList", list(|hosts| &hosts.names)),
-            ("ExcNodeList", list(|hosts| &hosts.except)),
+            ("ReqNodeList", host_list(|hosts| &hosts.names)),
+            ("ExcNodeList", host_list(|hosts| &hosts.except)),
             ("Features", features(row)),
         ],
         vec![("NodeList", row.host_list())],
@@ -387,20 +420,23 @@ fn of_job<'a>(row: &Row, clock: &Clock) -> Vec<Vec<(&'a str, String)>> {
             ("NumNodes", row.nodes().to_string()),
             ("NumCPUs", field("numcpus")),
             ("NumTasks", field("numtasks")),
-            ("CPUs/Task", order.cpus_per_task.unwrap_or(1).to_string()),
+            ("CPUs/Task", slurm_options.cpus_per_task.unwrap_or(1).to_string()),
         ],
         vec![("ReqTRES", tres(row, style.units))],
         vec![("AllocTRES", label(&row.task.started.map(|_| tres(row, style.units))))],
         vec![
-            ("MinCPUsNode", order.cpus_per_task.unwrap_or(1).to_string()),
-            (memory, field("minmemory")),
+            ("MinCPUsNode", slurm_options.cpus_per_task.unwrap_or(1).to_string()),
+            (memory_key, field("minmemory")),
         ],
-        vec![("Command", order.command.clone())],
-        vec![("WorkDir", order.work_dir.clone())],
-        vec![("Comment", order.comment.clone().unwrap_or_default())],
-        vec![("StdErr", row.path(order.stderr.as_ref().unwrap_or(&order.stdout)))],
+        vec![("Command", slurm_options.command.clone())],
+        vec![("WorkDir", slurm_options.work_dir.clone())],
+        vec![("Comment", slurm_options.comment.clone().unwrap_or_default())],
+        vec![(
+            "StdErr",
+            row.expand_path(slurm_options.stderr.as_ref().unwrap_or(&slurm_options.stdout)),
+        )],
         vec![("StdIn", field("stdin"))],
-        vec![("StdOut", row.path(&order.stdout))],
+        vec![("StdOut", row.expand_path(&slurm_options.stdout))],
     ]);
 
     if row.job.has_snapshot {
@@ -410,30 +446,33 @@ fn of_job<'a>(row: &Row, clock: &Clock) -> Vec<Vec<(&'a str, String)>> {
     lines
 }
 
-async fn running_steps(wanted: Option<&str>, form: Form) -> Result<String, End> {
-    let mut selection = Selection::of_ids(wanted).map_err(failed)?;
+async fn show_steps(step_id: Option<&str>, format: ShowFormat) -> Result<String, EarlyExit> {
+    let mut selection = JobSelection::from_ids(step_id).map_err(failure)?;
     let client = connect().await?;
-    let rows = selection.running_rows(&client).await?;
-    let steps = steps::running(&client, &selection, &rows).await;
+    let rows = selection.fetch_running_rows(&client).await?;
+    let steps = steps::fetch_running(&client, &selection, &rows).await;
 
-    match wanted {
-        Some(id) if steps.is_empty() => Err(End::Failed(format!("Job step {id} not found"))),
-        _ if form == Form::Json => Ok(json::jobs::of_steps(&steps)),
+    match step_id {
+        Some(id) if steps.is_empty() => Err(EarlyExit::Failed(format!("Job step {id} not found"))),
+        _ if format == ShowFormat::Json => Ok(json::jobs::render_steps(&steps)),
         _ if steps.is_empty() => Ok("No job steps in the system\n".to_owned()),
-        _ => Ok(steps.iter().map(|(row, step)| block(&of_step(row, step), form)).collect()),
+        _ => Ok(steps
+            .iter()
+            .map(|(row, step)| render_block(&step_fields(row, step), format))
+            .collect()),
     }
 }
 
-fn of_step(row: &Row, step: &steps::Step) -> [Vec<(&'static str, String)>; 4] {
+fn step_fields(row: &JobRow, step: &steps::JobStep) -> [Vec<(&'static str, String)>; 4] {
     let record = &step.record;
     [
         vec![
-            ("StepId", step.id_in(row)),
+            ("StepId", step.full_id(row)),
             ("UserId", uid(row).to_string()),
-            ("StartTime", Clock::of_environment().write(record.started)),
+            ("StartTime", TimeFormat::from_environment().format(record.started)),
         ],
         vec![
-            ("State", step.state.long().to_owned()),
+            ("State", step.state.long_name().to_owned()),
             ("Partition", row.job.pool.clone()),
             ("NodeList", record.hosts.clone()),
         ],
@@ -443,46 +482,48 @@ fn of_step(row: &Row, step: &steps::Step) -> [Vec<(&'static str, String)>; 4] {
             ("Tasks", record.tasks.to_string()),
             ("Name", record.name.clone()),
         ],
-        vec![("TRES", step.tres(row, Units::Exact))],
+        vec![("TRES", step.tres(row, MemoryUnits::Exact))],
     ]
 }
 
 /// Holds, releases or requeues jobs.
-async fn change(verb: &str, texts: Vec<String>) -> Result<String, End> {
-    let unknown = |text: &str| End::Failed(format!("Invalid job id specified for job {text}"));
+async fn hold_release_or_requeue(verb: &str, ids: Vec<String>) -> Result<String, EarlyExit> {
+    let unknown = |id: &str| EarlyExit::Failed(format!("Invalid job id specified for job {id}"));
     let client = connect().await?;
-    for text in texts {
-        let named =
-            job_and_index(text.trim_start_matches("JobId=")).ok_or_else(|| unknown(&text))?;
-        let (job, index) = elements::resolve_one(&client, named).await?;
+    for id in ids {
+        let parsed =
+            parse_job_and_index(id.trim_start_matches("JobId=")).ok_or_else(|| unknown(&id))?;
+        let (job, index) = array_elements::resolve_one(&client, parsed).await?;
 
-        let queue = ask(&client, JobQuery::numbers([job])).await?;
-        let rows = queue.rows(true);
+        let jobs = fetch_jobs(&client, JobQuery::numbers([job])).await?;
+        let rows = jobs.into_rows(true);
 
         let tasks = index
             .as_deref()
-            .map(dependency::tasks)
+            .map(dependency::parse_task_ids)
             .transpose()
-            .map_err(failed)?
+            .map_err(failure)?
             .unwrap_or_default();
-        let is_meant =
-            |row: &&Row| tasks.is_empty() || tasks.iter().any(|task| covers(row, task.as_str()));
-        let rows: Vec<&Row> = rows.iter().filter(is_meant).collect();
-        let Some(first) = rows.first() else { return Err(unknown(&text)) };
+        let is_selected = |row: &&JobRow| {
+            tasks.is_empty() || tasks.iter().any(|task| includes_task(row, task.as_str()))
+        };
+        let rows: Vec<&JobRow> = rows.iter().filter(is_selected).collect();
+        let Some(first) = rows.first() else { return Err(unknown(&id)) };
 
-        let refuse =
-            |error: anyhow::Error| End::Failed(format!("{} for job {text}", call::said(&error)));
+        let to_failure = |error: anyhow::Error| {
+            EarlyExit::Failed(format!("{} for job {id}", invocation::format_error(&error)))
+        };
         let is_held = verb == "requeuehold";
         if is_held {
             match jobs::start::change(&client, &first.job.id, &StartChange::Hold(tasks.clone()))
                 .await
             {
                 // The retry below holds the tasks of a run that has ended.
-                Err(error) if NEEDS_A_RETRY.contains(&code_of(&error)) => {}
+                Err(error) if NEEDS_RETRY_CODES.contains(&error_code(&error)) => {}
                 Err(error)
-                    if code_of(&error) == "TaskNotFound"
+                    if error_code(&error) == "TaskNotFound"
                         && rows.iter().all(|row| !row.state.is_open()) => {}
-                answer => drop(answer.map_err(refuse)?),
+                result => drop(result.map_err(to_failure)?),
             }
         }
 
@@ -490,35 +531,41 @@ async fn change(verb: &str, texts: Vec<String>) -> Result<String, End> {
             "requeue" | "requeuehold" => {
                 // Requeue a single task even if it seems not to have started: it may be requeueing
                 // itself before its start is reported.
-                let is_alone = rows.len() == 1;
-                let latest = Latest::of(&client, &first.job.id).await.map_err(refuse)?;
+                let is_single_row = rows.len() == 1;
+                let latest_runs =
+                    LatestRuns::fetch(&client, &first.job.id).await.map_err(to_failure)?;
                 let mut ended = Vec::new();
 
-                for row in rows.iter().filter(|row| is_alone || row.task.started.is_some()) {
+                for row in rows.iter().filter(|row| is_single_row || row.task.started.is_some()) {
                     let task = match row.part {
-                        Part::One(index) => index.to_string(),
+                        RowScope::ArrayTask(index) => index.to_string(),
                         // The row has no task id until the start is reported; a job's only task has
                         // the id 1.
                         _ if row.task.task.is_empty() => "1".to_owned(),
                         _ => row.task.task.clone(),
                     };
-                    let path =
-                        format!("/jobs/{}/tasks/{}/requeue", part(latest.run(&task)), part(&task));
+                    let path = format!(
+                        "/jobs/{}/tasks/{}/requeue",
+                        encode_segment(latest_runs.run(&task)),
+                        encode_segment(&task)
+                    );
                     match client.post(&path, &json!({})).await {
-                        Err(error) if NEEDS_A_RETRY.contains(&code_of(&error)) => ended.push(task),
-                        answer => drop(answer.map_err(refuse)?),
+                        Err(error) if NEEDS_RETRY_CODES.contains(&error_code(&error)) => {
+                            ended.push(task)
+                        }
+                        result => drop(result.map_err(to_failure)?),
                     }
                 }
 
                 if !ended.is_empty() {
-                    let request = Retry {
+                    let request = RetryRequest {
                         job: first.job.id.clone(),
-                        which: Which::Tasks(ended),
+                        which: RetrySelection::Tasks(ended),
                         is_held,
-                        ..Retry::default()
+                        ..RetryRequest::default()
                     };
-                    let plan = jobs::retry::plan(&client, &request).await.map_err(refuse)?;
-                    jobs::retry::run(&client, &request, &plan).await.map_err(refuse)?;
+                    let plan = jobs::retry::plan(&client, &request).await.map_err(to_failure)?;
+                    jobs::retry::run(&client, &request, &plan).await.map_err(to_failure)?;
                 }
             }
             _ => {
@@ -527,7 +574,7 @@ async fn change(verb: &str, texts: Vec<String>) -> Result<String, End> {
                 } else {
                     StartChange::Hold(tasks)
                 };
-                jobs::start::change(&client, &first.job.id, &change).await.map_err(refuse)?;
+                jobs::start::change(&client, &first.job.id, &change).await.map_err(to_failure)?;
             }
         }
     }
@@ -537,12 +584,12 @@ async fn change(verb: &str, texts: Vec<String>) -> Result<String, End> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::tests::{array, queue};
+    use crate::job_rows::tests::{array, queue};
 
-    fn said(words: &[&str]) -> String {
-        let words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
-        match COMMAND.read(&words, false).and_then(|call| run(&call)) {
-            Ok(text) | Err(End::Printed(text) | End::Failed(text)) => text,
+    fn said(arguments: &[&str]) -> String {
+        let arguments: Vec<String> = arguments.iter().map(|word| (*word).to_owned()).collect();
+        match COMMAND.parse(&arguments, false).and_then(|invocation| run(&invocation)) {
+            Ok(text) | Err(EarlyExit::Printed(text) | EarlyExit::Failed(text)) => text,
         }
     }
 
@@ -558,9 +605,9 @@ mod tests {
 
     #[test]
     fn a_job_has_the_members_that_programs_read() {
-        let rows = queue(&json!([array()])).rows(false);
-        let clock = Clock::default();
-        let text = block(&of_job(&rows[1], &clock), Form::Blocks);
+        let rows = queue(&json!([array()])).into_rows(false);
+        let time_format = TimeFormat::default();
+        let text = render_block(&job_fields(&rows[1], &time_format), ShowFormat::Blocks);
         for expected in [
             "JobId=120000000002 ArrayJobId=12 ArrayTaskId=2 ArrayTaskThrottle=2 JobName=fit\n",
             "JobState=FAILED Reason=NonZeroExitCode",
@@ -572,7 +619,7 @@ mod tests {
             assert!(text.contains(expected), "{text}");
         }
         assert!(text.ends_with("\n\n") && !text.contains("Unknown"));
-        let short = block(&of_job(&rows[2], &clock), Form::Lines);
+        let short = render_block(&job_fields(&rows[2], &time_format), ShowFormat::Lines);
         assert_eq!(short.lines().count(), 1);
         assert!(short.contains("EndTime=Unknown"));
     }

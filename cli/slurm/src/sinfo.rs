@@ -1,19 +1,19 @@
 //! `sinfo`: partitions and their nodes.
 
-use crate::call::{self, Call, Command, End};
-use crate::columns::{self, Piece};
-use crate::node::{SlurmNode, Tally};
+use crate::columns::{self, FormatPiece};
+use crate::invocation::{self, EarlyExit, SlurmCommand, SlurmInvocation};
+use crate::node::{AllocationTally, SlurmNode};
 use crate::selection::admits;
-use crate::times::{self, Clock};
-use crate::{hostlist, json, machines};
-use lote_api::partitions::{Host, Partition, Partitions};
-use lote_jobs::submit::getopt::Takes::{Maybe, Nothing, Value};
+use crate::times::{self, TimeFormat};
+use crate::{hostlist, json, partitions};
+use lote_api::partitions::{Partition, PartitionHost, Partitions};
+use lote_jobs::submit::getopt::ValueKind::{Maybe, Nothing, Value};
 use lote_jobs::submit::getopt::{OptionSpec, ignored, refused, works};
 use lote_types::model::PoolState;
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 
-pub const COMMAND: Command = Command { name: "sinfo", options: OPTIONS, operands: "" };
+pub const COMMAND: SlurmCommand = SlurmCommand { name: "sinfo", options: OPTIONS, operands: "" };
 
 const OPTIONS: &[OptionSpec] = &[
     ignored("all", 'a', Nothing, "no partition is hidden"),
@@ -51,11 +51,11 @@ const OPTIONS: &[OptionSpec] = &[
     works("yaml", ' ', Maybe, "the same as --json, which YAML includes"),
 ];
 
-const USUAL: &str = "%9P %.5a %.10l %.6D %.6t %N";
-const OF_NODES: &str = "%N %.6D %.9P %6t";
-const SUMMARY: &str = "%9P %.5a %.10l %.16F %N";
-const REASONS: &str = "%20E %9u %19H %N";
-const LONG: &str = "%9P %.5a %.10l %.6D %.11T %.4c %.8m %.8G %N";
+const DEFAULT_FORMAT: &str = "%9P %.5a %.10l %.6D %.6t %N";
+const NODE_FORMAT: &str = "%N %.6D %.9P %6t";
+const SUMMARY_FORMAT: &str = "%9P %.5a %.10l %.16F %N";
+const REASONS_FORMAT: &str = "%20E %9u %19H %N";
+const LONG_FORMAT: &str = "%9P %.5a %.10l %.6D %.11T %.4c %.8m %.8G %N";
 
 /// Each field's letter for `-o`, its names for `-O`, and its header.
 const FIELDS: &[(char, &[&str], &str)] = &[
@@ -94,77 +94,94 @@ const FIELDS: &[(char, &[&str], &str)] = &[
 ];
 
 /// The fields of `-O` that have no letter for `-o`.
-const NAMED: [Field; 2] = [("allocmem", "ALLOCMEM"), ("gresused", "GRES_USED")];
+const NAME_ONLY_FIELDS: [Field; 2] = [("allocmem", "ALLOCMEM"), ("gresused", "GRES_USED")];
 
 type Field = (&'static str, &'static str);
 
-fn by_letter(letter: char) -> Option<Field> {
-    FIELDS.iter().find(|(own, ..)| *own == letter).map(|(_, names, header)| (names[0], *header))
+fn field_by_letter(letter: char) -> Option<Field> {
+    FIELDS
+        .iter()
+        .find(|(candidate, ..)| *candidate == letter)
+        .map(|(_, names, header)| (names[0], *header))
 }
 
-fn by_name(name: &str) -> Option<Field> {
+fn field_by_name(name: &str) -> Option<Field> {
     let name = name.to_lowercase();
     let lettered = FIELDS.iter().find(|(_, names, _)| names.contains(&name.as_str()));
     let lettered = lettered.map(|(_, names, header)| (names[0], *header));
-    lettered.or(NAMED.into_iter().find(|(own, _)| *own == name))
+    lettered.or(NAME_ONLY_FIELDS.into_iter().find(|(candidate, _)| *candidate == name))
 }
 
 /// Nodes of a partition that are shown together.
 #[derive(Debug)]
-struct Group<'a> {
+struct NodeGroup<'a> {
     partition: &'a Partition,
-    is_usual: bool,
-    hosts: Vec<&'a Host>,
+    is_default: bool,
+    hosts: Vec<&'a PartitionHost>,
 }
 
-pub fn main(words: &[String]) -> ExitCode {
-    call::end(COMMAND.read(words, false).and_then(|call| call::talk(list(call))))
+pub fn main(arguments: &[String]) -> ExitCode {
+    invocation::finish(
+        COMMAND
+            .parse(arguments, false)
+            .and_then(|invocation| invocation::block_on(list(invocation))),
+    )
 }
 
-async fn list(call: Call) -> Result<String, End> {
-    let failed = |why: String| End::Failed(format!("sinfo: error: {why}"));
-    let pieces = pieces(&call)?;
-    let is_json = json::is_wanted(&call).map_err(|error| failed(error.to_string()))?;
+async fn list(invocation: SlurmInvocation) -> Result<String, EarlyExit> {
+    let failed = |reason: String| EarlyExit::Failed(format!("sinfo: error: {reason}"));
+    let pieces = parse_format(&invocation)?;
+    let is_json = json::is_requested(&invocation).map_err(|error| failed(error.to_string()))?;
 
-    let client = call::client().map_err(|error| failed(call::said(&error)))?;
-    let partitions = machines::ask(&client).await.map_err(|error| failed(call::said(&error)))?;
+    let client = invocation::client().map_err(|error| failed(invocation::format_error(&error)))?;
+    let partitions = partitions::fetch(&client)
+        .await
+        .map_err(|error| failed(invocation::format_error(&error)))?;
 
-    let text =
-        if is_json { document(&partitions, &call) } else { table(&partitions, &call, &pieces) };
+    let text = if is_json {
+        render_json(&partitions, &invocation)
+    } else {
+        render_table(&partitions, &invocation, &pieces)
+    };
     text.map_err(failed)
 }
 
-fn pieces(call: &Call) -> Result<Vec<Piece<Field>>, End> {
-    let wrong = |what: String| {
-        End::Failed(format!("sinfo: error: Invalid node format specification: {what}"))
+fn parse_format(invocation: &SlurmInvocation) -> Result<Vec<FormatPiece<Field>>, EarlyExit> {
+    let invalid = |field: String| {
+        EarlyExit::Failed(format!("sinfo: error: Invalid node format specification: {field}"))
     };
-    if let Some(format) = call.get("Format") {
-        return columns::of_names(format, by_name).map_err(wrong);
+    if let Some(format) = invocation.get("Format") {
+        return columns::parse_name_format(format, field_by_name).map_err(invalid);
     }
 
-    let usual = match (call.has("long"), call.has("Node"), call.has("summarize")) {
-        _ if call.has("list-reasons") => REASONS,
-        (true, ..) => LONG,
-        (_, true, _) => OF_NODES,
-        (.., true) => SUMMARY,
-        _ => USUAL,
-    };
+    let default_format =
+        match (invocation.has("long"), invocation.has("Node"), invocation.has("summarize")) {
+            _ if invocation.has("list-reasons") => REASONS_FORMAT,
+            (true, ..) => LONG_FORMAT,
+            (_, true, _) => NODE_FORMAT,
+            (.., true) => SUMMARY_FORMAT,
+            _ => DEFAULT_FORMAT,
+        };
     let variable = std::env::var("SINFO_FORMAT").ok();
-    let format = call.get("format").or(variable.as_deref()).unwrap_or(usual);
-    columns::of_format(format, by_letter).map_err(|letter| wrong(letter.to_string()))
+    let format = invocation.get("format").or(variable.as_deref()).unwrap_or(default_format);
+    columns::parse_letter_format(format, field_by_letter)
+        .map_err(|letter| invalid(letter.to_string()))
 }
 
 /// The partitions that the options select, each with its selected nodes.
-fn selected<'a>(partitions: &'a Partitions, call: &Call) -> Result<Vec<Group<'a>>, String> {
-    let wanted = call.all("partition");
-    let list = call.get("nodes").unwrap_or_default();
-    let states = call.all("states");
+fn select_groups<'a>(
+    partitions: &'a Partitions,
+    invocation: &SlurmInvocation,
+) -> Result<Vec<NodeGroup<'a>>, String> {
+    let partition_names = invocation.get_all("partition");
+    let list = invocation.get("nodes").unwrap_or_default();
+    let states = invocation.get_all("states");
     let names =
         hostlist::expand(list).ok_or_else(|| format!("Invalid node name specified: {list}"))?;
-    let is_wanted = |host: &&Host| {
+    let is_selected = |host: &&PartitionHost| {
         (names.is_empty() || names.contains(&host.host))
-            && !call.has(if host.state() == "down" { "responding" } else { "dead" })
-            && (!call.has("list-reasons") || host.outage.is_some())
+            && !invocation.has(if host.state() == "down" { "responding" } else { "dead" })
+            && (!invocation.has("list-reasons") || host.outage.is_some())
             && (states.is_empty()
                 || states.iter().any(|state| {
                     let state = state.to_lowercase();
@@ -174,86 +191,90 @@ fn selected<'a>(partitions: &'a Partitions, call: &Call) -> Result<Vec<Group<'a>
 
     let mut groups = Vec::new();
     for partition in
-        partitions.partitions.iter().filter(|partition| admits(&wanted, &partition.pool))
+        partitions.partitions.iter().filter(|partition| admits(&partition_names, &partition.pool))
     {
-        let mut hosts: Vec<&Host> = partition.hosts.iter().filter(is_wanted).collect();
+        let mut hosts: Vec<&PartitionHost> = partition.hosts.iter().filter(is_selected).collect();
         hosts.sort_by_key(|host| hostlist::sort_key(&host.host));
-        groups.push(Group { partition, is_usual: partition.is_default, hosts });
+        groups.push(NodeGroup { partition, is_default: partition.is_default, hosts });
     }
     Ok(groups)
 }
 
-fn document(partitions: &Partitions, call: &Call) -> Result<String, String> {
+fn render_json(partitions: &Partitions, invocation: &SlurmInvocation) -> Result<String, String> {
     let mut entries = Vec::new();
-    for group in selected(partitions, call)? {
+    for group in select_groups(partitions, invocation)? {
         let partition = json::nodes::partition(group.partition);
         entries.extend(group.hosts.iter().map(|host| json::nodes::summary(host, &partition)));
     }
     Ok(json::document("sinfo", entries))
 }
 
-fn table(partitions: &Partitions, call: &Call, pieces: &[Piece<Field>]) -> Result<String, String> {
-    let has = |name: &str| {
+fn render_table(
+    partitions: &Partitions,
+    invocation: &SlurmInvocation,
+    pieces: &[FormatPiece<Field>],
+) -> Result<String, String> {
+    let shows = |name: &str| {
         pieces
             .iter()
-            .any(|piece| matches!(piece, Piece::Field { field: (own, _), .. } if *own == name))
+            .any(|piece| matches!(piece, FormatPiece::Field { field: (candidate, _), .. } if *candidate == name))
     };
 
     // Rows are split only by the columns that are shown.
-    let is_by_state = ["statecompact", "statelong"].iter().any(|name| has(name));
-    let is_by_host = call.has("Node") || has("nodehost") || has("nodeaddr");
+    let is_by_state = ["statecompact", "statelong"].iter().any(|name| shows(name));
+    let is_by_host = invocation.has("Node") || shows("nodehost") || shows("nodeaddr");
 
-    let mut groups: Vec<Group<'_>> = Vec::new();
-    for Group { partition, is_usual, hosts } in selected(partitions, call)? {
-        let begin = groups.len();
+    let mut groups: Vec<NodeGroup<'_>> = Vec::new();
+    for NodeGroup { partition, is_default, hosts } in select_groups(partitions, invocation)? {
+        let first_group = groups.len();
         for host in hosts {
-            let fits = |group: &&mut Group<'_>| {
+            let fits = |group: &&mut NodeGroup<'_>| {
                 let other = group.hosts[0];
                 !is_by_host
                     && (!is_by_state || other.state() == host.state())
-                    && (!(has("reason") || has("timestamp")) || other.outage == host.outage)
-                    && (!has("gres") || other.gres() == host.gres())
-                    && (!has("gresused")
+                    && (!(shows("reason") || shows("timestamp")) || other.outage == host.outage)
+                    && (!shows("gres") || other.gres() == host.gres())
+                    && (!shows("gresused")
                         || (other.gres(), other.free_gpus) == (host.gres(), host.free_gpus))
-                    && (!has("allocmem")
+                    && (!shows("allocmem")
                         || other.allocated().memory_mib == host.allocated().memory_mib)
-                    && (!has("freemem") || other.unused_memory_mib() == host.unused_memory_mib())
-                    && (!has("cpusload") || other.load_hundredths() == host.load_hundredths())
-                    && (!has("features") || other.labels == host.labels)
-                    && (!has("cpus") || other.cores == host.cores)
-                    && (!has("memory") || other.memory_mib == host.memory_mib)
+                    && (!shows("freemem") || other.unused_memory_mib() == host.unused_memory_mib())
+                    && (!shows("cpusload") || other.load_hundredths() == host.load_hundredths())
+                    && (!shows("features") || other.labels == host.labels)
+                    && (!shows("cpus") || other.cores == host.cores)
+                    && (!shows("memory") || other.memory_mib == host.memory_mib)
             };
-            match groups[begin..].iter_mut().find(fits) {
+            match groups[first_group..].iter_mut().find(fits) {
                 Some(group) => group.hosts.push(host),
-                None => groups.push(Group { partition, is_usual, hosts: vec![host] }),
+                None => groups.push(NodeGroup { partition, is_default, hosts: vec![host] }),
             }
         }
 
-        if groups.len() == begin
-            && call.all("nodes").is_empty()
-            && call.all("states").is_empty()
-            && !call.has("list-reasons")
+        if groups.len() == first_group
+            && invocation.get_all("nodes").is_empty()
+            && invocation.get_all("states").is_empty()
+            && !invocation.has("list-reasons")
         {
-            groups.push(Group { partition, is_usual, hosts: vec![] });
+            groups.push(NodeGroup { partition, is_default, hosts: vec![] });
         }
     }
 
-    let order = call.get("sort").unwrap_or(if call.has("Node") { "N" } else { "" });
-    let field = |key: &str| key.parse().map_or_else(|_| by_name(key), by_letter);
-    columns::sort(&mut groups, order, field, |group, (name, _)| value(group, name))
+    let sort_keys = invocation.get("sort").unwrap_or(if invocation.has("Node") { "N" } else { "" });
+    let field = |key: &str| key.parse().map_or_else(|_| field_by_name(key), field_by_letter);
+    columns::sort(&mut groups, sort_keys, field, |group, (name, _)| field_value(group, name))
         .map_err(|key| format!("Invalid sort specification: {key}"))?;
 
     let mut text = String::new();
-    if !call.has("noheader") {
-        text += &columns::line(pieces, |(_, header)| (*header).to_owned());
+    if !invocation.has("noheader") {
+        text += &columns::render_line(pieces, |(_, header)| (*header).to_owned());
         text.push('\n');
     }
 
     // Without a partition column, a node in several partitions would give duplicate lines.
     let mut seen = BTreeSet::new();
     for group in &groups {
-        let line = columns::line(pieces, |(name, _)| value(group, name));
-        if has("partition") || has("partitionname") || seen.insert(line.clone()) {
+        let line = columns::render_line(pieces, |(name, _)| field_value(group, name));
+        if shows("partition") || shows("partitionname") || seen.insert(line.clone()) {
             text += &line;
             text.push('\n');
         }
@@ -261,14 +282,16 @@ fn table(partitions: &Partitions, call: &Call, pieces: &[Piece<Field>]) -> Resul
     Ok(text)
 }
 
-fn value(group: &Group<'_>, name: &str) -> String {
+fn field_value(group: &NodeGroup<'_>, name: &str) -> String {
     let hosts = || group.hosts.iter();
     let first = group.hosts.first();
     let outage = first.and_then(|host| host.outage.as_ref());
-    let nodes = Tally::of_nodes(hosts().copied());
+    let nodes = AllocationTally::count_nodes(hosts().copied());
 
     match name {
-        "partition" => format!("{}{}", group.partition.pool, if group.is_usual { "*" } else { "" }),
+        "partition" => {
+            format!("{}{}", group.partition.pool, if group.is_default { "*" } else { "" })
+        }
         "partitionname" => group.partition.pool.clone(),
         "available" => {
             if group.partition.state == PoolState::Active { "up" } else { "down" }.to_owned()
@@ -290,7 +313,7 @@ fn value(group: &Group<'_>, name: &str) -> String {
         "memory" => first.map_or(0, |host| host.memory_mib).to_string(),
         "freemem" if let Some(host) = first => host.unused_memory_text(),
         "cpusload" if let Some(host) = first => host.load_text(),
-        "cpusstate" => Tally::of_cores(hosts().copied()).to_string(),
+        "cpusstate" => AllocationTally::count_cores(hosts().copied()).to_string(),
         "nodeaiot" => nodes.to_string(),
         "nodeai" => format!("{}/{}", nodes.allocated, nodes.idle),
         "socketcorethread" => format!("1:{}:1", first.map_or(0, |host| host.cores)),
@@ -301,7 +324,7 @@ fn value(group: &Group<'_>, name: &str) -> String {
         "reason" => outage.map_or("none", |outage| &outage.reason).to_owned(),
         "timestamp" => outage.map_or_else(
             || "Unknown".to_owned(),
-            |outage| Clock::of_environment().write(outage.since),
+            |outage| TimeFormat::from_environment().format(outage.since),
         ),
         "user" => outage.map_or("Unknown", |_| "root").to_owned(),
         "disk" => "0".to_owned(),
@@ -313,13 +336,13 @@ fn value(group: &Group<'_>, name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machines::tests::partitions;
+    use crate::partitions::tests::partitions;
 
     fn printed(line: &str) -> String {
-        let words: Vec<String> =
+        let arguments: Vec<String> =
             line.split_whitespace().map(|word| word.replace('~', " ")).collect();
-        let call = COMMAND.read(&words, false).unwrap();
-        table(&partitions(), &call, &pieces(&call).unwrap()).unwrap()
+        let invocation = COMMAND.parse(&arguments, false).unwrap();
+        render_table(&partitions(), &invocation, &parse_format(&invocation).unwrap()).unwrap()
     }
 
     #[test]

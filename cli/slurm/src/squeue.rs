@@ -1,24 +1,24 @@
 //! `squeue`: jobs that wait or run, and those that have ended if they are asked for.
 
-mod of_steps;
+mod step_table;
 
-use crate::call::{self, Call, Command, End};
-use crate::columns::{self, Piece};
-use crate::record::{Queue, Row};
-use crate::selection::{Selection, admits};
-use crate::state::State;
-use crate::table::Units;
-use crate::times::{self, Clock};
+use crate::columns::{self, FormatPiece};
+use crate::invocation::{self, EarlyExit, SlurmCommand, SlurmInvocation};
+use crate::job_rows::{FetchedJobs, JobRow};
+use crate::selection::{JobSelection, admits};
+use crate::state::SlurmState;
+use crate::table::MemoryUnits;
+use crate::times::{self, TimeFormat};
 use crate::{json, node, steps, user};
-use lote_api::filter::{JobQuery, TaskDetail};
+use lote_api::job_filter::{JobQuery, TaskDetail};
 use lote_client::Client;
-use lote_jobs::submit::getopt::Takes::{Maybe, Nothing, Value};
+use lote_jobs::submit::getopt::ValueKind::{Maybe, Nothing, Value};
 use lote_jobs::submit::getopt::{OptionSpec, ignored, refused, works};
 use lote_jobs::submit::slurm::dependency;
 use lote_shared::clock;
 use std::process::ExitCode;
 
-pub const COMMAND: Command = Command { name: "squeue", options: OPTIONS, operands: "" };
+pub const COMMAND: SlurmCommand = SlurmCommand { name: "squeue", options: OPTIONS, operands: "" };
 
 const OPTIONS: &[OptionSpec] = &[
     works("account", 'A', Value, "jobs of these accounts"),
@@ -73,11 +73,11 @@ const OPTIONS: &[OptionSpec] = &[
 
 /// How long ended jobs are shown unless their name is given: Slurm's `MinJobAge`. `sacct` shows
 /// older jobs.
-pub const JOB_AGE_MS: u64 = 5 * 60 * 1_000;
+pub const MIN_JOB_AGE_MS: u64 = 5 * 60 * 1_000;
 
-const USUAL: &str = "%.18i %.9P %.8j %.8u %.2t %.10M %.6D %R";
-const START: &str = "%.18i %.9P %.8j %.8u %.2t %.19S %.6D %20Y %R";
-const LONG: &str = "%.18i %.9P %.8j %.8u %.8T %.10M %.9l %.6D %R";
+const DEFAULT_FORMAT: &str = "%.18i %.9P %.8j %.8u %.2t %.10M %.6D %R";
+const START_FORMAT: &str = "%.18i %.9P %.8j %.8u %.2t %.19S %.6D %20Y %R";
+const LONG_FORMAT: &str = "%.18i %.9P %.8j %.8u %.8T %.10M %.9l %.6D %R";
 
 /// Each field's letter for `-o`, its names for `-O`, and its header.
 const FIELDS: &[(char, &[&str], &str)] = &[
@@ -135,7 +135,7 @@ const FIELDS: &[(char, &[&str], &str)] = &[
 ];
 
 /// The fields of `-O` that have no letter for `-o`.
-const NAMED: &[(&str, &str)] = &[
+const NAME_ONLY_FIELDS: &[(&str, &str)] = &[
     ("admin_comment", "ADMIN_COMMENT"),
     ("allocnodes", "ALLOC_NODES"),
     ("allocsid", "ALLOC_SID"),
@@ -161,36 +161,46 @@ const NAMED: &[(&str, &str)] = &[
 /// A field by its main name, with its header.
 type Field = (&'static str, &'static str);
 
-fn by_letter(letter: char) -> Option<Field> {
-    FIELDS.iter().find(|(own, ..)| *own == letter).map(|(_, names, header)| (names[0], *header))
+fn field_by_letter(letter: char) -> Option<Field> {
+    FIELDS
+        .iter()
+        .find(|(candidate, ..)| *candidate == letter)
+        .map(|(_, names, header)| (names[0], *header))
 }
 
-fn by_name(name: &str) -> Option<Field> {
+fn field_by_name(name: &str) -> Option<Field> {
     let name = name.to_lowercase();
     let lettered = FIELDS.iter().find(|(_, names, _)| names.contains(&name.as_str()));
     let lettered = lettered.map(|(_, names, header)| (names[0], *header));
-    lettered.or_else(|| NAMED.iter().find(|(own, _)| *own == name).copied())
+    lettered.or_else(|| NAME_ONLY_FIELDS.iter().find(|(candidate, _)| *candidate == name).copied())
 }
 
 /// How times and amounts of memory are written.
 #[derive(Debug, Default)]
-pub struct Style {
-    pub clock: Clock,
-    pub units: Units,
+pub struct ValueStyle {
+    pub time_format: TimeFormat,
+    pub units: MemoryUnits,
 }
 
-impl Style {
-    pub fn of(call: &Call) -> anyhow::Result<Style> {
-        Ok(Style { clock: Clock::of_environment(), units: Units::of(call)? })
+impl ValueStyle {
+    pub fn from_invocation(invocation: &SlurmInvocation) -> anyhow::Result<ValueStyle> {
+        Ok(ValueStyle {
+            time_format: TimeFormat::from_environment(),
+            units: MemoryUnits::from_invocation(invocation)?,
+        })
     }
 }
 
-pub fn main(words: &[String]) -> ExitCode {
-    call::end(COMMAND.read(words, false).and_then(|call| call::talk(list(call))))
+pub fn main(arguments: &[String]) -> ExitCode {
+    invocation::finish(
+        COMMAND
+            .parse(arguments, false)
+            .and_then(|invocation| invocation::block_on(list(invocation))),
+    )
 }
 
 /// Fetches all jobs of a query. Unknown job numbers are ignored.
-pub async fn ask(client: &Client, query: JobQuery) -> Result<Queue, End> {
+pub async fn fetch_jobs(client: &Client, query: JobQuery) -> Result<FetchedJobs, EarlyExit> {
     Ok(client.jobs(query).await?.into())
 }
 
@@ -203,96 +213,110 @@ const VARIABLES: [(&str, &str); 6] = [
     ("SQUEUE_USERS", "user"),
 ];
 
-async fn list(mut call: Call) -> Result<String, End> {
-    let failed = |error: anyhow::Error| {
-        End::Failed(format!("slurm_load_jobs error: {}", call::said(&error)))
+async fn list(mut invocation: SlurmInvocation) -> Result<String, EarlyExit> {
+    let load_failure = |error: anyhow::Error| {
+        EarlyExit::Failed(format!("slurm_load_jobs error: {}", invocation::format_error(&error)))
     };
-    let wrong = |error: anyhow::Error| End::Failed(format!("squeue: error: {error}"));
+    let usage_failure = |error: anyhow::Error| EarlyExit::Failed(format!("squeue: error: {error}"));
 
-    call.add_defaults(&VARIABLES, lote_steps::environment::variable);
-    let pieces = pieces(&call)?;
-    let style = Style::of(&call)?;
-    let ids = call.get("steps").into_iter().chain(call.operands.iter().map(String::as_str));
-    let mut selection = Selection::of_call(&call, ids).map_err(wrong)?;
-    if call.has("start") {
-        selection.states.get_or_insert(vec![State::Pending]);
+    invocation.add_defaults(&VARIABLES, lote_steps::environment::variable);
+    let pieces = parse_format(&invocation)?;
+    let style = ValueStyle::from_invocation(&invocation)?;
+    let ids =
+        invocation.get("steps").into_iter().chain(invocation.operands.iter().map(String::as_str));
+    let mut selection = JobSelection::from_invocation(&invocation, ids).map_err(usage_failure)?;
+    if invocation.has("start") {
+        selection.states.get_or_insert(vec![SlurmState::Pending]);
     }
 
-    let client = call::client().map_err(failed)?;
-    let me = (call.has("me") || call.has("notme")).then(|| user::me(&client));
-    if call.has("me") {
+    let client = invocation::client().map_err(load_failure)?;
+    let me = (invocation.has("me") || invocation.has("notme")).then(|| user::caller_name(&client));
+    if invocation.has("me") {
         selection.filter.users = me.iter().cloned().collect();
     }
 
-    let mut rows = rows(&client, &mut selection, &call).await.map_err(failed)?;
-    rows.retain(|row| !call.has("notme") || me.as_deref() != Some(row.job.user()));
+    let mut rows = fetch_rows(&client, &mut selection, &invocation).await.map_err(load_failure)?;
+    rows.retain(|row| !invocation.has("notme") || me.as_deref() != Some(row.job.user()));
 
-    let field = |key: &str| key.parse().map_or_else(|_| by_name(key), by_letter);
-    columns::sort(&mut rows, call.get("sort").unwrap_or_default(), field, |row, (name, _)| {
-        sort_value(row, name)
-    })
-    .map_err(|key| wrong(anyhow::anyhow!("Invalid sort specification: {key}")))?;
+    let field = |key: &str| key.parse().map_or_else(|_| field_by_name(key), field_by_letter);
+    columns::sort(
+        &mut rows,
+        invocation.get("sort").unwrap_or_default(),
+        field,
+        |row, (name, _)| sort_value(row, name),
+    )
+    .map_err(|key| usage_failure(anyhow::anyhow!("Invalid sort specification: {key}")))?;
 
     // Any data parser is accepted, as in the releases.
-    let is_json = call.has("json") || call.has("yaml");
-    if call.has("steps") {
-        let steps = steps::running(&client, &selection, &rows).await;
+    let is_json = invocation.has("json") || invocation.has("yaml");
+    if invocation.has("steps") {
+        let steps = steps::fetch_running(&client, &selection, &rows).await;
         return Ok(if is_json {
-            json::jobs::of_steps(&steps)
+            json::jobs::render_steps(&steps)
         } else {
-            of_steps::table(&steps, &call, &pieces, &style)
+            step_table::render(&steps, &invocation, &pieces, &style)
         });
     }
 
     Ok(if is_json {
-        json::jobs::of_rows(&rows)
+        json::jobs::render_jobs(&rows)
     } else {
-        table(&rows, &pieces, !call.has("noheader"), &style)
+        render_table(&rows, &pieces, !invocation.has("noheader"), &style)
     })
 }
 
-async fn rows(client: &Client, selection: &mut Selection, call: &Call) -> anyhow::Result<Vec<Row>> {
-    if call.has("steps") {
-        return selection.running_rows(client).await;
+async fn fetch_rows(
+    client: &Client,
+    selection: &mut JobSelection,
+    invocation: &SlurmInvocation,
+) -> anyhow::Result<Vec<JobRow>> {
+    if invocation.has("steps") {
+        return selection.fetch_running_rows(client).await;
     }
 
     let shows_ended = selection.states.iter().flatten().any(|state| !state.is_open());
-    let wanted = std::mem::take(&mut selection.filter);
+    let row_filter = std::mem::take(&mut selection.filter);
     // Send job numbers without other conditions, so that an empty answer means an unknown job.
     if selection.ids.is_empty() {
-        let since =
-            if wanted.names.len() == 1 { 0 } else { clock::wall().0.saturating_sub(JOB_AGE_MS) };
-        selection.filter = lote_api::filter::JobFilter {
+        let since = if row_filter.names.len() == 1 {
+            0
+        } else {
+            clock::wall().0.saturating_sub(MIN_JOB_AGE_MS)
+        };
+        selection.filter = lote_api::job_filter::QueueFilter {
             open: selection.states.is_none(),
             since,
-            ..wanted.clone()
+            ..row_filter.clone()
         };
     }
 
-    let mut queue = selection
-        .queue(client, if shows_ended { TaskDetail::All } else { TaskDetail::Open })
+    let mut fetched = selection
+        .fetch_jobs(client, if shows_ended { TaskDetail::All } else { TaskDetail::Open })
         .await?;
     if !selection.ids.is_empty() {
-        queue.jobs.retain(|job| job.ended.is_none_or(|at| at + JOB_AGE_MS > queue.now));
+        fetched.jobs.retain(|job| job.ended.is_none_or(|at| at + MIN_JOB_AGE_MS > fetched.now));
     }
 
     // Programs read this error as the end of the job. It is raised only when exactly one job id is
     // given.
-    anyhow::ensure!(selection.ids.len() != 1 || !queue.jobs.is_empty(), "Invalid job id specified");
+    anyhow::ensure!(
+        selection.ids.len() != 1 || !fetched.jobs.is_empty(),
+        "Invalid job id specified"
+    );
 
-    let mut rows = selection.rows(queue, call.has("array"));
+    let mut rows = selection.select_rows(fetched, invocation.has("array"));
     rows.retain(|row| {
         (selection.states.is_some() || row.state.is_open())
-            && admits(&wanted.users, row.job.user())
-            && admits(&wanted.names, &row.job.name)
-            && admits(&wanted.pools, &row.job.pool)
+            && admits(&row_filter.users, row.job.user())
+            && admits(&row_filter.names, &row.job.name)
+            && admits(&row_filter.pools, &row.job.pool)
     });
     Ok(rows)
 }
 
 /// The value by which a field is sorted. Durations and amounts are sorted by their size, whatever
 /// their unit.
-fn sort_value(row: &Row, name: &str) -> String {
+fn sort_value(row: &JobRow, name: &str) -> String {
     match name {
         "timeused" => row.elapsed().to_string(),
         "timelimit" => row.limit_s().unwrap_or(u64::MAX).to_string(),
@@ -301,18 +325,20 @@ fn sort_value(row: &Row, name: &str) -> String {
         }
         "starttime" => row.start().unwrap_or(u64::MAX).to_string(),
         "endtime" => row.end().unwrap_or(u64::MAX).to_string(),
-        _ => value(row, name, &Style { units: Units::Raw, ..Style::default() }),
+        _ => {
+            field_value(row, name, &ValueStyle { units: MemoryUnits::Raw, ..ValueStyle::default() })
+        }
     }
 }
 
 /// Whether a row includes the array task with this index.
-pub fn covers(row: &Row, index: &str) -> bool {
-    let Some(own) = row.index() else { return index == "1" };
-    let own = own.split('%').next().unwrap_or_default();
+pub fn includes_task(row: &JobRow, index: &str) -> bool {
+    let Some(row_indexes) = row.index() else { return index == "1" };
+    let row_indexes = row_indexes.split('%').next().unwrap_or_default();
     let number = index.parse::<u64>().ok();
 
-    own == index
-        || own.split(',').any(|range| {
+    row_indexes == index
+        || row_indexes.split(',').any(|range| {
             let (first, last) = range.split_once('-').unwrap_or((range, range));
             let range = first.parse::<u64>().ok().zip(last.parse::<u64>().ok());
             range
@@ -321,54 +347,62 @@ pub fn covers(row: &Row, index: &str) -> bool {
         })
 }
 
-fn pieces(call: &Call) -> Result<Vec<Piece<Field>>, End> {
-    let variable =
-        std::env::var("SQUEUE_FORMAT2").ok().filter(|_| !call.has("long") && !call.has("format"));
-    if let Some(format) = call.get("Format").or(variable.as_deref()) {
-        return columns::of_names(format, by_name).map_err(|name| {
-            End::Failed(format!("squeue: error: Invalid job format specification: {name}"))
+fn parse_format(invocation: &SlurmInvocation) -> Result<Vec<FormatPiece<Field>>, EarlyExit> {
+    let variable = std::env::var("SQUEUE_FORMAT2")
+        .ok()
+        .filter(|_| !invocation.has("long") && !invocation.has("format"));
+    if let Some(format) = invocation.get("Format").or(variable.as_deref()) {
+        return columns::parse_name_format(format, field_by_name).map_err(|name| {
+            EarlyExit::Failed(format!("squeue: error: Invalid job format specification: {name}"))
         });
     }
 
-    let usual = if call.has("steps") {
-        of_steps::USUAL
-    } else if call.has("start") {
-        START
-    } else if call.has("long") {
-        LONG
+    let default_format = if invocation.has("steps") {
+        step_table::DEFAULT_FORMAT
+    } else if invocation.has("start") {
+        START_FORMAT
+    } else if invocation.has("long") {
+        LONG_FORMAT
     } else {
-        USUAL
+        DEFAULT_FORMAT
     };
-    let variable = std::env::var("SQUEUE_FORMAT").ok().filter(|_| !call.has("long"));
-    let format = call.get("format").or(variable.as_deref()).unwrap_or(usual);
+    let variable = std::env::var("SQUEUE_FORMAT").ok().filter(|_| !invocation.has("long"));
+    let format = invocation.get("format").or(variable.as_deref()).unwrap_or(default_format);
 
-    let all: Vec<String> = FIELDS.iter().map(|(letter, ..)| format!("%{letter}")).collect();
-    columns::of_format(&format.replace("%all", &all.join("|")), by_letter).map_err(|letter| {
-        End::Failed(format!("squeue: error: Invalid job format specification: {letter}"))
-    })
+    let all_fields: Vec<String> = FIELDS.iter().map(|(letter, ..)| format!("%{letter}")).collect();
+    columns::parse_letter_format(&format.replace("%all", &all_fields.join("|")), field_by_letter)
+        .map_err(|letter| {
+            EarlyExit::Failed(format!("squeue: error: Invalid job format specification: {letter}"))
+        })
 }
 
-fn table(rows: &[Row], pieces: &[Piece<Field>], has_header: bool, style: &Style) -> String {
+fn render_table(
+    rows: &[JobRow],
+    pieces: &[FormatPiece<Field>],
+    has_header: bool,
+    style: &ValueStyle,
+) -> String {
     let mut text = String::new();
     if has_header {
-        text += &columns::line(pieces, |(_, header)| (*header).to_owned());
+        text += &columns::render_line(pieces, |(_, header)| (*header).to_owned());
         text.push('\n');
     }
     for row in rows {
-        text += &columns::line(pieces, |(name, _)| value(row, name, style));
+        text += &columns::render_line(pieces, |(name, _)| field_value(row, name, style));
         text.push('\n');
     }
     text
 }
 
-pub fn value(row: &Row, name: &str, style: &Style) -> String {
+pub fn field_value(row: &JobRow, name: &str, style: &ValueStyle) -> String {
     let job = &row.job;
-    let order = &row.job.order;
+    let slurm_options = &row.job.slurm_options;
     let none = || "(null)".to_owned();
     let label = |label: &Option<String>| label.clone().unwrap_or_else(none);
-    let time = |at: Option<u64>| at.map_or_else(|| "N/A".to_owned(), |at| style.clock.write(at));
-    let gpus = |asked: Option<&str>| {
-        asked.map_or_else(|| "N/A".to_owned(), |asked| format!("gres/gpu:{asked}"))
+    let time =
+        |at: Option<u64>| at.map_or_else(|| "N/A".to_owned(), |at| style.time_format.format(at));
+    let gpus = |requested: Option<&str>| {
+        requested.map_or_else(|| "N/A".to_owned(), |requested| format!("gres/gpu:{requested}"))
     };
     let reason = || row.reason.text().to_owned();
 
@@ -377,13 +411,13 @@ pub fn value(row: &Row, name: &str, style: &Style) -> String {
         "jobid" => row.own_number().to_string(),
         "arrayjobid" => job.number.to_string(),
         "arraytaskid" => row.index().unwrap_or_else(|| "N/A".to_owned()),
-        "statecompact" => row.state.short().to_owned(),
-        "state" => row.state.long().to_owned(),
+        "statecompact" => row.state.short_name().to_owned(),
+        "state" => row.state.long_name().to_owned(),
         "name" => job.name.clone(),
         "username" => job.user().to_owned(),
         "userid" => uid(row).to_string(),
-        "groupname" => user::group(order.gid),
-        "groupid" => order.gid.to_string(),
+        "groupname" => user::group_name(slurm_options.gid),
+        "groupid" => slurm_options.gid.to_string(),
         "partition" => job.pool.clone(),
         "timeused" => times::short(row.elapsed()),
         "timelimit" => row.limit_s().map_or_else(|| "UNLIMITED".to_owned(), times::short),
@@ -397,32 +431,32 @@ pub fn value(row: &Row, name: &str, style: &Style) -> String {
         "endtime" => time(row.end()),
         "numnodes" => row.nodes().to_string(),
         "numcpus" => row.cpus().to_string(),
-        "mincpus" | "cpus-per-task" => order.cpus_per_task.unwrap_or(1).to_string(),
-        "minmemory" => style
-            .units
-            .requested(order.mem_per_cpu_mib.unwrap_or(job.memory_mib).saturating_mul(1_024)),
-        "nice" => order.rare().nice.to_string(),
+        "mincpus" | "cpus-per-task" => slurm_options.cpus_per_task.unwrap_or(1).to_string(),
+        "minmemory" => style.units.format_requested(
+            slurm_options.mem_per_cpu_mib.unwrap_or(job.memory_mib).saturating_mul(1_024),
+        ),
+        "nice" => slurm_options.rare().nice.to_string(),
         "schednodes" | "reservation" => none(),
         "sockets" | "cores" | "threads" => "*".to_owned(),
         "sct" => "*:*:*".to_owned(),
-        "tres-per-job" => gpus(order.gpus_asked.as_deref()),
-        "tres-per-task" => gpus(order.rare().gpus_per_task.as_deref()),
-        "ntpernode" => order.ntasks_per_node.unwrap_or(0).to_string(),
+        "tres-per-job" => gpus(slurm_options.gpus_asked.as_deref()),
+        "tres-per-task" => gpus(slurm_options.rare().gpus_per_task.as_deref()),
+        "ntpernode" => slurm_options.ntasks_per_node.unwrap_or(0).to_string(),
         "mintmpdisk" | "contiguous" => "0".to_owned(),
         "nodelist" => row.host_list(),
         "batchhost" => row.task.host.clone().unwrap_or_else(|| "n/a".to_owned()),
         "reason" => reason(),
         // The job's hosts, or the reason why it is not running.
         "reasonlist" => match &row.task.host {
-            Some(_) if row.state != State::Pending => row.host_list(),
+            Some(_) if row.state != SlurmState::Pending => row.host_list(),
             _ => format!("({})", reason()),
         },
-        "account" => label(&order.account),
-        "qos" => order.qos.clone().unwrap_or_else(|| "normal".to_owned()),
-        "comment" => label(&order.comment),
-        "wckey" => label(&order.wckey),
-        "workdir" => order.work_dir.clone(),
-        "command" => order.command.clone(),
+        "account" => label(&slurm_options.account),
+        "qos" => slurm_options.qos.clone().unwrap_or_else(|| "normal".to_owned()),
+        "comment" => label(&slurm_options.comment),
+        "wckey" => label(&slurm_options.wckey),
+        "workdir" => slurm_options.work_dir.clone(),
+        "command" => slurm_options.command.clone(),
         "tres-per-node" => {
             if job.gpus > 0 {
                 format!("gres/{}", node::gres(job.gpu_type.as_deref(), job.gpus))
@@ -432,7 +466,7 @@ pub fn value(row: &Row, name: &str, style: &Style) -> String {
         }
         "prioritylong" => (job.priority + 1_000).to_string(),
         "prioritynormalized" => format!("{:.6}", (job.priority + 1_000) as f64 / 2_000.0),
-        "dependency" => dependency::shown(&job.start).unwrap_or_else(none),
+        "dependency" => dependency::format_unmet(&job.start).unwrap_or_else(none),
         "licenses" => {
             if job.limits.is_empty() {
                 none()
@@ -443,41 +477,41 @@ pub fn value(row: &Row, name: &str, style: &Style) -> String {
         "reqnodes" => job.hosts.as_ref().map_or_else(String::new, |hosts| hosts.names.join(",")),
         "excnodes" => job.hosts.as_ref().map_or_else(String::new, |hosts| hosts.except.join(",")),
         "feature" => features(row),
-        "oversubscribe" => if order.is_exclusive { "NO" } else { "OK" }.to_owned(),
-        "numtasks" => order.ntasks.unwrap_or(row.nodes()).to_string(),
+        "oversubscribe" => if slurm_options.is_exclusive { "NO" } else { "OK" }.to_owned(),
+        "numtasks" => slurm_options.ntasks.unwrap_or(row.nodes()).to_string(),
         "exit_code" => row.exit().shell_code().to_string(),
         "pendingtime" => {
             (row.task.started.unwrap_or(row.now).saturating_sub(job.created) / 1_000).to_string()
         }
         "requeue" => u8::from(!job.runs_once).to_string(),
         "restartcnt" => row.task.requeues.to_string(),
-        "allocnodes" => order.submit_host.clone(),
+        "allocnodes" => slurm_options.submit_host.clone(),
         "cluster" => "lote".to_owned(),
-        "stdout" => row.path(&order.stdout),
-        "stderr" => row.path(order.stderr.as_ref().unwrap_or(&order.stdout)),
-        "stdin" => row.path(order.rare().stdin.as_deref().unwrap_or("/dev/null")),
+        "stdout" => row.expand_path(&slurm_options.stdout),
+        "stderr" => row.expand_path(slurm_options.stderr.as_ref().unwrap_or(&slurm_options.stdout)),
+        "stdin" => row.expand_path(slurm_options.rare().stdin.as_deref().unwrap_or("/dev/null")),
         "tres" | "tres-alloc" => tres(row, style.units),
         _ => "N/A".to_owned(),
     }
 }
 
 /// The job's constraints; `(null)` if it may run on any host.
-pub fn features(row: &Row) -> String {
+pub fn features(row: &JobRow) -> String {
     let labels = row.job.hosts.as_ref().map(|hosts| hosts.labels.join("&"));
     labels.filter(|labels| !labels.is_empty()).unwrap_or_else(|| "(null)".to_owned())
 }
 
-pub fn uid(row: &Row) -> u32 {
-    row.job.owner.as_deref().and_then(user::number).unwrap_or(row.job.order.uid)
+pub fn uid(row: &JobRow) -> u32 {
+    row.job.owner.as_deref().and_then(user::find_uid).unwrap_or(row.job.slurm_options.uid)
 }
 
 /// The job's resources in Slurm's TRES format: `cpu=2,mem=4G,node=1,billing=2,gres/gpu=1`.
-pub fn tres(row: &Row, units: Units) -> String {
+pub fn tres(row: &JobRow, units: MemoryUnits) -> String {
     let cpus = row.cpus();
     let nodes = row.nodes();
     let gpus = row.total().gpus;
     let memory = if row.memory_kib() > 0 {
-        format!("mem={},", units.requested(row.memory_kib()))
+        format!("mem={},", units.format_requested(row.memory_kib()))
     } else {
         String::new()
     };
@@ -488,16 +522,21 @@ pub fn tres(row: &Row, units: Units) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::tests::{array, queue};
-    use dependency::job_and_index;
+    use crate::job_rows::tests::{array, queue};
+    use dependency::parse_job_and_index;
     use serde_json::json;
 
     /// Returns the output of `squeue` with these options for a sample array.
     fn printed(line: &str) -> String {
-        let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
-        let call = COMMAND.read(&words, false).unwrap();
-        let rows = queue(&json!([array()])).rows(call.has("array"));
-        table(&rows, &pieces(&call).unwrap(), !call.has("noheader"), &Style::default())
+        let arguments: Vec<String> = line.split(' ').map(str::to_owned).collect();
+        let invocation = COMMAND.parse(&arguments, false).unwrap();
+        let rows = queue(&json!([array()])).into_rows(invocation.has("array"));
+        render_table(
+            &rows,
+            &parse_format(&invocation).unwrap(),
+            !invocation.has("noheader"),
+            &ValueStyle::default(),
+        )
     }
 
     #[test]
@@ -532,22 +571,27 @@ mod tests {
 
     #[test]
     fn rows_are_found_by_what_people_call_them() {
-        let rows = queue(&json!([array()])).rows(false);
-        assert!(covers(&rows[0], "7") && !covers(&rows[0], "4") && covers(&rows[1], "2"));
-        assert_eq!(job_and_index("12_3"), Some((12, Some("3".to_owned()))));
-        assert_eq!(job_and_index("120000000003"), job_and_index("12_3"));
-        assert_eq!(job_and_index("12_[4-9]"), Some((12, Some("4-9".to_owned()))));
+        let rows = queue(&json!([array()])).into_rows(false);
+        assert!(
+            includes_task(&rows[0], "7")
+                && !includes_task(&rows[0], "4")
+                && includes_task(&rows[1], "2")
+        );
+        assert_eq!(parse_job_and_index("12_3"), Some((12, Some("3".to_owned()))));
+        assert_eq!(parse_job_and_index("120000000003"), parse_job_and_index("12_3"));
+        assert_eq!(parse_job_and_index("12_[4-9]"), Some((12, Some("4-9".to_owned()))));
         assert_eq!(
-            (job_and_index("12"), job_and_index("12.batch"), job_and_index("x")),
+            (parse_job_and_index("12"), parse_job_and_index("12.batch"), parse_job_and_index("x")),
             (Some((12, None)), Some((12, None)), None)
         );
     }
 
     #[test]
     fn programs_read_json() {
-        let found: serde_json::Value =
-            serde_json::from_str(&json::jobs::of_rows(&queue(&json!([array()])).rows(false)))
-                .unwrap();
+        let found: serde_json::Value = serde_json::from_str(&json::jobs::render_jobs(
+            &queue(&json!([array()])).into_rows(false),
+        ))
+        .unwrap();
         let last = &found["jobs"][2];
         assert_eq!(last["job_state"], json!(["RUNNING"]));
         assert_eq!(last["job_resources"]["nodes"]["allocation"][0]["name"], "n1");

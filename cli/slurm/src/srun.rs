@@ -1,51 +1,56 @@
 //! `srun`: runs a step in the current job, in another job, or in a new job.
 
 mod options;
-mod outside;
+mod outside_job;
 mod relay;
 pub mod request;
 
 pub use options::COMMAND;
-pub use outside::take_input;
+pub use outside_job::take_input;
 
-use crate::call::{self, Call, End};
+use crate::invocation::{self, EarlyExit, SlurmInvocation};
 use lote_steps::environment::variable;
-use lote_steps::job::{EnclosingJob, FIRST_AGENT};
+use lote_steps::job::{EnclosingJob, FIRST_AGENT_VARIABLE};
 use lote_steps::request::StepRequest;
 use std::process::ExitCode;
 
-pub fn main(words: &[String]) -> ExitCode {
-    COMMAND.read(words, true).and_then(run).unwrap_or_else(|end| call::end(Err(end)))
+pub fn main(arguments: &[String]) -> ExitCode {
+    COMMAND
+        .parse(arguments, true)
+        .and_then(run)
+        .unwrap_or_else(|early_exit| invocation::finish(Err(early_exit)))
 }
 
-fn failed(why: impl std::fmt::Display) -> End {
-    End::Failed(format!("srun: error: {why}"))
+fn failure(reason: impl std::fmt::Display) -> EarlyExit {
+    EarlyExit::Failed(format!("srun: error: {reason}"))
 }
 
-fn run(call: Call) -> Result<ExitCode, End> {
-    if call.get("mpi") == Some("list") {
-        return Err(End::Printed("MPI plugin types are...\n\tnone\n\tpmi2\n\tpmix\n".to_owned()));
+fn run(invocation: SlurmInvocation) -> Result<ExitCode, EarlyExit> {
+    if invocation.get("mpi") == Some("list") {
+        return Err(EarlyExit::Printed(
+            "MPI plugin types are...\n\tnone\n\tpmi2\n\tpmix\n".to_owned(),
+        ));
     }
 
-    let request = request::read(call.clone(), variable).map_err(failed)?;
-    let wanted = call.get("jobid").map(str::to_owned).or_else(|| variable("SLURM_JOB_ID"));
-    let own = EnclosingJob::find(crate::user::own().1)
-        .map_err(failed)?
-        .filter(|job| wanted.as_ref().is_none_or(|id| job.has_id(id)));
+    let request = request::parse_step_request(invocation.clone(), variable).map_err(failure)?;
+    let job_id = invocation.get("jobid").map(str::to_owned).or_else(|| variable("SLURM_JOB_ID"));
+    let enclosing_job = EnclosingJob::find(crate::user::current().1)
+        .map_err(failure)?
+        .filter(|job| job_id.as_ref().is_none_or(|id| job.has_id(id)));
 
-    let code = match (own, variable(FIRST_AGENT), wanted) {
+    let code = match (enclosing_job, variable(FIRST_AGENT_VARIABLE), job_id) {
         (Some(job), None, _) => run_step(&request, &job),
-        (Some(_), Some(agent), _) => relay::to_first_machine(&call, &agent),
-        (None, _, Some(id)) => relay::into_job(&call, &id),
-        (None, _, None) => return outside::run(call, &request),
+        (Some(_), Some(agent), _) => relay::to_first_machine(&invocation, &agent),
+        (None, _, Some(id)) => relay::into_job(&invocation, &id),
+        (None, _, None) => return outside_job::run(invocation, &request),
     };
-    code.map(ExitCode::from).map_err(|error| failed(call::said(&error)))
+    code.map(ExitCode::from).map_err(|error| failure(invocation::format_error(&error)))
 }
 
 fn run_step(request: &StepRequest, job: &EnclosingJob) -> anyhow::Result<u8> {
     let multi_prog = request
         .is_multi_prog
-        .then(|| lote_client::text::read(request.command[0].as_ref()))
+        .then(|| lote_client::text_encoding::read(request.command[0].as_ref()))
         .transpose()?;
     lote_steps::run(request, multi_prog.as_deref(), job)
 }

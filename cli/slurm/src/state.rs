@@ -1,12 +1,12 @@
 //! Slurm's job states and reasons. Lote adds none of its own, because programs fail on unknown
 //! values.
 
-use crate::record::{Job, Task};
+use crate::job_rows::{SlurmJob, Task};
 use lote_api::views::{FailureCause, JobStatus, WaitCause};
 use lote_types::model::TaskState;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum State {
+pub enum SlurmState {
     Pending,
     Configuring,
     Running,
@@ -20,22 +20,22 @@ pub enum State {
     Preempted,
 }
 
-const ALL: [(State, &str, &str); 11] = [
-    (State::Pending, "PENDING", "PD"),
-    (State::Configuring, "CONFIGURING", "CF"),
-    (State::Running, "RUNNING", "R"),
-    (State::Completing, "COMPLETING", "CG"),
-    (State::Completed, "COMPLETED", "CD"),
-    (State::Failed, "FAILED", "F"),
-    (State::Timeout, "TIMEOUT", "TO"),
-    (State::OutOfMemory, "OUT_OF_MEMORY", "OOM"),
-    (State::Cancelled, "CANCELLED", "CA"),
-    (State::NodeFail, "NODE_FAIL", "NF"),
-    (State::Preempted, "PREEMPTED", "PR"),
+const STATE_NAMES: [(SlurmState, &str, &str); 11] = [
+    (SlurmState::Pending, "PENDING", "PD"),
+    (SlurmState::Configuring, "CONFIGURING", "CF"),
+    (SlurmState::Running, "RUNNING", "R"),
+    (SlurmState::Completing, "COMPLETING", "CG"),
+    (SlurmState::Completed, "COMPLETED", "CD"),
+    (SlurmState::Failed, "FAILED", "F"),
+    (SlurmState::Timeout, "TIMEOUT", "TO"),
+    (SlurmState::OutOfMemory, "OUT_OF_MEMORY", "OOM"),
+    (SlurmState::Cancelled, "CANCELLED", "CA"),
+    (SlurmState::NodeFail, "NODE_FAIL", "NF"),
+    (SlurmState::Preempted, "PREEMPTED", "PR"),
 ];
 
 /// States of Slurm that no job here is ever in.
-const NEVER: &[(&str, &str)] = &[
+const UNUSED_STATE_NAMES: &[(&str, &str)] = &[
     ("BOOT_FAIL", "BF"),
     ("DEADLINE", "DL"),
     ("LAUNCH_FAILED", "LF"),
@@ -53,7 +53,7 @@ const NEVER: &[(&str, &str)] = &[
 ];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reason {
+pub enum StateReason {
     None,
     Resources,
     Priority,
@@ -70,53 +70,62 @@ pub enum Reason {
     Launch,
 }
 
-impl Reason {
+impl StateReason {
     pub fn text(self) -> &'static str {
         match self {
-            Reason::None => "None",
-            Reason::Resources => "Resources",
-            Reason::Priority => "Priority",
-            Reason::Dependency => "Dependency",
-            Reason::DependencyNever => "DependencyNeverSatisfied",
-            Reason::Held => "JobHeldUser",
-            Reason::HeldByCluster => "JobHeldAdmin",
-            Reason::Begin => "BeginTime",
-            Reason::ArrayLimit => "JobArrayTaskLimit",
-            Reason::Licenses => "Licenses",
-            Reason::ExitCode => "NonZeroExitCode",
-            Reason::TimeLimit => "TimeLimit",
-            Reason::NodeDown => "NodeDown",
-            Reason::Launch => "JobLaunchFailure",
+            StateReason::None => "None",
+            StateReason::Resources => "Resources",
+            StateReason::Priority => "Priority",
+            StateReason::Dependency => "Dependency",
+            StateReason::DependencyNever => "DependencyNeverSatisfied",
+            StateReason::Held => "JobHeldUser",
+            StateReason::HeldByCluster => "JobHeldAdmin",
+            StateReason::Begin => "BeginTime",
+            StateReason::ArrayLimit => "JobArrayTaskLimit",
+            StateReason::Licenses => "Licenses",
+            StateReason::ExitCode => "NonZeroExitCode",
+            StateReason::TimeLimit => "TimeLimit",
+            StateReason::NodeDown => "NodeDown",
+            StateReason::Launch => "JobLaunchFailure",
         }
     }
 }
 
-impl State {
-    pub fn long(self) -> &'static str {
-        ALL.iter().find(|(state, ..)| *state == self).map_or("", |(_, long, _)| long)
+impl SlurmState {
+    pub fn long_name(self) -> &'static str {
+        STATE_NAMES.iter().find(|(state, ..)| *state == self).map_or("", |(_, long, _)| long)
     }
 
-    pub fn short(self) -> &'static str {
-        ALL.iter().find(|(state, ..)| *state == self).map_or("", |(_, _, short)| short)
+    pub fn short_name(self) -> &'static str {
+        STATE_NAMES.iter().find(|(state, ..)| *state == self).map_or("", |(_, _, short)| short)
     }
 
     pub fn is_open(self) -> bool {
-        matches!(self, State::Pending | State::Configuring | State::Running | State::Completing)
+        matches!(
+            self,
+            SlurmState::Pending
+                | SlurmState::Configuring
+                | SlurmState::Running
+                | SlurmState::Completing
+        )
     }
 
     /// Parses a comma-separated list of states. The error holds an unknown name.
-    pub fn list(text: &str) -> Result<Vec<State>, String> {
+    pub fn parse_list(text: &str) -> Result<Vec<SlurmState>, String> {
         let mut states = Vec::new();
         for name in text.split(',').filter(|name| !name.is_empty()) {
             let name = name.trim().to_uppercase();
             if name == "ALL" {
-                states.extend(ALL.map(|(state, ..)| state));
+                states.extend(STATE_NAMES.map(|(state, ..)| state));
                 continue;
             }
 
-            match ALL.iter().find(|(_, long, short)| [*long, *short].contains(&name.as_str())) {
+            match STATE_NAMES
+                .iter()
+                .find(|(_, long, short)| [*long, *short].contains(&name.as_str()))
+            {
                 Some((state, ..)) => states.push(*state),
-                None if NEVER
+                None if UNUSED_STATE_NAMES
                     .iter()
                     .any(|(long, short)| [*long, *short].contains(&name.as_str())) => {}
                 None => return Err(name),
@@ -125,58 +134,58 @@ impl State {
         Ok(states)
     }
 
-    pub fn of_task(task: &Task) -> (State, Reason) {
+    pub fn from_task(task: &Task) -> (SlurmState, StateReason) {
         match (task.state, task.result) {
-            (TaskState::Active, _) => (State::Pending, Reason::Resources),
-            (TaskState::Preparing, _) => (State::Configuring, Reason::None),
-            (TaskState::Running, _) => (State::Running, Reason::None),
-            _ if task.is_ending => (State::Completing, Reason::None),
-            _ if task.is_preempted => (State::Preempted, Reason::None),
-            (_, None) => (State::Completed, Reason::None),
-            (_, Some(FailureCause::WallClock)) => (State::Timeout, Reason::TimeLimit),
-            (_, Some(FailureCause::Memory)) => (State::OutOfMemory, Reason::ExitCode),
-            (_, Some(FailureCause::Ended)) => (State::Cancelled, Reason::None),
-            (_, Some(FailureCause::Host)) => (State::NodeFail, Reason::NodeDown),
-            (_, Some(FailureCause::Start)) => (State::Failed, Reason::Launch),
-            (_, Some(FailureCause::ExitCode)) => (State::Failed, Reason::ExitCode),
+            (TaskState::Active, _) => (SlurmState::Pending, StateReason::Resources),
+            (TaskState::Preparing, _) => (SlurmState::Configuring, StateReason::None),
+            (TaskState::Running, _) => (SlurmState::Running, StateReason::None),
+            _ if task.is_ending => (SlurmState::Completing, StateReason::None),
+            _ if task.is_preempted => (SlurmState::Preempted, StateReason::None),
+            (_, None) => (SlurmState::Completed, StateReason::None),
+            (_, Some(FailureCause::WallClock)) => (SlurmState::Timeout, StateReason::TimeLimit),
+            (_, Some(FailureCause::Memory)) => (SlurmState::OutOfMemory, StateReason::ExitCode),
+            (_, Some(FailureCause::Ended)) => (SlurmState::Cancelled, StateReason::None),
+            (_, Some(FailureCause::Host)) => (SlurmState::NodeFail, StateReason::NodeDown),
+            (_, Some(FailureCause::Start)) => (SlurmState::Failed, StateReason::Launch),
+            (_, Some(FailureCause::ExitCode)) => (SlurmState::Failed, StateReason::ExitCode),
         }
     }
 
-    pub fn of_waiting(why: WaitCause) -> (State, Reason) {
-        let reason = match why {
-            WaitCause::Never => Reason::DependencyNever,
-            WaitCause::Dependency => Reason::Dependency,
-            WaitCause::Held => Reason::Held,
-            WaitCause::HeldByCluster => Reason::HeldByCluster,
-            WaitCause::Backoff => Reason::Begin,
-            WaitCause::Parallel => Reason::ArrayLimit,
-            WaitCause::Limit => Reason::Licenses,
-            WaitCause::Pool | WaitCause::Resources => Reason::Resources,
+    pub fn from_wait_cause(cause: WaitCause) -> (SlurmState, StateReason) {
+        let reason = match cause {
+            WaitCause::Never => StateReason::DependencyNever,
+            WaitCause::Dependency => StateReason::Dependency,
+            WaitCause::Held => StateReason::Held,
+            WaitCause::HeldByCluster => StateReason::HeldByCluster,
+            WaitCause::Backoff => StateReason::Begin,
+            WaitCause::Parallel => StateReason::ArrayLimit,
+            WaitCause::Limit => StateReason::Licenses,
+            WaitCause::Pool | WaitCause::Resources => StateReason::Resources,
         };
-        (State::Pending, reason)
+        (SlurmState::Pending, reason)
     }
 
     /// Returns the state of tasks that never ran because their job ended.
-    pub fn of_unstarted(standing: JobStatus) -> (State, Reason) {
-        match standing {
-            JobStatus::Skipped => (State::Cancelled, Reason::Dependency),
-            JobStatus::TimedOut => (State::Timeout, Reason::TimeLimit),
-            _ => (State::Cancelled, Reason::None),
+    pub fn for_unstarted(status: JobStatus) -> (SlurmState, StateReason) {
+        match status {
+            JobStatus::Skipped => (SlurmState::Cancelled, StateReason::Dependency),
+            JobStatus::TimedOut => (SlurmState::Timeout, StateReason::TimeLimit),
+            _ => (SlurmState::Cancelled, StateReason::None),
         }
     }
 
     /// Returns the state of a job that has no tasks, or tasks with names instead of numbers.
-    pub fn of_job(job: &Job) -> (State, Reason) {
+    pub fn from_job(job: &SlurmJob) -> (SlurmState, StateReason) {
         match job.standing {
-            JobStatus::Running => (State::Running, Reason::None),
-            JobStatus::Waiting | JobStatus::Idle => (State::Pending, Reason::Resources),
-            JobStatus::Disabled => (State::Pending, Reason::Held),
-            JobStatus::Ending | JobStatus::Deleting => (State::Completing, Reason::None),
-            JobStatus::Failed => (State::Failed, Reason::ExitCode),
+            JobStatus::Running => (SlurmState::Running, StateReason::None),
+            JobStatus::Waiting | JobStatus::Idle => (SlurmState::Pending, StateReason::Resources),
+            JobStatus::Disabled => (SlurmState::Pending, StateReason::Held),
+            JobStatus::Ending | JobStatus::Deleting => (SlurmState::Completing, StateReason::None),
+            JobStatus::Failed => (SlurmState::Failed, StateReason::ExitCode),
             JobStatus::Cancelled | JobStatus::Skipped | JobStatus::TimedOut => {
-                State::of_unstarted(job.standing)
+                SlurmState::for_unstarted(job.standing)
             }
-            JobStatus::Done => (State::Completed, Reason::None),
+            JobStatus::Done => (SlurmState::Completed, StateReason::None),
         }
     }
 }
@@ -188,20 +197,23 @@ mod tests {
     #[test]
     fn states_are_read_by_both_names() {
         assert_eq!(
-            State::list("PD,running,CG"),
-            Ok(vec![State::Pending, State::Running, State::Completing])
+            SlurmState::parse_list("PD,running,CG"),
+            Ok(vec![SlurmState::Pending, SlurmState::Running, SlurmState::Completing])
         );
-        assert_eq!(State::list("all").unwrap().len(), ALL.len());
-        assert_eq!(State::list("PD,CF,RF,RH,RQ,SE"), Ok(vec![State::Pending, State::Configuring]));
-        assert_eq!(State::list("gone"), Err("GONE".to_owned()));
+        assert_eq!(SlurmState::parse_list("all").unwrap().len(), STATE_NAMES.len());
+        assert_eq!(
+            SlurmState::parse_list("PD,CF,RF,RH,RQ,SE"),
+            Ok(vec![SlurmState::Pending, SlurmState::Configuring])
+        );
+        assert_eq!(SlurmState::parse_list("gone"), Err("GONE".to_owned()));
     }
 
     #[test]
     fn each_end_has_its_state() {
         let told = |result: Option<FailureCause>| {
             let task = Task { state: TaskState::Completed, result, ..Task::default() };
-            let (state, reason) = State::of_task(&task);
-            format!("{} {}", state.long(), reason.text())
+            let (state, reason) = SlurmState::from_task(&task);
+            format!("{} {}", state.long_name(), reason.text())
         };
         for (result, expected) in [
             (None, "COMPLETED None"),

@@ -1,38 +1,38 @@
 //! The steps of jobs as `sacct` and `squeue --steps` show them: from the job's machine while the
 //! job runs, and from the cluster after the job has ended.
 
-use crate::record::Row;
-use crate::selection::{Selection, StepId};
-use crate::state::State;
-use crate::table::Units;
+use crate::job_rows::JobRow;
+use crate::selection::{JobSelection, StepId};
+use crate::state::SlurmState;
+use crate::table::MemoryUnits;
 use futures::{StreamExt, stream};
-use lote_client::{Client, code_of, part};
+use lote_client::{Client, encode_segment, error_code};
 use lote_types::spec::slurm::steps;
-use lote_types::spec::slurm::steps::{Exit, ReportedSteps, StepCause, StepRecord};
+use lote_types::spec::slurm::steps::{ReportedSteps, StepCause, StepExit, StepRecord};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-const READS_AT_ONCE: usize = 8;
-const READ_WITHIN: Duration = Duration::from_secs(5);
+const CONCURRENT_READS_MAX: usize = 8;
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A step of `srun`, or the job's script.
 #[derive(Debug, Clone)]
-pub struct Step {
+pub struct JobStep {
     pub id: StepId,
     pub record: StepRecord,
-    pub state: State,
-    pub exit: Exit,
+    pub state: SlurmState,
+    pub exit: StepExit,
     pub ended: Option<u64>,
     /// Total and system CPU time.
     pub cpu_ms: (u64, u64),
     pub peak_kib: Option<u64>,
 }
 
-impl Step {
+impl JobStep {
     /// Builds the `batch` step, which stands for the job's script. Its usage includes that of the
     /// steps on the script's machine.
-    fn of_script(row: &Row) -> Option<Step> {
+    fn for_script(row: &JobRow) -> Option<JobStep> {
         let task = &row.task;
         let record = StepRecord {
             name: "batch".to_owned(),
@@ -45,11 +45,14 @@ impl Step {
             ..StepRecord::default()
         };
 
-        Some(Step {
+        Some(JobStep {
             id: StepId::Batch,
             record,
-            state: if matches!(row.state, State::Timeout | State::NodeFail | State::Preempted) {
-                State::Cancelled
+            state: if matches!(
+                row.state,
+                SlurmState::Timeout | SlurmState::NodeFail | SlurmState::Preempted
+            ) {
+                SlurmState::Cancelled
             } else {
                 row.state
             },
@@ -60,19 +63,19 @@ impl Step {
         })
     }
 
-    fn of_record(row: &Row, record: StepRecord) -> Step {
+    fn from_record(row: &JobRow, record: StepRecord) -> JobStep {
         let end = record.end.unwrap_or_default();
         let state = match (end.cause, end.exit) {
-            _ if record.end.is_none() && row.state.is_open() => State::Running,
-            _ if record.end.is_none() => State::Cancelled,
-            (StepCause::TimeLimit, _) => State::Timeout,
-            (StepCause::Memory, _) => State::OutOfMemory,
-            (StepCause::Cancelled, _) | (_, Exit { signal: 1.., .. }) => State::Cancelled,
-            (_, Exit { code: 0, .. }) => State::Completed,
-            _ => State::Failed,
+            _ if record.end.is_none() && row.state.is_open() => SlurmState::Running,
+            _ if record.end.is_none() => SlurmState::Cancelled,
+            (StepCause::TimeLimit, _) => SlurmState::Timeout,
+            (StepCause::Memory, _) => SlurmState::OutOfMemory,
+            (StepCause::Cancelled, _) | (_, StepExit { signal: 1.., .. }) => SlurmState::Cancelled,
+            (_, StepExit { code: 0, .. }) => SlurmState::Completed,
+            _ => SlurmState::Failed,
         };
 
-        Step {
+        JobStep {
             id: StepId::Number(record.number),
             state,
             exit: end.exit,
@@ -84,7 +87,7 @@ impl Step {
     }
 
     /// The step's full id, such as `12.0` or `12.batch`.
-    pub fn id_in(&self, row: &Row) -> String {
+    pub fn full_id(&self, row: &JobRow) -> String {
         match self.id {
             StepId::Number(number) => format!("{}.{number}", row.id()),
             _ => format!("{}.batch", row.id()),
@@ -92,18 +95,18 @@ impl Step {
     }
 
     /// The job's memory on the step's machines.
-    pub fn memory_kib(&self, row: &Row) -> u64 {
+    pub fn memory_kib(&self, row: &JobRow) -> u64 {
         row.memory_kib().saturating_mul(self.record.nodes.into()) / u64::from(row.nodes())
     }
 
-    pub fn tres(&self, row: &Row, units: Units) -> String {
+    pub fn tres(&self, row: &JobRow, units: MemoryUnits) -> String {
         let record = &self.record;
         let gpus =
             if record.gpus > 0 { format!("gres/gpu={},", record.gpus) } else { String::new() };
         format!(
             "cpu={},{gpus}mem={},node={}",
             record.cpus,
-            units.requested(self.memory_kib(row)),
+            units.format_requested(self.memory_kib(row)),
             record.nodes
         )
     }
@@ -114,30 +117,30 @@ impl Step {
 }
 
 /// The job's total and system CPU time on all machines.
-pub fn cpu_ms(row: &Row, steps: &[Step]) -> (u64, u64) {
-    let elsewhere = steps.iter().filter_map(|step| step.record.end).map(|end| end.elsewhere_ms);
-    let own = (row.task.cpu_ms.unwrap_or(0), row.task.kernel_ms.unwrap_or(0));
-    elsewhere.fold(own, |(all, kernel), more| {
-        (all.saturating_add(more.0), kernel.saturating_add(more.1))
+pub fn cpu_ms(row: &JobRow, steps: &[JobStep]) -> (u64, u64) {
+    let remote = steps.iter().filter_map(|step| step.record.end).map(|end| end.elsewhere_ms);
+    let local = (row.task.cpu_ms.unwrap_or(0), row.task.kernel_ms.unwrap_or(0));
+    remote.fold(local, |(total, kernel), extra| {
+        (total.saturating_add(extra.0), kernel.saturating_add(extra.1))
     })
 }
 
 /// The worst exit among the steps of `srun`.
-pub fn worst_exit(steps: &[Step]) -> Exit {
+pub fn worst_exit(steps: &[JobStep]) -> StepExit {
     let exits = steps.iter().filter(|step| step.id != StepId::Batch).map(|step| step.exit);
     exits.max_by_key(|exit| exit.shell_code()).unwrap_or_default()
 }
 
-fn all_of(row: &Row, records: Vec<StepRecord>) -> Vec<Step> {
-    Step::of_script(row)
+fn from_records(row: &JobRow, records: Vec<StepRecord>) -> Vec<JobStep> {
+    JobStep::for_script(row)
         .into_iter()
-        .chain(records.into_iter().map(|record| Step::of_record(row, record)))
+        .chain(records.into_iter().map(|record| JobStep::from_record(row, record)))
         .collect()
 }
 
 /// The steps that are known without a further request.
-pub fn reported(row: &Row) -> Vec<Step> {
-    all_of(
+pub fn reported(row: &JobRow) -> Vec<JobStep> {
+    from_records(
         row,
         if let Some(ReportedSteps::All(records)) = &row.task.steps {
             records.clone()
@@ -148,59 +151,64 @@ pub fn reported(row: &Row) -> Vec<Step> {
 }
 
 /// Fetches the steps of each row, and warns about machines that do not answer.
-pub async fn of_rows(client: &Client, rows: &[Row]) -> Vec<Vec<Step>> {
-    let silent = RefCell::new(BTreeSet::new());
-    let failed = RefCell::new(BTreeSet::new());
-    let one = async |row: &Row| {
+pub async fn fetch_for_rows(client: &Client, rows: &[JobRow]) -> Vec<Vec<JobStep>> {
+    let timed_out_hosts = RefCell::new(BTreeSet::new());
+    let failed_hosts = RefCell::new(BTreeSet::new());
+    let fetch_steps = async |row: &JobRow| {
         let is_only_in_log = row.task.steps == Some(ReportedSteps::OnlyInLog);
         // The cluster reveals `work_dir` only for jobs from Slurm's commands that the caller may
         // read.
-        let is_on_machine = !row.job.order.work_dir.is_empty()
+        let is_on_machine = !row.job.slurm_options.work_dir.is_empty()
             && row.task.started.is_some()
             && (row.task.cpu_ms.is_none() || is_only_in_log);
-        let Some(host) =
-            row.task.host.as_ref().filter(|host| is_on_machine && !silent.borrow().contains(*host))
+        let Some(host) = row
+            .task
+            .host
+            .as_ref()
+            .filter(|host| is_on_machine && !timed_out_hosts.borrow().contains(*host))
         else {
             return reported(row);
         };
 
         let (job, task) = row.path_ids();
-        let path = format!("/jobs/{job}/tasks/{task}/files/{}", part(steps::LOG));
-        match tokio::time::timeout(READ_WITHIN, client.get_bytes(&path)).await {
-            Ok(Ok(log)) => return all_of(row, steps::read_log(&log)),
+        let path = format!("/jobs/{job}/tasks/{task}/files/{}", encode_segment(steps::LOG));
+        match tokio::time::timeout(READ_TIMEOUT, client.get_bytes(&path)).await {
+            Ok(Ok(log)) => return from_records(row, steps::read_log(&log)),
             Ok(Err(error))
                 if !is_only_in_log
-                    && (code_of(&error) == "FileNotFound" || !row.state.is_open()) => {}
-            Ok(Err(_)) => drop(failed.borrow_mut().insert(host.clone())),
-            Err(_) => drop(silent.borrow_mut().insert(host.clone())),
+                    && (error_code(&error) == "FileNotFound" || !row.state.is_open()) => {}
+            Ok(Err(_)) => drop(failed_hosts.borrow_mut().insert(host.clone())),
+            Err(_) => drop(timed_out_hosts.borrow_mut().insert(host.clone())),
         }
         reported(row)
     };
 
-    let all = stream::iter(rows).map(one).buffered(READS_AT_ONCE).collect().await;
+    let steps_by_row =
+        stream::iter(rows).map(fetch_steps).buffered(CONCURRENT_READS_MAX).collect().await;
 
-    let hosts: Vec<String> = silent.take().into_iter().chain(failed.take()).collect();
+    let hosts: Vec<String> =
+        timed_out_hosts.take().into_iter().chain(failed_hosts.take()).collect();
     if !hosts.is_empty() {
         eprintln!(
             "warning: steps are missing, because their records cannot be read from {}",
             crate::hostlist::join(hosts)
         );
     }
-    all
+    steps_by_row
 }
 
 /// Fetches the selected steps that run now.
-pub async fn running<'a>(
+pub async fn fetch_running<'a>(
     client: &Client,
-    selection: &Selection,
-    rows: &'a [Row],
-) -> Vec<(&'a Row, Step)> {
-    let mut found = Vec::new();
-    for (row, mut steps) in rows.iter().zip(of_rows(client, rows).await) {
+    selection: &JobSelection,
+    rows: &'a [JobRow],
+) -> Vec<(&'a JobRow, JobStep)> {
+    let mut running = Vec::new();
+    for (row, mut steps) in rows.iter().zip(fetch_for_rows(client, rows).await) {
         steps.retain(|step| step.state.is_open() && selection.has_step(row, Some(step.id)));
         // Slurm lists the script last.
         steps.sort_by_key(|step| step.id == StepId::Batch);
-        found.extend(steps.into_iter().map(|step| (row, step)));
+        running.extend(steps.into_iter().map(|step| (row, step)));
     }
-    found
+    running
 }

@@ -1,52 +1,52 @@
 //! Times and durations as Slurm writes them.
 
-use lote_jobs::submit::slurm::moments::local;
+use lote_jobs::submit::slurm::timestamps::to_local;
 use std::fmt::Write;
 
 /// How times are written.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Clock {
+pub struct TimeFormat {
     /// A `strftime` format; `None` gives `2026-12-22T18:34:50`.
-    format: Option<String>,
+    pattern: Option<String>,
 }
 
-const STANDARD: &str = "%Y-%m-%dT%H:%M:%S";
+const STANDARD_FORMAT: &str = "%Y-%m-%dT%H:%M:%S";
 
-impl Clock {
+impl TimeFormat {
     /// Reads the format from SLURM_TIME_FORMAT.
-    pub fn of_environment() -> Clock {
+    pub fn from_environment() -> TimeFormat {
         let format = std::env::var("SLURM_TIME_FORMAT").ok();
-        Clock { format: format.filter(|format| format.contains('%')) }
+        TimeFormat { pattern: format.filter(|format| format.contains('%')) }
     }
 
     /// Formats milliseconds since 1970 in the local time zone.
-    pub fn write(&self, ms: u64) -> String {
-        let Some(at) = local(ms) else { return "Unknown".to_owned() };
+    pub fn format(&self, ms: u64) -> String {
+        let Some(time) = to_local(ms) else { return "Unknown".to_owned() };
         let mut text = String::new();
-        let format = self.format.as_deref().unwrap_or(STANDARD);
-        match write!(text, "{}", at.format(format)) {
+        let format = self.pattern.as_deref().unwrap_or(STANDARD_FORMAT);
+        match write!(text, "{}", time.format(format)) {
             Ok(()) => text,
             // The format is invalid.
-            Err(_) => at.format(STANDARD).to_string(),
+            Err(_) => time.format(STANDARD_FORMAT).to_string(),
         }
     }
 }
 
 /// Formats a duration as `squeue` does: `1:05`, `2:03:04`, `1-02:03:04`.
 pub fn short(seconds: u64) -> String {
-    let (days, hours, minutes, left) = parts(seconds);
+    let (days, hours, minutes, remaining_seconds) = split_duration(seconds);
     match (days, hours) {
-        (0, 0) => format!("{minutes}:{left:02}"),
-        (0, _) => format!("{hours}:{minutes:02}:{left:02}"),
-        _ => format!("{days}-{hours:02}:{minutes:02}:{left:02}"),
+        (0, 0) => format!("{minutes}:{remaining_seconds:02}"),
+        (0, _) => format!("{hours}:{minutes:02}:{remaining_seconds:02}"),
+        _ => format!("{days}-{hours:02}:{minutes:02}:{remaining_seconds:02}"),
     }
 }
 
 /// Formats a duration as `sacct` and `scontrol` do: `00:01:05`, `1-02:03:04`.
 pub fn long(seconds: u64) -> String {
-    let (days, hours, minutes, left) = parts(seconds);
+    let (days, hours, minutes, remaining_seconds) = split_duration(seconds);
     let days = if days > 0 { format!("{days}-") } else { String::new() };
-    format!("{days}{hours:02}:{minutes:02}:{left:02}")
+    format!("{days}{hours:02}:{minutes:02}:{remaining_seconds:02}")
 }
 
 /// Processor time: `00:01.250`, or as [`long`] from an hour on.
@@ -58,14 +58,14 @@ pub fn precise(ms: u64) -> String {
     }
 }
 
-fn parts(seconds: u64) -> (u64, u64, u64, u64) {
+fn split_duration(seconds: u64) -> (u64, u64, u64, u64) {
     (seconds / 86_400, seconds / 3_600 % 24, seconds / 60 % 60, seconds % 60)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_jobs::submit::slurm::moments::{read, read_coming};
+    use lote_jobs::submit::slurm::timestamps::{parse, parse_future};
 
     #[test]
     fn durations_are_those_of_each_command() {
@@ -81,22 +81,22 @@ mod tests {
     #[test]
     fn times_are_read_as_they_are_written() {
         let now = 1_798_000_000_123;
-        let clock = Clock::default();
+        let clock = TimeFormat::default();
         let seconds = now / 1_000 * 1_000;
-        assert_eq!(read(&clock.write(now), 0), Some(seconds));
-        assert_eq!(Clock { format: Some("%s".to_owned()) }.write(now), "1798000000");
-        assert_eq!(Clock { format: Some("%!".to_owned()) }.write(now), clock.write(now));
-        assert_eq!(read("now", now), Some(now));
-        assert_eq!(read("now-2days", now), Some(now - 172_800_000));
-        assert_eq!(read("now+1hour", now), Some(now + 3_600_000));
-        assert_eq!(read("1798000000", now), Some(seconds));
-        let day = &clock.write(now)[..10];
-        let midnight = read("today", now).unwrap();
-        assert_eq!(read(day, now), Some(midnight));
-        assert_eq!(read(&format!("{day}T10:30"), now), read("10:30", now));
-        assert_eq!(read_coming("00:00", now), read("tomorrow", now));
+        assert_eq!(parse(&clock.format(now), 0), Some(seconds));
+        assert_eq!(TimeFormat { pattern: Some("%s".to_owned()) }.format(now), "1798000000");
+        assert_eq!(TimeFormat { pattern: Some("%!".to_owned()) }.format(now), clock.format(now));
+        assert_eq!(parse("now", now), Some(now));
+        assert_eq!(parse("now-2days", now), Some(now - 172_800_000));
+        assert_eq!(parse("now+1hour", now), Some(now + 3_600_000));
+        assert_eq!(parse("1798000000", now), Some(seconds));
+        let day = &clock.format(now)[..10];
+        let midnight = parse("today", now).unwrap();
+        assert_eq!(parse(day, now), Some(midnight));
+        assert_eq!(parse(&format!("{day}T10:30"), now), parse("10:30", now));
+        assert_eq!(parse_future("00:00", now), parse("tomorrow", now));
         for wrong in ["", "soon", "now-2moons", "2026-13-01", "25:00"] {
-            assert_eq!(read(wrong, now), None, "{wrong}");
+            assert_eq!(parse(wrong, now), None, "{wrong}");
         }
     }
 }

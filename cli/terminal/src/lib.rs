@@ -2,12 +2,12 @@
 //!
 //! * [`output`]: tables for people, JSON for programs.
 //! * [`log`]: logging to standard error.
-//! * [`reader`]: handles a closed standard output.
+//! * [`broken_pipe`]: handles a closed standard output.
 //! * [`scenarios`]: the built-in scenarios of the simulator.
 //! * [`sim`]: the arguments of `lote sim`.
 
+pub mod broken_pipe;
 pub mod log;
 pub mod output;
-pub mod reader;
 pub mod scenarios;
 pub mod sim;

@@ -8,7 +8,7 @@ use tracing_subscriber::{EnvFilter, Layer, fmt};
 
 /// How a program logs.
 #[derive(Debug, Clone, clap::Args)]
-pub struct Log {
+pub struct LogArguments {
     /// Log filter, e.g. `info` or `lote_coordinator=debug` [default: warn; off for `lote sim`]
     #[arg(long, global = true, env = "LOTE_LOG")]
     log: Option<String>,
@@ -20,7 +20,7 @@ pub struct Log {
 /// Libraries that are silenced by default. openraft logs an error for every attempt to reach a lost
 /// member, more than once a second; Lote logs that itself, and reports openraft's fatal errors on
 /// exit. actix logs an error for any input that is not HTTP.
-const QUIET: [&str; 2] = ["openraft", "actix_http"];
+const SILENCED_LIBRARIES: [&str; 2] = ["openraft", "actix_http"];
 
 /// The crates whose filters also cover other crates, so that users need not know how the code is
 /// divided.
@@ -31,7 +31,7 @@ const COVERED_CRATES: [(&str, &[&str]); 4] = [
     ("lote_slurm", &["lote_steps"]),
 ];
 
-/// Repeats a directive for the crates that its target covers. `lote_keeper`, the path of a
+/// Repeats a directive for the crates that its target covers. `lote_worker::keeper`, the path of a
 /// re-export, means `lote_keeper`.
 fn implied_directives(directive: &str) -> Vec<String> {
     let mut implied = Vec::new();
@@ -50,45 +50,51 @@ fn implied_directives(directive: &str) -> Vec<String> {
     implied
 }
 
-/// The filter `asked`, with the `QUIET` libraries turned off unless `asked` names them.
-fn log_filter(asked: &str) -> EnvFilter {
-    let is_readable = !asked.is_empty() && EnvFilter::try_new(asked).is_ok();
-    let asked = if is_readable { asked } else { "warn" };
+/// Parses `filter`, and turns the `SILENCED_LIBRARIES` off unless it names them.
+fn log_filter(filter: &str) -> EnvFilter {
+    let is_valid = !filter.is_empty() && EnvFilter::try_new(filter).is_ok();
+    let filter = if is_valid { filter } else { "warn" };
 
     // The last directive for a target wins, so the user's own come after the implied ones.
-    let mut directives: Vec<String> = asked.split(',').flat_map(implied_directives).collect();
-    directives.push(asked.to_owned());
+    let mut directives: Vec<String> = filter.split(',').flat_map(implied_directives).collect();
+    directives.push(filter.to_owned());
 
     let is_named =
-        |name: &str| asked.split(',').any(|directive| directive.trim_start().starts_with(name));
-    directives
-        .extend(QUIET.iter().filter(|name| !is_named(name)).map(|name| format!("{name}=off")));
+        |name: &str| filter.split(',').any(|directive| directive.trim_start().starts_with(name));
+    directives.extend(
+        SILENCED_LIBRARIES.iter().filter(|name| !is_named(name)).map(|name| format!("{name}=off")),
+    );
     EnvFilter::new(directives.join(","))
 }
 
-impl Log {
-    /// Starts logging. `usual` is the default filter. `file` always logs at `info`, whatever the
-    /// filter.
-    pub fn start(&self, usual: &str, file: Option<File>) {
-        let asked = self.log.as_deref().unwrap_or(usual);
+impl LogArguments {
+    /// Starts logging. `file` always logs at `info`, whatever the filter.
+    pub fn start(&self, default_filter: &str, file: Option<File>) {
+        let filter = self.log.as_deref().unwrap_or(default_filter);
 
         // On a full disk the line is dropped silently, because printing the error would fail too
         // and panic.
-        let shown = fmt::layer()
+        let stderr_layer = fmt::layer()
             .with_writer(std::io::stderr)
             .with_ansi(std::io::stderr().is_terminal())
             .log_internal_errors(false);
-        let shown = if self.log_json { shown.json().boxed() } else { shown.compact().boxed() };
+        let stderr_layer = if self.log_json {
+            stderr_layer.json().boxed()
+        } else {
+            stderr_layer.compact().boxed()
+        };
 
-        let kept = file.map(|file| {
-            let kept = fmt::layer().with_writer(file).with_ansi(false).log_internal_errors(false);
-            kept.compact().with_filter(log_filter("info"))
+        let file_layer = file.map(|file| {
+            let file_layer =
+                fmt::layer().with_writer(file).with_ansi(false).log_internal_errors(false);
+            file_layer.compact().with_filter(log_filter("info"))
         });
 
-        let all =
-            tracing_subscriber::registry().with(shown.with_filter(log_filter(asked))).with(kept);
+        let subscriber = tracing_subscriber::registry()
+            .with(stderr_layer.with_filter(log_filter(filter)))
+            .with(file_layer);
         // Ignore a second initialisation, which happens only in tests.
-        let _ = all.try_init();
+        let _ = subscriber.try_init();
     }
 }
 

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 
 /// The output format of a command.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
-pub enum Output {
+pub enum OutputFormat {
     #[default]
     Text,
     Json,
@@ -37,7 +37,7 @@ pub fn one_line(text: &str) -> String {
 /// Neutralises the control characters in untrusted text, so that a terminal does not interpret
 /// them.
 pub fn plain(text: &str) -> String {
-    let plain = |character: char| match character {
+    let escape = |character: char| match character {
         '\n' | '\t' => character.to_string(),
         // The two ranges are Unicode's bidirectional controls.
         other
@@ -48,12 +48,12 @@ pub fn plain(text: &str) -> String {
         }
         other => other.to_string(),
     };
-    text.chars().map(plain).collect()
+    text.chars().map(escape).collect()
 }
 
 /// A table column with its heading. The variant decides how it is truncated in a narrow terminal.
 #[derive(Debug, Clone, Copy)]
-pub enum Column<'a> {
+pub enum TableColumn<'a> {
     /// A column that is never truncated.
     Whole(&'a str),
     /// An id that users pass to other commands, so it is cut last.
@@ -64,105 +64,112 @@ pub enum Column<'a> {
     Number(&'a str),
 }
 
-impl<'a> Column<'a> {
+impl<'a> TableColumn<'a> {
     fn heading(self) -> &'a str {
         match self {
-            Column::Whole(heading)
-            | Column::Name(heading)
-            | Column::Words(heading)
-            | Column::Number(heading) => heading,
+            TableColumn::Whole(heading)
+            | TableColumn::Name(heading)
+            | TableColumn::Words(heading)
+            | TableColumn::Number(heading) => heading,
         }
     }
 
     /// The round in which the column is truncated, and its minimum width.
-    fn cut(self) -> Option<(usize, usize)> {
+    fn truncation(self) -> Option<(usize, usize)> {
         match self {
-            Column::Words(_) => Some((0, 8)),
-            Column::Name(_) => Some((1, 16)),
-            Column::Whole(_) | Column::Number(_) => None,
+            TableColumn::Words(_) => Some((0, 8)),
+            TableColumn::Name(_) => Some((1, 16)),
+            TableColumn::Whole(_) | TableColumn::Number(_) => None,
         }
     }
 }
 
-impl<'a> From<&'a str> for Column<'a> {
-    fn from(heading: &'a str) -> Column<'a> {
-        Column::Whole(heading)
+impl<'a> From<&'a str> for TableColumn<'a> {
+    fn from(heading: &'a str) -> TableColumn<'a> {
+        TableColumn::Whole(heading)
     }
 }
 
 /// The terminal's lines and columns; `None` if stdout is not a terminal.
-fn terminal() -> Option<(usize, usize)> {
+fn terminal_size() -> Option<(usize, usize)> {
     console::Term::stdout().size_checked().map(|(lines, columns)| (lines.into(), columns.into()))
 }
 
 /// The terminal's width; `None` if stdout is not a terminal.
-pub fn width() -> Option<usize> {
-    terminal().map(|(_, columns)| columns)
+pub fn terminal_width() -> Option<usize> {
+    terminal_size().map(|(_, columns)| columns)
 }
 
 /// How many table rows fit in the terminal, along with the headings, a note and the next prompt.
-pub fn rows_in_sight() -> Option<usize> {
-    terminal().map(|(lines, _)| lines.saturating_sub(4).max(10))
+pub fn visible_rows() -> Option<usize> {
+    terminal_size().map(|(lines, _)| lines.saturating_sub(4).max(10))
 }
 
 /// Formats a table whose columns fit their content. In a terminal, some columns are truncated to
 /// fit its width.
-pub fn table<'a, C: Copy + Into<Column<'a>>>(headings: &[C], rows: &[Vec<String>]) -> String {
-    let columns: Vec<Column<'a>> = headings.iter().map(|heading| (*heading).into()).collect();
-    fitted(&columns, rows, width())
+pub fn table<'a, C: Copy + Into<TableColumn<'a>>>(headings: &[C], rows: &[Vec<String>]) -> String {
+    let columns: Vec<TableColumn<'a>> = headings.iter().map(|heading| (*heading).into()).collect();
+    render_fitted(&columns, rows, terminal_width())
 }
 
-fn fitted(columns: &[Column<'_>], rows: &[Vec<String>], most: Option<usize>) -> String {
+fn render_fitted(
+    columns: &[TableColumn<'_>],
+    rows: &[Vec<String>],
+    width_max: Option<usize>,
+) -> String {
     const GAP: &str = "  ";
 
-    let width = |(at, column): (usize, &Column<'_>)| {
-        let cells = rows.iter().filter_map(|row| row.get(at)).map(|cell| measure_text_width(cell));
+    let width = |(index, column): (usize, &TableColumn<'_>)| {
+        let cells =
+            rows.iter().filter_map(|row| row.get(index)).map(|cell| measure_text_width(cell));
         cells.chain([measure_text_width(column.heading())]).max().unwrap_or(0)
     };
     let mut widths: Vec<usize> = columns.iter().enumerate().map(width).collect();
 
-    let whole = widths.iter().sum::<usize>() + GAP.len() * widths.len().saturating_sub(1);
-    let mut excess = most.map_or(0, |most| whole.saturating_sub(most));
+    let total_width = widths.iter().sum::<usize>() + GAP.len() * widths.len().saturating_sub(1);
+    let mut excess = width_max.map_or(0, |width_max| total_width.saturating_sub(width_max));
     for round in 0..2 {
         // Shrink the widest column first.
         while excess > 0 {
-            let cuts = columns.iter().zip(&mut widths).filter(|(column, width)| {
-                column.cut().is_some_and(|(cut_in, least)| cut_in == round && **width > least)
+            let shrinkable = columns.iter().zip(&mut widths).filter(|(column, width)| {
+                column.truncation().is_some_and(|(column_round, width_min)| {
+                    column_round == round && **width > width_min
+                })
             });
-            let Some((_, widest)) = cuts.max_by_key(|(_, width)| **width) else { break };
+            let Some((_, widest)) = shrinkable.max_by_key(|(_, width)| **width) else { break };
             (*widest, excess) = (*widest - 1, excess - 1);
         }
     }
 
-    let line = |cells: Vec<&str>| {
+    let render_line = |cells: Vec<&str>| {
         let padded = cells.iter().zip(columns).zip(&widths).map(|((cell, column), width)| {
-            let side = if matches!(column, Column::Number(_)) {
+            let alignment = if matches!(column, TableColumn::Number(_)) {
                 Alignment::Right
             } else {
                 Alignment::Left
             };
-            pad_str(cell, *width, side, Some("…"))
+            pad_str(cell, *width, alignment, Some("…"))
         });
         padded.collect::<Vec<Cow<'_, str>>>().join(GAP).trim_end().to_owned()
     };
 
-    let mut lines = vec![line(columns.iter().map(|column| column.heading()).collect())];
-    lines.extend(rows.iter().map(|row| line(row.iter().map(String::as_str).collect())));
+    let mut lines = vec![render_line(columns.iter().map(|column| column.heading()).collect())];
+    lines.extend(rows.iter().map(|row| render_line(row.iter().map(String::as_str).collect())));
     lines.join("\n")
 }
 
-/// Prints the result of an action: `told` as JSON, or `text`.
-pub fn say(output: Output, told: &Value, text: &str) -> anyhow::Result<()> {
+/// Prints the result of an action: `json` or `text`, as `output` asks.
+pub fn print_result(output: OutputFormat, json: &Value, text: &str) -> anyhow::Result<()> {
     match output {
-        Output::Json => println!("{}", serde_json::to_string_pretty(told)?),
-        Output::Text => println!("{text}"),
+        OutputFormat::Json => println!("{}", serde_json::to_string_pretty(json)?),
+        OutputFormat::Text => println!("{text}"),
     }
     Ok(())
 }
 
 /// Prints a list as a table, or as JSON with the complete elements under the given name.
-pub fn list<'a, T: serde::Serialize, C: Copy + Into<Column<'a>>>(
-    output: Output,
+pub fn print_list<'a, T: serde::Serialize, C: Copy + Into<TableColumn<'a>>>(
+    output: OutputFormat,
     name: &str,
     elements: &[T],
     headings: &[C],
@@ -170,7 +177,7 @@ pub fn list<'a, T: serde::Serialize, C: Copy + Into<Column<'a>>>(
 ) -> anyhow::Result<()> {
     let rows: Vec<Vec<String>> = elements.iter().map(row).collect();
     let text = if rows.is_empty() { format!("no {name}") } else { table(headings, &rows) };
-    say(output, &json!({ name: elements }), &text)
+    print_result(output, &json!({ name: elements }), &text)
 }
 
 #[cfg(test)]
@@ -196,10 +203,12 @@ mod tests {
     }
     #[test]
     fn in_a_narrow_terminal_words_are_cut_first_and_numbers_never() {
-        let columns = [Column::Name("JOB"), Column::Words("STATE"), Column::Number("DONE")];
+        let columns =
+            [TableColumn::Name("JOB"), TableColumn::Words("STATE"), TableColumn::Number("DONE")];
         let rows = [["nightly-report-2026", "waiting for frames", "7"].map(str::to_owned).to_vec()];
-        let shown =
-            |most| fitted(&columns, &rows, most).lines().last().unwrap_or_default().to_owned();
+        let shown = |most| {
+            render_fitted(&columns, &rows, most).lines().last().unwrap_or_default().to_owned()
+        };
         assert_eq!(shown(None), "nightly-report-2026  waiting for frames     7");
         assert_eq!(shown(Some(45)), "nightly-report-2026  waiting for frames     7");
         assert_eq!(shown(Some(40)), "nightly-report-2026  waiting for …     7");

@@ -1,17 +1,17 @@
 //! The arguments of `lote sim`. `lote` needs them for help, completion and quick answers;
 //! `lote-sim` runs the simulations.
 
-use crate::output::Output;
-use lote_types::typed::Memory;
-use lote_types::typed::duration::Seconds;
+use crate::output::OutputFormat;
+use lote_types::parse::MemorySize;
+use lote_types::parse::duration::Seconds;
 use std::path::PathBuf;
 
 #[derive(Debug, clap::Subcommand)]
-pub enum Sim {
+pub enum SimCommand {
     /// Run a scenario once and show its result, duration and waiting times.
     Run {
         #[command(flatten)]
-        what: What,
+        what: ScenarioArguments,
         /// Seed of the run; the same seed gives the same run
         #[arg(long, default_value_t = 1)]
         seed: u64,
@@ -19,12 +19,12 @@ pub enum Sim {
         #[arg(long, value_name = "FILE")]
         html: Option<PathBuf>,
         #[arg(long, value_enum, default_value_t)]
-        output: Output,
+        output: OutputFormat,
     },
     /// Run a scenario with many seeds and stop at the first violation.
     Sweep {
         #[command(flatten)]
-        what: What,
+        what: ScenarioArguments,
         /// Number of seeds
         #[arg(long, default_value_t = 100)]
         seeds: u64,
@@ -35,7 +35,7 @@ pub enum Sim {
         #[arg(long, default_value_t = 2)]
         jobs: u64,
         #[arg(long, value_enum, default_value_t)]
-        output: Output,
+        output: OutputFormat,
     },
     /// Run Lote's scheduler on a job log and show waits and utilisation; with --seed, repeat the
     /// run of a scenario.
@@ -46,9 +46,9 @@ pub enum Sim {
     #[command(mut_arg("changes", |arg| arg.requires("seed")), mut_arg("plant", |arg| arg.requires("seed")))]
     Replay {
         #[command(flatten)]
-        what: What,
+        what: ScenarioArguments,
         #[command(flatten)]
-        log: LogReplay,
+        log: LogReplayArguments,
         /// Seed of the run; the same seed gives the same run
         #[arg(long, conflicts_with_all = ["machines", "html", "output", "WhatIf"])]
         seed: Option<u64>,
@@ -68,18 +68,18 @@ pub enum Sim {
         seeds: u64,
     },
     /// Run the real consensus between coordinators under faults, with many seeds.
-    Raft(Raft),
+    Raft(RaftArguments),
     /// List the built-in scenarios.
     List,
 }
 
 #[derive(Debug, clap::Args)]
-pub struct What {
+pub struct ScenarioArguments {
     /// Name of a built-in scenario (`lote sim list`), or a TOML file
     pub scenario: String,
     /// Change a value of the scenario, e.g.
     /// `--set job.tasks=50000 --set 'job.run_time_ms={ fixed = 800 }'`
-    #[arg(long = "set", value_name = "PATH=VALUE", value_parser = change)]
+    #[arg(long = "set", value_name = "PATH=VALUE", value_parser = parse_change)]
     pub changes: Vec<(String, String)>,
     /// Plant this bug, to see that it is found
     #[arg(long, value_name = "BUG")]
@@ -88,7 +88,7 @@ pub struct What {
 
 /// The options for replaying a job log.
 #[derive(Debug, clap::Args)]
-pub struct LogReplay {
+pub struct LogReplayArguments {
     /// The machines, by commas, each as [COUNTx]CORES[:MEMORY[:GPUS]], e.g. 8,32,2x64:512G:8
     /// [default: one with the cores that the log names]
     #[arg(long, value_name = "LIST")]
@@ -98,7 +98,7 @@ pub struct LogReplay {
     pub html: Option<PathBuf>,
     /// Output format: text for people, or JSON for programs
     #[arg(long, value_enum, default_value_t)]
-    pub output: Output,
+    pub output: OutputFormat,
 }
 
 /// The rules and habits to try on a job log.
@@ -116,7 +116,7 @@ pub struct WhatIf {
     pub max_time: Option<Seconds>,
     /// Memory for each core of jobs that ask for no memory
     #[arg(long, value_name = "SIZE")]
-    pub memory_per_core: Option<Memory>,
+    pub memory_per_core: Option<MemorySize>,
     /// Cores that jobs without GPUs must leave for each free GPU
     #[arg(long, value_name = "N")]
     pub keep_cores_per_gpu: Option<u32>,
@@ -124,7 +124,7 @@ pub struct WhatIf {
     #[arg(long, value_name = "TIME")]
     pub overdue: Option<Seconds>,
     /// Limits for each person, by commas, e.g. gpus=8,cores=64,memory=256G
-    #[arg(long, value_name = "LIMIT=N", value_delimiter = ',', value_parser = limit)]
+    #[arg(long, value_name = "LIMIT=N", value_delimiter = ',', value_parser = parse_limit)]
     pub each: Vec<(String, u32)>,
     /// Let preemptible jobs exceed the limits for each person
     #[arg(long)]
@@ -143,23 +143,23 @@ pub struct WhatIf {
 }
 
 /// Parses a limit for each person. Memory is returned in MiB.
-fn limit(text: &str) -> Result<(String, u32), String> {
+fn parse_limit(text: &str) -> Result<(String, u32), String> {
     let (name, amount) = text.split_once('=').unwrap_or_default();
     let amount = match name {
         "cores" | "gpus" => amount.parse().ok(),
-        "memory" => u32::try_from(amount.parse::<Memory>()?.mib()).ok(),
+        "memory" => u32::try_from(amount.parse::<MemorySize>()?.mib()).ok(),
         _ => None,
     };
     Ok((name.to_owned(), amount.ok_or("write it like gpus=8, cores=64 or memory=256G")?))
 }
 
-fn change(text: &str) -> Result<(String, String), String> {
+fn parse_change(text: &str) -> Result<(String, String), String> {
     let (path, value) = text.split_once('=').ok_or("write it as PATH=VALUE")?;
     Ok((path.trim().to_owned(), value.trim().to_owned()))
 }
 
 #[derive(Debug, clap::Args)]
-pub struct Raft {
+pub struct RaftArguments {
     /// Number of seeds
     #[arg(long, default_value_t = 100)]
     pub seeds: u64,

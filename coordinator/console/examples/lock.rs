@@ -6,16 +6,16 @@
 //! Arguments: tasks of the large job (1 000 000), other jobs (20 000), nodes (10 000).
 
 use futures::stream::{StreamExt, iter};
-use lote_coordinator::auth::bearer::Claim;
+use lote_coordinator::auth::bearer::AccessTokenClaims;
 use lote_coordinator::engine::{Engine, Unavailable};
 use lote_coordinator::service::{Coordinator, CoordinatorConfig};
-use lote_core::state::command::{Condition, SteppedRange, TaskAdd, TaskArray};
+use lote_core::state::command::{Precondition, SteppedRange, TaskAdd, TaskArray};
 use lote_core::state::testing::{
     ACCOUNT, admit_worker, capacity, host_joined, job_id, job_spec, pool_id, pool_spec, task_add,
     task_id,
 };
-use lote_core::state::{Action, Outcome};
-use lote_types::model::{AttemptFacts, DependsOn, TaskTies};
+use lote_core::state::{Action, CommandOutcome};
+use lote_types::model::{DependsOn, ReportedAttemptDetails, TaskDependencyRules};
 use lote_types::protocol::host::NodePhase;
 use lote_types::spec::JobSpec;
 use parking_lot::Mutex;
@@ -89,7 +89,7 @@ impl ClusterSize {
     pub const SMALL: ClusterSize = ClusterSize { tasks: 100, jobs: 10, nodes: 10 };
 }
 
-async fn propose(engine: &Engine, action: Action) -> Result<Outcome, Failure> {
+async fn propose(engine: &Engine, action: Action) -> Result<CommandOutcome, Failure> {
     loop {
         match engine.propose(ACCOUNT, action.clone()).await {
             Ok(reply) => return Ok(reply?),
@@ -131,7 +131,7 @@ fn word(number: u32) -> String {
 fn terminate(job: String) -> Action {
     Action::JobTerminate {
         job: job_id(&job),
-        condition: Condition::default(),
+        condition: Precondition::default(),
         reason: None,
         force: false,
     }
@@ -192,7 +192,7 @@ async fn fill(engine: &Engine, size: ClusterSize) -> Result<(), Failure> {
         let some = attempts.iter().enumerate().skip(from).take(500);
         Action::Facts {
             attempts: some
-                .map(|(at, attempt)| (*attempt, AttemptFacts::of_failure(said(at))))
+                .map(|(at, attempt)| (*attempt, ReportedAttemptDetails::of_failure(said(at))))
                 .collect(),
         }
     })
@@ -203,7 +203,10 @@ async fn fill(engine: &Engine, size: ClusterSize) -> Result<(), Failure> {
     let add = |number: u32| -> TaskAdd {
         let ids = number.checked_sub(1).map(|before| task_id(&word(before)));
         let depends_on = DependsOn { ids: ids.into_iter().collect(), ranges: Vec::new() };
-        TaskAdd { ties: TaskTies { depends_on, exit_conditions: None }, ..task_add(&word(number)) }
+        TaskAdd {
+            ties: TaskDependencyRules { depends_on, exit_conditions: None },
+            ..task_add(&word(number))
+        }
     };
     for_each(engine, steps.div_ceil(100), |page| {
         let numbers = page * 100..steps.min(page * 100 + 100);
@@ -288,7 +291,7 @@ impl Client {
     async fn sign_in(address: SocketAddr) -> Result<Client, Failure> {
         let (http, base) =
             (reqwest::Client::builder().no_proxy().build()?, format!("http://{address}"));
-        let token = format!("Bearer {}", Claim::of_key_holder("lote").sign(KEY));
+        let token = format!("Bearer {}", AccessTokenClaims::for_key_holder("lote").sign(KEY));
         let made = http
             .post(format!("{base}/lote/console"))
             .header(AUTHORIZATION, &token)

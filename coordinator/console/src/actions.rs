@@ -1,17 +1,20 @@
 //! Handles the console's buttons. Each performs an API operation with the rights of the signed-in
 //! visitor.
 
-use super::address::link;
-use super::layout::{self, Page};
-use super::retry::run_again;
-use super::words::counted;
-use super::{PageRequest, ROOT, chosen, deletion, guarded, job_needs, operate, schedules};
+use super::format::counted;
+use super::layout::{self, HtmlPage};
+use super::page_url::link;
+use super::retry::retry_tasks;
+use super::{
+    PageRequest, ROOT, admin_actions, deletion, job_resources, schedules, task_selection,
+    with_security_headers,
+};
 use actix_web::http::{StatusCode, header};
 use actix_web::{HttpRequest, HttpResponse, web};
-use lote_api::retry::{Retried, Which};
+use lote_api::retry::{RetryResponse, RetrySelection};
 use lote_coordinator::api::batch::errors::{Code, Error};
 use lote_coordinator::api::batch::operations::Operation;
-use lote_coordinator::api::batch::{self, Caller};
+use lote_coordinator::api::batch::{self, BatchCaller};
 use lote_coordinator::clock::monotonic;
 use lote_coordinator::{audit, members};
 use lote_core::state::command::NodeChange;
@@ -22,22 +25,22 @@ use serde_json::{Value, json};
 use std::time::Duration;
 
 /// How long to wait for a task to end before running it again.
-const ENDS_WITHIN: Duration = Duration::from_secs(20);
+const TASK_END_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long to wait for a resize to stop before starting a new resize.
-const STOPS_WITHIN: Duration = Duration::from_secs(10);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const RESIZE_STOP_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The fields of a submitted form.
-pub struct Form(Vec<(String, String)>);
+pub struct SubmittedForm(Vec<(String, String)>);
 
-impl Form {
+impl SubmittedForm {
     /// A field's value; empty if the field is missing.
     pub fn get(&self, name: &str) -> &str {
-        self.0.iter().find(|(known, _)| known == name).map_or("", |(_, value)| value)
+        self.0.iter().find(|(key, _)| key == name).map_or("", |(_, value)| value)
     }
 
-    pub fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
-        self.0.iter().filter(move |(known, _)| known == name).map(|(_, value)| value.as_str())
+    pub fn get_all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
+        self.0.iter().filter(move |(key, _)| key == name).map(|(_, value)| value.as_str())
     }
 
     pub fn number(&self, name: &str) -> Result<i64, Error> {
@@ -48,225 +51,260 @@ impl Form {
 
 /// CSRF protection: checks that the request has the console's origin, which a form on another site
 /// cannot fake.
-pub fn is_from_here(request: &HttpRequest) -> bool {
+pub fn is_same_origin(request: &HttpRequest) -> bool {
     let origin = request.headers().get(header::ORIGIN).and_then(|origin| origin.to_str().ok());
-    origin.is_some_and(|origin| origin.eq_ignore_ascii_case(&batch::base(request)))
+    origin.is_some_and(|origin| origin.eq_ignore_ascii_case(&batch::base_url(request)))
 }
 
-pub async fn act(ask: PageRequest, form: web::Form<Vec<(String, String)>>) -> HttpResponse {
-    let outcome = if is_from_here(&ask.request) && ask.visitor.may_act {
-        let agent = ask.visitor.caller.agent.clone();
-        audit::on_behalf(agent, carry_out(&ask, &Form(form.into_inner()))).await
+pub async fn handle_action(
+    request: PageRequest,
+    form: web::Form<Vec<(String, String)>>,
+) -> HttpResponse {
+    let result = if is_same_origin(&request.http) && request.visitor.may_act {
+        let agent = request.visitor.caller.agent.clone();
+        audit::on_behalf_of(agent, perform_action(&request, &SubmittedForm(form.into_inner())))
+            .await
     } else {
         Err(Code::InsufficientAccountPermissions.into())
     };
 
     // If the page's script sent the form, answer with JSON, so that the script can show the message
     // without leaving the page.
-    let headers = ask.request.headers();
+    let headers = request.http.headers();
     let is_script = headers.get(header::ACCEPT).is_some_and(|accept| accept == "application/json");
 
-    match outcome {
-        Ok(said) if is_script => {
-            guarded(HttpResponse::Ok()).json(json!({ "said": said.text, "to": said.to }))
+    match result {
+        Ok(outcome) if is_script => with_security_headers(HttpResponse::Ok())
+            .json(json!({ "said": outcome.text, "to": outcome.redirect })),
+        Ok(outcome) if outcome.is_shown_once => {
+            let text = html! { h1 { "Done" } pre { (outcome.text) } };
+            layout::respond(
+                &request,
+                HttpResponse::Ok(),
+                &HtmlPage::new("Done", vec![("done", text)]),
+            )
         }
-        Ok(said) if said.is_once => {
-            let text = html! { h1 { "Done" } pre { (said.text) } };
-            layout::answer(&ask, HttpResponse::Ok(), &Page::new("Done", vec![("done", text)]))
-        }
-        Ok(said) => {
-            let back = headers.get(header::REFERER).and_then(|from| from.to_str().ok());
-            let back =
-                said.to.or_else(|| back.map(str::to_owned)).unwrap_or_else(|| ROOT.to_owned());
-            guarded(HttpResponse::SeeOther()).insert_header((header::LOCATION, back)).finish()
+        Ok(outcome) => {
+            let return_url = headers.get(header::REFERER).and_then(|referer| referer.to_str().ok());
+            let return_url = outcome
+                .redirect
+                .or_else(|| return_url.map(str::to_owned))
+                .unwrap_or_else(|| ROOT.to_owned());
+            with_security_headers(HttpResponse::SeeOther())
+                .insert_header((header::LOCATION, return_url))
+                .finish()
         }
         Err(error) => {
             let status =
                 StatusCode::from_u16(error.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
             if is_script {
-                return guarded(HttpResponse::build(status)).json(json!({ "said": error.text() }));
+                return with_security_headers(HttpResponse::build(status))
+                    .json(json!({ "said": error.text() }));
             }
 
             let text = html! { h1 { "That was not done" } p.warning { (error.text()) } };
-            layout::answer(
-                &ask,
+            layout::respond(
+                &request,
                 HttpResponse::build(status),
-                &Page::new("Not done", vec![("error", text)]),
+                &HtmlPage::new("Not done", vec![("error", text)]),
             )
         }
     }
 }
 
 /// The message about a completed action, and the page to open next, if any.
-pub struct Said {
+pub struct ActionOutcome {
     text: String,
-    to: Option<String>,
+    redirect: Option<String>,
     /// Whether the message holds information that the user cannot look up later.
-    is_once: bool,
+    is_shown_once: bool,
 }
 
-impl Said {
-    pub fn here(text: &str) -> Result<Said, Error> {
-        Ok(Said { text: text.to_owned(), to: None, is_once: false })
+impl ActionOutcome {
+    pub fn message(text: &str) -> Result<ActionOutcome, Error> {
+        Ok(ActionOutcome { text: text.to_owned(), redirect: None, is_shown_once: false })
     }
 
-    pub fn once(text: String) -> Result<Said, Error> {
-        Ok(Said { text, to: None, is_once: true })
+    pub fn shown_once(text: String) -> Result<ActionOutcome, Error> {
+        Ok(ActionOutcome { text, redirect: None, is_shown_once: true })
     }
 
-    pub fn away(text: &str, to: String) -> Result<Said, Error> {
-        Ok(Said { text: text.to_owned(), to: Some(to), is_once: false })
+    pub fn redirect(text: &str, url: String) -> Result<ActionOutcome, Error> {
+        Ok(ActionOutcome { text: text.to_owned(), redirect: Some(url), is_shown_once: false })
     }
 }
 
-fn tasks(number: u64) -> String {
+fn task_count(number: u64) -> String {
     counted(number, "task")
 }
 
-async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
+async fn perform_action(
+    request: &PageRequest,
+    form: &SubmittedForm,
+) -> Result<ActionOutcome, Error> {
     let job = form.get("job");
     let task = form.get("task");
     let pool = form.get("pool");
     let node = form.get("node");
-    let nothing = Value::Null;
+    let no_body = Value::Null;
 
     match form.get("what") {
         // Retry all failed tasks, or one failure group.
         "retry" => match form.get("group").parse() {
-            Ok(group) => again(ask, job, Which::Group(group)).await,
-            Err(_) => again(ask, job, Which::Failed).await,
+            Ok(group) => retry(request, job, RetrySelection::Group(group)).await,
+            Err(_) => retry(request, job, RetrySelection::Failed).await,
         },
         "retry-chosen" => {
-            let chosen = chosen::tasks(ask, form, job).await?;
-            again(ask, job, Which::Tasks(chosen.iter().map(ToString::to_string).collect())).await
+            let selected = task_selection::selected_tasks(request, form, job).await?;
+            retry(
+                request,
+                job,
+                RetrySelection::Tasks(selected.iter().map(ToString::to_string).collect()),
+            )
+            .await
         }
         "end-chosen" => {
-            let ended = chosen::end(ask, job, &chosen::tasks(ask, form, job).await?).await?;
-            Said::here(&format!("{} cancelled.", tasks(ended as u64)))
+            let ended = task_selection::terminate(
+                request,
+                job,
+                &task_selection::selected_tasks(request, form, job).await?,
+            )
+            .await?;
+            ActionOutcome::message(&format!("{} cancelled.", task_count(ended as u64)))
         }
         // End the task if it is running, and then run it again.
         "task-again" => {
-            match ask.perform(Operation::TaskTerminate, &[job, task], &nothing).await {
+            match request.perform(Operation::TaskTerminate, &[job, task], &no_body).await {
                 Err(error) if error.code != Code::TaskCompleted => return Err(error),
                 _ => {}
             }
 
-            let account = ask.visitor.caller.account;
-            let names = JobId::new(job).ok().zip(TaskId::new(task).ok());
-            let is_over = |cluster: &Cluster| {
-                let found = names.as_ref().and_then(|(job, task)| {
+            let account = request.visitor.caller.account;
+            let ids = JobId::new(job).ok().zip(TaskId::new(task).ok());
+            let has_ended = |cluster: &Cluster| {
+                let record = ids.as_ref().and_then(|(job, task)| {
                     cluster.task_by_id(cluster.job_by_id(account, job)?.key, task)
                 });
-                found.is_none_or(|task| task.ended.is_some())
+                record.is_none_or(|task| task.ended.is_some())
             };
 
-            if !members::until(&ask.console.api.engine, ENDS_WITHIN, is_over).await {
-                return Said::here("The task is still ending. Retry it when it has ended.");
+            if !members::wait_until(&request.console.api.engine, TASK_END_TIMEOUT, has_ended).await
+            {
+                return ActionOutcome::message(
+                    "The task is still ending. Retry it when it has ended.",
+                );
             }
-            again(ask, job, Which::Tasks(vec![task.to_owned()])).await
+            retry(request, job, RetrySelection::Tasks(vec![task.to_owned()])).await
         }
         "pause" => {
-            ask.perform(Operation::JobDisable, &[job], &json!({ "disableTasks": "wait" })).await?;
-            Said::here("The job starts no more tasks. Running tasks will finish.")
+            request
+                .perform(Operation::JobDisable, &[job], &json!({ "disableTasks": "wait" }))
+                .await?;
+            ActionOutcome::message("The job starts no more tasks. Running tasks will finish.")
         }
         "resume" => {
-            ask.perform(Operation::JobEnable, &[job], &nothing).await?;
-            Said::here("Its tasks start again.")
+            request.perform(Operation::JobEnable, &[job], &no_body).await?;
+            ActionOutcome::message("Its tasks start again.")
         }
         "end" => {
-            ask.perform(
-                Operation::JobTerminate,
-                &[job],
-                &json!({ "terminateReason": "UserTerminate" }),
-            )
-            .await?;
-            Said::here("The job is being cancelled.")
+            request
+                .perform(
+                    Operation::JobTerminate,
+                    &[job],
+                    &json!({ "terminateReason": "UserTerminate" }),
+                )
+                .await?;
+            ActionOutcome::message("The job is being cancelled.")
         }
         "delete" => {
-            ask.perform(Operation::JobDelete, &[job], &nothing).await?;
-            Said::away("It is being deleted.", link(&[]))
+            request.perform(Operation::JobDelete, &[job], &no_body).await?;
+            ActionOutcome::redirect("It is being deleted.", link(&[]))
         }
         "priority" => {
-            ask.perform(
-                Operation::JobPatch,
-                &[job],
-                &json!({ "priority": form.number("priority")? }),
-            )
-            .await?;
-            Said::here("The priority is set.")
+            request
+                .perform(
+                    Operation::JobPatch,
+                    &[job],
+                    &json!({ "priority": form.number("priority")? }),
+                )
+                .await?;
+            ActionOutcome::message("The priority is set.")
         }
-        "needs" => job_needs::carry_out(ask, form).await,
+        "needs" => job_resources::change_resources(request, form).await,
         "task-end" => {
-            ask.perform(Operation::TaskTerminate, &[job, task], &nothing).await?;
-            Said::here("The task is being cancelled.")
+            request.perform(Operation::TaskTerminate, &[job, task], &no_body).await?;
+            ActionOutcome::message("The task is being cancelled.")
         }
         "node-disable" => {
             let body = json!({ "nodeDisableSchedulingOption": "taskcompletion" });
-            ask.perform(Operation::NodeDisableScheduling, &[pool, node], &body).await?;
-            Said::here("Draining: no more tasks will start here, and running ones will finish.")
+            request.perform(Operation::NodeDisableScheduling, &[pool, node], &body).await?;
+            ActionOutcome::message(
+                "Draining: no more tasks will start here, and running ones will finish.",
+            )
         }
         "node-enable" => {
-            ask.perform(Operation::NodeEnableScheduling, &[pool, node], &nothing).await?;
-            Said::here("New tasks can start here again.")
+            request.perform(Operation::NodeEnableScheduling, &[pool, node], &no_body).await?;
+            ActionOutcome::message("New tasks can start here again.")
         }
         "node-reboot" => {
-            ask.perform(Operation::NodeReboot, &[pool, node], &json!({})).await?;
-            Said::here("The node restarts.")
+            request.perform(Operation::NodeReboot, &[pool, node], &json!({})).await?;
+            ActionOutcome::message("The node restarts.")
         }
         "node-reboot-idle" => {
-            ask.perform(
-                Operation::NodeReboot,
-                &[pool, node],
-                &json!({ "nodeRebootOption": "taskcompletion" }),
-            )
-            .await?;
-            Said::here("The node restarts once its tasks have ended.")
+            request
+                .perform(
+                    Operation::NodeReboot,
+                    &[pool, node],
+                    &json!({ "nodeRebootOption": "taskcompletion" }),
+                )
+                .await?;
+            ActionOutcome::message("The node restarts once its tasks have ended.")
         }
         "node-reimage" => {
             // Propose the change directly, as `lote node reimage` does: the Batch operation works
             // only if an operator has enabled it.
-            ask.needs_key()?;
+            request.require_key()?;
             let change = NodeChange::Reimage(DeallocationOption::Requeue);
             let pool = PoolId::new(pool).map_err(|_| Code::PoolNotFound)?;
             let action = Action::NodeChange { pool, node: node.to_owned(), change };
-            ask.console.api.engine.propose(ask.visitor.caller.account, action).await??;
-            Said::here("The node is emptied, and restarts.")
+            request.console.api.engine.propose(request.visitor.caller.account, action).await??;
+            ActionOutcome::message("The node is emptied, and restarts.")
         }
         "node-start" => {
-            ask.perform(Operation::NodeStart, &[pool, node], &nothing).await?;
-            Said::here("The node is starting.")
+            request.perform(Operation::NodeStart, &[pool, node], &no_body).await?;
+            ActionOutcome::message("The node is starting.")
         }
         "pool-resize" => {
             let dedicated = form.number("dedicated")?;
             let low = form.number("low")?;
             let body = json!({ "targetDedicatedNodes": dedicated, "targetLowPriorityNodes": low });
-            resize(ask, pool, &body).await?;
-            Said::here("It is being resized.")
+            resize(request, pool, &body).await?;
+            ActionOutcome::message("It is being resized.")
         }
         "pool-formula" => {
             let body = json!({ "autoScaleFormula": form.get("formula") });
-            ask.perform(Operation::PoolEnableAutoScale, &[pool], &body).await?;
-            Said::here("The formula now sets the size of the pool.")
+            request.perform(Operation::PoolEnableAutoScale, &[pool], &body).await?;
+            ActionOutcome::message("The formula now sets the size of the pool.")
         }
         "pool-fixed" => {
-            ask.perform(Operation::PoolDisableAutoScale, &[pool], &nothing).await?;
-            Said::here("The pool keeps its present size.")
+            request.perform(Operation::PoolDisableAutoScale, &[pool], &no_body).await?;
+            ActionOutcome::message("The pool keeps its present size.")
         }
         "pool-start" => {
             let mut task =
-                ask.perform(Operation::PoolGet, &[pool], &nothing).await?["startTask"].take();
+                request.perform(Operation::PoolGet, &[pool], &no_body).await?["startTask"].take();
             if !task.is_object() {
                 task = json!({ "waitForSuccess": true });
             }
 
             task["commandLine"] = json!(form.get("command"));
-            ask.perform(Operation::PoolPatch, &[pool], &json!({ "startTask": task })).await?;
-            Said::here("New nodes run the start task, and so do nodes that you reboot.")
+            request.perform(Operation::PoolPatch, &[pool], &json!({ "startTask": task })).await?;
+            ActionOutcome::message("New nodes run the start task, and so do nodes that you reboot.")
         }
         "pool-reboot-failed" => {
-            let nodes = ask.console.api.engine.read(|cluster| {
+            let nodes = request.console.api.engine.read(|cluster| {
                 let pool =
-                    cluster.pool_by_id(ask.visitor.caller.account, &PoolId::new(pool).ok()?)?;
+                    cluster.pool_by_id(request.visitor.caller.account, &PoolId::new(pool).ok()?)?;
                 let nodes = cluster
                     .nodes_of(pool.key, None)
                     .filter(|node| node.state == NodeState::StartTaskFailed);
@@ -274,55 +312,67 @@ async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
             });
 
             for node in nodes.ok_or(Code::PoolNotFound)? {
-                ask.perform(Operation::NodeReboot, &[pool, &node], &json!({})).await?;
+                request.perform(Operation::NodeReboot, &[pool, &node], &json!({})).await?;
             }
-            Said::here("The nodes restart.")
+            ActionOutcome::message("The nodes restart.")
         }
         "container-make" => {
             let name = form.get("name").trim();
-            let Caller { account, person, .. } = &ask.visitor.caller;
-            let made = ask.console.blobs.make_container(*account, name, person.as_ref()).await;
-            made.map_err(|why| Error::new(Code::InvalidRequestBody).because(why))?;
-            Said::here("The container has been created.")
+            let BatchCaller { account, person, .. } = &request.visitor.caller;
+            let result =
+                request.console.blobs.make_container(*account, name, person.as_ref()).await;
+            result.map_err(|reason| Error::new(Code::InvalidRequestBody).because(reason))?;
+            ActionOutcome::message("The container has been created.")
         }
         "pool-delete" => {
-            ask.perform(Operation::PoolDelete, &[pool], &nothing).await?;
-            Said::away("It is being deleted.", link(&["pools"]))
+            request.perform(Operation::PoolDelete, &[pool], &no_body).await?;
+            ActionOutcome::redirect("It is being deleted.", link(&["pools"]))
         }
-        "blobs-delete" => deletion::carry_out(ask, form).await,
-        what if what.starts_with("schedule-") => schedules::carry_out(ask, form).await,
-        _ => operate::carry_out(ask, form).await,
+        "blobs-delete" => deletion::delete_files(request, form).await,
+        action if action.starts_with("schedule-") => schedules::perform_action(request, form).await,
+        _ => admin_actions::perform(request, form).await,
     }
 }
 
 /// Resizes a pool, replacing any resize in progress, as `lote pool resize` does.
-async fn resize(ask: &PageRequest, pool: &str, body: &Value) -> Result<(), Error> {
-    let began = monotonic();
+async fn resize(request: &PageRequest, pool: &str, body: &Value) -> Result<(), Error> {
+    let started = monotonic();
     loop {
-        match ask.perform(Operation::PoolResize, &[pool], body).await {
+        match request.perform(Operation::PoolResize, &[pool], body).await {
             Err(error)
-                if error.code == Code::PoolBeingResized && monotonic() < began + STOPS_WITHIN => {}
+                if error.code == Code::PoolBeingResized
+                    && monotonic() < started + RESIZE_STOP_TIMEOUT => {}
             resized => return resized.map(drop),
         }
 
         // Ignore an error: the resize may have just ended.
-        let _ = ask.perform(Operation::PoolStopResize, &[pool], &Value::Null).await;
-        tokio::time::sleep(LOOK_EVERY).await;
+        let _ = request.perform(Operation::PoolStopResize, &[pool], &Value::Null).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn again(ask: &PageRequest, job: &str, which: Which) -> Result<Said, Error> {
-    let Retried { job: there, tasks: number, waiting_again, still_skipped, warnings, .. } =
-        run_again(ask, job, which).await?;
+async fn retry(
+    request: &PageRequest,
+    job: &str,
+    selection: RetrySelection,
+) -> Result<ActionOutcome, Error> {
+    let RetryResponse {
+        job: retry_job, tasks: count, waiting_again, still_skipped, warnings, ..
+    } = retry_tasks(request, job, selection).await?;
 
-    let mut sentences = vec![format!("{} will run again.", tasks(number))];
+    let mut sentences = vec![format!("{} will run again.", task_count(count))];
     sentences.extend(
         (!waiting_again.is_empty())
             .then(|| format!("These jobs wait again: {}.", waiting_again.join(", "))),
     );
-    sentences.extend(still_skipped.iter().map(|(job, why)| format!("{job} stays skipped. {why}")));
+    sentences
+        .extend(still_skipped.iter().map(|(job, reason)| format!("{job} stays skipped. {reason}")));
     sentences.extend(warnings.iter().map(|warning| format!("Note: {warning}")));
 
     let text = sentences.join(" ");
-    if there == job { Said::here(&text) } else { Said::away(&text, link(&["jobs", &there])) }
+    if retry_job == job {
+        ActionOutcome::message(&text)
+    } else {
+        ActionOutcome::redirect(&text, link(&["jobs", &retry_job]))
+    }
 }

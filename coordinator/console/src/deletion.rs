@@ -1,41 +1,44 @@
 //! Deletes files and folders of a container, after a confirmation page that counts them.
 
-use super::actions::{Form, Said};
-use super::address::{Address, link};
-use super::layout::{FormAction, Page, button};
-use super::{PageRequest, words};
+use super::actions::{ActionOutcome, SubmittedForm};
+use super::layout::{FormAction, HtmlPage, button};
+use super::page_url::{PageUrl, link};
+use super::{PageRequest, format};
 use futures::{StreamExt, stream};
 use lote_coordinator::api::batch::errors::{Code, Error};
-use lote_coordinator::auth::rights::{Right, Thing, refusal};
+use lote_coordinator::auth::rights::{ResourceRef, Right, refusal_message};
 use lote_core::state::Action;
-use lote_core::state::blobs::{BlobAction, Item};
-use lote_types::words::size;
+use lote_core::state::blobs::{BlobAction, BlobListEntry};
+use lote_types::format::size;
 use maud::html;
 
 /// Number of files listed per batch.
-const PAGE: usize = 1_000;
-const AT_ONCE: usize = 64;
+const BATCH_SIZE: usize = 1_000;
+const CONCURRENT_DELETES_MAX: usize = 64;
 
 /// Lists one batch of the files with `prefix`, starting at `marker` inclusive. Also returns the
 /// next batch's marker.
-fn some(
-    ask: &PageRequest,
+fn list_batch(
+    request: &PageRequest,
     container: &str,
     prefix: &str,
     marker: &str,
 ) -> (Vec<(String, u64)>, Option<String>) {
-    ask.console.api.engine.read(|cluster| {
-        let account = ask.visitor.caller.account;
-        let Ok(page) = cluster.blobs().list_blobs(account, container, prefix, None, marker, PAGE)
+    request.console.api.engine.read(|cluster| {
+        let account = request.visitor.caller.account;
+        let Ok(page) =
+            cluster.blobs().list_blobs(account, container, prefix, None, marker, BATCH_SIZE)
         else {
             return (Vec::new(), None);
         };
 
-        let blob = |item: Item| match item {
-            Item::Blob(name, blob) => Some((name.to_owned(), blob.content.length)),
-            Item::Prefix(_) => None,
+        let name_and_length = |item: BlobListEntry| match item {
+            BlobListEntry::Blob(name, name_and_length) => {
+                Some((name.to_owned(), name_and_length.content.length))
+            }
+            BlobListEntry::Prefix(_) => None,
         };
-        (page.items.into_iter().filter_map(blob).collect(), page.next)
+        (page.items.into_iter().filter_map(name_and_length).collect(), page.next)
     })
 }
 
@@ -46,16 +49,16 @@ fn is_folder(name: &str) -> bool {
 }
 
 /// Asks the user to confirm the deletion of the file or folder in the address.
-pub async fn page(ask: &PageRequest, address: &Address, container: &str) -> Page {
+pub async fn page(request: &PageRequest, address: &PageUrl, container: &str) -> HtmlPage {
     let name = address.get("name");
 
     let mut files = 0;
     let mut bytes = 0;
     let mut marker = String::new();
     loop {
-        let (found, next) = some(ask, container, name, &marker);
-        let meant = found.iter().filter(|(found, _)| is_folder(name) || found == name);
-        meant.for_each(|(_, length)| (files, bytes) = (files + 1, bytes + length));
+        let (found, next) = list_batch(request, container, name, &marker);
+        let matching = found.iter().filter(|(found, _)| is_folder(name) || found == name);
+        matching.for_each(|(_, length)| (files, bytes) = (files + 1, bytes + length));
 
         match next {
             Some(next) if is_folder(name) => marker = next,
@@ -64,41 +67,47 @@ pub async fn page(ask: &PageRequest, address: &Address, container: &str) -> Page
         tokio::task::yield_now().await;
     }
 
-    let what = match name {
-        "" => format!("the container {container} with {}", counted(files)),
-        folder if is_folder(folder) => format!("{} below {folder}", counted(files)),
+    let description = match name {
+        "" => format!("the container {container} with {}", format_file_count(files)),
+        folder if is_folder(folder) => format!("{} below {folder}", format_file_count(files)),
         file => format!("the file {file}"),
     };
 
     let names = [("container", container), ("name", name)];
-    let back = address.with(&[("delete", ""), ("name", "")]);
+    let back_url = address.with(&[("delete", ""), ("name", "")]);
     let html = html! {
-        h1 { "Delete " (what) "?" }
+        h1 { "Delete " (description) "?" }
         p { (size(bytes)) ". This cannot be undone." }
         div.head {
-            (button(ask, "Delete", &FormAction { what: "blobs-delete", names: &names, asks: None }))
-            a.button href=(back) { "Keep" }
+            (button(request, "Delete", &FormAction { kind: "blobs-delete", targets: &names, confirmation: None }))
+            a.button href=(back_url) { "Keep" }
         }
     };
-    Page::new("Delete files", vec![("delete", html)])
+    HtmlPage::new("Delete files", vec![("delete", html)])
 }
 
-fn counted(files: u64) -> String {
-    words::counted(files, "file")
+fn format_file_count(files: u64) -> String {
+    format::counted(files, "file")
 }
 
-pub async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
+pub async fn delete_files(
+    request: &PageRequest,
+    form: &SubmittedForm,
+) -> Result<ActionOutcome, Error> {
     let container = form.get("container");
     let name = form.get("name");
-    if !ask.has_container(Right::Change, container) {
-        let who = ask.console.api.engine.read(|cluster| ask.visitor.caller.who(cluster));
-        let why = refusal(&who, Right::Change, Thing::Container(container), None);
-        return Err(Error::new(Code::InsufficientAccountPermissions).because(why));
+    if !request.has_container_right(Right::Change, container) {
+        let principal =
+            request.console.api.engine.read(|cluster| request.visitor.caller.who(cluster));
+        let reason =
+            refusal_message(&principal, Right::Change, ResourceRef::Container(container), None);
+        return Err(Error::new(Code::InsufficientAccountPermissions).because(reason));
     }
 
-    let account = ask.visitor.caller.account;
-    let propose = |action| ask.console.api.engine.propose(account, Action::Blob(Box::new(action)));
-    let storage = link(&["storage"]);
+    let account = request.visitor.caller.account;
+    let propose =
+        |action| request.console.api.engine.propose(account, Action::Blob(Box::new(action)));
+    let storage_url = link(&["storage"]);
 
     if name.is_empty() {
         let delete = BlobAction::ContainerDelete {
@@ -106,24 +115,24 @@ pub async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
             condition: Default::default(),
         };
         propose(delete).await??;
-        return Said::away("The container is deleted.", storage);
+        return ActionOutcome::redirect("The container is deleted.", storage_url);
     }
 
     let mut deleted = 0;
     let mut marker = String::new();
     loop {
-        let (found, next) = some(ask, container, name, &marker);
-        let meant = found
+        let (found, next) = list_batch(request, container, name, &marker);
+        let matching = found
             .into_iter()
             .map(|(found, _)| found)
             .filter(|found| is_folder(name) || found == name);
 
-        let deleting = stream::iter(meant).map(|blob| {
+        let deletions = stream::iter(matching).map(|blob| {
             let condition = Default::default();
             propose(BlobAction::Delete { container: container.to_owned(), blob, condition })
         });
-        let mut deleting = deleting.buffer_unordered(AT_ONCE);
-        while let Some(reply) = deleting.next().await {
+        let mut deletions = deletions.buffer_unordered(CONCURRENT_DELETES_MAX);
+        while let Some(reply) = deletions.next().await {
             reply??;
             deleted += 1;
         }
@@ -140,5 +149,8 @@ pub async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
         .rsplit_once('/')
         .map_or(String::new(), |(parent, _)| format!("{parent}/"));
     let query = [("container", container), ("below", &*parent)];
-    Said::away(&format!("{} deleted.", counted(deleted)), Address::at(&["storage"]).with(&query))
+    ActionOutcome::redirect(
+        &format!("{} deleted.", format_file_count(deleted)),
+        PageUrl::from_segments(&["storage"]).with(&query),
+    )
 }

@@ -13,13 +13,13 @@ pub mod new_job;
 mod pool;
 mod schedule;
 
-use super::actions::is_from_here;
-use super::address::Address;
-use super::layout::{self, Page};
-use super::{PageRequest, guarded};
+use super::actions::is_same_origin;
+use super::layout::{self, HtmlPage};
+use super::page_url::PageUrl;
+use super::{PageRequest, with_security_headers};
 use actix_web::http::header;
 use actix_web::{HttpResponse, web};
-pub use copy::copy_of;
+pub use copy::copy_job;
 use lote_coordinator::api::batch::errors::{Code, Error};
 use lote_coordinator::audit;
 use maud::{Markup, html};
@@ -28,75 +28,75 @@ use std::str::FromStr;
 
 /// The values that a user typed into a form, and the errors in them.
 #[derive(Debug, Clone, Default)]
-pub struct Typed {
+pub struct FormValues {
     values: Vec<(String, String)>,
     /// Errors by field name. An error with an empty name concerns the whole form.
-    wrong: Vec<(&'static str, String)>,
+    errors: Vec<(&'static str, String)>,
 }
 
-impl Typed {
+impl FormValues {
     /// A field's trimmed value; empty if the field is missing.
     pub fn get(&self, name: &str) -> &str {
-        self.values.iter().find(|(known, _)| known == name).map_or("", |(_, value)| value.trim())
+        self.values.iter().find(|(field, _)| field == name).map_or("", |(_, value)| value.trim())
     }
 
     pub fn set(&mut self, name: &str, value: impl ToString) {
-        self.values.retain(|(known, _)| known != name);
+        self.values.retain(|(field, _)| field != name);
         self.values.push((name.to_owned(), value.to_string()));
     }
 
-    pub fn refuse(&mut self, name: &'static str, why: impl Into<String>) {
-        self.wrong.push((name, why.into()));
+    pub fn add_error(&mut self, name: &'static str, message: impl Into<String>) {
+        self.errors.push((name, message.into()));
     }
 
-    pub fn is_good(&self) -> bool {
-        self.wrong.is_empty()
+    pub fn is_valid(&self) -> bool {
+        self.errors.is_empty()
     }
 
-    /// Returns a required field, and records the error `why` if it is empty.
-    pub fn needed(&mut self, name: &'static str, why: &str) -> String {
+    /// Returns a required field, and records the error `message` if it is empty.
+    pub fn require(&mut self, name: &'static str, message: &str) -> String {
         if self.get(name).is_empty() {
-            self.refuse(name, why);
+            self.add_error(name, message);
         }
         self.get(name).to_owned()
     }
 
     /// Parses a field; `None` if it is empty or invalid.
-    pub fn read<T: FromStr<Err: Display>>(&mut self, name: &'static str) -> Option<T> {
+    pub fn parse<T: FromStr<Err: Display>>(&mut self, name: &'static str) -> Option<T> {
         let text = self.get(name).to_owned();
-        let read = (!text.is_empty()).then(|| text.parse::<T>())?;
-        read.map_err(|error| self.refuse(name, error.to_string())).ok()
+        let parsed = (!text.is_empty()).then(|| text.parse::<T>())?;
+        parsed.map_err(|error| self.add_error(name, error.to_string())).ok()
     }
 
-    /// Parses an integer within these bounds. Returns `usual` if the field is empty or invalid.
-    pub fn number(&mut self, name: &'static str, (least, most): (i64, i64), usual: i64) -> i64 {
+    /// Parses an integer within these bounds. Returns `default` if the field is empty or invalid.
+    pub fn number(&mut self, name: &'static str, (min, max): (i64, i64), default: i64) -> i64 {
         match self.get(name) {
-            "" => usual,
+            "" => default,
             text => match text.parse() {
-                Ok(number) if (least..=most).contains(&number) => number,
+                Ok(number) if (min..=max).contains(&number) => number,
                 _ => {
-                    let why = format!("`{text}` is no whole number from {least} to {most}");
-                    self.refuse(name, why);
-                    usual
+                    let message = format!("`{text}` is no whole number from {min} to {max}");
+                    self.add_error(name, message);
+                    default
                 }
             },
         }
     }
 
-    fn why(&self, name: &str) -> Option<String> {
-        let all: Vec<&str> = self
-            .wrong
+    fn error_for(&self, name: &str) -> Option<String> {
+        let messages: Vec<&str> = self
+            .errors
             .iter()
-            .filter(|(known, _)| *known == name)
-            .map(|(_, why)| why.as_str())
+            .filter(|(field, _)| *field == name)
+            .map(|(_, message)| message.as_str())
             .collect();
-        (!all.is_empty()).then(|| all.join("; "))
+        (!messages.is_empty()).then(|| messages.join("; "))
     }
 }
 
 /// A text input of a form.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Field<'a> {
+pub struct TextField<'a> {
     pub name: &'a str,
     pub label: &'a str,
     pub hint: &'a str,
@@ -106,27 +106,27 @@ pub struct Field<'a> {
     pub choices: &'a [String],
 }
 
-impl Field<'_> {
-    pub fn shown(self, typed: &Typed) -> Markup {
-        let Field { name, label, hint, rows, choices } = self;
-        let why = typed.why(name);
-        let note = format!("{name}-note");
-        let list = format!("{name}-list");
-        let about = (why.is_some() || !hint.is_empty()).then_some(&note);
-        let invalid = why.is_some().then_some("true");
+impl TextField<'_> {
+    pub fn render(self, values: &FormValues) -> Markup {
+        let TextField { name, label, hint, rows, choices } = self;
+        let error = values.error_for(name);
+        let note_id = format!("{name}-note");
+        let list_id = format!("{name}-list");
+        let described_by = (error.is_some() || !hint.is_empty()).then_some(&note_id);
+        let invalid = error.is_some().then_some("true");
 
         html! {
             div.field {
                 label for=(name) { (label) }
                 @if let Some(rows) = rows {
-                    textarea id=(name) name=(name) rows=(rows) aria-invalid=[invalid] aria-describedby=[about] { "\n" (typed.get(name)) }
+                    textarea id=(name) name=(name) rows=(rows) aria-invalid=[invalid] aria-describedby=[described_by] { "\n" (values.get(name)) }
                 } @else {
-                    input id=(name) name=(name) value=(typed.get(name)) list=[(!choices.is_empty()).then_some(&list)]
-                        autocomplete="off" aria-invalid=[invalid] aria-describedby=[about];
+                    input id=(name) name=(name) value=(values.get(name)) list=[(!choices.is_empty()).then_some(&list_id)]
+                        autocomplete="off" aria-invalid=[invalid] aria-describedby=[described_by];
                 }
-                @if !choices.is_empty() { datalist id=(list) { @for choice in choices { option value=(choice) {} } } }
-                @if about.is_some() {
-                    p.note id=(note) { @if let Some(why) = &why { strong.wrong { (why) } " " } (hint) }
+                @if !choices.is_empty() { datalist id=(list_id) { @for choice in choices { option value=(choice) {} } } }
+                @if described_by.is_some() {
+                    p.note id=(note_id) { @if let Some(error) = &error { strong.wrong { (error) } " " } (hint) }
                 }
             }
         }
@@ -135,89 +135,98 @@ impl Field<'_> {
 
 /// The kind of object that a form creates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum FormKind {
     Job,
     Pool,
     Schedule,
 }
 
-impl Kind {
-    fn of(name: &str) -> Option<Kind> {
+impl FormKind {
+    fn parse(name: &str) -> Option<FormKind> {
         Some(match name {
-            "job" => Kind::Job,
-            "pool" => Kind::Pool,
-            "schedule" => Kind::Schedule,
+            "job" => FormKind::Job,
+            "pool" => FormKind::Pool,
+            "schedule" => FormKind::Schedule,
             _ => return None,
         })
     }
 
     fn title(self) -> &'static str {
         match self {
-            Kind::Job => "New job",
-            Kind::Pool => "New pool",
-            Kind::Schedule => "New schedule",
+            FormKind::Job => "New job",
+            FormKind::Pool => "New pool",
+            FormKind::Schedule => "New schedule",
         }
     }
 
     /// Returns the form's initial values.
-    fn begin(self, ask: &PageRequest, address: &Address) -> Typed {
+    fn initial_values(self, request: &PageRequest, address: &PageUrl) -> FormValues {
         match self {
-            Kind::Job => job::begin(ask, address),
-            Kind::Pool => pool::begin(),
-            Kind::Schedule => Typed::default(),
+            FormKind::Job => job::initial_values(request, address),
+            FormKind::Pool => pool::initial_values(),
+            FormKind::Schedule => FormValues::default(),
         }
     }
 
-    fn fields(self, ask: &PageRequest, typed: &Typed) -> Markup {
+    fn fields(self, request: &PageRequest, values: &FormValues) -> Markup {
         match self {
-            Kind::Job => job::fields(ask, typed),
-            Kind::Pool => pool::fields(typed),
-            Kind::Schedule => schedule::fields(ask, typed),
+            FormKind::Job => job::fields(request, values),
+            FormKind::Pool => pool::fields(values),
+            FormKind::Schedule => schedule::fields(request, values),
         }
     }
 
     /// The CLI command that is equivalent to the valid part of the input.
-    fn command(self, ask: &PageRequest, typed: &mut Typed) -> String {
+    fn command(self, request: &PageRequest, values: &mut FormValues) -> String {
         match self {
-            Kind::Job => {
-                let mut job = job::read(typed);
-                job::expand(ask, typed, &mut job);
+            FormKind::Job => {
+                let mut job = job::parse(values);
+                job::expand(request, values, &mut job);
                 job.command()
             }
-            Kind::Pool => pool::command(typed),
-            Kind::Schedule => schedule::command(typed, (ask.console.api.clock)()),
+            FormKind::Pool => pool::command(values),
+            FormKind::Schedule => schedule::command(values, (request.console.api.clock)()),
         }
     }
 
     /// Creates the object and returns the URL of its page; `None` if the input is invalid.
-    async fn make(self, ask: &PageRequest, typed: &mut Typed) -> Result<Option<String>, Error> {
+    async fn create(
+        self,
+        request: &PageRequest,
+        values: &mut FormValues,
+    ) -> Result<Option<String>, Error> {
         match self {
-            Kind::Job => job::make(ask, typed).await,
-            Kind::Pool => pool::make(ask, typed).await,
-            Kind::Schedule => schedule::make(ask, typed).await,
+            FormKind::Job => job::create(request, values).await,
+            FormKind::Pool => pool::create(request, values).await,
+            FormKind::Schedule => schedule::create(request, values).await,
         }
     }
 }
 
 /// Renders the form `name`; `None` if there is no such form.
-pub fn page(ask: &PageRequest, address: &Address, name: &str) -> Option<Page> {
-    let kind = Kind::of(name)?;
-    let mut typed = kind.begin(ask, address);
+pub fn page(request: &PageRequest, address: &PageUrl, name: &str) -> Option<HtmlPage> {
+    let kind = FormKind::parse(name)?;
+    let mut values = kind.initial_values(request, address);
 
     // A form that was not filled in yet shows no errors.
-    let command = kind.command(ask, &mut typed.clone());
-    typed.wrong.retain(|(name, _)| name.is_empty());
-    Some(shown(ask, kind, &typed, &command))
+    let command = kind.command(request, &mut values.clone());
+    values.errors.retain(|(name, _)| name.is_empty());
+    Some(render_form(request, kind, &values, &command))
 }
 
-fn shown(ask: &PageRequest, kind: Kind, typed: &Typed, command: &str) -> Page {
+fn render_form(
+    request: &PageRequest,
+    kind: FormKind,
+    values: &FormValues,
+    command: &str,
+) -> HtmlPage {
     let html = html! {
         h1 { (kind.title()) }
-        @if !ask.may_add() { p.warning { "You are signed in to look only." } }
+        @if !request.may_add() { p.warning { "You are signed in to look only." } }
         @else {
-            @if let Some(why) = typed.why("") { p.warning role="alert" { (why) } }
-            form.fields method="post" action=(ask.request.uri().path()) {
-                (kind.fields(ask, typed))
+            @if let Some(message) = values.error_for("") { p.warning role="alert" { (message) } }
+            form.fields method="post" action=(request.http.uri().path()) {
+                (kind.fields(request, values))
                 div.head {
                     button.main { "Create" }
                     button name="look" value="command" data-look { "Show the command" }
@@ -226,56 +235,60 @@ fn shown(ask: &PageRequest, kind: Kind, typed: &Typed, command: &str) -> Page {
                     h2 { "The same as a command" }
                     pre tabindex="0" { (command) }
                     button type="button" data-copy=(command) { "Copy" }
-                    @if kind == Kind::Job { p.note { "The form's tasks start in an empty folder. From a terminal, the command may use your current folder and environment." } }
+                    @if kind == FormKind::Job { p.note { "The form's tasks start in an empty folder. From a terminal, the command may use your current folder and environment." } }
                 }
             }
         }
     };
-    Page::new(kind.title(), vec![("form", html)])
+    HtmlPage::new(kind.title(), vec![("form", html)])
 }
 
 /// Handles a submitted form.
-pub async fn take(ask: PageRequest, form: web::Form<Vec<(String, String)>>) -> HttpResponse {
-    let address = Address::of(&ask.request);
+pub async fn submit(request: PageRequest, form: web::Form<Vec<(String, String)>>) -> HttpResponse {
+    let address = PageUrl::from_request(&request.http);
     let kind = match &address.parts[..] {
-        [first, name] if first == "new" => Kind::of(name),
+        [first, name] if first == "new" => FormKind::parse(name),
         _ => None,
     };
     let Some(kind) = kind else {
-        return layout::answer(&ask, HttpResponse::NotFound(), &layout::missing());
+        return layout::respond(&request, HttpResponse::NotFound(), &layout::not_found_page());
     };
 
-    let mut typed = Typed { values: form.into_inner(), wrong: Vec::new() };
-    let only_looks = !typed.get("look").is_empty();
-    let made = match is_from_here(&ask.request) && ask.may_add() {
-        _ if only_looks => Ok(None),
+    let mut values = FormValues { values: form.into_inner(), errors: Vec::new() };
+    let is_preview = !values.get("look").is_empty();
+    let created = match is_same_origin(&request.http) && request.may_add() {
+        _ if is_preview => Ok(None),
         true => {
-            audit::on_behalf(ask.visitor.caller.agent.clone(), kind.make(&ask, &mut typed)).await
+            audit::on_behalf_of(
+                request.visitor.caller.agent.clone(),
+                kind.create(&request, &mut values),
+            )
+            .await
         }
         false => Err(Code::InsufficientAccountPermissions.into()),
     };
 
-    match made {
-        Ok(Some(to)) => {
-            return guarded(HttpResponse::SeeOther())
-                .insert_header((header::LOCATION, to))
+    match created {
+        Ok(Some(location)) => {
+            return with_security_headers(HttpResponse::SeeOther())
+                .insert_header((header::LOCATION, location))
                 .finish();
         }
         Ok(None) => {}
-        Err(error) => typed.refuse(field_of(&error), error.text()),
+        Err(error) => values.add_error(field_for_error(&error), error.text()),
     }
 
-    let before = typed.wrong.len();
-    let command = kind.command(&ask, &mut typed);
-    if !only_looks {
-        typed.wrong.truncate(before);
+    let error_count = values.errors.len();
+    let command = kind.command(&request, &mut values);
+    if !is_preview {
+        values.errors.truncate(error_count);
     }
 
-    layout::answer(&ask, HttpResponse::Ok(), &shown(&ask, kind, &typed, &command))
+    layout::respond(&request, HttpResponse::Ok(), &render_form(&request, kind, &values, &command))
 }
 
 /// Returns the form field beside which an API error is shown.
-fn field_of(error: &Error) -> &'static str {
+fn field_for_error(error: &Error) -> &'static str {
     let property = error
         .values
         .iter()

@@ -1,9 +1,9 @@
 //! Serves the manual, even without sign-in, because clusters often have no internet access.
 
-use super::{ROOT, guarded, layout};
+use super::{ROOT, layout, with_security_headers};
 use actix_web::http::header;
 use actix_web::{HttpResponse, web};
-use lote_shared::manual::{Manual, START};
+use lote_shared::manual::{INDEX_PAGE, Manual};
 use maud::{Markup, PreEscaped, html};
 use pulldown_cmark::{CowStr, Event, Options, Parser, Tag, TagEnd};
 use serde::Deserialize;
@@ -12,115 +12,116 @@ use std::collections::BTreeMap;
 /// Registers the manual's pages; call this before registering the pages that need a cookie.
 pub fn service(config: &mut web::ServiceConfig) {
     config
-        .route("/lote/ui/help", web::get().to(start))
+        .route("/lote/ui/help", web::get().to(redirect_to_start))
         .route("/lote/ui/help/search", web::get().to(search))
         .route("/lote/ui/help/{path:.*}", web::get().to(show));
 }
 
-fn address(path: &str) -> String {
+fn help_url(path: &str) -> String {
     format!("{ROOT}/help/{path}")
 }
 
-async fn start() -> HttpResponse {
-    HttpResponse::Found().insert_header((header::LOCATION, address(START))).finish()
+async fn redirect_to_start() -> HttpResponse {
+    HttpResponse::Found().insert_header((header::LOCATION, help_url(INDEX_PAGE))).finish()
 }
 
 #[derive(Debug, Deserialize)]
-struct Question {
+struct ManualSearchQuery {
     #[serde(default)]
     q: String,
 }
 
-async fn search(asked: web::Query<Question>) -> HttpResponse {
-    let found = Manual::carried().search(&asked.q);
+async fn search(query: web::Query<ManualSearchQuery>) -> HttpResponse {
+    let hits = Manual::installed().search(&query.q);
     let body = html! {
         h1 { "Search" }
-        @if found.is_empty() { p { "No page has these words. " a href=(address(START)) { "All pages" } } }
+        @if hits.is_empty() { p { "No page has these words. " a href=(help_url(INDEX_PAGE)) { "All pages" } } }
         dl {
-            @for found in &found {
-                dt { a href=(format!("{}#{}", address(found.path), anchor(found.heading))) { (found.heading) } " · " (found.title) }
-                dd.note { (found.line) }
+            @for hits in &hits {
+                dt { a href=(format!("{}#{}", help_url(hits.path), anchor(hits.heading))) { (hits.heading) } " · " (hits.title) }
+                dd.note { (hits.line) }
             }
         }
     };
-    page("Search", &asked.q, &body)
+    page("Search", &query.q, &body)
 }
 
 async fn show(path: web::Path<String>) -> HttpResponse {
-    let manual = Manual::carried();
+    let manual = Manual::installed();
     if let Some(text) = manual.page(&path) {
         let title = text.lines().find_map(|line| line.strip_prefix("# ")).unwrap_or("Manual");
-        return page(title, "", &drawn(text));
+        return page(title, "", &render_markdown(text));
     }
 
     if let Some(file) = manual.file(&path) {
-        let kind = if path.ends_with(".webp") { "image/webp" } else { "text/plain; charset=utf-8" };
-        return guarded(HttpResponse::Ok()).content_type(kind).body(file);
+        let content_type =
+            if path.ends_with(".webp") { "image/webp" } else { "text/plain; charset=utf-8" };
+        return with_security_headers(HttpResponse::Ok()).content_type(content_type).body(file);
     }
 
     let files: Vec<&str> = manual.below(&path).collect();
     let body = html! {
         @if files.is_empty() {
             h1 { "Not in the manual" }
-            p { "This is a part of Lote's source code, or there is no such page. " a href=(address(START)) { "All pages" } }
+            p { "This is a part of Lote's source code, or there is no such page. " a href=(help_url(INDEX_PAGE)) { "All pages" } }
         } @else {
             h1 { (path) }
-            ul { @for file in &files { li { a href=(address(file)) { (file) } } } }
+            ul { @for file in &files { li { a href=(help_url(file)) { (file) } } } }
         }
     };
 
-    let mut answer = page("Manual", "", &body);
+    let mut response = page("Manual", "", &body);
     if files.is_empty() {
-        *answer.status_mut() = actix_web::http::StatusCode::NOT_FOUND;
+        *response.status_mut() = actix_web::http::StatusCode::NOT_FOUND;
     }
-    answer
+    response
 }
 
-fn page(title: &str, question: &str, body: &Markup) -> HttpResponse {
+fn page(title: &str, query: &str, body: &Markup) -> HttpResponse {
     let body = html! {
-        form.head role="search" action=(address("search")) {
-            a href=(address(START)) { "Manual" }
-            input type="search" name="q" value=(question) placeholder="How do I …" aria-label="Search the manual";
+        form.head role="search" action=(help_url("search")) {
+            a href=(help_url(INDEX_PAGE)) { "Manual" }
+            input type="search" name="q" value=(query) placeholder="How do I …" aria-label="Search the manual";
             a href=(ROOT) { "Console" }
         }
         article.manual { (body) }
     };
-    layout::still(title, &body)
+    layout::static_page(title, &body)
 }
 
 /// Returns the URL fragment of a heading, by GitHub's rules.
 fn anchor(heading: &str) -> String {
-    let kept = heading
+    let characters = heading
         .chars()
         .filter(|letter| letter.is_alphanumeric() || [' ', '-', '_'].contains(letter));
-    kept.collect::<String>().to_lowercase().replace(' ', "-")
+    characters.collect::<String>().to_lowercase().replace(' ', "-")
 }
 
 /// Renders Markdown as HTML. Links need no rewriting, because the URLs mirror the paths in the
 /// repository.
-fn drawn(text: &str) -> Markup {
+fn render_markdown(text: &str) -> Markup {
     let mut events: Vec<Event> = Parser::new_ext(text, Options::ENABLE_TABLES).collect();
-    let mut used: BTreeMap<String, usize> = BTreeMap::new();
-    for at in 0..events.len() {
-        if !matches!(events[at], Event::Start(Tag::Heading { .. })) {
+    let mut anchor_counts: BTreeMap<String, usize> = BTreeMap::new();
+    for index in 0..events.len() {
+        if !matches!(events[index], Event::Start(Tag::Heading { .. })) {
             continue;
         }
 
-        let inside = events[at..]
+        let heading_events = events[index..]
             .iter()
             .take_while(|event| !matches!(event, Event::End(TagEnd::Heading(_))));
-        let words: String = inside
+        let heading: String = heading_events
             .filter_map(|event| match event {
                 Event::Text(text) | Event::Code(text) => Some(text.as_ref()),
                 _ => None,
             })
             .collect();
 
-        let name = anchor(&words);
-        let earlier = used.entry(name.clone()).or_default();
+        let name = anchor(&heading);
+        let earlier = anchor_counts.entry(name.clone()).or_default();
         let name = if *earlier == 0 { name } else { format!("{name}-{earlier}") };
         *earlier += 1;
-        if let Event::Start(Tag::Heading { id, .. }) = &mut events[at] {
+        if let Event::Start(Tag::Heading { id, .. }) = &mut events[index] {
             *id = Some(CowStr::from(name));
         }
     }
@@ -133,13 +134,14 @@ fn drawn(text: &str) -> Markup {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_shared::manual::of_this_checkout;
+    use lote_shared::manual::from_checkout;
 
     #[test]
     fn headings_have_the_names_that_links_use() {
-        let html =
-            drawn("# A `b` c\n\n## Same\n\n## Same\n\n| a |\n| --- |\n| <script>x</script> |\n")
-                .into_string();
+        let html = render_markdown(
+            "# A `b` c\n\n## Same\n\n## Same\n\n| a |\n| --- |\n| <script>x</script> |\n",
+        )
+        .into_string();
         assert!(html.contains(r#"<h1 id="a-b-c">"#), "{html}");
         assert!(
             html.contains(r#"<h2 id="same">"#) && html.contains(r#"<h2 id="same-1">"#),
@@ -151,9 +153,11 @@ mod tests {
     /// Every link between manual pages points to an existing page and heading.
     #[test]
     fn links_between_pages_hold() {
-        let manual = of_this_checkout().unwrap();
-        let drawn: BTreeMap<&str, String> =
-            manual.pages().map(|(path, text)| (path, drawn(text).into_string())).collect();
+        let manual = from_checkout().unwrap();
+        let drawn: BTreeMap<&str, String> = manual
+            .pages()
+            .map(|(path, text)| (path, render_markdown(text).into_string()))
+            .collect();
         let mut broken = Vec::new();
         for (path, html) in &drawn {
             for link in html.split("href=\"").skip(1).filter_map(|rest| rest.split('"').next()) {

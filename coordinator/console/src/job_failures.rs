@@ -1,15 +1,15 @@
 //! The table of a job's failures: failed tasks grouped by cause, with the hosts on which they
 //! failed.
 
-use super::address::Address;
-use super::job_tasks::{TaskFilter, wanted};
-use super::jobs::sense;
+use super::format::{count, counted, machine};
+use super::job_charts::group_letter;
+use super::job_tasks::{TaskFilter, parse_filter};
+use super::jobs::job_wording;
 use super::layout::{FormAction, button};
-use super::map::letter;
+use super::page_url::PageUrl;
 use super::retry::Retryable;
 use super::specs::SpecRedaction;
-use super::words::{count, counted, machine};
-use super::{PageRequest, inputs};
+use super::{PageRequest, task_inputs};
 use lote_core::state::{Cluster, FailureGroup, TaskRecord};
 use lote_types::model::{JobKey, TaskKey};
 use maud::{Markup, html};
@@ -17,24 +17,24 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 /// Maximum number of tasks that are read to describe a failure group.
-const DESCRIBED_BY: usize = 500;
-const NAMED: usize = 3;
+const SAMPLE_SIZE: usize = 500;
+const NAMES_MAX: usize = 3;
 
-struct Group {
+struct FailureRow {
     number: u32,
-    like: FailureGroup,
+    cause: FailureGroup,
     tasks: u64,
-    which: String,
-    places: String,
+    task_names: String,
+    host_names: String,
 }
 
 /// The exit code of a group's tasks, or their failure code if they have none.
-pub fn result(like: &FailureGroup) -> String {
-    super::words::failure(like.exit_code, &like.code, &like.line)
+pub fn result_text(cause: &FailureGroup) -> String {
+    super::format::failure(cause.exit_code, &cause.code, &cause.line)
 }
 
-fn groups(ask: &PageRequest, job: JobKey) -> Vec<Group> {
-    let engine = &ask.console.api.engine;
+fn failure_rows(request: &PageRequest, job: JobKey) -> Vec<FailureRow> {
+    let engine = &request.console.api.engine;
     let mut groups: Vec<(u32, FailureGroup, u64)> = engine.read(|cluster| {
         cluster
             .failure_groups(job)
@@ -43,88 +43,97 @@ fn groups(ask: &PageRequest, job: JobKey) -> Vec<Group> {
     });
     groups.sort_by_key(|(_, _, tasks)| Reverse(*tasks));
 
-    let described = |(number, like, tasks): (u32, FailureGroup, u64)| {
-        let (first, range, places) = engine.read(|cluster| {
-            let some = cluster.failed_alike(job, number, TaskKey::default()).take(DESCRIBED_BY);
-            let some: Vec<&TaskRecord> = some.collect();
+    let to_row = |(number, cause, tasks): (u32, FailureGroup, u64)| {
+        let (first, range, host_names) = engine.read(|cluster| {
+            let sample =
+                cluster.tasks_in_failure_group(job, number, TaskKey::default()).take(SAMPLE_SIZE);
+            let sample: Vec<&TaskRecord> = sample.collect();
             let first: Vec<_> =
-                some.iter().take(NAMED).map(|task| (task.key, task.id.clone())).collect();
-            (first, range(&some, tasks), places(cluster, &some))
+                sample.iter().take(NAMES_MAX).map(|task| (task.key, task.id.clone())).collect();
+            (first, id_range(&sample, tasks), format_hosts(cluster, &sample))
         });
 
-        let has_inputs = first.iter().any(|(task, _)| inputs::of_task(ask, *task).is_some());
-        let which = range.filter(|_| !has_inputs).unwrap_or_else(|| {
-            let names = first.iter().map(|(task, id)| inputs::name(ask, *task, id.as_str()));
-            named(names.collect(), tasks.saturating_sub(NAMED as u64))
+        let has_inputs =
+            first.iter().any(|(task, _)| task_inputs::for_task(request, *task).is_some());
+        let task_names = range.filter(|_| !has_inputs).unwrap_or_else(|| {
+            let names =
+                first.iter().map(|(task, id)| task_inputs::name(request, *task, id.as_str()));
+            join_names(names.collect(), tasks.saturating_sub(NAMES_MAX as u64))
         });
-        Group { number, like, tasks, which, places }
+        FailureRow { number, cause, tasks, task_names, host_names }
     };
 
-    groups.into_iter().map(described).collect()
+    groups.into_iter().map(to_row).collect()
 }
 
-pub fn shown(ask: &PageRequest, address: &Address, job: JobKey, retryable: Retryable) -> Markup {
-    let job = ask.console.api.engine.read(|cluster| {
+pub fn render(
+    request: &PageRequest,
+    address: &PageUrl,
+    job: JobKey,
+    retryable: Retryable,
+) -> Markup {
+    let job = request.console.api.engine.read(|cluster| {
         // No table is needed if the tasks were cancelled.
         let job = cluster.with_retries(cluster.job(job)?);
-        (job.counts.failed > 0 && !sense(cluster, &job).are_cancelled).then(|| job.into_owned())
+        (job.counts.failed > 0 && !job_wording(cluster, &job).are_cancelled)
+            .then(|| job.into_owned())
     });
     let Some(job) = job else { return html! {} };
 
-    let groups = groups(ask, job.key);
-    let others = job.counts.failed.saturating_sub(groups.iter().map(|group| group.tasks).sum());
-    let wanted = wanted(address, &job.counts);
-    let veil = SpecRedaction::of(ask);
+    let groups = failure_rows(request, job.key);
+    let ungrouped = job.counts.failed.saturating_sub(groups.iter().map(|group| group.tasks).sum());
+    let active_filter = parse_filter(address, &job.counts);
+    let redaction = SpecRedaction::for_visitor(request);
 
     html! {
         h2 { "Why " (counted(job.counts.failed, "task")) " failed" }
         table {
             thead { tr { th { "Group" } th { "Result" } th { "Reason" } th.number { "Tasks" } th { "Which" } th { "Where" } th {} } }
             tbody {
-                @for Group { number, like, tasks, which, places } in groups {
-                    @let is_lit = wanted == TaskFilter::Group(number);
+                @for FailureRow { number, cause, tasks, task_names, host_names } in groups {
+                    @let is_selected = active_filter == TaskFilter::Group(number);
                     // Clicking the selected group again clears the filter.
-                    @let group = if is_lit { String::new() } else { number.to_string() };
+                    @let group = if is_selected { String::new() } else { number.to_string() };
                     @let url = address.with(&[("group", &group), ("state", ""), ("after", ""), ("task", "")]);
-                    tr aria-current=[is_lit.then_some("true")] {
-                        td { (number) @if let Some(letter) = letter(number) { " " b.reason title="Its mark in the grid" { (letter) } } }
-                        td { (result(&like)) }
-                        td.line { a.view href=(url) { @if like.line.is_empty() { "(nothing)" } @else { (veil.text(&like.line)) } } }
+                    tr aria-current=[is_selected.then_some("true")] {
+                        td { (number) @if let Some(letter) = group_letter(number) { " " b.reason title="Its mark in the grid" { (letter) } } }
+                        td { (result_text(&cause)) }
+                        td.line { a.view href=(url) { @if cause.line.is_empty() { "(nothing)" } @else { (redaction.redact(&cause.line)) } } }
                         td.number { (count(tasks)) }
-                        td.input { (which) }
-                        td { (places) }
-                        td { @if retryable != Retryable::None { (button(ask, "Retry", &FormAction {
-                            what: "retry", names: &[("job", job.id.as_str()), ("group", &number.to_string())], asks: None,
+                        td.input { (task_names) }
+                        td { (host_names) }
+                        td { @if retryable != Retryable::None { (button(request, "Retry", &FormAction {
+                            kind: "retry", targets: &[("job", job.id.as_str()), ("group", &number.to_string())], confirmation: None,
                         })) } }
                     }
                 }
-                @if others > 0 {
-                    tr { td {} td { "other" } td { "Cancelled, or no reason known" } td.number { (count(others)) } td {} td {} td {} }
+                @if ungrouped > 0 {
+                    tr { td {} td { "other" } td { "Cancelled, or no reason known" } td.number { (count(ungrouped)) } td {} td {} td {} }
                 }
             }
         }
     }
 }
 
-fn places(cluster: &Cluster, tasks: &[&TaskRecord]) -> String {
+fn format_hosts(cluster: &Cluster, tasks: &[&TaskRecord]) -> String {
     let nodes: BTreeSet<_> = tasks.iter().filter_map(|task| task.last_node).collect();
     let hosts: BTreeSet<String> = nodes.into_iter().map(|node| machine(cluster, node)).collect();
-    let more = hosts.len().saturating_sub(NAMED) as u64;
-    named(hosts.into_iter().take(NAMED).collect(), more)
+    let more = hosts.len().saturating_sub(NAMES_MAX) as u64;
+    join_names(hosts.into_iter().take(NAMES_MAX).collect(), more)
 }
 
-fn named(some: Vec<String>, more: u64) -> String {
-    if more > 0 { format!("{}, {} more", some.join(", "), count(more)) } else { some.join(", ") }
+fn join_names(names: Vec<String>, more: u64) -> String {
+    if more > 0 { format!("{}, {} more", names.join(", "), count(more)) } else { names.join(", ") }
 }
 
-/// Returns a failure group's task ids as a range, if the sample `some` is the whole group and the
+/// Returns a failure group's task ids as a range, if the sample `sample` is the whole group and the
 /// ids are consecutive numbers.
-fn range(some: &[&TaskRecord], all: u64) -> Option<String> {
+fn id_range(sample: &[&TaskRecord], total: u64) -> Option<String> {
     let numbers: BTreeSet<i64> =
-        some.iter().map(|task| task.id.as_str().parse().ok()).collect::<Option<_>>()?;
+        sample.iter().map(|task| task.id.as_str().parse().ok()).collect::<Option<_>>()?;
     let first = *numbers.first()?;
     let last = *numbers.last()?;
 
-    (all > 2 && some.len() as u64 == all && last.abs_diff(first) == all - 1)
+    (total > 2 && sample.len() as u64 == total && last.abs_diff(first) == total - 1)
         .then(|| format!("{first}–{last}"))
 }

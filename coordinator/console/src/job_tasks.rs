@@ -1,69 +1,71 @@
 //! The filtered, paginated table of a job's tasks, with the selected task's log beside it.
 
-use super::address::{Address, link};
-use super::jobs::{is_over, more, sense};
+use super::format::{self, DisplayState, count, optional_timestamp, state};
+use super::jobs::{is_over, job_wording, pagination_links};
+use super::page_url::{PageUrl, link};
 use super::retry::Retryable;
-use super::sweep::{self, Input, SortKey};
-use super::words::{self, Kind, count, maybe_moment, state};
-use super::{PageRequest, files, inputs, job_failures, runs};
-use lote_coordinator::api::batch::lookup::{Slice, slice};
+use super::sweep::{self, SortKey, TaskInput};
+use super::{PageRequest, files, job_failures, retried_tasks, task_inputs};
+use lote_coordinator::api::batch::lookup::{ListSlice, collect_slice};
 use lote_coordinator::clock::monotonic;
-use lote_coordinator::engine::Turn;
-use lote_core::state::{Cluster, JobRecord, TaskCounts, TaskRecord};
+use lote_coordinator::engine::ReadBudget;
+use lote_core::state::{Cluster, JobRecord, JobTaskCounts, TaskRecord};
+use lote_types::format::duration;
 use lote_types::model::{JobKey, TaskId, TaskKey, Timestamp};
-use lote_types::words::duration;
 use maud::{Markup, html};
 use std::cmp::Ordering;
 use std::time::Duration;
 
-const ROWS: usize = 100;
+const PAGE_SIZE: usize = 100;
 /// Maximum number of tasks in a job whose table can be sorted, because sorting reads the spec of
 /// every task.
-const SORTED_MAX: usize = 10_000;
+const SORTABLE_TASKS_MAX: usize = 10_000;
 /// Time limit for a filtered search; the page then shows the tasks found so far.
-const WITHIN: Duration = Duration::from_millis(300);
+const SEARCH_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Which tasks a table shows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TaskFilter {
-    Of(Kind),
+    State(DisplayState),
     /// The tasks of one failure group.
     Group(u32),
     All,
 }
 
-pub fn wanted(address: &Address, counts: &TaskCounts) -> TaskFilter {
+pub fn parse_filter(address: &PageUrl, counts: &JobTaskCounts) -> TaskFilter {
     if let Ok(group) = address.get("group").parse() {
         return TaskFilter::Group(group);
     }
 
-    let asked = address.get("state");
-    match Kind::ALL.into_iter().find(|kind| kind.name() == asked) {
-        Some(kind) => TaskFilter::Of(kind),
-        None if asked == "all" => TaskFilter::All,
-        None if counts.failed > 0 => TaskFilter::Of(Kind::Failed),
-        None if counts.running > 0 => TaskFilter::Of(Kind::Running),
+    let state_name = address.get("state");
+    match DisplayState::ALL.into_iter().find(|kind| kind.name() == state_name) {
+        Some(kind) => TaskFilter::State(kind),
+        None if state_name == "all" => TaskFilter::All,
+        None if counts.failed > 0 => TaskFilter::State(DisplayState::Failed),
+        None if counts.running > 0 => TaskFilter::State(DisplayState::Running),
         None => TaskFilter::All,
     }
 }
 
 /// Parses two numbers joined by a dot, the usual format of a position in a paginated list.
-fn pair<A: std::str::FromStr, B: std::str::FromStr>(text: &str) -> Option<(A, B)> {
+fn parse_pair<A: std::str::FromStr, B: std::str::FromStr>(text: &str) -> Option<(A, B)> {
     let (first, second) = text.split_once('.')?;
     Some((first.parse().ok()?, second.parse().ok()?))
 }
 
 /// Lists matching tasks after the list position `after`, using the most selective index for the
 /// filter.
-fn some(
+fn list_matching(
     cluster: &Cluster,
     job: JobKey,
-    wanted: TaskFilter,
+    filter: TaskFilter,
     after: &str,
-    most: usize,
-) -> Slice<TaskKey> {
-    let passes = |task: &&TaskRecord| match wanted {
-        TaskFilter::Of(kind) => Kind::of(cluster.latest_of(job, task)).counted() == kind,
+    limit: usize,
+) -> ListSlice<TaskKey> {
+    let is_match = |task: &&TaskRecord| match filter {
+        TaskFilter::State(kind) => {
+            DisplayState::from_task(cluster.latest_of(job, task)).counted_as() == kind
+        }
         TaskFilter::Group(_) | TaskFilter::All => true,
     };
     let key = |task: &&TaskRecord| Some(task.key);
@@ -71,85 +73,94 @@ fn some(
 
     // The indexes by task state cover a single run, so use them only if the job has no retries.
     let has_retries = cluster.runs(job).nth(1).is_some();
-    let place = TaskKey(after.parse().unwrap_or(0));
-    match wanted {
-        TaskFilter::Group(group) => {
-            slice(cluster.failed_alike(job, group, place), most, passes, by_key, key)
-        }
-        TaskFilter::Of(Kind::Failed) if !has_retries => {
+    let cursor = TaskKey(after.parse().unwrap_or(0));
+    match filter {
+        TaskFilter::Group(group) => collect_slice(
+            cluster.tasks_in_failure_group(job, group, cursor),
+            limit,
+            is_match,
+            by_key,
+            key,
+        ),
+        TaskFilter::State(DisplayState::Failed) if !has_retries => {
             let by_end =
                 |task: &&TaskRecord| format!("{}.{}", task.ended.unwrap_or_default().0, task.key);
-            let before = pair(after).map(|(at, task)| (Timestamp(at), TaskKey(task)));
-            slice(cluster.latest_failures(job, before), most, passes, by_end, key)
+            let before = parse_pair(after).map(|(at, task)| (Timestamp(at), TaskKey(task)));
+            collect_slice(cluster.latest_failures(job, before), limit, is_match, by_end, key)
         }
-        TaskFilter::Of(Kind::Running) if !has_retries => {
-            slice(cluster.tasks_on_nodes(job, place), most, passes, by_key, key)
+        TaskFilter::State(DisplayState::Running) if !has_retries => {
+            collect_slice(cluster.tasks_on_nodes(job, cursor), limit, is_match, by_key, key)
         }
-        TaskFilter::Of(Kind::Waiting)
+        TaskFilter::State(DisplayState::Waiting)
             if !has_retries && cluster.tasks_ready(job, Default::default()).next().is_some() =>
         {
             let by_slots = |task: &&TaskRecord| format!("{}.{}", task.slots, task.key);
-            let after = pair(after).map(|(slots, task)| (slots, TaskKey(task))).unwrap_or_default();
-            slice(cluster.tasks_ready(job, after), most, passes, by_slots, key)
+            let after =
+                parse_pair(after).map(|(slots, task)| (slots, TaskKey(task))).unwrap_or_default();
+            collect_slice(cluster.tasks_ready(job, after), limit, is_match, by_slots, key)
         }
-        TaskFilter::Of(_) | TaskFilter::All => {
+        TaskFilter::State(_) | TaskFilter::All => {
             let (from, before) =
-                pair(after).map(|(task, before)| (TaskKey(task), before)).unwrap_or_default();
-            in_order(cluster, job, (from, before), most, passes)
+                parse_pair(after).map(|(task, before)| (TaskKey(task), before)).unwrap_or_default();
+            list_in_creation_order(cluster, job, (from, before), limit, is_match)
         }
     }
 }
 
 /// Lists tasks in creation order, starting at `from`. `before` is the number of the job's tasks
 /// that precede `from`.
-fn in_order(
+fn list_in_creation_order(
     cluster: &Cluster,
     job: JobKey,
     (from, before): (TaskKey, usize),
-    most: usize,
-    passes: impl Fn(&&TaskRecord) -> bool,
-) -> Slice<TaskKey> {
-    let total = runs::task_count(cluster, job);
+    limit: usize,
+    is_match: impl Fn(&&TaskRecord) -> bool,
+) -> ListSlice<TaskKey> {
+    let total = retried_tasks::task_count(cluster, job);
     let mut seen = before;
-    let mut turn = Turn::begin();
+    let mut budget = ReadBudget::begin();
     let mut items = Vec::new();
 
     for task in cluster.tasks_from(from.max(cluster.first_task(job).unwrap_or_default())) {
         if seen >= total {
             break;
         }
-        if items.len() == most || turn.is_over() {
-            return Slice { items, next: Some(format!("{}.{seen}", task.key)) };
+        if items.len() == limit || budget.is_over() {
+            return ListSlice { items, next: Some(format!("{}.{seen}", task.key)) };
         }
-        if runs::is_first(cluster, job, task) {
+        if retried_tasks::is_first_run(cluster, job, task) {
             seen += 1;
-            items.extend(passes(&task).then_some(task.key));
+            items.extend(is_match(&task).then_some(task.key));
         }
     }
 
-    Slice { items, next: None }
+    ListSlice { items, next: None }
 }
 
 /// Returns a page of tasks and the position at which the next page starts.
-async fn found(
-    ask: &PageRequest,
+async fn find_page(
+    request: &PageRequest,
     job: JobKey,
-    wanted: TaskFilter,
+    filter: TaskFilter,
     after: &str,
 ) -> (Vec<TaskKey>, Option<String>) {
-    let mut found = Vec::new();
+    let mut tasks = Vec::new();
     let mut after = after.to_owned();
-    let began = monotonic();
+    let started = monotonic();
 
     loop {
-        let engine = &ask.console.api.engine;
-        let next = engine.read(|cluster| some(cluster, job, wanted, &after, ROWS - found.len()));
-        found.extend(next.items);
-        match next.next {
-            Some(place) if found.len() < ROWS && monotonic().saturating_sub(began) < WITHIN => {
-                after = place
+        let engine = &request.console.api.engine;
+        let batch = engine
+            .read(|cluster| list_matching(cluster, job, filter, &after, PAGE_SIZE - tasks.len()));
+        tasks.extend(batch.items);
+        match batch.next {
+            Some(cursor)
+                if tasks.len() < PAGE_SIZE
+                    && monotonic().saturating_sub(started) < SEARCH_TIMEOUT =>
+            {
+                after = cursor
             }
-            next => return (found, next),
+            batch => return (tasks, batch),
         }
         tokio::task::yield_now().await;
     }
@@ -157,54 +168,56 @@ async fn found(
 
 /// Returns a page of tasks in the order of the address's `sort`, and the offset of the next page.
 /// Empty cells come last.
-async fn sorted(
-    ask: &PageRequest,
-    address: &Address,
+async fn sorted_page(
+    request: &PageRequest,
+    address: &PageUrl,
     job: JobKey,
-    wanted: TaskFilter,
+    filter: TaskFilter,
     now: Timestamp,
 ) -> (Vec<TaskKey>, Option<String>) {
-    let engine = &ask.console.api.engine;
+    let engine = &request.console.api.engine;
     let sort = address.get("sort");
     let column = sort.trim_start_matches('-');
-    let key = |task: TaskKey| match column.parse() {
-        Ok(column) => inputs::of_task(ask, task).map(|input| SortKey::of(input.cell(column))),
+    let sort_key = |task: TaskKey| match column.parse() {
+        Ok(column) => {
+            task_inputs::for_task(request, task).map(|input| SortKey::from_cell(input.cell(column)))
+        }
         Err(_) => engine.read(|cluster| {
             let task = cluster.latest_of(job, cluster.task(task)?);
             match column {
                 "took" => took_ms(task, now).map(|ms| SortKey::Number(ms as f64)),
-                "result" => Some(SortKey::of(&outcome(task, false))),
-                _ => Some(SortKey::of(task.id.as_str())),
+                "result" => Some(SortKey::from_cell(&outcome(task, false))),
+                _ => Some(SortKey::from_cell(task.id.as_str())),
             }
         }),
     };
 
-    let mut all = Vec::new();
+    let mut keyed_tasks = Vec::new();
     let mut after = Some(String::new());
-    while let Some(place) = after {
-        let part = engine.read(|cluster| some(cluster, job, wanted, &place, ROWS));
-        all.extend(part.items.into_iter().map(|task| (key(task), task)));
-        after = part.next;
+    while let Some(cursor) = after {
+        let batch = engine.read(|cluster| list_matching(cluster, job, filter, &cursor, PAGE_SIZE));
+        keyed_tasks.extend(batch.items.into_iter().map(|task| (sort_key(task), task)));
+        after = batch.next;
         tokio::task::yield_now().await;
     }
 
-    all.sort_by(|(one, _), (other, _)| {
-        let order = one.partial_cmp(other).unwrap_or(Ordering::Equal);
-        one.is_none().cmp(&other.is_none()).then(if sort == column {
+    keyed_tasks.sort_by(|(left, _), (right, _)| {
+        let order = left.partial_cmp(right).unwrap_or(Ordering::Equal);
+        left.is_none().cmp(&right.is_none()).then(if sort == column {
             order
         } else {
             order.reverse()
         })
     });
 
-    let from = address.get("after").parse().unwrap_or(0).min(all.len());
-    let page = all.iter().skip(from).take(ROWS).map(|(_, task)| *task).collect();
-    (page, (from + ROWS < all.len()).then(|| (from + ROWS).to_string()))
+    let offset = address.get("after").parse().unwrap_or(0).min(keyed_tasks.len());
+    let page = keyed_tasks.iter().skip(offset).take(PAGE_SIZE).map(|(_, task)| *task).collect();
+    (page, (offset + PAGE_SIZE < keyed_tasks.len()).then(|| (offset + PAGE_SIZE).to_string()))
 }
 
 /// Renders a column's heading. If the table sorts, a click sorts by the column, and a second click
 /// reverses the order.
-fn heading(address: &Address, is_sortable: bool, column: &str, text: &str) -> Markup {
+fn heading(address: &PageUrl, is_sortable: bool, column: &str, text: &str) -> Markup {
     let reversed = format!("-{column}");
     let (order, next) = match address.get("sort") {
         sort if sort == column => (Some("ascending"), reversed.as_str()),
@@ -219,87 +232,88 @@ fn heading(address: &Address, is_sortable: bool, column: &str, text: &str) -> Ma
 
 /// Returns a failed task's exit code or failure code, and the state of any other task.
 fn outcome(task: &TaskRecord, is_job_over: bool) -> String {
-    match (Kind::of(task), &task.failure) {
-        (Kind::Failed, Some(failure)) => {
-            words::failure(task.exit_code, &failure.code, &failure.message)
+    match (DisplayState::from_task(task), &task.failure) {
+        (DisplayState::Failed, Some(failure)) => {
+            format::failure(task.exit_code, &failure.code, &failure.message)
         }
-        (kind, ..) => kind.word(is_job_over).to_owned(),
+        (kind, ..) => kind.label(is_job_over).to_owned(),
     }
 }
 
-fn began(task: &TaskRecord) -> Option<Timestamp> {
-    task.started.filter(|_| Kind::of(task) != Kind::Waiting)
+fn start_time(task: &TaskRecord) -> Option<Timestamp> {
+    task.started.filter(|_| DisplayState::from_task(task) != DisplayState::Waiting)
 }
 
 fn took_ms(task: &TaskRecord, now: Timestamp) -> Option<u64> {
-    Some(task.ended.unwrap_or(now).since_ms(began(task)?))
+    Some(task.ended.unwrap_or(now).since_ms(start_time(task)?))
 }
 
 /// Renders the task table, and the log of the picked task.
-pub async fn shown(
-    ask: &PageRequest,
-    address: &Address,
+pub async fn render(
+    request: &PageRequest,
+    address: &PageUrl,
     job: JobKey,
     retryable: Retryable,
     now: Timestamp,
 ) -> (Markup, Markup) {
-    let engine = &ask.console.api.engine;
+    let engine = &request.console.api.engine;
     let Some(job) =
         engine.read(|cluster| Some(cluster.with_retries(cluster.job(job)?).into_owned()))
     else {
         return Default::default();
     };
 
-    let wanted = wanted(address, &job.counts);
-    let title = match wanted {
-        TaskFilter::Of(Kind::Failed)
-            if engine.read(|cluster| sense(cluster, &job).are_cancelled) =>
+    let filter = parse_filter(address, &job.counts);
+    let title = match filter {
+        TaskFilter::State(DisplayState::Failed)
+            if engine.read(|cluster| job_wording(cluster, &job).are_cancelled) =>
         {
             "Cancelled tasks".to_owned()
         }
-        TaskFilter::Of(Kind::Failed) => "Failed tasks".to_owned(),
+        TaskFilter::State(DisplayState::Failed) => "Failed tasks".to_owned(),
         TaskFilter::Group(group) => {
-            let like = engine.read(|cluster| {
-                let like = cluster.failure_groups(job.key).find(|(number, ..)| *number == group);
-                like.map(|(_, like, _)| job_failures::result(like))
+            let cause = engine.read(|cluster| {
+                let cause = cluster.failure_groups(job.key).find(|(number, ..)| *number == group);
+                cause.map(|(_, cause, _)| job_failures::result_text(cause))
             });
             format!(
                 "Tasks that failed{}",
-                like.map_or_else(String::new, |like| format!(": {like}"))
+                cause.map_or_else(String::new, |cause| format!(": {cause}"))
             )
         }
-        TaskFilter::Of(kind) => format!("Tasks: {}", kind.word(is_over(&job))),
+        TaskFilter::State(kind) => format!("Tasks: {}", kind.label(is_over(&job))),
         TaskFilter::All => "Tasks".to_owned(),
     };
 
-    let is_sortable = engine.read(|cluster| runs::task_count(cluster, job.key)) <= SORTED_MAX;
-    let wants_order = !address.get("sort").is_empty();
-    let (tasks, next) = if is_sortable && wants_order {
-        sorted(ask, address, job.key, wanted, now).await
+    let is_sortable =
+        engine.read(|cluster| retried_tasks::task_count(cluster, job.key)) <= SORTABLE_TASKS_MAX;
+    let is_sort_requested = !address.get("sort").is_empty();
+    let (tasks, next) = if is_sortable && is_sort_requested {
+        sorted_page(request, address, job.key, filter, now).await
     } else {
-        found(ask, job.key, wanted, address.get("after")).await
+        find_page(request, job.key, filter, address.get("after")).await
     };
 
-    let inputs: Vec<_> = tasks.iter().map(|task| inputs::of_task(ask, *task)).collect();
+    let inputs: Vec<_> = tasks.iter().map(|task| task_inputs::for_task(request, *task)).collect();
     let columns = sweep::columns(&inputs.iter().filter_map(Option::as_deref).collect::<Vec<_>>());
 
     let picked = engine.read(|cluster| {
-        let asked =
+        let requested =
             TaskId::new(address.get("task")).ok().and_then(|id| cluster.latest_task(job.key, &id));
         let mut listed =
             tasks.iter().filter_map(|task| Some(cluster.latest_of(job.key, cluster.task(*task)?)));
         // By default, show the first task that can have a log.
-        asked.or_else(|| listed.find(|task| task.started.is_some())).cloned()
+        requested.or_else(|| listed.find(|task| task.started.is_some())).cloned()
     });
     let name = picked
         .as_ref()
-        .map(|task| inputs::name(ask, task.key, task.id.as_str()))
+        .map(|task| task_inputs::name(request, task.key, task.id.as_str()))
         .unwrap_or_default();
 
-    let can_choose = ask.visitor.may_act && (retryable == Retryable::All || !is_over(&job));
+    let can_select = request.visitor.may_act && (retryable == Retryable::All || !is_over(&job));
     let (rows, panel) = engine.read(|cluster| {
-        let table = Table {
-            can_choose,
+        let table = TaskTable {
+            can_select,
             address,
             cluster,
             job: &job,
@@ -316,8 +330,8 @@ pub async fn shown(
     let heading = |column: &str, text: &str| heading(address, is_sortable, column, text);
     let list = html! {
         h2 { (title) }
-        @if can_choose { (chosen(&job, retryable)) }
-        @if !is_sortable && (wants_order || !columns.is_empty()) { p.note { "Only jobs of up to " (count(SORTED_MAX as u64)) " tasks can be sorted." } }
+        @if can_select { (selection_form(&job, retryable)) }
+        @if !is_sortable && (is_sort_requested || !columns.is_empty()) { p.note { "Only jobs of up to " (count(SORTABLE_TASKS_MAX as u64)) " tasks can be sorted." } }
         @if !rows.is_empty() {
             table.tasks {
                 thead { tr {
@@ -329,15 +343,15 @@ pub async fn shown(
             }
         } @else if next.is_some() { p { "None so far; there are more to look at." } }
         @else { p { "None." } }
-        (more(address, next))
+        (pagination_links(address, next))
     };
 
-    let none = || html! { p.note { "Pick a task to read its log." } };
-    (list, panel.unwrap_or_else(none))
+    let placeholder = || html! { p.note { "Pick a task to read its log." } };
+    (list, panel.unwrap_or_else(placeholder))
 }
 
 /// Renders the form that retries or cancels the selected tasks.
-fn chosen(job: &JobRecord, retryable: Retryable) -> Markup {
+fn selection_form(job: &JobRecord, retryable: Retryable) -> Markup {
     html! {
         div.choosing {
             form.deed #chosen method="post" action=(link(&["do"])) {
@@ -352,9 +366,9 @@ fn chosen(job: &JobRecord, retryable: Retryable) -> Markup {
     }
 }
 
-struct Table<'a> {
-    can_choose: bool,
-    address: &'a Address,
+struct TaskTable<'a> {
+    can_select: bool,
+    address: &'a PageUrl,
     cluster: &'a Cluster,
     job: &'a JobRecord,
     now: Timestamp,
@@ -362,9 +376,9 @@ struct Table<'a> {
     columns: &'a [(usize, String)],
 }
 
-impl Table<'_> {
+impl TaskTable<'_> {
     fn result(&self, task: &TaskRecord) -> Markup {
-        state(Kind::of(task).name(), &outcome(task, is_over(self.job)))
+        state(DisplayState::from_task(task).name(), &outcome(task, is_over(self.job)))
     }
 
     fn took(&self, task: &TaskRecord) -> Option<String> {
@@ -372,35 +386,35 @@ impl Table<'_> {
     }
 
     fn host(&self, task: &TaskRecord) -> Option<String> {
-        Some(words::machine(self.cluster, task.last_node?))
+        Some(format::machine(self.cluster, task.last_node?))
     }
 
     /// The id of the job, or of the retry, in which the task runs.
-    fn run_of(&self, task: &TaskRecord) -> &str {
+    fn run_id(&self, task: &TaskRecord) -> &str {
         self.cluster.job(task.job).unwrap_or(self.job).id.as_str()
     }
 
-    fn page_of(&self, task: &TaskRecord) -> String {
-        link(&["jobs", self.run_of(task), task.id.as_str()])
+    fn task_url(&self, task: &TaskRecord) -> String {
+        link(&["jobs", self.run_id(task), task.id.as_str()])
     }
 
-    fn row(&self, task: &TaskRecord, input: Option<&Input>) -> Markup {
+    fn row(&self, task: &TaskRecord, input: Option<&TaskInput>) -> Markup {
         let id = task.id.as_str();
         html! {
             tr aria-current=[(self.picked == Some(task.key)).then_some("true")] {
                 th scope="row" {
-                    @if self.can_choose {
+                    @if self.can_select {
                         input.choose type="checkbox" form="chosen" name="task" value=(id) aria-label=(format!("Choose {id}")); " "
                     }
                     a.pick href=(self.address.with(&[("task", id)])) title="Its log beside" { (id) }
-                    " " a.open href=(self.page_of(task)) aria-label=(format!("All about {id}")) { "›" }
+                    " " a.open href=(self.task_url(task)) aria-label=(format!("All about {id}")) { "›" }
                 }
                 @for (column, _) in self.columns { td.input { @if let Some(input) = input { (input.cell(*column)) } } }
                 td { (self.result(task)) }
                 td.number { (task.retry_count) }
                 td.number { @if let Some(took) = self.took(task) { (took) } }
                 td { @if let Some(host) = self.host(task) { (host) } }
-                td { (maybe_moment(task.ended.or(began(task)))) }
+                td { (optional_timestamp(task.ended.or(start_time(task)))) }
             }
         }
     }
@@ -412,9 +426,9 @@ impl Table<'_> {
                 (self.result(task))
                 @if let Some(took) = self.took(task) { " · " (took) }
                 @if let Some(host) = self.host(task) { " · " (host) }
-                " · " a href=(self.page_of(task)) { "all about it" }
+                " · " a href=(self.task_url(task)) { "all about it" }
             }
-            (files::log(self.run_of(task), task.id.as_str(), name, Kind::of(task) == Kind::Running))
+            (files::render_log(self.run_id(task), task.id.as_str(), name, DisplayState::from_task(task) == DisplayState::Running))
         }
     }
 }

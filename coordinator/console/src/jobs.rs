@@ -1,31 +1,31 @@
 //! The job list: unfinished jobs first, then the others, newest first.
 
-use super::address::{Address, link};
-use super::layout::Page;
-use super::waiting::Outlook;
-use super::words::{self, Kind, Sense, count, moment};
-use super::{PageRequest, attention, job_overview, map, runs};
-use lote_api::overview::JobOverview;
-use lote_coordinator::api::batch::Caller;
-use lote_coordinator::api::native::jobs::{self, JobCursor, JobStatus, Order, find};
+use super::format::{self, DisplayState, JobWording, count, timestamp};
+use super::layout::HtmlPage;
+use super::page_url::{PageUrl, link};
+use super::waiting::PageForecast;
+use super::{PageRequest, alerts, job_charts, job_overview, retried_tasks};
+use lote_api::job_overview::JobOverview;
+use lote_coordinator::api::batch::BatchCaller;
+use lote_coordinator::api::native::jobs::{self, JobCursor, JobListOrder, JobStatus, find};
 use lote_core::state::{Cluster, JobRecord};
+use lote_types::format::duration;
 use lote_types::model::{AFTER_VARIABLE, JobKey, JobState, Timestamp};
-use lote_types::words::duration;
 use maud::{Markup, html};
 
-const SHOWN: usize = 80;
+const PAGE_SIZE: usize = 80;
 /// Maximum number of jobs scanned for one page.
-const LOOKED_AT: usize = 100_000;
+const SCANNED_JOBS_MAX: usize = 100_000;
 
 /// Renders a job's status in words.
-pub fn standing(cluster: &Cluster, job: &JobRecord) -> Markup {
-    let standing = jobs::standing(cluster, job);
+pub fn render_status(cluster: &Cluster, job: &JobRecord) -> Markup {
+    let job_status = jobs::job_status(cluster, job);
     let is_blocked =
         || cluster.waiting(job.key).next().is_some_and(|first| first.reason.needs_a_change());
-    let status = words::job(
-        standing,
+    let status = format::job_status(
+        job_status,
         cluster.with_retries(job).counts.failed,
-        standing == JobStatus::Waiting && is_blocked(),
+        job_status == JobStatus::Waiting && is_blocked(),
     );
 
     let results_wait =
@@ -40,159 +40,169 @@ pub fn is_over(job: &JobRecord) -> bool {
 
 /// Returns two flags that decide the wording of a job's task counts: the job has ended, and all its
 /// failed tasks were cancelled.
-pub fn sense(cluster: &Cluster, job: &JobRecord) -> Sense {
+pub fn job_wording(cluster: &Cluster, job: &JobRecord) -> JobWording {
     let are_cancelled = job.counts.failed > 0
-        && jobs::standing(cluster, job) == JobStatus::Cancelled
+        && jobs::job_status(cluster, job) == JobStatus::Cancelled
         && cluster.failure_groups(job.key).next().is_none();
-    Sense { is_over: is_over(job), are_cancelled }
+    JobWording { is_over: is_over(job), are_cancelled }
 }
 
 /// Explains why a job has no running task or never started; `None` if nothing blocks it.
-pub fn obstacle(
+pub fn blocked_reason(
     cluster: &Cluster,
-    caller: &Caller,
-    outlook: &Outlook,
+    caller: &BatchCaller,
+    outlook: &PageForecast,
     job: &JobRecord,
 ) -> Option<String> {
-    if jobs::standing(cluster, job) == JobStatus::Skipped {
-        let told = job.spec.environment.iter().find(|one| one.name == AFTER_VARIABLE);
-        let told = told.filter(|_| caller.may_read(cluster, job.id.as_str()));
-        let told =
-            told.map_or_else(String::new, |told| format!(" ({})", told.value.replace('\n', "; ")));
-        return Some(format!("Never started, because of how another job ended{told}"));
+    if jobs::job_status(cluster, job) == JobStatus::Skipped {
+        let dependency =
+            job.spec.environment.iter().find(|variable| variable.name == AFTER_VARIABLE);
+        let dependency = dependency.filter(|_| caller.may_read(cluster, job.id.as_str()));
+        let dependency = dependency.map_or_else(String::new, |dependency| {
+            format!(" ({})", dependency.value.replace('\n', "; "))
+        });
+        return Some(format!("Never started, because of how another job ended{dependency}"));
     }
 
     let is_stuck = job.counts.active > 0 && job.counts.running == 0 && !is_over(job);
-    is_stuck.then(|| outlook.why(cluster, cluster.current_run(job)))?
+    is_stuck.then(|| outlook.explain_wait(cluster, cluster.current_run(job)))?
 }
 
 /// Describes the job's completion rate so far and the time left at that rate.
-pub fn left(cluster: &Cluster, job: &JobRecord, now: Timestamp) -> Option<String> {
+pub fn estimate_time_left(cluster: &Cluster, job: &JobRecord, now: Timestamp) -> Option<String> {
     // Leave out cancelled tasks: they do not show how long a task takes.
     let failed: u64 = cluster.failure_groups(job.key).map(|(.., tasks)| tasks).sum();
     let done = job.counts.succeeded + failed.min(job.counts.failed);
-    let rest = job.counts.active + job.counts.running;
-    let goes_on = job.state == JobState::Active && job.counts.running > 0 && done > 0 && rest > 0;
+    let remaining = job.counts.active + job.counts.running;
+    let is_progressing =
+        job.state == JobState::Active && job.counts.running > 0 && done > 0 && remaining > 0;
 
     let took_ms = now.0.saturating_sub(job.created.0).max(1);
     let rate = match done.saturating_mul(60_000) / took_ms {
         0 => format!("{} an hour", count(done.saturating_mul(3_600_000) / took_ms)),
-        a_minute => format!("{} a minute", count(a_minute)),
+        per_minute => format!("{} a minute", count(per_minute)),
     };
-    let left_ms = u128::from(took_ms) * u128::from(rest) / u128::from(done.max(1));
-    goes_on.then(|| {
+    let left_ms = u128::from(took_ms) * u128::from(remaining) / u128::from(done.max(1));
+    is_progressing.then(|| {
         format!("{rate}, about {} left", duration(u64::try_from(left_ms).unwrap_or(u64::MAX)))
     })
 }
 
 /// Parses a pagination token: the position in the job list at which a page begins.
-fn place(text: &str) -> Option<JobCursor> {
+fn parse_cursor(text: &str) -> Option<JobCursor> {
     let (is_over, job) = text.split_once('.')?;
     Some((is_over == "1", JobKey(job.parse().ok()?)))
 }
 
-pub async fn page(ask: &PageRequest, address: &Address) -> Page {
-    let now = (ask.console.api.clock)();
-    let engine = &ask.console.api.engine;
-    let account = ask.visitor.caller.account;
+pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
+    let now = (request.console.api.clock)();
+    let engine = &request.console.api.engine;
+    let account = request.visitor.caller.account;
 
-    let only = address.get("state");
-    let from = (Order::OpenFirst, place(address.get("after")));
+    let state_filter = address.get("state");
+    let from = (JobListOrder::OpenFirst, parse_cursor(address.get("after")));
     let has_state = |cluster: &Cluster, job: &JobRecord| {
-        only.is_empty()
-            || Kind::of_job(jobs::standing(cluster, job)).name() == only
+        state_filter.is_empty()
+            || DisplayState::from_job_status(jobs::job_status(cluster, job)).name() == state_filter
             // A job with failed tasks matches "failed" even while its other tasks run.
-            || only == Kind::Failed.name() && cluster.failure_groups(job.key).next().is_some()
+            || state_filter == DisplayState::Failed.name() && cluster.failure_groups(job.key).next().is_some()
     };
     let only_mine = !address.get("mine").is_empty();
-    let passes = |cluster: &Cluster, job: &JobRecord| {
-        (!only_mine || cluster.exact_owner(job.key) == ask.visitor.caller.person)
+    let is_match = |cluster: &Cluster, job: &JobRecord| {
+        (!only_mine || cluster.exact_owner(job.key) == request.visitor.caller.person)
             && has_state(cluster, job)
     };
 
-    let (found, next) = find(engine, account, from, passes, SHOWN, LOOKED_AT).await;
-    map::prepare(&ask.console, &found).await;
-    let outlook = Outlook::new(ask, now);
+    let (keys, next) = find(engine, account, from, is_match, PAGE_SIZE, SCANNED_JOBS_MAX).await;
+    job_charts::refresh_strips(&request.console, &keys).await;
+    let outlook = PageForecast::new(request, now);
 
     // Finding a job's wait reason may scan all nodes of its pool, so each row takes the read lock
     // separately.
     let row = |key: JobKey| {
-        let facts = job_overview::read(ask, key);
+        let job_overview = job_overview::read(request, key);
         engine.read(|cluster| {
-            Some(row(ask, cluster, &cluster.with_retries(cluster.job(key)?), &facts, &outlook))
+            Some(row(
+                request,
+                cluster,
+                &cluster.with_retries(cluster.job(key)?),
+                &job_overview,
+                &outlook,
+            ))
         })
     };
-    let rows: Vec<Markup> = found.into_iter().filter_map(row).collect();
+    let rows: Vec<Markup> = keys.into_iter().filter_map(row).collect();
 
     let total = engine.read(|cluster| cluster.job_count(account));
-    let attention = attention::shown(ask, now).await;
-    Page::new(
+    let attention = alerts::render(request, now).await;
+    HtmlPage::new(
         "Jobs",
-        vec![("attention", attention), ("jobs", shown(ask, address, &rows, next, total))],
+        vec![("attention", attention), ("jobs", render_list(request, address, &rows, next, total))],
     )
 }
 
 fn row(
-    ask: &PageRequest,
+    request: &PageRequest,
     cluster: &Cluster,
     job: &JobRecord,
-    facts: &JobOverview,
-    outlook: &Outlook,
+    job_overview: &JobOverview,
+    outlook: &PageForecast,
 ) -> Markup {
     let id = job.id.as_str();
     // The overview of a retry has the name of its job, so show the retry's own id.
-    let name = if cluster.is_part_of_another(job) { Some(id) } else { facts.name.as_deref() };
-    let note = obstacle(cluster, &ask.visitor.caller, outlook, job)
-        .or_else(|| left(cluster, job, outlook.now));
+    let name =
+        if cluster.is_part_of_another(job) { Some(id) } else { job_overview.name.as_deref() };
+    let note = blocked_reason(cluster, &request.visitor.caller, outlook, job)
+        .or_else(|| estimate_time_left(cluster, job, outlook.now));
 
     html! {
         tr {
             th scope="row" {
-                a.title href=(link(&["jobs", id])) title=(id) { (name.or(facts.command.as_deref()).unwrap_or(id)) }
+                a.title href=(link(&["jobs", id])) title=(id) { (name.or(job_overview.command.as_deref()).unwrap_or(id)) }
                 span.title.note {
                     "@" (job.key.0)
                     @if let Some(owner) = cluster.owner(job.key) { " · " (owner) }
-                    @if let (Some(_), Some(command)) = (name, &facts.command) { " · " (command) }
+                    @if let (Some(_), Some(command)) = (name, &job_overview.command) { " · " (command) }
                 }
             }
-            td { (standing(cluster, job)) }
+            td { (render_status(cluster, job)) }
             td.wide {
-                (tasks(ask, cluster, job))
-                @if let Some(note) = note { p.note { (words::sentence(&note)) } }
-                @else if let Some(ms) = facts.time_left_ms { p.note { "at most " (duration(ms)) " left" } }
-                @else if let Some(error) = &facts.last_error { p.note.title { (error) } }
+                (render_progress(request, cluster, job))
+                @if let Some(note) = note { p.note { (format::sentence(&note)) } }
+                @else if let Some(ms) = job_overview.time_left_ms { p.note { "at most " (duration(ms)) " left" } }
+                @else if let Some(error) = &job_overview.last_error { p.note.title { (error) } }
             }
-            td.number { @if facts.resources.gpus > 0 { (facts.resources.gpus) } }
-            td { (facts.machines_text().unwrap_or_default()) }
-            td.number { (facts.run_ms.map(duration).unwrap_or_default()) }
-            td { (moment(job.created)) }
+            td.number { @if job_overview.resources.gpus > 0 { (job_overview.resources.gpus) } }
+            td { (job_overview.machines_text().unwrap_or_default()) }
+            td.number { (job_overview.run_ms.map(duration).unwrap_or_default()) }
+            td { (timestamp(job.created)) }
         }
     }
 }
 
 /// Renders the bar and the counts of a job that has several tasks.
-fn tasks(ask: &PageRequest, cluster: &Cluster, job: &JobRecord) -> Markup {
-    let total = runs::task_count(cluster, job.key) as u64;
-    let sense = sense(cluster, job);
+fn render_progress(request: &PageRequest, cluster: &Cluster, job: &JobRecord) -> Markup {
+    let total = retried_tasks::task_count(cluster, job.key) as u64;
+    let wording = job_wording(cluster, job);
     html! {
         @if total > 1 {
-            (map::strip(&ask.console, job, sense))
+            (job_charts::render_strip(&request.console, job, wording))
             (count(job.counts.completed())) " of " (count(total)) " ended"
             @if job.counts.failed > 0 {
-                ", " a href=(format!("{}?state=failed", link(&["jobs", job.id.as_str()]))) { (count(job.counts.failed)) " " (sense.word(Kind::Failed)) }
+                ", " a href=(format!("{}?state=failed", link(&["jobs", job.id.as_str()]))) { (count(job.counts.failed)) " " (wording.label(DisplayState::Failed)) }
             }
         }
     }
 }
 
-fn shown(
-    ask: &PageRequest,
-    address: &Address,
+fn render_list(
+    request: &PageRequest,
+    address: &PageUrl,
     rows: &[Markup],
     next: Option<JobCursor>,
     total: usize,
 ) -> Markup {
-    let only = address.get("state");
+    let state_filter = address.get("state");
     let only_mine = !address.get("mine").is_empty();
 
     html! {
@@ -203,15 +213,15 @@ fn shown(
                 a href=(address.with(&[("mine", ""), ("after", "")])) aria-current=[(!only_mine).then_some("true")] { "everyone's" }
             }
             nav.chips aria-label="Which jobs" {
-                a href=(address.with(&[("state", ""), ("after", "")])) aria-current=[only.is_empty().then_some("true")] {
+                a href=(address.with(&[("state", ""), ("after", "")])) aria-current=[state_filter.is_empty().then_some("true")] {
                     "all" @if !only_mine { " " (count(total as u64)) }
                 }
-                @for kind in [Kind::Running, Kind::Waiting, Kind::Failed, Kind::Done, Kind::Cancelled] {
+                @for kind in [DisplayState::Running, DisplayState::Waiting, DisplayState::Failed, DisplayState::Done, DisplayState::Cancelled] {
                     @let name = kind.name();
-                    a.(name) href=(address.with(&[("state", name), ("after", "")])) aria-current=[(only == name).then_some("true")] { (name) }
+                    a.(name) href=(address.with(&[("state", name), ("after", "")])) aria-current=[(state_filter == name).then_some("true")] { (name) }
                 }
             }
-            @if ask.may_add() { div.deeds { a.button.main href=(link(&["new", "job"])) { "New job" } } }
+            @if request.may_add() { div.deeds { a.button.main href=(link(&["new", "job"])) { "New job" } } }
         }
         @if !rows.is_empty() {
             table {
@@ -225,12 +235,12 @@ fn shown(
         } @else {
             p { "No jobs here. " code { "lote job submit --pool POOL -- /bin/echo hello" } " makes one." }
         }
-        (more(address, next.map(|(is_over, job)| format!("{}.{job}", u8::from(is_over)))))
+        (pagination_links(address, next.map(|(is_over, job)| format!("{}.{job}", u8::from(is_over)))))
     }
 }
 
 /// Renders the links to the first and the next page of a list.
-pub fn more(address: &Address, next: Option<String>) -> Markup {
+pub fn pagination_links(address: &PageUrl, next: Option<String>) -> Markup {
     let is_first = address.get("after").is_empty();
     html! {
         @if !is_first || next.is_some() {

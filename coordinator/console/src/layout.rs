@@ -1,7 +1,7 @@
 //! The parts that all pages share: the frame, action forms, scripts and styles.
 
-use super::address::link;
-use super::{PageRequest, ROOT, guarded};
+use super::page_url::link;
+use super::{PageRequest, ROOT, with_security_headers};
 use actix_web::cookie::Cookie;
 use actix_web::http::header;
 use actix_web::{HttpResponse, HttpResponseBuilder, web};
@@ -9,20 +9,20 @@ use lote_coordinator::api::batch;
 use maud::{DOCTYPE, Markup, html};
 
 /// A page's title and sections. Each section gets live updates separately.
-pub struct Page {
+pub struct HtmlPage {
     pub title: String,
-    pub sections: Vec<Section>,
+    pub sections: Vec<PageSection>,
 }
 
-pub struct Section {
+pub struct PageSection {
     pub id: &'static str,
     pub html: Markup,
 }
 
-impl Page {
-    pub fn new(title: impl Into<String>, sections: Vec<(&'static str, Markup)>) -> Page {
-        let sections = sections.into_iter().map(|(id, html)| Section { id, html });
-        Page { title: title.into(), sections: sections.collect() }
+impl HtmlPage {
+    pub fn new(title: impl Into<String>, sections: Vec<(&'static str, Markup)>) -> HtmlPage {
+        let sections = sections.into_iter().map(|(id, html)| PageSection { id, html });
+        HtmlPage { title: title.into(), sections: sections.collect() }
     }
 }
 
@@ -49,8 +49,8 @@ const ASSETS: [(&str, &str, &str); 8] = [
 
 pub async fn asset(name: web::Path<String>) -> HttpResponse {
     match ASSETS.iter().find(|(known, ..)| *known == name.as_str()) {
-        Some((_, kind, text)) => HttpResponse::Ok()
-            .insert_header((header::CONTENT_TYPE, *kind))
+        Some((_, content_type, text)) => HttpResponse::Ok()
+            .insert_header((header::CONTENT_TYPE, *content_type))
             .insert_header((header::X_CONTENT_TYPE_OPTIONS, "nosniff"))
             // The browser must revalidate, because the files change with the build.
             .insert_header((header::CACHE_CONTROL, "no-cache"))
@@ -73,7 +73,7 @@ const TABS: [(&str, &str); 7] = [
 const MACHINE_VIEWS: [(&str, &str); 3] =
     [("cluster", "Overview"), ("pools", "Pools"), ("nodes", "Nodes")];
 
-fn head(title: &str, more: &Markup) -> Markup {
+fn head(title: &str, extra_head: &Markup) -> Markup {
     html! {
         head {
             meta charset="utf-8";
@@ -81,15 +81,19 @@ fn head(title: &str, more: &Markup) -> Markup {
             title { (title) " · Lote" }
             link rel="icon" href=(format!("{ROOT}/assets/icon.svg"));
             link rel="stylesheet" href=(format!("{ROOT}/assets/console.css"));
-            (more)
+            (extra_head)
         }
     }
 }
 
-pub fn answer(ask: &PageRequest, response: HttpResponseBuilder, page: &Page) -> HttpResponse {
-    let here = ask.request.uri().path().strip_prefix(ROOT).unwrap_or_default();
-    let first = here.split('/').nth(1).unwrap_or_default();
-    let tab = match first {
+pub fn respond(
+    request: &PageRequest,
+    response: HttpResponseBuilder,
+    page: &HtmlPage,
+) -> HttpResponse {
+    let current_path = request.http.uri().path().strip_prefix(ROOT).unwrap_or_default();
+    let first_segment = current_path.split('/').nth(1).unwrap_or_default();
+    let tab = match first_segment {
         "jobs" => "",
         "silent" => "stuck",
         "pools" | "nodes" => "cluster",
@@ -97,7 +101,7 @@ pub fn answer(ask: &PageRequest, response: HttpResponseBuilder, page: &Page) -> 
     };
 
     let script = html! { script type="module" src=(format!("{ROOT}/assets/console.js")) {} };
-    let text = html! {
+    let document = html! {
         (DOCTYPE)
         html lang="en" {
             (head(&page.title, &script))
@@ -117,11 +121,11 @@ pub fn answer(ask: &PageRequest, response: HttpResponseBuilder, page: &Page) -> 
                         input type="search" name="q" placeholder="Job, task, node …   /" aria-label="Find a job, a task or a node";
                     }
                     details.menu {
-                        summary { (ask.visitor.caller.person_name().unwrap_or(&ask.visitor.caller.name)) }
+                        summary { (request.visitor.caller.person_name().unwrap_or(&request.visitor.caller.name)) }
                         form method="post" action=(link(&["out"])) {
-                            p { "Signed in to the account " b { (ask.visitor.caller.name) }
-                                @if let Some(person) = &ask.visitor.caller.person { " as " b { (person) } }
-                                @if !ask.visitor.may_act { ", to look only" } "." }
+                            p { "Signed in to the account " b { (request.visitor.caller.name) }
+                                @if let Some(person) = &request.visitor.caller.person { " as " b { (person) } }
+                                @if !request.visitor.may_act { ", to look only" } "." }
                             button { "Sign out" }
                         }
                     }
@@ -129,12 +133,12 @@ pub fn answer(ask: &PageRequest, response: HttpResponseBuilder, page: &Page) -> 
                 main #main {
                     @if tab == "cluster" {
                         nav.tabs aria-label="Views of the machines" {
-                            @for (path, name) in MACHINE_VIEWS { a href=(link(&[path])) aria-current=[(path == first).then_some("page")] { (name) } }
+                            @for (path, name) in MACHINE_VIEWS { a href=(link(&[path])) aria-current=[(path == first_segment).then_some("page")] { (name) } }
                         }
                     }
                     @for section in &page.sections { section id=(section.id) { (section.html) } }
                     div.messages {
-                        (outdated(ask))
+                        (outdated_warning(request))
                         div.said { p #said role="status" {} button type="button" data-close aria-label="Close the message" { "✕" } }
                     }
                 }
@@ -142,55 +146,55 @@ pub fn answer(ask: &PageRequest, response: HttpResponseBuilder, page: &Page) -> 
         }
     };
 
-    guarded(response).content_type("text/html; charset=utf-8").body(text.into_string())
+    with_security_headers(response)
+        .content_type("text/html; charset=utf-8")
+        .body(document.into_string())
 }
 
 /// Renders the hidden warning that appears when this coordinator stops answering.
-fn outdated(ask: &PageRequest) -> Markup {
-    let others = others(ask);
+fn outdated_warning(request: &PageRequest) -> Markup {
+    let peers = peer_urls(request);
     html! {
         p.warning #outdated role="alert" hidden {
             "Not connected. This page shows the state at " time {} ", and updates itself once the coordinator answers."
-            @if !others.is_empty() { span #others { " Other coordinators: " @for url in others { a href=(format!("{url}{ROOT}")) { (url) } " " } } }
+            @if !peers.is_empty() { span #others { " Other coordinators: " @for url in peers { a href=(format!("{url}{ROOT}")) { (url) } " " } } }
         }
     }
 }
 
 /// Returns the Batch URLs of the other coordinators.
-fn others(ask: &PageRequest) -> Vec<String> {
-    let here = batch::base(&ask.request);
-    ask.console.api.engine.read(|cluster| {
-        let all = cluster
+fn peer_urls(request: &PageRequest) -> Vec<String> {
+    let own_url = batch::base_url(&request.http);
+    request.console.api.engine.read(|cluster| {
+        let urls = cluster
             .coordinators()
             .filter_map(|member| Some(member.endpoints.as_ref()?.batch.clone()));
-        all.map(|url| url.trim_end_matches('/').to_owned()).filter(|url| *url != here).collect()
+        urls.map(|url| url.trim_end_matches('/').to_owned()).filter(|url| *url != own_url).collect()
     })
 }
 
-pub fn missing() -> Page {
+pub fn not_found_page() -> HtmlPage {
     let text = html! {
         h1 { "Not found" }
         p { "Nothing has this name. It may have been deleted. " a href=(ROOT) { "All jobs" } }
     };
-    Page::new("Not found", vec![("missing", text)])
+    HtmlPage::new("Not found", vec![("missing", text)])
 }
 
-fn plain(title: &str, body: &Markup, more: &Markup) -> String {
-    html! { (DOCTYPE) html lang="en" { (head(title, more)) body { main { (body) } } } }
+fn plain_document(title: &str, body: &Markup, extra_head: &Markup) -> String {
+    html! { (DOCTYPE) html lang="en" { (head(title, extra_head)) body { main { (body) } } } }
         .into_string()
 }
 
 /// Renders a static page, without JavaScript or live updates.
-pub fn still(title: &str, body: &Markup) -> HttpResponse {
-    guarded(HttpResponse::Ok()).content_type("text/html; charset=utf-8").body(plain(
-        title,
-        body,
-        &html! {},
-    ))
+pub fn static_page(title: &str, body: &Markup) -> HttpResponse {
+    with_security_headers(HttpResponse::Ok())
+        .content_type("text/html; charset=utf-8")
+        .body(plain_document(title, body, &html! {}))
 }
 
-/// The page for a browser without a valid session. The cookie `back` records the requested page.
-pub fn strangers_page(back: Option<Cookie<'static>>) -> HttpResponse {
+/// The page for a browser without a valid session. `return_cookie` records the requested page.
+pub fn sign_in_page(return_cookie: Option<Cookie<'static>>) -> HttpResponse {
     let body = html! {
         h1 { "Sign in" }
         // Visible only if the URL's fragment names this element; the page's script sets that
@@ -202,17 +206,21 @@ pub fn strangers_page(back: Option<Cookie<'static>>) -> HttpResponse {
         p { a href=(link(&["help"])) { "The manual" } " needs no sign-in." }
     };
 
-    let mut answer = guarded(HttpResponse::Unauthorized());
-    if let Some(back) = back {
-        answer.cookie(back);
+    let mut response = with_security_headers(HttpResponse::Unauthorized());
+    if let Some(return_cookie) = return_cookie {
+        response.cookie(return_cookie);
     }
-    answer.content_type("text/html; charset=utf-8").body(plain("Sign in", &body, &html! {}))
+    response.content_type("text/html; charset=utf-8").body(plain_document(
+        "Sign in",
+        &body,
+        &html! {},
+    ))
 }
 
 /// A page that forwards the browser to `path`.
-pub fn leads_to(path: &str) -> String {
+pub fn redirect_page(path: &str) -> String {
     let body = html! { p { a href=(path) { "To the console" } } };
-    plain(
+    plain_document(
         "Signed in",
         &body,
         &html! { meta http-equiv="refresh" content=(format!("0;url={path}")); },
@@ -221,31 +229,31 @@ pub fn leads_to(path: &str) -> String {
 
 /// The action that a form submits, with the names of its targets.
 pub struct FormAction<'a> {
-    pub what: &'a str,
-    pub names: &'a [(&'a str, &'a str)],
+    pub kind: &'a str,
+    pub targets: &'a [(&'a str, &'a str)],
     /// The question that the user must confirm first.
-    pub asks: Option<&'a str>,
+    pub confirmation: Option<&'a str>,
 }
 
 /// Renders an action button, unless the visitor is read-only. An action that needs confirmation is
 /// styled as irreversible.
-pub fn button(ask: &PageRequest, text: &str, deed: &FormAction) -> Markup {
-    form(ask, deed, &html! { button.danger[deed.asks.is_some()] { (text) } })
+pub fn button(request: &PageRequest, text: &str, action: &FormAction) -> Markup {
+    form(request, action, &html! { button.danger[action.confirmation.is_some()] { (text) } })
 }
 
 /// The page's primary button. A page has at most one.
-pub fn main_button(ask: &PageRequest, text: &str, deed: &FormAction) -> Markup {
-    form(ask, deed, &html! { button.main { (text) } })
+pub fn main_button(request: &PageRequest, text: &str, action: &FormAction) -> Markup {
+    form(request, action, &html! { button.main { (text) } })
 }
 
 /// Renders a form that submits an action.
-pub fn form(ask: &PageRequest, deed: &FormAction, inside: &Markup) -> Markup {
+pub fn form(request: &PageRequest, action: &FormAction, content: &Markup) -> Markup {
     html! {
-        @if ask.visitor.may_act {
-            form.deed method="post" action=(link(&["do"])) data-ask=[deed.asks] {
-                input type="hidden" name="what" value=(deed.what);
-                @for (name, value) in deed.names { input type="hidden" name=(name) value=(value); }
-                (inside)
+        @if request.visitor.may_act {
+            form.deed method="post" action=(link(&["do"])) data-ask=[action.confirmation] {
+                input type="hidden" name="what" value=(action.kind);
+                @for (name, value) in action.targets { input type="hidden" name=(name) value=(value); }
+                (content)
             }
         }
     }

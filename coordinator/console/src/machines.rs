@@ -1,28 +1,29 @@
 //! The cluster page: its health, its coordinators and its workers.
 
 use super::PageRequest;
-use super::layout::{FormAction, Page, button, form};
-use super::words::{maybe_moment, sentence, state};
-use lote_api::members::Load;
+use super::format::{optional_timestamp, sentence, state};
+use super::layout::{FormAction, HtmlPage, button, form};
+use lote_api::members::LoadSummary;
 use lote_api::states::{MemberState, TokenState};
-use lote_api::status::{Host, shared_mark};
-use lote_api::upgrade::{Awaited, Version};
+use lote_api::status::{HostStatusReport, shared_mark};
+use lote_api::upgrade::{BlockingCoordinator, UpgradeStatus};
 use lote_coordinator::api::native::members::tokens as tokens_of;
-use lote_coordinator::api::native::status::facts;
+use lote_coordinator::api::native::status::build_status;
 use lote_types::model::{HostKey, Mib, Timestamp};
 use maud::{Markup, html};
 
-pub async fn page(ask: &PageRequest) -> Page {
-    let is_operator = ask.is_operator();
-    let facts = facts(&ask.console.watch, ask.visitor.caller.account, is_operator).await;
-    let problems = &facts.health.problems;
-    let coordinators: Vec<_> = facts.coordinators().collect();
+pub async fn page(request: &PageRequest) -> HtmlPage {
+    let is_operator = request.is_operator();
+    let status =
+        build_status(&request.console.status, request.visitor.caller.account, is_operator).await;
+    let problems = &status.health.problems;
+    let coordinators: Vec<_> = status.coordinators().collect();
 
     let health = html! {
         h1 { "Machines" }
         @if problems.is_empty() { p { (state("done", "All is well.")) } }
         @for problem in problems { p.warning { (sentence(problem)) } }
-        p.note { "Version " (facts.software) }
+        p.note { "Version " (status.software) }
     };
 
     let members = html! {
@@ -36,9 +37,9 @@ pub async fn page(ask: &PageRequest) -> Page {
                         tr {
                             th scope="row" { (member.name) }
                             td { @if raft.voter { "yes" } @else { "no" } }
-                            td { @if Some(raft.member) == facts.replica.leader { "yes" } }
+                            td { @if Some(raft.member) == status.replica.leader { "yes" } }
                             td { @match &raft.software { Some(build) => { (build) } None => { (state("failed", "does not answer")) } } }
-                            td { @if is_operator && coordinators.len() > 1 { (remove(ask, &member.name, &member.peer)) } }
+                            td { @if is_operator && coordinators.len() > 1 { (remove_button(request, &member.name, &member.peer)) } }
                         }
                     }
                 }
@@ -51,23 +52,23 @@ pub async fn page(ask: &PageRequest) -> Page {
         table {
             thead { tr { th { "Name" } th { "State" } th.number { "Cores" } th { "GPUs" } th { "Processor" } th { "Memory" } th { "Disk" } th.number { "Nodes" } th { "Build" } th {} } }
             tbody {
-                @for host in &facts.hosts {
-                    @let (name, now) = (host.name.as_str(), host.state.known().unwrap_or(MemberState::Unknown));
-                    @let class = match now { MemberState::Joined => "done", MemberState::Lost => "failed", MemberState::Unknown => "unknown", _ => "waiting" };
+                @for host in &status.hosts {
+                    @let (name, host_state) = (host.name.as_str(), host.state.known().unwrap_or(MemberState::Unknown));
+                    @let class = match host_state { MemberState::Joined => "done", MemberState::Lost => "failed", MemberState::Unknown => "unknown", _ => "waiting" };
                     tr {
                         th scope="row" { (name) }
-                        td { (state(class, now.as_str())) @if let Some(drain) = &host.drain { br; small { (drain.reason) " (" (drain.at) ")" } } }
+                        td { (state(class, host_state.as_str())) @if let Some(drain) = &host.drain { br; small { (drain.reason) " (" (drain.at) ")" } } }
                         td.number { (host.cores_text()) }
-                        td { (gpus(ask, host).unwrap_or_default()) }
-                        @for part in host.load.as_ref().map(in_use).unwrap_or_default() { td { (part) } }
+                        td { (describe_gpus(request, host).unwrap_or_default()) }
+                        @for cell in host.load.as_ref().map(render_load).unwrap_or_default() { td { (cell) } }
                         td.number { (host.nodes) }
                         td { (host.software) }
                         td {
                             @if is_operator {
-                                @let names = [("peer", host.peer.as_str())];
-                                @if now == MemberState::Joined { (button(ask, "Drain", &FormAction { what: "host-drain", names: &names, asks: None })) }
-                                @if matches!(now, MemberState::Draining | MemberState::Drained) { (button(ask, "Resume", &FormAction { what: "host-resume", names: &names, asks: None })) }
-                                @if !coordinators.is_empty() { (remove(ask, name, &host.peer)) }
+                                @let targets = [("peer", host.peer.as_str())];
+                                @if host_state == MemberState::Joined { (button(request, "Drain", &FormAction { kind: "host-drain", targets: &targets, confirmation: None })) }
+                                @if matches!(host_state, MemberState::Draining | MemberState::Drained) { (button(request, "Resume", &FormAction { kind: "host-resume", targets: &targets, confirmation: None })) }
+                                @if !coordinators.is_empty() { (remove_button(request, name, &host.peer)) }
                             }
                         }
                     }
@@ -78,32 +79,38 @@ pub async fn page(ask: &PageRequest) -> Page {
 
     let mut sections = vec![("health", health), ("hosts", hosts), ("members", members)];
     if is_operator && !coordinators.is_empty() {
-        sections.push(("tokens", tokens(ask)));
-        sections.extend(facts.version.as_ref().map(|facts| ("version", version(ask, facts))));
+        sections.push(("tokens", render_tokens(request)));
+        sections.extend(
+            status.version.as_ref().map(|status| ("version", render_version(request, status))),
+        );
     }
-    Page::new("Machines", sections)
+    HtmlPage::new("Machines", sections)
 }
 
 /// Describes a machine's GPUs, if it has any: `1 of 4 in use, NVIDIA A100`.
-fn gpus(ask: &PageRequest, host: &Host) -> Option<String> {
+fn describe_gpus(request: &PageRequest, host: &HostStatusReport) -> Option<String> {
     let key = HostKey(host.host);
-    ask.console.api.engine.read(|cluster| {
-        let (all, free) = cluster.machine_of(key).filter(|(all, _)| all.gpus > 0)?;
-        let of_type = cluster
+    request.console.api.engine.read(|cluster| {
+        let (total, free) = cluster.machine_of(key).filter(|(total, _)| total.gpus > 0)?;
+        let type_suffix = cluster
             .host(key)?
             .capacity
             .gpu_type()
             .map(|name| format!(", {name}"))
             .unwrap_or_default();
 
-        let used = all.gpus.saturating_sub(free.gpus);
-        Some(format!("{used} of {} in use{of_type}{}", all.gpus, shared_mark(host.shares_machine)))
+        let used = total.gpus.saturating_sub(free.gpus);
+        Some(format!(
+            "{used} of {} in use{type_suffix}{}",
+            total.gpus,
+            shared_mark(host.shares_machine)
+        ))
     })
 }
 
 /// Renders a machine's total CPU, memory and disk use.
-fn in_use(load: &Load) -> [Markup; 3] {
-    let bytes = |used, all| Some(format!("{} of {}", Mib(used), Mib(all)));
+fn render_load(load: &LoadSummary) -> [Markup; 3] {
+    let bytes = |used, total| Some(format!("{} of {}", Mib(used), Mib(total)));
     let [processor, memory, disk] = load.percents();
     [
         (processor, None),
@@ -122,15 +129,19 @@ fn in_use(load: &Load) -> [Markup; 3] {
     })
 }
 
-fn remove(ask: &PageRequest, name: &str, peer: &str) -> Markup {
-    let asks = format!("Remove {name}? Its running tasks start again on other machines.");
-    let names = [("peer", peer)];
-    button(ask, "Remove …", &FormAction { what: "member-remove", names: &names, asks: Some(&asks) })
+fn remove_button(request: &PageRequest, name: &str, peer: &str) -> Markup {
+    let confirmation = format!("Remove {name}? Its running tasks start again on other machines.");
+    let targets = [("peer", peer)];
+    button(
+        request,
+        "Remove …",
+        &FormAction { kind: "member-remove", targets: &targets, confirmation: Some(&confirmation) },
+    )
 }
 
 /// Renders the join tokens.
-fn tokens(ask: &PageRequest) -> Markup {
-    let mut tokens = ask.console.api.engine.read(tokens_of);
+fn render_tokens(request: &PageRequest) -> Markup {
+    let mut tokens = request.console.api.engine.read(tokens_of);
     tokens.retain(|token| token.state == TokenState::Valid);
 
     html! {
@@ -142,13 +153,13 @@ fn tokens(ask: &PageRequest) -> Markup {
                     th scope="row" { (token.id) }
                     td { (token.admits()) }
                     td.number { (token.uses_left) }
-                    td { (maybe_moment(Timestamp::parse(token.expires.as_str()))) }
+                    td { (optional_timestamp(Timestamp::parse(token.expires.as_str()))) }
                     td { (token.note) }
-                    td { (button(ask, "Revoke", &FormAction { what: "token-revoke", names: &[("token", token.id.as_str())], asks: None })) }
+                    td { (button(request, "Revoke", &FormAction { kind: "token-revoke", targets: &[("token", token.id.as_str())], confirmation: None })) }
                 } } }
             }
         }
-        (form(ask, &FormAction { what: "token-make", names: &[], asks: None }, &html! {
+        (form(request, &FormAction { kind: "token-make", targets: &[], confirmation: None }, &html! {
             label { "A token for " select name="role" { option { "worker" } option { "coordinator" } } }
             label { "uses " input type="number" name="uses" min="1" max="10000" value="1"; }
             label { "hours " input type="number" name="hours" min="1" max="8784" value="1"; }
@@ -158,19 +169,20 @@ fn tokens(ask: &PageRequest) -> Markup {
 }
 
 /// Renders the cluster version, which rises once all coordinators support the next one.
-fn version(ask: &PageRequest, facts: &Version) -> Markup {
-    let waits: Vec<&str> = facts.waits_for.iter().map(Awaited::name_or_peer).collect();
+fn render_version(request: &PageRequest, version: &UpgradeStatus) -> Markup {
+    let awaited: Vec<&str> =
+        version.waits_for.iter().map(BlockingCoordinator::name_or_peer).collect();
     html! {
         h2 { "Upgrading" }
         p {
-            "Cluster version " (facts.current.cluster) "."
-            @if let Some(next) = facts.next { " The next is " (next) "." }
-            @if !waits.is_empty() { " It waits for " (waits.join(", ")) "." }
-            @if facts.current.held_since.is_some() { " It is held: older builds can come back." }
+            "Cluster version " (version.current.cluster) "."
+            @if let Some(next) = version.next { " The next is " (next) "." }
+            @if !awaited.is_empty() { " It waits for " (awaited.join(", ")) "." }
+            @if version.current.held_since.is_some() { " It is held: older builds can come back." }
         }
-        @if facts.current.held_since.is_none() { (button(ask, "Hold", &FormAction { what: "upgrade-hold", names: &[], asks: None })) }
+        @if version.current.held_since.is_none() { (button(request, "Hold", &FormAction { kind: "upgrade-hold", targets: &[], confirmation: None })) }
         @else {
-            (button(ask, "Release …", &FormAction { what: "upgrade-release", names: &[], asks: Some("Let the version rise? Older builds cannot come back then.") }))
+            (button(request, "Release …", &FormAction { kind: "upgrade-release", targets: &[], confirmation: Some("Let the version rise? Older builds cannot come back then.") }))
         }
     }
 }

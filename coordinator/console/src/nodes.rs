@@ -1,24 +1,24 @@
 //! The node pages: a map of all nodes, a table of the nodes that need attention, and the page of
 //! one node.
 
-use super::address::{Address, encoded, link};
-use super::layout::{FormAction, Page, button};
-use super::words::{self, count, counted, maybe_moment, moment, node_class};
-use super::{PageRequest, ROOT, inputs};
+use super::format::{self, count, counted, node_class, optional_timestamp, timestamp};
+use super::layout::{FormAction, HtmlPage, button};
+use super::page_url::{PageUrl, encode, link};
+use super::{PageRequest, ROOT, task_inputs};
 use lote_api::wording;
 use lote_coordinator::api::batch::operations::Operation;
-use lote_coordinator::api::native::inspect::of_node;
+use lote_coordinator::api::native::inspect::node_details;
 use lote_core::state::{Cluster, NodeRecord};
 use lote_types::model::{NodeKey, NodeState, PoolKey, SchedulingState, Timestamp};
 use maud::{Markup, html};
 use serde_json::Value;
 use std::ops::ControlFlow;
 
-const ROWS: usize = 100;
+const PAGE_SIZE: usize = 100;
 
 /// The property by which the map colours its squares.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Shade {
+enum MapColouring {
     State,
     /// The share of the node's slots in use.
     Slots,
@@ -26,11 +26,11 @@ enum Shade {
     Memory,
 }
 
-impl Shade {
-    const ALL: [(Shade, &str, &str); 3] = [
-        (Shade::State, "", "state"),
-        (Shade::Slots, "slots", "slots in use"),
-        (Shade::Memory, "memory", "reserved memory"),
+impl MapColouring {
+    const ALL: [(MapColouring, &str, &str); 3] = [
+        (MapColouring::State, "", "state"),
+        (MapColouring::Slots, "slots", "slots in use"),
+        (MapColouring::Memory, "memory", "reserved memory"),
     ];
 
     /// Encodes a node as one character: a letter for its state, or a digit for its load.
@@ -40,34 +40,38 @@ impl Shade {
         };
         match self {
             // Each CSS class has a unique first letter.
-            Shade::State => node_class(node.state).chars().next().unwrap_or('u'),
-            Shade::Slots => digit(cluster.node_load(node.key).slots().into(), node.slots.into()),
-            Shade::Memory => cluster.machine_of(node.host).map_or('0', |(has, free)| {
-                digit(has.memory_mib.saturating_sub(free.memory_mib), has.memory_mib)
+            MapColouring::State => node_class(node.state).chars().next().unwrap_or('u'),
+            MapColouring::Slots => {
+                digit(cluster.node_load(node.key).slots().into(), node.slots.into())
+            }
+            MapColouring::Memory => cluster.machine_of(node.host).map_or('0', |(total, free)| {
+                digit(total.memory_mib.saturating_sub(free.memory_mib), total.memory_mib)
             }),
         }
     }
 }
 
 /// Ranks a class of nodes by how urgently it needs an operator.
-fn rank(class: &str) -> Option<usize> {
-    ["failed", "unknown", "waiting", "running", "idle"].iter().position(|one| *one == class)
+fn urgency_rank(class: &str) -> Option<usize> {
+    ["failed", "unknown", "waiting", "running", "idle"]
+        .iter()
+        .position(|candidate| *candidate == class)
 }
 
-/// Calls `look` for each node, pool by pool.
-pub async fn each(
-    ask: &PageRequest,
+/// Calls `visit` for each node, pool by pool.
+pub async fn for_each_node(
+    request: &PageRequest,
     pools: Vec<PoolKey>,
-    mut look: impl FnMut(&Cluster, &NodeRecord),
+    mut visit: impl FnMut(&Cluster, &NodeRecord),
 ) {
     let mut pools = pools.into_iter().peekable();
-    let mut seen = None;
-    let looking = ask.console.api.engine.by_turns(|cluster, turn| {
+    let mut cursor = None;
+    let scan = request.console.api.engine.read_in_batches(|cluster, budget| {
         while let Some(pool) = pools.peek() {
-            for node in cluster.nodes_of(*pool, seen.take()) {
-                look(cluster, node);
-                if turn.is_over() {
-                    seen = Some((node.allocated, node.id.clone()));
+            for node in cluster.nodes_of(*pool, cursor.take()) {
+                visit(cluster, node);
+                if budget.is_over() {
+                    cursor = Some((node.allocated, node.id.clone()));
                     return ControlFlow::Continue(());
                 }
             }
@@ -75,65 +79,69 @@ pub async fn each(
         }
         ControlFlow::Break(())
     });
-    looking.await;
+    scan.await;
 }
 
 /// Returns the map's data (a letter per node, with separators between pools) and all nodes, the
 /// most urgent first.
-async fn all(
-    ask: &PageRequest,
+async fn scan_nodes(
+    request: &PageRequest,
     pools: Vec<PoolKey>,
-    shade: Shade,
+    colouring: MapColouring,
 ) -> (String, Vec<(Option<usize>, NodeKey)>) {
     let mut cells = String::new();
     let mut nodes = Vec::new();
     let mut last = None;
 
-    let looking = each(ask, pools, |cluster, node| {
+    let scan = for_each_node(request, pools, |cluster, node| {
         if last.replace(node.pool).is_some_and(|last| last != node.pool) {
             cells.push('|');
         }
-        cells.push(shade.letter(cluster, node));
-        nodes.push((rank(node_class(node.state)), node.key));
+        cells.push(colouring.letter(cluster, node));
+        nodes.push((urgency_rank(node_class(node.state)), node.key));
     });
-    looking.await;
+    scan.await;
 
     nodes.sort_unstable();
     (cells, nodes)
 }
 
-pub async fn page(ask: &PageRequest, address: &Address) -> Page {
-    let by = address.get("by");
-    let shade = Shade::ALL
+pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
+    let colouring_name = address.get("by");
+    let colouring = MapColouring::ALL
         .iter()
-        .find(|(_, name, _)| *name == by)
-        .map_or(Shade::State, |(shade, ..)| *shade);
-    let wanted = address.get("pool");
-    let from = address.get("from").parse::<usize>().unwrap_or(0);
+        .find(|(_, name, _)| *name == colouring_name)
+        .map_or(MapColouring::State, |(colouring, ..)| *colouring);
+    let pool_filter = address.get("pool");
+    let offset = address.get("from").parse::<usize>().unwrap_or(0);
 
-    let engine = &ask.console.api.engine;
+    let engine = &request.console.api.engine;
     let pools: Vec<(PoolKey, String)> = engine.read(|cluster| {
-        let pools = cluster.pools(ask.visitor.caller.account, None);
+        let pools = cluster.pools(request.visitor.caller.account, None);
         pools.map(|pool| (pool.key, pool.id.to_string())).collect()
     });
-    let chosen =
-        pools.iter().filter(|(_, id)| wanted.is_empty() || wanted == id).map(|(pool, _)| *pool);
-    let (cells, nodes) = all(ask, chosen.collect(), shade).await;
-    let of = |wanted: &str| nodes.iter().filter(|(found, _)| *found == rank(wanted)).count() as u64;
+    let selected_pools = pools
+        .iter()
+        .filter(|(_, id)| pool_filter.is_empty() || pool_filter == id)
+        .map(|(pool, _)| *pool);
+    let (cells, nodes) = scan_nodes(request, selected_pools.collect(), colouring).await;
+    let count_in_class = |pool_filter: &str| {
+        nodes.iter().filter(|(found, _)| *found == urgency_rank(pool_filter)).count() as u64
+    };
     let total = nodes.len();
 
     let head = html! {
         div.head {
             h1 { "Nodes" }
             p.note {
-                (counted(total as u64, "node")) " in " (counted(pools.len() as u64, "pool")) " · " (count(of("running"))) " busy · " (count(of("failed"))) " failed · "
-                (count(of("unknown"))) " unknown"
+                (counted(total as u64, "node")) " in " (counted(pools.len() as u64, "pool")) " · " (count(count_in_class("running"))) " busy · " (count(count_in_class("failed"))) " failed · "
+                (count(count_in_class("unknown"))) " unknown"
             }
         }
         nav.chips aria-label="Which pool" {
-            a href=(address.with(&[("pool", ""), ("from", "")])) aria-current=[wanted.is_empty().then_some("true")] { "all" }
-            @for (_, id) in pools.iter().take(ROWS) {
-                a href=(address.with(&[("pool", id), ("from", "")])) aria-current=[(wanted == id).then_some("true")] { (id) }
+            a href=(address.with(&[("pool", ""), ("from", "")])) aria-current=[pool_filter.is_empty().then_some("true")] { "all" }
+            @for (_, id) in pools.iter().take(PAGE_SIZE) {
+                a href=(address.with(&[("pool", id), ("from", "")])) aria-current=[(pool_filter == id).then_some("true")] { (id) }
             }
         }
         @if total == 0 { p { "No nodes. " code { "lote pool create mine --nodes 4" } " creates a pool." } }
@@ -143,18 +151,18 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Page {
         @if total > 0 {
             nav.chips aria-label="What the map shows" {
                 "Map of "
-                @for (one, name, text) in Shade::ALL {
-                    a href=(address.with(&[("by", name)])) aria-current=[(one == shade).then_some("true")] { (text) }
+                @for (option, name, text) in MapColouring::ALL {
+                    a href=(address.with(&[("by", name)])) aria-current=[(option == colouring).then_some("true")] { (text) }
                 }
             }
             canvas.map data-cells=(cells) height="60" role="img" aria-label="A square for each node, in the colour of its state; the table below has the same" {}
         }
     };
 
-    let shown = nodes.iter().skip(from).take(ROWS);
+    let visible = nodes.iter().skip(offset).take(PAGE_SIZE);
     let rows = engine.read(|cluster| {
         let row = |node: &NodeRecord| row(cluster, node);
-        shown.filter_map(|(_, key)| cluster.node(*key).map(row)).collect::<Vec<_>>()
+        visible.filter_map(|(_, key)| cluster.node(*key).map(row)).collect::<Vec<_>>()
     });
     let table = html! {
         @if total > 0 {
@@ -162,11 +170,11 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Page {
                 thead { tr { th { "Node" } th { "State" } th { "Pool" } th { "Machine" } th.number { "Running" } th.number { "Tasks run" } th.number { "Failed" } th { "Since" } } }
                 tbody { @for row in &rows { (row) } }
             }
-            (pages(address, from, total))
+            (pagination_links(address, offset, total))
         }
     };
 
-    Page::new("Nodes", vec![("nodes", head), ("map", map), ("table", table)])
+    HtmlPage::new("Nodes", vec![("nodes", head), ("map", map), ("table", table)])
 }
 
 fn row(cluster: &Cluster, node: &NodeRecord) -> Markup {
@@ -175,28 +183,28 @@ fn row(cluster: &Cluster, node: &NodeRecord) -> Markup {
     html! {
         tr {
             th scope="row" { a href=(link(&["nodes", pool, &node.id])) { (wording::node(&node.id)) } }
-            td { (words::node(node.state)) }
+            td { (format::node_state(node.state)) }
             td { (pool) }
             td { @if let Some(host) = cluster.host(node.host) { (host.name) } }
             td.number { (running) }
             td.number { (node.tasks_run) }
             td.number { (node.tasks_run.saturating_sub(node.tasks_succeeded + running)) }
-            td { (moment(node.state_changed)) }
+            td { (timestamp(node.state_changed)) }
         }
     }
 }
 
 /// Renders the links to the previous and the next page.
-fn pages(address: &Address, from: usize, found: usize) -> Markup {
-    let back = from.saturating_sub(ROWS);
+fn pagination_links(address: &PageUrl, offset: usize, total: usize) -> Markup {
+    let previous_offset = offset.saturating_sub(PAGE_SIZE);
     html! {
-        @if from > 0 || found > from + ROWS {
+        @if offset > 0 || total > offset + PAGE_SIZE {
             nav.pages aria-label="More" {
-                @if from > 0 {
-                    a rel="prev" href=(address.with(&[("from", &if back == 0 { String::new() } else { back.to_string() })])) { "Previous page" }
+                @if offset > 0 {
+                    a rel="prev" href=(address.with(&[("from", &if previous_offset == 0 { String::new() } else { previous_offset.to_string() })])) { "Previous page" }
                 }
-                span { (from + 1) "–" (found.min(from + ROWS)) " of " (count(found as u64)) }
-                @if found > from + ROWS { a rel="next" href=(address.with(&[("from", &(from + ROWS).to_string())])) { "Next page" } }
+                span { (offset + 1) "–" (total.min(offset + PAGE_SIZE)) " of " (count(total as u64)) }
+                @if total > offset + PAGE_SIZE { a rel="next" href=(address.with(&[("from", &(offset + PAGE_SIZE).to_string())])) { "Next page" } }
             }
         }
     }
@@ -206,49 +214,52 @@ fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-pub async fn one(ask: &PageRequest, pool: &str, name: &str) -> Option<Page> {
-    let facts =
-        ask.console.api.engine.read(|cluster| of_node(cluster, &ask.visitor.caller, pool, name))?;
-    let names = [("pool", pool), ("node", name)];
-    let deed = |what, asks| FormAction { what, names: &names, asks };
+pub async fn detail_page(request: &PageRequest, pool: &str, name: &str) -> Option<HtmlPage> {
+    let details = request
+        .console
+        .api
+        .engine
+        .read(|cluster| node_details(cluster, &request.visitor.caller, pool, name))?;
+    let targets = [("pool", pool), ("node", name)];
+    let action = |kind, confirmation| FormAction { kind, targets: &targets, confirmation };
 
-    let known = facts.state.known().unwrap_or(NodeState::Unknown);
+    let node_state = details.state.known().unwrap_or(NodeState::Unknown);
     // While a node waits for its tasks, a stronger request can replace the first.
     let is_in_transition =
-        matches!(known, NodeState::Rebooting | NodeState::Reimaging | NodeState::Deallocating)
-            && facts.holds.is_empty();
-    let can_restart = !facts.leaving
+        matches!(node_state, NodeState::Rebooting | NodeState::Reimaging | NodeState::Deallocating)
+            && details.holds.is_empty();
+    let can_restart = !details.leaving
         && !is_in_transition
-        && !matches!(known, NodeState::Deallocated | NodeState::Preempted);
-    let is_enabled = facts.scheduling == SchedulingState::Enabled;
-    let file = |name: &str| {
-        format!("{ROOT}/node-file/{}/{}/{name}", encoded(pool), encoded(facts.node.as_str()))
+        && !matches!(node_state, NodeState::Deallocated | NodeState::Preempted);
+    let is_enabled = details.scheduling == SchedulingState::Enabled;
+    let file_url = |name: &str| {
+        format!("{ROOT}/node-file/{}/{}/{name}", encode(pool), encode(details.node.as_str()))
     };
 
     let head = html! {
         div.head {
-            h1 title=(facts.node) { (wording::node(&facts.node)) }
+            h1 title=(details.node) { (wording::node(&details.node)) }
             p.note {
-                (words::node(known)) " · pool " a href=(link(&["pools", pool])) { (pool) }
-                " · on " (facts.host.as_deref().unwrap_or_default()) " · " (counted(facts.tasks_run.into(), "task")) " run, " (facts.tasks_succeeded) " succeeded"
+                (format::node_state(node_state)) " · pool " a href=(link(&["pools", pool])) { (pool) }
+                " · on " (details.host.as_deref().unwrap_or_default()) " · " (counted(details.tasks_run.into(), "task")) " run, " (details.tasks_succeeded) " succeeded"
             }
             div.deeds {
-                @if known == NodeState::Deallocated { (button(ask, "Start", &deed("node-start", None))) }
-                @else if !facts.leaving {
-                    @if is_enabled { (button(ask, "Disable", &deed("node-disable", None))) }
-                    @else { (button(ask, "Enable", &deed("node-enable", None))) }
+                @if node_state == NodeState::Deallocated { (button(request, "Start", &action("node-start", None))) }
+                @else if !details.leaving {
+                    @if is_enabled { (button(request, "Disable", &action("node-disable", None))) }
+                    @else { (button(request, "Enable", &action("node-enable", None))) }
                 }
                 @if can_restart {
-                    (button(ask, "Reboot when idle", &deed("node-reboot-idle", None)))
-                    (button(ask, "Reboot now …", &deed("node-reboot", Some("End its tasks, and restart the node?"))))
-                    (button(ask, "Reimage …", &deed("node-reimage", Some("End its tasks, and delete all files of the node?"))))
+                    (button(request, "Reboot when idle", &action("node-reboot-idle", None)))
+                    (button(request, "Reboot now …", &action("node-reboot", Some("End its tasks, and restart the node?"))))
+                    (button(request, "Reimage …", &action("node-reimage", Some("End its tasks, and delete all files of the node?"))))
                 }
             }
         }
-        @for error in &facts.errors { p.warning { (error) } }
+        @for error in &details.errors { p.warning { (error) } }
     };
 
-    let holds = &facts.holds;
+    let holds = &details.holds;
     let tasks = html! {
         h2 { "Running tasks" }
         @if holds.is_empty() { p { "None." } }
@@ -259,7 +270,7 @@ pub async fn one(ask: &PageRequest, pool: &str, name: &str) -> Option<Page> {
                     @for held in holds {
                         @let (job, task) = (held.job.as_deref().unwrap_or_default(), held.task.as_str());
                         tr {
-                            th scope="row" { a href=(link(&["jobs", job, task])) { (job) " › " (inputs::name_by_id(ask, job, task)) } }
+                            th scope="row" { a href=(link(&["jobs", job, task])) { (job) " › " (task_inputs::name_by_id(request, job, task)) } }
                             td.number { (held.attempt) } td.number { (held.slots) }
                             td { @if held.started { "runs" } @else { "will start" } @if let Some(ending) = &held.ending { ", " (ending) } }
                         }
@@ -270,9 +281,9 @@ pub async fn one(ask: &PageRequest, pool: &str, name: &str) -> Option<Page> {
     };
 
     let node =
-        ask.perform(Operation::NodeGet, &[pool, name], &Value::Null).await.unwrap_or_default();
+        request.perform(Operation::NodeGet, &[pool, name], &Value::Null).await.unwrap_or_default();
     let recent = node["recentTasks"].as_array().cloned().unwrap_or_default();
-    let lately = html! {
+    let recent_tasks = html! {
         @if !recent.is_empty() {
             h2 { "Recent tasks" }
             table {
@@ -281,9 +292,9 @@ pub async fn one(ask: &PageRequest, pool: &str, name: &str) -> Option<Page> {
                     @for recent in &recent {
                         @let (job, task, info) = (text(&recent["jobId"]), text(&recent["taskId"]), &recent["executionInfo"]);
                         tr {
-                            th scope="row" { a href=(link(&["jobs", job, task])) { (job) " › " (inputs::name_by_id(ask, job, task)) } }
+                            th scope="row" { a href=(link(&["jobs", job, task])) { (job) " › " (task_inputs::name_by_id(request, job, task)) } }
                             td { (text(&recent["taskState"])) }
-                            td { (maybe_moment(info["startTime"].as_str().and_then(Timestamp::parse))) }
+                            td { (optional_timestamp(info["startTime"].as_str().and_then(Timestamp::parse))) }
                             td.number { @if let Some(code) = info["exitCode"].as_i64() { (code) } }
                         }
                     }
@@ -296,18 +307,18 @@ pub async fn one(ask: &PageRequest, pool: &str, name: &str) -> Option<Page> {
         div.log {
             div.head {
                 h2 { "Start task" }
-                button type="button" data-log=(file("startup/stderr.txt")) aria-pressed="true" { "stderr" }
-                button type="button" data-log=(file("startup/stdout.txt")) aria-pressed="false" { "stdout" }
+                button type="button" data-log=(file_url("startup/stderr.txt")) aria-pressed="true" { "stderr" }
+                button type="button" data-log=(file_url("startup/stdout.txt")) aria-pressed="false" { "stdout" }
                 label { "Find " input type="search" data-find; }
-                a data-whole href=(format!("{}?whole=yes", file("startup/stderr.txt"))) { "whole file" }
+                a data-whole href=(format!("{}?whole=yes", file_url("startup/stderr.txt"))) { "whole file" }
             }
             p.note data-obstacle role="status" {}
             pre tabindex="0" aria-label="What the start task wrote" { "…" }
         }
     };
 
-    Some(Page::new(
+    Some(HtmlPage::new(
         wording::node(name),
-        vec![("head", head), ("tasks", tasks), ("lately", lately), ("log", log)],
+        vec![("head", head), ("tasks", tasks), ("lately", recent_tasks), ("log", log)],
     ))
 }

@@ -1,26 +1,26 @@
 //! Pool pages: current and target sizes, and the errors that keep a pool from its target.
 
 use super::PageRequest;
-use super::address::link;
-use super::layout::{FormAction, Page, button, form};
-use super::words::{self, counted, state};
+use super::format::{self, counted, state};
+use super::layout::{FormAction, HtmlPage, button, form};
+use super::page_url::link;
 use lote_api::nodes::{NodeSummary, PoolDetails};
 use lote_api::wording;
 use lote_coordinator::api::batch::operations::Operation;
-use lote_coordinator::api::native::inspect::whole_pool;
+use lote_coordinator::api::native::inspect::pool_details;
 use lote_types::model::NodeState;
 use lote_types::model::pool::WHOLE_MACHINE;
 use maud::{Markup, html};
 use serde_json::Value;
 
-pub fn page(ask: &PageRequest) -> Page {
-    let html = ask.console.api.engine.read(|cluster| {
-        let pools: Vec<_> = cluster.pools(ask.visitor.caller.account, None).collect();
+pub fn page(request: &PageRequest) -> HtmlPage {
+    let html = request.console.api.engine.read(|cluster| {
+        let pools: Vec<_> = cluster.pools(request.visitor.caller.account, None).collect();
 
         html! {
             div.head {
                 h1 { "Pools" }
-                @if ask.visitor.may_act { div.deeds { a.button.main href=(link(&["new", "pool"])) { "New pool" } } }
+                @if request.visitor.may_act { div.deeds { a.button.main href=(link(&["new", "pool"])) { "New pool" } } }
             }
             @if pools.is_empty() { p { "None. " code { "lote pool create mine --nodes 4 --slots 4" } " makes one." } }
             @else {
@@ -29,13 +29,13 @@ pub fn page(ask: &PageRequest) -> Page {
                     tbody {
                         @for pool in pools {
                             @let counts = cluster.node_counts(pool.key);
-                            @let of = |state| counts.of(true, state) + counts.of(false, state);
+                            @let count_in_state = |state| counts.count(true, state) + counts.count(false, state);
                             tr {
                                 th scope="row" { a href=(link(&["pools", pool.id.as_str()])) { (pool.id) } }
                                 td { (pool.allocation.as_str()) }
                                 td.number { (counts.total(true) + counts.total(false)) }
                                 td.number { (pool.spec.target_dedicated + pool.spec.target_low_priority) }
-                                td.number { (of(NodeState::Running)) }
+                                td.number { (count_in_state(NodeState::Running)) }
                                 td.number { (pool.spec.task_slots_per_node) }
                                 td { (wording::size(&pool.spec.vm_size)) }
                                 td {
@@ -49,17 +49,18 @@ pub fn page(ask: &PageRequest) -> Page {
             }
         }
     });
-    Page::new("Pools", vec![("pools", html)])
+    HtmlPage::new("Pools", vec![("pools", html)])
 }
 
 fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-pub async fn one(ask: &PageRequest, id: &str) -> Option<Page> {
-    let (_, facts) = whole_pool(&ask.console.api.engine, &ask.visitor.caller, id).await?;
-    let pool = ask.perform(Operation::PoolGet, &[id], &Value::Null).await.ok()?;
-    let nodes = &facts.nodes;
+pub async fn detail_page(request: &PageRequest, id: &str) -> Option<HtmlPage> {
+    let (_, details) =
+        pool_details(&request.console.api.engine, &request.visitor.caller, id).await?;
+    let pool = request.perform(Operation::PoolGet, &[id], &Value::Null).await.ok()?;
+    let nodes = &details.nodes;
     let failed: Vec<&str> = nodes
         .iter()
         .filter(|node| node.state == NodeState::StartTaskFailed)
@@ -69,37 +70,41 @@ pub async fn one(ask: &PageRequest, id: &str) -> Option<Page> {
     let head = html! {
         div.head {
             h1 { (id) }
-            p.note { (facts.allocation.as_str()) " · " (nodes.len()) " of " (counted(facts.target.into(), "node")) " · " (counted(pool["taskSlotsPerNode"].as_u64().unwrap_or(1), "slot")) " each · " (wording::size(text(&pool["vmSize"]))) }
-            div.deeds { (button(ask, "Delete …", &FormAction { what: "pool-delete", names: &[("pool", id)], asks: Some("Delete the pool, and give its machines back?") })) }
+            p.note { (details.allocation.as_str()) " · " (nodes.len()) " of " (counted(details.target.into(), "node")) " · " (counted(pool["taskSlotsPerNode"].as_u64().unwrap_or(1), "slot")) " each · " (wording::size(text(&pool["vmSize"]))) }
+            div.deeds { (button(request, "Delete …", &FormAction { kind: "pool-delete", targets: &[("pool", id)], confirmation: Some("Delete the pool, and give its machines back?") })) }
         }
-        @for error in &facts.resize_errors { p.warning { (error) } }
+        @for error in &details.resize_errors { p.warning { (error) } }
         @if let Some(first) = failed.first() {
             p.warning {
                 "The start task failed on " (counted(failed.len() as u64, "node")) ". " a href=(link(&["nodes", id, first])) { "Its log on the first" }
                 "; once the pool's start task is mended, reboot them. "
-                (button(ask, "Reboot them", &FormAction { what: "pool-reboot-failed", names: &[("pool", id)], asks: None }))
+                (button(request, "Reboot them", &FormAction { kind: "pool-reboot-failed", targets: &[("pool", id)], confirmation: None }))
             }
         }
     };
 
-    Some(Page::new(
+    Some(HtmlPage::new(
         id,
-        vec![("head", head), ("size", size(ask, id, &facts, &pool)), ("nodes", listed(id, nodes))],
+        vec![
+            ("head", head),
+            ("size", render_size(request, id, &details, &pool)),
+            ("nodes", render_nodes(id, nodes)),
+        ],
     ))
 }
 
-fn size(ask: &PageRequest, id: &str, facts: &PoolDetails, pool: &Value) -> Markup {
-    let names = [("pool", id)];
+fn render_size(request: &PageRequest, id: &str, details: &PoolDetails, pool: &Value) -> Markup {
+    let targets = [("pool", id)];
     let formula = text(&pool["autoScaleFormula"]);
-    let follows_machines = pool["vmSize"] == WHOLE_MACHINE;
-    let run = facts.scaled_by_formula.clone().unwrap_or_default();
+    let is_machine_pool = pool["vmSize"] == WHOLE_MACHINE;
+    let run = details.scaled_by_formula.clone().unwrap_or_default();
 
     html! {
         h2 { "Size" }
-        @if follows_machines {
+        @if is_machine_pool {
             p { "It has a node on each machine. " code { "lote host drain MACHINE" } " takes one out of service." }
         } @else if formula.is_empty() {
-            (form(ask, &FormAction { what: "pool-resize", names: &names, asks: None }, &html! {
+            (form(request, &FormAction { kind: "pool-resize", targets: &targets, confirmation: None }, &html! {
                 label { "Nodes " input type="number" name="dedicated" min="0" max="10000" value=(pool["targetDedicatedNodes"]); }
                 label { "of low priority " input type="number" name="low" min="0" max="10000" value=(pool["targetLowPriorityNodes"]); }
                 button { "Resize" }
@@ -108,21 +113,21 @@ fn size(ask: &PageRequest, id: &str, facts: &PoolDetails, pool: &Value) -> Marku
             pre { (formula) }
             @if let Some(results) = &run.results { p.note { "Last: " (results) } }
             @if let Some(error) = &run.error { p.warning { (error) } }
-            (button(ask, "Stop scaling", &FormAction { what: "pool-fixed", names: &names, asks: None }))
+            (button(request, "Stop scaling", &FormAction { kind: "pool-fixed", targets: &targets, confirmation: None }))
         }
-        @if ask.visitor.may_act {
+        @if request.visitor.may_act {
             details {
                 summary { "Start task" }
-                (form(ask, &FormAction { what: "pool-start", names: &names, asks: None }, &html! {
+                (form(request, &FormAction { kind: "pool-start", targets: &targets, confirmation: None }, &html! {
                     label { "Command that prepares each node" textarea name="command" rows="2" { (text(&pool["startTask"]["commandLine"])) } }
                     button { "Set" }
                 }))
             }
         }
-        @if ask.visitor.may_act && !follows_machines {
+        @if request.visitor.may_act && !is_machine_pool {
             details {
                 summary { "Scale by a formula" }
-                (form(ask, &FormAction { what: "pool-formula", names: &names, asks: None }, &html! {
+                (form(request, &FormAction { kind: "pool-formula", targets: &targets, confirmation: None }, &html! {
                     label { "Formula" textarea name="formula" rows="4" { (formula) } }
                     button { "Set" }
                 }))
@@ -131,17 +136,17 @@ fn size(ask: &PageRequest, id: &str, facts: &PoolDetails, pool: &Value) -> Marku
     }
 }
 
-fn listed(pool: &str, nodes: &[NodeSummary]) -> Markup {
+fn render_nodes(pool: &str, nodes: &[NodeSummary]) -> Markup {
     html! {
         h2 { "Nodes" }
-        @if nodes.len() > 100 { p.note { "The first 100; " a href=(format!("{}?pool={}", link(&["nodes"]), super::address::encoded(pool))) { "all" } } }
+        @if nodes.len() > 100 { p.note { "The first 100; " a href=(format!("{}?pool={}", link(&["nodes"]), super::page_url::encode(pool))) { "all" } } }
         table {
             thead { tr { th { "Node" } th { "State" } th { "Machine" } th.number { "Slots used" } th.number { "Slots" } } }
             tbody {
                 @for node in nodes.iter().take(100) {
                     tr {
                         th scope="row" { a href=(link(&["nodes", pool, node.node.as_str()])) { (wording::node(&node.node)) } }
-                        td { (words::node(node.state.known().unwrap_or(NodeState::Unknown))) } td { (node.host.as_deref().unwrap_or_default()) }
+                        td { (format::node_state(node.state.known().unwrap_or(NodeState::Unknown))) } td { (node.host.as_deref().unwrap_or_default()) }
                         td.number { (node.running_slots) } td.number { (node.slots) }
                     }
                 }

@@ -7,12 +7,12 @@
 //!                                                  └─► one zip (zip)
 //! ```
 
-pub mod look;
-pub mod sheet;
+pub mod gallery;
+pub mod preview;
 pub mod zip;
 
-use super::address::{encoded, path};
-use super::files::{self, Listed};
+use super::files::{self, TaskFileEntry};
+use super::page_url::{encode, encode_path};
 use super::{PageRequest, ROOT};
 use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
 use bytes::Bytes;
@@ -21,10 +21,10 @@ use futures::{StreamExt, TryStreamExt};
 use lote_coordinator::api::batch::call::Query;
 use lote_coordinator::api::batch::errors::{Code, Error};
 use lote_coordinator::api::batch::operations::Operation;
-use lote_coordinator::api::batch::response::Body;
+use lote_coordinator::api::batch::response::BatchResponseBody;
 use lote_coordinator::auth::rights::Right;
 use lote_core::state::TaskRecord;
-use lote_core::state::blobs::Item;
+use lote_core::state::blobs::BlobListEntry;
 use lote_shared::chunks::read;
 use lote_types::model::{JobKey, TaskId, Timestamp};
 use parking_lot::Mutex;
@@ -34,7 +34,7 @@ use std::io;
 use std::sync::Arc;
 
 /// The path of a task's working directory inside its folder.
-const WORKING: &str = "wd/";
+const WORKING_DIR: &str = "wd/";
 /// Maximum number of files examined per container.
 const BLOBS_MAX: usize = 10_000;
 
@@ -47,8 +47,8 @@ pub enum ResultLocation {
 
 /// A result file of a task.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Made {
-    pub place: ResultLocation,
+pub struct ResultFile {
+    pub location: ResultLocation,
     /// The path in the task's folder or in the container.
     pub path: String,
     pub length: u64,
@@ -56,77 +56,84 @@ pub struct Made {
     pub on_disk: Option<(Timestamp, u32)>,
 }
 
-impl Made {
-    pub fn new(place: ResultLocation, path: String, length: u64) -> Made {
-        Made { place, path, length, on_disk: None }
+impl ResultFile {
+    pub fn new(location: ResultLocation, path: String, length: u64) -> ResultFile {
+        ResultFile { location, path, length, on_disk: None }
     }
 
     /// The file's display name.
     pub fn name(&self) -> &str {
-        self.path.strip_prefix(WORKING).unwrap_or(&self.path)
+        self.path.strip_prefix(WORKING_DIR).unwrap_or(&self.path)
     }
 
     /// The URL that serves the file's content.
     pub fn url(&self) -> String {
-        let path = path(&self.path);
-        match &self.place {
+        let path = encode_path(&self.path);
+        match &self.location {
             ResultLocation::Task { job, task } => {
-                format!("{ROOT}/file/{}/{}/{path}", encoded(job), encoded(task))
+                format!("{ROOT}/file/{}/{}/{path}", encode(job), encode(task))
             }
             ResultLocation::Container(container) => {
-                format!("{ROOT}/blob/{}/{path}", encoded(container))
+                format!("{ROOT}/blob/{}/{path}", encode(container))
             }
         }
     }
 }
 
 /// A stream of a file's bytes.
-pub type Pieces = BoxStream<'static, io::Result<Bytes>>;
+pub type FileStream = BoxStream<'static, io::Result<Bytes>>;
 
-/// Opens a file, and returns a byte count and a stream of these bytes. `most` limits the read to
+/// Opens a file, and returns a byte count and a stream of these bytes. `limit` limits the read to
 /// the file's first bytes.
 pub async fn open(
-    ask: &PageRequest,
-    place: &ResultLocation,
+    request: &PageRequest,
+    location: &ResultLocation,
     path: &str,
-    most: Option<u64>,
-) -> Result<(u64, Pieces), Error> {
-    let nothing = || (0, futures::stream::empty().boxed());
-    match place {
+    limit: Option<u64>,
+) -> Result<(u64, FileStream), Error> {
+    let empty = || (0, futures::stream::empty().boxed());
+    match location {
         ResultLocation::Task { job, task } => {
             let mut headers = HeaderMap::new();
             if let Some(range) =
-                most.and_then(|most| HeaderValue::try_from(format!("bytes=0-{}", most - 1)).ok())
+                limit.and_then(|limit| HeaderValue::try_from(format!("bytes=0-{}", limit - 1)).ok())
             {
                 headers.insert(HeaderName::from_static("ocp-range"), range);
             }
 
-            let with = (Query::default(), &headers);
-            match ask
-                .perform_with(Operation::TaskFileGet, &[job, task, path], &Value::Null, with)
+            let query_and_headers = (Query::default(), &headers);
+            match request
+                .perform_with(
+                    Operation::TaskFileGet,
+                    &[job, task, path],
+                    &Value::Null,
+                    query_and_headers,
+                )
                 .await
             {
                 // An empty file rejects every range, so return an empty stream.
-                Err(error) if error.code == Code::InvalidRange => Ok(nothing()),
+                Err(error) if error.code == Code::InvalidRange => Ok(empty()),
                 Err(error) => Err(error),
-                Ok(answer) => match answer.body {
-                    Body::File { length, bytes } => Ok((length, bytes)),
-                    _ => Ok(nothing()),
+                Ok(response) => match response.body {
+                    BatchResponseBody::File { length, bytes } => Ok((length, bytes)),
+                    _ => Ok(empty()),
                 },
             }
         }
-        ResultLocation::Container(container) if !ask.has_container(Right::Read, container) => {
+        ResultLocation::Container(container)
+            if !request.has_container_right(Right::Read, container) =>
+        {
             Err(Code::FileNotFound.into())
         }
         ResultLocation::Container(container) => {
-            let account = ask.visitor.caller.account;
+            let account = request.visitor.caller.account;
             let find = |cluster: &lote_core::state::Cluster| {
                 cluster.blobs().blob(account, container, path).ok().map(|blob| blob.content)
             };
-            let content = ask.console.api.engine.read(find).ok_or(Code::FileNotFound)?;
+            let content = request.console.api.engine.read(find).ok_or(Code::FileNotFound)?;
 
-            let length = most.map_or(content.length, |most| most.min(content.length));
-            let chunks = ask.console.blobs.storage.chunks.clone();
+            let length = limit.map_or(content.length, |limit| limit.min(content.length));
+            let chunks = request.console.blobs.storage.chunks.clone();
             Ok((length, read::stream(chunks, content, 0..length).map_err(io::Error::other).boxed()))
         }
     }
@@ -134,70 +141,77 @@ pub async fn open(
 
 /// Locations in which several tasks of a job may have stored files, each as a container and a name
 /// prefix.
-pub type Shared = BTreeSet<(String, String)>;
+pub type SharedFolders = BTreeSet<(String, String)>;
 
 /// The result files that were found for a task.
 #[derive(Debug, Default)]
 pub struct TaskResults {
-    pub files: Vec<Made>,
+    pub files: Vec<ResultFile>,
     pub has_more: bool,
     /// Places where this task and other tasks have stored files. Which task stored which file is
     /// not known.
-    pub shared: Shared,
+    pub shared: SharedFolders,
 }
 
 /// The time span in which one or more tasks ran.
 #[derive(Debug, Clone, Copy)]
-pub struct Span {
+pub struct RunSpan {
     pub from: Timestamp,
     pub until: Timestamp,
 }
 
-impl Span {
+impl RunSpan {
     /// The time in which a task stored its files; `None` until it has ended. Blobs are dated by the
     /// leader's clock, so the span ends when the leader recorded the task's end. The host's own end
     /// time may be earlier, because its clock lags by the network's delay.
-    fn of(task: &TaskRecord) -> Option<Span> {
+    fn from_task(task: &TaskRecord) -> Option<RunSpan> {
         task.started
             .zip(task.ended)
-            .map(|(from, ended)| Span { from, until: ended.max(task.state_changed) })
+            .map(|(from, ended)| RunSpan { from, until: ended.max(task.state_changed) })
     }
 
     /// Merges two spans: from the earlier start to the later end.
-    fn with(self, other: Span) -> Span {
-        Span { from: self.from.min(other.from), until: self.until.max(other.until) }
+    fn merge(self, other: RunSpan) -> RunSpan {
+        RunSpan { from: self.from.min(other.from), until: self.until.max(other.until) }
     }
 }
 
 /// Finds the result files of a job's tasks.
-pub struct Finder<'a> {
-    ask: &'a PageRequest,
+pub struct ResultFinder<'a> {
+    request: &'a PageRequest,
     job: &'a str,
     /// Two sample tasks of the job. If a task stores into the same folder as a sample, all tasks
     /// share that folder.
-    some: Vec<TaskId>,
+    sample_tasks: Vec<TaskId>,
     /// Caches the names and lengths of input files, keyed by the tasks' `resourceFiles`.
-    given: Mutex<BTreeMap<String, Arc<BTreeMap<String, u64>>>>,
+    input_cache: Mutex<BTreeMap<String, Arc<BTreeMap<String, u64>>>>,
 }
 
-impl<'a> Finder<'a> {
-    pub fn new(ask: &'a PageRequest, job: &'a str, key: JobKey) -> Finder<'a> {
-        let some = ask.console.api.engine.read(|cluster| {
+impl<'a> ResultFinder<'a> {
+    pub fn new(request: &'a PageRequest, job: &'a str, key: JobKey) -> ResultFinder<'a> {
+        let sample_tasks = request.console.api.engine.read(|cluster| {
             cluster.tasks_of(key, None).take(2).map(|task| task.id.clone()).collect()
         });
-        Finder { ask, job, some, given: Mutex::default() }
+        ResultFinder { request, job, sample_tasks, input_cache: Mutex::default() }
     }
 
     async fn spec(&self, task: &str) -> Result<Value, Error> {
-        self.ask.perform(Operation::TaskGet, &[self.job, task], &Value::Null).await
+        self.request.perform(Operation::TaskGet, &[self.job, task], &Value::Null).await
     }
 
-    /// Finds the result files of a task that ran during `ran`. Stops soon after `most` files.
-    pub async fn find(&self, task: &str, ran: Span, most: usize) -> Result<TaskResults, Error> {
-        let listed = match files::list(self.ask, (self.job, task), WORKING, most).await {
+    /// Finds the result files of a task that ran during `run_span`. Stops soon after `limit` files.
+    pub async fn find(
+        &self,
+        task: &str,
+        run_span: RunSpan,
+        limit: usize,
+    ) -> Result<TaskResults, Error> {
+        let listed = match files::list(self.request, (self.job, task), WORKING_DIR, limit).await {
             // The list is also empty if the task's whole folder is gone, so check for that.
             Ok((files, _)) if files.is_empty() => {
-                files::list(self.ask, (self.job, task), "", 1).await.map(|_| (Vec::new(), false))
+                files::list(self.request, (self.job, task), "", 1)
+                    .await
+                    .map(|_| (Vec::new(), false))
             }
             listed => listed,
         };
@@ -206,91 +220,105 @@ impl<'a> Finder<'a> {
             Ok((files, _)) if files.is_empty() => Ok(TaskResults::default()),
             Ok((files, has_more)) => {
                 let spec = self.spec(task).await?;
-                let given = self.given(&spec["resourceFiles"]);
-                let is_given = |file: &Listed| {
-                    let name = file.name.strip_prefix(WORKING).unwrap_or(&file.name);
-                    given.get(name) == Some(&file.length)
+                let inputs = self.input_files(&spec["resourceFiles"]);
+                let is_input = |file: &TaskFileEntry| {
+                    let name = file.name.strip_prefix(WORKING_DIR).unwrap_or(&file.name);
+                    inputs.get(name) == Some(&file.length)
                 };
 
-                let place =
+                let location =
                     ResultLocation::Task { job: self.job.to_owned(), task: task.to_owned() };
-                let made = |file: Listed| Made {
-                    place: place.clone(),
+                let to_result = |file: TaskFileEntry| ResultFile {
+                    location: location.clone(),
                     path: file.name,
                     length: file.length,
                     on_disk: file.on_disk,
                 };
-                let files = files.into_iter().filter(|file| !is_given(file)).map(made).collect();
-                Ok(TaskResults { files, has_more, shared: Shared::new() })
+                let files =
+                    files.into_iter().filter(|file| !is_input(file)).map(to_result).collect();
+                Ok(TaskResults { files, has_more, shared: SharedFolders::new() })
             }
             Err(error) => {
-                let stored = self.stored(task, &self.spec(task).await?, ran).await?;
-                let is_nothing = stored.files.is_empty() && stored.shared.is_empty();
-                if is_nothing { Err(error) } else { Ok(stored) }
+                let stored = self.find_stored(task, &self.spec(task).await?, run_span).await?;
+                let is_empty = stored.files.is_empty() && stored.shared.is_empty();
+                if is_empty { Err(error) } else { Ok(stored) }
             }
         }
     }
 
     /// Returns the names and lengths of the input files from the account's own storage. A different
     /// length shows that a task changed a file.
-    fn given(&self, files: &Value) -> Arc<BTreeMap<String, u64>> {
+    fn input_files(&self, files: &Value) -> Arc<BTreeMap<String, u64>> {
         let key = files.to_string();
-        if let Some(known) = self.given.lock().get(&key) {
-            return Arc::clone(known);
+        if let Some(cached) = self.input_cache.lock().get(&key) {
+            return Arc::clone(cached);
         }
 
-        let mut given = BTreeMap::new();
+        let mut inputs = BTreeMap::new();
         for file in files.as_array().into_iter().flatten() {
             let text = |name: &str| file[name].as_str().unwrap_or_default();
-            let to = text("filePath").trim_matches('/');
+            let target_path = text("filePath").trim_matches('/');
             let url = text("storageContainerUrl");
             let container = match text("autoStorageContainerName") {
-                "" => own_container(self.ask, url),
+                "" => own_container(self.request, url),
                 name => Some(name.to_owned()),
             };
 
-            let folder = if to.is_empty() { String::new() } else { format!("{to}/") };
-            let blobs =
-                container.map(|container| stored(self.ask, &container, text("blobPrefix"), None));
+            let folder =
+                if target_path.is_empty() { String::new() } else { format!("{target_path}/") };
+            let blobs = container.map(|container| {
+                list_stored_blobs(self.request, &container, text("blobPrefix"), None)
+            });
             for (name, length) in blobs.into_iter().flatten() {
-                given.insert(format!("{folder}{name}"), length);
+                inputs.insert(format!("{folder}{name}"), length);
             }
 
-            let blob = self.ask.console.watch.inputs.named(text("httpUrl"));
+            let blob = self.request.console.status.inputs.resolve_url(text("httpUrl"));
             let length = blob.and_then(|(account, container, name)| {
-                let own = (account == self.ask.visitor.caller.account).then_some(container)?;
-                stored(self.ask, &own, &name, None).into_iter().find(|(found, _)| *found == name)
+                let own = (account == self.request.visitor.caller.account).then_some(container)?;
+                list_stored_blobs(self.request, &own, &name, None)
+                    .into_iter()
+                    .find(|(found, _)| *found == name)
             });
-            given.extend(length.map(|(_, length)| (to.to_owned(), length)));
+            inputs.extend(length.map(|(_, length)| (target_path.to_owned(), length)));
         }
 
-        let given = Arc::new(given);
-        self.given.lock().insert(key, Arc::clone(&given));
-        given
+        let inputs = Arc::new(inputs);
+        self.input_cache.lock().insert(key, Arc::clone(&inputs));
+        inputs
     }
 
-    async fn stored(&self, task: &str, spec: &Value, ran: Span) -> Result<TaskResults, Error> {
-        let outputs = destinations(self.ask, &spec["outputFiles"]);
+    async fn find_stored(
+        &self,
+        task: &str,
+        spec: &Value,
+        run_span: RunSpan,
+    ) -> Result<TaskResults, Error> {
+        let outputs = destinations(self.request, &spec["outputFiles"]);
         let mut found = TaskResults::default();
         if outputs.is_empty() {
             return Ok(found);
         }
 
-        let others = match self.some.iter().find(|other| other.as_str() != task) {
-            Some(other) => destinations(self.ask, &self.spec(other.as_str()).await?["outputFiles"]),
+        let sample_outputs = match self.sample_tasks.iter().find(|other| other.as_str() != task) {
+            Some(other) => {
+                destinations(self.request, &self.spec(other.as_str()).await?["outputFiles"])
+            }
             None => BTreeSet::new(),
         };
         for output in outputs {
-            if output.is_folder && others.contains(&output) {
+            if output.is_folder && sample_outputs.contains(&output) {
                 found.shared.insert((output.container, output.path));
                 continue;
             }
 
-            let files = stored(self.ask, &output.container, &output.path, Some(ran)).into_iter();
+            let files =
+                list_stored_blobs(self.request, &output.container, &output.path, Some(run_span))
+                    .into_iter();
             let files = files.filter(|(name, _)| output.is_folder || *name == output.path);
             found.files.extend(files.map(|(path, length)| {
-                let place = ResultLocation::Container(output.container.clone());
-                Made::new(place, path, length)
+                let location = ResultLocation::Container(output.container.clone());
+                ResultFile::new(location, path, length)
             }));
         }
 
@@ -300,20 +328,20 @@ impl<'a> Finder<'a> {
 
 /// Where a task stores its output: either a single blob, or a folder of blobs.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Destination {
+struct OutputDestination {
     container: String,
     path: String,
     is_folder: bool,
 }
 
 /// The output destinations that are in the account's own storage.
-fn destinations(ask: &PageRequest, outputs: &Value) -> BTreeSet<Destination> {
+fn destinations(request: &PageRequest, outputs: &Value) -> BTreeSet<OutputDestination> {
     let destination = |output: &Value| {
         let container = &output["destination"]["container"];
         let path = container["path"].as_str().unwrap_or_default();
-        let named = own_container(ask, container["containerUrl"].as_str()?)?;
+        let container_name = own_container(request, container["containerUrl"].as_str()?)?;
         let (path, is_folder) = blob_path(output["filePattern"].as_str()?, path);
-        Some(Destination { container: named, path, is_folder })
+        Some(OutputDestination { container: container_name, path, is_folder })
     };
     outputs.as_array().into_iter().flatten().filter_map(destination).collect()
 }
@@ -329,28 +357,28 @@ fn blob_path(pattern: &str, path: &str) -> (String, bool) {
     }
 }
 
-fn own_container(ask: &PageRequest, url: &str) -> Option<String> {
-    let (account, container, _) = ask.console.watch.inputs.named(url)?;
-    (account == ask.visitor.caller.account).then_some(container)
+fn own_container(request: &PageRequest, url: &str) -> Option<String> {
+    let (account, container, _) = request.console.status.inputs.resolve_url(url)?;
+    (account == request.visitor.caller.account).then_some(container)
 }
 
 /// Names and lengths of the blobs with `prefix` that were written during `written`.
-pub fn stored(
-    ask: &PageRequest,
+pub fn list_stored_blobs(
+    request: &PageRequest,
     container: &str,
     prefix: &str,
-    written: Option<Span>,
+    written: Option<RunSpan>,
 ) -> Vec<(String, u64)> {
-    if !ask.has_container(Right::Read, container) {
+    if !request.has_container_right(Right::Read, container) {
         return Vec::new();
     }
 
-    let is_then = |at: Timestamp| written.is_none_or(|span| span.from <= at && at <= span.until);
-    ask.console.api.engine.read(|cluster| {
-        let account = ask.visitor.caller.account;
+    let is_in_span = |at: Timestamp| written.is_none_or(|span| span.from <= at && at <= span.until);
+    request.console.api.engine.read(|cluster| {
+        let account = request.visitor.caller.account;
         let page = cluster.blobs().list_blobs(account, container, prefix, None, "", BLOBS_MAX);
-        let blob = |item: Item| match item {
-            Item::Blob(name, blob) if is_then(blob.version.modified) => {
+        let blob = |item: BlobListEntry| match item {
+            BlobListEntry::Blob(name, blob) if is_in_span(blob.version.modified) => {
                 Some((name.to_owned(), blob.content.length))
             }
             _ => None,
@@ -374,7 +402,7 @@ mod tests {
         let node = w.nodes("p")[0];
         let task = w.task("j", "t");
         let attempt = w.run(node, task);
-        assert!(Span::of(w.record(task)).is_none());
+        assert!(RunSpan::from_task(w.record(task)).is_none());
         let end = Some(AttemptEnd { at: w.now.plus_ms(50), outcome: exited(0) });
         w.pass_ms(80);
         let stored = w.now;
@@ -383,7 +411,7 @@ mod tests {
             attempts: vec![AttemptReport { attempt, started: None, end }],
         });
         assert!(
-            Span::of(w.record(task))
+            RunSpan::from_task(w.record(task))
                 .is_some_and(|span| span.from <= stored && stored <= span.until)
         );
     }

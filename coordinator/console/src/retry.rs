@@ -2,7 +2,7 @@
 //! ran as a user need `lote job retry`.
 
 use super::PageRequest;
-use lote_api::retry::{Retried, Retry, Which};
+use lote_api::retry::{RetryRequest, RetryResponse, RetrySelection};
 use lote_coordinator::api::batch::errors::Error;
 use lote_coordinator::api::retries;
 use lote_coordinator::auth::rights::Right;
@@ -10,10 +10,14 @@ use lote_core::state::JobRecord;
 use lote_types::model::{JobId, JobState, UserIdentity};
 use maud::{Markup, html};
 
-pub async fn run_again(ask: &PageRequest, job: &str, which: Which) -> Result<Retried, Error> {
-    ask.check(Right::Change, job)?;
-    let request = Retry { job: job.to_owned(), which, ..Retry::default() };
-    retries::retry(&ask.console.api, &ask.visitor.caller, &request, None).await
+pub async fn retry_tasks(
+    request: &PageRequest,
+    job: &str,
+    which: RetrySelection,
+) -> Result<RetryResponse, Error> {
+    request.check(Right::Change, job)?;
+    let retry_request = RetryRequest { job: job.to_owned(), which, ..RetryRequest::default() };
+    retries::retry(&request.console.api, &request.visitor.caller, &retry_request, None).await
 }
 
 /// Which tasks of a job the visitor can retry in the browser.
@@ -29,9 +33,9 @@ pub enum Retryable {
 impl Retryable {
     /// Judges by the first task of each run, because all tasks of one submission run as the same
     /// user. Reads from disk.
-    pub fn of(ask: &PageRequest, job: &str) -> Retryable {
-        let engine = &ask.console.api.engine;
-        let caller = &ask.visitor.caller;
+    pub fn for_job(request: &PageRequest, job: &str) -> Retryable {
+        let engine = &request.console.api.engine;
+        let caller = &request.visitor.caller;
         let runs = engine.read(|cluster| {
             let job = cluster.job_by_id(caller.account, &JobId::new(job).ok()?)?;
             let with_task = |run: &JobRecord| (run.clone(), cluster.first_task(run.key));
@@ -57,10 +61,10 @@ impl Retryable {
 }
 
 /// Renders the command that takes the place of a Retry button. `arguments` begin with the job.
-pub fn command(ask: &PageRequest, arguments: &str) -> Markup {
+pub fn render_command_hint(request: &PageRequest, arguments: &str) -> Markup {
     let command = format!("lote job retry {arguments}");
     html! {
-        @if ask.visitor.may_act {
+        @if request.visitor.may_act {
             p.instead {
                 "Its tasks run as their submitter, so retry from a terminal: " code { (command) } " "
                 button type="button" data-copy=(command) { "Copy" }

@@ -1,33 +1,33 @@
 //! Signing in to the console. Account keys never reach a browser: `lote console` prints a
 //! single-use link, and the browser exchanges the link for a cookie. The cookie's token is valid
-//! only for the console ([`Door`]).
+//! only for the console ([`TokenAudience`]).
 //!
 //! The link and the cookie both hold access tokens, which are part of the cluster state. So a link
 //! works only once, whichever coordinators create and open it, and revoking the token of a console
 //! session (a "view") ends that session.
 
-use super::address::encoded;
-use super::{Console, PAGES, ROOT, guarded, layout};
+use super::page_url::encode;
+use super::{CATCH_ALL_ROUTE, Console, ROOT, layout, with_security_headers};
 use actix_web::cookie::{Cookie, SameSite, time};
 use actix_web::http::header;
 use actix_web::{HttpRequest, HttpResponse, web};
 use lote_api::accounts::ConsoleLink;
 use lote_coordinator::api::batch::errors::{Code, Error};
-use lote_coordinator::api::batch::{self, BatchApi, Caller};
+use lote_coordinator::api::batch::{self, BatchApi, BatchCaller};
 use lote_coordinator::api::console_tokens::{issue, link, revoke};
 use lote_coordinator::api::is_secure;
 use lote_coordinator::api::native::refuse;
-use lote_coordinator::auth::bearer::{Bearer, Door};
+use lote_coordinator::auth::bearer::{Bearer, TokenAudience};
 use lote_coordinator::auth::percent_decode;
 use lote_core::state::access::Rights;
 use serde::Deserialize;
 
 const MINUTE_MS: u64 = 60_000;
 /// How long a browser stays signed in.
-const SIGNED_IN_MS: u64 = 12 * 60 * MINUTE_MS;
+const SESSION_LIFETIME_MS: u64 = 12 * 60 * MINUTE_MS;
 /// How long a read-only session stays signed in. Such sessions are meant for wall displays.
-const LOOKING_DAYS: u64 = 90;
-const LOOKING_MS: u64 = LOOKING_DAYS * 24 * 60 * MINUTE_MS;
+const READ_ONLY_LIFETIME_DAYS: u64 = 90;
+const READ_ONLY_LIFETIME_MS: u64 = READ_ONLY_LIFETIME_DAYS * 24 * 60 * MINUTE_MS;
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -39,11 +39,11 @@ pub(super) struct SignInRequest {
 
 /// Returns the rights of a link created by this caller. A person's console session has that
 /// person's rights.
-fn rights_of(caller: &Caller, read_only: bool) -> Result<Rights, Error> {
+fn link_rights(caller: &BatchCaller, read_only: bool) -> Result<Rights, Error> {
     match (&caller.rights, read_only) {
         (Rights::Person(_), true) => {
-            let why = "only operators make views for looking, which show everything";
-            Err(Error::property("readOnly", "true", why))
+            let reason = "only operators make views for looking, which show everything";
+            Err(Error::property("readOnly", "true", reason))
         }
         (Rights::Person(user), false) => Ok(Rights::Person(user.clone())),
         _ if !caller.holds_key => Err(Code::InsufficientAccountPermissions.into()),
@@ -53,85 +53,88 @@ fn rights_of(caller: &Caller, read_only: bool) -> Result<Rights, Error> {
 }
 
 /// Handles a signed `POST /lote/console`: returns a link that signs a browser in.
-pub(super) async fn make_link(
-    caller: Caller,
+pub(super) async fn create_link(
+    caller: BatchCaller,
     request: HttpRequest,
-    batch::SignedJson(wanted): batch::SignedJson<SignInRequest>,
+    batch::SignedJson(body): batch::SignedJson<SignInRequest>,
     console: web::Data<Console>,
 ) -> HttpResponse {
-    let rights = match rights_of(&caller, wanted.read_only) {
+    let rights = match link_rights(&caller, body.read_only) {
         Ok(rights) => rights,
         Err(error) => return refuse(&error),
     };
 
     match link(&console.api, caller.account, rights, MINUTE_MS).await {
         Ok(path) => HttpResponse::Ok()
-            .json(ConsoleLink { link: format!("{}{path}", batch::base(&request)) }),
+            .json(ConsoleLink { link: format!("{}{path}", batch::base_url(&request)) }),
         Err(error) => refuse(&error),
     }
 }
 
 /// Exchanges a link's code for the cookie's token, and invalidates the link.
-async fn open(api: &BatchApi, code: &str) -> Option<String> {
+async fn redeem_link(api: &BatchApi, code: &str) -> Option<String> {
     let now = (api.clock)();
     // Another coordinator may have created the link a moment ago.
     api.engine.linearize().await.ok()?;
-    let link = api.engine.read(|cluster| Bearer::at(Door::Link, code, cluster, now))?;
+    let link = api.engine.read(|cluster| Bearer::at(TokenAudience::Link, code, cluster, now))?;
 
     // If two requests open the same link, only one of them succeeds in revoking it.
-    if !revoke(api, link.account, Door::Link.name(link.number)).await {
+    if !revoke(api, link.account, TokenAudience::Link.name(link.number)).await {
         return None;
     }
 
-    let lasts_ms = if link.rights == Rights::Read { LOOKING_MS } else { SIGNED_IN_MS };
-    issue(api, link.account, Door::Console, link.rights, lasts_ms).await.ok()
+    let lifetime_ms =
+        if link.rights == Rights::Read { READ_ONLY_LIFETIME_MS } else { SESSION_LIFETIME_MS };
+    issue(api, link.account, TokenAudience::Console, link.rights, lifetime_ms).await.ok()
 }
 
 /// A signed-in user of the console.
 #[derive(Clone)]
-pub(super) struct Visitor {
-    pub caller: Caller,
+pub(super) struct SignedInUser {
+    pub caller: BatchCaller,
     pub may_act: bool,
     /// The number of the session's access token.
-    number: u64,
+    token_number: u64,
 }
 
-impl Visitor {
-    pub fn of(request: &HttpRequest, api: &BatchApi) -> Option<Visitor> {
+impl SignedInUser {
+    pub fn from_cookie(request: &HttpRequest, api: &BatchApi) -> Option<SignedInUser> {
         let cookie = request.cookie(&cookie_name(request))?;
         let now = (api.clock)();
-        let Bearer { account, name, number, rights, person, agent, .. } =
-            api.engine.read(|cluster| Bearer::at(Door::Console, cookie.value(), cluster, now))?;
+        let Bearer { account, name, number, rights, person, agent, .. } = api
+            .engine
+            .read(|cluster| Bearer::at(TokenAudience::Console, cookie.value(), cluster, now))?;
 
         // Only key holders and persons can create links, so a session with all rights comes from a
         // key holder.
         let holds_key = rights == Rights::All;
         let may_act = rights != Rights::Read;
-        let caller = Caller { account, name, rights, person, holds_key, agent };
-        Some(Visitor { caller, may_act, number })
+        let caller = BatchCaller { account, name, rights, person, holds_key, agent };
+        Some(SignedInUser { caller, may_act, token_number: number })
     }
 }
 
-/// Like [`Visitor::of`], but also finds a user who signed in at another coordinator a moment ago.
-pub(super) async fn visitor(request: &HttpRequest, api: &BatchApi) -> Option<Visitor> {
-    let known = Visitor::of(request, api);
-    if known.is_some() || request.cookie(&cookie_name(request)).is_none() {
-        return known;
+/// Like [`SignedInUser::from_cookie`], but also finds a user who signed in at another coordinator a
+/// moment ago.
+pub(super) async fn authenticate(request: &HttpRequest, api: &BatchApi) -> Option<SignedInUser> {
+    let visitor = SignedInUser::from_cookie(request, api);
+    if visitor.is_some() || request.cookie(&cookie_name(request)).is_none() {
+        return visitor;
     }
 
     api.engine.linearize().await.ok()?;
-    Visitor::of(request, api)
+    SignedInUser::from_cookie(request, api)
 }
 
 /// Returns the session cookie's name. The name includes the port: browsers send a host's cookies to
 /// all of its ports, and each port may belong to a different cluster.
 fn cookie_name(request: &HttpRequest) -> String {
-    let base = batch::base(request);
+    let base = batch::base_url(request);
     let port = base.rsplit(':').next().and_then(|port| port.parse::<u16>().ok());
     format!("lote-{}", port.unwrap_or(0))
 }
 
-fn cookie(request: &HttpRequest, value: String) -> Cookie<'static> {
+fn session_cookie(request: &HttpRequest, value: String) -> Cookie<'static> {
     Cookie::build(cookie_name(request), value)
         .path(ROOT)
         .http_only(true)
@@ -140,20 +143,21 @@ fn cookie(request: &HttpRequest, value: String) -> Cookie<'static> {
         .finish()
 }
 
-fn back_name(request: &HttpRequest) -> String {
+fn return_cookie_name(request: &HttpRequest) -> String {
     format!("{}-back", cookie_name(request))
 }
 
 /// Returns a cookie that records the requested page, so that the browser returns to that page after
 /// signing in.
-pub(super) fn way_back(request: &HttpRequest) -> Option<Cookie<'static>> {
+pub(super) fn return_cookie(request: &HttpRequest) -> Option<Cookie<'static>> {
     let accepts = request.headers().get(header::ACCEPT).and_then(|accept| accept.to_str().ok());
-    let is_page = request.match_pattern().as_deref() == Some(PAGES)
+    let is_page = request.match_pattern().as_deref() == Some(CATCH_ALL_ROUTE)
         && accepts.is_some_and(|accepts| accepts.starts_with("text/html"));
-    let here = request.uri().path_and_query().filter(|_| is_page)?;
+    let current_path = request.uri().path_and_query().filter(|_| is_page)?;
 
-    let cookie =
-        Cookie::build(back_name(request), encoded(here.as_str())).path(ROOT).http_only(true);
+    let cookie = Cookie::build(return_cookie_name(request), encode(current_path.as_str()))
+        .path(ROOT)
+        .http_only(true);
     // With `Lax`, the browser also sends the cookie when it follows an external link, such as one
     // in a terminal.
     Some(
@@ -166,7 +170,7 @@ pub(super) fn way_back(request: &HttpRequest) -> Option<Cookie<'static>> {
 }
 
 #[derive(Debug, Deserialize)]
-pub(super) struct Opened {
+pub(super) struct SignInQuery {
     #[serde(default)]
     code: String,
 }
@@ -174,39 +178,50 @@ pub(super) struct Opened {
 /// Handles a sign-in link. Responds with a forwarding page instead of an HTTP redirect: a browser
 /// that arrives from another site does not send the `SameSite=Strict` cookie until one of our own
 /// pages starts the navigation.
-pub(super) async fn enter(
+pub(super) async fn handle_sign_in(
     request: HttpRequest,
-    opened: web::Query<Opened>,
+    query: web::Query<SignInQuery>,
     console: web::Data<Console>,
 ) -> HttpResponse {
-    let Some(token) = open(&console.api, &opened.code).await else {
-        return layout::strangers_page(None);
+    let Some(token) = redeem_link(&console.api, &query.code).await else {
+        return layout::sign_in_page(None);
     };
 
-    let mut cookie = cookie(&request, token);
-    cookie.set_max_age(time::Duration::days(LOOKING_DAYS as i64));
+    let mut cookie = session_cookie(&request, token);
+    cookie.set_max_age(time::Duration::days(READ_ONLY_LIFETIME_DAYS as i64));
 
-    let back = request.cookie(&back_name(&request)).map(|back| percent_decode(back.value(), false));
+    let return_path = request
+        .cookie(&return_cookie_name(&request))
+        .map(|return_path| percent_decode(return_path.value(), false));
     // Forward only to console pages, whatever the cookie contains.
-    let back = back
-        .filter(|back| back.strip_prefix(ROOT).is_some_and(|rest| rest.starts_with(['/', '?'])));
+    let return_path = return_path.filter(|return_path| {
+        return_path.strip_prefix(ROOT).is_some_and(|rest| rest.starts_with(['/', '?']))
+    });
 
-    let mut gone = Cookie::build(back_name(&request), "").path(ROOT).finish();
-    gone.make_removal();
-    guarded(HttpResponse::Ok())
+    let mut removal = Cookie::build(return_cookie_name(&request), "").path(ROOT).finish();
+    removal.make_removal();
+    with_security_headers(HttpResponse::Ok())
         .cookie(cookie)
-        .cookie(gone)
+        .cookie(removal)
         .content_type("text/html; charset=utf-8")
-        .body(layout::leads_to(back.as_deref().unwrap_or(ROOT)))
+        .body(layout::redirect_page(return_path.as_deref().unwrap_or(ROOT)))
 }
 
 /// Signs out: revokes the session's token, which also signs out the browser's other tabs.
-pub(super) async fn leave(request: HttpRequest, console: web::Data<Console>) -> HttpResponse {
-    if let Some(Visitor { caller, number, .. }) = Visitor::of(&request, &console.api) {
-        revoke(&console.api, caller.account, Door::Console.name(number)).await;
+pub(super) async fn handle_sign_out(
+    request: HttpRequest,
+    console: web::Data<Console>,
+) -> HttpResponse {
+    if let Some(SignedInUser { caller, token_number: number, .. }) =
+        SignedInUser::from_cookie(&request, &console.api)
+    {
+        revoke(&console.api, caller.account, TokenAudience::Console.name(number)).await;
     }
 
-    let mut gone = cookie(&request, String::new());
-    gone.make_removal();
-    guarded(HttpResponse::SeeOther()).cookie(gone).insert_header((header::LOCATION, ROOT)).finish()
+    let mut removal = session_cookie(&request, String::new());
+    removal.make_removal();
+    with_security_headers(HttpResponse::SeeOther())
+        .cookie(removal)
+        .insert_header((header::LOCATION, ROOT))
+        .finish()
 }

@@ -1,113 +1,115 @@
 //! Lists stuck tasks: running tasks that have written no output for a long time. For the
 //! longest-running tasks, the page asks the hosts when the logs last grew.
 
-use super::address::{Address, link};
-use super::layout::{FormAction, Page, button};
+use super::format::{self, count};
+use super::layout::{FormAction, HtmlPage, button};
+use super::page_url::{PageUrl, link};
 use super::retry::Retryable;
-use super::words::{self, count};
-use super::{PageRequest, inputs};
+use super::{PageRequest, task_inputs};
 use futures::future::join_all;
+use lote_types::format::duration;
 use lote_types::model::{JobKey, NodeKey, TaskKey, Timestamp, task_directory};
-use lote_types::words::duration;
 use maud::html;
 use std::cmp::Reverse;
 use std::ops::ControlFlow;
 
 /// Maximum number of tasks whose hosts are queried.
-const ASKED: usize = 200;
-const SHOWN: usize = 100;
+const CHECKED_TASKS_MAX: usize = 200;
+const ROWS_MAX: usize = 100;
 const MINUTE_MS: u64 = 60_000;
 /// The choices of how long a task must be silent to be listed: minutes and label. The first choice
 /// is the default.
-const LIMITS: [(u64, &str); 3] = [(10, "10 minutes"), (60, "an hour"), (0, "any time")];
+const SILENCE_THRESHOLDS: [(u64, &str); 3] = [(10, "10 minutes"), (60, "an hour"), (0, "any time")];
 
-struct Running {
+struct StuckCandidate {
     job: String,
     task: String,
     node: NodeKey,
     directory: String,
-    began: Timestamp,
+    started: Timestamp,
     /// The average run time of the ended tasks of the same job.
-    usual_ms: u64,
+    average_ms: u64,
 }
 
 /// All running tasks, the longest-running first.
-async fn running(ask: &PageRequest) -> Vec<(Timestamp, TaskKey)> {
-    let engine = &ask.console.api.engine;
+async fn running_tasks(request: &PageRequest) -> Vec<(Timestamp, TaskKey)> {
+    let engine = &request.console.api.engine;
     let jobs: Vec<JobKey> = engine.read(|cluster| {
-        let jobs = cluster.newest_jobs(ask.visitor.caller.account, false, None);
+        let jobs = cluster.newest_jobs(request.visitor.caller.account, false, None);
         jobs.filter(|job| job.counts.running > 0).map(|job| job.key).collect()
     });
 
     let mut running = Vec::new();
     let mut jobs = jobs.into_iter().peekable();
-    let mut seen = TaskKey::default();
-    let looking = engine.by_turns(|cluster, turn| {
+    let mut cursor = TaskKey::default();
+    let scan = engine.read_in_batches(|cluster, budget| {
         while let Some(job) = jobs.peek() {
-            for task in cluster.tasks_on_nodes(*job, seen) {
+            for task in cluster.tasks_on_nodes(*job, cursor) {
                 if task.held_by().is_some() {
-                    running.extend(task.started.map(|began| (began, task.key)));
+                    running.extend(task.started.map(|started| (started, task.key)));
                 }
-                if turn.is_over() {
-                    seen = task.key;
+                if budget.is_over() {
+                    cursor = task.key;
                     return ControlFlow::Continue(());
                 }
             }
 
-            seen = TaskKey::default();
+            cursor = TaskKey::default();
             jobs.next();
         }
         ControlFlow::Break(())
     });
-    looking.await;
+    scan.await;
 
     running.sort_unstable();
     running
 }
 
-pub async fn page(ask: &PageRequest, address: &Address) -> Page {
-    let asked = address.get("for").parse().ok();
-    let limit =
-        LIMITS.into_iter().find(|(minutes, _)| Some(*minutes) == asked).unwrap_or(LIMITS[0]);
+pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
+    let requested_minutes = address.get("for").parse().ok();
+    let threshold = SILENCE_THRESHOLDS
+        .into_iter()
+        .find(|(minutes, _)| Some(*minutes) == requested_minutes)
+        .unwrap_or(SILENCE_THRESHOLDS[0]);
 
-    let now = (ask.console.api.clock)();
-    let engine = &ask.console.api.engine;
-    let running = running(ask).await;
+    let now = (request.console.api.clock)();
+    let engine = &request.console.api.engine;
+    let running = running_tasks(request).await;
     let total = running.len();
-    let running: Vec<Running> = engine.read(|cluster| {
-        let one = |(began, task): (Timestamp, TaskKey)| {
+    let running: Vec<StuckCandidate> = engine.read(|cluster| {
+        let to_candidate = |(started, task): (Timestamp, TaskKey)| {
             let task = cluster.task(task)?;
             let job = cluster.job(task.job)?;
             // Lost attempts add run time even before any task has ended, so `ended` may be zero.
             let ended = job.counts.succeeded + job.counts.failed;
-            let usual_ms = cluster.job_times(job.key).took_ms.checked_div(ended).unwrap_or(0);
-            Some(Running {
+            let average_ms = cluster.job_times(job.key).took_ms.checked_div(ended).unwrap_or(0);
+            Some(StuckCandidate {
                 job: job.id.to_string(),
                 task: task.id.to_string(),
                 node: task.last_node?,
                 directory: task_directory(&job.id, &task.id),
-                began,
-                usual_ms,
+                started,
+                average_ms,
             })
         };
-        running.into_iter().take(ASKED).filter_map(one).collect()
+        running.into_iter().take(CHECKED_TASKS_MAX).filter_map(to_candidate).collect()
     });
 
-    let files = &ask.console.api.files;
-    let last = running.iter().map(|task| async move {
+    let files = &request.console.api.files;
+    let silences = running.iter().map(|task| async move {
         let log = |name: &str| format!("{}/{name}", task.directory);
         let out = log("stdout.txt");
         let err = log("stderr.txt");
         let (out, err) = tokio::join!(files.stat(task.node, &out), files.stat(task.node, &err));
-        let at = [out, err].into_iter().flatten().map(|file| file.modified).max();
-        at.map(|at| now.0.saturating_sub(at.max(task.began).0))
+        let last_write = [out, err].into_iter().flatten().map(|file| file.modified).max();
+        last_write.map(|last_write| now.0.saturating_sub(last_write.max(task.started).0))
     });
-    let last = join_all(last).await;
-    let answered = last.iter().flatten().count();
+    let silences = join_all(silences).await;
+    let answered = silences.iter().flatten().count();
 
-    let mut stuck: Vec<(u64, &Running)> =
-        last.into_iter().zip(&running).filter_map(|(ms, task)| Some((ms?, task))).collect();
-    stuck.retain(|(ms, _)| *ms >= limit.0 * MINUTE_MS);
+    let mut stuck: Vec<(u64, &StuckCandidate)> =
+        silences.into_iter().zip(&running).filter_map(|(ms, task)| Some((ms?, task))).collect();
+    stuck.retain(|(ms, _)| *ms >= threshold.0 * MINUTE_MS);
     stuck.sort_by_key(|(ms, _)| Reverse(*ms));
 
     let html = html! {
@@ -115,30 +117,30 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Page {
             h1 { "Stuck tasks" }
             nav.chips aria-label="For how long" {
                 "Running, but without output for"
-                @for (minutes, text) in LIMITS {
-                    a href=(address.with(&[("for", &minutes.to_string())])) aria-current=[(minutes == limit.0).then_some("true")] { (text) }
+                @for (minutes, text) in SILENCE_THRESHOLDS {
+                    a href=(address.with(&[("for", &minutes.to_string())])) aria-current=[(minutes == threshold.0).then_some("true")] { (text) }
                 }
             }
         }
-        @if total > ASKED { p.note { "Only the " (ASKED) " tasks that have run longest are checked, of " (count(total as u64)) "." } }
+        @if total > CHECKED_TASKS_MAX { p.note { "Only the " (CHECKED_TASKS_MAX) " tasks that have run longest are checked, of " (count(total as u64)) "." } }
         @if total == 0 { p { "No tasks are running." } }
         @else if answered == 0 { p { "No machine answers." } }
-        @else if stuck.is_empty() { p { (words::state("done", "None: each running task has written something since.")) } }
+        @else if stuck.is_empty() { p { (format::state("done", "None: each running task has written something since.")) } }
         @else {
             table {
                 thead { tr { th { "Task" } th.number { "No output for" } th.number { "Runs for" } th.number { "Others took" } th {} th {} } }
                 tbody {
-                    @for (ms, task) in stuck.into_iter().take(SHOWN) {
-                        @let ask = &ask.for_job(&task.job);
-                        @let can_retry = Retryable::of(ask, &task.job) == Retryable::All;
-                        @let names = [("job", task.job.as_str()), ("task", task.task.as_str())];
+                    @for (ms, task) in stuck.into_iter().take(ROWS_MAX) {
+                        @let request = &request.for_job(&task.job);
+                        @let can_retry = Retryable::for_job(request, &task.job) == Retryable::All;
+                        @let targets = [("job", task.job.as_str()), ("task", task.task.as_str())];
                         tr {
-                            th scope="row" { a href=(link(&["jobs", &task.job, &task.task])) { (task.job) " › " (inputs::name_by_id(ask, &task.job, &task.task)) } }
+                            th scope="row" { a href=(link(&["jobs", &task.job, &task.task])) { (task.job) " › " (task_inputs::name_by_id(request, &task.job, &task.task)) } }
                             td.number { (duration(ms / 1_000 * 1_000)) }
-                            td.number { (duration(now.0.saturating_sub(task.began.0) / 1_000 * 1_000)) }
-                            td.number { @if task.usual_ms > 0 { (duration(task.usual_ms)) } }
-                            td { @if can_retry { (button(ask, words::RETRY_RUNNING, &FormAction { what: "task-again", names: &names, asks: Some(words::ASKS_RETRY) })) } }
-                            td { (button(ask, words::CANCEL, &FormAction { what: "task-end", names: &names, asks: Some("Cancel the task?") })) }
+                            td.number { (duration(now.0.saturating_sub(task.started.0) / 1_000 * 1_000)) }
+                            td.number { @if task.average_ms > 0 { (duration(task.average_ms)) } }
+                            td { @if can_retry { (button(request, format::RETRY_RUNNING, &FormAction { kind: "task-again", targets: &targets, confirmation: Some(format::RETRY_CONFIRMATION) })) } }
+                            td { (button(request, format::CANCEL, &FormAction { kind: "task-end", targets: &targets, confirmation: Some("Cancel the task?") })) }
                         }
                     }
                 }
@@ -146,5 +148,5 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Page {
         }
     };
 
-    Page::new("Stuck tasks", vec![("stuck", html)])
+    HtmlPage::new("Stuck tasks", vec![("stuck", html)])
 }

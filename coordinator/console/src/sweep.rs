@@ -3,8 +3,8 @@
 //! A task stores its parameters joined by spaces. The task's command shows which spaces belong to a
 //! value, and which option takes the value.
 
-use super::words::natural_key;
-use lote_types::typed::shell;
+use super::format::natural_key;
+use lote_types::parse::shell;
 
 /// An input of more words than this is shown as one value.
 const WORDS_MAX: usize = 12;
@@ -13,7 +13,7 @@ const OPTION_BYTES_MAX: usize = 32;
 /// Maximum number of options kept per value.
 const OPTIONS_MAX: usize = 4;
 
-pub struct Input {
+pub struct TaskInput {
     pub text: String,
     parameters: Vec<Parameter>,
 }
@@ -24,8 +24,8 @@ struct Parameter {
     options: Vec<String>,
 }
 
-impl Input {
-    pub fn new(text: &str, command_line: &str) -> Input {
+impl TaskInput {
+    pub fn new(text: &str, command_line: &str) -> TaskInput {
         let arguments = shell::split(command_line).unwrap_or_default();
         let words: Vec<&str> = text.split(' ').collect();
         let is_argument = |value: &str| {
@@ -47,12 +47,12 @@ impl Input {
                 .unwrap_or(1);
             parameters.push(Parameter {
                 value: rest[..length].join(" "),
-                options: options(&arguments, rest[0]),
+                options: find_options(&arguments, rest[0]),
             });
             rest = &rest[length..];
         }
 
-        Input { text: text.to_owned(), parameters }
+        TaskInput { text: text.to_owned(), parameters }
     }
 
     /// Returns the parameter with this 1-based number, or the whole input for column 0.
@@ -65,11 +65,11 @@ impl Input {
 }
 
 /// Finds the options whose value begins with the word `value`, also inside the script of a shell.
-fn options(arguments: &[String], value: &str) -> Vec<String> {
+fn find_options(arguments: &[String], value: &str) -> Vec<String> {
     let words: Vec<&str> =
         arguments.iter().flat_map(|argument| argument.split([' ', ';', '\n'])).collect();
 
-    let apart = words
+    let separate = words
         .windows(2)
         .filter(|pair| pair[1] == value)
         .filter_map(|pair| pair[0].strip_prefix("--"));
@@ -79,7 +79,7 @@ fn options(arguments: &[String], value: &str) -> Vec<String> {
             && name.chars().all(|c| c.is_alphanumeric() || "-_.".contains(c))
     };
 
-    apart
+    separate
         .chain(joined)
         .map(|name| name.trim_start_matches('-'))
         .filter(is_name)
@@ -90,7 +90,7 @@ fn options(arguments: &[String], value: &str) -> Vec<String> {
 
 /// Returns the number and heading of each column: one per parameter if all inputs have equally
 /// many, or else one for the whole input.
-pub fn columns(inputs: &[&Input]) -> Vec<(usize, String)> {
+pub fn columns(inputs: &[&TaskInput]) -> Vec<(usize, String)> {
     let Some(first) = inputs.first() else { return Vec::new() };
     let count = first.parameters.len();
     if count < 2 || inputs.iter().any(|input| input.parameters.len() != count) {
@@ -119,7 +119,7 @@ pub enum SortKey {
 }
 
 impl SortKey {
-    pub fn of(cell: &str) -> SortKey {
+    pub fn from_cell(cell: &str) -> SortKey {
         let number = cell.parse::<f64>().ok().filter(|number| !number.is_nan());
         number.map_or_else(|| SortKey::Text(natural_key(cell)), SortKey::Number)
     }
@@ -131,8 +131,8 @@ mod tests {
 
     /// Returns the headings with the cells of the first task.
     fn table(tasks: &[(&str, &str)]) -> String {
-        let inputs: Vec<Input> =
-            tasks.iter().map(|(text, command)| Input::new(text, command)).collect();
+        let inputs: Vec<TaskInput> =
+            tasks.iter().map(|(text, command)| TaskInput::new(text, command)).collect();
         let cell = |(column, heading)| format!("{heading}: {}", inputs[0].cell(column));
         columns(&Vec::from_iter(&inputs)).into_iter().map(cell).collect::<Vec<_>>().join(", ")
     }
@@ -152,6 +152,10 @@ mod tests {
 
     #[test]
     fn numbers_sort_by_value() {
-        assert!(["-1", "1e-4", "0.01", "9", "10", "f9", "F10", "nan"].map(SortKey::of).is_sorted());
+        assert!(
+            ["-1", "1e-4", "0.01", "9", "10", "f9", "F10", "nan"]
+                .map(SortKey::from_cell)
+                .is_sorted()
+        );
     }
 }

@@ -1,32 +1,32 @@
 //! The task page: why the task waits or how it ended, its log and files, and its settings.
 
-use super::address::{Address, link};
-use super::files::{self, Listed};
+use super::files::{self, TaskFileEntry};
+use super::format::{self, DisplayState, state};
 use super::jobs::is_over;
-use super::layout::{FormAction, Page, button, main_button};
-use super::results::{Made, ResultLocation, look};
+use super::layout::{FormAction, HtmlPage, button, main_button};
+use super::page_url::{PageUrl, link};
+use super::results::{ResultFile, ResultLocation, preview};
 use super::retry::{self, Retryable};
 use super::specs::{self, SpecRedaction};
-use super::words::{self, Kind, state};
-use super::{PageRequest, inputs};
+use super::{PageRequest, task_inputs};
 use lote_api::inspect::{AttemptDetails, TaskDetails};
-use lote_api::measured::MachineUse;
+use lote_api::resource_usage::MachineUse;
 use lote_api::wording;
 use lote_coordinator::api::batch::errors::Error;
 use lote_coordinator::api::batch::operations::Operation;
-use lote_coordinator::api::native::inspect::whole_task;
-use lote_coordinator::api::native::measured;
+use lote_coordinator::api::native::inspect::task_details;
+use lote_coordinator::api::native::resource_usage;
 use lote_coordinator::auth::rights::Right;
 use lote_coordinator::node_files::HostFiles;
+use lote_types::format::size;
 use lote_types::model::{JobId, JobState, OutputTo, TaskId, TaskState};
-use lote_types::words::size;
 use maud::{Markup, html};
 use serde_json::Value;
 
 /// Maximum number of files listed.
-const FILES: usize = 200;
+const FILES_MAX: usize = 200;
 /// The task settings shown, most frequently needed first.
-const MADE_WITH: [&str; 12] = [
+const SHOWN_PROPERTIES: [&str; 12] = [
     "containerSettings",
     "environmentSettings",
     "resourceFiles",
@@ -45,113 +45,135 @@ fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-pub async fn page(ask: &PageRequest, address: &Address, job: &str, task: &str) -> Option<Page> {
-    if let Err(why) = ask.check(Right::Read, job) {
-        return Some(Page::new(
+pub async fn page(
+    request: &PageRequest,
+    address: &PageUrl,
+    job: &str,
+    task: &str,
+) -> Option<HtmlPage> {
+    if let Err(error) = request.check(Right::Read, job) {
+        return Some(HtmlPage::new(
             task,
-            vec![("closed", html! { h1 { (task) } p.note { (why.detail) } })],
+            vec![("closed", html! { h1 { (task) } p.note { (error.detail) } })],
         ));
     }
 
-    let account = ask.visitor.caller.account;
-    let facts = whole_task(&ask.console.watch, &ask.visitor.caller, job, task).await.ok()??;
-    let spec = ask.perform(Operation::TaskGet, &[job, task], &Value::Null).await.ok()?;
-    let files = files::list(ask, (job, task), "", FILES).await;
-    let is_running = facts.state == TaskState::Running;
-    let (key, kind, word) = ask.console.api.engine.read(|cluster| {
+    let account = request.visitor.caller.account;
+    let details =
+        task_details(&request.console.status, &request.visitor.caller, job, task).await.ok()??;
+    let spec = request.perform(Operation::TaskGet, &[job, task], &Value::Null).await.ok()?;
+    let files = files::list(request, (job, task), "", FILES_MAX).await;
+    let is_running = details.state == TaskState::Running;
+    let (key, kind, state_label) = request.console.api.engine.read(|cluster| {
         let job = cluster.job_by_id(account, &JobId::new(job).ok()?)?;
-        let kind = Kind::of(cluster.task_by_id(job.key, &TaskId::new(task).ok()?)?);
-        Some((job.key, kind, kind.word(is_over(job))))
+        let kind = DisplayState::from_task(cluster.task_by_id(job.key, &TaskId::new(task).ok()?)?);
+        Some((job.key, kind, kind.label(is_over(job))))
     })?;
-    let veil = SpecRedaction::of_job(ask, key);
+    let redaction = SpecRedaction::for_job(request, key);
 
-    let named = |file: &&Listed| file.name == address.get("file");
-    let chosen = files.as_ref().ok().and_then(|(files, _)| files.iter().find(named));
-    let chosen = chosen.map(|file| {
-        let place = ResultLocation::Task { job: job.to_owned(), task: task.to_owned() };
-        Made::new(place, file.name.clone(), file.length)
+    let is_selected = |file: &&TaskFileEntry| file.name == address.get("file");
+    let selected = files.as_ref().ok().and_then(|(files, _)| files.iter().find(is_selected));
+    let selected = selected.map(|file| {
+        let location = ResultLocation::Task { job: job.to_owned(), task: task.to_owned() };
+        ResultFile::new(location, file.name.clone(), file.length)
     });
 
-    let name = inputs::name_by_id(ask, job, task);
+    let name = task_inputs::name_by_id(request, job, task);
     let output_to = serde_json::from_value(spec[OutputTo::MEMBER].clone()).ok();
     let mut sections = vec![
-        ("head", head((ask, veil), (job, task), &facts, &state(kind.name(), word))),
-        ("use", in_use(ask, (job, task)).await),
-        ("attempts", attempts(&facts.attempts)),
-        ("log", html! { (elsewhere(output_to)) (files::log(job, task, &name, is_running)) }),
-        ("files", listed(address, (job, task), &files)),
-        ("made", made(veil, &spec)),
+        (
+            "head",
+            render_head(
+                (request, redaction),
+                (job, task),
+                &details,
+                &state(kind.name(), state_label),
+            ),
+        ),
+        ("use", render_usage(request, (job, task)).await),
+        ("attempts", attempts(&details.attempts)),
+        (
+            "log",
+            html! { (render_output_note(output_to)) (files::render_log(job, task, &name, is_running)) },
+        ),
+        ("files", render_files(address, (job, task), &files)),
+        ("made", render_settings(redaction, &spec)),
     ];
 
     // A task that is not running writes nothing, so live updates do not read its file again.
-    if is_running || !ask.follows() {
-        let shown = match &chosen {
-            Some(made) => look::shown(ask, made).await,
+    if is_running || !request.wants_event_stream() {
+        let preview = match &selected {
+            Some(file) => preview::render(request, file).await,
             None if files.is_err() || address.get("file").is_empty() => html! {},
             None => html! { p.warning { "There is no file " (address.get("file")) "." } },
         };
-        sections.insert(5, ("file", shown));
+        sections.insert(5, ("file", preview));
     }
 
-    Some(Page::new(format!("{name} of {job}"), sections))
+    Some(HtmlPage::new(format!("{name} of {job}"), sections))
 }
 
-fn head(
-    (ask, veil): (&PageRequest, SpecRedaction),
+fn render_head(
+    (request, redaction): (&PageRequest, SpecRedaction),
     (job, task): (&str, &str),
-    facts: &TaskDetails,
-    standing: &Markup,
+    details: &TaskDetails,
+    status: &Markup,
 ) -> Markup {
-    let names = [("job", job), ("task", task)];
-    let deed = |what, asks| FormAction { what, names: &names, asks };
+    let targets = [("job", job), ("task", task)];
+    let action = |kind, confirmation| FormAction { kind, targets: &targets, confirmation };
 
-    let is_over = facts.state == TaskState::Completed;
-    let failure = facts.failure.as_deref().unwrap_or_default();
-    let exit_code = facts
+    let is_over = details.state == TaskState::Completed;
+    let failure = details.failure.as_deref().unwrap_or_default();
+    let exit_code = details
         .attempts
         .last()
         .and_then(|last| last.exit_code)
         .filter(|_| failure.starts_with("FailureExitCode"));
-    let retryable = Retryable::of(ask, job);
+    let retryable = Retryable::for_job(request, job);
     let has_failed = is_over && !failure.is_empty();
     let is_job_over = matches!(
-        facts.job_state.known(),
+        details.job_state.known(),
         Some(JobState::Terminating | JobState::Completed | JobState::Deleting)
     );
 
     html! {
         div.head {
-            h1 { a href=(link(&["jobs", job])) { (job) } " › " (inputs::name_by_id(ask, job, task)) }
-            p.note { (standing) " · pool " a href=(link(&["pools", &facts.pool])) { (facts.pool) } }
+            h1 { a href=(link(&["jobs", job])) { (job) } " › " (task_inputs::name_by_id(request, job, task)) }
+            p.note { (status) " · pool " a href=(link(&["pools", &details.pool])) { (details.pool) } }
             div.deeds {
-                @if has_failed && retryable != Retryable::None { (main_button(ask, words::RETRY, &deed("task-again", None))) }
+                @if has_failed && retryable != Retryable::None { (main_button(request, format::RETRY, &action("task-again", None))) }
                 @if !is_over && !is_job_over {
-                    @if retryable == Retryable::All { (button(ask, words::RETRY_RUNNING, &deed("task-again", Some(words::ASKS_RETRY)))) }
-                    (button(ask, words::CANCEL, &deed("task-end", Some("Cancel the task?"))))
+                    @if retryable == Retryable::All { (button(request, format::RETRY_RUNNING, &action("task-again", Some(format::RETRY_CONFIRMATION)))) }
+                    (button(request, format::CANCEL, &action("task-end", Some("Cancel the task?"))))
                 }
             }
         }
-        @if has_failed && retryable == Retryable::None { (retry::command(ask, &format!("{job} --tasks {task}"))) }
+        @if has_failed && retryable == Retryable::None { (retry::render_command_hint(request, &format!("{job} --tasks {task}"))) }
         @if let Some(code) = exit_code { p.warning { "The task ended with exit code " (code) "." } }
-        @else if !failure.is_empty() { p.warning { (words::sentence(&veil.text(failure))) } }
-        @if let Some(why) = &facts.waits_because {
-            @if is_job_over { p.warning { "It never ran: " (words::sentence(why)) "." } }
-            @else { p.warning { "It waits: " (words::sentence(why)) } }
+        @else if !failure.is_empty() { p.warning { (format::sentence(&redaction.redact(failure))) } }
+        @if let Some(reason) = &details.waits_because {
+            @if is_job_over { p.warning { "It never ran: " (format::sentence(reason)) "." } }
+            @else { p.warning { "It waits: " (format::sentence(reason)) } }
         }
-        @if let Some(why) = &facts.waits_for_ever { p.warning { "It will never start: " (words::sentence(why)) } }
+        @if let Some(reason) = &details.waits_for_ever { p.warning { "It will never start: " (format::sentence(reason)) } }
     }
 }
 
 /// Names the files that the task writes its output to instead of its log, if any.
-pub fn elsewhere(to: Option<OutputTo>) -> Markup {
-    html! { @if let Some(to) = to { p.note { "This task writes to files of its user: " (to.said()) "." } } }
+pub fn render_output_note(output_to: Option<OutputTo>) -> Markup {
+    html! { @if let Some(output_to) = output_to { p.note { "This task writes to files of its user: " (output_to.describe()) "." } } }
 }
 
 /// Renders the current resource use of a running task.
-pub async fn in_use(ask: &PageRequest, task: (&str, &str)) -> Markup {
-    let Some(hosts) = ask.part::<HostFiles>() else { return html! {} };
-    let machines =
-        measured::of_task(&ask.console.api.engine, &hosts, ask.visitor.caller.account, task).await;
+pub async fn render_usage(request: &PageRequest, task: (&str, &str)) -> Markup {
+    let Some(hosts) = request.app_data::<HostFiles>() else { return html! {} };
+    let machines = resource_usage::measure_task(
+        &request.console.api.engine,
+        &hosts,
+        request.visitor.caller.account,
+        task,
+    )
+    .await;
     let lines: Vec<String> = machines.iter().flatten().flat_map(MachineUse::lines).collect();
     html! {
         @if !lines.is_empty() {
@@ -163,7 +185,7 @@ pub async fn in_use(ask: &PageRequest, task: (&str, &str)) -> Markup {
 
 fn attempts(attempts: &[AttemptDetails]) -> Markup {
     let moment = |at: &Option<String>| {
-        at.as_deref().and_then(lote_types::model::Timestamp::parse).map(words::moment)
+        at.as_deref().and_then(lote_types::model::Timestamp::parse).map(format::timestamp)
     };
 
     html! {
@@ -191,12 +213,12 @@ fn attempts(attempts: &[AttemptDetails]) -> Markup {
     }
 }
 
-fn listed(
-    address: &Address,
+fn render_files(
+    address: &PageUrl,
     (job, task): (&str, &str),
-    files: &Result<(Vec<Listed>, bool), Error>,
+    files: &Result<(Vec<TaskFileEntry>, bool), Error>,
 ) -> Markup {
-    let here = address.get("file");
+    let selected = address.get("file");
     html! {
         h2 { "Files" }
         @match files {
@@ -204,9 +226,9 @@ fn listed(
             Ok((files, has_more)) => {
                 @if files.is_empty() { p { "None." } }
                 ul.files {
-                    @for Listed { name, length, .. } in files {
+                    @for TaskFileEntry { name, length, .. } in files {
                         li {
-                            a href=(format!("{}#file", address.with(&[("file", name)]))) aria-current=[(here == name).then_some("true")] { (name) }
+                            a href=(format!("{}#file", address.with(&[("file", name)]))) aria-current=[(selected == name).then_some("true")] { (name) }
                             " " span.note { (size(*length)) }
                         }
                     }
@@ -217,13 +239,13 @@ fn listed(
     }
 }
 
-fn made(veil: SpecRedaction, spec: &Value) -> Markup {
+fn render_settings(redaction: SpecRedaction, spec: &Value) -> Markup {
     html! {
         h2 { "Command" }
-        pre { (veil.text(text(&spec["commandLine"]))) }
+        pre { (redaction.redact(text(&spec["commandLine"]))) }
         details {
             summary { "All settings" }
-            (specs::shown(veil, spec, &MADE_WITH))
+            (specs::render(redaction, spec, &SHOWN_PROPERTIES))
         }
     }
 }

@@ -7,15 +7,15 @@
 mod draw;
 
 use super::PageRequest;
-use super::address::{Address, link};
-use super::jobs::more;
-use super::layout::Page;
-use super::waiting::Outlook;
-use super::words::{count, counted, natural_key};
-use draw::{Bar, Holder, Reserved, Row, SPANS, Scale};
+use super::format::{count, counted, natural_key};
+use super::jobs::pagination_links;
+use super::layout::HtmlPage;
+use super::page_url::{PageUrl, link};
+use super::waiting::PageForecast;
+use draw::{Bar, JobLabel, ReservationBar, SPANS, Scale, TimelineRow};
 use lote_api::states::MemberState;
 use lote_coordinator::api::native::status::host_state;
-use lote_core::scheduling::{Forecast, Reservation};
+use lote_core::scheduling::{Forecast, TaskReservation};
 use lote_core::state::{Cluster, HostRecord, TaskPlace};
 use lote_types::model::{AccountId, HostKey, JobId, JobKey, PoolId, Resources, Timestamp};
 use maud::html;
@@ -26,30 +26,32 @@ const ROWS_MAX: usize = 25;
 /// Number of drawn job blocks after which a page takes no further machine.
 const BLOCKS_MAX: usize = 400;
 
-struct Machine {
+struct TimelineMachine {
     name: String,
     hosts: Vec<HostKey>,
-    has: Resources,
+    resources: Resources,
 }
 
-impl Machine {
-    fn of(cluster: &Cluster, hosts: &[&HostRecord]) -> Machine {
+impl TimelineMachine {
+    fn from_hosts(cluster: &Cluster, hosts: &[&HostRecord]) -> TimelineMachine {
         let offer = |host: &HostRecord| match cluster.machine_of(host.key) {
-            Some((has, _)) => has,
+            Some((resources, _)) => resources,
             None => Resources { cores: host.capacity.real_cores(), ..Resources::default() },
         };
-        Machine {
+        TimelineMachine {
             name: hosts.iter().map(|host| host.name.as_str()).collect::<Vec<_>>().join(", "),
             hosts: hosts.iter().map(|host| host.key).collect(),
-            has: hosts.iter().fold(Resources::default(), |has, host| has.at_least(&offer(host))),
+            resources: hosts
+                .iter()
+                .fold(Resources::default(), |resources, host| resources.at_least(&offer(host))),
         }
     }
 }
 
-pub async fn page(ask: &PageRequest, address: &Address) -> Option<Page> {
-    let engine = &ask.console.api.engine;
-    let account = ask.visitor.caller.account;
-    let outlook = Outlook::new(ask, (ask.console.api.clock)());
+pub async fn page(request: &PageRequest, address: &PageUrl) -> Option<HtmlPage> {
+    let engine = &request.console.api.engine;
+    let account = request.visitor.caller.account;
+    let outlook = PageForecast::new(request, (request.console.api.clock)());
     let (job, pool) = match address.get("job") {
         "" => None,
         id => Some(engine.read(|cluster| {
@@ -61,13 +63,13 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Option<Page> {
     .unzip();
 
     let forecast = engine.read(|cluster| outlook.forecast(cluster));
-    let mut machines = engine.read(|cluster| machines(cluster, account, pool.as_ref()));
+    let mut machines = engine.read(|cluster| list_machines(cluster, account, pool.as_ref()));
     let reserved: BTreeSet<&HostKey> =
         forecast.reservations().iter().flat_map(|reservation| &reservation.hosts).collect();
-    let has_pages = machines.len() > ROWS_MAX;
+    let is_paginated = machines.len() > ROWS_MAX;
     machines.sort_by_cached_key(|machine| {
         (
-            has_pages && !machine.hosts.iter().any(|host| reserved.contains(host)),
+            is_paginated && !machine.hosts.iter().any(|host| reserved.contains(host)),
             natural_key(&machine.name),
         )
     });
@@ -76,8 +78,9 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Option<Page> {
     let mut rows = Vec::new();
     let mut blocks = 0;
     for machine in machines.iter().skip(from).take(ROWS_MAX) {
-        let row = engine
-            .read(|cluster| Reader { cluster, account, now: outlook.now }.row(machine, forecast));
+        let row = engine.read(|cluster| {
+            TimelineReader { cluster, account, now: outlook.now }.row(machine, forecast)
+        });
         blocks += row.running.len();
         rows.push(row);
         if blocks >= BLOCKS_MAX {
@@ -87,13 +90,14 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Option<Page> {
 
     let to = from + rows.len();
     let scale = Scale::new(outlook.now, address.get("ahead"), &rows);
-    let all = machines.iter().fold(Resources::default(), |all, machine| all.plus(&machine.has));
+    let total =
+        machines.iter().fold(Resources::default(), |total, machine| total.plus(&machine.resources));
     let head = html! {
         div.head {
             h1 { "Timeline" }
             p.note {
-                (counted(machines.len() as u64, "machine")) " · " (counted(all.cores.into(), "core"))
-                @if all.gpus > 0 { " · " (counted(all.gpus.into(), "GPU")) }
+                (counted(machines.len() as u64, "machine")) " · " (counted(total.cores.into(), "core"))
+                @if total.gpus > 0 { " · " (counted(total.gpus.into(), "GPU")) }
                 @if let Some(pool) = &pool { " in pool " (pool) " · " a href=(link(&["timeline"])) { "All machines" } }
             }
             nav.chips aria-label="How far ahead" {
@@ -107,34 +111,38 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Option<Page> {
     let lanes = html! {
         @if rows.is_empty() { p { "No machines." } } @else { (draw::rows(&rows, scale)) }
         @if rows.len() < machines.len() { p.note { "Machines " (count(from as u64 + 1)) " to " (count(to as u64)) "." } }
-        (more(address, (to < machines.len()).then(|| to.to_string())))
+        (pagination_links(address, (to < machines.len()).then(|| to.to_string())))
     };
 
-    Some(Page::new(
+    Some(HtmlPage::new(
         "Timeline",
         vec![("timeline", head), ("lanes", lanes), ("waiting", outlook.table(job).await)],
     ))
 }
 
 /// Lists all machines, or only the machines that carry a node of `pool`.
-fn machines(cluster: &Cluster, account: AccountId, pool: Option<&PoolId>) -> Vec<Machine> {
+fn list_machines(
+    cluster: &Cluster,
+    account: AccountId,
+    pool: Option<&PoolId>,
+) -> Vec<TimelineMachine> {
     let pool = pool.map(|id| cluster.pool_by_id(account, id).map(|pool| pool.key));
-    let is_wanted = |host: &&HostRecord| {
+    let is_match = |host: &&HostRecord| {
         pool.is_none_or(|pool| cluster.nodes_on_host(host.key).any(|node| Some(node.pool) == pool))
     };
-    let wanted = cluster.hosts_by_machine().filter(|hosts| hosts.iter().any(is_wanted));
-    wanted.map(|hosts| Machine::of(cluster, &hosts)).collect()
+    let matching = cluster.hosts_by_machine().filter(|hosts| hosts.iter().any(is_match));
+    matching.map(|hosts| TimelineMachine::from_hosts(cluster, &hosts)).collect()
 }
 
 /// Copies the timeline data that a visitor of `account` may see from the state.
-struct Reader<'a> {
+struct TimelineReader<'a> {
     cluster: &'a Cluster,
     account: AccountId,
     now: Timestamp,
 }
 
-impl Reader<'_> {
-    fn row(&self, machine: &Machine, forecast: &Forecast) -> Row {
+impl TimelineReader<'_> {
+    fn row(&self, machine: &TimelineMachine, forecast: &Forecast) -> TimelineRow {
         let cluster = self.cluster;
         let now = self.now;
         let mut by_job: BTreeMap<JobKey, Vec<Bar>> = BTreeMap::new();
@@ -159,10 +167,10 @@ impl Reader<'_> {
         let states: Vec<MemberState> = states.collect();
         let mut drains = machine.hosts.iter().filter_map(|host| cluster.planned_drain(*host));
 
-        Row {
+        TimelineRow {
             name: machine.name.clone(),
-            has: thousandths(&machine.has),
-            trouble: states
+            capacity: thousandths(&machine.resources),
+            inactive_state: states
                 .first()
                 .filter(|_| !states.contains(&MemberState::Joined))
                 .map(|state| state.as_str()),
@@ -175,7 +183,11 @@ impl Reader<'_> {
         }
     }
 
-    fn reserved(&self, machine: &Machine, reservation: &Reservation) -> Option<Reserved> {
+    fn reserved(
+        &self,
+        machine: &TimelineMachine,
+        reservation: &TaskReservation,
+    ) -> Option<ReservationBar> {
         let (_, claim) = reservation
             .hosts
             .iter()
@@ -192,18 +204,18 @@ impl Reader<'_> {
                 amounts: thousandths(claim),
             }
         });
-        Some(Reserved { holder: self.holder(reservation.job), bar })
+        Some(ReservationBar { holder: self.holder(reservation.job), bar })
     }
 
     /// Returns a job's id and user for display. Both are hidden if the job belongs to another
     /// account.
-    fn holder(&self, job: JobKey) -> Holder {
+    fn holder(&self, job: JobKey) -> JobLabel {
         match self.cluster.job(job).filter(|job| job.account == self.account) {
-            Some(record) => Holder {
+            Some(record) => JobLabel {
                 job: Some(record.id.to_string()),
                 owner: self.cluster.owner(job).map(str::to_owned),
             },
-            None => Holder { job: None, owner: None },
+            None => JobLabel { job: None, owner: None },
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Uploads from the browser: one request per file, or per part of a large file.
 
-use super::actions::is_from_here;
-use super::{PageRequest, guarded};
+use super::actions::is_same_origin;
+use super::{PageRequest, with_security_headers};
 use actix_web::http::header;
 use actix_web::{HttpResponse, web};
 use base64::Engine as _;
@@ -15,7 +15,7 @@ const PARTS_MAX: u32 = 50_000;
 
 /// Tells which part of a file an upload request carries.
 #[derive(Debug, Default, Deserialize)]
-pub(super) struct Piece {
+pub(super) struct UploadQuery {
     /// An id that all parts of one upload share; empty if the request has the whole file.
     #[serde(default)]
     upload: String,
@@ -25,44 +25,45 @@ pub(super) struct Piece {
     parts: Option<u32>,
 }
 
-impl Piece {
-    fn id(&self, part: u32) -> String {
+impl UploadQuery {
+    fn part_id(&self, part: u32) -> String {
         STANDARD.encode(format!("{:.32}-{part:06}", self.upload))
     }
 }
 
-pub async fn take(
-    ask: PageRequest,
+pub async fn receive(
+    request: PageRequest,
     path: web::Path<(String, String)>,
-    piece: web::Query<Piece>,
+    query: web::Query<UploadQuery>,
     body: web::Payload,
 ) -> HttpResponse {
-    if !ask.visitor.may_act || !is_from_here(&ask.request) {
+    if !request.visitor.may_act || !is_same_origin(&request.http) {
         return HttpResponse::Forbidden().finish();
     }
 
-    let header = |name| ask.request.headers().get(name).and_then(|value| value.to_str().ok());
+    let header = |name| request.http.headers().get(name).and_then(|value| value.to_str().ok());
     let length = header(header::CONTENT_LENGTH).and_then(|length| length.parse().ok());
-    let kind = header(header::CONTENT_TYPE).map(str::to_owned);
+    let content_type = header(header::CONTENT_TYPE).map(str::to_owned);
     let (container, name) = path.into_inner();
-    if !ask.has_container(Right::Change, &container) {
+    if !request.has_container_right(Right::Change, &container) {
         return HttpResponse::Forbidden().finish();
     }
 
-    let to = (ask.visitor.caller.account, container.as_str(), name.as_str());
-    let blobs = &ask.console.blobs;
-    let stored = match (piece.part, piece.parts) {
-        (Some(part), _) => blobs.put_part(to, piece.id(part), (body, length)).await,
+    let destination = (request.visitor.caller.account, container.as_str(), name.as_str());
+    let blobs = &request.console.blobs;
+    let stored = match (query.part, query.parts) {
+        (Some(part), _) => blobs.put_part(destination, query.part_id(part), (body, length)).await,
         (None, Some(parts)) => {
-            let ids = (0..parts.min(PARTS_MAX)).map(|part| piece.id(part)).collect();
-            blobs.commit_parts(to, ids, kind).await
+            let ids = (0..parts.min(PARTS_MAX)).map(|part| query.part_id(part)).collect();
+            blobs.commit_parts(destination, ids, content_type).await
         }
-        (None, None) => blobs.put_file(to, (body, length), kind).await,
+        (None, None) => blobs.put_file(destination, (body, length), content_type).await,
     };
 
     match stored {
-        Ok(()) => guarded(HttpResponse::Ok()).json(json!({ "said": format!("{name} is stored.") })),
-        Err(why) => guarded(HttpResponse::Conflict())
-            .json(json!({ "said": format!("{name} was not stored: {why}") })),
+        Ok(()) => with_security_headers(HttpResponse::Ok())
+            .json(json!({ "said": format!("{name} is stored.") })),
+        Err(error) => with_security_headers(HttpResponse::Conflict())
+            .json(json!({ "said": format!("{name} was not stored: {error}") })),
     }
 }

@@ -5,113 +5,121 @@ mod past;
 
 pub use past::PastUsageCache;
 
-use super::address::Address;
-use super::layout::Page;
-use super::waiting::Outlook;
-use super::words::{count, counted, moment};
+use super::format::{count, counted, timestamp};
+use super::layout::HtmlPage;
+use super::page_url::PageUrl;
+use super::waiting::PageForecast;
 use super::{PageRequest, nodes};
-use chart::{Chart, Of};
+use chart::{Chart, ChartResource};
 use lote_types::model::{AccountId, NodeState};
 use maud::{Markup, html};
 
 /// How far back a chart goes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Span {
+enum UsagePeriod {
     Hour,
     Day,
     Week,
     Month,
 }
 
-impl Span {
-    const ALL: [(Span, &'static str, &'static str); 4] = [
-        (Span::Hour, "hour", "1 hour"),
-        (Span::Day, "", "24 hours"),
-        (Span::Week, "week", "7 days"),
-        (Span::Month, "month", "30 days"),
+impl UsagePeriod {
+    const ALL: [(UsagePeriod, &'static str, &'static str); 4] = [
+        (UsagePeriod::Hour, "hour", "1 hour"),
+        (UsagePeriod::Day, "", "24 hours"),
+        (UsagePeriod::Week, "week", "7 days"),
+        (UsagePeriod::Month, "month", "30 days"),
     ];
 }
 
 /// Counts the busy slots, and all slots of the nodes that accept tasks.
-async fn slots(ask: &PageRequest, account: AccountId) -> (u64, u64) {
-    let engine = &ask.console.api.engine;
+async fn count_slots(request: &PageRequest, account: AccountId) -> (u64, u64) {
+    let engine = &request.console.api.engine;
     let pools: Vec<_> =
         engine.read(|cluster| cluster.pools(account, None).map(|pool| pool.key).collect());
 
     let mut busy = 0;
-    let mut all = 0;
-    let looking = nodes::each(ask, pools, |cluster, node| {
+    let mut total = 0;
+    let scan = nodes::for_each_node(request, pools, |cluster, node| {
         if matches!(node.state, NodeState::Idle | NodeState::Running) {
             // In a pool of machines, a slot is a core, so count the cores that tasks have claimed.
             let machine =
-                cluster.machine_of(node.host).filter(|_| cluster.is_of_machines(node.pool));
-            let claimed =
-                machine.map_or(0, |(has, free)| has.minus(&free).cores).min(node.slots.into());
+                cluster.machine_of(node.host).filter(|_| cluster.is_per_machine_pool(node.pool));
+            let claimed = machine
+                .map_or(0, |(capacity, free)| capacity.minus(&free).cores)
+                .min(node.slots.into());
             busy += u64::from(cluster.node_load(node.key).slots().max(claimed));
-            all += u64::from(node.slots);
+            total += u64::from(node.slots);
         }
     });
-    looking.await;
+    scan.await;
 
-    (busy, all)
+    (busy, total)
 }
 
-pub async fn page(ask: &PageRequest, address: &Address) -> Page {
-    let wanted = address.get("over");
-    let now = (ask.console.api.clock)();
-    let span =
-        Span::ALL.iter().find(|(_, name, _)| *name == wanted).map_or(Span::Day, |(span, ..)| *span);
-    let of = if address.get("of") == "gpus" { Of::Gpus } else { Of::Cores };
+pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
+    let period_name = address.get("over");
+    let now = (request.console.api.clock)();
+    let period = UsagePeriod::ALL
+        .iter()
+        .find(|(_, name, _)| *name == period_name)
+        .map_or(UsagePeriod::Day, |(period, ..)| *period);
+    let resource =
+        if address.get("of") == "gpus" { ChartResource::Gpus } else { ChartResource::Cores };
 
-    let account = ask.visitor.caller.account;
-    let (busy, all) = slots(ask, account).await;
-    let chart = match span {
-        Span::Hour | Span::Day => Ok(past::latest(ask, account, span, now)),
-        Span::Week | Span::Month => past::days(ask, account, span, now).await,
+    let account = request.visitor.caller.account;
+    let (busy, total) = count_slots(request, account).await;
+    let chart = match period {
+        UsagePeriod::Hour | UsagePeriod::Day => {
+            Ok(past::chart_by_minute(request, account, period, now))
+        }
+        UsagePeriod::Week | UsagePeriod::Month => {
+            past::chart_by_day(request, account, period, now).await
+        }
     };
 
     let head = html! {
         div.head {
             h1 { "Usage" }
             p.note {
-                @if all > 0 { (count(busy)) " of " (counted(all, "slot")) @if all == 1 { " is busy" } @else { " are busy" } } @else { "No node takes tasks" }
+                @if total > 0 { (count(busy)) " of " (counted(total, "slot")) @if total == 1 { " is busy" } @else { " are busy" } } @else { "No node takes tasks" }
             }
         }
     };
 
     let over_time = html! {
         nav.chips aria-label="How far back" {
-            @for (one, name, text) in Span::ALL {
-                a href=(address.with(&[("over", name)])) aria-current=[(one == span).then_some("true")] { (text) }
+            @for (option, name, text) in UsagePeriod::ALL {
+                a href=(address.with(&[("over", name)])) aria-current=[(option == period).then_some("true")] { (text) }
             }
-            @if of == Of::Gpus || chart.as_ref().is_ok_and(|chart| chart.has(Of::Gpus)) {
-                a href=(address.with(&[("of", "")])) aria-current=[(of == Of::Cores).then_some("true")] { "cores" }
-                a href=(address.with(&[("of", "gpus")])) aria-current=[(of == Of::Gpus).then_some("true")] { "GPUs" }
+            @if resource == ChartResource::Gpus || chart.as_ref().is_ok_and(|chart| chart.has_usage(ChartResource::Gpus)) {
+                a href=(address.with(&[("of", "")])) aria-current=[(resource == ChartResource::Cores).then_some("true")] { "cores" }
+                a href=(address.with(&[("of", "gpus")])) aria-current=[(resource == ChartResource::Gpus).then_some("true")] { "GPUs" }
             }
         }
         @match &chart {
-            Ok(chart) => (shown(chart, span, of)),
-            Err(why) => p.warning { "Past usage cannot be read: " (why) },
+            Ok(chart) => (render_chart(chart, period, resource)),
+            Err(error) => p.warning { "Past usage cannot be read: " (error) },
         }
     };
 
-    let waiting = Outlook::new(ask, now).table(None).await;
-    Page::new("Usage", vec![("usage", head), ("over-time", over_time), ("waiting", waiting)])
+    let waiting = PageForecast::new(request, now).table(None).await;
+    HtmlPage::new("Usage", vec![("usage", head), ("over-time", over_time), ("waiting", waiting)])
 }
 
-fn shown(chart: &Chart, span: Span, of: Of) -> Markup {
-    let word = if of == Of::Gpus { "GPU" } else { "Core" };
-    let is_by_day = matches!(span, Span::Week | Span::Month);
+fn render_chart(chart: &Chart, period: UsagePeriod, resource: ChartResource) -> Markup {
+    let unit = if resource == ChartResource::Gpus { "GPU" } else { "Core" };
+    let is_by_day = matches!(period, UsagePeriod::Week | UsagePeriod::Month);
     html! {
-        (chart.draw(of, &if is_by_day { format!("{word} hours a day") } else { format!("{word}s in use") }))
+        (chart.draw(resource, &if is_by_day { format!("{unit} hours a day") } else { format!("{unit}s in use") }))
         p.note {
             @if is_by_day {
                 "As " code { "lote usage" } " counts them: what tasks asked for, on the day on which they ended, by UTC."
             } @else {
                 "The chart counts the resources that running tasks asked for; a slot counts as its share of the node."
-                @if let Some(since) = chart.since { " Nothing is known of the time before " (moment(since)) "." }
+                @if let Some(since) = chart.since { " Nothing is known of the time before " (timestamp(since)) "." }
             }
         }
-        (chart.people(of, if is_by_day { "Hours" } else { "Now" }))
+        (chart.render_user_table(resource, if is_by_day { "Hours" } else { "Now" }))
     }
 }

@@ -1,43 +1,43 @@
 //! Tells why jobs wait and when they start: in the table of waiting jobs, and on a job's own page.
 
 use super::PageRequest;
-use super::address::{Address, link};
+use super::format::{count, planned_time, sentence};
 use super::jobs::is_over;
-use super::words::{count, planned, sentence};
+use super::page_url::{PageUrl, link};
 use lote_api::jobs::QueuePosition;
-use lote_coordinator::api::native::inspect::reason;
-use lote_coordinator::api::native::jobs::{Order, find};
-use lote_coordinator::api::native::turn;
-use lote_core::scheduling::{Forecast, Reservation};
+use lote_coordinator::api::native::inspect::describe_wait;
+use lote_coordinator::api::native::jobs::{JobListOrder, find};
+use lote_coordinator::api::native::queue_position;
+use lote_core::scheduling::{Forecast, TaskReservation};
 use lote_core::state::query::WaitReason;
 use lote_core::state::{Cluster, JobRecord};
+use lote_types::format::duration;
 use lote_types::model::{JobKey, Timestamp};
-use lote_types::words::duration;
 use maud::{Markup, html};
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The table shows up to this many of the newest jobs, plus up to this many of the visitor's own
 /// jobs.
-const SHOWN: usize = 20;
-const LOOKED_AT: usize = 10_000;
+const ROWS_MAX: usize = 20;
+const SCANNED_JOBS_MAX: usize = 10_000;
 
 /// The planner's forecast for one page. Planning reads every machine, so all rows of the page share
 /// the forecast.
-pub struct Outlook<'a> {
-    ask: &'a PageRequest,
+pub struct PageForecast<'a> {
+    request: &'a PageRequest,
     pub now: Timestamp,
     forecast: OnceCell<Forecast>,
     reasons: RefCell<BTreeMap<JobKey, Option<WaitReason>>>,
 }
 
-impl<'a> Outlook<'a> {
-    pub fn new(ask: &'a PageRequest, now: Timestamp) -> Outlook<'a> {
-        Outlook { ask, now, forecast: OnceCell::new(), reasons: RefCell::default() }
+impl<'a> PageForecast<'a> {
+    pub fn new(request: &'a PageRequest, now: Timestamp) -> PageForecast<'a> {
+        PageForecast { request, now, forecast: OnceCell::new(), reasons: RefCell::default() }
     }
 
     pub fn forecast(&self, cluster: &Cluster) -> &Forecast {
-        self.forecast.get_or_init(|| Forecast::of(cluster, self.now))
+        self.forecast.get_or_init(|| Forecast::compute(cluster, self.now))
     }
 
     /// Returns why a run waits. The result is cached per page, because finding the reason may scan
@@ -48,17 +48,22 @@ impl<'a> Outlook<'a> {
     }
 
     /// Explains why the next task of a job, or of one retry, waits.
-    pub fn why(&self, cluster: &Cluster, run: &JobRecord) -> Option<String> {
+    pub fn explain_wait(&self, cluster: &Cluster, run: &JobRecord) -> Option<String> {
         let first = self.reason(cluster, run.key)?;
         Some(if Forecast::explains(&first) {
             self.forecast(cluster).explain(cluster, run.key, &first)
         } else {
-            reason(cluster, &self.ask.visitor.caller, Some(run), &first)
+            describe_wait(cluster, &self.request.visitor.caller, Some(run), &first)
         })
     }
 
     /// Renders when the job's next task starts, and the job's position in the queue.
-    fn start(&self, cluster: &Cluster, run: JobKey, position: Option<&QueuePosition>) -> Markup {
+    fn render_start(
+        &self,
+        cluster: &Cluster,
+        run: JobKey,
+        position: Option<&QueuePosition>,
+    ) -> Markup {
         let reason = self.reason(cluster, run);
         if reason.as_ref().is_some_and(|reason| reason.needs_a_change()) {
             return html! { "not before the job or the cluster changes" };
@@ -68,8 +73,8 @@ impl<'a> Outlook<'a> {
             reason.filter(Forecast::explains).and_then(|_| self.forecast(cluster).reservation(run));
         html! {
             @match (reservation, position.and_then(|position| position.in_ms)) {
-                (Some(Reservation { start: Some(start), is_estimate, .. }), _) => {
-                    @if *is_estimate { "at about " } @else { "by " } b { (planned(*start)) }
+                (Some(TaskReservation { start: Some(start), is_estimate, .. }), _) => {
+                    @if *is_estimate { "at about " } @else { "by " } b { (planned_time(*start)) }
                 }
                 (_, Some(ms)) => { "in about " b { (duration(ms)) } }
                 _ => { "not known yet" }
@@ -79,46 +84,52 @@ impl<'a> Outlook<'a> {
     }
 
     /// Renders the start of a job's next task; nothing if no task waits.
-    pub async fn of_job(&self, job: JobKey) -> Markup {
-        let engine = &self.ask.console.api.engine;
+    pub async fn render_next_start(&self, job: JobKey) -> Markup {
+        let engine = &self.request.console.api.engine;
         let run = engine.read(|cluster| {
             let run = cluster.current_run(cluster.job(job)?);
             // Omit the reason if no task runs: the page's warning already shows it.
-            let why = || (run.counts.running > 0).then(|| self.why(cluster, run)).flatten();
-            waits(cluster, run).then(|| (run.key, run.id.clone(), why()))
+            let explanation =
+                || (run.counts.running > 0).then(|| self.explain_wait(cluster, run)).flatten();
+            has_waiting_tasks(cluster, run).then(|| (run.key, run.id.clone(), explanation()))
         });
 
-        let Some((run, id, why)) = run else { return html! {} };
-        let positions = turn::of_jobs(engine, self.ask.visitor.caller.account, &[run]).await;
+        let Some((run, id, explanation)) = run else { return html! {} };
+        let positions =
+            queue_position::estimate_positions(engine, self.request.visitor.caller.account, &[run])
+                .await;
         html! {
             p.start {
-                "Next start: " (engine.read(|cluster| self.start(cluster, run, positions.get(&run))))
-                @if let Some(why) = why { span.note { " · " (sentence(&why)) } }
-                " · " a href=(Address::at(&["timeline"]).with(&[("job", id.as_str())])) { "Timeline of its pool" }
+                "Next start: " (engine.read(|cluster| self.render_start(cluster, run, positions.get(&run))))
+                @if let Some(explanation) = explanation { span.note { " · " (sentence(&explanation)) } }
+                " · " a href=(PageUrl::from_segments(&["timeline"]).with(&[("job", id.as_str())])) { "Timeline of its pool" }
             }
         }
     }
 
-    /// Renders the table of waiting jobs. It always includes `also` and the jobs that have
+    /// Renders the table of waiting jobs. It always includes `extra_job` and the jobs that have
     /// reservations.
-    pub async fn table(&self, also: Option<JobKey>) -> Markup {
-        let engine = &self.ask.console.api.engine;
-        let caller = &self.ask.visitor.caller;
-        let from = (Order::OpenFirst, None);
-        let (newest, next) = find(engine, caller.account, from, waits, SHOWN, LOOKED_AT).await;
-        let mut jobs: BTreeSet<JobKey> = newest.into_iter().chain(also).collect();
+    pub async fn table(&self, extra_job: Option<JobKey>) -> Markup {
+        let engine = &self.request.console.api.engine;
+        let caller = &self.request.visitor.caller;
+        let from = (JobListOrder::OpenFirst, None);
+        let (newest, next) =
+            find(engine, caller.account, from, has_waiting_tasks, ROWS_MAX, SCANNED_JOBS_MAX).await;
+        let mut jobs: BTreeSet<JobKey> = newest.into_iter().chain(extra_job).collect();
         if next.is_some() && caller.person.is_some() {
             let is_own = |cluster: &Cluster, job: &JobRecord| {
-                waits(cluster, job) && cluster.owner(job.key) == caller.person_name()
+                has_waiting_tasks(cluster, job) && cluster.owner(job.key) == caller.person_name()
             };
-            jobs.extend(find(engine, caller.account, from, is_own, SHOWN, LOOKED_AT).await.0);
+            jobs.extend(
+                find(engine, caller.account, from, is_own, ROWS_MAX, SCANNED_JOBS_MAX).await.0,
+            );
         }
 
         let forecast = engine.read(|cluster| self.forecast(cluster));
         jobs.extend(forecast.reservations().iter().map(|reservation| reservation.job));
 
         let mut jobs = Vec::from_iter(jobs);
-        let positions = turn::of_jobs(engine, caller.account, &jobs).await;
+        let positions = queue_position::estimate_positions(engine, caller.account, &jobs).await;
         jobs.sort_by_key(|job| {
             (
                 forecast.reservation(*job).is_none(),
@@ -130,9 +141,9 @@ impl<'a> Outlook<'a> {
         // for each job.
         let row = |key: &JobKey| {
             engine.read(|cluster| {
-                let job = cluster
-                    .job(*key)
-                    .filter(|job| job.account == caller.account && waits(cluster, job))?;
+                let job = cluster.job(*key).filter(|job| {
+                    job.account == caller.account && has_waiting_tasks(cluster, job)
+                })?;
                 Some(self.row(cluster, job, positions.get(key)))
             })
         };
@@ -157,13 +168,13 @@ impl<'a> Outlook<'a> {
                 th scope="row" { a href=(link(&["jobs", job.id.as_str()])) { (job.id) } }
                 td { (cluster.owner(job.key).unwrap_or_default()) }
                 td.number { (count(cluster.task_counts(job).active)) }
-                td { (self.start(cluster, job.key, position)) }
-                td.wide { (sentence(&self.why(cluster, job).unwrap_or_default())) }
+                td { (self.render_start(cluster, job.key, position)) }
+                td.wide { (sentence(&self.explain_wait(cluster, job).unwrap_or_default())) }
             }
         }
     }
 }
 
-fn waits(cluster: &Cluster, job: &JobRecord) -> bool {
+fn has_waiting_tasks(cluster: &Cluster, job: &JobRecord) -> bool {
     !is_over(job) && cluster.task_counts(job).active > 0
 }

@@ -9,10 +9,10 @@
 //! pool, and [`Formula::evaluate`] runs it. Formulas are untrusted input, so their length, nesting
 //! depth and amount of work are limited.
 
+mod evaluator;
 mod functions;
 mod lexer;
 mod parser;
-mod run;
 mod sampling;
 #[cfg(test)]
 mod tests;
@@ -28,7 +28,7 @@ pub const LENGTH_MAX: usize = 8_192;
 /// Maximum number of statements in a formula.
 pub const STATEMENTS_MAX: usize = 100;
 /// Milliseconds from one sample of a pool to the next.
-pub const SAMPLE_EVERY_MS: u64 = 30_000;
+pub const SAMPLE_INTERVAL_MS: u64 = 30_000;
 
 /// A position in a formula. Lines and columns start at 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,7 +61,7 @@ pub struct Targets {
 
 /// The sampled metrics of a pool. The names are those of the language's variables, without `$`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Sampled {
+pub enum SampledMetric {
     ActiveTasks,
     RunningTasks,
     PendingTasks,
@@ -86,25 +86,25 @@ pub enum Sampled {
 }
 
 /// The sample history of a pool.
-pub trait Samples {
+pub trait SampleSource {
     /// Returns the samples of one variable, oldest first; empty if the variable is not measured.
-    fn of(&self, variable: Sampled) -> Vec<(Timestamp, f64)>;
+    fn of(&self, variable: SampledMetric) -> Vec<(Timestamp, f64)>;
 }
 
 /// The inputs of a run, apart from the formula.
 #[derive(Clone, Copy)]
-pub struct Inputs<'a> {
+pub struct FormulaInputs<'a> {
     pub now: Timestamp,
     /// The pool's current targets.
     pub targets: Targets,
-    pub samples: &'a dyn Samples,
+    pub samples: &'a dyn SampleSource,
     /// The seed for `rand()`.
     pub seed: u64,
 }
 
 /// The result of a run. After an error, the targets are unchanged.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Run {
+pub struct FormulaOutcome {
     pub targets: Targets,
     pub option: DeallocationOption,
     /// The assigned targets and user-defined variables as text, such as
@@ -160,7 +160,7 @@ impl Formula {
         if length > LENGTH_MAX {
             return Err(SyntaxError::TooLong(length));
         }
-        Ok(Formula { statements: parser::parse(lexer::tokens(text)?)? })
+        Ok(Formula { statements: parser::parse(lexer::tokenise(text)?)? })
     }
 
     /// Returns whether the formula has no statements.
@@ -175,7 +175,7 @@ impl Formula {
         self.statements.iter().try_for_each(Statement::check)
     }
 
-    pub fn evaluate(&self, inputs: &Inputs<'_>) -> Run {
-        run::run(&self.statements, inputs)
+    pub fn evaluate(&self, inputs: &FormulaInputs<'_>) -> FormulaOutcome {
+        evaluator::evaluate(&self.statements, inputs)
     }
 }

@@ -3,25 +3,25 @@
 //!
 //! * [`Hosts`]: sessions, leases, messages to hosts, and the allocation of nodes.
 //! * [`handshake`]: the steps from a host's `Hello` to its `Welcome`.
-//! * [`returning`]: which attempts a reconnecting host keeps, gets again, or has lost.
+//! * [`reconcile`]: which attempts a reconnecting host keeps, gets again, or has lost.
 //! * [`reports`]: the commands that follow from a host's messages.
-//! * [`Group`]: dispatches a pool's tasks to its nodes.
-//! * [`due`]: deadlines, retries, and the steps of long operations.
+//! * [`PoolScheduler`]: dispatches a pool's tasks to its nodes.
+//! * [`due_commands`]: deadlines, retries, and the steps of long operations.
 //! * [`scaling`]: when pools are sampled and their formulas evaluated.
 //!
 //! Nothing here is stored: the next leader rebuilds it from the replicated state. The actors of
 //! `lote_coordinator::pools` carry the effects out, and the simulator drives the same code.
 
-pub mod due;
-mod group;
+pub mod due_commands;
 pub mod handshake;
 mod hosts;
+mod pool_scheduler;
+pub mod reconcile;
 pub mod reports;
-pub mod returning;
 pub mod scaling;
 
-pub use group::{Group, Plan};
-pub use hosts::{Effect, HostSessionStatus, Hosts, Proposal, WelcomedHost};
+pub use hosts::{HostSessionStatus, Hosts, HostsEffect, HostsProposal, WelcomedHost};
+pub use pool_scheduler::{NextAction, PoolScheduler};
 
 use lote_types::model::Timestamp;
 
@@ -30,7 +30,7 @@ pub const TICK_MS: u64 = 250;
 
 /// The current time, by both the wall clock and the monotonic clock of the leader's machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Now {
+pub struct LeaderTime {
     /// The wall clock, for comparisons with times in the state.
     pub time: Timestamp,
     /// The monotonic clock, for leases.

@@ -9,9 +9,9 @@
 //!   the dispatchers share both.
 //! * [`Allocator`]: grants and revokes nodes according to pool targets and host capacity, and ends
 //!   resizes.
-//! * [`catalogue`]: the host resources that each vmSize needs.
-//! * [`near`]: ranks nodes by how much of a task's input their hosts hold; [`locality`]: passes
-//!   that ranking to a dispatcher.
+//! * [`size_catalogue`]: the host resources that each vmSize needs.
+//! * [`locality_rank`]: ranks nodes by how much of a task's input their hosts hold; [`locality`]:
+//!   passes that ranking to a dispatcher.
 //! * [`GangMember`]: builds each node's spec for a multi-node task.
 //! * [`LaunchBatch`]: builds the message that sends a host its assigned attempts.
 //!
@@ -22,24 +22,27 @@
 mod allocator;
 mod dispatcher;
 mod footprint;
+mod gang_member;
+mod launch_batch;
 pub mod locality;
-mod member;
-pub mod near;
+pub mod locality_rank;
 mod order;
-mod parcel;
 mod planner;
 pub mod replay;
 mod victims;
 
-pub use allocator::machines::cores_of;
-pub use allocator::sharing::{GIVES_WAY, is_any_without_nodes};
-pub use allocator::{Allocation, Allocator, gives_up, no_room, node_name, room};
-pub use dispatcher::{CHUNK_MAX, Decision, Dispatcher, IN_FLIGHT_MAX};
-pub use lote_types::model::catalogue::{self, Catalogue, Size};
-pub use member::GangMember;
-pub use order::places::{explain_turn, places};
-pub use parcel::LaunchBatch;
-pub use planner::{Forecast, Reservation};
+pub use allocator::idle_capacity::{GIVES_WAY_METADATA, any_pool_awaits_first_node};
+pub use allocator::machine_pools::cores_of;
+pub use allocator::{
+    Allocator, AllocatorDecision, explain_no_capacity, free_capacity_by_host, node_name,
+    resize_deadline,
+};
+pub use dispatcher::{ASSIGN_BATCH_MAX, DispatchDecision, Dispatcher, IN_FLIGHT_MAX};
+pub use gang_member::GangMember;
+pub use launch_batch::LaunchBatch;
+pub use lote_types::model::size_catalogue::{self, Catalogue, NodeSize};
+pub use order::queue_position::{explain_queue_position, queue_positions};
+pub use planner::{Forecast, TaskReservation};
 
 #[cfg(test)]
 mod tests;

@@ -12,26 +12,26 @@
 //! was not may have been applied all the same, and every write can be repeated safely.
 
 pub mod access;
-pub mod answers;
 pub mod call;
 pub mod errors;
-pub mod identity;
+pub mod identity_reference;
 pub mod json;
 pub mod lookup;
-mod older;
+mod old_api_versions;
 pub mod operations;
-mod pages;
 pub mod requests;
 pub mod response;
+pub mod responses;
+mod route_access;
 mod routes;
 pub mod schema;
 pub mod views;
 
 pub use crate::node_files::interface as files;
-pub use pages::{For, Pages, SignedJson, is_revoked};
+pub use route_access::{GuardedRoutes, RouteAccess, SignedJson, is_revoked};
 
 use super::is_secure;
-use super::native::Metrics;
+use super::native::PrometheusMetrics;
 use crate::auth::batch as auth;
 use crate::auth::bearer::Bearer;
 use crate::engine::Engine;
@@ -40,15 +40,15 @@ use access::AccessProperties;
 use actix_web::http::header::HeaderMap;
 use actix_web::{HttpRequest, HttpResponse, dev, web};
 use bytes::{Bytes, BytesMut};
-use call::{Call, Query, VERSIONS};
+use call::{BatchCall, Query, VERSIONS};
 use errors::{Code, Error};
-use files::NodeFiles;
+use files::NodeFileAccess;
 use futures::StreamExt;
 use lote_core::state::access::Rights;
-use lote_core::state::audit::Agent;
+use lote_core::state::audit::AuditActor;
 use lote_types::model::{AccountId, JobId, JobKey, Owner, Timestamp};
-use operations::{Match, Operation, Owned};
-use response::Answer;
+use operations::{Operation, OwnedResource, RouteMatch};
+use response::BatchResponse;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -57,26 +57,26 @@ pub const BODY_MAX: usize = 1024 * 1024;
 /// Maximum bytes of a refused request's body that are still read, so that the client gets the
 /// response and not a broken connection.
 const DRAIN_MAX: usize = 16 * 1024 * 1024;
-const DRAIN_WAIT: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit for receiving a body of up to [`BODY_MAX`] bytes.
-const BODY_WAIT: Duration = Duration::from_secs(60);
+const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time limit for handling a request, in seconds (`batch-wire.md` §8: the default and the cap of
 /// `timeout`).
-const ANSWER_WAIT_S: u64 = 30;
+const REQUEST_TIMEOUT_S: u64 = 30;
 
 /// Shared state of the Azure Batch API; cheap to clone.
 #[derive(Clone)]
 pub struct BatchApi {
     pub engine: Engine,
-    pub files: Arc<dyn NodeFiles>,
-    pub metrics: Arc<Metrics>,
+    pub files: Arc<dyn NodeFileAccess>,
+    pub metrics: Arc<PrometheusMetrics>,
     /// Wall-clock time, for the age of signatures and the times in errors; never for anything that
     /// is stored.
     pub clock: Arc<dyn Fn() -> Timestamp + Send + Sync>,
     /// Whether this is a single-machine cluster (`lote up`), which no other machine can join.
     pub is_alone: bool,
     /// The domain under which accounts have their own host names, as configured in
-    /// [`Front`](crate::join::Front).
+    /// [`Front`](crate::join::PublicEndpoints).
     pub domain: Option<String>,
 }
 
@@ -88,7 +88,11 @@ impl std::fmt::Debug for BatchApi {
 
 impl BatchApi {
     /// Creates the interface with the system's clock.
-    pub fn new(engine: Engine, files: Arc<dyn NodeFiles>, metrics: Arc<Metrics>) -> BatchApi {
+    pub fn new(
+        engine: Engine,
+        files: Arc<dyn NodeFileAccess>,
+        metrics: Arc<PrometheusMetrics>,
+    ) -> BatchApi {
         BatchApi {
             engine,
             files,
@@ -111,17 +115,17 @@ async fn handle(
     payload: web::Payload,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    let began = clock::monotonic();
+    let started_at = clock::monotonic();
     let mut payload = payload.into_inner();
-    let base = base(&request);
+    let base = base_url(&request);
     let mut operation = "none";
 
-    let result = answer(&request, &mut payload, &api, &base, &mut operation).await;
+    let result = dispatch(&request, &mut payload, &api, &base, &mut operation).await;
     if result.is_err() {
         drain(&mut payload).await;
     }
 
-    let stamp = response::Stamp { base: &base, request: &request, now: (api.clock)() };
+    let stamp = response::BatchResponder { base: &base, request: &request, now: (api.clock)() };
     let response = match result {
         Ok(answer) => stamp.answer(answer),
         Err(error) => stamp.refuse(&error),
@@ -130,26 +134,27 @@ async fn handle(
     api.metrics.answered(
         operation,
         response.status().as_u16(),
-        clock::monotonic().saturating_sub(began),
+        clock::monotonic().saturating_sub(started_at),
     );
     response
 }
 
-async fn answer(
+async fn dispatch(
     request: &HttpRequest,
     payload: &mut dev::Payload,
     api: &BatchApi,
     base: &str,
     operation: &mut &'static str,
-) -> Result<Answer, Error> {
+) -> Result<BatchResponse, Error> {
     let now = (api.clock)();
     let raw_path = request.uri().path();
-    let caller = caller(request, api).await?;
+    let caller = authenticate_caller(request, api).await?;
 
     let query = Query::parse(request.uri().query().unwrap_or(""));
     let version = query.version()?;
-    let wait = Duration::from_secs(query.time_out(ANSWER_WAIT_S)?);
-    let (route, parameters, prefix) = route(request.method().as_str(), raw_path, &caller.name)?;
+    let timeout = Duration::from_secs(query.time_out(REQUEST_TIMEOUT_S)?);
+    let (route, parameters, prefix) =
+        find_route(request.method().as_str(), raw_path, &caller.name)?;
     *operation = route.name;
 
     match caller.rights {
@@ -163,8 +168,8 @@ async fn answer(
     }
 
     let busy = || Error::new(Code::ServerBusy).because("The request was not done in time.");
-    let body = older::read(version, read_body(request, payload).await?);
-    let call = Call {
+    let body = old_api_versions::convert_request(version, read_body(request, payload).await?);
+    let call = BatchCall {
         api,
         account: caller.account,
         who: api.engine.read(|cluster| caller.who(cluster)),
@@ -179,14 +184,14 @@ async fn answer(
         now,
     };
 
-    let run = audit::on_behalf(caller.agent, routes::run(route.operation, call, route.success));
-    let answer = tokio::time::timeout(wait, run).await.map_err(|_| busy())??;
-    Ok(older::write(version, answer))
+    let run = audit::on_behalf_of(caller.agent, routes::run(route.operation, call, route.success));
+    let answer = tokio::time::timeout(timeout, run).await.map_err(|_| busy())??;
+    Ok(old_api_versions::convert_response(version, answer))
 }
 
 /// The authenticated sender of a request.
 #[derive(Clone)]
-pub struct Caller {
+pub struct BatchCaller {
     pub account: AccountId,
     /// The account's name as written.
     pub name: String,
@@ -197,28 +202,31 @@ pub struct Caller {
     /// Whether the caller has an account key, or a token derived from one for the key's holder.
     pub holds_key: bool,
     /// The caller's identity in the audit log.
-    pub agent: Agent,
+    pub agent: AuditActor,
 }
 
 /// Authenticates a request. Catches up with the leader before it refuses a token: a coordinator
 /// that lags, e.g. on a new disk, does not know every valid token yet.
-pub(crate) async fn caller(request: &HttpRequest, api: &BatchApi) -> Result<Caller, Error> {
+pub(crate) async fn authenticate_caller(
+    request: &HttpRequest,
+    api: &BatchApi,
+) -> Result<BatchCaller, Error> {
     match authenticate(request, api, (api.clock)()) {
-        Err(_) if auth::bearer(&signed_parts(request)).is_some() => {
+        Err(_) if auth::bearer_token(&signed_parts(request)).is_some() => {
             api.engine.linearize().await?;
             authenticate(request, api, (api.clock)())
         }
         // Record the user's id now if it is unknown: tokens issued before cluster version 11 did
         // not record it.
-        Ok(Caller { rights: Rights::Person(user), .. })
+        Ok(BatchCaller { rights: Rights::Person(user), .. })
             if api.engine.read(|cluster| cluster.is_newcomer(&user)) =>
         {
-            crate::passes::sign_in(&api.engine, &user)
+            crate::sign_in::record_new_user(&api.engine, &user)
                 .await
-                .map_err(|why| Error::new(Code::ServerBusy).because(why))?;
+                .map_err(|reason| Error::new(Code::ServerBusy).because(reason))?;
             authenticate(request, api, (api.clock)())
         }
-        judged => judged,
+        result => result,
     }
 }
 
@@ -227,14 +235,14 @@ pub(crate) async fn caller(request: &HttpRequest, api: &BatchApi) -> Result<Call
 pub async fn perform(
     request: &HttpRequest,
     api: &BatchApi,
-    caller: &Caller,
+    caller: &BatchCaller,
     operation: Operation,
     parameters: Vec<String>,
     body: &serde_json::Value,
     (query, headers): (Query, &HeaderMap),
-) -> Result<Answer, Error> {
-    let base = base(request);
-    let call = Call {
+) -> Result<BatchResponse, Error> {
+    let base = base_url(request);
+    let call = BatchCall {
         api,
         account: caller.account,
         who: api.engine.read(|cluster| caller.who(cluster)),
@@ -249,8 +257,8 @@ pub async fn perform(
         now: (api.clock)(),
     };
 
-    let run = audit::on_behalf(caller.agent.clone(), routes::run(operation, call, 200));
-    tokio::time::timeout(Duration::from_secs(ANSWER_WAIT_S), run)
+    let run = audit::on_behalf_of(caller.agent.clone(), routes::run(operation, call, 200));
+    tokio::time::timeout(Duration::from_secs(REQUEST_TIMEOUT_S), run)
         .await
         .map_err(|_| Error::new(Code::ServerBusy).because("The request was not done in time."))?
 }
@@ -261,14 +269,15 @@ pub async fn perform(
 fn check_own_job(
     api: &BatchApi,
     account: AccountId,
-    own: JobKey,
+    own_job: JobKey,
     operation: Operation,
     parameters: &[String],
 ) -> Result<(), Error> {
-    let is_of_one_job = operation.is_about() == Some(Owned::Job);
-    let named = parameters.first().filter(|_| is_of_one_job).and_then(|id| JobId::new(id).ok());
-    let is_own = named.is_some_and(|id| {
-        api.engine.read(|cluster| cluster.job_by_id(account, &id).is_some_and(|job| job.key == own))
+    let targets_job = operation.owned_resource() == Some(OwnedResource::Job);
+    let job_id = parameters.first().filter(|_| targets_job).and_then(|id| JobId::new(id).ok());
+    let is_own = job_id.is_some_and(|id| {
+        api.engine
+            .read(|cluster| cluster.job_by_id(account, &id).is_some_and(|job| job.key == own_job))
     });
 
     let detail = "The token of a task is good for operations on the task's own job only.";
@@ -279,8 +288,8 @@ fn check_own_job(
     }
 }
 
-fn signed_parts(request: &HttpRequest) -> auth::Request<'_> {
-    auth::Request {
+fn signed_parts(request: &HttpRequest) -> auth::BatchSignedRequest<'_> {
+    auth::BatchSignedRequest {
         method: request.method().as_str(),
         path: request.uri().path(),
         query: request.uri().query().unwrap_or(""),
@@ -288,9 +297,13 @@ fn signed_parts(request: &HttpRequest) -> auth::Request<'_> {
     }
 }
 
-fn authenticate(request: &HttpRequest, api: &BatchApi, now: Timestamp) -> Result<Caller, Error> {
+fn authenticate(
+    request: &HttpRequest,
+    api: &BatchApi,
+    now: Timestamp,
+) -> Result<BatchCaller, Error> {
     let signed = signed_parts(request);
-    let refused = |error: auth::Error| match error {
+    let to_api_error = |error: auth::Error| match error {
         auth::Error::Malformed(reason) => {
             Error::new(Code::InvalidAuthenticationInfo).with("Reason", reason)
         }
@@ -299,83 +312,83 @@ fn authenticate(request: &HttpRequest, api: &BatchApi, now: Timestamp) -> Result
         }
     };
 
-    if let Some(token) = auth::bearer(&signed)
+    if let Some(token) = auth::bearer_token(&signed)
         && let Some(bearer) = api.engine.read(|cluster| Bearer::check(token, cluster, now))
     {
         let holds_key = bearer.number == 0 && bearer.rights == Rights::All;
         let Bearer { account, name, rights, person, agent, .. } = bearer;
-        return Ok(Caller { account, name, rights, person, holds_key, agent });
+        return Ok(BatchCaller { account, name, rights, person, holds_key, agent });
     }
 
-    let claim = auth::claim(&signed).map_err(refused)?;
+    let claim = auth::parse_authorization(&signed).map_err(to_api_error)?;
     let account = api.engine.read(|cluster| lookup::account(cluster, claim.account));
     let Some((account, keys)) = account else {
         let detail = "The account in the Authorization header does not exist";
-        return Err(refused(auth::Error::Failed(detail.into())));
+        return Err(to_api_error(auth::Error::Failed(detail.into())));
     };
 
-    auth::verify(&signed, &claim, &keys, now).map_err(refused)?;
-    Ok(Caller {
+    auth::verify(&signed, &claim, &keys, now).map_err(to_api_error)?;
+    Ok(BatchCaller {
         account,
         name: claim.account.to_owned(),
         rights: Rights::All,
         person: None,
         holds_key: true,
-        agent: Agent::Key,
+        agent: AuditActor::Key,
     })
 }
 
 /// Finds a request's operation. Also returns its path parameters and the path prefix, which may be
 /// the account name (`batch-wire.md` §2).
-fn route<'p>(
+fn find_route<'p>(
     method: &str,
     path: &'p str,
     account: &str,
 ) -> Result<(&'static operations::Route, Vec<String>, &'p str), Error> {
     let wrong_method = || Error::new(Code::UnsupportedHttpVerb).with("HttpVerb", method);
     match operations::find(method, path) {
-        Match::Found(route, parameters) => return Ok((route, parameters, "")),
-        Match::WrongMethod => return Err(wrong_method()),
-        Match::Nothing => {}
+        RouteMatch::Found(route, parameters) => return Ok((route, parameters, "")),
+        RouteMatch::WrongMethod => return Err(wrong_method()),
+        RouteMatch::Nothing => {}
     }
 
-    let nothing = || Error::new(Code::InvalidUri);
-    let first = path.trim_start_matches('/').split('/').next().unwrap_or("");
-    if !first.eq_ignore_ascii_case(account) {
-        return Err(nothing());
+    let invalid_uri = || Error::new(Code::InvalidUri);
+    let first_segment = path.trim_start_matches('/').split('/').next().unwrap_or("");
+    if !first_segment.eq_ignore_ascii_case(account) {
+        return Err(invalid_uri());
     }
 
-    let (prefix, rest) = path.split_at_checked(1 + first.len()).ok_or_else(nothing)?;
+    let (prefix, rest) = path.split_at_checked(1 + first_segment.len()).ok_or_else(invalid_uri)?;
     match operations::find(method, rest) {
-        Match::Found(route, parameters) => Ok((route, parameters, prefix)),
-        Match::WrongMethod => Err(wrong_method()),
-        Match::Nothing => Err(nothing()),
+        RouteMatch::Found(route, parameters) => Ok((route, parameters, prefix)),
+        RouteMatch::WrongMethod => Err(wrong_method()),
+        RouteMatch::Nothing => Err(invalid_uri()),
     }
 }
 
 /// The scheme, host and port that the client used. An invalid host is never echoed; `localhost`
 /// replaces it.
-pub fn base(request: &HttpRequest) -> String {
+pub fn base_url(request: &HttpRequest) -> String {
     let scheme = if is_secure(request) { "https" } else { "http" };
-    let text = |name: &str| request.headers().get(name).and_then(|value| value.to_str().ok());
-    let host = text("x-forwarded-host").or_else(|| text("host"));
+    let header = |name: &str| request.headers().get(name).and_then(|value| value.to_str().ok());
+    let host = header("x-forwarded-host").or_else(|| header("host"));
 
-    let good = |host: &&str| {
+    let is_valid = |host: &&str| {
         let allowed = |b: u8| b.is_ascii_alphanumeric() || b".-:[]_".contains(&b);
         !host.is_empty() && host.len() <= 255 && host.bytes().all(allowed)
     };
-    format!("{scheme}://{}", host.filter(good).unwrap_or("localhost"))
+    format!("{scheme}://{}", host.filter(is_valid).unwrap_or("localhost"))
 }
 
 pub(crate) async fn read_body(
     request: &HttpRequest,
     payload: &mut dev::Payload,
 ) -> Result<Bytes, Error> {
-    let late = |_| Error::new(Code::ServerBusy).because("The body did not come in time.");
-    tokio::time::timeout(BODY_WAIT, whole_body(request, payload)).await.map_err(late)?
+    let timed_out = |_| Error::new(Code::ServerBusy).because("The body did not come in time.");
+    tokio::time::timeout(BODY_TIMEOUT, collect_body(request, payload)).await.map_err(timed_out)?
 }
 
-async fn whole_body(request: &HttpRequest, payload: &mut dev::Payload) -> Result<Bytes, Error> {
+async fn collect_body(request: &HttpRequest, payload: &mut dev::Payload) -> Result<Bytes, Error> {
     let too_large = || Error::new(Code::RequestBodyTooLarge).with("MaxLimit", BODY_MAX.to_string());
     let announced = request.headers().get("content-length").and_then(|length| length.to_str().ok());
     let announced = announced.and_then(|length| length.parse::<u64>().ok()).unwrap_or(0);
@@ -385,10 +398,10 @@ async fn whole_body(request: &HttpRequest, payload: &mut dev::Payload) -> Result
 
     let mut body = BytesMut::new();
     while let Some(part) = payload.next().await {
-        let broken = |error: actix_web::error::PayloadError| {
+        let invalid_body = |error: actix_web::error::PayloadError| {
             Error::new(Code::InvalidRequestBody).with("Reason", error.to_string())
         };
-        let part = part.map_err(broken)?;
+        let part = part.map_err(invalid_body)?;
         if body.len() + part.len() > BODY_MAX {
             return Err(too_large());
         }
@@ -404,18 +417,18 @@ async fn whole_body(request: &HttpRequest, payload: &mut dev::Payload) -> Result
 
 /// Reads and discards the rest of a request body.
 pub(crate) async fn drain(payload: &mut dev::Payload) {
-    let all = async {
-        let mut taken = 0;
+    let discard = async {
+        let mut bytes_read = 0;
         while let Some(Ok(part)) = payload.next().await {
-            taken += part.len();
-            if taken > DRAIN_MAX {
+            bytes_read += part.len();
+            if bytes_read > DRAIN_MAX {
                 break;
             }
         }
     };
 
     // Ignore the timeout: a slow client merely loses its connection.
-    let _ = tokio::time::timeout(DRAIN_WAIT, all).await;
+    let _ = tokio::time::timeout(DRAIN_TIMEOUT, discard).await;
 }
 
 #[cfg(test)]

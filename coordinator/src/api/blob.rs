@@ -9,78 +9,78 @@
 //! This module owns no state. A write is acknowledged when its chunks are on stable storage (on two
 //! coordinators, if the cluster has two) and its action is committed. An aborted request leaves
 //! unreferenced chunks for garbage collection. Bodies are streamed both ways: an upload holds about
-//! three chunks in memory, a download one. All uploads together hold at most [`ROOM_MIB`]; a
-//! further upload waits, and has to be retried if the wait times out.
+//! three chunks in memory, a download one. All uploads together hold at most [`UPLOAD_MEMORY_MIB`];
+//! a further upload waits, and has to be retried if the wait times out.
 //!
 //! These features return 501 `NotImplemented`: page blobs, snapshots and versions, queries,
 //! statistics, customer-provided keys. Encryption scopes of writes are ignored. Tiers and service
 //! properties are stored but have no effect.
 
 mod append;
-mod batch;
+mod blob_batch;
 pub(crate) mod blobs;
 pub(crate) mod blocks;
 mod body;
 pub(crate) mod call;
-mod conditions;
+mod checksums;
 mod containers;
 mod copy;
-mod delegation;
+mod delegation_key;
 pub(crate) mod error;
-mod labels;
 mod lease;
 pub mod multipart;
-pub(crate) mod named;
 pub(crate) mod operation;
-pub(crate) mod people;
+pub(crate) mod owned_containers;
 pub(crate) mod policies;
 mod range;
-pub mod reserved;
+pub mod reserved_containers;
+pub(crate) mod resolve_target;
 mod respond;
 mod search;
-mod service;
-pub mod structured;
-mod sums;
-mod unusable;
+mod service_properties;
+pub mod structured_body;
+mod tag_expression;
+mod tier_and_tags;
+mod unsupported_headers;
 pub(crate) mod xml;
 
-use crate::data::address;
-use crate::data::storage::Storage;
+use crate::chunks::blob_address;
+use crate::chunks::storage::FileStorage;
 use crate::engine::Unavailable;
 use actix_web::web::{Data, Payload, ServiceConfig, to};
 use actix_web::{HttpRequest, HttpResponse};
-use call::Call;
-pub(crate) use call::Head;
+use call::BlobCall;
+pub(crate) use call::BlobRequestHead;
 use error::Error;
-use lote_core::state::blobs::{AccessPolicy, BlobAction, Blobs, owners};
-use lote_shared::turns::Turns;
+use lote_core::state::blobs::{AccessPolicy, BlobAction, BlobCatalog, owners};
+use lote_shared::keyed_lock::KeyedLock;
 use lote_types::model::{AccountId, Owner};
-use operation::Operation;
+use operation::BlobOperation;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
 /// Shared state of the Blob interface; cheap to clone.
 #[derive(Clone)]
 pub struct BlobApi {
-    pub storage: Storage,
+    pub storage: FileStorage,
     /// The account to use when a request names no account.
     pub default_account: String,
     /// The memory budget for uploads, in MiB. An upload waits while the budget is used up.
-    room: Arc<Semaphore>,
+    upload_memory: Arc<Semaphore>,
     /// Serialises the appends to each blob.
-    appending: Arc<Turns<(AccountId, String, String)>>,
+    append_locks: Arc<KeyedLock<(AccountId, String, String)>>,
 }
 
 /// The total memory budget of all uploads in progress, in MiB.
-const ROOM_MIB: usize = 256;
+const UPLOAD_MEMORY_MIB: usize = 256;
 
 impl BlobApi {
-    pub fn new(storage: Storage, default_account: &str) -> BlobApi {
+    pub fn new(storage: FileStorage, default_account: &str) -> BlobApi {
         BlobApi {
             storage,
             default_account: default_account.to_owned(),
-            room: Arc::new(Semaphore::new(ROOM_MIB)),
-            appending: Arc::default(),
+            upload_memory: Arc::new(Semaphore::new(UPLOAD_MEMORY_MIB)),
+            append_locks: Arc::default(),
         }
     }
 
@@ -97,9 +97,12 @@ impl BlobApi {
         // Catch up with the leader, so that a removed policy is invalid at every coordinator.
         self.storage.backend.linearize().await?;
 
-        let find = |blobs: &Blobs| {
+        let find = |blobs: &BlobCatalog| {
             let container = blobs.container(account, container).ok()?;
-            if container.owner().is_some_and(|owner| people::policy_of(&owner) == name) {
+            if container
+                .owner()
+                .is_some_and(|owner| owned_containers::owner_policy_name(&owner) == name)
+            {
                 return Some(AccessPolicy {
                     id: name.clone(),
                     start: None,
@@ -116,43 +119,43 @@ impl BlobApi {
     /// message for the user.
     pub async fn put_file(
         &self,
-        to: (AccountId, &str, &str),
+        target: (AccountId, &str, &str),
         (payload, length): (Payload, Option<u64>),
         content_type: Option<String>,
     ) -> Result<(), String> {
-        let mut body = body::Body::new(payload);
+        let mut body = body::BodyStream::new(payload);
         let _hold = self.storage.chunks.hold();
-        let put = blobs::put_file(self, to, (&mut body, length), content_type).await;
-        if put.is_err() {
+        let result = blobs::put_file(self, target, (&mut body, length), content_type).await;
+        if result.is_err() {
             body.drain().await;
         }
-        put.map_err(in_words)
+        result.map_err(error_message)
     }
 
     /// Stages a part of a blob, without checking rights. [`BlobApi::commit_parts`] joins the parts.
     pub async fn put_part(
         &self,
-        to: (AccountId, &str, &str),
+        target: (AccountId, &str, &str),
         id: String,
         (payload, length): (Payload, Option<u64>),
     ) -> Result<(), String> {
-        let mut body = body::Body::new(payload);
+        let mut body = body::BodyStream::new(payload);
         let _hold = self.storage.chunks.hold();
-        let put = blocks::put_for(self, to, id, (&mut body, length)).await;
-        if put.is_err() {
+        let result = blocks::put_part(self, target, id, (&mut body, length)).await;
+        if result.is_err() {
             body.drain().await;
         }
-        put.map_err(in_words)
+        result.map_err(error_message)
     }
 
     pub async fn commit_parts(
         &self,
-        to: (AccountId, &str, &str),
+        target: (AccountId, &str, &str),
         ids: Vec<String>,
         content_type: Option<String>,
     ) -> Result<(), String> {
         let _hold = self.storage.chunks.hold();
-        blocks::commit_for(self, to, ids, content_type).await.map_err(in_words)
+        blocks::commit_parts(self, target, ids, content_type).await.map_err(error_message)
     }
 
     /// Creates an empty container for a person or for the account itself, without checking rights.
@@ -162,17 +165,17 @@ impl BlobApi {
         name: &str,
         owner: Option<&Owner>,
     ) -> Result<(), String> {
-        if !address::is_container_name(name) {
+        if !blob_address::is_container_name(name) {
             return Err(format!(
                 "`{name}` is no name of a container: 3 to 63 small letters, digits and single \
                  hyphens"
             ));
         }
         if owner.is_some() {
-            reserved::check_new(name, None)?;
+            reserved_containers::check_new(name, None)?;
         }
 
-        let metadata = owners::own(Vec::new(), owner);
+        let metadata = owners::with_owner(Vec::new(), owner);
         let action = BlobAction::ContainerCreate { name: name.to_owned(), metadata };
         let reply = self
             .storage
@@ -184,7 +187,7 @@ impl BlobApi {
     }
 }
 
-fn in_words(error: Error) -> String {
+fn error_message(error: Error) -> String {
     format!("{} {}", error.code.sentence(), error.detail).trim().to_owned()
 }
 
@@ -194,77 +197,81 @@ pub fn service(cfg: &mut ServiceConfig, state: BlobApi) {
 }
 
 async fn handle(request: HttpRequest, payload: Payload, api: Data<BlobApi>) -> HttpResponse {
-    let mut body = body::Body::new(payload);
-    let common = respond::Common::of(&request);
-    let result = respond_to(&request, &mut body, &api).await;
+    let mut body = body::BodyStream::new(payload);
+    let common_headers = respond::CommonHeaders::for_request(&request);
+    let result = dispatch(&request, &mut body, &api).await;
     match result {
-        Ok(response) => common.finish(response),
+        Ok(response) => common_headers.finish(response),
         Err(error) => {
             // Drain the body, or a client that is still sending would see a broken connection
             // instead of the response.
             body.drain().await;
-            common.refuse(&request, &error, (api.storage.clock)())
+            common_headers.refuse(&request, &error, (api.storage.clock)())
         }
     }
 }
 
-async fn respond_to(
+async fn dispatch(
     request: &HttpRequest,
-    body: &mut body::Body,
+    body: &mut body::BodyStream,
     api: &BlobApi,
 ) -> Result<HttpResponse, Error> {
-    let (operation, call) = Call::open(Head::of(request), api).await?;
+    let (operation, call) = BlobCall::open(BlobRequestHead::from_request(request), api).await?;
     let is_structured = call.is_structured(operation)?;
-    if is_structured && operation != Operation::GetBlob {
-        body.decode();
+    if is_structured && operation != BlobOperation::GetBlob {
+        body.enable_decoding();
     }
 
     // Protect a write's chunks, new or existing, from garbage collection until the write has
     // committed or failed.
     let _hold = (!request.method().is_safe()).then(|| api.storage.chunks.hold());
     if request.method().is_safe() {
-        call.check_lease_of_read().await?;
+        call.check_read_lease().await?;
     }
 
     let mut response = match operation {
-        Operation::ListContainers => containers::list(&call).await,
-        Operation::AccountInfo => containers::account_info(),
-        Operation::CreateContainer => containers::create(&call).await,
-        Operation::DeleteContainer => containers::delete(&call).await,
-        Operation::ContainerProperties => containers::properties(&call).await,
-        Operation::SetContainerMetadata => containers::set_metadata(&call).await,
-        Operation::ListBlobs => containers::list_blobs(&call).await,
-        Operation::PutBlob => blobs::put(&call, body).await,
-        Operation::GetBlob => blobs::get(&call).await,
-        Operation::BlobProperties => blobs::properties(&call).await,
-        Operation::DeleteBlob => blobs::delete(&call).await,
-        Operation::SetBlobMetadata => labels::set_metadata(&call).await,
-        Operation::GetBlobTags => labels::tags(&call).await,
-        Operation::SetBlobTags => labels::set_tags(&call, body).await,
-        Operation::SetBlobTier => labels::set_tier(&call).await,
-        Operation::SetBlobProperties => blobs::set_properties(&call).await,
-        Operation::PutBlock => blocks::put(&call, body).await,
-        Operation::PutBlockList => blocks::commit(&call, body).await,
-        Operation::GetBlockList => blocks::list(&call).await,
-        Operation::PutAppendBlob => append::create(&call, body).await,
-        Operation::AppendBlock => append::append(&call, body).await,
-        Operation::AppendBlockFromUrl => append::append_from_url(&call).await,
-        Operation::CopyBlob | Operation::CopyBlobFromUrl => copy::copy(&call).await,
-        Operation::AbortCopy => Err(error::Code::NoPendingCopyOperation.into()),
-        Operation::PutBlobFromUrl => copy::put(&call).await,
-        Operation::PutBlockFromUrl => blocks::put_from_url(&call).await,
-        Operation::ServiceProperties => service::get(&call).await,
-        Operation::SetServiceProperties => service::set(&call, body).await,
-        Operation::FindBlobs => search::run(&call).await,
-        Operation::GetContainerAcl => policies::get(&call).await,
-        Operation::SetContainerAcl => policies::set(&call, body).await,
-        Operation::Batch => batch::run(&call, body).await,
-        Operation::UserDelegationKey => delegation::make(&call, body).await,
-        Operation::LeaseContainer | Operation::LeaseBlob => lease::change(&call).await,
+        BlobOperation::ListContainers => containers::list(&call).await,
+        BlobOperation::AccountInfo => containers::account_info(),
+        BlobOperation::CreateContainer => containers::create(&call).await,
+        BlobOperation::DeleteContainer => containers::delete(&call).await,
+        BlobOperation::ContainerProperties => containers::properties(&call).await,
+        BlobOperation::SetContainerMetadata => containers::set_metadata(&call).await,
+        BlobOperation::ListBlobs => containers::list_blobs(&call).await,
+        BlobOperation::PutBlob => blobs::put(&call, body).await,
+        BlobOperation::GetBlob => blobs::get(&call).await,
+        BlobOperation::BlobProperties => blobs::properties(&call).await,
+        BlobOperation::DeleteBlob => blobs::delete(&call).await,
+        BlobOperation::SetBlobMetadata => tier_and_tags::set_metadata(&call).await,
+        BlobOperation::GetBlobTags => tier_and_tags::tags(&call).await,
+        BlobOperation::SetBlobTags => tier_and_tags::set_tags(&call, body).await,
+        BlobOperation::SetBlobTier => tier_and_tags::set_tier(&call).await,
+        BlobOperation::SetBlobProperties => blobs::set_properties(&call).await,
+        BlobOperation::PutBlock => blocks::put(&call, body).await,
+        BlobOperation::PutBlockList => blocks::commit(&call, body).await,
+        BlobOperation::GetBlockList => blocks::list(&call).await,
+        BlobOperation::PutAppendBlob => append::create(&call, body).await,
+        BlobOperation::AppendBlock => append::append(&call, body).await,
+        BlobOperation::AppendBlockFromUrl => append::append_from_url(&call).await,
+        BlobOperation::CopyBlob | BlobOperation::CopyBlobFromUrl => copy::copy(&call).await,
+        BlobOperation::AbortCopy => Err(error::Code::NoPendingCopyOperation.into()),
+        BlobOperation::PutBlobFromUrl => copy::put(&call).await,
+        BlobOperation::PutBlockFromUrl => blocks::put_from_url(&call).await,
+        BlobOperation::ServiceProperties => service_properties::get(&call).await,
+        BlobOperation::SetServiceProperties => service_properties::set(&call, body).await,
+        BlobOperation::FindBlobs => search::run(&call).await,
+        BlobOperation::GetContainerAcl => policies::get(&call).await,
+        BlobOperation::SetContainerAcl => policies::set(&call, body).await,
+        BlobOperation::Batch => blob_batch::run(&call, body).await,
+        BlobOperation::UserDelegationKey => delegation_key::create(&call, body).await,
+        BlobOperation::LeaseContainer | BlobOperation::LeaseBlob => lease::change(&call).await,
     }?;
 
     if is_structured {
-        respond::set(response.headers_mut(), structured::HEADER, structured::VALUE);
+        respond::set_header(
+            response.headers_mut(),
+            structured_body::HEADER,
+            structured_body::VALUE,
+        );
     }
     Ok(response)
 }

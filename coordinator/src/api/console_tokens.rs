@@ -3,7 +3,7 @@
 
 use super::batch::BatchApi;
 use super::batch::errors::{Code, Error};
-use crate::auth::bearer::{Door, signed_token};
+use crate::auth::bearer::{TokenAudience, signed_token};
 use lote_core::state::Action;
 use lote_core::state::access::{AccessChange, AccessToken, Rights, TOKENS_MAX};
 use lote_types::model::{AccountId, Timestamp};
@@ -16,9 +16,9 @@ pub const ROOT: &str = "/lote/ui";
 pub async fn issue(
     api: &BatchApi,
     account: AccountId,
-    door: Door,
+    audience: TokenAudience,
     rights: Rights,
-    lasts_ms: u64,
+    lifetime_ms: u64,
 ) -> Result<String, Error> {
     let now = (api.clock)();
     if let Some(name) =
@@ -28,8 +28,8 @@ pub async fn issue(
     }
 
     let number = rand::rng().next_u64().max(1);
-    let expires = Timestamp(now.plus_ms(lasts_ms).0 / 1000 * 1000);
-    let token = AccessToken { number, name: door.name(number), rights, expires };
+    let expires = Timestamp(now.plus_ms(lifetime_ms).0 / 1000 * 1000);
+    let token = AccessToken { number, name: audience.name(number), rights, expires };
     api.engine
         .propose(account, Action::AccessChange { change: AccessChange::Issue(token) })
         .await??;
@@ -49,11 +49,12 @@ fn token_to_evict<'a>(
         return None;
     }
 
-    let views = tokens
-        .iter()
-        .filter(|token| token.rights != Rights::Read && Door::of(token) != Door::Interfaces);
-    let first = views.min_by_key(|token| token.expires);
-    first.map(|token| token.name.clone())
+    let console_tokens = tokens.iter().filter(|token| {
+        token.rights != Rights::Read
+            && TokenAudience::from_token(token) != TokenAudience::Interfaces
+    });
+    let first_to_expire = console_tokens.min_by_key(|token| token.expires);
+    first_to_expire.map(|token| token.name.clone())
 }
 
 /// Revokes a token. Returns whether the token existed and was revoked.
@@ -67,9 +68,12 @@ pub async fn link(
     api: &BatchApi,
     account: AccountId,
     rights: Rights,
-    lasts_ms: u64,
+    lifetime_ms: u64,
 ) -> Result<String, Error> {
-    Ok(format!("{ROOT}/in?code={}", issue(api, account, Door::Link, rights, lasts_ms).await?))
+    Ok(format!(
+        "{ROOT}/in?code={}",
+        issue(api, account, TokenAudience::Link, rights, lifetime_ms).await?
+    ))
 }
 
 #[cfg(test)]
@@ -78,20 +82,28 @@ mod tests {
 
     #[test]
     fn of_too_many_views_the_oldest_ends() {
-        let of = |number: u64, door: Door, rights| {
-            let name =
-                if door == Door::Interfaces { format!("ci-{number}") } else { door.name(number) };
+        let of = |number: u64, door: TokenAudience, rights| {
+            let name = if door == TokenAudience::Interfaces {
+                format!("ci-{number}")
+            } else {
+                door.name(number)
+            };
             AccessToken { number, name, rights, expires: Timestamp(1_000 + number) }
         };
         let mut tokens = vec![
-            of(1, Door::Interfaces, Rights::All),
-            of(2, Door::Console, Rights::Read),
-            of(3, Door::Console, Rights::All),
+            of(1, TokenAudience::Interfaces, Rights::All),
+            of(2, TokenAudience::Console, Rights::Read),
+            of(3, TokenAudience::Console, Rights::All),
         ];
-        tokens.extend((4..TOKENS_MAX as u64).map(|number| of(number, Door::Console, Rights::All)));
+        tokens.extend(
+            (4..TOKENS_MAX as u64).map(|number| of(number, TokenAudience::Console, Rights::All)),
+        );
         assert_eq!(token_to_evict(tokens.iter(), Timestamp(0)), None);
-        tokens.push(of(5_000, Door::Interfaces, Rights::Read));
-        assert_eq!(token_to_evict(tokens.iter(), Timestamp(0)), Some(Door::Console.name(3)));
+        tokens.push(of(5_000, TokenAudience::Interfaces, Rights::Read));
+        assert_eq!(
+            token_to_evict(tokens.iter(), Timestamp(0)),
+            Some(TokenAudience::Console.name(3))
+        );
         assert_eq!(token_to_evict(tokens.iter(), Timestamp(1_001)), None, "one has ended");
     }
 }

@@ -18,8 +18,8 @@ mod pools;
 use super::batch::call::Query;
 use super::batch::errors::{Code, Error};
 use super::batch::operations::Operation;
-use super::batch::response::{Answer, Body};
-use super::batch::{self, BatchApi, Caller};
+use super::batch::response::{BatchResponse, BatchResponseBody};
+use super::batch::{self, BatchApi, BatchCaller};
 use actix_web::http::header::HeaderMap;
 use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpRequest, HttpResponse, web};
@@ -36,33 +36,33 @@ pub fn service(config: &mut web::ServiceConfig) {
 }
 
 /// The context of one management request.
-struct Ask<'a> {
+struct ManagementCall<'a> {
     request: &'a HttpRequest,
     api: &'a BatchApi,
-    caller: Caller,
+    caller: BatchCaller,
     /// The path up to the account's name, as the client wrote it.
     scope: String,
     body: Value,
 }
 
 /// A response: status, optional body, and headers.
-struct Said {
+struct ManagementResponse {
     status: u16,
     body: Option<Value>,
     headers: Vec<(&'static str, String)>,
 }
 
-impl Said {
-    fn ok(body: Value) -> Said {
-        Said { status: 200, body: Some(body), headers: Vec::new() }
+impl ManagementResponse {
+    fn ok(body: Value) -> ManagementResponse {
+        ManagementResponse { status: 200, body: Some(body), headers: Vec::new() }
     }
 
-    fn empty(status: u16) -> Said {
-        Said { status, body: None, headers: Vec::new() }
+    fn empty(status: u16) -> ManagementResponse {
+        ManagementResponse { status, body: None, headers: Vec::new() }
     }
 }
 
-impl Ask<'_> {
+impl ManagementCall<'_> {
     /// Performs a Batch operation and returns its response body.
     async fn perform(
         &self,
@@ -81,13 +81,20 @@ impl Ask<'_> {
         query: Query,
     ) -> Result<Value, Error> {
         let parameters = parameters.iter().map(|text| (*text).to_owned()).collect();
-        let with = (query, &HeaderMap::new());
-        let answer: Answer =
-            batch::perform(self.request, self.api, &self.caller, operation, parameters, body, with)
-                .await?;
+        let query_and_headers = (query, &HeaderMap::new());
+        let response: BatchResponse = batch::perform(
+            self.request,
+            self.api,
+            &self.caller,
+            operation,
+            parameters,
+            body,
+            query_and_headers,
+        )
+        .await?;
 
-        match answer.body {
-            Body::Json(bytes) => serde_json::from_slice(&bytes)
+        match response.body {
+            BatchResponseBody::Json(bytes) => serde_json::from_slice(&bytes)
                 .map_err(|error| Error::new(Code::InternalError).because(error.to_string())),
             _ => Ok(Value::Null),
         }
@@ -99,13 +106,14 @@ impl Ask<'_> {
 }
 
 /// Returns this coordinator's Blob endpoint, without an account name.
-fn storage(request: &HttpRequest, api: &BatchApi) -> Option<String> {
-    let base = batch::base(request);
+fn blob_endpoint(request: &HttpRequest, api: &BatchApi) -> Option<String> {
+    let base = batch::base_url(request);
     api.engine.read(|cluster| {
-        let all: Vec<_> =
+        let candidates: Vec<_> =
             cluster.coordinators().filter_map(|member| member.endpoints.as_ref()).collect();
-        let asked = all.iter().find(|endpoints| endpoints.batch == base).or(all.first());
-        asked.map(|endpoints| endpoints.blob.clone())
+        let addressed =
+            candidates.iter().find(|endpoints| endpoints.batch == base).or(candidates.first());
+        addressed.map(|endpoints| endpoints.blob.clone())
     })
 }
 
@@ -115,27 +123,27 @@ async fn handle(
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
     let mut payload = payload.into_inner();
-    match answer(&request, &mut payload, &api).await {
-        Ok(said) => {
-            let status = StatusCode::from_u16(said.status).unwrap_or(StatusCode::OK);
+    match dispatch(&request, &mut payload, &api).await {
+        Ok(reply) => {
+            let status = StatusCode::from_u16(reply.status).unwrap_or(StatusCode::OK);
             let mut response = HttpResponse::build(status);
-            for header in said.headers {
+            for header in reply.headers {
                 response.insert_header(header);
             }
-            match said.body {
+            match reply.body {
                 Some(body) => response.json(body),
                 None => response.finish(),
             }
         }
         Err(error) => {
             batch::drain(&mut payload).await;
-            refuse(&error)
+            error_response(&error)
         }
     }
 }
 
 /// Builds an error response in the management interface's format.
-fn refuse(error: &Error) -> HttpResponse {
+fn error_response(error: &Error) -> HttpResponse {
     // The management interface answers a missing or invalid token with 401.
     let status = if error.code == Code::AuthenticationFailed { 401 } else { error.status };
     let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
@@ -143,12 +151,12 @@ fn refuse(error: &Error) -> HttpResponse {
         .json(json!({ "error": { "code": error.code.as_str(), "message": error.text() } }))
 }
 
-async fn answer(
+async fn dispatch(
     request: &HttpRequest,
     payload: &mut actix_web::dev::Payload,
     api: &BatchApi,
-) -> Result<Said, Error> {
-    let caller = batch::caller(request, api).await?;
+) -> Result<ManagementResponse, Error> {
+    let caller = batch::authenticate_caller(request, api).await?;
     let body = batch::read_body(request, payload).await?;
     let body = if body.is_empty() {
         Value::Null
@@ -158,58 +166,66 @@ async fn answer(
     };
 
     let path = request.uri().path();
-    let given: Vec<String> = path
+    let segments: Vec<String> = path
         .trim_matches('/')
         .split('/')
         .map(|part| crate::auth::percent_decode(part, false))
         .collect();
 
     // Path keywords are compared ignoring case; resource names are passed on as written.
-    let lower: Vec<String> = given.iter().map(|part| part.to_ascii_lowercase()).collect();
-    let at = lower.iter().position(|part| part == "microsoft.batch");
-    let rest = at.map_or(&given[given.len()..], |at| &given[at + 1..]);
-    let lower = at.map_or(&lower[lower.len()..], |at| &lower[at + 1..]);
-    let scope = match at {
-        Some(at) => format!("/{}", given[..=at].join("/")),
+    let lower: Vec<String> = segments.iter().map(|part| part.to_ascii_lowercase()).collect();
+    let provider_index = lower.iter().position(|part| part == "microsoft.batch");
+    let rest = provider_index
+        .map_or(&segments[segments.len()..], |provider_index| &segments[provider_index + 1..]);
+    let lower =
+        provider_index.map_or(&lower[lower.len()..], |provider_index| &lower[provider_index + 1..]);
+    let scope = match provider_index {
+        Some(provider_index) => format!("/{}", segments[..=provider_index].join("/")),
         None => path.to_owned(),
     };
 
-    let ask = Ask { request, api, caller, scope, body };
-    let may = match ask.caller.rights {
+    let call = ManagementCall { request, api, caller, scope, body };
+    let is_allowed = match call.caller.rights {
         Rights::All => true,
-        Rights::Read => ask.is_read(),
+        Rights::Read => call.is_read(),
         Rights::Job(_) | Rights::Person(_) => false,
     };
-    if !may {
+    if !is_allowed {
         return Err(Code::InsufficientAccountPermissions.into());
     }
 
     let rest: Vec<&str> = rest.iter().map(String::as_str).collect();
     let lower: Vec<&str> = lower.iter().map(String::as_str).collect();
     if let ["batchaccounts", _, ..] = lower[..]
-        && !rest[1].eq_ignore_ascii_case(&ask.caller.name)
+        && !rest[1].eq_ignore_ascii_case(&call.caller.name)
     {
-        let why = format!("There is no account `{}`, or the token is none of it.", rest[1]);
-        return Err(Error::new(Code::ResourceNotFound).because(why));
+        let reason = format!("There is no account `{}`, or the token is none of it.", rest[1]);
+        return Err(Error::new(Code::ResourceNotFound).because(reason));
     }
 
     match (request.method().as_str(), &lower[..]) {
-        ("GET", []) => accounts::subscriptions(&ask, &given),
+        ("GET", []) => accounts::subscriptions(&call, &segments),
         // Accept the registration as a no-op: clients register providers before they use them.
-        ("POST", ["register"]) => Ok(Said::ok(accounts::provider(&ask.scope))),
-        ("GET", ["batchaccounts"]) => Ok(Said::ok(json!({ "value": [accounts::shown(&ask)] }))),
-        ("GET", ["batchaccounts", _]) => Ok(Said::ok(accounts::shown(&ask))),
-        ("POST", ["batchaccounts", _, "listkeys"]) => accounts::keys(&ask),
-        ("GET", ["locations", _, "quotas"]) => Ok(Said::ok(json!({ "accountQuota": 1 }))),
-        ("GET", ["locations", _, "virtualmachineskus"]) => Ok(Said::ok(accounts::sizes())),
+        ("POST", ["register"]) => Ok(ManagementResponse::ok(accounts::provider(&call.scope))),
+        ("GET", ["batchaccounts"]) => {
+            Ok(ManagementResponse::ok(json!({ "value": [accounts::render(&call)] })))
+        }
+        ("GET", ["batchaccounts", _]) => Ok(ManagementResponse::ok(accounts::render(&call))),
+        ("POST", ["batchaccounts", _, "listkeys"]) => accounts::keys(&call),
+        ("GET", ["locations", _, "quotas"]) => {
+            Ok(ManagementResponse::ok(json!({ "accountQuota": 1 })))
+        }
+        ("GET", ["locations", _, "virtualmachineskus"]) => {
+            Ok(ManagementResponse::ok(accounts::sizes()))
+        }
         ("GET", ["locations", _, "pooloperationresults", _]) => {
-            pools::deletion(&ask, rest[3]).await
+            pools::deletion_status(&call, rest[3]).await
         }
         (method, ["batchaccounts", _, "pools", names @ ..]) => {
-            pools::answer(&ask, method, names, &rest[3..]).await
+            pools::route(&call, method, names, &rest[3..]).await
         }
         (method, ["batchaccounts", _, "applications", names @ ..]) => {
-            applications::answer(&ask, method, names, &rest[3..]).await
+            applications::route(&call, method, names, &rest[3..]).await
         }
         (method, _) => Err(Error::new(Code::NotImplemented).because(format!(
             "`{method} {path}` is not implemented by this service; accounts are made with `lote \

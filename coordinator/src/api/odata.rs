@@ -1,7 +1,7 @@
 //! The OData parts of list requests: `$filter` ([`filter`]), and continuation tokens and next-page
-//! links ([`page`]). Pure; knows nothing of pools, jobs and tasks.
+//! links ([`pagination`]). Pure; knows nothing of pools, jobs and tasks.
 
 pub mod filter;
-pub mod page;
+pub mod pagination;
 
-pub use filter::{Field, Filter, Kind, Operators, Value};
+pub use filter::{FilterField, FilterFieldKind, FilterOperators, FilterValue, ODataFilter};

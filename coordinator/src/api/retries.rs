@@ -6,72 +6,76 @@
 //! resumed job has several *parts*: its first run, and each run that `--resume` submitted. Each
 //! part is retried with its own specs.
 
-mod choice;
 mod copy;
 mod notification;
+mod task_selection;
 
 use super::batch::access::{self, AccessProperties};
 use super::batch::errors::{Code, Error};
-use super::batch::{BatchApi, Caller, lookup};
-use super::native::folders;
+use super::batch::{BatchApi, BatchCaller, lookup};
+use super::native::snapshots;
 use super::native::submission::{self, JobWriter};
-use crate::auth::rights::{Right, Thing, Who};
-use choice::{Choice, Wanted};
-use copy::Copier;
+use crate::auth::rights::{Principal, ResourceRef, Right};
+use copy::SpecCopier;
 use futures::{StreamExt, stream};
-use lote_api::retry::{Retried, Retry};
-use lote_core::state::command::{FirstTasks, WholeJob};
-use lote_core::state::{Action, Cluster, ClusterVersion, Condition, JobRecord, RETRIES_MAX};
+use lote_api::retry::{RetryRequest, RetryResponse};
+use lote_core::state::command::{FirstTasks, JobWithTasks};
+use lote_core::state::{Action, Cluster, ClusterVersion, JobRecord, Precondition, RETRIES_MAX};
 use lote_types::model::{AllTasksAction, JobId, JobKey, Person};
 use lote_types::spec::JobSpec;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use task_selection::{RetryScope, TasksToRetry};
 
 /// A retry's id keeps at most this many characters of the job's id, because an id may have only 64.
-const NAME_KEPT: usize = 50;
+const ID_PREFIX_CHARS_MAX: usize = 50;
 /// Maximum number of tries when a concurrent request takes the retry's id.
-const TRIES: u32 = 3;
-const REACTIVATIONS_AT_ONCE: usize = 64;
+const TRIES_MAX: u32 = 3;
+const CONCURRENT_REACTIVATIONS_MAX: usize = 64;
 /// Maximum number of skipped jobs that one request puts back to waiting.
-const FOLLOWERS_MAX: usize = 1_000;
+const DEPENDENTS_MAX: usize = 1_000;
 
 /// The kind of a job's later run. The kind is part of the run's id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum RunKind {
+pub(crate) enum RerunKind {
     Retry,
     Resume,
 }
 
-impl RunKind {
-    fn word(self) -> &'static str {
+impl RerunKind {
+    fn as_str(self) -> &'static str {
         match self {
-            RunKind::Retry => "retry",
-            RunKind::Resume => "resume",
+            RerunKind::Retry => "retry",
+            RerunKind::Resume => "resume",
         }
     }
 }
 
 /// The id of a job's retry.
-pub fn name(job: &str, number: usize) -> String {
-    run_id(job, RunKind::Retry, number)
+pub fn retry_id(job: &str, number: usize) -> String {
+    run_id(job, RerunKind::Retry, number)
 }
 
-fn run_id(job: &str, kind: RunKind, number: usize) -> String {
+fn run_id(job: &str, kind: RerunKind, number: usize) -> String {
     // Replace colons: only the ids of scheduled jobs may contain them.
-    let kept: String = job.replace(':', "-").chars().take(NAME_KEPT).collect();
-    format!("{kept}-{}-{number}", kind.word())
+    let prefix: String = job.replace(':', "-").chars().take(ID_PREFIX_CHARS_MAX).collect();
+    format!("{prefix}-{}-{number}", kind.as_str())
 }
 
 /// The id of a job's next run.
-pub(crate) fn free_id(cluster: &Cluster, job: &JobRecord, kind: RunKind) -> Result<JobId, Error> {
-    let word = kind.word();
+pub(crate) fn next_run_id(
+    cluster: &Cluster,
+    job: &JobRecord,
+    kind: RerunKind,
+) -> Result<JobId, Error> {
+    let verb = kind.as_str();
     let mut ids = (1..=RETRIES_MAX)
         .filter_map(|number| JobId::new(&run_id(job.id.as_str(), kind, number)).ok());
     ids.find(|id| cluster.job_by_id(job.account, id).is_none()).ok_or_else(|| {
-        let why = format!(
-            "There are {RETRIES_MAX} jobs that {word} `{}` already; name another with --id.",
+        let reason = format!(
+            "There are {RETRIES_MAX} jobs that {verb} `{}` already; name another with --id.",
             job.id
         );
-        Error::new(Code::OperationInvalidForCurrentState).because(why)
+        Error::new(Code::OperationInvalidForCurrentState).because(reason)
     })
 }
 
@@ -83,28 +87,28 @@ fn parts(cluster: &Cluster, job: JobKey) -> impl DoubleEndedIterator<Item = &Job
 /// Puts jobs back to waiting if they were skipped because of `job`, which is now resumed.
 pub(crate) async fn revive(
     api: &BatchApi,
-    who: &Who,
+    principal: &Principal,
     job: &JobRecord,
     person: Option<&Person>,
-) -> Retried {
-    let request = Retry::default();
-    let mut answer = Retried::default();
-    Retrier { api, who, request: &request, person, belongs: true }
-        .revive_followers(job, &mut answer)
+) -> RetryResponse {
+    let request = RetryRequest::default();
+    let mut retried = RetryResponse::default();
+    Retrier { api, principal, request: &request, person, is_same_job: true }
+        .revive_dependents(job, &mut retried)
         .await;
-    answer
+    retried
 }
 
 /// Retries tasks of a job. `person` is the user whose identity a worker has confirmed.
 pub async fn retry(
     api: &BatchApi,
-    caller: &Caller,
-    request: &Retry,
+    caller: &BatchCaller,
+    request: &RetryRequest,
     person: Option<&Person>,
-) -> Result<Retried, Error> {
+) -> Result<RetryResponse, Error> {
     // Catch up with the leader to see the latest failures and retries.
     api.engine.linearize().await?;
-    let (who, job) = api.engine.read(|cluster| {
+    let (principal, job) = api.engine.read(|cluster| {
         let job = cluster
             .job(lookup::job_key(cluster, caller.account, &request.job)?)
             .ok_or(Code::JobNotFound)?;
@@ -112,96 +116,104 @@ pub async fn retry(
     })?;
 
     let subject = AccessProperties::of(&job.spec);
-    let check = |right| access::check(&who, right, Thing::Job(job.id.as_str()), &subject);
+    let check =
+        |right| access::check(&principal, right, ResourceRef::Job(job.id.as_str()), &subject);
     check(Right::Read)?;
     // If the caller may only read the job, the retry becomes a separate job that the caller owns.
     let may_change = check(Right::Change).is_ok();
     if !may_change {
-        access::check(&who, Right::Add, Thing::Cluster, &AccessProperties::default())?;
+        access::check(&principal, Right::Add, ResourceRef::Cluster, &AccessProperties::default())?;
     }
 
     let mut request = request.clone();
-    if let Some(wanted) = &mut request.snapshot {
-        *wanted = folders::accept(api, caller, wanted, person).await?;
+    if let Some(snapshot) = &mut request.snapshot {
+        *snapshot = snapshots::accept(api, caller, snapshot, person).await?;
     }
     let request = &request;
 
-    let retrier =
-        Retrier { api, who: &who, request, person, belongs: may_change && request.id.is_none() };
-    let mut answer = retrier.run(&job, Wanted::Asked(&request.which)).await?;
-    if retrier.belongs && answer.tasks > 0 && !request.dry_run {
-        retrier.revive_followers(&job, &mut answer).await;
+    let retrier = Retrier {
+        api,
+        principal: &principal,
+        request,
+        person,
+        is_same_job: may_change && request.id.is_none(),
+    };
+    let mut retried = retrier.run(&job, RetryScope::Requested(&request.which)).await?;
+    if retrier.is_same_job && retried.tasks > 0 && !request.dry_run {
+        retrier.revive_dependents(&job, &mut retried).await;
     }
-    Ok(answer)
+    Ok(retried)
 }
 
 /// One request for a retry.
 struct Retrier<'a> {
     api: &'a BatchApi,
-    who: &'a Who,
-    request: &'a Retry,
+    principal: &'a Principal,
+    request: &'a RetryRequest,
     person: Option<&'a Person>,
     /// Whether the tasks run again as a part of their original job, and not in a separate job.
-    belongs: bool,
+    is_same_job: bool,
 }
 
 impl Retrier<'_> {
-    async fn run(&self, job: &JobRecord, wanted: Wanted<'_>) -> Result<Retried, Error> {
+    async fn run(&self, job: &JobRecord, scope: RetryScope<'_>) -> Result<RetryResponse, Error> {
         let mut parts: Vec<JobRecord> =
             self.api.engine.read(|cluster| parts(cluster, job.key).cloned().collect());
         if parts.len() <= 1 {
-            return self.run_part(job, job, wanted).await;
+            return self.run_part(job, job, scope).await;
         }
 
-        let Retry { part: only, files, dry_run, .. } = self.request;
-        parts.retain(|part| only.as_ref().is_none_or(|only| part.id.as_str() == only));
-        if parts.len() > 1 && !dry_run && (!self.belongs || files.is_some()) {
-            let why = format!(
+        let RetryRequest { part: only_part, files, dry_run, .. } = self.request;
+        parts.retain(|part| {
+            only_part.as_ref().is_none_or(|only_part| part.id.as_str() == only_part)
+        });
+        if parts.len() > 1 && !dry_run && (!self.is_same_job || files.is_some()) {
+            let reason = format!(
                 "The job `{0}` was resumed, so its parts are copied one by one: `lote job retry \
                  {0}`.",
                 job.id
             );
-            return Err(Error::new(Code::OperationInvalidForCurrentState).because(why));
+            return Err(Error::new(Code::OperationInvalidForCurrentState).because(reason));
         }
 
-        let mut all = Retried { job: job.id.to_string(), ..Retried::default() };
+        let mut total = RetryResponse { job: job.id.to_string(), ..RetryResponse::default() };
         for part in &parts {
             access::check(
-                self.who,
+                self.principal,
                 Right::Read,
-                Thing::Job(part.id.as_str()),
+                ResourceRef::Job(part.id.as_str()),
                 &AccessProperties::of(&part.spec),
             )?;
 
-            let one = self.run_part(job, part, wanted).await?;
-            all.parts.extend((one.tasks > 0).then(|| part.id.to_string()));
-            all.tasks += one.tasks;
-            all.runs_as_person |= one.runs_as_person;
-            all.has_text |= one.has_text;
-            all.warnings.extend(one.warnings);
-            if only.is_some() {
-                all.job = one.job;
+            let retried = self.run_part(job, part, scope).await?;
+            total.parts.extend((retried.tasks > 0).then(|| part.id.to_string()));
+            total.tasks += retried.tasks;
+            total.runs_as_person |= retried.runs_as_person;
+            total.has_text |= retried.has_text;
+            total.warnings.extend(retried.warnings);
+            if only_part.is_some() {
+                total.job = retried.job;
             }
         }
 
-        Ok(all)
+        Ok(total)
     }
 
     async fn run_part(
         &self,
-        whole: &JobRecord,
+        original: &JobRecord,
         part: &JobRecord,
-        wanted: Wanted<'_>,
-    ) -> Result<Retried, Error> {
+        scope: RetryScope<'_>,
+    ) -> Result<RetryResponse, Error> {
         let mut tries = 1;
         loop {
-            match self.try_run(whole, part, wanted).await {
+            match self.try_run(original, part, scope).await {
                 // The concurrent request may already retry the same tasks, so choose the tasks
                 // again.
                 Err(error)
                     if error.code == Code::JobExists
                         && self.request.id.is_none()
-                        && tries < TRIES =>
+                        && tries < TRIES_MAX =>
                 {
                     tries += 1
                 }
@@ -212,51 +224,53 @@ impl Retrier<'_> {
 
     async fn try_run(
         &self,
-        whole: &JobRecord,
+        original: &JobRecord,
         job: &JobRecord,
-        wanted: Wanted<'_>,
-    ) -> Result<Retried, Error> {
-        let id = self.new_id(whole);
-        let choice = Choice::of(&self.api.engine, whole, job.key, wanted).await?;
-        let answer = Retried {
+        scope: RetryScope<'_>,
+    ) -> Result<RetryResponse, Error> {
+        let id = self.new_id(original);
+        let selected = TasksToRetry::select(&self.api.engine, original, job.key, scope).await?;
+        let retried = RetryResponse {
             job: job.id.to_string(),
-            tasks: choice.tasks.len() as u64,
-            runs_as_person: !choice.people.is_empty(),
-            has_text: choice.has_text,
-            ..Retried::default()
+            tasks: selected.tasks.len() as u64,
+            runs_as_person: !selected.people.is_empty(),
+            has_text: selected.has_text,
+            ..RetryResponse::default()
         };
-        if self.request.dry_run || choice.tasks.is_empty() {
-            return Ok(answer);
+        if self.request.dry_run || selected.tasks.is_empty() {
+            return Ok(retried);
         }
 
-        let is_caller = |stored: &Person| match (self.person, self.who) {
+        let is_caller = |stored: &Person| match (self.person, self.principal) {
             (Some(person), _) => person.user == stored.user,
-            (None, who) => who.person().is_some_and(|person| person.name == stored.name),
+            (None, principal) => {
+                principal.person().is_some_and(|person| person.name == stored.name)
+            }
         };
-        let is_as_it_was = self.request.files.is_none()
+        let is_unchanged = self.request.files.is_none()
             && self.request.snapshot.is_none()
             && self.request.needs.is_empty()
             && !self.request.is_held
-            && choice.people.iter().all(|(stored, _)| is_caller(stored));
-        if self.belongs && is_as_it_was && choice.can_be_reactivated {
-            self.reactivate(job, &choice).await?;
-            return Ok(answer);
+            && selected.people.iter().all(|(stored, _)| is_caller(stored));
+        if self.is_same_job && is_unchanged && selected.can_be_reactivated {
+            self.reactivate(job, &selected).await?;
+            return Ok(retried);
         }
 
-        self.check_authors(job, &choice)?;
-        let copier = Copier::new(self, job, &choice);
-        let spec = copier.job(id?, wanted)?;
+        self.check_authors(job, &selected)?;
+        let copier = SpecCopier::new(self, job, &selected);
+        let spec = copier.job_spec(id?, scope)?;
         let id = spec.id.clone();
         self.create(job, spec, &copier).await?;
 
-        let of_size = |cluster: &Cluster| {
+        let size_warnings = |cluster: &Cluster| {
             Some(submission::warnings(cluster, cluster.job_by_id(job.account, &id)?.key))
         };
-        let mut warnings = self.api.engine.read(of_size).unwrap_or_default();
+        let mut warnings = self.api.engine.read(size_warnings).unwrap_or_default();
         if let Err(error) = self.notify_again(job, &id).await {
             warnings.push(format!("the retry sends no notification. {}", error.text()));
         }
-        Ok(Retried { job: id.to_string(), warnings, ..answer })
+        Ok(RetryResponse { job: id.to_string(), warnings, ..retried })
     }
 
     fn new_id(&self, job: &JobRecord) -> Result<JobId, Error> {
@@ -264,16 +278,16 @@ impl Retrier<'_> {
             return JobId::new(id).map_err(|error| Error::property("id", id, error.to_string()));
         }
 
-        self.api.engine.read(|cluster| free_id(cluster, job, RunKind::Retry))
+        self.api.engine.read(|cluster| next_run_id(cluster, job, RerunKind::Retry))
     }
 
     /// Refuses to run the commands of another person as the caller, unless the caller has asked for
     /// that.
-    fn check_authors(&self, job: &JobRecord, choice: &Choice) -> Result<(), Error> {
+    fn check_authors(&self, job: &JobRecord, selected: &TasksToRetry) -> Result<(), Error> {
         let refuse =
-            |why: String| Err(Error::new(Code::OperationInvalidForCurrentState).because(why));
+            |reason: String| Err(Error::new(Code::OperationInvalidForCurrentState).because(reason));
         let Some(user) = self.person.map(|person| person.user).or(self.request.user) else {
-            return if choice.people.is_empty() {
+            return if selected.people.is_empty() {
                 Ok(())
             } else {
                 refuse(format!(
@@ -283,8 +297,9 @@ impl Retrier<'_> {
             };
         };
 
-        let of_others = choice.people.iter().filter(|(stored, _)| stored.user != user);
-        let commands: Vec<String> = of_others.map(|(_, commands)| commands.to_string()).collect();
+        let by_other_users = selected.people.iter().filter(|(stored, _)| stored.user != user);
+        let commands: Vec<String> =
+            by_other_users.map(|(_, commands)| commands.to_string()).collect();
         if commands.is_empty() || self.request.as_me {
             return Ok(());
         }
@@ -298,17 +313,17 @@ impl Retrier<'_> {
         ))
     }
 
-    async fn reactivate(&self, job: &JobRecord, choice: &Choice) -> Result<(), Error> {
-        let replies = stream::iter(&choice.tasks).map(|chosen| {
+    async fn reactivate(&self, job: &JobRecord, selected: &TasksToRetry) -> Result<(), Error> {
+        let replies = stream::iter(&selected.tasks).map(|chosen| {
             let id = job.id.clone();
             let task = chosen.id.clone();
             self.api.engine.propose(
                 job.account,
-                Action::TaskReactivate { job: id, task, condition: Condition::default() },
+                Action::TaskReactivate { job: id, task, condition: Precondition::default() },
             )
         });
 
-        let mut replies = replies.buffer_unordered(REACTIVATIONS_AT_ONCE);
+        let mut replies = replies.buffer_unordered(CONCURRENT_REACTIVATIONS_MAX);
         while let Some(reply) = replies.next().await {
             match reply? {
                 // `TaskNotCompleted` is harmless: another request has reactivated the task first.
@@ -327,7 +342,7 @@ impl Retrier<'_> {
         &self,
         old: &JobRecord,
         spec: JobSpec,
-        copier: &Copier<'_>,
+        copier: &SpecCopier<'_>,
     ) -> Result<(), Error> {
         let writer = JobWriter::new(
             self.api,
@@ -337,10 +352,11 @@ impl Retrier<'_> {
         );
 
         if self.api.engine.version() >= ClusterVersion::V10
-            && let Some(tasks) = copier.few(&spec)?
+            && let Some(tasks) = copier.tasks_for_one_command(&spec)?
         {
             let spec = JobSpec { on_all_tasks_complete: AllTasksAction::TerminateJob, ..spec };
-            let jobs = vec![WholeJob { spec, after: Vec::new(), tasks: FirstTasks::Few(tasks) }];
+            let jobs =
+                vec![JobWithTasks { spec, after: Vec::new(), tasks: FirstTasks::Few(tasks) }];
             return writer.propose(Action::JobsMake { jobs }).await.map(drop);
         }
 
@@ -348,7 +364,7 @@ impl Retrier<'_> {
         let is_partial = self.api.engine.version() >= ClusterVersion::V11;
         writer.propose(Action::JobAdd { spec: Box::new(JobSpec { is_partial, ..spec }) }).await?;
 
-        let filled = async {
+        let added = async {
             let mut failure = None;
             let singles =
                 copier.singles().map_while(|task| task.map_err(|error| failure = Some(error)).ok());
@@ -357,81 +373,82 @@ impl Retrier<'_> {
             writer.add(std::iter::empty(), std::iter::empty().peekable(), true).await
         };
 
-        let filled = filled.await;
-        if filled.is_err() {
+        let added = added.await;
+        if added.is_err() {
             // The job is useless without its tasks. Ignore a failed deletion, because the caller
             // needs the first error.
             let _ = writer
-                .propose(Action::JobDelete { job, condition: Condition::default(), force: false })
+                .propose(Action::JobDelete {
+                    job,
+                    condition: Precondition::default(),
+                    force: false,
+                })
                 .await;
         }
-        filled
+        added
     }
 
     /// Puts the owner's jobs back to waiting if they were skipped because of `job`, directly or
     /// indirectly.
-    async fn revive_followers(&self, job: &JobRecord, answer: &mut Retried) {
-        let request = Retry { user: self.request.user, ..Retry::default() };
+    async fn revive_dependents(&self, job: &JobRecord, retried: &mut RetryResponse) {
+        let request = RetryRequest { user: self.request.user, ..RetryRequest::default() };
         let retrier = Retrier { request: &request, ..*self };
 
-        let mut next = VecDeque::from([job.first_run()]);
+        let mut queue = VecDeque::from([job.first_run()]);
         let mut revived = BTreeSet::new();
-        let mut left = BTreeMap::new();
-        while let Some(other) = next.pop_front() {
-            for (first, run) in self.skipped_followers(job, other) {
-                let result =
-                    match revived.len() {
-                        _ if revived.contains(&first.key) => continue,
-                        FOLLOWERS_MAX => {
-                            Err(format!("One retry lets at most {FOLLOWERS_MAX} jobs wait again."))
-                        }
-                        // Do not revive a job that was skipped while its submitter was still adding
-                        // tasks.
-                        _ if run.is_skipped()
-                            && run.spec.on_all_tasks_complete == AllTasksAction::NoAction =>
-                        {
-                            Err("It may lack some of its tasks; submit it again.".to_owned())
-                        }
-                        _ => retrier.run(&first, Wanted::Skipped(&run)).await.map_err(|error| {
-                            match error.code {
-                                Code::JobDependencyFailed => {
-                                    format!(
-                                        "It also needs a job that has failed ({}).",
-                                        error.detail
-                                    )
-                                }
-                                _ => error.text(),
+        let mut still_skipped = BTreeMap::new();
+        while let Some(other) = queue.pop_front() {
+            for (first, run) in self.skipped_dependents(job, other) {
+                let result = match revived.len() {
+                    _ if revived.contains(&first.key) => continue,
+                    DEPENDENTS_MAX => {
+                        Err(format!("One retry lets at most {DEPENDENTS_MAX} jobs wait again."))
+                    }
+                    // Do not revive a job that was skipped while its submitter was still adding
+                    // tasks.
+                    _ if run.is_skipped()
+                        && run.spec.on_all_tasks_complete == AllTasksAction::NoAction =>
+                    {
+                        Err("It may lack some of its tasks; submit it again.".to_owned())
+                    }
+                    _ => retrier.run(&first, RetryScope::Skipped(&run)).await.map_err(|error| {
+                        match error.code {
+                            Code::JobDependencyFailed => {
+                                format!("It also needs a job that has failed ({}).", error.detail)
                             }
-                        }),
-                    };
+                            _ => error.text(),
+                        }
+                    }),
+                };
 
                 match result {
-                    Ok(Retried { tasks: 0, .. }) => {}
-                    Ok(Retried { warnings, .. }) => {
-                        answer.warnings.extend(warnings);
-                        left.remove(&first.id);
+                    Ok(RetryResponse { tasks: 0, .. }) => {}
+                    Ok(RetryResponse { warnings, .. }) => {
+                        retried.warnings.extend(warnings);
+                        still_skipped.remove(&first.id);
                         revived.insert(first.key);
-                        next.push_back(run.first_run());
-                        answer.waiting_again.push(first.id.to_string());
+                        queue.push_back(run.first_run());
+                        retried.waiting_again.push(first.id.to_string());
                     }
-                    Err(why) => drop(left.insert(first.id, why)),
+                    Err(reason) => drop(still_skipped.insert(first.id, reason)),
                 }
             }
         }
 
-        answer.still_skipped = left.into_iter().map(|(id, why)| (id.to_string(), why)).collect();
+        retried.still_skipped =
+            still_skipped.into_iter().map(|(id, reason)| (id.to_string(), reason)).collect();
     }
 
     /// Returns the first and the latest run of each skipped job that depends on `other` and has the
     /// same owner as `job`.
-    fn skipped_followers(&self, job: &JobRecord, other: JobKey) -> Vec<(JobRecord, JobRecord)> {
+    fn skipped_dependents(&self, job: &JobRecord, other: JobKey) -> Vec<(JobRecord, JobRecord)> {
         self.api.engine.read(|cluster| {
             let runs = cluster.skipped_followers(other).into_iter();
             let runs = runs.map(|run| (cluster.job(run.first_run()).unwrap_or(run), run));
-            let own = runs.filter(|(first, _)| {
+            let same_owner = runs.filter(|(first, _)| {
                 cluster.exact_owner(first.key) == cluster.exact_owner(job.key)
             });
-            own.map(|(first, run)| (first.clone(), run.clone())).collect()
+            same_owner.map(|(first, run)| (first.clone(), run.clone())).collect()
         })
     }
 }

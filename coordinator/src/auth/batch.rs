@@ -1,17 +1,17 @@
 //! Verifies the SharedKey signatures of Batch clients (`batch-wire.md` §3).
 //!
 //! Client generations differ in details: the case of query names, how a missing length is written,
-//! and whether empty values are signed. So the signature is compared with every form that a client
-//! may have used before the request is rejected. The first form is the common one; the others are
-//! hashed only if the first does not match.
+//! and whether empty values are signed. So the signature is compared with every variant that a
+//! client may have used before the request is rejected. The first variant is the common one; the
+//! others are hashed only if the first does not match.
 
-use super::{DateError, check_date, decode_signature, query_pairs, verifies};
+use super::{DateError, check_date, decode_signature, is_valid_signature, query_pairs};
 use actix_web::http::header::HeaderMap;
 use lote_types::model::Timestamp;
 
 /// The signed parts of a request, exactly as received.
 #[derive(Debug, Clone, Copy)]
-pub struct Request<'a> {
+pub struct BatchSignedRequest<'a> {
     pub method: &'a str,
     /// Raw path of the request target, percent-encoding untouched.
     pub path: &'a str,
@@ -33,14 +33,16 @@ pub enum Error {
 
 /// The unverified contents of an `Authorization` header.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Claim<'a> {
+pub struct SharedKeyClaim<'a> {
     /// Account name as written.
     pub account: &'a str,
     pub signature: [u8; 32],
 }
 
 /// Reads the `Authorization` header.
-pub fn claim<'a>(request: &Request<'a>) -> Result<Claim<'a>, Error> {
+pub fn parse_authorization<'a>(
+    request: &BatchSignedRequest<'a>,
+) -> Result<SharedKeyClaim<'a>, Error> {
     let Some(header) = request.headers.get("authorization") else {
         return Err(Error::Failed(
             "The Authorization header is missing; sign the request with SharedKey".into(),
@@ -74,11 +76,11 @@ pub fn claim<'a>(request: &Request<'a>) -> Result<Claim<'a>, Error> {
         "the signature in the Authorization header is not the base64 text of 32 bytes",
     ))?;
 
-    Ok(Claim { account, signature })
+    Ok(SharedKeyClaim { account, signature })
 }
 
 /// The bearer token of a request, if it carries one.
-pub fn bearer<'a>(request: &Request<'a>) -> Option<&'a str> {
+pub fn bearer_token<'a>(request: &BatchSignedRequest<'a>) -> Option<&'a str> {
     let text = request.headers.get("authorization")?.to_str().ok()?;
     let (scheme, token) = text.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
@@ -86,8 +88,8 @@ pub fn bearer<'a>(request: &Request<'a>) -> Option<&'a str> {
 
 /// Verifies a claim against the account's keys. A signature made with either key is accepted.
 pub fn verify(
-    request: &Request,
-    claim: &Claim,
+    request: &BatchSignedRequest,
+    claim: &SharedKeyClaim,
     keys: &[Vec<u8>],
     now: Timestamp,
 ) -> Result<(), Error> {
@@ -100,34 +102,34 @@ pub fn verify(
         other => Error::Failed(other.to_string()),
     })?;
 
-    for form in Form::all(request, claim.account) {
-        let text = string_to_sign(request, &form);
-        if keys.iter().any(|key| verifies(key, &text, &claim.signature)) {
+    for variant in SigningVariant::all(request, claim.account) {
+        let text = string_to_sign(request, &variant);
+        if keys.iter().any(|key| is_valid_signature(key, &text, &claim.signature)) {
             return Ok(());
         }
     }
 
-    let found = string_to_sign(request, &Form::first(request, claim.account));
+    let expected = string_to_sign(request, &SigningVariant::common(request, claim.account));
     let detail = format!(
         "The MAC signature found in the HTTP request is not the same as any computed signature. \
-         Server used following string to sign: '{found}'"
+         Server used following string to sign: '{expected}'"
     );
     Err(Error::Failed(detail))
 }
 
 /// One way of building the string to sign from a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Form<'a> {
+struct SigningVariant<'a> {
     account: String,
     content_length: &'a str,
     lower_case_names: bool,
     keep_empty_values: bool,
 }
 
-impl<'a> Form<'a> {
-    /// The form of the Python and JavaScript clients.
-    fn first(request: &Request<'a>, account: &str) -> Form<'a> {
-        Form {
+impl<'a> SigningVariant<'a> {
+    /// The variant of the Python and JavaScript clients.
+    fn common(request: &BatchSignedRequest<'a>, account: &str) -> SigningVariant<'a> {
+        SigningVariant {
             account: account.to_owned(),
             content_length: header(request, "content-length").unwrap_or(""),
             lower_case_names: false,
@@ -135,10 +137,10 @@ impl<'a> Form<'a> {
         }
     }
 
-    /// Returns all distinct forms for this request, the likely ones first.
-    fn all(request: &Request<'a>, account: &str) -> Vec<Form<'a>> {
-        let first = Form::first(request, account);
-        let lengths: &[&str] = match first.content_length {
+    /// Returns all distinct variants for this request, the likely ones first.
+    fn all(request: &BatchSignedRequest<'a>, account: &str) -> Vec<SigningVariant<'a>> {
+        let common = SigningVariant::common(request, account);
+        let lengths: &[&str] = match common.content_length {
             "" => &["", "0"],
             "0" => &["0", ""],
             other => &[other],
@@ -151,18 +153,21 @@ impl<'a> Form<'a> {
         }
 
         let pairs = query_pairs(request.query);
-        let some_upper = pairs.iter().any(|(name, _)| name.bytes().any(|b| b.is_ascii_uppercase()));
-        let some_empty = pairs.iter().any(|(_, value)| value.is_empty());
+        let has_upper_case_name =
+            pairs.iter().any(|(name, _)| name.bytes().any(|b| b.is_ascii_uppercase()));
+        let has_empty_value = pairs.iter().any(|(_, value)| value.is_empty());
 
-        let mut forms = Vec::new();
+        let mut variants = Vec::new();
         for account in &accounts {
             for lower_case_names in [false, true] {
                 for keep_empty_values in [false, true] {
-                    if (lower_case_names && !some_upper) || (keep_empty_values && !some_empty) {
+                    if (lower_case_names && !has_upper_case_name)
+                        || (keep_empty_values && !has_empty_value)
+                    {
                         continue;
                     }
                     for content_length in lengths {
-                        forms.push(Form {
+                        variants.push(SigningVariant {
                             account: account.clone(),
                             content_length,
                             lower_case_names,
@@ -173,11 +178,11 @@ impl<'a> Form<'a> {
             }
         }
 
-        forms
+        variants
     }
 }
 
-fn header<'a>(request: &Request<'a>, name: &str) -> Option<&'a str> {
+fn header<'a>(request: &BatchSignedRequest<'a>, name: &str) -> Option<&'a str> {
     request.headers.get(name).and_then(|value| value.to_str().ok())
 }
 
@@ -197,33 +202,33 @@ const SIGNED_HEADERS: [&str; 11] = [
     "range",
 ];
 
-fn string_to_sign(request: &Request, form: &Form) -> String {
+fn string_to_sign(request: &BatchSignedRequest, variant: &SigningVariant) -> String {
     let mut text = request.method.to_ascii_uppercase();
-    let dated_otherwise = request.headers.contains_key("ocp-date");
+    let has_ocp_date = request.headers.contains_key("ocp-date");
     for name in SIGNED_HEADERS {
         text.push('\n');
         match name {
-            "content-length" => text.push_str(form.content_length),
-            "date" if dated_otherwise => {}
+            "content-length" => text.push_str(variant.content_length),
+            "date" if has_ocp_date => {}
             _ => text.push_str(header(request, name).unwrap_or("")),
         }
     }
     text.push('\n');
 
-    let mut own: Vec<(&str, &str)> = request
+    let mut ocp_headers: Vec<(&str, &str)> = request
         .headers
         .iter()
         .filter(|(name, _)| name.as_str().starts_with("ocp-"))
         .map(|(name, value)| (name.as_str(), value.to_str().unwrap_or("")))
         .collect();
-    own.sort_unstable();
-    for (name, value) in own {
+    ocp_headers.sort_unstable();
+    for (name, value) in ocp_headers {
         text.push_str(&format!("{name}:{value}\n"));
     }
 
-    text.push_str(&format!("/{}{}", form.account, request.path));
+    text.push_str(&format!("/{}{}", variant.account, request.path));
     let mut pairs = query_pairs(request.query);
-    if form.lower_case_names {
+    if variant.lower_case_names {
         pairs.iter_mut().for_each(|(name, _)| name.make_ascii_lowercase());
     }
     // The sort is stable, so the first value of a repeated name stays first. Only that value is
@@ -232,7 +237,7 @@ fn string_to_sign(request: &Request, form: &Form) -> String {
     pairs.dedup_by(|later, earlier| later.0 == earlier.0);
 
     for (name, value) in pairs {
-        if value.is_empty() && !form.keep_empty_values {
+        if value.is_empty() && !variant.keep_empty_values {
             continue;
         }
         text.push_str(&format!("\n{name}:{value}"));

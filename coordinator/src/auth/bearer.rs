@@ -7,25 +7,25 @@
 //! token.
 //!
 //! Console sign-in links and session cookies also hold access tokens. These tokens are recognized
-//! by their names ([`Door`]) and are valid only for the console.
+//! by their names ([`TokenAudience`]) and are valid only for the console.
 
 use super::person::PersonToken;
 use super::token::JobToken;
-use super::{jwt, verifies};
+use super::{is_valid_signature, jwt};
 use lote_core::state::Cluster;
 use lote_core::state::access::{AccessToken, Rights};
-use lote_core::state::audit::Agent;
+use lote_core::state::audit::AuditActor;
 use lote_types::model::{AccountId, JobKey, MetadataItem, Owner, Timestamp};
 
-pub use lote_api::credentials::access_token::Claim;
-pub use lote_types::model::pool::CONTAINERS;
+pub use lote_api::credentials::access_token::AccessTokenClaims;
+pub use lote_types::model::pool::CONTAINERS_METADATA;
 
 /// Lifetime of a token returned by [`exchange`]: one day, as with an Azure managed identity.
-const EXCHANGED_S: u64 = 24 * 60 * 60;
+const EXCHANGED_LIFETIME_S: u64 = 24 * 60 * 60;
 
 /// Where an access token is accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Door {
+pub enum TokenAudience {
     Interfaces,
     /// The console, for a browser that has signed in.
     Console,
@@ -33,26 +33,31 @@ pub enum Door {
     Link,
 }
 
-impl Door {
-    pub fn of(token: &AccessToken) -> Door {
+impl TokenAudience {
+    pub fn from_token(token: &AccessToken) -> TokenAudience {
         // Recognize console tokens by name. The name contains a random number, so a user's token
         // cannot match by chance.
-        let is = |door: &Door| door.name(token.number) == token.name;
-        [Door::Console, Door::Link].into_iter().find(is).unwrap_or(Door::Interfaces)
+        let has_name = |audience: &TokenAudience| audience.name(token.number) == token.name;
+        [TokenAudience::Console, TokenAudience::Link]
+            .into_iter()
+            .find(has_name)
+            .unwrap_or(TokenAudience::Interfaces)
     }
 
     /// Returns whether `name` is the name of a console token (a session or a link).
-    pub fn is_view(name: &str) -> bool {
+    pub fn is_console_token(name: &str) -> bool {
         let number =
             name.rsplit('-').next().and_then(|number| u64::from_str_radix(number, 16).ok());
         number.is_some_and(|number| {
-            [Door::Console, Door::Link].iter().any(|door| door.name(number) == name)
+            [TokenAudience::Console, TokenAudience::Link]
+                .iter()
+                .any(|audience| audience.name(number) == name)
         })
     }
 
     /// Returns the name of the console token with this number.
     pub fn name(self, number: u64) -> String {
-        let kind = if self == Door::Link { "console-link" } else { "console" };
+        let kind = if self == TokenAudience::Link { "console-link" } else { "console" };
         format!("{kind}-{number:016x}")
     }
 }
@@ -65,50 +70,53 @@ pub fn signed_token(
     expires: Timestamp,
 ) -> Option<String> {
     let record = cluster.account(account)?;
-    let claim = Claim { account: record.name.clone(), number, expires: expires.0 / 1000 };
+    let claim =
+        AccessTokenClaims { account: record.name.clone(), number, expires: expires.0 / 1000 };
     Some(claim.sign(record.keys.first()?))
 }
 
-/// Returns the token's claims, account and rights if it is valid at `door` (the APIs, the console
-/// or a sign-in link), is signed with an account key and has not expired.
+/// Returns the token's claims, account and rights if it is valid for `audience`, is signed with an
+/// account key and has not expired.
 fn check_claim(
     text: &str,
     cluster: &Cluster,
     now: Timestamp,
-    door: Door,
-) -> Option<(Claim, AccountId, Rights)> {
-    let (claim, mac) = Claim::parse(text)?;
+    audience: TokenAudience,
+) -> Option<(AccessTokenClaims, AccountId, Rights)> {
+    let (claim, mac) = AccessTokenClaims::parse(text)?;
     let (account, record) = cluster.account_by_name(&claim.account)?;
 
-    let is_signed = record.keys.iter().any(|key| verifies(key, &claim.text(), &mac));
-    let goes_on = claim.expires == 0 || now.0 / 1000 < claim.expires;
+    let is_signed = record.keys.iter().any(|key| is_valid_signature(key, &claim.text(), &mac));
+    let is_unexpired = claim.expires == 0 || now.0 / 1000 < claim.expires;
     let rights = match claim.number {
-        0 => (door == Door::Interfaces).then_some(Rights::All),
-        number => token_of(cluster, account, number, now, door).map(|token| token.rights.clone()),
+        0 => (audience == TokenAudience::Interfaces).then_some(Rights::All),
+        number => {
+            find_token(cluster, account, number, now, audience).map(|token| token.rights.clone())
+        }
     }?;
-    (is_signed && goes_on).then_some((claim, account, rights))
+    (is_signed && is_unexpired).then_some((claim, account, rights))
 }
 
-fn token_of(
+fn find_token(
     cluster: &Cluster,
     account: AccountId,
     number: u64,
     now: Timestamp,
-    door: Door,
+    audience: TokenAudience,
 ) -> Option<&AccessToken> {
-    let is_good = |token: &&AccessToken| match &token.rights {
-        Rights::Person(user) => cluster.lets_in(account, user),
+    let is_admitted = |token: &&AccessToken| match &token.rights {
+        Rights::Person(user) => cluster.admits_user(account, user),
         Rights::All | Rights::Read | Rights::Job(_) => true,
     };
     cluster
         .access_token(account, number, now)
-        .filter(|token| Door::of(token) == door)
-        .filter(is_good)
+        .filter(|token| TokenAudience::from_token(token) == audience)
+        .filter(is_admitted)
 }
 
-/// Returns the API rights ([`Door::Interfaces`]) of the token with this number. Does not check any
-/// signature.
-pub fn rights_of(
+/// Returns the API rights ([`TokenAudience::Interfaces`]) of the token with this number. Does not
+/// check any signature.
+pub fn token_rights(
     cluster: &Cluster,
     account: AccountId,
     number: u64,
@@ -116,14 +124,14 @@ pub fn rights_of(
 ) -> Option<Rights> {
     match number {
         0 => Some(Rights::All),
-        number => token_of(cluster, account, number, now, Door::Interfaces)
+        number => find_token(cluster, account, number, now, TokenAudience::Interfaces)
             .map(|token| token.rights.clone()),
     }
 }
 
 /// A container that tasks may use.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Container {
+pub struct AllowedContainer {
     pub name: String,
     pub read_only: bool,
 }
@@ -141,23 +149,29 @@ pub struct Bearer {
     /// The person whose token this is.
     pub person: Option<Owner>,
     /// The caller's identity in the audit log.
-    pub agent: Agent,
+    pub agent: AuditActor,
     /// The containers that a task may use in addition to its job, as listed in its pool's metadata.
-    pub containers: Vec<Container>,
+    pub containers: Vec<AllowedContainer>,
 }
 
 impl Bearer {
-    /// Returns the caller if `text` is an access token that is valid at `now` for `door` (the APIs,
-    /// the console or a sign-in link).
-    pub fn at(door: Door, text: &str, cluster: &Cluster, now: Timestamp) -> Option<Bearer> {
-        let (claim, account, rights) = check_claim(text, cluster, now, door)?;
-        let Claim { account: name, number, .. } = claim;
+    /// Returns the caller if `text` is an access token that is valid at `now` for `audience`.
+    pub fn at(
+        audience: TokenAudience,
+        text: &str,
+        cluster: &Cluster,
+        now: Timestamp,
+    ) -> Option<Bearer> {
+        let (claim, account, rights) = check_claim(text, cluster, now, audience)?;
+        let AccessTokenClaims { account: name, number, .. } = claim;
 
-        let token = cluster.access_token(account, number, now).filter(|_| door == Door::Interfaces);
+        let token = cluster
+            .access_token(account, number, now)
+            .filter(|_| audience == TokenAudience::Interfaces);
         let agent = match (rights.person(), token) {
-            (Some(person), _) => Agent::Person(person.to_owned()),
-            (None, Some(token)) => Agent::Token(token.name.clone()),
-            (None, None) => Agent::Key,
+            (Some(person), _) => AuditActor::Person(person.to_owned()),
+            (None, Some(token)) => AuditActor::Token(token.name.clone()),
+            (None, None) => AuditActor::Key,
         };
         let person = rights.user().map(|user| cluster.as_owner(&user.name, user.id));
         Some(Bearer { account, name, number, rights, agent, person, containers: Vec::new() })
@@ -167,15 +181,16 @@ impl Bearer {
     /// tokens and job tokens.
     pub fn check(text: &str, cluster: &Cluster, now: Timestamp) -> Option<Bearer> {
         let text = &jwt::open(text, cluster, now)?;
-        if let Some(bearer) = Bearer::at(Door::Interfaces, text, cluster, now) {
+        if let Some(bearer) = Bearer::at(TokenAudience::Interfaces, text, cluster, now) {
             return Some(bearer);
         }
 
         if let Some((token, account)) = PersonToken::check(text, cluster, now) {
             let person = Some(cluster.as_owner(&token.user.name, token.user.id));
             let rights = Rights::Person(Box::new(token.user));
-            let agent =
-                rights.person().map_or(Agent::Key, |person| Agent::Person(person.to_owned()));
+            let agent = rights
+                .person()
+                .map_or(AuditActor::Key, |person| AuditActor::Person(person.to_owned()));
             return Some(Bearer {
                 account,
                 name: token.account,
@@ -189,8 +204,8 @@ impl Bearer {
 
         let JobToken { account, job, .. } = JobToken::check(text, cluster)?;
         let name = cluster.account(account)?.name.clone();
-        let containers = containers_of(cluster, job);
-        let agent = Agent::Task(cluster.job(job)?.id.to_string());
+        let containers = job_containers(cluster, job);
+        let agent = AuditActor::Task(cluster.job(job)?.id.to_string());
         Some(Bearer {
             account,
             name,
@@ -204,19 +219,23 @@ impl Bearer {
 }
 
 /// The containers that the tasks of a job may use.
-pub fn containers_of(cluster: &Cluster, job: JobKey) -> Vec<Container> {
-    cluster.pool_of(job).map_or_else(Vec::new, |pool| containers_in(cluster.pool_metadata(pool)))
+pub fn job_containers(cluster: &Cluster, job: JobKey) -> Vec<AllowedContainer> {
+    cluster
+        .pool_of(job)
+        .map_or_else(Vec::new, |pool| containers_from_metadata(cluster.pool_metadata(pool)))
 }
 
 /// Returns the containers listed in a pool's metadata.
-pub fn containers_in(metadata: &[MetadataItem]) -> Vec<Container> {
-    let listed =
-        metadata.iter().find(|item| item.name == CONTAINERS).map(|item| item.value.as_str());
+pub fn containers_from_metadata(metadata: &[MetadataItem]) -> Vec<AllowedContainer> {
+    let listed = metadata
+        .iter()
+        .find(|item| item.name == CONTAINERS_METADATA)
+        .map(|item| item.value.as_str());
     let entries =
         listed.unwrap_or_default().split(',').map(str::trim).filter(|entry| !entry.is_empty());
     let container = |entry: &str| match entry.strip_suffix(":read") {
-        Some(name) => Container { name: name.to_owned(), read_only: true },
-        None => Container { name: entry.to_owned(), read_only: false },
+        Some(name) => AllowedContainer { name: name.to_owned(), read_only: true },
+        None => AllowedContainer { name: entry.to_owned(), read_only: false },
     };
     entries.map(container).collect()
 }
@@ -225,25 +244,37 @@ pub fn containers_in(metadata: &[MetadataItem]) -> Vec<Container> {
 /// new token's expiry in seconds since 1970: at most a day from now, except that a person token
 /// keeps its own expiry.
 pub fn exchange(text: &str, cluster: &Cluster, now: Timestamp) -> Option<(String, u64)> {
-    let day = now.0 / 1000 + EXCHANGED_S;
-    let (account, token, who, expires) = match check_claim(text, cluster, now, Door::Interfaces) {
-        Some((claim, account, _)) => {
-            let expires = if claim.expires == 0 { day } else { day.min(claim.expires) };
-            let key = cluster.account(account)?.keys.first()?;
-            (account, Claim { expires, ..claim }.sign(key), claim.number.to_string(), expires)
-        }
-        None => match PersonToken::check(text, cluster, now) {
-            Some((token, account)) => (account, text.to_owned(), token.user.name, token.expires),
-            None => {
-                let JobToken { account, job, .. } = JobToken::check(text, cluster)?;
-                // A job token expires when its attempt ends. That time is unknown, so report one
-                // day.
-                (account, text.to_owned(), format!("job {}", job.0), day)
+    let one_day_later = now.0 / 1000 + EXCHANGED_LIFETIME_S;
+    let (account, token, subject, expires) =
+        match check_claim(text, cluster, now, TokenAudience::Interfaces) {
+            Some((claim, account, _)) => {
+                let expires = if claim.expires == 0 {
+                    one_day_later
+                } else {
+                    one_day_later.min(claim.expires)
+                };
+                let key = cluster.account(account)?.keys.first()?;
+                (
+                    account,
+                    AccessTokenClaims { expires, ..claim }.sign(key),
+                    claim.number.to_string(),
+                    expires,
+                )
             }
-        },
-    };
+            None => match PersonToken::check(text, cluster, now) {
+                Some((token, account)) => {
+                    (account, text.to_owned(), token.user.name, token.expires)
+                }
+                None => {
+                    let JobToken { account, job, .. } = JobToken::check(text, cluster)?;
+                    // A job token expires when its attempt ends. That time is unknown, so report
+                    // one day.
+                    (account, text.to_owned(), format!("job {}", job.0), one_day_later)
+                }
+            },
+        };
 
-    Some((jwt::wrap(cluster, account, token, &who, now, expires), expires))
+    Some((jwt::wrap(cluster, account, token, &subject, now, expires), expires))
 }
 
 #[cfg(test)]
@@ -258,15 +289,15 @@ mod tests {
         let w = World::new();
         let now = Timestamp(1_000_000);
         let check = |text: &str| Bearer::check(text, &w.cluster, now).map(|bearer| bearer.rights);
-        let claim = Claim::of_key_holder("lote");
+        let claim = AccessTokenClaims::for_key_holder("lote");
         let text = claim.sign(b"key");
         assert_eq!(check(&text), Some(Rights::All));
         let (said, mac) = text.rsplit_once('.').unwrap();
         for wrong in [
             claim.sign(b"other"),
-            Claim::of_key_holder("nobody").sign(b"key"),
-            Claim { expires: 1_000, ..claim.clone() }.sign(b"key"),
-            Claim { number: 5, ..claim.clone() }.sign(b"key"),
+            AccessTokenClaims::for_key_holder("nobody").sign(b"key"),
+            AccessTokenClaims { expires: 1_000, ..claim.clone() }.sign(b"key"),
+            AccessTokenClaims { number: 5, ..claim.clone() }.sign(b"key"),
             format!("{said}.1.{mac}"),
             said.to_owned(),
             String::new(),
@@ -281,28 +312,35 @@ mod tests {
         let mut w = World::new();
         let now = Timestamp(5_000);
         let account = w.cluster.account_by_name("lote").unwrap().0;
-        let doors = [Door::Interfaces, Door::Console, Door::Link];
-        for (number, door) in (1..).zip(doors) {
-            let name =
-                if door == Door::Interfaces { "console-ci".to_owned() } else { door.name(number) };
+        let doors = [TokenAudience::Interfaces, TokenAudience::Console, TokenAudience::Link];
+        for (number, audience) in (1..).zip(doors) {
+            let name = if audience == TokenAudience::Interfaces {
+                "console-ci".to_owned()
+            } else {
+                audience.name(number)
+            };
             let token =
                 AccessToken { number, name, rights: Rights::All, expires: Timestamp(60_000) };
             w.ok(Action::AccessChange { change: AccessChange::Issue(token) });
-            let text = Claim { account: "lote".into(), number, expires: 60 }.sign(b"key");
+            let text =
+                AccessTokenClaims { account: "lote".into(), number, expires: 60 }.sign(b"key");
             let opens = [
                 Bearer::check(&text, &w.cluster, now).is_some(),
-                Bearer::at(Door::Console, &text, &w.cluster, now).is_some(),
-                Bearer::at(Door::Link, &text, &w.cluster, now).is_some(),
+                Bearer::at(TokenAudience::Console, &text, &w.cluster, now).is_some(),
+                Bearer::at(TokenAudience::Link, &text, &w.cluster, now).is_some(),
             ];
-            assert_eq!(opens, doors.map(|other| other == door), "{door:?}");
-            assert_eq!(exchange(&text, &w.cluster, now).is_some(), door == Door::Interfaces);
+            assert_eq!(opens, doors.map(|other| other == audience), "{audience:?}");
             assert_eq!(
-                rights_of(&w.cluster, account, number, now).is_some(),
-                door == Door::Interfaces
+                exchange(&text, &w.cluster, now).is_some(),
+                audience == TokenAudience::Interfaces
+            );
+            assert_eq!(
+                token_rights(&w.cluster, account, number, now).is_some(),
+                audience == TokenAudience::Interfaces
             );
         }
-        let of_key = Claim::of_key_holder("lote").sign(b"key");
-        assert_eq!(Bearer::at(Door::Console, &of_key, &w.cluster, now), None);
+        let of_key = AccessTokenClaims::for_key_holder("lote").sign(b"key");
+        assert_eq!(Bearer::at(TokenAudience::Console, &of_key, &w.cluster, now), None);
     }
 
     #[test]
@@ -316,13 +354,14 @@ mod tests {
             expires: Timestamp(60 * 60 * 1_000),
         };
         w.ok(Action::AccessChange { change: AccessChange::Issue(token) });
-        let given = Claim { account: "lote".into(), number: 7, expires: 60 * 60 }.sign(b"key");
+        let given =
+            AccessTokenClaims { account: "lote".into(), number: 7, expires: 60 * 60 }.sign(b"key");
         let (made, expires) = exchange(&given, &w.cluster, now).unwrap();
         assert_eq!(expires, 60 * 60);
         assert_eq!(Bearer::check(&made, &w.cluster, now).unwrap().rights, Rights::Read);
-        let of_key = Claim::of_key_holder("lote").sign(b"key");
+        let of_key = AccessTokenClaims::for_key_holder("lote").sign(b"key");
         let (_, expires) = exchange(&of_key, &w.cluster, now).unwrap();
-        assert_eq!(expires, 5 + EXCHANGED_S);
+        assert_eq!(expires, 5 + EXCHANGED_LIFETIME_S);
         w.ok(Action::AccessChange { change: AccessChange::Revoke("ci".into()) });
         assert_eq!(Bearer::check(&made, &w.cluster, now), None);
         assert_eq!(exchange(&given, &w.cluster, now), None);

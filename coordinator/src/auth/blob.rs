@@ -1,10 +1,10 @@
 //! Authorization of blob requests: SharedKey and shared access signatures (`blob-wire.md` §3–§6).
 //! All functions are pure: keys, time and addresses are arguments.
 //!
-//! [`authorise`] derives an [`Access`] from the `Authorization` header or from the query;
-//! [`Access::check`] then decides whether that access covers an operation. A signature's
+//! [`authorise`] derives an [`BlobAccess`] from the `Authorization` header or from the query;
+//! [`BlobAccess::check`] then decides whether that access covers an operation. A signature's
 //! permissions are decided without reading the state, with one exception: `c` allows only new
-//! blobs, which the state machine checks when it applies the write ([`Verdict::OnlyIfNew`]).
+//! blobs, which the state machine checks when it applies the write ([`AccessVerdict::OnlyIfNew`]).
 
 pub mod delegation;
 pub mod sas;
@@ -21,7 +21,7 @@ use std::net::IpAddr;
 
 /// The parts of a request that authorization needs, as received.
 #[derive(Debug, Clone, Copy)]
-pub struct Request<'a> {
+pub struct BlobSignedRequest<'a> {
     pub method: &'a str,
     /// Raw path, percent-encoding untouched.
     pub path: &'a str,
@@ -87,7 +87,7 @@ pub enum Level {
 
 /// The permissions that an operation requires of a signature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Needs {
+pub struct RequiredPermissions {
     pub level: Level,
     /// The signature needs any one of these permission letters. If the string is empty, no letter
     /// grants access.
@@ -101,34 +101,34 @@ pub struct Needs {
 
 /// The access that an authenticated request has.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Access {
+pub enum BlobAccess {
     /// Signed with an account key: full access.
     Owner,
     /// Sent by a person: full access to the container that the request names.
     Container,
-    Signature(sas::Grant),
+    Signature(sas::SasGrant),
 }
 
 /// Whether an operation is allowed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub enum AccessVerdict {
     Allowed,
     /// Only if the blob does not exist when the write is applied.
     OnlyIfNew,
 }
 
-impl Access {
+impl BlobAccess {
     /// Returns the access of an account SAS with these permissions and resource types.
-    pub fn limited(permissions: &str, resource_types: &str) -> Access {
+    pub fn limited(permissions: &str, resource_types: &str) -> BlobAccess {
         let scope = sas::Scope::Account { resource_types: resource_types.to_owned() };
         let permissions = permissions.to_owned();
-        Access::Signature(sas::Grant { permissions, scope, overrides: Default::default() })
+        BlobAccess::Signature(sas::SasGrant { permissions, scope, overrides: Default::default() })
     }
 
-    pub fn check(&self, needs: Needs) -> Result<Verdict, Denied> {
+    pub fn check(&self, required: RequiredPermissions) -> Result<AccessVerdict, Denied> {
         match self {
-            Access::Owner | Access::Container => Ok(Verdict::Allowed),
-            Access::Signature(grant) => grant.check(needs),
+            BlobAccess::Owner | BlobAccess::Container => Ok(AccessVerdict::Allowed),
+            BlobAccess::Signature(grant) => grant.check(required),
         }
     }
 
@@ -136,16 +136,16 @@ impl Access {
     /// permission to search by tags (`f`) reveal them.
     pub fn sees_tags(&self) -> bool {
         match self {
-            Access::Owner | Access::Container => true,
-            Access::Signature(grant) => grant.permissions.contains(['t', 'f']),
+            BlobAccess::Owner | BlobAccess::Container => true,
+            BlobAccess::Signature(grant) => grant.permissions.contains(['t', 'f']),
         }
     }
 
     /// `rsc*` overrides of response headers.
     pub fn overrides(&self) -> Option<&sas::Overrides> {
         match self {
-            Access::Owner | Access::Container => None,
-            Access::Signature(grant) => Some(&grant.overrides),
+            BlobAccess::Owner | BlobAccess::Container => None,
+            BlobAccess::Signature(grant) => Some(&grant.overrides),
         }
     }
 }
@@ -158,7 +158,7 @@ pub fn claimed_account(headers: &HeaderMap) -> Option<&str> {
 }
 
 /// The bearer token of a request, if it carries one.
-pub fn bearer(headers: &HeaderMap) -> Option<&str> {
+pub fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     let (scheme, token) = headers.get("authorization")?.to_str().ok()?.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
@@ -171,19 +171,19 @@ pub fn is_closed_to(rights: &Rights, container: &str) -> bool {
 
 /// Returns the access that a token's holder has to the container. `bearer` is `None` if the token
 /// is invalid.
-pub fn of_bearer(
+pub fn bearer_access(
     bearer: Option<&Bearer>,
     account: AccountId,
     container: Option<&str>,
-) -> Result<Access, Denied> {
+) -> Result<BlobAccess, Denied> {
     let Some(bearer) = bearer.filter(|bearer| bearer.account == account) else {
-        let why = "the bearer token is none of this account, has ended or was revoked";
-        return Err(Denied::Failed(why.to_owned()));
+        let reason = "the bearer token is none of this account, has ended or was revoked";
+        return Err(Denied::Failed(reason.to_owned()));
     };
 
-    let grant = |permissions, resource_types| Ok(Access::limited(permissions, resource_types));
+    let grant = |permissions, resource_types| Ok(BlobAccess::limited(permissions, resource_types));
     match &bearer.rights {
-        Rights::All => Ok(Access::Owner),
+        Rights::All => Ok(BlobAccess::Owner),
         Rights::Person(_) => Err(Denied::AccountOnly),
         rights if container.is_some_and(|name| is_closed_to(rights, name)) => Err(Denied::Others(
             "A read-only token cannot read the snapshots of users' folders.".to_owned(),
@@ -191,9 +191,9 @@ pub fn of_bearer(
         Rights::Read => grant("rlf", "sco"),
         Rights::Job(_) => {
             let container = container.unwrap_or_default();
-            match bearer.containers.iter().find(|known| known.name == container) {
+            match bearer.containers.iter().find(|allowed| allowed.name == container) {
                 None => Err(Denied::Container(container.to_owned())),
-                Some(known) if known.read_only => grant("rlf", "co"),
+                Some(allowed) if allowed.read_only => grant("rlf", "co"),
                 Some(_) => grant("racwdlf", "co"),
             }
         }
@@ -202,17 +202,20 @@ pub fn of_bearer(
 
 /// Returns the number of the access token behind a URL's user delegation key. `None`: the request
 /// uses no delegation key.
-pub fn delegate(request: &Request) -> Option<Result<u64, Denied>> {
+pub fn delegating_token(request: &BlobSignedRequest) -> Option<Result<u64, Denied>> {
     if request.headers.contains_key("authorization") {
         return None;
     }
-    sas::delegate(&query_pairs_literal(request.query))
+    sas::delegating_token(&query_pairs_literal(request.query))
 }
 
 /// Returns the name of the stored access policy that the request's signature refers to. Verifies
 /// the signature against `keys` first, so that unauthenticated callers cannot trigger a policy
 /// lookup.
-pub fn named_policy(request: &Request, keys: &[Vec<u8>]) -> Result<Option<String>, Denied> {
+pub fn named_policy(
+    request: &BlobSignedRequest,
+    keys: &[Vec<u8>],
+) -> Result<Option<String>, Denied> {
     let query = query_pairs_literal(request.query);
     let value =
         |name: &str| query.iter().find(|(found, _)| found == name).map(|(_, value)| value.as_str());
@@ -226,11 +229,11 @@ pub fn named_policy(request: &Request, keys: &[Vec<u8>]) -> Result<Option<String
 /// Checks a request's credentials against the account's keys; any of the keys is accepted. `policy`
 /// is the [`named_policy`], if the container has that policy.
 pub fn authorise(
-    request: &Request,
+    request: &BlobSignedRequest,
     keys: &[Vec<u8>],
     policy: Option<&AccessPolicy>,
     now: Timestamp,
-) -> Result<Access, Denied> {
+) -> Result<BlobAccess, Denied> {
     if request.headers.contains_key("authorization") {
         let date = header(request.headers, "x-ms-date").or_else(|| header(request.headers, "date"));
         check_date(date, now).map_err(|error| match error {
@@ -240,12 +243,12 @@ pub fn authorise(
             other => Denied::Failed(other.to_string()),
         })?;
         shared_key::verify(request, keys)?;
-        return Ok(Access::Owner);
+        return Ok(BlobAccess::Owner);
     }
 
     let query = query_pairs_literal(request.query);
     if query.iter().any(|(name, _)| name == "sig") {
-        return sas::verify(request, &query, keys, policy, now).map(Access::Signature);
+        return sas::verify(request, &query, keys, policy, now).map(BlobAccess::Signature);
     }
     Err(Denied::Missing)
 }

@@ -2,7 +2,7 @@
 //! Azure clients read their identity from a JWT. The Lote token is one of the JWT's claims and
 //! alone determines the caller's rights.
 
-use super::{sign, verifies};
+use super::{is_valid_signature, sign};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use lote_core::state::{Cluster, ClusterVersion};
@@ -17,7 +17,7 @@ const HEADER: &str = "eyJhbGciOiJIUzI1NiIsInR5cCI6IkpXVCJ9";
 const LENGTH_MAX: usize = 4_096;
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Claims {
+struct JwtClaims {
     /// Tenant id: identifies the cluster.
     tid: String,
     /// Id of the caller.
@@ -32,7 +32,7 @@ struct Claims {
 }
 
 /// Derives a UUID from `kind` and `name`. The same inputs must always give the same UUID.
-fn id_of(kind: &str, name: &str) -> String {
+fn derive_uuid(kind: &str, name: &str) -> String {
     let mut bytes = [0; 16];
     bytes.copy_from_slice(&blake3::hash(format!("{kind} {name}").as_bytes()).as_bytes()[..16]);
     uuid::Builder::from_random_bytes(bytes).into_uuid().to_string()
@@ -44,7 +44,7 @@ pub fn wrap(
     cluster: &Cluster,
     account: AccountId,
     token: String,
-    who: &str,
+    subject: &str,
     now: Timestamp,
     expires: u64,
 ) -> String {
@@ -55,10 +55,10 @@ pub fn wrap(
         return token;
     };
 
-    let oid = id_of("user", &format!("{cluster_id} {} {who}", record.name));
-    let claims = Claims {
+    let oid = derive_uuid("user", &format!("{cluster_id} {} {subject}", record.name));
+    let claims = JwtClaims {
         tid: Uuid::try_parse(cluster_id)
-            .map_or_else(|_| id_of("cluster", cluster_id), |id| id.to_string()),
+            .map_or_else(|_| derive_uuid("cluster", cluster_id), |id| id.to_string()),
         appid: oid.clone(),
         sub: oid.clone(),
         oid,
@@ -68,9 +68,9 @@ pub fn wrap(
     };
 
     let Ok(claims) = serde_json::to_vec(&claims) else { return claims.lote };
-    let said = format!("{HEADER}.{}", URL_SAFE_NO_PAD.encode(claims));
-    let mac = URL_SAFE_NO_PAD.encode(sign(key, &said));
-    format!("{said}.{mac}")
+    let signed_text = format!("{HEADER}.{}", URL_SAFE_NO_PAD.encode(claims));
+    let mac = URL_SAFE_NO_PAD.encode(sign(key, &signed_text));
+    format!("{signed_text}.{mac}")
 }
 
 /// Returns the token inside a JWT, if the JWT is signed with a key of any account and has not
@@ -81,14 +81,14 @@ pub fn open(text: &str, cluster: &Cluster, now: Timestamp) -> Option<String> {
         return None;
     }
 
-    let (said, mac) = text.rsplit_once('.')?;
+    let (signed_text, mac) = text.rsplit_once('.')?;
     let mac = URL_SAFE_NO_PAD.decode(mac).ok()?.try_into().ok()?;
     let claims = rest.strip_prefix('.')?.split('.').next()?;
-    let claims: Claims = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(claims).ok()?).ok()?;
+    let claims: JwtClaims = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(claims).ok()?).ok()?;
 
-    let is_signed = cluster
-        .accounts()
-        .any(|(_, account)| account.keys.iter().any(|key| verifies(key, said, &mac)));
+    let is_signed = cluster.accounts().any(|(_, account)| {
+        account.keys.iter().any(|key| is_valid_signature(key, signed_text, &mac))
+    });
     (is_signed && now.0 / 1000 < claims.exp).then_some(claims.lote)
 }
 

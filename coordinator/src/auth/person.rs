@@ -5,11 +5,11 @@
 //! peer id, the user's name in URL-safe base64, the expiry in seconds since 1970, and the
 //! HMAC-SHA256 of the preceding text in URL-safe base64.
 
-use super::{sign, verifies};
+use super::{is_valid_signature, sign};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use lote_core::state::Cluster;
-use lote_core::state::access::User;
+use lote_core::state::access::OsUser;
 use lote_types::model::{AccountId, Timestamp};
 
 const PREFIX: &str = "lote3";
@@ -20,7 +20,7 @@ const LENGTH_MAX: usize = 1_024;
 pub struct PersonToken {
     /// The account's name.
     pub account: String,
-    pub user: User,
+    pub user: OsUser,
     /// Expiry in seconds since 1970.
     pub expires: u64,
 }
@@ -47,19 +47,20 @@ impl PersonToken {
             return None;
         }
 
-        let (said, mac) = text.rsplit_once('.')?;
+        let (signed_text, mac) = text.rsplit_once('.')?;
         let mac = URL_SAFE_NO_PAD.decode(mac).ok()?.try_into().ok()?;
-        let [PREFIX, account, worker, id, name, expires] = said.split('.').collect::<Vec<_>>()[..]
+        let [PREFIX, account, worker, id, name, expires] =
+            signed_text.split('.').collect::<Vec<_>>()[..]
         else {
             return None;
         };
 
         let name = String::from_utf8(URL_SAFE_NO_PAD.decode(name).ok()?).ok()?;
-        let user = User { name, id: id.parse().ok()?, by: Some(worker.to_owned()) };
+        let user = OsUser { name, id: id.parse().ok()?, by: Some(worker.to_owned()) };
         let token =
             PersonToken { account: account.to_owned(), user, expires: expires.parse().ok()? };
         // Accept only the canonical spelling of the token.
-        (token.text() == said).then_some((token, mac))
+        (token.text() == signed_text).then_some((token, mac))
     }
 
     /// Returns the token and its account if `text` is a token that is valid at `now`.
@@ -70,8 +71,8 @@ impl PersonToken {
     ) -> Option<(PersonToken, AccountId)> {
         let (token, mac) = PersonToken::parse(text)?;
         let (account, record) = cluster.account_by_name(&token.account)?;
-        let is_signed = record.keys.iter().any(|key| verifies(key, &token.text(), &mac));
-        (is_signed && now.0 / 1000 < token.expires && cluster.lets_in(account, &token.user))
+        let is_signed = record.keys.iter().any(|key| is_valid_signature(key, &token.text(), &mac));
+        (is_signed && now.0 / 1000 < token.expires && cluster.admits_user(account, &token.user))
             .then_some((token, account))
     }
 }
@@ -88,9 +89,9 @@ mod tests {
         w.ok(Action::MemberAdmit {
             token: None,
             admission: Box::new(worker("w1")),
-            replacing: lote_core::state::Replacing::AtOnce,
+            replacing: lote_core::state::ReplacementMode::AtOnce,
         });
-        let user = User { name: "LAB\\ann.b".to_owned(), id: 1_001, by: Some("w1".to_owned()) };
+        let user = OsUser { name: "LAB\\ann.b".to_owned(), id: 1_001, by: Some("w1".to_owned()) };
         let token = PersonToken { account: "lote".to_owned(), user, expires: 60 };
         let text = token.sign(b"key");
         let check = |w: &World, text: &str, seconds: u64| {
@@ -98,7 +99,7 @@ mod tests {
         };
         assert_eq!(check(&w, &text, 59), Some(token.clone()));
         assert_eq!(check(&w, &text, 60), None);
-        let of = |name: &str| User { name: name.to_owned(), ..token.user.clone() };
+        let of = |name: &str| OsUser { name: name.to_owned(), ..token.user.clone() };
         let mac = text.rsplit_once('.').unwrap().1;
         for wrong in [
             token.sign(b"other"),
@@ -106,9 +107,12 @@ mod tests {
             format!("{text}.x"),
             text.replace("lote3.", "lote2."),
             text.replace(".1001.", ".01001."),
-            PersonToken { user: User { by: Some("w2".to_owned()), ..of("ann") }, ..token.clone() }
-                .sign(b"key"),
-            PersonToken { user: User { by: None, ..of("ann") }, ..token.clone() }.sign(b"key"),
+            PersonToken {
+                user: OsUser { by: Some("w2".to_owned()), ..of("ann") },
+                ..token.clone()
+            }
+            .sign(b"key"),
+            PersonToken { user: OsUser { by: None, ..of("ann") }, ..token.clone() }.sign(b"key"),
             String::new(),
             "lote3.".repeat(1_000),
         ] {

@@ -5,7 +5,7 @@ use lote_types::model::Owner;
 
 /// The kind of caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Who {
+pub enum Principal {
     /// Holds a key of the first account.
     Operator,
     /// Holds a key of another account, or a token that was made with a key.
@@ -14,9 +14,9 @@ pub enum Who {
     Person(Owner),
 }
 
-impl Who {
+impl Principal {
     pub fn person(&self) -> Option<&Owner> {
-        if let Who::Person(person) = self { Some(person) } else { None }
+        if let Principal::Person(person) = self { Some(person) } else { None }
     }
 }
 
@@ -37,23 +37,28 @@ pub enum Right {
     Operate,
 }
 
-/// Returns whether `who` has `right` on a resource of `owner`. An `owner` of `None` means that the
-/// account itself owns the resource.
-pub fn may(who: &Who, right: Right, owner: Option<&Owner>, is_shared: bool) -> bool {
-    match (who, right) {
-        (Who::Operator, _) | (_, Right::Add | Right::See) => true,
+/// Returns whether `principal` has `right` on a resource of `owner`. An `owner` of `None` means
+/// that the account itself owns the resource.
+pub fn is_allowed(
+    principal: &Principal,
+    right: Right,
+    owner: Option<&Owner>,
+    is_shared: bool,
+) -> bool {
+    match (principal, right) {
+        (Principal::Operator, _) | (_, Right::Add | Right::See) => true,
         // A person's jobs may run as that person, so an account key is not enough to change them.
-        (Who::Account, Right::Change) => owner.is_none(),
-        (Who::Account, Right::Read | Right::Operate) => true,
-        (Who::Person(person), Right::Read) => is_shared || owner == Some(person),
-        (Who::Person(person), Right::Change) => owner == Some(person),
-        (Who::Person(_), Right::Operate) => false,
+        (Principal::Account, Right::Change) => owner.is_none(),
+        (Principal::Account, Right::Read | Right::Operate) => true,
+        (Principal::Person(person), Right::Read) => is_shared || owner == Some(person),
+        (Principal::Person(person), Right::Change) => owner == Some(person),
+        (Principal::Person(_), Right::Operate) => false,
     }
 }
 
 /// The resource that a refusal refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Thing<'a> {
+pub enum ResourceRef<'a> {
     Job(&'a str),
     Schedule(&'a str),
     Container(&'a str),
@@ -61,23 +66,25 @@ pub enum Thing<'a> {
     Cluster,
 }
 
-impl Thing<'_> {
+impl ResourceRef<'_> {
     fn name(self) -> String {
         match self {
-            Thing::Job(id) => format!("The job `{id}`"),
-            Thing::Schedule(id) => format!("The job schedule `{id}`"),
-            Thing::Container(name) => format!("The container `{name}`"),
-            Thing::Application(id) => format!("The application `{id}`"),
-            Thing::Cluster => "This".to_owned(),
+            ResourceRef::Job(id) => format!("The job `{id}`"),
+            ResourceRef::Schedule(id) => format!("The job schedule `{id}`"),
+            ResourceRef::Container(name) => format!("The container `{name}`"),
+            ResourceRef::Application(id) => format!("The application `{id}`"),
+            ResourceRef::Cluster => "This".to_owned(),
         }
     }
 
     /// Returns a sentence that explains how the owner can share the resource.
-    fn sharing(self) -> String {
+    fn sharing_hint(self) -> String {
         match self {
-            Thing::Job(id) => format!("`lote job set {id} --share true` shares it."),
-            Thing::Schedule(_) => "Its member `jobSpecification.share` shares its jobs.".to_owned(),
-            Thing::Container(_) | Thing::Application(_) | Thing::Cluster => {
+            ResourceRef::Job(id) => format!("`lote job set {id} --share true` shares it."),
+            ResourceRef::Schedule(_) => {
+                "Its member `jobSpecification.share` shares its jobs.".to_owned()
+            }
+            ResourceRef::Container(_) | ResourceRef::Application(_) | ResourceRef::Cluster => {
                 format!("The metadata `{SHARE_CONTAINER}: true` of its container shares it.")
             }
         }
@@ -89,16 +96,21 @@ pub const SHARE_CONTAINER: &str = "lote_share";
 
 /// Returns the message for a refused request: it names the resource's owner and says how to get
 /// access.
-pub fn refusal(who: &Who, right: Right, thing: Thing, owner: Option<&Owner>) -> String {
+pub fn refusal_message(
+    principal: &Principal,
+    right: Right,
+    resource: ResourceRef,
+    owner: Option<&Owner>,
+) -> String {
     if right == Right::Operate {
         return "Pools, nodes, certificates, priorities above 0 and how long jobs are kept are \
                 for operators: they have a key of the cluster's first account."
             .to_owned();
     }
 
-    let name = thing.name();
-    let (whose, owner) = match owner {
-        Some(owner) if who.person().is_some_and(|person| person.name == owner.name) => {
+    let name = resource.name();
+    let (owner_description, owner) = match owner {
+        Some(owner) if principal.person().is_some_and(|person| person.name == owner.name) => {
             (format!("a user `{owner}` with another user id"), "an operator".to_owned())
         }
         Some(owner) => (format!("`{owner}`"), format!("`{owner}`")),
@@ -107,12 +119,17 @@ pub fn refusal(who: &Who, right: Right, thing: Thing, owner: Option<&Owner>) -> 
 
     match right {
         Right::Read => {
-            format!("{name} belongs to {whose} and is not shared. Ask {owner}: {}", thing.sharing())
+            format!(
+                "{name} belongs to {owner_description} and is not shared. Ask {owner}: {}",
+                resource.sharing_hint()
+            )
         }
         _ if owner == "an operator" => {
-            format!("{name} belongs to {whose}. Ask an operator to change it.")
+            format!("{name} belongs to {owner_description}. Ask an operator to change it.")
         }
-        _ => format!("{name} belongs to {whose}. Ask {owner} or an operator to change it."),
+        _ => format!(
+            "{name} belongs to {owner_description}. Ask {owner} or an operator to change it."
+        ),
     }
 }
 
@@ -124,7 +141,7 @@ mod tests {
     #[test]
     fn the_table() {
         use Right::{Add, Change, Operate, Read, See};
-        let anna = Who::Person(Owner::named("anna"));
+        let anna = Principal::Person(Owner::named("anna"));
         for (right, own, others, shared, of_account) in [
             (Add, true, true, true, true),
             (See, true, true, true, true),
@@ -133,31 +150,35 @@ mod tests {
             (Operate, false, false, false, false),
         ] {
             assert_eq!(
-                may(&anna, right, Some(&Owner::named("anna")), false),
+                is_allowed(&anna, right, Some(&Owner::named("anna")), false),
                 own,
                 "{right:?} of one's own"
             );
             assert_eq!(
-                may(&anna, right, Some(&Owner::named("ben")), false),
+                is_allowed(&anna, right, Some(&Owner::named("ben")), false),
                 others,
                 "{right:?} of others"
             );
             assert_eq!(
-                may(&anna, right, Some(&Owner::named("ben")), true),
+                is_allowed(&anna, right, Some(&Owner::named("ben")), true),
                 shared,
                 "{right:?} of others who share"
             );
-            assert_eq!(may(&anna, right, None, false), of_account, "{right:?} of the account");
+            assert_eq!(
+                is_allowed(&anna, right, None, false),
+                of_account,
+                "{right:?} of the account"
+            );
             let namesake = Owner { later_id: Some(1_002), ..Owner::named("anna") };
             assert_eq!(
-                may(&anna, right, Some(&namesake), false),
+                is_allowed(&anna, right, Some(&namesake), false),
                 others,
                 "{right:?} of a namesake"
             );
             for owner in [None, Some(&Owner::named("anna"))] {
-                assert!(may(&Who::Operator, right, owner, false), "{right:?}");
+                assert!(is_allowed(&Principal::Operator, right, owner, false), "{right:?}");
                 assert_eq!(
-                    may(&Who::Account, right, owner, false),
+                    is_allowed(&Principal::Account, right, owner, false),
                     right != Change || owner.is_none()
                 );
             }
@@ -166,20 +187,25 @@ mod tests {
 
     #[test]
     fn refusals_name_the_owner_and_what_helps() {
-        let read =
-            refusal(&Who::Account, Right::Read, Thing::Job("fit"), Some(&Owner::named("ben")));
+        let read = refusal_message(
+            &Principal::Account,
+            Right::Read,
+            ResourceRef::Job("fit"),
+            Some(&Owner::named("ben")),
+        );
         assert_eq!(
             read,
             "The job `fit` belongs to `ben` and is not shared. Ask `ben`: `lote job set fit \
              --share true` shares it."
         );
-        let change = refusal(&Who::Account, Right::Change, Thing::Job("fit"), None);
+        let change =
+            refusal_message(&Principal::Account, Right::Change, ResourceRef::Job("fit"), None);
         assert_eq!(
             change,
             "The job `fit` belongs to the account itself. Ask an operator to change it."
         );
         assert!(
-            refusal(&Who::Account, Right::Operate, Thing::Cluster, None)
+            refusal_message(&Principal::Account, Right::Operate, ResourceRef::Cluster, None)
                 .contains("are for operators")
         );
     }

@@ -5,7 +5,7 @@
 //! `lote1.<account>.<job>.<task>.<attempt>.<MAC>`: four decimal numbers, and the HMAC-SHA256 of the
 //! preceding text in URL-safe base64.
 
-use super::{sign, verifies};
+use super::{is_valid_signature, sign};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use lote_core::state::{Cluster, TaskPlace};
@@ -64,17 +64,17 @@ impl JobToken {
     pub fn check(text: &str, cluster: &Cluster) -> Option<JobToken> {
         let (token, mac) = JobToken::parse(text)?;
         let account = cluster.account(token.account)?;
-        let is_signed = account.keys.iter().any(|key| verifies(key, &token.text(), &mac));
+        let is_signed = account.keys.iter().any(|key| is_valid_signature(key, &token.text(), &mac));
 
         let task = cluster.task(token.attempt.task).filter(|task| task.job == token.job)?;
-        let runs = matches!(
+        let is_running = matches!(
             task.place,
             TaskPlace::Assigned { .. }
                 | TaskPlace::Preparing { .. }
                 | TaskPlace::Coordinating { .. }
                 | TaskPlace::Running { .. }
         );
-        (is_signed && runs && task.attempt == token.attempt.attempt).then_some(token)
+        (is_signed && is_running && task.attempt == token.attempt.attempt).then_some(token)
     }
 }
 
@@ -94,8 +94,8 @@ mod tests {
         assert!(text.starts_with("lote1.1.7.12.2."), "{text}");
         assert_eq!(JobToken::parse(&text).map(|(token, _)| token), Some(TOKEN));
         let (_, mac) = JobToken::parse(&text).unwrap();
-        assert!(verifies(b"key", &TOKEN.text(), &mac));
-        assert!(!verifies(b"other", &TOKEN.text(), &mac));
+        assert!(is_valid_signature(b"key", &TOKEN.text(), &mac));
+        assert!(!is_valid_signature(b"other", &TOKEN.text(), &mac));
     }
 
     #[test]

@@ -24,7 +24,7 @@ const SERVER_DAYS: u64 = 820;
 /// A server certificate is renewed when fewer days than this remain.
 const RENEW_DAYS: u64 = 365;
 /// Certificates are backdated by this much, to allow for clock skew.
-const EARLIER_DAYS: u64 = 1;
+const BACKDATE_DAYS: u64 = 1;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -78,10 +78,12 @@ impl ServerCertificate {
     /// Whether the certificate covers these names, is not about to expire, and has a lifetime that
     /// all clients accept.
     pub fn still_serves(&self, authority: &str, names: &[String], now: Timestamp) -> bool {
-        let days = SERVER_DAYS * DAY_MS;
+        let lifetime_max_ms = SERVER_DAYS * DAY_MS;
         self.authority == authority
             && self.names == names
-            && self.from.is_some_and(|from| from <= now && self.until.since_ms(from) <= days)
+            && self
+                .from
+                .is_some_and(|from| from <= now && self.until.since_ms(from) <= lifetime_max_ms)
             && self.until.0 > now.plus_ms(RENEW_DAYS * DAY_MS).0
     }
 }
@@ -98,15 +100,15 @@ fn parameters(
 }
 
 /// Returns a validity period of `days` days that starts shortly before `now`.
-fn term(now: Timestamp, days: u64) -> (Timestamp, Timestamp) {
-    let from = Timestamp(now.0.saturating_sub(EARLIER_DAYS * DAY_MS));
+fn validity_period(now: Timestamp, days: u64) -> (Timestamp, Timestamp) {
+    let from = Timestamp(now.0.saturating_sub(BACKDATE_DAYS * DAY_MS));
     (from, from.plus_ms(days * DAY_MS))
 }
 
 /// The parameters of the authority's certificate, which also name the issuer of server
 /// certificates.
-fn of_authority(now: Timestamp) -> Result<CertificateParams, Error> {
-    let mut params = parameters(term(now, AUTHORITY_DAYS), &[])?;
+fn authority_parameters(now: Timestamp) -> Result<CertificateParams, Error> {
+    let mut params = parameters(validity_period(now, AUTHORITY_DAYS), &[])?;
     params.distinguished_name.push(DnType::CommonName, "Lote cluster authority");
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -116,7 +118,7 @@ fn of_authority(now: Timestamp) -> Result<CertificateParams, Error> {
 impl Authority {
     pub fn make(now: Timestamp) -> Result<Authority, Error> {
         let key = KeyPair::generate()?;
-        let certificate = of_authority(now)?.self_signed(&key)?.pem();
+        let certificate = authority_parameters(now)?.self_signed(&key)?.pem();
         Ok(Authority { certificate, key: key.serialize_pem() })
     }
 
@@ -146,15 +148,15 @@ impl Authority {
             what: "authority's key",
             why: error.to_string(),
         };
-        let ours = KeyPair::from_pem(&self.key).map_err(damaged)?;
-        let issuer = Issuer::new(of_authority(now)?, ours);
+        let authority_key = KeyPair::from_pem(&self.key).map_err(damaged)?;
+        let issuer = Issuer::new(authority_parameters(now)?, authority_key);
 
         let key = KeyPair::generate()?;
         let mut names = names.to_vec();
         names.sort();
         names.dedup();
 
-        let (from, until) = term(now, days);
+        let (from, until) = validity_period(now, days);
         let mut params = parameters((from, until), &names)?;
         params.distinguished_name.push(DnType::CommonName, "Lote coordinator");
         params.use_authority_key_identifier_extension = true;

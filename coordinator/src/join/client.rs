@@ -1,19 +1,19 @@
 //! The client with which a new machine joins a cluster.
 
 use super::authority::hex;
-use super::message::{Answer, BUILD_HEADER, PATH, Refused, Request};
+use super::message::{BUILD_HEADER, JoinErrorResponse, JoinRequest, JoinResponse, PATH};
 use super::pin;
-use super::token::Token;
+use super::token::JoinToken;
 use crate::clock;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use lote_core::state::version;
-use lote_shared::network::Identity;
+use lote_core::state::cluster_version;
+use lote_shared::network::PeerIdentity;
 use std::time::Duration;
 
-const CONNECT_WITHIN: Duration = Duration::from_secs(5);
-const ANSWER_WITHIN: Duration = Duration::from_secs(30);
-const ANSWER_MAX: usize = 4 * 1024 * 1024;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+const RESPONSE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -31,7 +31,7 @@ pub enum Error {
 
 /// The description that a joining machine sends.
 #[derive(Debug, Clone, Default)]
-pub struct Newcomer {
+pub struct JoiningMember {
     pub name: String,
     /// Multiaddresses at which the machine listens; empty if it only dials.
     pub addresses: Vec<String>,
@@ -43,19 +43,19 @@ pub struct Newcomer {
 /// Tries the token's addresses in order until a coordinator accepts or refuses the request. Safe to
 /// repeat.
 pub async fn join(
-    token: &Token,
-    identity: &Identity,
-    newcomer: &Newcomer,
-) -> Result<Answer, Error> {
-    let mut request = Request {
+    token: &JoinToken,
+    identity: &PeerIdentity,
+    member: &JoiningMember,
+) -> Result<JoinResponse, Error> {
+    let mut request = JoinRequest {
         token: token.id.to_string(),
         secret: hex(&token.secret),
         peer: identity.peer().to_string(),
         role: token.role,
-        name: newcomer.name.clone(),
-        addresses: newcomer.addresses.clone(),
-        machine: newcomer.machine.clone(),
-        replaces: newcomer.replaces.clone(),
+        name: member.name.clone(),
+        addresses: member.addresses.clone(),
+        machine: member.machine.clone(),
+        replaces: member.replaces.clone(),
         date: clock::wall(),
         public_key: STANDARD.encode(identity.public_key()),
         signature: String::new(),
@@ -63,62 +63,69 @@ pub async fn join(
     request.signature =
         STANDARD.encode(identity.sign(request.statement(&token.authority).as_bytes())?);
 
-    let tls = pin::client(token.authority).map_err(|error| Error::Client(error.to_string()))?;
+    let tls =
+        pin::client_config(token.authority).map_err(|error| Error::Client(error.to_string()))?;
     let http = reqwest::Client::builder()
         .no_proxy()
         .use_preconfigured_tls(tls)
-        .connect_timeout(CONNECT_WITHIN)
-        .timeout(ANSWER_WITHIN)
+        .connect_timeout(CONNECT_TIMEOUT)
+        .timeout(RESPONSE_TIMEOUT)
         .build()
         .map_err(|error| Error::Client(error.to_string()))?;
 
-    let mut tried = Vec::new();
+    let mut failures = Vec::new();
     for address in &token.addresses {
-        match ask(&http, address, &request).await {
+        match send_request(&http, address, &request).await {
             Ok(answer) => return Ok(answer),
-            Err(Trouble::Final(error)) => return Err(error),
-            Err(Trouble::Here(why)) => tried.push(format!("{address}: {why}")),
+            Err(JoinFailure::Final(error)) => return Err(error),
+            Err(JoinFailure::TryNext(reason)) => failures.push(format!("{address}: {reason}")),
         }
     }
-    Err(Error::Unreachable(tried.join("; ")))
+    Err(Error::Unreachable(failures.join("; ")))
 }
 
-enum Trouble {
+enum JoinFailure {
     /// The request failed at this coordinator, but may succeed at another.
-    Here(String),
+    TryNext(String),
     Final(Error),
 }
 
-async fn ask(http: &reqwest::Client, address: &str, request: &Request) -> Result<Answer, Trouble> {
+async fn send_request(
+    http: &reqwest::Client,
+    address: &str,
+    request: &JoinRequest,
+) -> Result<JoinResponse, JoinFailure> {
     let body = serde_json::to_vec(request)
-        .map_err(|error| Trouble::Final(Error::Client(error.to_string())))?;
-    let call =
+        .map_err(|error| JoinFailure::Final(Error::Client(error.to_string())))?;
+    let builder =
         http.post(format!("https://{address}{PATH}")).header("content-type", "application/json");
-    let call = call.header(BUILD_HEADER, version::build_text()).body(body);
-    let mut response = call.send().await.map_err(|error| Trouble::Here(root_cause(&error)))?;
+    let builder = builder.header(BUILD_HEADER, cluster_version::build_text()).body(body);
+    let mut response =
+        builder.send().await.map_err(|error| JoinFailure::TryNext(root_cause(&error)))?;
 
     let status = response.status();
     let mut bytes = Vec::new();
     while let Some(part) =
-        response.chunk().await.map_err(|error| Trouble::Here(root_cause(&error)))?
+        response.chunk().await.map_err(|error| JoinFailure::TryNext(root_cause(&error)))?
     {
-        if bytes.len() + part.len() > ANSWER_MAX {
-            return Err(Trouble::Final(Error::Answer("it is too long".to_owned())));
+        if bytes.len() + part.len() > RESPONSE_BYTES_MAX {
+            return Err(JoinFailure::Final(Error::Answer("it is too long".to_owned())));
         }
         bytes.extend_from_slice(&part);
     }
 
-    let unreadable = |error: serde_json::Error| Trouble::Final(Error::Answer(error.to_string()));
+    let unreadable =
+        |error: serde_json::Error| JoinFailure::Final(Error::Answer(error.to_string()));
     if status.is_success() {
         return serde_json::from_slice(&bytes).map_err(unreadable);
     }
 
-    let refused: Refused = serde_json::from_slice(&bytes)
-        .map_err(|_| Trouble::Here(format!("it answers {status}")))?;
+    let refused: JoinErrorResponse = serde_json::from_slice(&bytes)
+        .map_err(|_| JoinFailure::TryNext(format!("it answers {status}")))?;
     if status.is_server_error() {
-        return Err(Trouble::Here(refused.message));
+        return Err(JoinFailure::TryNext(refused.message));
     }
-    Err(Trouble::Final(Error::Refused { code: refused.code, message: refused.message }))
+    Err(JoinFailure::Final(Error::Refused { code: refused.code, message: refused.message }))
 }
 
 /// Returns the innermost error, because the outer errors only repeat the address.

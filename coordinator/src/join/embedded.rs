@@ -5,16 +5,19 @@
 //! start completes an interrupted one.
 
 use crate::engine::Engine;
-use crate::members::{Error, insist};
-use lote_core::state::machines::FIRST_POOL;
-use lote_core::state::{Action, Admission, ClusterSettings};
+use crate::members::{Error, propose_with_retry};
+use lote_core::state::per_machine::FIRST_POOL;
+use lote_core::state::{Action, AdmissionRequest, ClusterSettings};
 
 /// Returns the workers started by `lote up` that are not yet recorded as trusted or distrusted;
 /// call this before admitting them. Omits the other workers, so that a restart does not undo
 /// `lote host distrust`.
-pub fn undecided(engine: &Engine, own: &[Admission]) -> Vec<String> {
+pub fn workers_without_trust_decision(
+    engine: &Engine,
+    own_workers: &[AdmissionRequest],
+) -> Vec<String> {
     engine.read(|cluster| {
-        let peers = own.iter().map(|worker| worker.peer.clone());
+        let peers = own_workers.iter().map(|worker| worker.peer.clone());
         peers
             .filter(|peer| cluster.settings().is_none() || cluster.member(peer).is_none())
             .collect()
@@ -28,30 +31,31 @@ pub async fn prepare(
     undecided: Vec<String>,
     settings: Option<&ClusterSettings>,
 ) -> Result<(), Error> {
-    let was_opened = engine.read(|cluster| cluster.settings().is_some());
-    if was_opened || settings.is_some() {
+    let was_joinable = engine.read(|cluster| cluster.settings().is_some());
+    if was_joinable || settings.is_some() {
         // Trust these workers explicitly: once any worker is marked as trusted, only trusted
         // workers can authenticate their local users.
         for peer in undecided {
-            insist(engine, Action::HostTrust { peer, is_trusted: true }).await??;
+            propose_with_retry(engine, Action::HostTrust { peer, is_trusted: true }).await??;
         }
     }
 
     let Some(settings) = settings else { return Ok(()) };
     spread_first_pool(engine).await?;
-    if !was_opened {
-        insist(engine, Action::ClusterInit { settings: Box::new(settings.clone()) }).await??;
+    if !was_joinable {
+        propose_with_retry(engine, Action::ClusterInit { settings: Box::new(settings.clone()) })
+            .await??;
     }
     Ok(())
 }
 
 async fn spread_first_pool(engine: &Engine) -> Result<(), Error> {
-    let first = engine.read(|cluster| {
+    let first_pool = engine.read(|cluster| {
         let pool =
             cluster.pools(cluster.operator()?, None).find(|pool| pool.id.as_str() == FIRST_POOL)?;
         (!pool.spec.follows_machines).then(|| (pool.account, pool.id.clone()))
     });
-    if let Some((account, pool)) = first
+    if let Some((account, pool)) = first_pool
         && let Err(refusal) = engine.propose(account, Action::PoolSpread { pool }).await?
     {
         tracing::info!(%refusal, "the pool `{FIRST_POOL}` keeps its size");

@@ -3,7 +3,7 @@
 
 use super::authority::{Authority, hex};
 use libp2p::{Multiaddr, PeerId};
-use lote_core::state::Admission;
+use lote_core::state::AdmissionRequest;
 use lote_types::model::{MemberRole, Timestamp, TokenId};
 use serde::{Deserialize, Serialize};
 
@@ -22,7 +22,7 @@ const ADDRESS_MAX: usize = 256;
 /// A machine's request to join the cluster.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct Request {
+pub struct JoinRequest {
     pub token: String,
     /// The join token's secret, in hexadecimal.
     pub secret: String,
@@ -35,14 +35,14 @@ pub struct Request {
     pub date: Timestamp,
     /// The joining machine's public key, in base64.
     pub public_key: String,
-    /// The joining machine's signature of [`Request::statement`], in base64.
+    /// The joining machine's signature of [`JoinRequest::statement`], in base64.
     pub signature: String,
 }
 
 /// A cluster member, as listed in the answer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Member {
+pub struct ListedMember {
     pub peer: String,
     pub role: MemberRole,
     pub name: String,
@@ -52,13 +52,13 @@ pub struct Member {
 
 /// An account's key, to be written to the clients' settings file.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Account {
+pub struct AccountCredentials {
     pub name: String,
     /// The account key, in base64.
     pub key: String,
 }
 
-impl std::fmt::Debug for Account {
+impl std::fmt::Debug for AccountCredentials {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Account").field("name", &self.name).finish_non_exhaustive()
     }
@@ -67,29 +67,29 @@ impl std::fmt::Debug for Account {
 /// The answer to an accepted join request.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Answer {
+pub struct JoinResponse {
     pub cluster_id: String,
     pub lease_ms: u64,
     /// Certificate of the authority, PEM.
     pub ca_certificate: String,
     /// The coordinators.
-    pub members: Vec<Member>,
+    pub members: Vec<ListedMember>,
     /// For a new coordinator: its Raft member number.
     pub member: Option<u64>,
     /// For a new coordinator: the certificate authority's certificate and key.
     pub authority: Option<Authority>,
     /// For a new coordinator: the account to write to the clients' settings file.
-    pub account: Option<Account>,
+    pub account: Option<AccountCredentials>,
 }
 
 /// The answer to a refused join request.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Refused {
+pub struct JoinErrorResponse {
     pub code: String,
     pub message: String,
 }
 
-impl Request {
+impl JoinRequest {
     /// The text that the newcomer signs. It covers the whole request and the cluster, so that the
     /// signature cannot be reused elsewhere.
     pub fn statement(&self, authority: &[u8; 32]) -> String {
@@ -109,7 +109,7 @@ impl Request {
 
     /// Validates the request's format, and returns the requested admission. The error is a sentence
     /// for the user.
-    pub fn check(&self) -> Result<(TokenId, [u8; 32], Admission), String> {
+    pub fn check(&self) -> Result<(TokenId, [u8; 32], AdmissionRequest), String> {
         let token = self.token.parse::<TokenId>().map_err(|error| error.to_string())?;
         let secret =
             blake3::Hash::from_hex(&self.secret).map_err(|_| "the secret is not one".to_owned())?;
@@ -138,7 +138,7 @@ impl Request {
             return Err("a coordinator must say where it can be reached".to_owned());
         }
 
-        let admission = Admission {
+        let admission = AdmissionRequest {
             peer: self.peer.clone(),
             role: self.role,
             name: self.name.clone(),
@@ -153,8 +153,8 @@ impl Request {
 
 /// Checks that people can read and type a member's name.
 pub fn check_name(name: &str) -> Result<(), String> {
-    let good = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-    if (1..=NAME_MAX).contains(&name.len()) && name.chars().all(good) {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+    if (1..=NAME_MAX).contains(&name.len()) && name.chars().all(is_allowed) {
         return Ok(());
     }
     let shown: String = name.chars().take(NAME_MAX).collect();

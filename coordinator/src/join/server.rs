@@ -3,7 +3,8 @@
 
 use super::authority::Authority;
 use super::message::{
-    Account, Answer, BODY_MAX, BUILD_HEADER, CLOCK_SKEW_MAX_MS, Member, PATH, Refused, Request,
+    AccountCredentials, BODY_MAX, BUILD_HEADER, CLOCK_SKEW_MAX_MS, JoinErrorResponse, JoinRequest,
+    JoinResponse, ListedMember, PATH,
 };
 use super::throttle::Throttle;
 use super::token;
@@ -14,10 +15,10 @@ use actix_web::{HttpRequest, HttpResponse, web};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::future::BoxFuture;
-use lote_core::state::version::{SupportedVersions, Unsupported};
+use lote_core::state::cluster_version::{SupportedVersions, Unsupported};
 use lote_core::state::{
-    Action, Admission, ClusterVersion, MemberRecord, MembershipCode, Outcome, Refusal, RefusalCode,
-    Replacing, TokenClaim, keys, version,
+    Action, AdmissionRequest, ClusterVersion, CommandOutcome, MemberRecord, MembershipCode,
+    Refusal, RefusalCode, ReplacementMode, TokenClaim, cluster_version, keys,
 };
 use lote_shared::network::identity;
 use lote_types::model::MemberRole;
@@ -57,58 +58,59 @@ impl JoinPort {
     /// Returns the addresses of all coordinators' join ports, our own first. A join token works as
     /// long as one of them answers.
     pub fn addresses(&self) -> Vec<String> {
-        let others = self.engine.read(|cluster| {
-            let known =
+        let peers = self.engine.read(|cluster| {
+            let addresses =
                 cluster.coordinators().filter_map(|member| member.endpoints.as_ref()?.join.clone());
-            known.filter(|address| *address != self.address).collect::<Vec<_>>()
+            addresses.filter(|address| *address != self.address).collect::<Vec<_>>()
         });
-        std::iter::once(self.address.clone()).chain(others).take(token::ADDRESSES_MAX).collect()
+        std::iter::once(self.address.clone()).chain(peers).take(token::ADDRESSES_MAX).collect()
     }
 }
 
 /// A refusal of a join request: HTTP status, error code, message.
 struct JoinRefusal(StatusCode, String, String);
 
-fn no(status: StatusCode, code: &str, message: impl Into<String>) -> JoinRefusal {
+fn join_refusal(status: StatusCode, code: &str, message: impl Into<String>) -> JoinRefusal {
     JoinRefusal(status, code.to_owned(), message.into())
 }
 
 /// Registers the route for join requests.
-pub fn service(config: &mut web::ServiceConfig, doors: JoinPort) {
+pub fn service(config: &mut web::ServiceConfig, join_port: JoinPort) {
     let resource = web::resource(PATH)
-        .app_data(web::Data::new(doors))
+        .app_data(web::Data::new(join_port))
         .app_data(web::Data::new(Mutex::new(Throttle::default())))
         .app_data(web::PayloadConfig::new(BODY_MAX))
-        .route(web::post().to(join));
+        .route(web::post().to(handle_join));
     config.service(resource);
 }
 
-async fn join(
+async fn handle_join(
     request: HttpRequest,
     body: web::Bytes,
-    doors: web::Data<JoinPort>,
+    join_port: web::Data<JoinPort>,
     throttle: web::Data<Mutex<Throttle>>,
 ) -> HttpResponse {
     let caller =
         request.peer_addr().map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |address| address.ip());
     let now_ms = clock::monotonic_ms();
-    let asked = read(&body);
+    let parsed = parse_request(&body);
 
     // A caller with a valid token is never throttled, however many other attempts fail.
-    let is_invited = asked.as_ref().is_ok_and(|asked| is_good(&asked.claim, &doors));
-    let wait_ms = if is_invited { None } else { throttle.lock().wait_ms(caller, now_ms) };
+    let has_valid_token =
+        parsed.as_ref().is_ok_and(|parsed| is_token_valid(&parsed.claim, &join_port));
+    let wait_ms = if has_valid_token { None } else { throttle.lock().wait_ms(caller, now_ms) };
 
     let outcome = match wait_ms {
         Some(wait_ms) => {
             let message =
                 format!("too many failed tries from {caller}; wait {} s", wait_ms.div_ceil(1000));
-            Err(no(StatusCode::TOO_MANY_REQUESTS, "TooManyTries", message))
+            Err(join_refusal(StatusCode::TOO_MANY_REQUESTS, "TooManyTries", message))
         }
         None => {
             let build = request.headers().get(BUILD_HEADER).and_then(|text| text.to_str().ok());
-            match asked {
-                Ok(asked) => answer(asked, build, &doors).await,
-                Err(no) => Err(no),
+            match parsed {
+                Ok(parsed) => admit_member(parsed, build, &join_port).await,
+                Err(refusal) => Err(refusal),
             }
         }
     };
@@ -121,21 +123,22 @@ async fn join(
             }
             // Log the message quoted, because it can contain untrusted input.
             tracing::warn!(%caller, %code, why = ?message, "refused a request to join the cluster");
-            HttpResponse::build(status).json(Refused { code, message })
+            HttpResponse::build(status).json(JoinErrorResponse { code, message })
         }
     }
 }
 
 /// A well-formed join request.
 struct ParsedJoin {
-    request: Request,
+    request: JoinRequest,
     claim: TokenClaim,
-    admission: Admission,
+    admission: AdmissionRequest,
 }
 
-fn read(body: &[u8]) -> Result<ParsedJoin, JoinRefusal> {
-    let malformed = |why: String| no(StatusCode::BAD_REQUEST, "InvalidRequest", why);
-    let request: Request =
+fn parse_request(body: &[u8]) -> Result<ParsedJoin, JoinRefusal> {
+    let malformed =
+        |reason: String| join_refusal(StatusCode::BAD_REQUEST, "InvalidRequest", reason);
+    let request: JoinRequest =
         serde_json::from_slice(body).map_err(|error| malformed(error.to_string()))?;
     let (token, secret, admission) = request.check().map_err(malformed)?;
     Ok(ParsedJoin {
@@ -145,82 +148,86 @@ fn read(body: &[u8]) -> Result<ParsedJoin, JoinRefusal> {
     })
 }
 
-fn is_good(claim: &TokenClaim, doors: &JoinPort) -> bool {
-    doors.engine.read(|cluster| {
+fn is_token_valid(claim: &TokenClaim, join_port: &JoinPort) -> bool {
+    join_port.engine.read(|cluster| {
         let now = cluster.clock();
-        let mut known =
-            cluster.tokens().filter(|known| known.id == claim.token && known.is_good(now));
-        known.any(|known| known.secret_hash == claim.secret_hash)
+        let mut token =
+            cluster.tokens().filter(|token| token.id == claim.token && token.is_usable(now));
+        token.any(|token| token.secret_hash == claim.secret_hash)
     })
 }
 
 /// Checks a join request and admits the new member. `build` is the value of the request's build
 /// header.
-async fn answer(
-    asked: ParsedJoin,
+async fn admit_member(
+    parsed: ParsedJoin,
     build: Option<&str>,
-    doors: &JoinPort,
-) -> Result<Answer, JoinRefusal> {
-    let ParsedJoin { request, claim, admission } = asked;
-    let internal = |why: String| no(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", why);
-    let authority = doors.authority.fingerprint().map_err(|error| internal(error.to_string()))?;
-    prove(&request, &authority)?;
+    join_port: &JoinPort,
+) -> Result<JoinResponse, JoinRefusal> {
+    let ParsedJoin { request, claim, admission } = parsed;
+    let internal =
+        |reason: String| join_refusal(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", reason);
+    let authority =
+        join_port.authority.fingerprint().map_err(|error| internal(error.to_string()))?;
+    verify_identity(&request, &authority)?;
 
     if admission.role == MemberRole::Coordinator {
-        if doors.is_embedded {
-            return Err(no(StatusCode::CONFLICT, "NotJoinable", ONLY_WORKERS));
+        if join_port.is_embedded {
+            return Err(join_refusal(StatusCode::CONFLICT, "NotJoinable", ONLY_WORKERS));
         }
-        let judged = judge_build(build, doors.engine.version());
-        judged.map_err(|why| no(StatusCode::CONFLICT, "VersionNotSupported", why.to_string()))?;
+        let supported = check_build(build, join_port.engine.version());
+        supported.map_err(|reason| {
+            join_refusal(StatusCode::CONFLICT, "VersionNotSupported", reason.to_string())
+        })?;
     }
 
     let role = admission.role;
     let is_replacing = admission.replaces.is_some();
     if let Some(replaced) = &admission.replaces {
-        let peer = doors.engine.read(|cluster| {
-            let is_it =
+        let peer = join_port.engine.read(|cluster| {
+            let is_replaced =
                 |member: &&MemberRecord| member.peer == *replaced || member.name == *replaced;
-            cluster.coordinators().find(is_it).map(|member| member.peer.clone())
+            cluster.coordinators().find(is_replaced).map(|member| member.peer.clone())
         });
         if let Some(peer) = peer
-            && (doors.answers.0)(peer).await
+            && (join_port.answers.0)(peer).await
         {
-            let why = format!(
+            let reason = format!(
                 "coordinator `{replaced}` runs and answers; stop it before another one takes its \
                  place"
             );
-            return Err(no(StatusCode::CONFLICT, "MemberAnswers", why));
+            return Err(join_refusal(StatusCode::CONFLICT, "MemberAnswers", reason));
         }
     }
 
     let token = Some(claim);
     let admission = Box::new(admission);
     let unavailable = |error: Unavailable| {
-        no(StatusCode::SERVICE_UNAVAILABLE, "ServerBusy", format!("{error}; ask again"))
+        join_refusal(StatusCode::SERVICE_UNAVAILABLE, "ServerBusy", format!("{error}; ask again"))
     };
     let admit = |replacing| Action::MemberAdmit { token, admission, replacing };
     let reply = if is_replacing {
-        members::take_out(&doors.engine, admit(Replacing::InTwoSteps)).await
+        members::propose_removal(&join_port.engine, admit(ReplacementMode::InTwoSteps)).await
     } else {
-        doors.engine.propose(keys::CLUSTER, admit(Replacing::AtOnce)).await
+        join_port.engine.propose(keys::CLUSTER, admit(ReplacementMode::AtOnce)).await
     };
     let reply = reply.map_err(unavailable)?;
-    let Outcome::MemberAdmitted { member } = reply.map_err(refused)? else {
+    let CommandOutcome::MemberAdmitted { member } = reply.map_err(translate_refusal)? else {
         return Err(internal("the state answered something else".to_owned()));
     };
 
-    doors.engine.read(|cluster| {
+    join_port.engine.read(|cluster| {
         let missing = || internal("this cluster has no settings".to_owned());
         let settings = cluster.settings().ok_or_else(missing)?;
         let is_coordinator = role == MemberRole::Coordinator;
         let account =
             cluster.accounts().next().filter(|_| is_coordinator).and_then(|(_, record)| {
-                Some(Account {
+                Some(AccountCredentials {
                     name: record.name.clone(),
                     key: STANDARD.encode(record.keys.first()?),
                 })
             });
-        let members = cluster.coordinators().map(|member| Member {
+        let members = cluster.coordinators().map(|member| ListedMember {
             peer: member.peer.clone(),
             role: member.role,
             name: member.name.clone(),
@@ -228,13 +235,13 @@ async fn answer(
             member: member.member,
         });
 
-        Ok(Answer {
+        Ok(JoinResponse {
             cluster_id: settings.cluster_id.clone(),
             lease_ms: settings.lease_ms,
             ca_certificate: settings.ca_certificate.clone(),
             members: members.collect(),
             member,
-            authority: is_coordinator.then(|| Authority::clone(&doors.authority)),
+            authority: is_coordinator.then(|| Authority::clone(&join_port.authority)),
             account,
         })
     })
@@ -242,21 +249,22 @@ async fn answer(
 
 /// Checks that a joining coordinator's build supports the cluster version, since all coordinators
 /// apply the same log. Workers need no such check: they have their own protocol with coordinators.
-pub(super) fn judge_build(build: Option<&str>, cluster: ClusterVersion) -> Result<(), Unsupported> {
-    let told = build.and_then(version::parse_build_text);
+pub(super) fn check_build(build: Option<&str>, cluster: ClusterVersion) -> Result<(), Unsupported> {
+    let reported = build.and_then(cluster_version::parse_build_text);
     // If a coordinator does not report its build, assume that it supports only cluster version 1.
-    let nothing = SupportedVersions { oldest: ClusterVersion(1), newest: ClusterVersion(1) };
-    let (software, supported) = told.unwrap_or_else(|| ("of this newcomer".to_owned(), nothing));
+    let only_version_1 = SupportedVersions { oldest: ClusterVersion(1), newest: ClusterVersion(1) };
+    let (software, supported) =
+        reported.unwrap_or_else(|| ("of this newcomer".to_owned(), only_version_1));
     supported.check(&software, cluster)
 }
 
 /// Verifies that the request is recent and signed with the key of the peer id that it names.
-fn prove(request: &Request, authority: &[u8; 32]) -> Result<(), JoinRefusal> {
+fn verify_identity(request: &JoinRequest, authority: &[u8; 32]) -> Result<(), JoinRefusal> {
     let now = clock::wall();
     if now.since_ms(request.date).max(request.date.since_ms(now)) > CLOCK_SKEW_MAX_MS {
         let message =
             format!("your clock says {}, ours {now}; set the one that is wrong", request.date);
-        return Err(no(StatusCode::FORBIDDEN, "ClockSkew", message));
+        return Err(join_refusal(StatusCode::FORBIDDEN, "ClockSkew", message));
     }
 
     let proof = || {
@@ -271,12 +279,16 @@ fn prove(request: &Request, authority: &[u8; 32]) -> Result<(), JoinRefusal> {
     }
 
     let message = format!("the request is not signed by {}, for whom it asks", request.peer);
-    Err(no(StatusCode::FORBIDDEN, "IdentityNotProven", message))
+    Err(join_refusal(StatusCode::FORBIDDEN, "IdentityNotProven", message))
 }
 
-fn refused(refusal: Refusal) -> JoinRefusal {
+fn translate_refusal(refusal: Refusal) -> JoinRefusal {
     let RefusalCode::Membership(code) = refusal.code else {
-        return no(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", refusal.to_string());
+        return join_refusal(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            "InternalError",
+            refusal.to_string(),
+        );
     };
 
     let status = match code {
@@ -284,8 +296,8 @@ fn refused(refusal: Refusal) -> JoinRefusal {
             StatusCode::CONFLICT
         }
         MembershipCode::MemberNotFound => StatusCode::NOT_FOUND,
-        _ if members::waits(refusal.code) => StatusCode::SERVICE_UNAVAILABLE,
+        _ if members::is_transient(refusal.code) => StatusCode::SERVICE_UNAVAILABLE,
         _ => StatusCode::FORBIDDEN,
     };
-    no(status, &format!("{code:?}"), refusal.detail)
+    join_refusal(status, &format!("{code:?}"), refusal.detail)
 }

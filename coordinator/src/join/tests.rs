@@ -1,25 +1,25 @@
 //! Tokens, certificates, the pinned client, and joining over a real socket.
 
 use super::authority::{Authority, ServerCertificate, hex};
-use super::client::{self, Newcomer};
-use super::message::Request;
+use super::client::{self, JoiningMember};
+use super::message::JoinRequest;
 use super::server::{self, JoinPort};
 use super::throttle::Throttle;
-use super::token::{Error as TokenError, Token, hash};
+use super::token::{Error as TokenError, JoinToken, hash};
 use crate::clock;
 use crate::engine::{Engine, direct};
-use crate::store::MemoryStore;
+use crate::sled_store::MemoryStore;
 use actix_web::{App, HttpServer};
 use lote_core::state::{Action, Cluster, ClusterSettings, ClusterVersion, keys};
-use lote_shared::network::Identity;
+use lote_shared::network::PeerIdentity;
 use lote_types::model::{MemberRole, Timestamp, TokenId};
 use std::net::TcpListener;
 use std::sync::Arc;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
-fn token(authority: [u8; 32], addresses: &[String]) -> Token {
-    Token {
+fn token(authority: [u8; 32], addresses: &[String]) -> JoinToken {
+    JoinToken {
         id: TokenId(0xfeed),
         role: MemberRole::Worker,
         secret: [3; 32],
@@ -32,24 +32,24 @@ fn token(authority: [u8; 32], addresses: &[String]) -> Token {
 fn a_token_reads_back_and_a_bad_copy_says_what_is_wrong() {
     let good = token([9; 32], &["10.0.0.1:11012".to_owned(), "[::1]:11012".to_owned()]);
     let text = good.text().unwrap();
-    assert_eq!(Token::parse(&text), Ok(good.clone()));
-    assert_eq!(Token::parse(&format!(" {text}\n")), Ok(good));
+    assert_eq!(JoinToken::parse(&text), Ok(good.clone()));
+    assert_eq!(JoinToken::parse(&format!(" {text}\n")), Ok(good));
     assert!(text.bytes().all(|byte| byte.is_ascii_graphic()), "{text}");
     for cut in [text.len() - 1, text.len() - 8, "lote1.".len()] {
-        assert!(matches!(Token::parse(&text[..cut]), Err(TokenError::Damaged(_))), "{cut}");
+        assert!(matches!(JoinToken::parse(&text[..cut]), Err(TokenError::Damaged(_))), "{cut}");
     }
     for at in "lote1.".len()..text.len() {
         let mut bytes = text.clone().into_bytes();
         bytes[at] = if bytes[at] == b'A' { b'B' } else { b'A' };
-        let bad = Token::parse(std::str::from_utf8(&bytes).unwrap());
+        let bad = JoinToken::parse(std::str::from_utf8(&bytes).unwrap());
         assert!(matches!(bad, Err(TokenError::Damaged(_))), "{at}: {bad:?}");
     }
     for text in ["", "hello", "lote.x", "lote0.AAAA", "lote1"] {
-        assert_eq!(Token::parse(text), Err(TokenError::NotAToken), "{text}");
+        assert_eq!(JoinToken::parse(text), Err(TokenError::NotAToken), "{text}");
     }
-    assert_eq!(Token::parse("lote2.AAAA"), Err(TokenError::Newer("lote2".to_owned())));
+    assert_eq!(JoinToken::parse("lote2.AAAA"), Err(TokenError::Newer("lote2".to_owned())));
     let nowhere = token([9; 32], &[]).text().unwrap();
-    assert_eq!(Token::parse(&nowhere), Err(TokenError::NoAddress));
+    assert_eq!(JoinToken::parse(&nowhere), Err(TokenError::NoAddress));
     assert!(!format!("{:?}", token([9; 32], &[])).contains("secret"));
 }
 
@@ -146,7 +146,7 @@ impl Port {
         Port { engine, authority, address }
     }
 
-    fn token(&self) -> Token {
+    fn token(&self) -> JoinToken {
         token(self.authority.fingerprint().unwrap(), std::slice::from_ref(&self.address))
     }
 }
@@ -160,19 +160,19 @@ fn a_coordinator_of_a_build_that_cannot_work_here_is_sent_away() {
         (Some("0.2.0/1-2"), 3, false),
         (Some("0.9.0/3-4"), 2, false),
     ] {
-        let judged = server::judge_build(build, ClusterVersion(cluster));
+        let judged = server::check_build(build, ClusterVersion(cluster));
         assert_eq!(judged.is_ok(), good, "{build:?} in {cluster}: {judged:?}");
     }
 }
 
-fn newcomer() -> Newcomer {
-    Newcomer { name: "w1".to_owned(), machine: "abc".to_owned(), ..Newcomer::default() }
+fn newcomer() -> JoiningMember {
+    JoiningMember { name: "w1".to_owned(), machine: "abc".to_owned(), ..JoiningMember::default() }
 }
 
 #[actix::test]
 async fn a_newcomer_joins_once_and_again_after_a_lost_answer() {
     let port = Port::start(0).await;
-    let identity = Identity::ephemeral();
+    let identity = PeerIdentity::ephemeral();
     let mut token = port.token();
     // Nothing listens at the first address.
     token.addresses.insert(0, "127.0.0.1:1".to_owned());
@@ -185,10 +185,12 @@ async fn a_newcomer_joins_once_and_again_after_a_lost_answer() {
         assert_eq!(answer.ca_certificate, port.authority.certificate);
         assert!(answer.authority.is_none() && answer.account.is_none(), "a worker gets no keys");
     }
-    let other =
-        client::join(&token, &Identity::ephemeral(), &newcomer()).await.unwrap_err().to_string();
+    let other = client::join(&token, &PeerIdentity::ephemeral(), &newcomer())
+        .await
+        .unwrap_err()
+        .to_string();
     assert!(other.contains("used as often") && other.contains("TokenUsedUp"), "{other}");
-    let guessed = Token { secret: [4; 32], ..token };
+    let guessed = JoinToken { secret: [4; 32], ..token };
     let guessed = client::join(&guessed, &identity, &newcomer()).await.unwrap_err().to_string();
     assert!(guessed.contains("TokenNotFound"), "{guessed}");
     assert_eq!(port.engine.read(|cluster| cluster.allowed().count()), 1);
@@ -199,8 +201,10 @@ async fn a_server_of_another_authority_or_out_of_date_is_not_told_the_secret() {
     let port = Port::start(0).await;
     let mut token = port.token();
     token.authority = [1; 32];
-    let error =
-        client::join(&token, &Identity::ephemeral(), &newcomer()).await.unwrap_err().to_string();
+    let error = client::join(&token, &PeerIdentity::ephemeral(), &newcomer())
+        .await
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("another cluster"), "{error}");
     // A forger who has the authority's certificate but not its key.
     let forger = Authority {
@@ -215,11 +219,13 @@ async fn a_server_of_another_authority_or_out_of_date_is_not_told_the_secret() {
     actix::spawn(
         server.listen_rustls_0_23(listener, rustls::ServerConfig::clone(&tls)).unwrap().run(),
     );
-    let error =
-        client::join(&forged, &Identity::ephemeral(), &newcomer()).await.unwrap_err().to_string();
+    let error = client::join(&forged, &PeerIdentity::ephemeral(), &newcomer())
+        .await
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("invalid peer certificate"), "{error}");
     let old = Port::start(60).await;
-    let error = client::join(&old.token(), &Identity::ephemeral(), &newcomer())
+    let error = client::join(&old.token(), &PeerIdentity::ephemeral(), &newcomer())
         .await
         .unwrap_err()
         .to_string();
@@ -227,26 +233,26 @@ async fn a_server_of_another_authority_or_out_of_date_is_not_told_the_secret() {
     assert_eq!(old.engine.read(|cluster| cluster.allowed().count()), 0);
 }
 
-fn token_at(port: &Port, address: String) -> Token {
-    Token { addresses: vec![address], ..port.token() }
+fn token_at(port: &Port, address: String) -> JoinToken {
+    JoinToken { addresses: vec![address], ..port.token() }
 }
 
 #[actix::test]
 async fn nobody_joins_for_somebody_else() {
     let port = Port::start(0).await;
-    let ours = Identity::ephemeral();
-    let theirs = Identity::ephemeral();
+    let ours = PeerIdentity::ephemeral();
+    let theirs = PeerIdentity::ephemeral();
     let token = port.token();
     let http = reqwest::Client::builder()
         .no_proxy()
-        .use_preconfigured_tls(super::pin::client(token.authority).unwrap())
+        .use_preconfigured_tls(super::pin::client_config(token.authority).unwrap())
         .build()
         .unwrap();
     let url = format!("https://{}/lote/join", port.address);
     let base64 =
         |bytes: Vec<u8>| base64::Engine::encode(&base64::engine::general_purpose::STANDARD, bytes);
-    let request = |edit: fn(&mut Request)| {
-        let mut request = Request {
+    let request = |edit: fn(&mut JoinRequest)| {
+        let mut request = JoinRequest {
             token: token.id.to_string(),
             secret: hex(&token.secret),
             peer: ours.peer().to_string(),

@@ -5,19 +5,19 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use lote_types::model::{NodeKey, Timestamp};
-use lote_types::protocol::files::{Entry, Error, Login, Properties};
+use lote_types::protocol::files::{Error, LoginChange, NodeFileEntry, NodeFileProperties};
 
 /// An opened file: its properties, and exactly `length` bytes from `start`.
-pub struct Content {
-    pub properties: Properties,
+pub struct NodeFileContent {
+    pub properties: NodeFileProperties,
     pub start: u64,
     pub length: u64,
     pub bytes: BoxStream<'static, Result<Bytes, std::io::Error>>,
 }
 
-impl std::fmt::Debug for Content {
+impl std::fmt::Debug for NodeFileContent {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Content { properties, start, length, .. } = self;
+        let NodeFileContent { properties, start, length, .. } = self;
         write!(f, "Content {{ {properties:?}, {length} bytes from {start} }}")
     }
 }
@@ -26,8 +26,8 @@ impl std::fmt::Debug for Content {
 /// the host checks them again. A host that is not connected is [`Error::NodeUnavailable`], within
 /// two seconds.
 #[async_trait]
-pub trait NodeFiles: Send + Sync + 'static {
-    async fn stat(&self, node: NodeKey, path: &str) -> Result<Properties, Error>;
+pub trait NodeFileAccess: Send + Sync + 'static {
+    async fn stat(&self, node: NodeKey, path: &str) -> Result<NodeFileProperties, Error>;
 
     /// Reads the current bytes `start .. end` of a file. `end` is exclusive and clamped to the
     /// length; `None` reads to the end. Dropping the stream ends the transfer, and a slow reader
@@ -38,34 +38,39 @@ pub trait NodeFiles: Send + Sync + 'static {
         path: &str,
         start: u64,
         end: Option<u64>,
-    ) -> Result<Content, Error>;
+    ) -> Result<NodeFileContent, Error>;
 
     /// Lists up to `max` entries below a directory, sorted by name, and returns whether more exist.
     /// The names are relative to the directory, start with `prefix` and sort after `after`.
-    async fn list(&self, node: NodeKey, listing: Listing) -> Result<(Vec<Entry>, bool), Error>;
+    async fn list(
+        &self,
+        node: NodeKey,
+        listing: NodeFileListRequest,
+    ) -> Result<(Vec<NodeFileEntry>, bool), Error>;
 
     async fn delete(&self, node: NodeKey, path: &str, recursive: bool) -> Result<(), Error>;
 
     /// Starts uploading the logs of a node and its tasks. Returns the number of log files.
-    async fn upload_logs(&self, node: NodeKey, logs: Logs) -> Result<u32, Error>;
+    async fn upload_logs(&self, node: NodeKey, logs: LogUploadRequest) -> Result<u32, Error>;
 
     /// Changes who may log in to a node.
-    async fn login(&self, node: NodeKey, login: Login) -> Result<(), Error>;
+    async fn login(&self, node: NodeKey, login: LoginChange) -> Result<(), Error>;
 }
 
 /// A request to upload logs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Logs {
-    /// The container's URL, in the stored form of [`crate::data::identity_url`].
+pub struct LogUploadRequest {
+    /// The container's URL, in the stored form of [`crate::chunks::identity_url`].
     pub container: String,
     pub directory: String,
     pub from: Timestamp,
     pub until: Timestamp,
 }
 
-/// A request for a file list, with the fields of [`lote_types::protocol::files::Operation::List`].
+/// A request for a file list, with the fields of
+/// [`lote_types::protocol::files::NodeFileOperation::List`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Listing {
+pub struct NodeFileListRequest {
     /// Directory, relative to the node's root; empty = the root.
     pub path: String,
     pub prefix: String,
@@ -79,16 +84,26 @@ pub struct Listing {
 pub struct NoFiles;
 
 #[async_trait]
-impl NodeFiles for NoFiles {
-    async fn stat(&self, _: NodeKey, _: &str) -> Result<Properties, Error> {
+impl NodeFileAccess for NoFiles {
+    async fn stat(&self, _: NodeKey, _: &str) -> Result<NodeFileProperties, Error> {
         Err(Error::NodeUnavailable)
     }
 
-    async fn read(&self, _: NodeKey, _: &str, _: u64, _: Option<u64>) -> Result<Content, Error> {
+    async fn read(
+        &self,
+        _: NodeKey,
+        _: &str,
+        _: u64,
+        _: Option<u64>,
+    ) -> Result<NodeFileContent, Error> {
         Err(Error::NodeUnavailable)
     }
 
-    async fn list(&self, _: NodeKey, _: Listing) -> Result<(Vec<Entry>, bool), Error> {
+    async fn list(
+        &self,
+        _: NodeKey,
+        _: NodeFileListRequest,
+    ) -> Result<(Vec<NodeFileEntry>, bool), Error> {
         Err(Error::NodeUnavailable)
     }
 
@@ -96,11 +111,11 @@ impl NodeFiles for NoFiles {
         Err(Error::NodeUnavailable)
     }
 
-    async fn upload_logs(&self, _: NodeKey, _: Logs) -> Result<u32, Error> {
+    async fn upload_logs(&self, _: NodeKey, _: LogUploadRequest) -> Result<u32, Error> {
         Err(Error::NodeUnavailable)
     }
 
-    async fn login(&self, _: NodeKey, _: Login) -> Result<(), Error> {
+    async fn login(&self, _: NodeKey, _: LoginChange) -> Result<(), Error> {
         Err(Error::NodeUnavailable)
     }
 }

@@ -3,6 +3,6 @@
 pub(super) mod applied;
 pub(super) mod applier;
 pub(super) mod build;
-pub(super) mod machine;
+pub(super) mod command_machine;
 pub(super) mod snapshot;
 pub(super) mod state_machine;

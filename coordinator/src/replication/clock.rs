@@ -13,7 +13,7 @@ const JUMP_MAX_US: u64 = 1_000_000;
 
 /// A reading of both clocks of a machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Reading {
+pub struct TimeReading {
     pub wall: Timestamp,
     /// Monotonic time in microseconds since an arbitrary moment. It is valid only within this
     /// process.
@@ -42,7 +42,7 @@ impl ClockCore {
 
     /// Records the timestamp of another member's entry. If this member leads next, it continues
     /// from that timestamp, with the usual limit on jumps.
-    pub fn observe(&mut self, stamp: Timestamp, now: Reading) {
+    pub fn observe(&mut self, stamp: Timestamp, now: TimeReading) {
         let stamp_us = stamp.0.saturating_mul(1_000);
         if stamp_us > self.last_us {
             self.last_us = stamp_us;
@@ -51,14 +51,14 @@ impl ClockCore {
     }
 
     /// Returns the timestamp for a new log entry.
-    pub fn stamp(&mut self, now: Reading) -> Timestamp {
+    pub fn stamp(&mut self, now: TimeReading) -> Timestamp {
         let wall_us = now.wall.0.saturating_mul(1_000);
         self.last_us = match self.last_monotonic_us {
             None => wall_us.max(self.last_us),
-            Some(before) => {
-                let passed_us = now.monotonic_us.saturating_sub(before);
-                let slowest = self.last_us.saturating_add(passed_us / 2);
-                let fastest = self.last_us.saturating_add(passed_us).saturating_add(JUMP_MAX_US);
+            Some(previous_us) => {
+                let elapsed_us = now.monotonic_us.saturating_sub(previous_us);
+                let slowest = self.last_us.saturating_add(elapsed_us / 2);
+                let fastest = self.last_us.saturating_add(elapsed_us).saturating_add(JUMP_MAX_US);
                 wall_us.clamp(slowest, fastest)
             }
         };
@@ -69,43 +69,43 @@ impl ClockCore {
 }
 
 /// The driver's source of time.
-pub trait Time: Send + Sync + 'static {
-    fn read(&self) -> Reading;
+pub trait TimeSource: Send + Sync + 'static {
+    fn read(&self) -> TimeReading;
 }
 
 /// The clocks of this machine.
 #[derive(Debug)]
-pub struct SystemTime {
+pub struct SystemClocks {
     start: Instant,
 }
 
-impl Default for SystemTime {
+impl Default for SystemClocks {
     #[expect(clippy::disallowed_methods, reason = "Raft's driver reads time through this door")]
-    fn default() -> SystemTime {
-        SystemTime { start: Instant::now() }
+    fn default() -> SystemClocks {
+        SystemClocks { start: Instant::now() }
     }
 }
 
-impl Time for SystemTime {
-    fn read(&self) -> Reading {
+impl TimeSource for SystemClocks {
+    fn read(&self) -> TimeReading {
         let monotonic_us = u64::try_from(self.start.elapsed().as_micros()).unwrap_or(u64::MAX);
-        Reading { wall: crate::clock::wall(), monotonic_us }
+        TimeReading { wall: crate::clock::wall(), monotonic_us }
     }
 }
 
 /// A time source that adds an offset to the wall clock. Log timestamps run ahead by this offset
 /// after an operator has set the cluster's time back.
 pub struct OffsetTime {
-    pub time: Arc<dyn Time>,
+    pub time: Arc<dyn TimeSource>,
     pub offset_ms: Arc<AtomicI64>,
 }
 
-impl Time for OffsetTime {
-    fn read(&self) -> Reading {
+impl TimeSource for OffsetTime {
+    fn read(&self) -> TimeReading {
         let reading = self.time.read();
         let wall =
             Timestamp(reading.wall.0.saturating_add_signed(self.offset_ms.load(Ordering::Relaxed)));
-        Reading { wall, ..reading }
+        TimeReading { wall, ..reading }
     }
 }
 
@@ -120,7 +120,7 @@ mod tests {
         readings
             .iter()
             .map(|&(wall, monotonic)| {
-                let now = Reading { wall: Timestamp(wall), monotonic_us: monotonic * 1_000 };
+                let now = TimeReading { wall: Timestamp(wall), monotonic_us: monotonic * 1_000 };
                 clock.stamp(now).0
             })
             .collect()
@@ -163,10 +163,17 @@ mod tests {
             ("a clock that is an hour behind", 1_000, 700, 50_350),
         ] {
             let mut clock = ClockCore::new(Timestamp(10));
-            clock.observe(Timestamp(50_000), Reading { wall: Timestamp(0), monotonic_us: 5_000 });
+            clock.observe(
+                Timestamp(50_000),
+                TimeReading { wall: Timestamp(0), monotonic_us: 5_000 },
+            );
             // An older stamp is ignored.
-            clock.observe(Timestamp(40_000), Reading { wall: Timestamp(0), monotonic_us: 6_000 });
-            let now = Reading { wall: Timestamp(wall), monotonic_us: 5_000 + passed_ms * 1_000 };
+            clock.observe(
+                Timestamp(40_000),
+                TimeReading { wall: Timestamp(0), monotonic_us: 6_000 },
+            );
+            let now =
+                TimeReading { wall: Timestamp(wall), monotonic_us: 5_000 + passed_ms * 1_000 };
             assert_eq!(clock.stamp(now), Timestamp(expected), "{what}");
         }
     }
@@ -177,7 +184,7 @@ mod tests {
         let mut last = Timestamp(0);
         for step in 0..=2_000 {
             // The wall clock is stuck; a timestamp is taken every half millisecond.
-            last = clock.stamp(Reading { wall: Timestamp(1_000), monotonic_us: step * 500 });
+            last = clock.stamp(TimeReading { wall: Timestamp(1_000), monotonic_us: step * 500 });
         }
         assert_eq!(last, Timestamp(1_500));
     }
@@ -189,7 +196,7 @@ mod tests {
             let (mut last, mut monotonic_ms) = (None, 0);
             for (wall, passed_ms) in readings {
                 monotonic_ms += passed_ms;
-                let stamp = clock.stamp(Reading { wall: Timestamp(wall), monotonic_us: monotonic_ms * 1_000 });
+                let stamp = clock.stamp(TimeReading { wall: Timestamp(wall), monotonic_us: monotonic_ms * 1_000 });
                 proptest::prop_assert!(stamp.0 >= 500);
                 if let Some(last) = last {
                     proptest::prop_assert!(stamp.0 >= last && stamp.0 <= last + passed_ms + 1_000 + 1);

@@ -13,7 +13,7 @@
 //!
 //! **When the leader is lost**, the batch in flight may or may not be applied. It returns to the
 //! front of the queue and is sent to the next leader with the same idempotency keys, until it is
-//! answered or [`Parts::give_up_after`] has passed. Requests forwarded by other members are
+//! answered or [`DriverParts::give_up_after`] has passed. Requests forwarded by other members are
 //! rejected; those members retry them in the same way.
 //!
 //! **Reads** are batched too: one read-index request (is the leader still leading, and at which
@@ -27,22 +27,22 @@
 //! [`COMMANDS_MAX`]: super::types::COMMANDS_MAX
 //! [`COMMAND_BYTES_MAX`]: super::types::COMMAND_BYTES_MAX
 
-mod leading;
 mod proposals;
 mod reads;
+mod takeover;
 
-use self::leading::reign_led;
 use self::proposals::BatchInFlight;
-use self::reads::Question;
-use super::apply::applier::Position;
-use super::clock::{ClockCore, Time};
-use super::due::{Due, Read};
-use super::folder::room::Gate;
-use super::peers::forward::{EngineAnswer, EngineQuestion, Forwarded};
-use super::peers::transport::{Links, peer_of};
-use super::types::{COMMANDS_MAX, Member, MemberId, Types};
-use super::waiting::{ProposalQueue, QueuedProposal};
-use crate::engine::{Request, Unavailable};
+use self::reads::ReadIndexInFlight;
+use self::takeover::elected_term;
+use super::apply::applier::AppliedPosition;
+use super::clock::{ClockCore, TimeSource};
+use super::data_dir::disk_space::WriteGate;
+use super::peers::forward::{EngineRequest, EngineResponse, ForwardedRequest};
+use super::peers::transport::{PeerLinks, parse_peer_id};
+use super::pending_replies::{PendingReplies, WaitingRead};
+use super::proposal_queue::{ProposalQueue, QueuedProposal};
+use super::types::{COMMANDS_MAX, MemberId, RaftMember, RaftTypes};
+use crate::engine::{DriverRequest, Unavailable};
 use crate::leadership::Leadership;
 use futures::future::{BoxFuture, OptionFuture};
 use lote_core::state::command;
@@ -55,79 +55,79 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 
 /// How long a caller waits while the cluster has no leader.
-pub const GIVE_UP_AFTER: Duration = Duration::from_secs(10);
+pub const NO_LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a stopping driver waits for its last entry.
-const FINISH_WITHIN: Duration = Duration::from_secs(2);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before retrying a failed request with the same leader.
-const RETRY_AFTER: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Interval between deadline checks.
-const TICK: Duration = Duration::from_millis(50);
+const TICK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Maximum number of batches that the leader has answered but this member has not applied yet. At
 /// this limit, no new batch is sent.
-const DUE_MAX: usize = 64;
+const PENDING_REPLIES_MAX: usize = 64;
 
-type Metrics = RaftServerMetrics<MemberId, Member>;
+type Metrics = RaftServerMetrics<MemberId, RaftMember>;
 
 /// A period of leadership: the term and the leader.
 type TermAndLeader = (u64, MemberId);
 
 /// The driver's dependencies.
-pub struct Parts<C: Types> {
+pub struct DriverParts<C: RaftTypes> {
     pub raft: Raft<C>,
     /// The source of entry timestamps. It continues from the last timestamp in the log.
     pub clock: ClockCore,
-    pub time: Arc<dyn Time>,
+    pub time: Arc<dyn TimeSource>,
     /// This member's applied position.
-    pub position: watch::Receiver<Position>,
+    pub position: watch::Receiver<AppliedPosition>,
     /// Entries up to this index were in the log at startup, so their timestamps do not indicate the
     /// current time.
     pub replayed: u64,
     /// Connections to the other members; `None` without a network.
-    pub links: Option<Arc<Links>>,
+    pub links: Option<Arc<PeerLinks>>,
     /// Requests forwarded by other members.
-    pub forwarded: mpsc::Receiver<Forwarded>,
+    pub forwarded: mpsc::Receiver<ForwardedRequest>,
     pub leadership: watch::Sender<Leadership>,
     pub give_up_after: Duration,
 }
 
 /// Where a batch or a read-index request is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Destination {
-    Here(TermAndLeader),
-    There(TermAndLeader),
-    Nowhere,
+enum RequestTarget {
+    Local(TermAndLeader),
+    Remote(TermAndLeader),
+    NoLeader,
 }
 
-pub struct Driver<C: Types> {
-    parts: Parts<C>,
+pub struct RaftDriver<C: RaftTypes> {
+    parts: DriverParts<C>,
     /// The term and id with which this member leads; `None` until the leadership is announced.
-    settled: Option<TermAndLeader>,
-    settling: Option<(TermAndLeader, BoxFuture<'static, bool>)>,
-    waiting: ProposalQueue,
-    flight: Option<BatchInFlight>,
-    reads: Vec<Read>,
-    forwarded_reads: Vec<oneshot::Sender<EngineAnswer>>,
-    question: Option<Question>,
-    due: Vec<Due>,
+    announced: Option<TermAndLeader>,
+    takeover: Option<(TermAndLeader, BoxFuture<'static, bool>)>,
+    proposals: ProposalQueue,
+    batch_in_flight: Option<BatchInFlight>,
+    reads: Vec<WaitingRead>,
+    forwarded_reads: Vec<oneshot::Sender<EngineResponse>>,
+    read_in_flight: Option<ReadIndexInFlight>,
+    pending_replies: Vec<PendingReplies>,
     /// Earliest time to retry after the leader did not answer.
     retry_at: Option<Instant>,
     /// Blocks new entries while the disk has no room for them; `None` disables the check.
-    gate: Option<Gate>,
+    gate: Option<WriteGate>,
 }
 
-impl<C: Types> Driver<C> {
-    pub fn new(parts: Parts<C>) -> Driver<C> {
-        Driver {
+impl<C: RaftTypes> RaftDriver<C> {
+    pub fn new(parts: DriverParts<C>) -> RaftDriver<C> {
+        RaftDriver {
             parts,
-            settled: None,
-            settling: None,
-            waiting: ProposalQueue::default(),
-            flight: None,
+            announced: None,
+            takeover: None,
+            proposals: ProposalQueue::default(),
+            batch_in_flight: None,
             reads: Vec::new(),
             forwarded_reads: Vec::new(),
-            question: None,
-            due: Vec::new(),
+            read_in_flight: None,
+            pending_replies: Vec::new(),
             retry_at: None,
             gate: None,
         }
@@ -135,7 +135,7 @@ impl<C: Types> Driver<C> {
 
     /// Makes the driver check for disk space with `gate` before writing an entry.
     #[must_use]
-    pub fn with_gate(mut self, gate: Gate) -> Driver<C> {
+    pub fn with_gate(mut self, gate: WriteGate) -> RaftDriver<C> {
         self.gate = Some(gate);
         self
     }
@@ -144,147 +144,149 @@ impl<C: Types> Driver<C> {
     /// pending then fail.
     pub async fn run(
         mut self,
-        mut queue: mpsc::Receiver<Request>,
+        mut queue: mpsc::Receiver<DriverRequest>,
         mut stop: watch::Receiver<bool>,
     ) {
-        let mut server = self.parts.raft.server_metrics();
+        let mut server_metrics = self.parts.raft.server_metrics();
         let mut position = self.parts.position.clone();
-        let mut tick = tokio::time::interval(TICK);
+        let mut tick = tokio::time::interval(TICK_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
         let mut arrived = Vec::new();
         let mut is_open = true;
         let mut is_forwarding = true;
 
-        let is_told_to_stop = loop {
-            let metrics = server.borrow_and_update().clone();
-            let reached = *position.borrow_and_update();
-            self.advance(&metrics, reached);
+        let is_stop_requested = loop {
+            let metrics = server_metrics.borrow_and_update().clone();
+            let applied = *position.borrow_and_update();
+            self.advance(&metrics, applied);
             if !is_open && self.is_idle() {
                 break false;
             }
 
-            let leads = self.settled.is_some();
-            let has_room = self.waiting.has_room() && self.reads.len() < COMMANDS_MAX;
+            let is_leader = self.announced.is_some();
+            let has_capacity = self.proposals.has_capacity() && self.reads.len() < COMMANDS_MAX;
             let is_ticking = !self.is_idle() || self.retry_at.is_some();
             tokio::select! {
                 biased;
                 _ = stop.wait_for(|stop| *stop) => break true,
                 // The metrics channel closes when Raft stops.
-                changed = server.changed() => if changed.is_err() { break false },
+                changed = server_metrics.changed() => if changed.is_err() { break false },
                 changed = position.changed() => if changed.is_err() { break false },
                 _ = tick.tick(), if is_ticking => self.expire(),
-                Some(settled) = OptionFuture::from(self.settling.as_mut().map(|(_, future)| future)) => {
-                    self.on_settled(settled, &metrics);
+                Some(is_committed) = OptionFuture::from(self.takeover.as_mut().map(|(_, future)| future)) => {
+                    self.on_takeover_result(is_committed, &metrics);
                 }
-                Some(landed) = OptionFuture::from(self.flight.as_mut().map(|flight| &mut flight.landing)) => {
-                    self.on_landed(landed);
+                Some(result) = OptionFuture::from(self.batch_in_flight.as_mut().map(|batch| &mut batch.result)) => {
+                    self.on_batch_result(result);
                 }
-                Some(index) = OptionFuture::from(self.question.as_mut().map(|asked| &mut asked.answer)) => {
-                    self.on_index(index);
+                Some(index) = OptionFuture::from(self.read_in_flight.as_mut().map(|read| &mut read.result)) => {
+                    self.on_read_index(index);
                 }
                 // A non-leader rejects forwarded requests at once. They cannot starve this member's
                 // own callers, because each other member has at most one request of each kind in
                 // flight.
-                question = self.parts.forwarded.recv(), if is_forwarding && (has_room || !leads) => {
-                    match question {
-                        Some(question) => self.take_in_forwarded(question),
+                forwarded = self.parts.forwarded.recv(), if is_forwarding && (has_capacity || !is_leader) => {
+                    match forwarded {
+                        Some(forwarded) => self.enqueue_forwarded(forwarded),
                         None => is_forwarding = false,
                     }
                 }
-                count = queue.recv_many(&mut arrived, 1), if is_open && has_room => {
+                count = queue.recv_many(&mut arrived, 1), if is_open && has_capacity => {
                     is_open = count > 0;
-                    arrived.drain(..).for_each(|request| self.take_in(request));
-                    while self.waiting.has_room()
+                    arrived.drain(..).for_each(|request| self.enqueue(request));
+                    while self.proposals.has_capacity()
                         && self.reads.len() < COMMANDS_MAX
                         && let Ok(request) = queue.try_recv()
                     {
-                        self.take_in(request);
+                        self.enqueue(request);
                     }
                 }
             }
         };
 
-        if is_told_to_stop {
+        if is_stop_requested {
             self.finish().await;
         }
         self.parts.leadership.send_modify(|leadership| leadership.is_ours = false);
     }
 
     fn is_idle(&self) -> bool {
-        self.waiting.is_empty()
-            && self.flight.is_none()
+        self.proposals.is_empty()
+            && self.batch_in_flight.is_none()
             && self.reads.is_empty()
-            && self.question.is_none()
-            && self.due.is_empty()
+            && self.read_in_flight.is_none()
+            && self.pending_replies.is_empty()
     }
 
-    fn take_in(&mut self, request: Request) {
+    fn enqueue(&mut self, request: DriverRequest) {
         let deadline = Instant::now() + self.parts.give_up_after;
         match request {
-            Request::Linearize(answer) => self.reads.push(Read { answer, term: None, deadline }),
-            Request::Confirm { term, answer } => {
-                self.reads.push(Read { answer, term: Some(term), deadline });
+            DriverRequest::Linearize(answer) => {
+                self.reads.push(WaitingRead { answer, term: None, deadline })
             }
-            Request::Propose(proposal) if proposal.bytes.len() as u64 > command::SIZE_MAX => {
+            DriverRequest::Confirm { term, answer } => {
+                self.reads.push(WaitingRead { answer, term: Some(term), deadline });
+            }
+            DriverRequest::Propose(proposal) if proposal.bytes.len() as u64 > command::SIZE_MAX => {
                 let size = proposal.bytes.len() as u64;
                 let _ = proposal
                     .answer
                     .send(Err(Unavailable::TooLarge { size, limit: command::SIZE_MAX }));
             }
-            Request::Propose(proposal) => {
-                self.waiting.push(QueuedProposal::own(proposal, deadline))
+            DriverRequest::Propose(proposal) => {
+                self.proposals.push(QueuedProposal::local(proposal, deadline))
             }
         }
     }
 
-    fn take_in_forwarded(&mut self, question: Forwarded) {
-        match question {
+    fn enqueue_forwarded(&mut self, request: ForwardedRequest) {
+        match request {
             // Dropping the answer channel tells the sender that this member does not lead.
-            _ if self.settled.is_none() => {}
-            Forwarded::Propose { commands, answer } => {
-                self.waiting.push(QueuedProposal::Forwarded { commands, answer });
+            _ if self.announced.is_none() => {}
+            ForwardedRequest::Propose { commands, answer } => {
+                self.proposals.push(QueuedProposal::Forwarded { commands, answer });
             }
-            Forwarded::ReadIndex(answer) => self.forwarded_reads.push(answer),
+            ForwardedRequest::ReadIndex(answer) => self.forwarded_reads.push(answer),
         }
     }
 
     /// Makes all progress that is possible with Raft's current `metrics` and the applied position
-    /// `reached`.
-    fn advance(&mut self, metrics: &Metrics, reached: Position) {
-        if reached.id.is_some_and(|id| id.index > self.parts.replayed) {
-            self.parts.clock.observe(reached.now, self.parts.time.read());
+    /// `applied`.
+    fn advance(&mut self, metrics: &Metrics, applied: AppliedPosition) {
+        if applied.id.is_some_and(|id| id.index > self.parts.replayed) {
+            self.parts.clock.observe(applied.now, self.parts.time.read());
         }
-        self.answer_due(reached);
+        self.send_applied_replies(applied);
 
-        let led = reign_led(metrics).filter(|_| !self.steps_back(metrics));
-        if self.settled.is_some() && self.settled != led {
-            self.settled = None;
-            self.waiting.turn_away_forwarded();
+        let elected = elected_term(metrics).filter(|_| !self.should_step_down(metrics));
+        if self.announced.is_some() && self.announced != elected {
+            self.announced = None;
+            self.proposals.reject_forwarded();
             self.forwarded_reads.clear();
         }
-        if self.settling.as_ref().is_some_and(|(reign, _)| led != Some(*reign)) {
-            self.settling = None;
+        if self.takeover.as_ref().is_some_and(|(leadership, _)| elected != Some(*leadership)) {
+            self.takeover = None;
         }
         self.publish(metrics);
 
-        if let Some(reign) = led
-            && self.settled.is_none()
-            && self.settling.is_none()
-            && reached.id.is_some_and(|id| (id.term, id.node) == reign)
+        if let Some(leadership) = elected
+            && self.announced.is_none()
+            && self.takeover.is_none()
+            && applied.id.is_some_and(|id| (id.term, id.node) == leadership)
         {
-            self.settling = Some((reign, self.settle()));
+            self.takeover = Some((leadership, self.write_takeover_entry()));
         }
 
-        let place = self.place(metrics);
-        self.give_up_on_other_places(place);
+        let target = self.request_target(metrics);
+        self.abandon_stale_requests(target);
         self.fence();
 
-        if matches!(place, Destination::Here(_))
-            && !self.waiting.is_empty()
-            && let Some(why) = self.gate.as_ref().and_then(Gate::obstacle)
+        if matches!(target, RequestTarget::Local(_))
+            && !self.proposals.is_empty()
+            && let Some(full_disk) = self.gate.as_ref().and_then(WriteGate::full_disk)
         {
-            self.waiting.refuse_all(&why.to_string());
+            self.proposals.refuse_all(&full_disk.to_string());
         }
 
         if self.retry_at.is_some_and(|at| at > Instant::now()) {
@@ -292,30 +294,30 @@ impl<C: Types> Driver<C> {
         }
         self.retry_at = None;
 
-        if self.flight.is_none() {
-            self.flight = self.take_off(place, metrics);
+        if self.batch_in_flight.is_none() {
+            self.batch_in_flight = self.send_batch(target, metrics);
         }
-        if self.question.is_none() {
-            self.question = self.ask(place, metrics);
+        if self.read_in_flight.is_none() {
+            self.read_in_flight = self.request_read_index(target, metrics);
         }
     }
 
     /// Abandons requests in flight to a former leader. openraft may never answer a proposal made
     /// before leadership was lost, and a replaced leader may hang. While no leader is known, a
     /// remote request is kept, because its target may still answer.
-    fn give_up_on_other_places(&mut self, place: Destination) {
-        let is_gone = |other: Destination| match other {
-            Destination::Here(_) => other != place,
-            _ => other != place && place != Destination::Nowhere,
+    fn abandon_stale_requests(&mut self, target: RequestTarget) {
+        let is_stale = |other: RequestTarget| match other {
+            RequestTarget::Local(_) => other != target,
+            _ => other != target && target != RequestTarget::NoLeader,
         };
 
-        if self.flight.as_ref().is_some_and(|flight| is_gone(flight.place)) {
-            self.on_landed(None);
+        if self.batch_in_flight.as_ref().is_some_and(|batch| is_stale(batch.target)) {
+            self.on_batch_result(None);
             self.retry_at = None;
         }
 
-        if self.question.as_ref().is_some_and(|question| is_gone(question.place)) {
-            self.on_index(None);
+        if self.read_in_flight.as_ref().is_some_and(|read| is_stale(read.target)) {
+            self.on_read_index(None);
             self.retry_at = None;
         }
     }
@@ -326,11 +328,11 @@ impl<C: Types> Driver<C> {
     ///
     /// [`Engine::in_term`]: crate::engine::Engine::in_term
     fn fence(&mut self) {
-        let led = self.settled.map(|(term, _)| term);
-        self.waiting.fence(led);
+        let leading_term = self.announced.map(|(term, _)| term);
+        self.proposals.fence(leading_term);
 
-        let is_past = |read: &mut Read| read.term.is_some() && read.term != led;
-        self.reads.extract_if(.., is_past).for_each(Read::refuse);
+        let is_stale = |read: &mut WaitingRead| read.term.is_some() && read.term != leading_term;
+        self.reads.extract_if(.., is_stale).for_each(WaitingRead::refuse);
     }
 
     fn stamp(&mut self) -> Timestamp {
@@ -339,11 +341,11 @@ impl<C: Types> Driver<C> {
 
     /// Sends a request to the leader. Yields `None` if there is no link to the leader or the
     /// request fails.
-    fn ask_leader(
+    fn send_to_leader(
         &self,
         metrics: &Metrics,
-        question: EngineQuestion,
-    ) -> impl Future<Output = Option<EngineAnswer>> + Send + 'static {
+        request: EngineRequest,
+    ) -> impl Future<Output = Option<EngineResponse>> + Send + 'static {
         let member = metrics
             .current_leader
             .and_then(|leader| metrics.membership_config.membership().get_node(&leader));
@@ -351,31 +353,33 @@ impl<C: Types> Driver<C> {
             .parts
             .links
             .as_ref()
-            .zip(member.and_then(peer_of))
+            .zip(member.and_then(parse_peer_id))
             .map(|(links, peer)| links.engine(peer));
 
         async move {
-            let answer = link?.ask(question).await;
-            if let Ok(EngineAnswer::Refused(why)) = &answer {
+            let answer = link?.call(request).await;
+            if let Ok(EngineResponse::Refused(why)) = &answer {
                 tracing::warn!(why, "the leader refused forwarded commands");
             }
             answer.inspect_err(|error| tracing::debug!(%error, "the leader did not answer")).ok()
         }
     }
 
-    fn give_up_at(&self) -> Instant {
+    fn new_deadline(&self) -> Instant {
         Instant::now() + self.parts.give_up_after
     }
 
-    fn push_due(&mut self, due: Due) {
-        self.due.push(due);
-        let reached = *self.parts.position.borrow();
-        self.answer_due(reached);
+    fn push_pending(&mut self, pending: PendingReplies) {
+        self.pending_replies.push(pending);
+        let applied = *self.parts.position.borrow();
+        self.send_applied_replies(applied);
     }
 
-    fn answer_due(&mut self, reached: Position) {
-        for due in self.due.extract_if(.., |due| reached.has_reached(due.index)) {
-            due.answer();
+    fn send_applied_replies(&mut self, applied: AppliedPosition) {
+        for pending in
+            self.pending_replies.extract_if(.., |pending| applied.has_reached(pending.index))
+        {
+            pending.send();
         }
     }
 
@@ -383,40 +387,42 @@ impl<C: Types> Driver<C> {
     /// waits for it any more.
     fn expire(&mut self) {
         let now = Instant::now();
-        self.waiting.expire(now);
-        self.reads.extract_if(.., |read| read.deadline <= now).for_each(Read::refuse);
-        self.due.extract_if(.., |due| due.deadline <= now).for_each(Due::refuse);
+        self.proposals.expire(now);
+        self.reads.extract_if(.., |read| read.deadline <= now).for_each(WaitingRead::refuse);
+        self.pending_replies
+            .extract_if(.., |pending| pending.deadline <= now)
+            .for_each(PendingReplies::refuse);
 
-        if let Some(flight) = &mut self.flight {
-            flight.items.iter_mut().for_each(|item| item.expire(now));
-            if !flight.items.iter().any(QueuedProposal::is_awaited) {
-                self.flight = None;
+        if let Some(batch) = &mut self.batch_in_flight {
+            batch.items.iter_mut().for_each(|item| item.expire(now));
+            if !batch.items.iter().any(QueuedProposal::is_awaited) {
+                self.batch_in_flight = None;
             }
         }
 
-        if let Some(question) = &mut self.question {
-            question.own.extract_if(.., |read| read.deadline <= now).for_each(Read::refuse);
+        if let Some(request) = &mut self.read_in_flight {
+            request.local.extract_if(.., |read| read.deadline <= now).for_each(WaitingRead::refuse);
         }
     }
 
     /// On shutdown, waits a limited time for the batch in flight, so that its callers get their
     /// answers.
     async fn finish(&mut self) {
-        let Some(flight) = &mut self.flight else { return };
-        if let Ok(landed) = tokio::time::timeout(FINISH_WITHIN, &mut flight.landing).await
-            && landed.is_some()
+        let Some(batch) = &mut self.batch_in_flight else { return };
+        if let Ok(result) = tokio::time::timeout(SHUTDOWN_TIMEOUT, &mut batch.result).await
+            && result.is_some()
         {
-            self.on_landed(landed);
+            self.on_batch_result(result);
 
-            let indexes = self.due.iter().map(|due| due.index);
+            let indexes = self.pending_replies.iter().map(|pending| pending.index);
             let index = indexes.max().unwrap_or(0);
             let mut position = self.parts.position.clone();
             let applied = position.wait_for(|position| position.has_reached(index));
-            if tokio::time::timeout(FINISH_WITHIN, applied)
+            if tokio::time::timeout(SHUTDOWN_TIMEOUT, applied)
                 .await
                 .is_ok_and(|applied| applied.is_ok())
             {
-                self.due.drain(..).for_each(Due::answer);
+                self.pending_replies.drain(..).for_each(PendingReplies::send);
             }
         }
     }

@@ -9,14 +9,14 @@
 //! The same applies to a leader that has removed its own vote: it steps down, so no voter needs to
 //! wait for a timeout.
 //!
-//! [`Suspicion`] decides and is pure; [`watch`] asks and acts. A leader that is merely silent is
-//! left to openraft's timeouts. A needless election costs a change of leaders, never a write.
+//! [`FailoverState`] decides and is pure; [`watch`] asks and acts. A leader that is merely silent
+//! is left to openraft's timeouts. A needless election costs a change of leaders, never a write.
 
-use super::peers::forward::{EngineAnswer, EngineQuestion};
-use super::peers::transport::{Links, peer_of};
+use super::clock_skew::watch::ClusterClocks;
+use super::peers::forward::{EngineRequest, EngineResponse};
+use super::peers::transport::{PeerLinks, parse_peer_id};
 use super::peers::wire::WireId;
-use super::skew::watch::Clocks;
-use super::types::{Member, MemberId, Types};
+use super::types::{MemberId, RaftMember, RaftTypes};
 use futures::future::join_all;
 use lote_shared::network::{ConnectionEvent, PeerId, Protocol};
 use openraft::Raft;
@@ -28,17 +28,17 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::watch::Receiver;
 
 /// A leader that accepts no stream within this time counts as lost.
-const REDIAL_WITHIN: Duration = Duration::from_millis(500);
-const LEAVE_WITHIN: Duration = Duration::from_millis(100);
-const ASK_WITHIN: Duration = Duration::from_millis(200);
+const REDIAL_TIMEOUT: Duration = Duration::from_millis(500);
+const STEP_DOWN_DELAY: Duration = Duration::from_millis(100);
+const POLL_TIMEOUT: Duration = Duration::from_millis(200);
 /// Maximum number of rounds of polling the other voters. After that, failover is left to openraft's
 /// timeouts.
-const ASK_ROUNDS_MAX: u32 = 10;
+const POLL_ROUNDS_MAX: u32 = 10;
 /// Maximum number of election rounds. After that, failover is left to openraft's timeouts.
 const ELECT_ROUNDS_MAX: u32 = 8;
-const ASK_AGAIN_AFTER_MS: u64 = 40;
+const POLL_INTERVAL_MS: u64 = 40;
 /// The range of the random delay before a voter stands for election.
-const SPREAD_MS: u64 = 30;
+const JITTER_MS: u64 = 30;
 /// The wait for answers after the first election. It grows with each round.
 const PAUSE_MS: u64 = 50;
 /// Extra delay before a voter repeats an election, unless it has the longest log. So the voter with
@@ -47,7 +47,7 @@ const DEFER_MS: u64 = 200;
 
 /// The next step when the leader seems to be gone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Next {
+pub enum FailoverAction {
     /// Ask the others again after this many milliseconds.
     Ask(u64),
     /// Stand for election after `after_ms`, give the other voters `pause_ms` to do the same, then
@@ -59,64 +59,75 @@ pub enum Next {
 
 /// One voter's progress in replacing a leader that seems to be gone.
 #[derive(Debug)]
-pub struct Suspicion {
+pub struct FailoverState {
     me: MemberId,
     voters: BTreeSet<MemberId>,
     /// Whether this member should become leader if it has the longest log.
-    stands: bool,
-    asked: u32,
-    elected: u32,
+    wants_to_lead: bool,
+    poll_rounds: u32,
+    election_rounds: u32,
 }
 
-impl Suspicion {
-    /// Starts tracking a failover. `stands` is false if this member should not lead. Such a member
-    /// still starts an election, because only then may it vote for a new leader, but it lets the
-    /// others go first.
-    pub fn new(me: MemberId, voters: BTreeSet<MemberId>, stands: bool) -> Suspicion {
-        Suspicion { me, voters, stands, asked: 0, elected: 0 }
+impl FailoverState {
+    /// Starts tracking a failover. `wants_to_lead` is false if this member should not lead. Such a
+    /// member still starts an election, because only then may it vote for a new leader, but it lets
+    /// the others go first.
+    pub fn new(me: MemberId, voters: BTreeSet<MemberId>, wants_to_lead: bool) -> FailoverState {
+        FailoverState { me, voters, wants_to_lead, poll_rounds: 0, election_rounds: 0 }
     }
 
     /// Chooses the next step. `lost` has the voters that also lost the leader, each with its last
-    /// log entry. `last` is this member's last entry, and `draw` is a random number.
+    /// log entry. `last` is this member's last entry, and `random` is a random number.
     pub fn on_answers(
         &mut self,
         lost: &BTreeMap<MemberId, Option<WireId>>,
         last: Option<WireId>,
-        draw: u64,
-    ) -> Next {
+        random: u64,
+    ) -> FailoverAction {
         if !self.voters.contains(&self.me) {
-            return Next::GiveUp;
+            return FailoverAction::GiveUp;
         }
 
-        let count = self
+        let lost_count = self
             .voters
             .iter()
             .filter(|voter| **voter == self.me || lost.contains_key(voter))
             .count();
-        if 2 * count > self.voters.len() {
-            if self.elected == ELECT_ROUNDS_MAX {
-                return Next::GiveUp;
+        if 2 * lost_count > self.voters.len() {
+            if self.election_rounds == ELECT_ROUNDS_MAX {
+                return FailoverAction::GiveUp;
             }
 
-            self.elected += 1;
-            let has_most = self.stands
-                && lost.iter().all(|(other, theirs)| (*theirs, *other) < (last, self.me));
-            let defer_ms = if self.elected == 1 || has_most { 0 } else { DEFER_MS };
-            let after_ms = defer_ms + draw % SPREAD_MS;
-            return Next::Elect { after_ms, pause_ms: PAUSE_MS * u64::from(self.elected) };
+            self.election_rounds += 1;
+            let has_longest_log = self.wants_to_lead
+                && lost.iter().all(|(other, their_last)| (*their_last, *other) < (last, self.me));
+            let defer_ms = if self.election_rounds == 1 || has_longest_log { 0 } else { DEFER_MS };
+            let after_ms = defer_ms + random % JITTER_MS;
+            return FailoverAction::Elect {
+                after_ms,
+                pause_ms: PAUSE_MS * u64::from(self.election_rounds),
+            };
         }
 
-        self.asked += 1;
-        if self.asked == ASK_ROUNDS_MAX { Next::GiveUp } else { Next::Ask(ASK_AGAIN_AFTER_MS) }
+        self.poll_rounds += 1;
+        if self.poll_rounds == POLL_ROUNDS_MAX {
+            FailoverAction::GiveUp
+        } else {
+            FailoverAction::Ask(POLL_INTERVAL_MS)
+        }
     }
 }
 
-type Metrics = RaftServerMetrics<MemberId, Member>;
+type Metrics = RaftServerMetrics<MemberId, RaftMember>;
 
 /// Watches the current leader until Raft or the network ends.
-pub async fn watch<C: Types>(raft: Raft<C>, links: Arc<Links>, clocks: Receiver<Clocks>) {
+pub async fn watch<C: RaftTypes>(
+    raft: Raft<C>,
+    links: Arc<PeerLinks>,
+    clocks: Receiver<ClusterClocks>,
+) {
     let mut connections = links.network().connections();
-    let mut server = raft.server_metrics();
+    let mut server_metrics = raft.server_metrics();
     loop {
         let disconnected = tokio::select! {
             biased;
@@ -127,38 +138,38 @@ pub async fn watch<C: Types>(raft: Raft<C>, links: Arc<Links>, clocks: Receiver<
                 Err(RecvError::Lagged(_)) => continue,
                 Err(RecvError::Closed) => return,
             },
-            changed = server.changed() => match changed {
+            changed = server_metrics.changed() => match changed {
                 Ok(()) => None,
                 Err(_) => return,
             },
         };
 
-        let metrics = server.borrow_and_update().clone();
+        let metrics = server_metrics.borrow_and_update().clone();
         let Some(leader) = metrics.current_leader.filter(|leader| *leader != metrics.id) else {
             continue;
         };
-        let Some(peer) = member(&metrics, leader).and_then(peer_of) else { continue };
+        let Some(peer) = member(&metrics, leader).and_then(parse_peer_id) else { continue };
 
         let is_leaving = has_no_vote(&metrics, leader);
         if is_leaving {
             // Wait briefly: the old leader keeps leading until the entry that removes its vote is
             // committed.
-            tokio::time::sleep(LEAVE_WITHIN).await;
-        } else if disconnected != Some(peer) || can_be_reached(&links, peer).await {
+            tokio::time::sleep(STEP_DOWN_DELAY).await;
+        } else if disconnected != Some(peer) || is_reachable(&links, peer).await {
             continue;
         }
 
-        let stands = clocks.borrow().duty.stands;
-        suspect(&raft, &links, leader, stands).await;
+        let wants_to_lead = clocks.borrow().permission.may_stand;
+        run_failover(&raft, &links, leader, wants_to_lead).await;
     }
 }
 
-async fn can_be_reached(links: &Links, peer: PeerId) -> bool {
+async fn is_reachable(links: &PeerLinks, peer: PeerId) -> bool {
     let redial = links.network().open(peer, Protocol::Engine);
-    tokio::time::timeout(REDIAL_WITHIN, redial).await.is_ok_and(|stream| stream.is_ok())
+    tokio::time::timeout(REDIAL_TIMEOUT, redial).await.is_ok_and(|stream| stream.is_ok())
 }
 
-fn member(metrics: &Metrics, id: MemberId) -> Option<&Member> {
+fn member(metrics: &Metrics, id: MemberId) -> Option<&RaftMember> {
     metrics.membership_config.membership().get_node(&id)
 }
 
@@ -167,60 +178,71 @@ fn has_no_vote(metrics: &Metrics, id: MemberId) -> bool {
 }
 
 /// Whether this member has lost `other`: the connection is gone, or `other` no longer votes.
-pub fn has_lost<C: Types>(raft: &Raft<C>, links: &Links, other: MemberId) -> EngineAnswer {
+pub fn has_lost<C: RaftTypes>(
+    raft: &Raft<C>,
+    links: &PeerLinks,
+    other: MemberId,
+) -> EngineResponse {
     let metrics = raft.server_metrics().borrow().clone();
-    let peer = member(&metrics, other).and_then(peer_of);
+    let peer = member(&metrics, other).and_then(parse_peer_id);
     let is_connected = peer.is_none_or(|peer| links.network().connected().contains(&peer));
     let is_lost = other != metrics.id && (!is_connected || has_no_vote(&metrics, other));
-    EngineAnswer::Lost { is_lost, last: last_entry(raft) }
+    EngineResponse::Lost { is_lost, last: last_entry(raft) }
 }
 
-fn last_entry<C: Types>(raft: &Raft<C>) -> Option<WireId> {
+fn last_entry<C: RaftTypes>(raft: &Raft<C>) -> Option<WireId> {
     raft.data_metrics().borrow().last_log.map(WireId::from)
 }
 
-async fn suspect<C: Types>(raft: &Raft<C>, links: &Links, leader: MemberId, stands: bool) {
-    let mut server = raft.server_metrics();
-    let metrics = server.borrow().clone();
+async fn run_failover<C: RaftTypes>(
+    raft: &Raft<C>,
+    links: &PeerLinks,
+    leader: MemberId,
+    wants_to_lead: bool,
+) {
+    let mut server_metrics = raft.server_metrics();
+    let metrics = server_metrics.borrow().clone();
     let term = metrics.vote.leader_id.term;
     let voters: BTreeSet<MemberId> = metrics.membership_config.membership().voter_ids().collect();
-    let mut suspicion = Suspicion::new(metrics.id, voters.clone(), stands);
+    let mut failover = FailoverState::new(metrics.id, voters.clone(), wants_to_lead);
 
-    let others: BTreeMap<MemberId, _> = voters
+    let peers: BTreeMap<MemberId, _> = voters
         .iter()
         .filter(|voter| **voter != metrics.id && **voter != leader)
-        .filter_map(|voter| Some((*voter, member(&metrics, *voter).and_then(peer_of)?)))
+        .filter_map(|voter| Some((*voter, member(&metrics, *voter).and_then(parse_peer_id)?)))
         .collect();
 
     // The failover ends once there is a new leader.
-    let is_over = |now: &Metrics| {
-        now.current_leader
-            .is_some_and(|current| current != leader || now.vote.leader_id.term > term)
+    let is_over = |latest: &Metrics| {
+        latest
+            .current_leader
+            .is_some_and(|current| current != leader || latest.vote.leader_id.term > term)
     };
     if is_over(&metrics) {
         return;
     }
 
     loop {
-        let answers = others.iter().map(|(voter, peer)| async {
+        let answers = peers.iter().map(|(voter, peer)| async {
             let link = links.engine(*peer);
-            let asked = link.ask(EngineQuestion::HasLost(leader));
-            match tokio::time::timeout(ASK_WITHIN, asked).await {
-                Ok(Ok(EngineAnswer::Lost { is_lost: true, last })) => Some((*voter, last)),
+            let response = link.call(EngineRequest::HasLost(leader));
+            match tokio::time::timeout(POLL_TIMEOUT, response).await {
+                Ok(Ok(EngineResponse::Lost { is_lost: true, last })) => Some((*voter, last)),
                 _ => None,
             }
         });
         let lost: BTreeMap<MemberId, _> = join_all(answers).await.into_iter().flatten().collect();
 
-        let next = suspicion.on_answers(&lost, last_entry(raft), links.network().draw());
+        let next = failover.on_answers(&lost, last_entry(raft), links.network().draw());
         tracing::debug!(leader, ?lost, ?next, "the leader seems to be gone");
 
         let pause_ms = match next {
-            Next::GiveUp => return,
-            Next::Ask(after_ms) => after_ms,
-            Next::Elect { after_ms, pause_ms } => {
+            FailoverAction::GiveUp => return,
+            FailoverAction::Ask(after_ms) => after_ms,
+            FailoverAction::Elect { after_ms, pause_ms } => {
                 let delay = Duration::from_millis(after_ms);
-                let is_done = tokio::time::timeout(delay, server.wait_for(is_over)).await.is_ok();
+                let is_done =
+                    tokio::time::timeout(delay, server_metrics.wait_for(is_over)).await.is_ok();
                 if is_done || raft.trigger().elect().await.is_err() {
                     return;
                 }
@@ -229,7 +251,7 @@ async fn suspect<C: Types>(raft: &Raft<C>, links: &Links, leader: MemberId, stan
             }
         };
 
-        if tokio::time::timeout(Duration::from_millis(pause_ms), server.wait_for(is_over))
+        if tokio::time::timeout(Duration::from_millis(pause_ms), server_metrics.wait_for(is_over))
             .await
             .is_ok()
         {
@@ -254,7 +276,7 @@ mod tests {
 
     #[test]
     fn only_a_majority_that_lost_the_leader_elects() {
-        let is_election = |next: Next| matches!(next, Next::Elect { .. });
+        let is_election = |next: FailoverAction| matches!(next, FailoverAction::Elect { .. });
         for (voters, lost, expected) in [
             (&[1, 2, 3][..], &[(2, 5)][..], true),
             (&[1, 2, 3], &[], false),
@@ -265,7 +287,7 @@ mod tests {
             (&[1, 2, 3, 4], &[(2, 5)], false),
             (&[2, 3, 4], &[(2, 5), (3, 5)], false),
         ] {
-            let mut suspicion = Suspicion::new(1, voters.iter().copied().collect(), true);
+            let mut suspicion = FailoverState::new(1, voters.iter().copied().collect(), true);
             let next = suspicion.on_answers(&answers(lost), entry(5), 7);
             assert_eq!(is_election(next), expected, "{voters:?} {lost:?}");
         }
@@ -273,7 +295,7 @@ mod tests {
 
     #[test]
     fn all_free_themselves_at_once_and_then_the_longest_log_goes_first() {
-        for (stands, mine, others, goes_first) in [
+        for (wants_to_lead, mine, others, goes_first) in [
             (true, 5, &[(1, 4)][..], true),
             (true, 5, &[(1, 5)], true),
             (true, 5, &[(3, 5)], false),
@@ -281,27 +303,29 @@ mod tests {
             (true, 6, &[(1, 6), (3, 5)], true),
             (false, 6, &[(1, 5)], false),
         ] {
-            let mut suspicion = Suspicion::new(2, BTreeSet::from([1, 2, 3, 4]), stands);
+            let mut suspicion = FailoverState::new(2, BTreeSet::from([1, 2, 3, 4]), wants_to_lead);
             let mut others = answers(others);
             others.insert(4, None);
             let mut delay = || match suspicion.on_answers(&others, entry(mine), 1_234_567) {
-                Next::Elect { after_ms, .. } => after_ms,
+                FailoverAction::Elect { after_ms, .. } => after_ms,
                 other => panic!("{other:?}"),
             };
-            assert!(delay() < SPREAD_MS);
-            assert_eq!(delay() < SPREAD_MS, goes_first, "{mine} {others:?}");
+            assert!(delay() < JITTER_MS);
+            assert_eq!(delay() < JITTER_MS, goes_first, "{mine} {others:?}");
         }
     }
 
     #[test]
     fn both_kinds_of_rounds_end() {
         let voters = BTreeSet::from([1, 2, 3]);
-        let mut suspicion = Suspicion::new(1, voters.clone(), true);
-        let asks = |_: &i32| suspicion.on_answers(&BTreeMap::new(), None, 0) != Next::GiveUp;
-        assert_eq!((0..100).take_while(asks).count(), ASK_ROUNDS_MAX as usize - 1);
-        let mut suspicion = Suspicion::new(1, voters, true);
-        let elects =
-            |_: &i32| suspicion.on_answers(&answers(&[(2, 9)]), entry(1), 0) != Next::GiveUp;
+        let mut suspicion = FailoverState::new(1, voters.clone(), true);
+        let asks =
+            |_: &i32| suspicion.on_answers(&BTreeMap::new(), None, 0) != FailoverAction::GiveUp;
+        assert_eq!((0..100).take_while(asks).count(), POLL_ROUNDS_MAX as usize - 1);
+        let mut suspicion = FailoverState::new(1, voters, true);
+        let elects = |_: &i32| {
+            suspicion.on_answers(&answers(&[(2, 9)]), entry(1), 0) != FailoverAction::GiveUp
+        };
         assert_eq!((0..100).take_while(elects).count(), ELECT_ROUNDS_MAX as usize);
     }
 }

@@ -52,21 +52,22 @@ pub struct DecodedPayload {
     /// The commands to apply, in order.
     pub commands: Vec<Command>,
     /// For each command of the payload, in order: whether it is included in `commands`.
-    is_good: Vec<bool>,
+    is_included: Vec<bool>,
 }
 
 impl DecodedPayload {
     /// Returns a reply for every command: from `applied`, or a refusal for a skipped command.
     /// `None` if `applied` has the wrong length.
-    pub fn answers(&self, applied: Vec<Reply>) -> Option<Vec<Reply>> {
+    pub fn merge_replies(&self, applied: Vec<Reply>) -> Option<Vec<Reply>> {
         if applied.len() != self.commands.len() {
             return None;
         }
 
         let mut applied = applied.into_iter();
         let refusal = || Refusal::new(RefusalCode::OtherTerm);
-        let answer = |is_good: &bool| if *is_good { applied.next() } else { Some(Err(refusal())) };
-        self.is_good.iter().map(answer).collect()
+        let answer =
+            |is_included: &bool| if *is_included { applied.next() } else { Some(Err(refusal())) };
+        self.is_included.iter().map(answer).collect()
     }
 }
 
@@ -110,22 +111,22 @@ impl Payload {
 
     /// Decodes only the leader's time.
     pub fn now(&self) -> Result<Timestamp, Error> {
-        Ok(self.head()?.now)
+        Ok(self.header()?.now)
     }
 
     /// Decodes the payload of a log entry with the term `entry_term`. Commands that are valid only
     /// in another term are skipped, but decoded first: if one member could read their bytes and
     /// another could not, the members would diverge.
     pub fn decode(&self, entry_term: u64) -> Result<DecodedPayload, Error> {
-        let PayloadHeader { now, term, count, mut rest } = self.head()?;
+        let PayloadHeader { now, term, count, mut rest } = self.header()?;
 
         // Every command takes at least four bytes. Cap the allocation by that, in case `count` is
         // corrupt.
-        let room = (count as usize).min(rest.len() / 4);
-        let mut content = DecodedPayload {
+        let capacity = (count as usize).min(rest.len() / 4);
+        let mut decoded = DecodedPayload {
             now,
-            commands: Vec::with_capacity(room),
-            is_good: Vec::with_capacity(room),
+            commands: Vec::with_capacity(capacity),
+            is_included: Vec::with_capacity(capacity),
         };
 
         for number in 0..count as usize {
@@ -135,19 +136,20 @@ impl Payload {
             let length = if term.is_some() { length & !FENCED_BIT } else { length } as usize;
             let command = after.get(..length).ok_or(Error::Short)?;
             rest = &after[length..];
-            let command = Command::decode(command).map_err(|why| Error::Command { number, why })?;
+            let command =
+                Command::decode(command).map_err(|error| Error::Command { number, why: error })?;
 
-            let is_good = !is_fenced || term == Some(entry_term);
-            content.is_good.push(is_good);
-            if is_good {
-                content.commands.push(command);
+            let is_included = !is_fenced || term == Some(entry_term);
+            decoded.is_included.push(is_included);
+            if is_included {
+                decoded.commands.push(command);
             }
         }
 
-        if rest.is_empty() { Ok(content) } else { Err(Error::Trailing(rest.len())) }
+        if rest.is_empty() { Ok(decoded) } else { Err(Error::Trailing(rest.len())) }
     }
 
-    fn head(&self) -> Result<PayloadHeader<'_>, Error> {
+    fn header(&self) -> Result<PayloadHeader<'_>, Error> {
         let (version, rest) = self.0.split_first().ok_or(Error::Short)?;
         let (now, rest) = rest.split_first_chunk::<8>().ok_or(Error::Short)?;
         let (term, rest) = match *version {
@@ -207,8 +209,8 @@ impl<'de> Deserialize<'de> for Payload {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_core::state::version::OLDEST;
-    use lote_core::state::{Action, IdempotencyKey, Outcome};
+    use lote_core::state::cluster_version::OLDEST;
+    use lote_core::state::{Action, CommandOutcome, IdempotencyKey};
     use lote_types::model::AccountId;
 
     fn command(name: &str) -> Command {
@@ -258,7 +260,10 @@ mod tests {
         let (payload, [a, b, c]) = mixed();
         let there = payload.decode(5).unwrap();
         assert_eq!(there.commands, [a.clone(), b, c.clone()]);
-        assert_eq!(there.answers(vec![Ok(Outcome::Done); 3]), Some(vec![Ok(Outcome::Done); 3]));
+        assert_eq!(
+            there.merge_replies(vec![Ok(CommandOutcome::Done); 3]),
+            Some(vec![Ok(CommandOutcome::Done); 3])
+        );
         for term in [4, 6] {
             let elsewhere = payload.decode(term).unwrap();
             assert_eq!(
@@ -266,9 +271,13 @@ mod tests {
                 (Timestamp(77), &[a.clone(), c.clone()][..])
             );
             let refused = Err(Refusal::new(RefusalCode::OtherTerm));
-            let answers = vec![Ok(Outcome::Done), refused, Ok(Outcome::Done)];
-            assert_eq!(elsewhere.answers(vec![Ok(Outcome::Done); 2]), Some(answers));
-            assert_eq!(elsewhere.answers(vec![Ok(Outcome::Done); 3]), None, "an answer too many");
+            let answers = vec![Ok(CommandOutcome::Done), refused, Ok(CommandOutcome::Done)];
+            assert_eq!(elsewhere.merge_replies(vec![Ok(CommandOutcome::Done); 2]), Some(answers));
+            assert_eq!(
+                elsewhere.merge_replies(vec![Ok(CommandOutcome::Done); 3]),
+                None,
+                "an answer too many"
+            );
         }
     }
 

@@ -3,6 +3,6 @@
 pub(super) mod forward;
 pub(super) mod link;
 pub(super) mod serve;
-pub(super) mod transfer;
+pub(super) mod snapshot_transfer;
 pub(super) mod transport;
 pub(super) mod wire;

@@ -1,21 +1,22 @@
-//! The coordinator's handle to its running Raft member. Its threads are in [`super::life`].
+//! The coordinator's handle to its running Raft member. Its threads are in
+//! [`super::member_thread`].
 
-use super::apply::applier::View;
-use super::apply::machine::Machine;
-use super::clock::Time;
-use super::folder::disks::MachineDisks;
-use super::folder::log::{self, Log};
-use super::folder::room::Gate;
-use super::life::{Life, run};
+use super::apply::applier::ApplierStatus;
+use super::apply::command_machine::CommandMachine;
+use super::clock::TimeSource;
+use super::clock_skew::watch::ClusterClocks;
+use super::data_dir::disk_space::WriteGate;
+use super::data_dir::disks::MachineDisks;
+use super::data_dir::log::{self, RaftLog};
+use super::member_thread::{MemberThreadArgs, run};
 use super::membership::{self, Roster};
-use super::skew::watch::Clocks;
-use super::types::{Member, MemberId, TypeConfig, Types};
-use super::{Config, Error, Start};
-use crate::engine::Request;
+use super::types::{MemberId, RaftMember, RaftTypes, TypeConfig};
+use super::{Error, ReplicationConfig, StartMode};
+use crate::engine::DriverRequest;
 use crate::leadership::Leadership;
 use lote_shared::network::Network;
 use lote_types::model::Timestamp;
-use lote_types::protocol::condition::FullDisk;
+use lote_types::protocol::coordinator_health::FullDisk;
 use openraft::{Raft, ServerState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -25,24 +26,24 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 /// How long the start waits for a sole voter to become leader. A sole voter needs no other votes,
 /// so the timeout only catches a hang.
-const LEAD_WITHIN: Duration = Duration::from_secs(30);
+const LEADERSHIP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A member's current role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Role {
+pub enum RaftRole {
     Leader,
     Candidate,
     Follower,
     Learner,
-    /// The member applies no more entries; see [`Status::stopped`].
+    /// The member applies no more entries; see [`ReplicaStatus::stopped`].
     Stopped,
 }
 
 /// A member's status at one moment.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Status {
+pub struct ReplicaStatus {
     pub member: MemberId,
-    pub role: Role,
+    pub role: RaftRole,
     pub term: u64,
     pub leader: Option<MemberId>,
     /// Index of the last entry in the log.
@@ -57,7 +58,7 @@ pub struct Status {
     /// Time of the last applied entry.
     pub now: Timestamp,
     /// The log's counters since the start.
-    pub log: log::Counts,
+    pub log: log::LogCounts,
     /// Why this member has stopped by itself.
     pub stopped: Option<String>,
     /// The error of the last snapshot build, if it failed. Failed builds are retried.
@@ -69,7 +70,7 @@ pub struct Status {
 /// A member as Raft knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberStatus {
-    pub member: Member,
+    pub member: RaftMember,
     pub is_voter: bool,
     /// The last entry that the member is known to have. Only the leader knows this.
     pub matched: Option<u64>,
@@ -77,26 +78,26 @@ pub struct MemberStatus {
 
 /// A handle to a running Raft member. Dropping the handle asks the member to stop;
 /// [`Replica::shutdown`] also waits for the stop.
-pub struct Replica<C: Types = TypeConfig> {
+pub struct Replica<C: RaftTypes = TypeConfig> {
     pub(super) raft: Raft<C>,
-    pub(super) view: Arc<View>,
-    pub(super) log: Arc<Log>,
+    pub(super) view: Arc<ApplierStatus>,
+    pub(super) log: Arc<RaftLog>,
     pub(super) leadership: watch::Receiver<Leadership>,
-    pub(super) clocks: watch::Receiver<Clocks>,
-    pub(super) gate: Gate,
+    pub(super) clocks: watch::Receiver<ClusterClocks>,
+    pub(super) gate: WriteGate,
     /// The runtime of the thread `lote-raft`.
     pub(super) runtime: tokio::runtime::Handle,
     pub(super) stop: watch::Sender<bool>,
     pub(super) ended: watch::Receiver<bool>,
 }
 
-impl<C: Types> fmt::Debug for Replica<C> {
+impl<C: RaftTypes> fmt::Debug for Replica<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Replica").field("status", &self.status()).finish_non_exhaustive()
     }
 }
 
-pub(super) fn halt(view: &View, stop: &watch::Sender<bool>, why: String) {
+pub(super) fn halt(view: &ApplierStatus, stop: &watch::Sender<bool>, why: String) {
     tracing::error!(why, "this coordinator stops");
     view.stop(why);
     stop.send_replace(true);
@@ -106,25 +107,26 @@ impl Replica {
     /// Starts a member on a data folder; `queue` carries the engine's requests. Returns once the
     /// member runs. If the member is the only voter, it is then the leader and has applied its
     /// whole log. If `network` is `None`, the cluster has only this member.
-    pub async fn start<M: Machine>(
-        config: Config,
-        start: Start,
+    pub async fn start<M: CommandMachine>(
+        config: ReplicationConfig,
+        start: StartMode,
         network: Option<Network>,
         machine: Arc<M>,
-        queue: mpsc::Receiver<Request>,
-        time: Arc<dyn Time>,
+        queue: mpsc::Receiver<DriverRequest>,
+        time: Arc<dyn TimeSource>,
     ) -> Result<Replica, Error> {
-        let (started, wait) = oneshot::channel();
+        let (started, start_result) = oneshot::channel();
         let path = config.folder.clone();
         let disks = Arc::new(MachineDisks { store_cache_bytes: config.store_cache_bytes });
-        let life = Life { config, start, network, queue, time, disks };
+        let args = MemberThreadArgs { config, start, network, queue, time, disks };
         std::thread::Builder::new()
             .name("lote-raft".to_owned())
-            .spawn(move || run(life, machine, started))
+            .spawn(move || run(args, machine, started))
             .map_err(|source| Error::Io { path, source })?;
 
-        let (replica, is_only_voter) =
-            wait.await.map_err(|_| Error::Raft("the starting thread ended".to_owned()))??;
+        let (replica, is_only_voter) = start_result
+            .await
+            .map_err(|_| Error::Raft("the starting thread ended".to_owned()))??;
         if is_only_voter {
             replica.wait_to_lead().await?;
         }
@@ -132,17 +134,19 @@ impl Replica {
     }
 }
 
-impl<C: Types> Replica<C> {
+impl<C: RaftTypes> Replica<C> {
     async fn wait_to_lead(&self) -> Result<(), Error> {
         let mut leadership = self.leadership.clone();
         let leads = leadership.wait_for(|leadership| leadership.is_ours);
-        let why = match tokio::time::timeout(LEAD_WITHIN, leads).await {
+        let reason = match tokio::time::timeout(LEADERSHIP_TIMEOUT, leads).await {
             Ok(Ok(_)) => return Ok(()),
             // The driver has ended, so report why the member stopped.
             Ok(Err(_)) => self.stopped().await,
-            Err(_) => format!("the only voter did not lead within {} s", LEAD_WITHIN.as_secs()),
+            Err(_) => {
+                format!("the only voter did not lead within {} s", LEADERSHIP_TIMEOUT.as_secs())
+            }
         };
-        Err(Error::Raft(why))
+        Err(Error::Raft(reason))
     }
 
     /// Stops proposing, finishes the batch in flight, flushes, and unlocks the folder.
@@ -153,8 +157,8 @@ impl<C: Types> Replica<C> {
     }
 
     /// Stops this member as if it had failed: it no longer takes part in the cluster.
-    pub fn halt(&self, why: String) {
-        halt(&self.view, &self.stop, why);
+    pub fn halt(&self, reason: String) {
+        halt(&self.view, &self.stop, reason);
     }
 
     /// Waits until this member stops by itself, and returns the reason: a disk failure, an entry
@@ -172,29 +176,29 @@ impl<C: Types> Replica<C> {
     }
 
     /// The voters' wall clocks, as this member sees them.
-    pub fn clocks(&self) -> Clocks {
+    pub fn clocks(&self) -> ClusterClocks {
         self.clocks.borrow().clone()
     }
 
-    pub fn status(&self) -> Status {
+    pub fn status(&self) -> ReplicaStatus {
         let metrics = self.raft.metrics().borrow().clone();
         let applied = self.view.applied();
         let stopped = match (self.view.stopped(), &metrics.running_state) {
-            (Some(why), _) => Some(why),
+            (Some(reason), _) => Some(reason),
             (None, Err(fatal)) => Some(fatal.to_string()),
             (None, Ok(())) => None,
         };
 
         let role = match metrics.state {
-            _ if stopped.is_some() => Role::Stopped,
-            ServerState::Leader => Role::Leader,
-            ServerState::Candidate => Role::Candidate,
-            ServerState::Follower => Role::Follower,
-            ServerState::Learner => Role::Learner,
-            ServerState::Shutdown => Role::Stopped,
+            _ if stopped.is_some() => RaftRole::Stopped,
+            ServerState::Leader => RaftRole::Leader,
+            ServerState::Candidate => RaftRole::Candidate,
+            ServerState::Follower => RaftRole::Follower,
+            ServerState::Learner => RaftRole::Learner,
+            ServerState::Shutdown => RaftRole::Stopped,
         };
 
-        Status {
+        ReplicaStatus {
             member: metrics.id,
             role,
             term: metrics.current_term,
@@ -208,13 +212,13 @@ impl<C: Types> Replica<C> {
             log: self.log.counts(),
             stopped,
             snapshot_trouble: self.view.snapshot_trouble(),
-            disk_trouble: self.gate.obstacle(),
+            disk_trouble: self.gate.full_disk(),
         }
     }
 
     /// Free bytes on the disk of this member.
     pub fn disk_free(&self) -> Option<u64> {
-        self.gate.free()
+        self.gate.free_bytes()
     }
 
     /// Returns Raft's members. Only the leader also knows their replication progress.
@@ -223,7 +227,7 @@ impl<C: Types> Replica<C> {
         let membership = metrics.membership_config.membership();
         let voters: BTreeSet<MemberId> = membership.voter_ids().collect();
         let matched = metrics.replication.unwrap_or_default();
-        let status = |(id, member): (&MemberId, &Member)| {
+        let status = |(id, member): (&MemberId, &RaftMember)| {
             let matched = matched.get(id).copied().flatten().map(|id| id.index);
             (*id, MemberStatus { member: member.clone(), is_voter: voters.contains(id), matched })
         };
@@ -239,7 +243,7 @@ impl<C: Types> Replica<C> {
     /// Starts the task that matches Raft's membership to the coordinators that `roster` lists,
     /// whenever this member leads.
     pub fn keep_membership(&self, roster: impl Roster) {
-        self.runtime.spawn(membership::keep(self.raft.clone(), self.leadership(), roster));
+        self.runtime.spawn(membership::reconcile(self.raft.clone(), self.leadership(), roster));
     }
 
     /// Triggers a snapshot build, and returns without waiting for it.

@@ -4,7 +4,7 @@
 //! upgrades.
 
 use super::apply::snapshot::SnapshotFile;
-use super::folder::log::{self, EntryId};
+use super::data_dir::log::{self, EntryId};
 use super::payload::Payload;
 use bytes::{BufMut, BytesMut};
 use lote_core::state::{Reply, command};
@@ -19,7 +19,7 @@ pub type MemberId = u64;
 
 /// A Raft member's network identity and addresses.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Member {
+pub struct RaftMember {
     /// The libp2p peer id; empty while there is one coordinator without a network.
     pub peer: String,
     /// The multiaddresses at which the member can be dialled.
@@ -32,7 +32,7 @@ openraft::declare_raft_types!(
         D = Payload,
         R = Replies,
         NodeId = MemberId,
-        Node = Member,
+        Node = RaftMember,
         Entry = openraft::Entry<TypeConfig>,
         SnapshotData = SnapshotFile,
         Responder = OneshotResponder<TypeConfig>,
@@ -41,12 +41,12 @@ openraft::declare_raft_types!(
 
 /// An openraft configuration with Lote's types and any runtime, so that the simulator can use its
 /// own runtime.
-pub trait Types:
+pub trait RaftTypes:
     RaftTypeConfig<
         D = Payload,
         R = Replies,
         NodeId = MemberId,
-        Node = Member,
+        Node = RaftMember,
         Entry = openraft::Entry<Self>,
         SnapshotData = SnapshotFile,
         Responder = OneshotResponder<Self>,
@@ -54,12 +54,12 @@ pub trait Types:
 {
 }
 
-impl<C> Types for C where
+impl<C> RaftTypes for C where
     C: RaftTypeConfig<
             D = Payload,
             R = Replies,
             NodeId = MemberId,
-            Node = Member,
+            Node = RaftMember,
             Entry = openraft::Entry<C>,
             SnapshotData = SnapshotFile,
             Responder = OneshotResponder<C>,
@@ -95,7 +95,7 @@ const KIND_MEMBERSHIP: u8 = 2;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MembershipRow {
     configs: Vec<BTreeSet<MemberId>>,
-    nodes: BTreeMap<MemberId, Member>,
+    nodes: BTreeMap<MemberId, RaftMember>,
 }
 
 impl MembershipRow {
@@ -108,8 +108,8 @@ impl MembershipRow {
 const MEMBERSHIP_VERSION: u8 = 1;
 const MEMBERSHIP_BYTES_MAX: u64 = 1024 * 1024;
 
-impl From<&Membership<MemberId, Member>> for MembershipRow {
-    fn from(membership: &Membership<MemberId, Member>) -> MembershipRow {
+impl From<&Membership<MemberId, RaftMember>> for MembershipRow {
+    fn from(membership: &Membership<MemberId, RaftMember>) -> MembershipRow {
         MembershipRow {
             configs: membership.get_joint_config().clone(),
             nodes: membership.nodes().map(|(id, member)| (*id, member.clone())).collect(),
@@ -117,14 +117,16 @@ impl From<&Membership<MemberId, Member>> for MembershipRow {
     }
 }
 
-impl From<MembershipRow> for Membership<MemberId, Member> {
-    fn from(row: MembershipRow) -> Membership<MemberId, Member> {
+impl From<MembershipRow> for Membership<MemberId, RaftMember> {
+    fn from(row: MembershipRow) -> Membership<MemberId, RaftMember> {
         Membership::new(row.configs, row.nodes)
     }
 }
 
 /// Converts an openraft entry to the log's format.
-pub fn to_log<C: Types>(entry: &openraft::Entry<C>) -> Result<log::Entry, codec::Error> {
+pub fn to_log_entry<C: RaftTypes>(
+    entry: &openraft::Entry<C>,
+) -> Result<log::LogEntry, codec::Error> {
     let mut body = BytesMut::new();
     match &entry.payload {
         EntryPayload::Blank => body.put_u8(KIND_BLANK),
@@ -139,11 +141,11 @@ pub fn to_log<C: Types>(entry: &openraft::Entry<C>) -> Result<log::Entry, codec:
         }
     }
 
-    Ok(log::Entry { id: to_id(&entry.log_id), body: body.freeze() })
+    Ok(log::LogEntry { id: to_entry_id(&entry.log_id), body: body.freeze() })
 }
 
 /// Converts a stored entry to an openraft entry, whose payload shares the log's bytes.
-pub fn from_log<C: Types>(entry: &log::Entry) -> Result<openraft::Entry<C>, Error> {
+pub fn from_log_entry<C: RaftTypes>(entry: &log::LogEntry) -> Result<openraft::Entry<C>, Error> {
     let payload = match entry.body.first() {
         None => return Err(Error::Empty),
         Some(&KIND_BLANK) if entry.body.len() == 1 => EntryPayload::Blank,
@@ -157,14 +159,14 @@ pub fn from_log<C: Types>(entry: &log::Entry) -> Result<openraft::Entry<C>, Erro
         Some(&kind) => return Err(Error::Kind(kind)),
     };
 
-    Ok(openraft::Entry { log_id: from_id(entry.id), payload })
+    Ok(openraft::Entry { log_id: from_entry_id(entry.id), payload })
 }
 
-pub fn to_id(id: &LogId<MemberId>) -> EntryId {
+pub fn to_entry_id(id: &LogId<MemberId>) -> EntryId {
     EntryId { term: id.leader_id.term, node: id.leader_id.node_id, index: id.index }
 }
 
-pub fn from_id(id: EntryId) -> LogId<MemberId> {
+pub fn from_entry_id(id: EntryId) -> LogId<MemberId> {
     LogId::new(openraft::CommittedLeaderId::new(id.term, id.node), id.index)
 }
 
@@ -172,8 +174,8 @@ pub fn from_id(id: EntryId) -> LogId<MemberId> {
 pub fn stored_membership(
     id: Option<EntryId>,
     row: &MembershipRow,
-) -> StoredMembership<MemberId, Member> {
-    StoredMembership::new(id.map(from_id), row.clone().into())
+) -> StoredMembership<MemberId, RaftMember> {
+    StoredMembership::new(id.map(from_entry_id), row.clone().into())
 }
 
 #[cfg(test)]
@@ -184,8 +186,9 @@ mod tests {
 
     #[test]
     fn entries_of_every_kind_pass_through_the_log() {
-        let member = Member { peer: "p".to_owned(), addresses: vec!["/ip4/127.0.0.1".to_owned()] };
-        let nodes = BTreeMap::from([(1, member.clone()), (2, Member::default()), (3, member)]);
+        let member =
+            RaftMember { peer: "p".to_owned(), addresses: vec!["/ip4/127.0.0.1".to_owned()] };
+        let nodes = BTreeMap::from([(1, member.clone()), (2, RaftMember::default()), (3, member)]);
         let membership = Membership::new(vec![BTreeSet::from([1, 2]), BTreeSet::from([1])], nodes);
         let payloads: Vec<EntryPayload<TypeConfig>> = vec![
             EntryPayload::Blank,
@@ -194,13 +197,13 @@ mod tests {
         ];
         for (index, payload) in payloads.into_iter().enumerate() {
             let id = EntryId { term: 3, node: 2, index: index as u64 };
-            let entry = openraft::Entry::<TypeConfig> { log_id: from_id(id), payload };
-            let kept = to_log(&entry).unwrap();
-            assert_eq!(from_log::<TypeConfig>(&kept).unwrap(), entry);
+            let entry = openraft::Entry::<TypeConfig> { log_id: from_entry_id(id), payload };
+            let kept = to_log_entry(&entry).unwrap();
+            assert_eq!(from_log_entry::<TypeConfig>(&kept).unwrap(), entry);
         }
         for body in [&b""[..], b"\x00x", b"\x09", b"\x02\x01\x01"] {
-            let entry = log::Entry { id: EntryId::default(), body: Bytes::from_static(body) };
-            assert!(from_log::<TypeConfig>(&entry).is_err(), "{body:?}");
+            let entry = log::LogEntry { id: EntryId::default(), body: Bytes::from_static(body) };
+            assert!(from_log_entry::<TypeConfig>(&entry).is_err(), "{body:?}");
         }
     }
 }

@@ -1,13 +1,13 @@
 //! Builds the Batch API's request for a new pool, for commands and the console.
 
-use lote_types::model::catalogue::{Catalogue, of_cores};
 use lote_types::model::pool::WHOLE_MACHINE;
-use lote_types::typed::shell;
+use lote_types::model::size_catalogue::{Catalogue, name_for_cores};
+use lote_types::parse::shell;
 use serde_json::{Value, json};
 
 /// Returns a placeholder VM configuration. The Azure Batch API requires an image, but nodes always
 /// run the host's own system.
-pub fn machine() -> Value {
+pub fn vm_configuration() -> Value {
     json!({
         "imageReference": {
             "publisher": "canonical", "offer": "0001-com-ubuntu-server-jammy", "sku": "22_04-lts"
@@ -18,17 +18,17 @@ pub fn machine() -> Value {
 
 /// A pool with one node on each machine.
 pub fn pool_of_machines(id: &str) -> Value {
-    json!({ "id": id, "vmSize": WHOLE_MACHINE, "virtualMachineConfiguration": machine() })
+    json!({ "id": id, "vmSize": WHOLE_MACHINE, "virtualMachineConfiguration": vm_configuration() })
 }
 
 /// Gives each node of a pool `cores` cores, and one slot per core up to the slot limit.
 pub fn set_cores(pool: &mut Value, cores: u32) {
-    let size = of_cores(cores);
+    let size = name_for_cores(cores);
     pool["taskSlotsPerNode"] = json!(cores.min(Catalogue::default().slots_max(&size).into()));
     pool["vmSize"] = json!(size);
 }
 
 /// Builds the start task, which each node of a pool runs before it takes tasks.
 pub fn start_task(command: &str) -> Value {
-    json!({ "commandLine": shell::line(command), "waitForSuccess": true })
+    json!({ "commandLine": shell::command_line(command), "waitForSuccess": true })
 }

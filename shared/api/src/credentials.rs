@@ -15,7 +15,7 @@ pub fn sign(key: &[u8], text: &str) -> [u8; 32] {
 }
 
 /// Returns whether `signature` is the signature of `text`. Compares in constant time.
-pub fn verifies(key: &[u8], text: &str, signature: &[u8; 32]) -> bool {
+pub fn is_valid_signature(key: &[u8], text: &str, signature: &[u8; 32]) -> bool {
     let mut mac = mac(key);
     mac.update(text.as_bytes());
     mac.verify_slice(signature).is_ok()

@@ -89,7 +89,7 @@ pub struct EventFailure {
 /// The newest entry comes first.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct AuditLog {
+pub struct AuditEntries {
     pub entries: Vec<AuditEntry>,
 }
 

@@ -3,21 +3,21 @@
 
 use lote_types::model::{HostChoice, HostKey, Resources, TaskId, Timestamp};
 use lote_types::protocol::delivery::ResultDelay;
-use lote_types::protocol::folder::{Delivery, Sight};
+use lote_types::protocol::folder::{Delivery, FolderVisibility};
 use lote_types::protocol::results::ResultOrigin;
 use lote_types::spec::JobDependency;
-use lote_types::spec::folder::{Awaited, Snapshot};
+use lote_types::spec::snapshot::{AwaitedResults, Snapshot};
 use serde::{Deserialize, Serialize};
 
-/// Checks which hosts can access a folder. Takes a `POST` with a [`Look`] and an optional voucher
-/// (a worker's signed statement of who the caller is), and returns [`Sights`].
-pub const LOOK_PATH: &str = "/lote/folders/look";
-/// The query with which [`LOOK_PATH`] waits longer, and for all hosts. It is no member of [`Look`],
-/// because release 7732dae would refuse that.
-pub const PATIENT_QUERY: &str = "patient=true";
+/// Checks which hosts can access a folder. Takes a `POST` with a [`FolderProbe`] and an optional
+/// voucher (a worker's signed statement of who the caller is), and returns [`FolderProbeResults`].
+pub const PROBE_PATH: &str = "/lote/folders/look";
+/// The query with which [`PROBE_PATH`] waits longer, and for all hosts. It is no member of
+/// [`FolderProbe`], because release 7732dae would refuse that.
+pub const WAIT_FOR_ALL_QUERY: &str = "patient=true";
 
-/// The path that lists a job's [`Results`]. A `GET` passes the name of the last known result in the
-/// parameter `after`. A `DELETE` discards the results that have not reached the folder.
+/// The path that lists a job's [`FolderResults`]. A `GET` passes the name of the last known result
+/// in the parameter `after`. A `DELETE` discards the results that have not reached the folder.
 pub fn results_path(job: &str) -> String {
     format!("/lote/jobs/{job}/folder")
 }
@@ -37,7 +37,7 @@ pub fn result_path(job: &str) -> String {
 /// the job's folder.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
-pub struct Look {
+pub struct FolderProbe {
     pub folder: String,
     /// Identifies the marker file; if `None`, no host is asked.
     pub marker: Option<u64>,
@@ -51,10 +51,10 @@ pub struct Look {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Sights {
-    pub hosts: Vec<HostSight>,
+pub struct FolderProbeResults {
+    pub hosts: Vec<HostProbeResult>,
     /// The hosts that the job may use once they return.
-    pub lost: Vec<HostSight>,
+    pub lost: Vec<HostProbeResult>,
     /// The storage container for the job's [`Snapshot`]; `None` until the cluster is upgraded.
     pub container: Option<String>,
     /// The cluster's time, for [`Snapshot::taken`].
@@ -67,15 +67,15 @@ pub struct Sights {
     /// Whether there is no `courier` because a worker of the submitting machine did not answer.
     pub is_courier_silent: bool,
     /// The jobs whose results the new job's tasks will see, for [`Snapshot::after`].
-    pub after: Vec<Awaited>,
+    pub after: Vec<AwaitedResults>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct HostSight {
+pub struct HostProbeResult {
     pub key: HostKey,
     pub name: String,
-    pub sight: Sight,
+    pub sight: FolderVisibility,
     /// Whether the host is on the submitting machine.
     pub is_own: bool,
     /// Whether the host's worker runs an earlier release.
@@ -100,7 +100,7 @@ pub struct HostSize {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Results {
+pub struct FolderResults {
     /// The copy of the submitter's folder in which the job runs; `None` if the job runs directly in
     /// that folder.
     pub snapshot: Option<Snapshot>,
@@ -110,7 +110,7 @@ pub struct Results {
     /// The ids of the job's first run and its retries, if one of them has a snapshot. Each has its
     /// own results.
     pub runs: Vec<String>,
-    pub results: Vec<TaskResult>,
+    pub results: Vec<FolderTaskResult>,
     pub has_more: bool,
     /// Whether the job belongs to the caller. False for an operator who asks about a person's job.
     pub is_callers: bool,
@@ -122,7 +122,7 @@ pub struct Results {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct TaskResult {
+pub struct FolderTaskResult {
     pub name: String,
     pub task: TaskId,
     /// Results are written in the order of this number.

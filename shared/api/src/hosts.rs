@@ -1,6 +1,6 @@
 //! One worker with its history, and the request to reboot its machine. Times are RFC 3339 text.
 
-use crate::members::Machine;
+use crate::members::MachineSummary;
 use serde::{Deserialize, Serialize};
 
 /// The path of a [`HostDetails`]. `host` is a URL-encoded name or peer id.
@@ -18,7 +18,7 @@ pub fn reboot_path(peer: &str) -> String {
 pub struct HostDetails {
     /// Has only the name and role if the worker was removed.
     #[serde(flatten)]
-    pub summary: Machine,
+    pub summary: MachineSummary,
     pub is_removed: bool,
     /// Only operators see the peer id.
     pub peer: Option<String>,

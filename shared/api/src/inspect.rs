@@ -1,6 +1,6 @@
 //! The answers of `/lote/inspect` for a job and a task. Times are in RFC 3339.
 
-use crate::jobs::{JobSummary, TaskCounts};
+use crate::jobs::{JobSummary, ReportedTaskCounts};
 use crate::states::Reported;
 use crate::tasks::TaskStatus;
 use lote_types::model::{JobState, TaskState};
@@ -20,13 +20,13 @@ pub struct JobDetails {
     pub pool: String,
     pub priority: i16,
     #[serde(flatten)]
-    pub counts: TaskCounts,
-    pub waiting: Vec<WaitingTasks>,
+    pub counts: ReportedTaskCounts,
+    pub waiting: Vec<WaitingTaskGroup>,
     /// The unfinished jobs that this job waits for.
     pub awaits: Vec<String>,
     /// The job's start conditions. `None` if the coordinator runs an earlier release, or sends
     /// conditions that this build does not know.
-    #[serde(deserialize_with = "if_known")]
+    #[serde(deserialize_with = "deserialize_if_known")]
     pub start: Option<StartConditions>,
     /// The ended jobs that caused this job to be skipped, because they did not meet its
     /// dependencies.
@@ -35,14 +35,14 @@ pub struct JobDetails {
     /// A sentence about the job's place in the fair-share order.
     pub turn: Option<String>,
     /// What happened to the job's files in a snapshot. Set only if the caller may read the job.
-    #[serde(deserialize_with = "if_known", skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "deserialize_if_known", skip_serializing_if = "Option::is_none")]
     pub results: Option<ResultsReport>,
 }
 
 /// Tasks that wait for the same reason.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct WaitingTasks {
+pub struct WaitingTaskGroup {
     pub tasks: u64,
     /// The id of the first task.
     pub example: String,
@@ -60,7 +60,7 @@ pub struct TaskDetails {
     pub pool: String,
     pub task: String,
     pub state: Reported<TaskState>,
-    #[serde(deserialize_with = "if_known")]
+    #[serde(deserialize_with = "deserialize_if_known")]
     pub standing: Option<TaskStatus>,
     pub waits_because: Option<String>,
     pub waits_for_ever: Option<String>,
@@ -113,8 +113,8 @@ pub struct HeldInput {
 }
 
 /// Deserialises a value, or returns `None` if only a later build can parse it.
-fn if_known<'de, D: Deserializer<'de>, T: DeserializeOwned>(
-    from: D,
+fn deserialize_if_known<'de, D: Deserializer<'de>, T: DeserializeOwned>(
+    deserializer: D,
 ) -> Result<Option<T>, D::Error> {
-    Ok(T::deserialize(Value::deserialize(from)?).ok())
+    Ok(T::deserialize(Value::deserialize(deserializer)?).ok())
 }

@@ -1,6 +1,6 @@
 //! Job lists, failure groups and the retention of jobs. Times are in RFC 3339.
 
-use crate::overview::JobOverview;
+use crate::job_overview::JobOverview;
 use crate::states::Reported;
 use crate::views::JobStatus;
 use lote_types::model::JobState;
@@ -45,7 +45,7 @@ pub struct JobSummary {
     /// The job's task counts; `None` if the CLI could not fetch them from a coordinator of an early
     /// release.
     #[serde(flatten)]
-    pub counts: Option<TaskCounts>,
+    pub counts: Option<ReportedTaskCounts>,
     pub created: Option<String>,
     pub ended: Option<String>,
     #[serde(flatten)]
@@ -56,17 +56,18 @@ pub struct JobSummary {
 }
 
 impl JobSummary {
-    /// Like [`JobSummary::word`], but a job whose results are held up does not look simply done.
-    pub fn words(&self) -> String {
+    /// Like [`JobSummary::status_name`], but a job whose results are held up does not look simply
+    /// done.
+    pub fn status_text(&self) -> String {
         if self.results_wait {
-            format!("{}, results wait", self.word())
+            format!("{}, results wait", self.status_name())
         } else {
-            self.word().to_owned()
+            self.status_name().to_owned()
         }
     }
 
     /// The job's status as text output names it.
-    pub fn word(&self) -> &str {
+    pub fn status_name(&self) -> &str {
         match &self.standing {
             Some(Reported::Known(status)) => status.word(),
             Some(Reported::Other(name)) => name,
@@ -77,7 +78,7 @@ impl JobSummary {
 
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct TaskCounts {
+pub struct ReportedTaskCounts {
     pub active: u64,
     pub running: u64,
     pub succeeded: u64,
@@ -98,7 +99,7 @@ pub struct QueuePosition {
 /// The answer of `/lote/jobs/{job}/failures`, with the largest group first.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Failures {
+pub struct FailureGroupList {
     pub failed: u64,
     pub groups: Vec<FailureSummary>,
 }
@@ -148,7 +149,7 @@ pub struct OutdatedJobs {
 }
 
 /// Maximum number of jobs in one response.
-pub const SHOWN_MAX: usize = 10_000;
+pub const LISTED_JOBS_MAX: usize = 10_000;
 
 /// The inputs for a job's one-word status (`JobStatus`). Clients can read all of them except
 /// `ended` through the Azure Batch API.
@@ -166,7 +167,7 @@ pub struct JobStatusInputs<'a> {
 }
 
 impl JobStatusInputs<'_> {
-    pub fn standing(&self) -> JobStatus {
+    pub fn status(&self) -> JobStatus {
         match (self.state, self.terminate_reason) {
             (JobState::Deleting, _) => JobStatus::Deleting,
             (JobState::Terminating, _) => JobStatus::Ending,

@@ -5,21 +5,21 @@ use crate::states::{MemberState, Reported, TokenState};
 use lote_types::model::{MachineFault, MachineLoad, MemberRole};
 use serde::{Deserialize, Serialize};
 
-/// The answer of `/lote/members`; with [`Machine`], the answer of `/lote/machines`.
+/// The answer of `/lote/members`; with [`MachineSummary`], the answer of `/lote/machines`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Members<T = Member> {
+pub struct MemberListing<T = MemberDetails> {
     pub members: Vec<T>,
 }
 
 /// A member as the operator sees it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Member {
+pub struct MemberDetails {
     #[serde(flatten)]
-    pub public: Machine,
+    pub public: MachineSummary,
     pub peer: String,
     pub addresses: Vec<String>,
-    pub endpoints: Option<Endpoints>,
+    pub endpoints: Option<MemberEndpoints>,
     /// A coordinator's number in Raft.
     pub member: Option<u64>,
     pub admitted: String,
@@ -31,10 +31,10 @@ pub struct Member {
 }
 
 /// The facts about a member that every user may see. Addresses, ids and tokens belong in
-/// [`Member`].
+/// [`MemberDetails`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Machine {
+pub struct MachineSummary {
     pub role: Reported<MemberRole>,
     pub name: String,
     /// The member's state; `None` for a coordinator that is not leaving, and for a worker that has
@@ -66,16 +66,16 @@ pub struct Machine {
     /// The reason why the worker cannot mount snapshots.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub no_snapshots: Option<String>,
-    /// The worker's looks at its machine that have failed.
+    /// The worker's checks of its machine that have failed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub faults: Vec<MachineFault>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub load: Option<Load>,
+    pub load: Option<LoadSummary>,
 }
 
 pub const ANY_SIZE: &str = "any size, ";
 
-impl Machine {
+impl MachineSummary {
     pub fn is_worker(&self) -> bool {
         self.role == MemberRole::Worker
     }
@@ -87,7 +87,7 @@ impl Machine {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Endpoints {
+pub struct MemberEndpoints {
     pub batch: String,
     pub blob: String,
     pub join: Option<String>,
@@ -104,7 +104,7 @@ pub struct Drain {
 /// How much of a machine is in use, by tasks and by other programs.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Load {
+pub struct LoadSummary {
     pub cpu_percent: u32,
     #[serde(rename = "memoryUsedMiB")]
     pub memory_used_mib: u64,
@@ -116,10 +116,10 @@ pub struct Load {
     pub disk_mib: u64,
 }
 
-impl Load {
+impl LoadSummary {
     /// The use of processors, memory and disk in percent; `None` where the total is unknown.
     pub fn percents(&self) -> [Option<u64>; 3] {
-        let percent = |used: u64, all| used.saturating_mul(100).checked_div(all);
+        let percent = |used: u64, total| used.saturating_mul(100).checked_div(total);
         [
             Some(self.cpu_percent.into()),
             percent(self.memory_used_mib, self.memory_mib),
@@ -128,9 +128,9 @@ impl Load {
     }
 }
 
-impl From<MachineLoad> for Load {
-    fn from(load: MachineLoad) -> Load {
-        Load {
+impl From<MachineLoad> for LoadSummary {
+    fn from(load: MachineLoad) -> LoadSummary {
+        LoadSummary {
             cpu_percent: load.cpu_percent.min(100),
             memory_used_mib: load.memory.used_mib,
             memory_mib: load.memory.all_mib,
@@ -143,7 +143,7 @@ impl From<MachineLoad> for Load {
 /// The answer of `GET /lote/tokens`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Tokens {
+pub struct JoinTokenList {
     pub tokens: Vec<TokenView>,
 }
 
@@ -172,7 +172,7 @@ impl TokenView {
 /// The request of `POST /lote/tokens`.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct NewToken {
+pub struct JoinTokenRequest {
     pub role: MemberRole,
     pub uses: u32,
     pub expires_seconds: u64,
@@ -185,7 +185,7 @@ pub struct NewToken {
 
 /// The answer of `POST /lote/tokens`. No other answer includes the token's secret.
 #[derive(Clone, Serialize, Deserialize)]
-pub struct MadeToken {
+pub struct CreatedJoinToken {
     pub id: String,
     pub token: String,
     pub role: MemberRole,
@@ -197,7 +197,7 @@ pub struct MadeToken {
 /// coordinators refuse them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Maintenance {
+pub struct MaintenanceRequest {
     pub begins: bool,
     /// When the maintenance begins, in milliseconds since 1970; absent: now.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -206,10 +206,10 @@ pub struct Maintenance {
     pub reason: Option<String>,
 }
 
-/// The answer to [`Maintenance`].
+/// The answer to [`MaintenanceRequest`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Maintained {
+pub struct MaintenanceResponse {
     pub peer: String,
     pub in_maintenance: bool,
     pub busy_nodes: usize,
@@ -219,7 +219,7 @@ pub struct Maintained {
 /// peer id.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Removal {
+pub struct MemberRemoval {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub removed: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -242,7 +242,7 @@ pub struct Removal {
 /// The answer of `/lote/lease`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Lease {
+pub struct LeaseStatus {
     pub lease_ms: u64,
     /// The longest lease that a worker may still hold.
     pub longest_ms: u64,
@@ -251,7 +251,7 @@ pub struct Lease {
 /// The answer of `/lote/clock`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Clock {
+pub struct ClusterTimeStatus {
     pub clock: String,
     /// How far the cluster's time is ahead of the coordinator's clock.
     pub ahead_ms: u64,

@@ -1,7 +1,7 @@
 //! The pools of an account with their machines, for Slurm's commands.
 
 use crate::hosts::RebootPhase;
-use crate::members::Load;
+use crate::members::LoadSummary;
 use crate::states::{MemberState, Reported};
 use lote_types::model::{HostCapacity, HostChoice, PoolState};
 use serde::{Deserialize, Serialize};
@@ -46,12 +46,12 @@ pub struct Partition {
     pub preemptible_qos: Vec<String>,
     pub default_time_s: Option<u64>,
     pub max_time_s: Option<u64>,
-    pub hosts: Vec<Host>,
+    pub hosts: Vec<PartitionHost>,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Host {
+pub struct PartitionHost {
     pub host: String,
     pub address: String,
     pub state: Reported<MemberState>,
@@ -74,7 +74,7 @@ pub struct Host {
     pub sends_mail: bool,
     pub outage: Option<Outage>,
     /// The measured use of the machine; `None` until its worker has reported it.
-    pub load: Option<Load>,
+    pub load: Option<LoadSummary>,
     pub kernel: Option<String>,
     pub booted: Option<u64>,
     pub reboot: Option<RebootPhase>,
@@ -89,7 +89,7 @@ pub struct Outage {
 
 impl Partitions {
     /// The default partition.
-    pub fn usual(&self) -> Option<&str> {
+    pub fn default_partition(&self) -> Option<&str> {
         self.partitions
             .iter()
             .find(|partition| partition.is_default)
@@ -98,22 +98,22 @@ impl Partitions {
 
     /// The first of `names` that is an existing pool, or else the first name.
     pub fn named<'a>(&self, names: &'a [String]) -> Option<&'a str> {
-        let is_there =
+        let exists =
             |name: &&String| self.partitions.iter().any(|partition| partition.pool == **name);
-        names.iter().find(is_there).or(names.first()).map(String::as_str)
+        names.iter().find(exists).or(names.first()).map(String::as_str)
     }
 
     /// Each machine once, with the names of its partitions.
-    pub fn hosts(&self) -> Vec<(Host, Vec<&str>)> {
-        let mut hosts: BTreeMap<&str, (Host, Vec<&str>)> = BTreeMap::new();
+    pub fn hosts(&self) -> Vec<(PartitionHost, Vec<&str>)> {
+        let mut hosts: BTreeMap<&str, (PartitionHost, Vec<&str>)> = BTreeMap::new();
         for partition in &self.partitions {
             for host in &partition.hosts {
                 match hosts.get_mut(host.host.as_str()) {
-                    Some((all, names)) => {
-                        all.tasks += host.tasks;
-                        all.slots += host.slots;
-                        all.taken_slots += host.taken_slots;
-                        all.usable += host.usable;
+                    Some((merged, names)) => {
+                        merged.tasks += host.tasks;
+                        merged.slots += host.slots;
+                        merged.taken_slots += host.taken_slots;
+                        merged.usable += host.usable;
                         names.push(&partition.pool);
                     }
                     None => {
@@ -126,12 +126,12 @@ impl Partitions {
     }
 }
 
-impl Host {
+impl PartitionHost {
     pub fn is_among(&self, choice: &HostChoice) -> bool {
         let mut capacity =
             HostCapacity { cores: 0, memory_mib: 0, disk_mib: 0, labels: Vec::new() };
         // The labels came from a host's capacity, so they are valid.
-        self.labels.iter().for_each(|label| drop(capacity.say(label)));
+        self.labels.iter().for_each(|label| drop(capacity.add_operator_label(label)));
         choice.admits(&self.host, &capacity)
     }
 

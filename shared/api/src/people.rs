@@ -20,7 +20,7 @@ pub struct PersonView {
 /// A summary of the work and the access that a person's removal has ended.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Removal {
+pub struct PersonRemoval {
     /// Whether anybody has ever signed in under this name. If not, the name may be mistyped.
     pub has_signed_in: bool,
     /// The number of revoked logins and browser sessions.

@@ -3,13 +3,13 @@
 use lote_types::model::PoolRules;
 use serde::{Deserialize, Serialize};
 
-/// `GET` answers with a list of [`PoolView`]. `POST PATH/{pool}/rules` takes a `PoolRulesPatch` and
-/// returns the pool's view.
+/// `GET` answers with a list of [`PoolRulesView`]. `POST PATH/{pool}/rules` takes a
+/// `PoolRulesPatch` and returns the pool's view.
 pub const PATH: &str = "/lote/pools";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct PoolView {
+pub struct PoolRulesView {
     pub pool: String,
     /// Whether this pool takes the jobs that name no pool, by an operator's choice or because it is
     /// the oldest.

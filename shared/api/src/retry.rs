@@ -1,22 +1,22 @@
 //! Retries of a job's tasks, and the runs of a job that has retries.
 
-use crate::needs::TaskNeeds;
+use crate::change_resources::TaskNeeds;
 use crate::states::Reported;
 use lote_types::model::JobState;
-use lote_types::spec::folder::Snapshot;
 use lote_types::spec::process::FileSums;
+use lote_types::spec::snapshot::Snapshot;
 use serde::{Deserialize, Serialize};
 
 /// Asks for tasks of a job to run again; posted to `/lote/jobs/{job}/retry`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
-pub struct Retry {
+pub struct RetryRequest {
     /// Repeats the job id from the path, so that the signature over the request (the voucher)
     /// covers the id.
     pub job: String,
-    pub which: Which,
+    pub which: RetrySelection,
     /// Limits the retry to the tasks that this run submitted. The value is an entry of
-    /// [`Retried::parts`].
+    /// [`RetryResponse::parts`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub part: Option<String>,
     /// Runs the tasks in a separate job with this id, whose results do not count for the original
@@ -44,7 +44,7 @@ pub struct Retry {
 /// Selects the tasks to retry, based on the latest run of each task.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum Which {
+pub enum RetrySelection {
     /// The tasks that failed, and those that an ended job never ran.
     #[default]
     Failed,
@@ -63,10 +63,10 @@ pub struct NewFiles {
     pub sums: Option<FileSums>,
 }
 
-/// The answer to a [`Retry`].
+/// The answer to a [`RetryRequest`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Retried {
+pub struct RetryResponse {
     /// The job in which the tasks run.
     pub job: String,
     pub tasks: u64,
@@ -86,7 +86,7 @@ pub struct Retried {
     pub warnings: Vec<String>,
 }
 
-impl Retried {
+impl RetryResponse {
     /// Returns messages for the user about the dependent jobs that were skipped, and the warnings.
     pub fn notes(&self) -> Vec<String> {
         let waiting = Some(self.waiting_again.join(", ")).filter(|jobs| !jobs.is_empty());
@@ -94,7 +94,7 @@ impl Retried {
         let skipped = self
             .still_skipped
             .iter()
-            .map(|(job, why)| format!("the job {job} stays skipped. {why}"));
+            .map(|(job, reason)| format!("the job {job} stays skipped. {reason}"));
         waiting.into_iter().chain(skipped).chain(self.warnings.clone()).collect()
     }
 }
@@ -102,7 +102,7 @@ impl Retried {
 /// A job with its retries; the answer of `/lote/jobs/{job}/runs`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Runs {
+pub struct JobRuns {
     /// The ids of the retries, the oldest first.
     pub retries: Vec<String>,
     /// The run that represents the job: the latest unfinished run, or the latest run if all have

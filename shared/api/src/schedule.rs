@@ -1,6 +1,6 @@
 //! A schedule as a user submits it: a job, and the times at which it is created.
 
-use crate::submission::{Submission, Tasks};
+use crate::submission::{Submission, SubmissionTasks};
 use lote_types::model::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -31,7 +31,7 @@ pub struct ScheduleTimes {
 
 /// An option of a job that a schedule cannot take.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum UnfitOption {
+pub enum UnschedulableOption {
     Id,
     SeveralTasks,
     MaxParallel,
@@ -43,61 +43,69 @@ pub enum UnfitOption {
     OfOtherCommands,
 }
 
-impl UnfitOption {
+impl UnschedulableOption {
     /// Finds an option of `job` that a schedule cannot take.
-    pub fn of(job: &Submission) -> Option<UnfitOption> {
-        let is_of_slurm = job.process.slurm.is_some() || job.process.mails_about.is_some();
+    pub fn find_in(job: &Submission) -> Option<UnschedulableOption> {
+        let is_slurm_job = job.process.slurm.is_some() || job.process.mails_about.is_some();
         let options = [
-            (job.resumes.is_some(), UnfitOption::Id),
-            (job.tasks != Tasks::One || job.continues || job.has_more, UnfitOption::SeveralTasks),
-            (job.max_parallel.is_some(), UnfitOption::MaxParallel),
-            (job.start.clone().for_spec().is_some(), UnfitOption::StartConditions),
+            (job.resumes.is_some(), UnschedulableOption::Id),
+            (
+                job.tasks != SubmissionTasks::One || job.continues || job.has_more,
+                UnschedulableOption::SeveralTasks,
+            ),
+            (job.max_parallel.is_some(), UnschedulableOption::MaxParallel),
+            (job.start.clone().for_spec().is_some(), UnschedulableOption::StartConditions),
             (
                 job.request.as_ref().is_some_and(|demand| demand.is_preemptible),
-                UnfitOption::Preemptible,
+                UnschedulableOption::Preemptible,
             ),
-            (job.store.is_some(), UnfitOption::Store),
-            (job.snapshot.is_some(), UnfitOption::Snapshot),
-            (is_of_slurm || job.terminal.is_some() || job.dry_run, UnfitOption::OfOtherCommands),
+            (job.store.is_some(), UnschedulableOption::Store),
+            (job.snapshot.is_some(), UnschedulableOption::Snapshot),
+            (
+                is_slurm_job || job.terminal.is_some() || job.dry_run,
+                UnschedulableOption::OfOtherCommands,
+            ),
         ];
         options.into_iter().find_map(|(is_given, option)| is_given.then_some(option))
     }
 }
 
-impl std::fmt::Display for UnfitOption {
+impl std::fmt::Display for UnschedulableOption {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         const ONE_COMMAND: &str =
             "each job of a schedule runs one command, which may be a script that does it all";
 
-        let (option, why) = match self {
-            UnfitOption::Id => ("--id and --resume", "jobs get their ids from the schedule"),
-            UnfitOption::SeveralTasks => ("several tasks", ONE_COMMAND),
-            UnfitOption::MaxParallel => ("--max-parallel", ONE_COMMAND),
-            UnfitOption::StartConditions => {
+        let (option, reason) = match self {
+            UnschedulableOption::Id => {
+                ("--id and --resume", "jobs get their ids from the schedule")
+            }
+            UnschedulableOption::SeveralTasks => ("several tasks", ONE_COMMAND),
+            UnschedulableOption::MaxParallel => ("--max-parallel", ONE_COMMAND),
+            UnschedulableOption::StartConditions => {
                 ("--after, --begin and --hold", "the schedule's own times start its jobs")
             }
-            UnfitOption::Preemptible => (
+            UnschedulableOption::Preemptible => (
                 "--preemptible",
                 "its jobs are never preempted; a lower --priority lets others start first",
             ),
-            UnfitOption::Store => (
+            UnschedulableOption::Store => (
                 "--store",
                 "each job would replace the files of the one before; `lote job collect` has them",
             ),
-            UnfitOption::Snapshot => {
+            UnschedulableOption::Snapshot => {
                 ("--bring, --with and --sync", "its jobs take no snapshot; --folder sends files")
             }
-            UnfitOption::Wait => (
+            UnschedulableOption::Wait => (
                 "--wait and --collect",
                 "`lote job cat` shows what the jobs write, and `lote job collect` has their files",
             ),
-            UnfitOption::OfOtherCommands => (
+            UnschedulableOption::OfOtherCommands => (
                 "a terminal, a dry run and Slurm's options",
                 "it takes the options of `lote job submit`",
             ),
         };
 
-        write!(f, "{option} cannot be used with a schedule: {why}")
+        write!(f, "{option} cannot be used with a schedule: {reason}")
     }
 }
 

@@ -67,14 +67,14 @@ impl<T: NamedState> fmt::Display for Reported<T> {
 }
 
 impl<T: NamedState> Serialize for Reported<T> {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_str(self.as_str())
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.as_str())
     }
 }
 
 impl<'de, T: NamedState> Deserialize<'de> for Reported<T> {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        Ok(Reported::from_name(&String::deserialize(from)?))
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Ok(Reported::from_name(&String::deserialize(deserializer)?))
     }
 }
 

@@ -1,9 +1,9 @@
 //! The overview of a cluster: its health, members, pools and newest jobs.
 
 use crate::jobs::JobSummary;
-use crate::members::{Drain, Load};
+use crate::members::{Drain, LoadSummary};
 use crate::states::{MemberState, Reported};
-use crate::upgrade::{Supported, Version};
+use crate::upgrade::{SupportedVersionRange, UpgradeStatus};
 use lote_types::model::{AllocationState, MemberRole, PoolState};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -14,17 +14,17 @@ pub const BACKUP_TAKEN_PATH: &str = "/lote/backup/taken";
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Status {
-    pub health: Health,
+pub struct ClusterStatus {
+    pub health: ClusterHealth,
     pub software: String,
     /// The cluster version; `None` if the coordinator's build predates cluster versions.
-    pub version: Option<Version>,
-    pub replica: Replica,
-    pub leadership: Leadership,
-    pub clocks: Clocks,
-    pub members: Vec<Member>,
-    pub hosts: Vec<Host>,
-    pub pools: Vec<Pool>,
+    pub version: Option<UpgradeStatus>,
+    pub replica: ReplicaReport,
+    pub leadership: LeadershipReport,
+    pub clocks: ClocksReport,
+    pub members: Vec<MemberReport>,
+    pub hosts: Vec<HostStatusReport>,
+    pub pools: Vec<PoolReport>,
     pub jobs: Vec<JobSummary>,
     pub held_up: Vec<String>,
     pub notes: Vec<String>,
@@ -32,15 +32,15 @@ pub struct Status {
     pub last_backup: Option<String>,
 }
 
-impl Status {
-    pub fn coordinators(&self) -> impl Iterator<Item = (&Member, &Coordinator)> {
+impl ClusterStatus {
+    pub fn coordinators(&self) -> impl Iterator<Item = (&MemberReport, &CoordinatorReport)> {
         self.members.iter().filter_map(|member| Some((member, member.coordinator.as_ref()?)))
     }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Health {
+pub struct ClusterHealth {
     /// Whether the cluster is healthy; `None` if the coordinator's build does not report health.
     pub is_good: Option<bool>,
     pub problems: Vec<String>,
@@ -51,7 +51,7 @@ pub struct Health {
     pub waits_for: Option<Vec<String>>,
 }
 
-impl Health {
+impl ClusterHealth {
     /// The first line of `lote status`.
     pub fn line(&self) -> String {
         if self.problems.is_empty() {
@@ -65,7 +65,7 @@ impl Health {
 /// The log and state of the coordinator that answers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Replica {
+pub struct ReplicaReport {
     pub member: u64,
     pub leader: Option<u64>,
     pub role: String,
@@ -85,15 +85,15 @@ pub struct Replica {
 /// The current Raft term and leader.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Leadership {
+pub struct LeadershipReport {
     pub term: u64,
     pub is_ours: bool,
-    pub leader: Option<Leader>,
+    pub leader: Option<LeaderSummary>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Leader {
+pub struct LeaderSummary {
     pub member: u64,
     pub peer: String,
     pub addresses: Vec<String>,
@@ -101,7 +101,7 @@ pub struct Leader {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Clocks {
+pub struct ClocksReport {
     /// A lower bound on each voter's clock offset from the median of the known clocks. Omits voters
     /// whose clock is unknown.
     pub off_ms: BTreeMap<String, i64>,
@@ -110,18 +110,18 @@ pub struct Clocks {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Member {
+pub struct MemberReport {
     pub name: String,
     pub role: Reported<MemberRole>,
     pub peer: String,
     pub addresses: Vec<String>,
     #[serde(flatten)]
-    pub coordinator: Option<Coordinator>,
+    pub coordinator: Option<CoordinatorReport>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Coordinator {
+pub struct CoordinatorReport {
     /// The coordinator's Raft member number. The field has no default, because an entry without it
     /// is a worker.
     pub member: u64,
@@ -132,12 +132,12 @@ pub struct Coordinator {
     pub matched_index: Option<u64>,
     /// The coordinator's software version; `None` if the coordinator does not answer.
     pub software: Option<String>,
-    pub supports: Option<Supported>,
+    pub supports: Option<SupportedVersionRange>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Host {
+pub struct HostStatusReport {
     pub host: u32,
     pub peer: String,
     pub name: String,
@@ -160,12 +160,12 @@ pub struct Host {
     pub silent_ms: Option<u64>,
     pub lost_in_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub load: Option<Load>,
+    pub load: Option<LoadSummary>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drain: Option<Drain>,
 }
 
-impl Host {
+impl HostStatusReport {
     /// The id and name of the user who runs all tasks, if there is one.
     pub fn user(&self) -> Option<(u32, &str)> {
         let (id, name) = self.task_user.as_ref()?.split_once(' ')?;
@@ -186,7 +186,7 @@ pub fn shared_mark(shares_machine: bool) -> &'static str {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Pool {
+pub struct PoolReport {
     pub pool: String,
     pub state: Reported<PoolState>,
     pub allocation: Reported<AllocationState>,

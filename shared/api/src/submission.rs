@@ -1,19 +1,19 @@
 //! A job as a user submits it. Every command fills one [`Submission`] and posts it to [`PATH`].
 
 use lote_types::model::{
-    Demand, EnvironmentSetting, HostChoice, IfCutOff, NOTIFY_SUFFIX, Terminal, WarnBefore,
+    EnvironmentSetting, HostChoice, IfCutOff, NOTIFY_SUFFIX, TaskResources, Terminal, WarnBefore,
 };
+use lote_types::parse::lists::SweepEntry;
+use lote_types::parse::numbers::NumberRange;
 use lote_types::spec::StartConditions;
-use lote_types::spec::folder::Snapshot;
-use lote_types::spec::process::Process;
-use lote_types::typed::lists::Entry;
-use lote_types::typed::numbers::Range;
+use lote_types::spec::process::ProcessSettings;
+use lote_types::spec::snapshot::Snapshot;
 use serde::{Deserialize, Serialize};
 
 pub const PATH: &str = "/lote/submissions";
 
 /// A range with more tasks than this is stored as one array instead of as separate tasks.
-const FEW_MAX: u64 = 100;
+const ARRAY_THRESHOLD: u64 = 100;
 /// Maximum number of tasks in one request that are stored one by one.
 pub const SINGLE_TASKS_MAX: u64 = 5_000;
 /// Maximum size of the task list in one request. The whole request must fit into 1 MiB, even when
@@ -35,10 +35,10 @@ pub struct Submission {
     pub name: Option<String>,
     pub pool: String,
 
-    /// The words of the command, or a script's name and arguments. With [`Tasks::List`], each entry
-    /// has its own command.
+    /// The words of the command, or a script's name and arguments. With [`SubmissionTasks::List`],
+    /// each entry has its own command.
     pub command: Vec<String>,
-    pub tasks: Tasks,
+    pub tasks: SubmissionTasks,
     /// Whether the entries of a list have their own output files. An older coordinator refuses this
     /// field, but would ignore those files.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -50,12 +50,12 @@ pub struct Submission {
     pub has_more: bool,
     /// Adds the tasks to an earlier job. `id` must then be the id from [`NextRun`].
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub resumes: Option<Resume>,
+    pub resumes: Option<ResumeTarget>,
 
     /// The container image in which the tasks run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
-    pub process: Process,
+    pub process: ProcessSettings,
     /// The snapshot of the submitter's folder, if the job runs in one.
     pub snapshot: Option<Snapshot>,
     pub environment: Vec<EnvironmentSetting>,
@@ -65,12 +65,12 @@ pub struct Submission {
     /// The files that each task gets, as `CONTAINER` or `CONTAINER/PREFIX`. `{}` is the task's
     /// number or line.
     pub inputs: Vec<String>,
-    pub store: Option<Store>,
+    pub store: Option<ResultUpload>,
     pub terminal: Option<Terminal>,
 
     /// The slots that each task takes; `None` means one slot.
     pub slots: Option<u16>,
-    pub request: Option<Demand>,
+    pub request: Option<TaskResources>,
     pub hosts: Option<HostChoice>,
     pub priority: i16,
     pub max_parallel: Option<u32>,
@@ -102,7 +102,7 @@ pub struct Submission {
 /// The job that a submission resumes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Resume {
+pub struct ResumeTarget {
     pub job: String,
     /// The task id of each entry of a list. A task replaces the job's earlier task with the same
     /// id.
@@ -119,20 +119,20 @@ pub struct NextRun {
 /// The tasks of a job.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub enum Tasks {
+pub enum SubmissionTasks {
     #[default]
     One,
     /// A task for each number, whose id is the number with at least `width` digits. The id replaces
     /// `{}` in the command.
-    Numbers { ranges: Vec<Range>, width: usize },
+    Numbers { ranges: Vec<NumberRange>, width: usize },
     /// A task for each entry; the ids count up from `first`.
-    List { first: u64, entries: Vec<Entry> },
+    List { first: u64, entries: Vec<SweepEntry> },
 }
 
 /// The files that each task uploads to a storage container when the task ends.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Store {
+pub struct ResultUpload {
     /// The container's URL, with a signature that allows writing.
     pub url: String,
     /// Patterns of the files to upload, relative to the folder in which the task runs.
@@ -156,10 +156,10 @@ pub struct StoreGrant {
 }
 
 impl StoreGrant {
-    /// Builds the [`Store`] that uploads files matching `patterns`. `endpoint` is the URL of the
-    /// account's storage.
-    pub fn store(&self, endpoint: &str, patterns: &[String]) -> Store {
-        Store {
+    /// Builds the [`ResultUpload`] that uploads files matching `patterns`. `endpoint` is the URL of
+    /// the account's storage.
+    pub fn store(&self, endpoint: &str, patterns: &[String]) -> ResultUpload {
+        ResultUpload {
             url: format!("{endpoint}/{}?{}", self.container, self.query),
             patterns: patterns.to_vec(),
         }
@@ -189,7 +189,7 @@ impl Notification {
 /// The answer to a [`Submission`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Receipt {
+pub struct SubmissionReceipt {
     /// The job's number; 0 after a dry run.
     pub number: u64,
     /// The number of array tasks that the cluster is still adding in the background.
@@ -198,12 +198,14 @@ pub struct Receipt {
     pub warnings: Vec<String>,
 }
 
-impl Tasks {
+impl SubmissionTasks {
     pub fn count(&self) -> u64 {
         match self {
-            Tasks::One => 1,
-            Tasks::Numbers { ranges, .. } => ranges.iter().map(|range| range.count()).sum(),
-            Tasks::List { entries, .. } => entries.len() as u64,
+            SubmissionTasks::One => 1,
+            SubmissionTasks::Numbers { ranges, .. } => {
+                ranges.iter().map(|range| range.count()).sum()
+            }
+            SubmissionTasks::List { entries, .. } => entries.len() as u64,
         }
     }
 }
@@ -211,37 +213,37 @@ impl Tasks {
 impl Submission {
     /// The number of nodes on which each task runs.
     pub fn nodes(&self) -> u32 {
-        self.process.slurm.as_ref().map_or(1, |order| order.nodes.max(1))
+        self.process.slurm.as_ref().map_or(1, |slurm_options| slurm_options.nodes.max(1))
     }
 
     /// Whether the tasks of this range are stored once, as an array.
-    pub fn is_array(&self, range: Range) -> bool {
-        matches!(self.tasks, Tasks::Numbers { width: 0, .. })
+    pub fn is_array(&self, range: NumberRange) -> bool {
+        matches!(self.tasks, SubmissionTasks::Numbers { width: 0, .. })
             && self.nodes() == 1
-            && range.count() > FEW_MAX
+            && range.count() > ARRAY_THRESHOLD
     }
 
     /// Splits the submission into several requests if its tasks do not fit into one request.
     pub fn into_requests(mut self) -> impl Iterator<Item = Submission> {
         let parts = match &mut self.tasks {
-            Tasks::One => vec![Tasks::One],
-            Tasks::List { first, entries } => divide_list(*first, std::mem::take(entries)),
-            Tasks::Numbers { ranges, width } => {
+            SubmissionTasks::One => vec![SubmissionTasks::One],
+            SubmissionTasks::List { first, entries } => split_list(*first, std::mem::take(entries)),
+            SubmissionTasks::Numbers { ranges, width } => {
                 let ranges = std::mem::take(ranges);
                 let width = *width;
-                let parts = divide_ranges(ranges, |range| self.is_array(range));
-                parts.into_iter().map(|ranges| Tasks::Numbers { ranges, width }).collect()
+                let parts = split_ranges(ranges, |range| self.is_array(range));
+                parts.into_iter().map(|ranges| SubmissionTasks::Numbers { ranges, width }).collect()
             }
         };
 
         let count = parts.len();
         let ids = self.resumes.as_mut().map(|resume| std::mem::take(&mut resume.ids));
         let mut ids = ids.unwrap_or_default().into_iter();
-        parts.into_iter().enumerate().map(move |(at, tasks)| Submission {
-            key: format!("{}-{at}", self.key),
-            continues: at > 0,
-            has_more: at + 1 < count,
-            resumes: self.resumes.clone().map(|resume| Resume {
+        parts.into_iter().enumerate().map(move |(index, tasks)| Submission {
+            key: format!("{}-{index}", self.key),
+            continues: index > 0,
+            has_more: index + 1 < count,
+            resumes: self.resumes.clone().map(|resume| ResumeTarget {
                 ids: ids.by_ref().take(tasks.count() as usize).collect(),
                 ..resume
             }),
@@ -251,45 +253,52 @@ impl Submission {
     }
 }
 
-fn divide_list(mut first: u64, all: Vec<Entry>) -> Vec<Tasks> {
+fn split_list(mut first: u64, all_entries: Vec<SweepEntry>) -> Vec<SubmissionTasks> {
     let mut parts = Vec::new();
     let mut entries = Vec::new();
     let mut bytes = 0;
 
-    for entry in all {
-        let words = entry.command.iter().chain([&entry.name]).map(|word| word.len() + 3);
-        let paths = entry.output.iter().flat_map(|to| to.stdout.iter().chain(&to.stderr));
-        let size = words.chain(paths.map(|path| path.len() + 40)).sum::<usize>() + 20;
+    for entry in all_entries {
+        let word_sizes = entry.command.iter().chain([&entry.name]).map(|word| word.len() + 3);
+        let paths =
+            entry.output.iter().flat_map(|output| output.stdout.iter().chain(&output.stderr));
+        let size = word_sizes.chain(paths.map(|path| path.len() + 40)).sum::<usize>() + 20;
 
         let count = entries.len() as u64;
         if count == SINGLE_TASKS_MAX || (count > 0 && bytes + size > LIST_BYTES_MAX) {
-            parts.push(Tasks::List { first, entries: std::mem::take(&mut entries) });
+            parts.push(SubmissionTasks::List { first, entries: std::mem::take(&mut entries) });
             (first, bytes) = (first + count, 0);
         }
         bytes += size;
         entries.push(entry);
     }
 
-    parts.push(Tasks::List { first, entries });
+    parts.push(SubmissionTasks::List { first, entries });
     parts
 }
 
-fn divide_ranges(all: Vec<Range>, is_array: impl Fn(Range) -> bool) -> Vec<Vec<Range>> {
+fn split_ranges(
+    all_ranges: Vec<NumberRange>,
+    is_array: impl Fn(NumberRange) -> bool,
+) -> Vec<Vec<NumberRange>> {
     let mut parts = Vec::new();
     let mut ranges = Vec::new();
-    let mut room = SINGLE_TASKS_MAX;
+    let mut remaining = SINGLE_TASKS_MAX;
 
-    for mut range in all {
+    for mut range in all_ranges {
         if !is_array(range) {
-            while range.count() > room {
-                if room > 0 {
-                    ranges.push(Range { last: range.first + (room - 1) * range.step, ..range });
-                    range.first += room * range.step;
+            while range.count() > remaining {
+                if remaining > 0 {
+                    ranges.push(NumberRange {
+                        last: range.first + (remaining - 1) * range.step,
+                        ..range
+                    });
+                    range.first += remaining * range.step;
                 }
                 parts.push(std::mem::take(&mut ranges));
-                room = SINGLE_TASKS_MAX;
+                remaining = SINGLE_TASKS_MAX;
             }
-            room -= range.count();
+            remaining -= range.count();
         }
         ranges.push(range);
     }
@@ -302,7 +311,7 @@ fn divide_ranges(all: Vec<Range>, is_array: impl Fn(Range) -> bool) -> Vec<Vec<R
 mod tests {
     use super::*;
 
-    fn requests(tasks: Tasks) -> Vec<Submission> {
+    fn requests(tasks: SubmissionTasks) -> Vec<Submission> {
         Submission { tasks, ..Submission::default() }.into_requests().collect()
     }
 
@@ -311,7 +320,7 @@ mod tests {
         let ranges = ["1-5", "7", "10-5000000", "6000000-9000000:3"]
             .map(|range| range.parse().unwrap())
             .to_vec();
-        let tasks = Tasks::Numbers { ranges, width: 0 };
+        let tasks = SubmissionTasks::Numbers { ranges, width: 0 };
         let [only] = &requests(tasks.clone())[..] else { panic!("several requests") };
         assert_eq!((&only.tasks, only.continues, only.has_more), (&tasks, false, false));
     }
@@ -319,25 +328,26 @@ mod tests {
     #[test]
     fn several_requests_have_each_task_once() {
         let ranges = ["1-10000:2", "20000-26000"].map(|range| range.parse().unwrap()).to_vec();
-        let padded = requests(Tasks::Numbers { ranges, width: 6 });
+        let padded = requests(SubmissionTasks::Numbers { ranges, width: 6 });
         let flags: Vec<_> =
             padded.iter().map(|one| (one.tasks.count(), one.continues, one.has_more)).collect();
         assert_eq!(flags, [(5_000, false, true), (5_000, true, true), (1_001, true, false)]);
         assert_eq!(
             padded[2].tasks,
-            Tasks::Numbers { ranges: vec!["25000-26000".parse().unwrap()], width: 6 }
+            SubmissionTasks::Numbers { ranges: vec!["25000-26000".parse().unwrap()], width: 6 }
         );
         assert_ne!(padded[0].key, padded[1].key);
 
-        let entry = |number: u64| Entry {
+        let entry = |number: u64| SweepEntry {
             command: vec!["x".repeat(500)],
             name: number.to_string(),
             output: None,
         };
         let mut next = 1;
-        for request in requests(Tasks::List { first: 1, entries: (1..=1_000).map(entry).collect() })
+        for request in
+            requests(SubmissionTasks::List { first: 1, entries: (1..=1_000).map(entry).collect() })
         {
-            let Tasks::List { first, entries } = request.tasks else { panic!("no list") };
+            let SubmissionTasks::List { first, entries } = request.tasks else { panic!("no list") };
             assert!(first == next && entries[0] == entry(first) && entries.len() < 300);
             next += entries.len() as u64;
         }

@@ -55,7 +55,7 @@ pub enum TaskStatus {
 
 impl TaskStatus {
     /// Derives a task's status.
-    pub fn of(state: TaskState, has_failed: bool, job_has_ended: bool) -> TaskStatus {
+    pub fn from_state(state: TaskState, has_failed: bool, job_has_ended: bool) -> TaskStatus {
         match state {
             TaskState::Completed if has_failed => TaskStatus::Failed,
             TaskState::Completed => TaskStatus::Done,

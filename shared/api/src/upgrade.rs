@@ -14,24 +14,24 @@ pub struct CurrentVersion {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Version {
+pub struct UpgradeStatus {
     #[serde(flatten)]
     pub current: CurrentVersion,
     pub next: Option<u32>,
-    pub waits_for: Vec<Awaited>,
+    pub waits_for: Vec<BlockingCoordinator>,
 }
 
 /// A coordinator that is not known to support the next version.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Awaited {
+pub struct BlockingCoordinator {
     pub name: Option<String>,
     pub peer: String,
     /// The cluster versions that the coordinator supports; `None` if it does not answer.
-    pub supports: Option<Supported>,
+    pub supports: Option<SupportedVersionRange>,
 }
 
-impl Awaited {
+impl BlockingCoordinator {
     pub fn name_or_peer(&self) -> &str {
         self.name.as_deref().unwrap_or(&self.peer)
     }
@@ -40,12 +40,12 @@ impl Awaited {
 /// The cluster versions that a build supports.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Supported {
+pub struct SupportedVersionRange {
     pub oldest: u32,
     pub newest: u32,
 }
 
-impl fmt::Display for Supported {
+impl fmt::Display for SupportedVersionRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{}", self.oldest, self.newest)
     }

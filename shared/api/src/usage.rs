@@ -9,13 +9,13 @@ pub struct FairShare {
     pub half_life_hours: u32,
     /// The number of cores that one GPU counts as.
     pub gpu_cores: u32,
-    pub people: Vec<Share>,
+    pub people: Vec<PersonShare>,
 }
 
 /// One person's recent usage, and the cores and GPUs that the person has now.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Share {
+pub struct PersonShare {
     /// The person's name; `None` for the jobs that were submitted with an account key.
     pub person: Option<String>,
     pub core_seconds: u64,
@@ -25,7 +25,7 @@ pub struct Share {
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Limits {
+pub struct LimitList {
     pub limits: Vec<LimitUse>,
 }
 

@@ -3,12 +3,12 @@
 //! Later builds may add fields. A reader ignores unknown fields, and uses defaults for missing
 //! fields.
 
-use crate::filter::Cursor;
+use crate::job_filter::JobCursor;
 use lote_types::model::{HostChoice, JobState, Ranks, Resources, RestartCause, TaskState};
 use lote_types::protocol::delivery::ResultsReport;
 use lote_types::spec::StartConditions;
 use lote_types::spec::slurm::steps::ReportedSteps;
-use lote_types::spec::slurm::{Array, Order};
+use lote_types::spec::slurm::{SlurmArray, SlurmJobOptions};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -23,7 +23,7 @@ pub struct JobPage {
     /// Whether this page starts with further tasks of the previous page's last job.
     pub continues: bool,
     /// Where the next page begins; `None` on the last page.
-    pub next: Option<Cursor>,
+    pub next: Option<JobCursor>,
 }
 
 /// The jobs of several pages.
@@ -37,11 +37,11 @@ pub struct JobList {
 impl JobList {
     /// Adds a page, and returns where the next page begins. A job that ended between two pages
     /// appears twice; the later entry wins.
-    pub fn add(&mut self, page: JobPage) -> Option<Cursor> {
+    pub fn add(&mut self, page: JobPage) -> Option<JobCursor> {
         self.now = page.now;
-        for (place, mut job) in page.jobs.into_iter().enumerate() {
+        for (index, mut job) in page.jobs.into_iter().enumerate() {
             if let Some(mut earlier) =
-                self.jobs.remove(&job.number).filter(|_| page.continues && place == 0)
+                self.jobs.remove(&job.number).filter(|_| page.continues && index == 0)
             {
                 earlier.tasks.append(&mut job.tasks);
                 earlier.waiting.append(&mut job.waiting);
@@ -135,10 +135,10 @@ pub struct JobView {
     pub metadata: BTreeMap<String, String>,
     /// The options of a job from Slurm's commands, if the caller may read the job.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub slurm: Option<Order>,
+    pub slurm: Option<SlurmJobOptions>,
     /// The task indexes and Slurm job ids of an `sbatch` array. Visible to every caller.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub array: Option<Array>,
+    pub array: Option<SlurmArray>,
     pub active: u64,
     pub running: u64,
     pub succeeded: u64,
@@ -320,10 +320,10 @@ impl FromStr for JobStatus {
     fn from_str(text: &str) -> Result<JobStatus, String> {
         let found = JobStatus::ALL
             .into_iter()
-            .find(|standing| [standing.as_str(), standing.word()].contains(&text));
+            .find(|status| [status.as_str(), status.word()].contains(&text));
         found.ok_or_else(|| {
-            let all = JobStatus::ALL.map(JobStatus::word).join(", ");
-            format!("`{text}` is no state of a job; these are: {all}")
+            let names = JobStatus::ALL.map(JobStatus::word).join(", ");
+            format!("`{text}` is no state of a job; these are: {names}")
         })
     }
 }

@@ -2,16 +2,16 @@
 //! original names.
 
 use lote_types::model::FailureInfo;
-use lote_types::model::catalogue::Catalogue;
+use lote_types::model::size_catalogue::Catalogue;
 
 /// The short name of a node, which is unique in its pool: `node-3` for
 /// `tvm-787371425_3-20261228t091500z`.
 pub fn node(id: &str) -> String {
-    let number = || {
+    let parse_number = || {
         let (_, rest) = id.strip_prefix("tvm-")?.split_once('_')?;
         rest.split_once('-')?.0.parse::<u32>().ok()
     };
-    number().map_or_else(|| id.to_owned(), |number| format!("node-{number}"))
+    parse_number().map_or_else(|| id.to_owned(), |parse_number| format!("node-{parse_number}"))
 }
 
 /// The cores of a known node size, and otherwise its name.

@@ -5,10 +5,10 @@
 //! The task may change its file, so each read is verified, and a modified chunk is dropped from the
 //! cache. Borrowed chunks are forgotten after a crash.
 
+use super::hash_tree::ChunkId;
 use super::seal::Seal;
 use super::store::read_units;
-use super::tree::ChunkId;
-use super::{ChunkStore, Error, Piece};
+use super::{ChunkSpan, ChunkStore, Error};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +23,7 @@ const BORROWED_MAX: usize = 4096;
 
 /// The location of a borrowed chunk.
 #[derive(Debug, Clone)]
-struct Loan {
+struct BorrowedChunk {
     /// The task's file that holds the chunk. Opened read-only, because a file that is open for
     /// writing cannot be executed.
     file: Arc<File>,
@@ -33,15 +33,15 @@ struct Loan {
 
 /// A store's borrowed chunks.
 #[derive(Debug, Default)]
-pub(super) struct Borrowed(Mutex<BTreeMap<ChunkId, Loan>>);
+pub(super) struct BorrowedChunks(Mutex<BTreeMap<ChunkId, BorrowedChunk>>);
 
-impl Borrowed {
+impl BorrowedChunks {
     pub(super) fn contains(&self, id: ChunkId) -> bool {
         self.0.lock().contains_key(&id)
     }
 
     pub(super) fn seal(&self, id: ChunkId) -> Option<Seal> {
-        self.0.lock().get(&id).map(|loan| Seal::clone(&loan.seal))
+        self.0.lock().get(&id).map(|chunk| Seal::clone(&chunk.seal))
     }
 
     /// Reads and verifies a range, or the whole chunk. `None` if the chunk is not borrowed or was
@@ -51,14 +51,19 @@ impl Borrowed {
         id: ChunkId,
         range: Option<Range<usize>>,
     ) -> Result<Option<(Vec<u8>, Seal)>, Error> {
-        let Some(loan) = self.0.lock().get(&id).cloned() else { return Ok(None) };
-        match read_units(&loan.file, loan.start, &loan.seal, range.unwrap_or(0..loan.seal.length)) {
-            Ok(Some(bytes)) => Ok(Some((bytes, Seal::clone(&loan.seal)))),
+        let Some(chunk) = self.0.lock().get(&id).cloned() else { return Ok(None) };
+        match read_units(
+            &chunk.file,
+            chunk.start,
+            &chunk.seal,
+            range.unwrap_or(0..chunk.seal.length),
+        ) {
+            Ok(Some(bytes)) => Ok(Some((bytes, Seal::clone(&chunk.seal)))),
             Err(error @ Error::OutOfRange { .. }) => Err(error),
             // Forget all chunks of this file: the task has modified it, so the other chunks are
             // probably invalid too.
             Ok(None) | Err(_) => {
-                self.0.lock().retain(|_, other| !Arc::ptr_eq(&other.file, &loan.file));
+                self.0.lock().retain(|_, other| !Arc::ptr_eq(&other.file, &chunk.file));
                 Ok(None)
             }
         }
@@ -71,32 +76,32 @@ impl Borrowed {
 
 /// A task's file into which chunks are written as they arrive.
 #[derive(Debug)]
-pub struct Target {
-    writing: File,
-    reading: Arc<File>,
+pub struct TargetFile {
+    writer: File,
+    reader: Arc<File>,
     /// The positions of the expected chunks. A chunk that occurs several times has only one of its
     /// positions.
-    expected: Mutex<BTreeMap<ChunkId, Piece>>,
+    expected: Mutex<BTreeMap<ChunkId, ChunkSpan>>,
     /// The offsets of chunks that were written and not yet claimed by `take`.
-    placed: Mutex<BTreeSet<u64>>,
+    written: Mutex<BTreeSet<u64>>,
 }
 
-impl Target {
-    /// `writing` and `reading` must refer to the same file.
-    pub fn new(writing: File, reading: File) -> Target {
+impl TargetFile {
+    /// `writer` and `reader` must refer to the same file.
+    pub fn new(writer: File, reader: File) -> TargetFile {
         let expected = Mutex::default();
-        let placed = Mutex::default();
-        Target { writing, reading: Arc::new(reading), expected, placed }
+        let written = Mutex::default();
+        TargetFile { writer, reader: Arc::new(reader), expected, written }
     }
 
     /// Replaces the set of expected chunks.
-    pub fn expect(&self, pieces: &[Piece]) {
+    pub fn expect(&self, pieces: &[ChunkSpan]) {
         *self.expected.lock() = pieces.iter().map(|piece| (piece.id, *piece)).collect();
     }
 
     /// Writes a verified chunk into the task's file, and lets the store read it from there. Returns
     /// false if the chunk is not expected or the store is at its limit of borrowed chunks.
-    pub(super) fn place(
+    pub(super) fn write_chunk(
         &self,
         store: &ChunkStore,
         id: ChunkId,
@@ -106,28 +111,29 @@ impl Target {
         let length = seal.length as u64;
         let expected =
             self.expected.lock().get(&id).copied().filter(|piece| piece.length == length);
-        let (Some(Piece { start, .. }), borrowed) = (expected, &store.inner().borrowed) else {
+        let (Some(ChunkSpan { start, .. }), borrowed) = (expected, &store.inner().borrowed) else {
             return Ok(false);
         };
         if borrowed.0.lock().len() >= BORROWED_MAX {
             return Ok(false);
         }
 
-        let mut at = start;
+        let mut offset = start;
         for unit in units {
-            self.writing.write_all_at(unit, at).map_err(Error::io("writing a file"))?;
-            at += unit.len() as u64;
+            self.writer.write_all_at(unit, offset).map_err(Error::io("writing a file"))?;
+            offset += unit.len() as u64;
         }
 
-        self.placed.lock().insert(start);
-        let loan = Loan { file: Arc::clone(&self.reading), start, seal: Arc::new(seal.clone()) };
-        borrowed.0.lock().insert(id, loan);
+        self.written.lock().insert(start);
+        let chunk =
+            BorrowedChunk { file: Arc::clone(&self.reader), start, seal: Arc::new(seal.clone()) };
+        borrowed.0.lock().insert(id, chunk);
         Ok(true)
     }
 
     /// Whether the chunk at this offset was written. Returns true only once per chunk.
     pub fn take(&self, start: u64) -> bool {
-        self.placed.lock().remove(&start)
+        self.written.lock().remove(&start)
     }
 }
 
@@ -147,14 +153,14 @@ impl ChunkStore {
 
         if let Some((bytes, seal)) = borrowed.read(id, None)? {
             let mut group = self.cache_group();
-            let kept = group.write(id, &seal, &[bytes]).and_then(|()| group.commit());
-            if kept.is_err() {
+            let stored = group.write(id, &seal, &[bytes]).and_then(|()| group.commit());
+            if stored.is_err() {
                 // Drop all borrowed chunks: the disk may be full of deleted files that only these
                 // chunks keep open.
                 borrowed.0.lock().clear();
             }
             borrowed.forget(id);
-            kept?;
+            stored?;
         }
 
         Ok(true)
@@ -164,23 +170,23 @@ impl ChunkStore {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::chunks::{CHUNK, Position, UNIT};
+    use crate::chunks::{CHUNK, ChunkPosition, UNIT};
     use std::path::Path;
 
     /// Creates a store that borrows one chunk from the middle of a file.
-    fn placed(folder: &Path) -> (ChunkStore, Target, ChunkId, Vec<u8>) {
+    fn placed(folder: &Path) -> (ChunkStore, TargetFile, ChunkId, Vec<u8>) {
         let store = ChunkStore::open(&folder.join("cache")).unwrap();
         let path = folder.join("file");
-        let writing = File::create_new(&path).unwrap();
-        let reading = File::open(&path).unwrap();
-        let target = Target::new(writing, reading);
+        let writer = File::create_new(&path).unwrap();
+        let reader = File::open(&path).unwrap();
+        let target = TargetFile::new(writer, reader);
         let bytes: Vec<u8> = (0..CHUNK).map(|n| (n / 7) as u8).collect();
         // As in a composed file, the chunk's offset differs from the offset that its id was hashed
         // with.
-        let (id, seal) = Seal::of(&bytes, Position::Part { offset: 0 });
-        target.expect(&[Piece { id, start: CHUNK as u64, length: CHUNK as u64 }]);
+        let (id, seal) = Seal::of(&bytes, ChunkPosition::Part { offset: 0 });
+        target.expect(&[ChunkSpan { id, start: CHUNK as u64, length: CHUNK as u64 }]);
         let units: Vec<Bytes> = bytes.chunks(UNIT).map(Bytes::copy_from_slice).collect();
-        assert!(target.place(&store, id, &seal, &units).unwrap());
+        assert!(target.write_chunk(&store, id, &seal, &units).unwrap());
         (store, target, id, bytes)
     }
 
@@ -228,12 +234,13 @@ mod tests {
     fn what_is_not_expected_has_no_place() {
         let folder = tempfile::tempdir().unwrap();
         let (store, target, ..) = placed(folder.path());
-        let (id, seal) = Seal::of(&[7; 100], Position::Whole);
-        let place = || target.place(&store, id, &seal, &[Bytes::from_static(&[7; 100])]).unwrap();
+        let (id, seal) = Seal::of(&[7; 100], ChunkPosition::Whole);
+        let place =
+            || target.write_chunk(&store, id, &seal, &[Bytes::from_static(&[7; 100])]).unwrap();
         assert!(!place());
-        target.expect(&[Piece { id, start: 0, length: 99 }]);
+        target.expect(&[ChunkSpan { id, start: 0, length: 99 }]);
         assert!(!place() && !store.contains(id), "the list says something else than the chunk");
-        target.expect(&[Piece { id, start: 0, length: 100 }]);
+        target.expect(&[ChunkSpan { id, start: 0, length: 100 }]);
         assert!(place() && store.contains(id));
     }
 }

@@ -5,10 +5,10 @@
 //! (`docs/development/decisions/0003-blob-extents.md`). If that would leave many small chunks, the
 //! bytes are rewritten, which also gives the file its plain BLAKE3 hash.
 
-use super::list::{Builder, Entry};
-use super::manifest::{Manifest, Tree};
-use super::read::Walk;
-use super::tree::{Position, UNIT};
+use super::hash_tree::{ChunkPosition, UNIT};
+use super::list::{ChunkListBuilder, ChunkListEntry};
+use super::manifest::{ChunkLayout, Manifest};
+use super::read::ChunkWalk;
 use super::write::FileWriter;
 use super::{ChunkStore, Error};
 use std::io::Read;
@@ -16,18 +16,18 @@ use std::ops::Range;
 
 /// Results up to this length are always rewritten, which costs less than keeping a list of their
 /// parts.
-const RECUT_ALWAYS: u64 = 4 * 1024 * 1024;
+const ALWAYS_REWRITE_MAX: u64 = 4 * 1024 * 1024;
 
 /// A part of a file. It should start and end at chunk boundaries, as previously composed parts do.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Part {
+pub struct FilePart {
     pub manifest: Manifest,
     pub range: Range<u64>,
 }
 
-impl Part {
-    pub fn whole(manifest: Manifest) -> Part {
-        Part { manifest, range: 0..manifest.length }
+impl FilePart {
+    pub fn whole(manifest: Manifest) -> FilePart {
+        FilePart { manifest, range: 0..manifest.length }
     }
 
     fn length(&self) -> u64 {
@@ -38,49 +38,53 @@ impl Part {
 /// Concatenates the parts durably, and returns the new manifest. Reads the parts' chunk lists.
 /// Copies their bytes only if the parts are mostly smaller than a unit, a part begins or ends
 /// inside a chunk, or the result is short.
-pub fn compose(store: &ChunkStore, parts: &[Part]) -> Result<Manifest, Error> {
-    let length = parts.iter().map(Part::length).fold(0, u64::saturating_add);
-    let filled: Vec<&Part> = parts.iter().filter(|part| part.length() > 0).collect();
-    match filled.as_slice() {
+pub fn compose(store: &ChunkStore, parts: &[FilePart]) -> Result<Manifest, Error> {
+    let length = parts.iter().map(FilePart::length).fold(0, u64::saturating_add);
+    let non_empty: Vec<&FilePart> = parts.iter().filter(|part| part.length() > 0).collect();
+    match non_empty.as_slice() {
         [] => return Ok(Manifest::empty()),
         [only] if only.length() == only.manifest.length => return Ok(only.manifest),
         _ => {}
     }
 
-    let mean = length / filled.len() as u64;
-    if length <= RECUT_ALWAYS || mean < UNIT as u64 {
-        let reader =
-            PartsReader { store, parts: filled.iter(), walk: None, current: bytes::Bytes::new() };
+    let mean_length = length / non_empty.len() as u64;
+    if length <= ALWAYS_REWRITE_MAX || mean_length < UNIT as u64 {
+        let reader = PartsReader {
+            store,
+            parts: non_empty.iter(),
+            walk: None,
+            current: bytes::Bytes::new(),
+        };
         return Ok(FileWriter::new(store, ()).copy_from(reader)?.0);
     }
 
     let mut group = store.group();
-    let mut list = Builder::default();
-    for part in filled {
-        let part = if cuts_chunks(store, part)? { &recut(store, part)? } else { part };
-        let mut walk = Walk::new(store, &part.manifest, part.range.clone())?;
+    let mut list = ChunkListBuilder::default();
+    for part in non_empty {
+        let part = if splits_a_chunk(store, part)? { &rewrite(store, part)? } else { part };
+        let mut walk = ChunkWalk::new(store, &part.manifest, part.range.clone())?;
         while let Some(piece) = walk.next_piece()? {
-            let entry = Entry { id: piece.id, length: piece.length };
-            list.push(entry, &mut |node: Vec<u8>| group.add(&node, Position::Whole))?;
+            let entry = ChunkListEntry { id: piece.id, length: piece.length };
+            list.push(entry, &mut |node: Vec<u8>| group.add(&node, ChunkPosition::Whole))?;
         }
     }
 
-    let top = list.finish(&mut |node: Vec<u8>| group.add(&node, Position::Whole))?;
+    let top = list.finish(&mut |node: Vec<u8>| group.add(&node, ChunkPosition::Whole))?;
     group.commit()?;
     match top {
-        Some((root, depth)) => Ok(Manifest { length, root, tree: Tree::Composed { depth } }),
+        Some((root, depth)) => Ok(Manifest { length, root, tree: ChunkLayout::Composed { depth } }),
         None => Ok(Manifest::empty()),
     }
 }
 
 /// Whether the part begins or ends inside a chunk, which happens if its file was rewritten with new
 /// chunk boundaries.
-fn cuts_chunks(store: &ChunkStore, part: &Part) -> Result<bool, Error> {
+fn splits_a_chunk(store: &ChunkStore, part: &FilePart) -> Result<bool, Error> {
     let end = part.range.end;
     for edge in [part.range.start..part.range.start + 1, end - 1..end] {
-        if let Some(piece) = Walk::new(store, &part.manifest, edge)?.next_piece()? {
-            let inside = piece.start < part.range.start || piece.start + piece.length > end;
-            if inside {
+        if let Some(piece) = ChunkWalk::new(store, &part.manifest, edge)?.next_piece()? {
+            let is_split = piece.start < part.range.start || piece.start + piece.length > end;
+            if is_split {
                 return Ok(true);
             }
         }
@@ -88,22 +92,22 @@ fn cuts_chunks(store: &ChunkStore, part: &Part) -> Result<bool, Error> {
     Ok(false)
 }
 
-fn recut(store: &ChunkStore, part: &Part) -> Result<Part, Error> {
+fn rewrite(store: &ChunkStore, part: &FilePart) -> Result<FilePart, Error> {
     let parts = [part];
     let reader =
         PartsReader { store, parts: parts.iter(), walk: None, current: bytes::Bytes::new() };
-    Ok(Part::whole(FileWriter::new(store, ()).copy_from(reader)?.0))
+    Ok(FilePart::whole(FileWriter::new(store, ()).copy_from(reader)?.0))
 }
 
 /// Reads the parts' bytes in order, so that they can be rewritten as new chunks.
 struct PartsReader<'a, I> {
     store: &'a ChunkStore,
     parts: I,
-    walk: Option<Walk>,
+    walk: Option<ChunkWalk>,
     current: bytes::Bytes,
 }
 
-impl<'a, I: Iterator<Item = &'a &'a Part>> Read for PartsReader<'a, I> {
+impl<'a, I: Iterator<Item = &'a &'a FilePart>> Read for PartsReader<'a, I> {
     fn read(&mut self, out: &mut [u8]) -> std::io::Result<usize> {
         while self.current.is_empty() {
             let next = match &mut self.walk {
@@ -114,14 +118,14 @@ impl<'a, I: Iterator<Item = &'a &'a Part>> Read for PartsReader<'a, I> {
                 Some(bytes) => self.current = bytes,
                 None => {
                     let Some(part) = self.parts.next() else { return Ok(0) };
-                    let walk = Walk::new(self.store, &part.manifest, part.range.clone());
+                    let walk = ChunkWalk::new(self.store, &part.manifest, part.range.clone());
                     self.walk = Some(walk.map_err(std::io::Error::other)?);
                 }
             }
         }
 
-        let now = self.current.split_to(self.current.len().min(out.len()));
-        out[..now.len()].copy_from_slice(&now);
-        Ok(now.len())
+        let taken = self.current.split_to(self.current.len().min(out.len()));
+        out[..taken.len()].copy_from_slice(&taken);
+        Ok(taken.len())
     }
 }

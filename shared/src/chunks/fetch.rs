@@ -4,25 +4,25 @@
 //! stored; a mismatch is an error, and the chunk is discarded. Chunks already in the store are
 //! skipped, so an interrupted fetch resumes.
 
-use super::list::Node;
+use super::hash_tree::{CHUNK, ChunkId, UNIT};
+use super::list::ChunkListNode;
 use super::manifest::Manifest;
 use super::seal::{self, Seal};
-use super::store::Group;
-use super::tree::{CHUNK, ChunkId, UNIT};
-use super::{ChunkStore, Piece, read};
-use crate::protocol::data::{self, BlobHeaders, Request, Response, StreamError};
+use super::store::ChunkWriteGroup;
+use super::{ChunkSpan, ChunkStore, read};
+use crate::protocol::data::{self, BlobHeaders, DataRequest, DataResponse, DataStreamError};
 use lote_types::model::Producer;
 use lote_types::protocol::codec;
 use std::collections::VecDeque;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// The number of pipelined chunk requests on one stream.
-const WINDOW: usize = 4;
+const PIPELINE_WINDOW: usize = 4;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]
-    Stream(#[from] StreamError),
+    Stream(#[from] DataStreamError),
     #[error(transparent)]
     Store(#[from] super::Error),
     /// The peer refused.
@@ -40,19 +40,19 @@ pub enum Error {
 
 impl From<std::io::Error> for Error {
     fn from(error: std::io::Error) -> Error {
-        Error::Stream(StreamError::Io(error))
+        Error::Stream(DataStreamError::Io(error))
     }
 }
 
 /// A client that sends data requests to one peer over one stream.
 #[derive(Debug)]
-pub struct Client<S> {
+pub struct DataClient<S> {
     stream: S,
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
-    pub fn new(stream: S) -> Client<S> {
-        Client { stream }
+impl<S: AsyncRead + AsyncWrite + Unpin> DataClient<S> {
+    pub fn new(stream: S) -> DataClient<S> {
+        DataClient { stream }
     }
 
     /// Tells the peer that no more requests follow; the stream may be closed then.
@@ -66,24 +66,24 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         self.stream
     }
 
-    async fn ask(&mut self, request: &Request) -> Result<Response, Error> {
+    async fn call(&mut self, request: &DataRequest) -> Result<DataResponse, Error> {
         data::send(&mut self.stream, request).await?;
-        self.answer().await
+        self.read_response().await
     }
 
-    async fn answer(&mut self) -> Result<Response, Error> {
+    async fn read_response(&mut self) -> Result<DataResponse, Error> {
         self.stream.flush().await?;
         match data::receive(&mut self.stream).await?.ok_or(Error::Protocol)? {
-            Response::Error(error) => Err(Error::Refused(error)),
+            DataResponse::Error(error) => Err(Error::Refused(error)),
             response => Ok(response),
         }
     }
 
     /// Resolves a URL of the peer's storage to its blob.
-    pub async fn resolve(&mut self, url: &str) -> Result<data::Blob, Error> {
-        match self.ask(&Request::Resolve { url: url.to_owned() }).await? {
-            Response::Resolved(blob) if blob.manifest.is_plausible() => Ok(blob),
-            Response::Resolved(_) => Err(Error::BadManifest),
+    pub async fn resolve(&mut self, url: &str) -> Result<data::ResolvedBlob, Error> {
+        match self.call(&DataRequest::Resolve { url: url.to_owned() }).await? {
+            DataResponse::Resolved(blob) if blob.manifest.is_plausible() => Ok(blob),
+            DataResponse::Resolved(_) => Err(Error::BadManifest),
             _ => Err(Error::Protocol),
         }
     }
@@ -95,64 +95,74 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         prefix: &str,
         from: &str,
         max: u32,
-    ) -> Result<(Vec<(String, data::Blob)>, Option<String>), Error> {
+    ) -> Result<(Vec<(String, data::ResolvedBlob)>, Option<String>), Error> {
         let url = url.to_owned();
         let prefix = prefix.to_owned();
         let from = from.to_owned();
-        match self.ask(&Request::List { url, prefix, from, max }).await? {
-            Response::Entries { blobs, next } => Ok((blobs, next)),
+        match self.call(&DataRequest::List { url, prefix, from, max }).await? {
+            DataResponse::Entries { blobs, next } => Ok((blobs, next)),
             _ => Err(Error::Protocol),
         }
     }
 
     /// Requests a chunk unless it is stored or already requested. Reads earlier responses to stay
     /// within the window.
-    async fn want(&mut self, wanted: &mut PendingChunks, id: ChunkId) -> Result<(), Error> {
-        if wanted.store.contains(id) || wanted.asked.contains(&id) {
+    async fn request_chunk(
+        &mut self,
+        pending: &mut PendingChunks,
+        id: ChunkId,
+    ) -> Result<(), Error> {
+        if pending.store.contains(id) || pending.requested.contains(&id) {
             return Ok(());
         }
 
-        self.drain(wanted, WINDOW - 1).await?;
-        data::send(&mut self.stream, &Request::Chunk { id }).await?;
-        wanted.asked.push_back(id);
+        self.drain(pending, PIPELINE_WINDOW - 1).await?;
+        data::send(&mut self.stream, &DataRequest::Chunk { id }).await?;
+        pending.requested.push_back(id);
         Ok(())
     }
 
-    /// Reads responses until only `left` are outstanding.
-    async fn drain(&mut self, wanted: &mut PendingChunks, left: usize) -> Result<(), Error> {
-        while wanted.asked.len() > left {
-            let Some(id) = wanted.asked.front().copied() else { break };
-            let Response::Chunk { length, trailer } = self.answer().await? else {
+    /// Reads responses until only `outstanding_max` are outstanding.
+    async fn drain(
+        &mut self,
+        pending: &mut PendingChunks,
+        outstanding_max: usize,
+    ) -> Result<(), Error> {
+        while pending.requested.len() > outstanding_max {
+            let Some(id) = pending.requested.front().copied() else { break };
+            let DataResponse::Chunk { length, trailer } = self.read_response().await? else {
                 return Err(Error::Protocol);
             };
 
             let (bytes, seal) = receive_chunk(&mut self.stream, id, length, &trailer).await?;
-            wanted.asked.pop_front();
-            wanted.store(id, seal, bytes).await?;
+            pending.requested.pop_front();
+            pending.store(id, seal, bytes).await?;
         }
         Ok(())
     }
 
     /// Uploads the chunks of a manifest that the peer lacks.
     pub async fn give(&mut self, store: &ChunkStore, manifest: &Manifest) -> Result<(), Error> {
-        let reading = store.clone();
+        let store_handle = store.clone();
         let manifest = *manifest;
-        let list = move || {
+        let list_chunks = move || {
             let mut ids = Vec::new();
-            read::references(&reading, &manifest, &mut |id| ids.push(id)).map(|()| ids)
+            read::references(&store_handle, &manifest, &mut |id| ids.push(id)).map(|()| ids)
         };
-        let ids = tokio::task::spawn_blocking(list).await.map_err(|_| super::Error::Stopped)??;
+        let ids =
+            tokio::task::spawn_blocking(list_chunks).await.map_err(|_| super::Error::Stopped)??;
 
-        for part in ids.chunks(data::HAVE_MAX) {
-            let Response::Have(have) = self.ask(&Request::Have { ids: part.to_vec() }).await?
+        for batch in ids.chunks(data::HAVE_MAX) {
+            let DataResponse::Have(have) =
+                self.call(&DataRequest::Have { ids: batch.to_vec() }).await?
             else {
                 return Err(Error::Protocol);
             };
-            if have.len() != part.len() {
+            if have.len() != batch.len() {
                 return Err(Error::Protocol);
             }
 
-            let missing = part.iter().zip(have).filter(|(_, have)| !have).map(|(id, _)| *id);
+            let missing = batch.iter().zip(have).filter(|(_, have)| !have).map(|(id, _)| *id);
             for id in missing {
                 self.put(store, id).await?;
             }
@@ -161,8 +171,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     }
 
     async fn put(&mut self, store: &ChunkStore, id: ChunkId) -> Result<(), Error> {
-        let reading = store.clone();
-        let read = tokio::task::spawn_blocking(move || reading.read(id));
+        let store_handle = store.clone();
+        let read = tokio::task::spawn_blocking(move || store_handle.read(id));
         let (bytes, seal) = read.await.map_err(|_| super::Error::Stopped)??;
         self.put_bytes(id, &bytes, &seal).await
     }
@@ -171,7 +181,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     /// small to be worth a question.
     pub async fn offer(&mut self, id: ChunkId, bytes: &[u8], seal: &Seal) -> Result<(), Error> {
         if bytes.len() > UNIT
-            && self.ask(&Request::Have { ids: vec![id] }).await? == Response::Have(vec![true])
+            && self.call(&DataRequest::Have { ids: vec![id] }).await?
+                == DataResponse::Have(vec![true])
         {
             return Ok(());
         }
@@ -179,11 +190,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     }
 
     async fn put_bytes(&mut self, id: ChunkId, bytes: &[u8], seal: &Seal) -> Result<(), Error> {
-        let request = Request::Put { id, length: bytes.len() as u32, trailer: seal.encode() };
+        let request = DataRequest::Put { id, length: bytes.len() as u32, trailer: seal.encode() };
         data::send(&mut self.stream, &request).await?;
         self.stream.write_all(bytes).await?;
-        match self.answer().await? {
-            Response::Stored => Ok(()),
+        match self.read_response().await? {
+            DataResponse::Stored => Ok(()),
             _ => Err(Error::Protocol),
         }
     }
@@ -191,21 +202,21 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     /// Asks the peer to make the chunks durable, both the uploaded chunks and the chunks that it
     /// already had.
     pub async fn keep(&mut self) -> Result<(), Error> {
-        self.tell(&Request::Keep).await
+        self.send_acknowledged(&DataRequest::Keep).await
     }
 
     /// Fetches and verifies one chunk.
     pub async fn chunk(&mut self, id: ChunkId) -> Result<(Vec<u8>, Seal), Error> {
-        match self.ask(&Request::Chunk { id }).await? {
-            Response::Chunk { length, trailer } => {
+        match self.call(&DataRequest::Chunk { id }).await? {
+            DataResponse::Chunk { length, trailer } => {
                 receive_chunk(&mut self.stream, id, length, &trailer).await
             }
             _ => Err(Error::Protocol),
         }
     }
 
-    /// Commits the content as the blob at a URL, after [`Client::give`], and returns its ETag. Only
-    /// a task's latest attempt may commit output.
+    /// Commits the content as the blob at a URL, after [`DataClient::give`], and returns its ETag.
+    /// Only a task's latest attempt may commit output.
     pub async fn commit(
         &mut self,
         url: &str,
@@ -217,89 +228,89 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         let url = url.to_owned();
         let manifest = *manifest;
         let request = match producer {
-            None => Request::Commit { url, manifest, headers, metadata },
-            Some(producer) => Request::Output { producer, url, manifest, headers, metadata },
+            None => DataRequest::Commit { url, manifest, headers, metadata },
+            Some(producer) => DataRequest::Output { producer, url, manifest, headers, metadata },
         };
 
-        match self.ask(&request).await? {
-            Response::Committed { etag } => Ok(etag),
+        match self.call(&request).await? {
+            DataResponse::Committed { etag } => Ok(etag),
             _ => Err(Error::Protocol),
         }
     }
 
-    /// Sends a request whose answer is [`Response::Kept`].
-    pub async fn tell(&mut self, request: &Request) -> Result<(), Error> {
-        match self.ask(request).await? {
-            Response::Kept => Ok(()),
+    /// Sends a request whose answer is [`DataResponse::Kept`].
+    pub async fn send_acknowledged(&mut self, request: &DataRequest) -> Result<(), Error> {
+        match self.call(request).await? {
+            DataResponse::Kept => Ok(()),
             _ => Err(Error::Protocol),
         }
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin + Send> Client<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin + Send> DataClient<S> {
     /// Downloads every chunk of the manifest into the store. The chunks are not synced, so a power
     /// failure may lose them.
     pub async fn fetch(&mut self, store: &ChunkStore, manifest: &Manifest) -> Result<(), Error> {
-        bring(store, manifest, &mut Fetch { client: self, store }).await
+        fetch_file(store, manifest, &mut StreamFetcher { client: self, store }).await
     }
 }
 
 /// Fetches chunks over one stream.
-struct Fetch<'a, S> {
-    client: &'a mut Client<S>,
+struct StreamFetcher<'a, S> {
+    client: &'a mut DataClient<S>,
     store: &'a ChunkStore,
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin + Send> Get for Fetch<'_, S> {
+impl<S: AsyncRead + AsyncWrite + Unpin + Send> ChunkFetcher for StreamFetcher<'_, S> {
     async fn get(&mut self, ids: &[ChunkId]) -> Result<(), Error> {
-        let mut wanted = PendingChunks::new(self.store, self.store.cache_group());
+        let mut pending = PendingChunks::new(self.store, self.store.cache_group());
         for id in ids {
-            self.client.want(&mut wanted, *id).await?;
+            self.client.request_chunk(&mut pending, *id).await?;
         }
-        self.client.drain(&mut wanted, 0).await?;
-        wanted.commit().await
+        self.client.drain(&mut pending, 0).await?;
+        pending.commit().await
     }
 }
 
 /// A source that fetches the given chunks into the store, in order. It may skip chunks that are
 /// already stored.
-pub trait Get {
+pub trait ChunkFetcher {
     fn get(&mut self, ids: &[ChunkId]) -> impl Future<Output = Result<(), Error>> + Send;
 
     /// Announces the file positions of the chunks that will be requested next.
-    fn expect(&mut self, _pieces: &[Piece]) {}
+    fn expect(&mut self, _pieces: &[ChunkSpan]) {}
 }
 
 /// Fetches all chunks of a file in order, in one batch per list node.
-pub async fn bring(
+pub async fn fetch_file(
     store: &ChunkStore,
     manifest: &Manifest,
-    from: &mut impl Get,
+    fetcher: &mut impl ChunkFetcher,
 ) -> Result<(), Error> {
     if !manifest.is_plausible() {
         return Err(Error::BadManifest);
     }
 
     let Some((top, depth)) = manifest.list() else {
-        return if manifest.length == 0 { Ok(()) } else { from.get(&[manifest.root]).await };
+        return if manifest.length == 0 { Ok(()) } else { fetcher.get(&[manifest.root]).await };
     };
 
     let mut nodes = vec![(top, depth, manifest.length)];
     let mut start = 0;
     while let Some((id, depth, length)) = nodes.pop() {
-        from.get(&[id]).await?;
+        fetcher.get(&[id]).await?;
         let node = read_node(store.clone(), id, depth, length).await?;
 
         if depth == 1 {
             let pieces = node.entries.iter().map(|entry| {
-                let piece = Piece { id: entry.id, start, length: entry.length };
+                let piece = ChunkSpan { id: entry.id, start, length: entry.length };
                 start += entry.length;
                 piece
             });
-            let pieces: Vec<Piece> = pieces.collect();
-            from.expect(&pieces);
+            let pieces: Vec<ChunkSpan> = pieces.collect();
+            fetcher.expect(&pieces);
             let ids: Vec<ChunkId> = pieces.iter().map(|piece| piece.id).collect();
-            from.get(&ids).await?;
+            fetcher.get(&ids).await?;
         } else {
             nodes.extend(
                 node.entries.into_iter().rev().map(|entry| (entry.id, depth - 1, entry.length)),
@@ -312,18 +323,18 @@ pub async fn bring(
 /// The state of a download: the outstanding requests, and the write group for received chunks.
 struct PendingChunks {
     store: ChunkStore,
-    asked: VecDeque<ChunkId>,
-    group: Option<Group>,
+    requested: VecDeque<ChunkId>,
+    group: Option<ChunkWriteGroup>,
 }
 
 impl PendingChunks {
-    fn new(store: &ChunkStore, group: Group) -> PendingChunks {
-        PendingChunks { store: store.clone(), asked: VecDeque::new(), group: Some(group) }
+    fn new(store: &ChunkStore, group: ChunkWriteGroup) -> PendingChunks {
+        PendingChunks { store: store.clone(), requested: VecDeque::new(), group: Some(group) }
     }
 
     async fn with_group(
         &mut self,
-        work: impl FnOnce(&mut Group) -> Result<(), super::Error> + Send + 'static,
+        work: impl FnOnce(&mut ChunkWriteGroup) -> Result<(), super::Error> + Send + 'static,
     ) -> Result<(), Error> {
         let mut group = self.group.take().ok_or(super::Error::Stopped)?;
         let task = tokio::task::spawn_blocking(move || work(&mut group).map(|()| group));
@@ -336,14 +347,20 @@ impl PendingChunks {
     }
 
     async fn commit(&mut self) -> Result<(), Error> {
-        self.with_group(Group::commit).await
+        self.with_group(ChunkWriteGroup::commit).await
     }
 }
 
-async fn read_node(store: ChunkStore, id: ChunkId, depth: u8, length: u64) -> Result<Node, Error> {
+async fn read_node(
+    store: ChunkStore,
+    id: ChunkId,
+    depth: u8,
+    length: u64,
+) -> Result<ChunkListNode, Error> {
     let work = move || {
         let (bytes, _) = store.read(id)?;
-        Node::decode(&bytes, depth, length).map_err(|why| super::Error::BadList { id, why })
+        ChunkListNode::decode(&bytes, depth, length)
+            .map_err(|why| super::Error::BadList { id, why })
     };
     Ok(tokio::task::spawn_blocking(work).await.map_err(|_| super::Error::Stopped)??)
 }
@@ -355,7 +372,7 @@ pub async fn receive_chunk(
     length: u32,
     trailer: &[u8],
 ) -> Result<(Vec<u8>, Seal), Error> {
-    let seal = announced(id, length, trailer)?;
+    let seal = decode_announced_seal(id, length, trailer)?;
 
     let mut bytes = Vec::with_capacity(seal.length.min(UNIT));
     for index in 0..seal.units.len() {
@@ -372,13 +389,17 @@ pub async fn receive_chunk(
 
 /// Decodes the trailer (`Seal`) that a peer announces for a chunk. The units still have to be
 /// checked.
-pub(super) fn announced(id: ChunkId, length: u32, trailer: &[u8]) -> Result<Seal, Error> {
-    let wrong = |why| Error::WrongChunk { id, why };
+pub(super) fn decode_announced_seal(
+    id: ChunkId,
+    length: u32,
+    trailer: &[u8],
+) -> Result<Seal, Error> {
+    let wrong_chunk = |why| Error::WrongChunk { id, why };
     let length = length as usize;
     if length > CHUNK || trailer.len() > seal::MAX {
-        return Err(wrong("longer than a chunk"));
+        return Err(wrong_chunk("longer than a chunk"));
     }
 
-    let seal = Seal::decode(id, trailer, (length + trailer.len()) as u64).map_err(wrong)?;
-    if seal.length == length { Ok(seal) } else { Err(wrong("another length than announced")) }
+    let seal = Seal::decode(id, trailer, (length + trailer.len()) as u64).map_err(wrong_chunk)?;
+    if seal.length == length { Ok(seal) } else { Err(wrong_chunk("another length than announced")) }
 }

@@ -1,8 +1,8 @@
 //! Walking a manifest and reading verified ranges of a file.
 
-use super::list::Node;
+use super::hash_tree::ChunkId;
+use super::list::ChunkListNode;
 use super::manifest::Manifest;
-use super::tree::ChunkId;
 use super::{ChunkStore, Error};
 use bytes::Bytes;
 use futures::Stream;
@@ -11,7 +11,7 @@ use std::ops::Range;
 
 /// A chunk and its position in a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Piece {
+pub struct ChunkSpan {
     pub id: ChunkId,
     /// The offset of the chunk's first byte in the file.
     pub start: u64,
@@ -21,26 +21,30 @@ pub struct Piece {
 
 /// Iterates in order over the chunks that overlap a byte range. Holds one list node per depth.
 #[derive(Debug)]
-pub struct Walk {
+pub struct ChunkWalk {
     store: ChunkStore,
     range: Range<u64>,
     /// The list nodes from the top down, each with the index of its next entry and that entry's
     /// offset in the file.
-    path: Vec<Step>,
+    path: Vec<WalkFrame>,
     /// The only chunk of a file without a list.
-    single: Option<Piece>,
+    single: Option<ChunkSpan>,
 }
 
 #[derive(Debug)]
-struct Step {
-    node: Node,
+struct WalkFrame {
+    node: ChunkListNode,
     next: usize,
     offset: u64,
 }
 
-impl Walk {
+impl ChunkWalk {
     /// `range` must lie in the file. Reads the top node of the list.
-    pub fn new(store: &ChunkStore, manifest: &Manifest, range: Range<u64>) -> Result<Walk, Error> {
+    pub fn new(
+        store: &ChunkStore,
+        manifest: &Manifest,
+        range: Range<u64>,
+    ) -> Result<ChunkWalk, Error> {
         if range.start > range.end || range.end > manifest.length {
             return Err(Error::OutOfRange {
                 start: range.start,
@@ -49,14 +53,15 @@ impl Walk {
             });
         }
 
-        let mut walk = Walk { store: store.clone(), range, path: Vec::new(), single: None };
+        let mut walk = ChunkWalk { store: store.clone(), range, path: Vec::new(), single: None };
         if walk.range.is_empty() {
             return Ok(walk);
         }
 
         match manifest.list() {
             None => {
-                walk.single = Some(Piece { id: manifest.root, start: 0, length: manifest.length })
+                walk.single =
+                    Some(ChunkSpan { id: manifest.root, start: 0, length: manifest.length })
             }
             Some((top, depth)) => walk.descend(top, depth, manifest.length, 0)?,
         }
@@ -65,34 +70,35 @@ impl Walk {
 
     fn descend(&mut self, id: ChunkId, depth: u8, length: u64, offset: u64) -> Result<(), Error> {
         let (bytes, _) = self.store.read(id)?;
-        let node = Node::decode(&bytes, depth, length).map_err(|why| Error::BadList { id, why })?;
-        self.path.push(Step { node, next: 0, offset });
+        let node = ChunkListNode::decode(&bytes, depth, length)
+            .map_err(|why| Error::BadList { id, why })?;
+        self.path.push(WalkFrame { node, next: 0, offset });
         Ok(())
     }
 
     /// The next chunk that the range touches.
-    pub fn next_piece(&mut self) -> Result<Option<Piece>, Error> {
+    pub fn next_piece(&mut self) -> Result<Option<ChunkSpan>, Error> {
         if let Some(piece) = self.single.take() {
             return Ok(Some(piece));
         }
 
-        while let Some(step) = self.path.last_mut() {
-            let Some(entry) = step.node.entries.get(step.next).copied() else {
+        while let Some(frame) = self.path.last_mut() {
+            let Some(entry) = frame.node.entries.get(frame.next).copied() else {
                 self.path.pop();
                 continue;
             };
 
-            let start = step.offset;
-            let depth = step.node.depth;
-            step.next += 1;
-            step.offset += entry.length;
+            let start = frame.offset;
+            let depth = frame.node.depth;
+            frame.next += 1;
+            frame.offset += entry.length;
 
             if start >= self.range.end {
                 self.path.clear();
             } else if start + entry.length <= self.range.start {
                 // Skip an entry that ends before the range, without reading it.
             } else if depth == 1 {
-                return Ok(Some(Piece { id: entry.id, start, length: entry.length }));
+                return Ok(Some(ChunkSpan { id: entry.id, start, length: entry.length }));
             } else {
                 self.descend(entry.id, depth - 1, entry.length, start)?;
             }
@@ -112,31 +118,32 @@ impl Walk {
 
 /// A seekable reader of a stored file. It keeps one chunk in memory, so consecutive short reads are
 /// cheap.
-pub struct Reader {
+pub struct StoredFileReader {
     store: ChunkStore,
     manifest: Manifest,
     position: u64,
     /// The bytes from `position` to the end of its chunk.
-    ahead: Bytes,
+    buffered: Bytes,
 }
 
-impl Reader {
-    pub fn new(store: &ChunkStore, manifest: Manifest) -> Reader {
-        Reader { store: store.clone(), manifest, position: 0, ahead: Bytes::new() }
+impl StoredFileReader {
+    pub fn new(store: &ChunkStore, manifest: Manifest) -> StoredFileReader {
+        StoredFileReader { store: store.clone(), manifest, position: 0, buffered: Bytes::new() }
     }
 }
 
-impl io::Read for Reader {
+impl io::Read for StoredFileReader {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        if self.ahead.is_empty() && self.position < self.manifest.length {
-            let walk = Walk::new(&self.store, &self.manifest, self.position..self.manifest.length);
-            self.ahead = walk
+        if self.buffered.is_empty() && self.position < self.manifest.length {
+            let walk =
+                ChunkWalk::new(&self.store, &self.manifest, self.position..self.manifest.length);
+            self.buffered = walk
                 .and_then(|mut walk| walk.next_bytes())
                 .map_err(io::Error::other)?
                 .unwrap_or_default();
         }
 
-        let taken = self.ahead.split_to(self.ahead.len().min(out.len()));
+        let taken = self.buffered.split_to(self.buffered.len().min(out.len()));
         out[..taken.len()].copy_from_slice(&taken);
         self.position += taken.len() as u64;
         Ok(taken.len())
@@ -144,23 +151,23 @@ impl io::Read for Reader {
 }
 
 /// Where a seek leads in a file of this length.
-pub(crate) fn position_after(to: SeekFrom, position: u64, length: u64) -> io::Result<u64> {
-    let position = match to {
+pub(crate) fn position_after(target: SeekFrom, position: u64, length: u64) -> io::Result<u64> {
+    let position = match target {
         SeekFrom::Start(position) => Some(position),
-        SeekFrom::End(by) => length.checked_add_signed(by),
-        SeekFrom::Current(by) => position.checked_add_signed(by),
+        SeekFrom::End(delta) => length.checked_add_signed(delta),
+        SeekFrom::Current(delta) => position.checked_add_signed(delta),
     };
     Ok(position.ok_or(io::ErrorKind::InvalidInput)?)
 }
 
-impl io::Seek for Reader {
-    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
-        let position = position_after(to, self.position, self.manifest.length)?;
+impl io::Seek for StoredFileReader {
+    fn seek(&mut self, target: SeekFrom) -> io::Result<u64> {
+        let position = position_after(target, self.position, self.manifest.length)?;
         let skipped = position
             .checked_sub(self.position)
-            .filter(|skipped| *skipped < self.ahead.len() as u64);
-        self.ahead =
-            skipped.map(|skipped| self.ahead.slice(skipped as usize..)).unwrap_or_default();
+            .filter(|skipped| *skipped < self.buffered.len() as u64);
+        self.buffered =
+            skipped.map(|skipped| self.buffered.slice(skipped as usize..)).unwrap_or_default();
         self.position = position;
         Ok(position)
     }
@@ -175,18 +182,18 @@ pub fn stream(
 ) -> impl Stream<Item = Result<Bytes, Error>> {
     enum State {
         Start(ChunkStore, Manifest, Range<u64>),
-        Going(Walk),
+        Going(ChunkWalk),
     }
     futures::stream::try_unfold(State::Start(store, manifest, range), |state| async move {
-        let step = move || {
+        let read_next = move || {
             let mut walk = match state {
-                State::Start(store, manifest, range) => Walk::new(&store, &manifest, range)?,
+                State::Start(store, manifest, range) => ChunkWalk::new(&store, &manifest, range)?,
                 State::Going(walk) => walk,
             };
             let bytes = walk.next_bytes()?;
             Ok(bytes.map(|bytes| (bytes, State::Going(walk))))
         };
-        tokio::task::spawn_blocking(step).await.map_err(|_| Error::Stopped)?
+        tokio::task::spawn_blocking(read_next).await.map_err(|_| Error::Stopped)?
     })
 }
 
@@ -200,7 +207,7 @@ pub fn read_all(
         return Err(Error::OutOfRange { start: 0, end: manifest.length, length: length_max });
     }
 
-    let mut walk = Walk::new(store, manifest, 0..manifest.length)?;
+    let mut walk = ChunkWalk::new(store, manifest, 0..manifest.length)?;
     let mut out = Vec::new();
     while let Some(bytes) = walk.next_bytes()? {
         out.extend_from_slice(&bytes);
@@ -208,38 +215,39 @@ pub fn read_all(
     Ok(out)
 }
 
-/// Calls `each` with every chunk that the manifest needs, including list nodes. Used for garbage
+/// Calls `visit` with every chunk that the manifest needs, including list nodes. Used for garbage
 /// collection and replication. Fails if a list node is missing, because its children are then
 /// unknown.
 pub fn references(
     store: &ChunkStore,
     manifest: &Manifest,
-    each: &mut dyn FnMut(ChunkId),
+    visit: &mut dyn FnMut(ChunkId),
 ) -> Result<(), Error> {
     fn below(
         store: &ChunkStore,
         id: ChunkId,
         depth: u8,
         length: u64,
-        each: &mut dyn FnMut(ChunkId),
+        visit: &mut dyn FnMut(ChunkId),
     ) -> Result<(), Error> {
-        each(id);
+        visit(id);
         let (bytes, _) = store.read(id)?;
-        let node = Node::decode(&bytes, depth, length).map_err(|why| Error::BadList { id, why })?;
+        let node = ChunkListNode::decode(&bytes, depth, length)
+            .map_err(|why| Error::BadList { id, why })?;
         for entry in node.entries {
             match depth {
-                1 => each(entry.id),
-                _ => below(store, entry.id, depth - 1, entry.length, each)?,
+                1 => visit(entry.id),
+                _ => below(store, entry.id, depth - 1, entry.length, visit)?,
             }
         }
         Ok(())
     }
 
     match manifest.list() {
-        Some((top, depth)) => below(store, top, depth, manifest.length, each),
+        Some((top, depth)) => below(store, top, depth, manifest.length, visit),
         None if manifest.length == 0 => Ok(()),
         None => {
-            each(manifest.root);
+            visit(manifest.root);
             Ok(())
         }
     }

@@ -10,7 +10,7 @@
 //! hash can only cause a mismatch. The data come first, so that a file of one chunk can be created
 //! as a reflink.
 
-use super::tree::{self, CHUNK, ChunkId, Position, UNIT};
+use super::hash_tree::{self, CHUNK, ChunkId, ChunkPosition, UNIT};
 
 const MAGIC: [u8; 8] = *b"LoteChnk";
 const VERSION: u8 = 1;
@@ -22,7 +22,7 @@ pub const MAX: usize = FIXED + 32 * (CHUNK / UNIT);
 /// The decoded trailer of a chunk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Seal {
-    pub position: Position,
+    pub position: ChunkPosition,
     pub length: usize,
     /// The hashes of the units, at least one.
     pub units: Vec<ChunkId>,
@@ -43,10 +43,10 @@ pub fn trailer_length(length: usize) -> usize {
 
 impl Seal {
     /// Computes the id and the trailer of a chunk.
-    pub fn of(chunk: &[u8], position: Position) -> (ChunkId, Seal) {
-        let units = tree::unit_values(chunk, position);
+    pub fn of(chunk: &[u8], position: ChunkPosition) -> (ChunkId, Seal) {
+        let units = hash_tree::unit_values(chunk, position);
         // The fallback is never used, because a chunk has at least one unit.
-        let id = tree::fold_units(&units, position).unwrap_or(ChunkId([0; 32]));
+        let id = hash_tree::fold_units(&units, position).unwrap_or(ChunkId([0; 32]));
         (id, Seal { position, length: chunk.len(), units })
     }
 
@@ -57,8 +57,8 @@ impl Seal {
         }
 
         let (offset, whole) = match self.position {
-            Position::Whole => (0, 1),
-            Position::Part { offset } => (offset, 0),
+            ChunkPosition::Whole => (0, 1),
+            ChunkPosition::Part { offset } => (offset, 0),
         };
         out.extend_from_slice(&offset.to_le_bytes());
         out.extend_from_slice(&(self.length as u32).to_le_bytes());
@@ -70,7 +70,8 @@ impl Seal {
     /// Decodes the trailer from `tail`, the end of a chunk file of `file_length` bytes, and checks
     /// that the unit hashes combine to `id`. [`Seal::check_unit`] verifies the units themselves.
     pub fn decode(id: ChunkId, tail: &[u8], file_length: u64) -> Result<Seal, &'static str> {
-        let (before, fixed) = tail.split_last_chunk::<FIXED>().ok_or("shorter than a trailer")?;
+        let (unit_hashes, fixed) =
+            tail.split_last_chunk::<FIXED>().ok_or("shorter than a trailer")?;
         let (offset, rest) = fixed.split_first_chunk::<8>().ok_or("shorter than a trailer")?;
         let (length, rest) = rest.split_first_chunk::<4>().ok_or("shorter than a trailer")?;
         let (flags, magic) = rest.split_first_chunk::<4>().ok_or("shorter than a trailer")?;
@@ -79,8 +80,8 @@ impl Seal {
         }
 
         let position = match (*flags, u64::from_le_bytes(*offset)) {
-            ([1, VERSION, 0, 0], 0) => Position::Whole,
-            ([0, VERSION, 0, 0], offset) => Position::Part { offset },
+            ([1, VERSION, 0, 0], 0) => ChunkPosition::Whole,
+            ([0, VERSION, 0, 0], offset) => ChunkPosition::Part { offset },
             _ => return Err("unknown trailer version"),
         };
 
@@ -95,14 +96,15 @@ impl Seal {
         let units = match unit_count(length) {
             1 => vec![id],
             count => {
-                let start = before.len().checked_sub(32 * count).ok_or("shorter than a trailer")?;
-                let (values, _) = before[start..].as_chunks::<32>();
+                let start =
+                    unit_hashes.len().checked_sub(32 * count).ok_or("shorter than a trailer")?;
+                let (values, _) = unit_hashes[start..].as_chunks::<32>();
                 values.iter().map(|value| ChunkId(*value)).collect()
             }
         };
 
         let seal = Seal { position, length, units };
-        if tree::fold_units(&seal.units, position) == Some(id) {
+        if hash_tree::fold_units(&seal.units, position) == Some(id) {
             Ok(seal)
         } else {
             Err("unit values do not fold to the name")
@@ -119,7 +121,8 @@ impl Seal {
     pub fn check_unit(&self, index: usize, unit: &[u8]) -> bool {
         self.units.get(index).is_some_and(|value| {
             unit.len() == self.unit_range(index).len()
-                && tree::unit_value(unit, self.position, index, self.units.len() == 1) == *value
+                && hash_tree::unit_value(unit, self.position, index, self.units.len() == 1)
+                    == *value
         })
     }
 }
@@ -131,10 +134,10 @@ mod tests {
     #[test]
     fn a_seal_survives_encoding_and_any_flipped_bit_is_seen() {
         for (length, position) in [
-            (1, Position::Whole),
-            (UNIT, Position::Part { offset: CHUNK as u64 }),
-            (2 * UNIT + 5, Position::Whole),
-            (CHUNK, Position::Part { offset: 7 * CHUNK as u64 }),
+            (1, ChunkPosition::Whole),
+            (UNIT, ChunkPosition::Part { offset: CHUNK as u64 }),
+            (2 * UNIT + 5, ChunkPosition::Whole),
+            (CHUNK, ChunkPosition::Part { offset: 7 * CHUNK as u64 }),
         ] {
             let data: Vec<u8> = (0..length).map(|i| i as u8).collect();
             let (id, seal) = Seal::of(&data, position);

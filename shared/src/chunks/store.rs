@@ -6,12 +6,13 @@
 //!   <root>/damaged/               chunks that failed verification, for a person to look at
 //! ```
 //!
-//! Calls block; asynchronous callers use [`super::write::Upload`] and [`super::read`], which work
-//! on other threads. The store keeps no index: the folder is the only record of the stored chunks.
+//! Calls block; asynchronous callers use [`super::write::AsyncFileWriter`] and [`super::read`],
+//! which work on other threads. The store keeps no index: the folder is the only record of the
+//! stored chunks.
 
-use super::borrowed::Borrowed;
+use super::borrowed::BorrowedChunks;
+use super::hash_tree::{ChunkId, ChunkPosition, UNIT};
 use super::seal::{self, Seal};
-use super::tree::{ChunkId, Position, UNIT};
 use super::{CHUNK, Error};
 use crate::sparse::SparseWriter;
 use parking_lot::Mutex;
@@ -28,21 +29,21 @@ use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::Notify;
 
 /// The read size for comparing a stored chunk with new bytes.
-const COMPARED_BYTES: usize = 64 * 1024;
+const COMPARE_BUFFER_BYTES: usize = 64 * 1024;
 /// The maximum number of chunk files that are synced together. Limits a writer's open files.
-const GROUP: usize = 32;
+const GROUP_CHUNKS_MAX: usize = 32;
 /// The number of threads that sync one group. File systems merge concurrent syncs into few journal
 /// commits.
 const FLUSH_THREADS: usize = 4;
 
 /// A source for chunks that are missing locally.
-pub trait Elsewhere: Send + Sync + std::fmt::Debug {
+pub trait RemoteChunkSource: Send + Sync + std::fmt::Debug {
     /// Fetches a verified chunk; `None` if no peer delivers it in time. Blocks.
     fn fetch(&self, id: ChunkId) -> Option<(Vec<u8>, Seal)>;
 }
 
 /// A guard that reserves part of the disk for data other than chunks.
-pub trait Room: Send + Sync + std::fmt::Debug {
+pub trait DiskReservation: Send + Sync + std::fmt::Debug {
     /// Fails with [`Error::Full`] unless `bytes` more may be written.
     fn ask(&self, bytes: u64) -> Result<(), Error>;
 }
@@ -50,51 +51,51 @@ pub trait Room: Send + Sync + std::fmt::Debug {
 /// A handle to a folder of chunks. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct ChunkStore {
-    inner: Arc<Inner>,
-    elsewhere: Option<Arc<dyn Elsewhere>>,
+    inner: Arc<ChunkStoreInner>,
+    remote: Option<Arc<dyn RemoteChunkSource>>,
     /// Whether a read saves a chunk in this store after fetching it from a peer.
-    keeps_fetched: bool,
-    room: Option<Arc<dyn Room>>,
+    stores_fetched: bool,
+    reservation: Option<Arc<dyn DiskReservation>>,
 }
 
 #[derive(Debug)]
-pub(super) struct Inner {
+pub(super) struct ChunkStoreInner {
     root: PathBuf,
     /// Makes temporary names unique in this process; `tmp/` is emptied at open.
     next_temporary: AtomicU64,
     /// Held while a chunk file is renamed into place, or a damaged one is moved aside.
-    names: Mutex<()>,
-    holds: Mutex<Holds>,
+    rename_lock: Mutex<()>,
+    holds: Mutex<LiveHolds>,
     /// Notified when a chunk is refused for lack of disk space.
     refused: Notify,
-    pub(super) borrowed: Borrowed,
+    pub(super) borrowed: BorrowedChunks,
 }
 
-/// The start times of the live [`Hold`] guards, oldest first. A guard's owner may use chunks that
-/// no record refers to yet.
+/// The start times of the live [`ChunkHold`] guards, oldest first. A guard's owner may use chunks
+/// that no record refers to yet.
 #[derive(Debug, Default)]
-struct Holds {
+struct LiveHolds {
     next: u64,
-    open: BTreeMap<u64, Instant>,
+    started: BTreeMap<u64, Instant>,
 }
 
 /// Until dropped, protects the chunks written or reused since [`ChunkStore::hold`] from garbage
 /// collection.
 #[derive(Debug)]
-pub struct Hold {
-    inner: Arc<Inner>,
+pub struct ChunkHold {
+    inner: Arc<ChunkStoreInner>,
     number: u64,
 }
 
-impl Drop for Hold {
+impl Drop for ChunkHold {
     fn drop(&mut self) {
-        self.inner.holds.lock().open.remove(&self.number);
+        self.inner.holds.lock().started.remove(&self.number);
     }
 }
 
 /// A chunk's entry in a listing of the store's folder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Listed {
+pub struct ListedChunk {
     pub id: ChunkId,
     /// When the chunk was last written or reused by a writer.
     pub written: SystemTime,
@@ -129,15 +130,20 @@ impl ChunkStore {
         sync_folder(&root.join("chunks"))?;
         sync_folder(root)?;
 
-        let inner = Inner {
+        let inner = ChunkStoreInner {
             root: root.to_owned(),
             next_temporary: AtomicU64::new(0),
-            names: Mutex::new(()),
+            rename_lock: Mutex::new(()),
             holds: Mutex::default(),
             refused: Notify::new(),
-            borrowed: Borrowed::default(),
+            borrowed: BorrowedChunks::default(),
         };
-        Ok(ChunkStore { inner: Arc::new(inner), elsewhere: None, keeps_fetched: true, room: None })
+        Ok(ChunkStore {
+            inner: Arc::new(inner),
+            remote: None,
+            stores_fetched: true,
+            reservation: None,
+        })
     }
 
     /// Whether a chunk store exists at `root`.
@@ -146,54 +152,54 @@ impl ChunkStore {
             && ["chunks", "damaged"].iter().all(|part| root.join(part).is_dir())
     }
 
-    /// Returns a handle whose reads fetch missing or damaged chunks from `elsewhere`, and store
+    /// Returns a handle whose reads fetch missing or damaged chunks from `remote`, and store
     /// them if possible.
-    pub fn with_elsewhere(&self, elsewhere: Arc<dyn Elsewhere>) -> ChunkStore {
-        ChunkStore { elsewhere: Some(elsewhere), ..self.clone() }
+    pub fn with_remote_source(&self, remote: Arc<dyn RemoteChunkSource>) -> ChunkStore {
+        ChunkStore { remote: Some(remote), ..self.clone() }
     }
 
     /// Returns a handle whose reads do not store the chunks that they fetch.
     #[must_use]
     pub fn without_keeping(&self) -> ChunkStore {
-        ChunkStore { keeps_fetched: false, ..self.clone() }
+        ChunkStore { stores_fetched: false, ..self.clone() }
     }
 
-    /// Returns a handle whose durable write batches ([`Group`]) check `room` before they write a
-    /// chunk.
+    /// Returns a handle whose durable write batches ([`ChunkWriteGroup`]) check `reservation`
+    /// before they write a chunk.
     #[must_use]
-    pub fn with_room(self, room: Arc<dyn Room>) -> ChunkStore {
-        ChunkStore { room: Some(room), ..self }
+    pub fn with_disk_reservation(self, reservation: Arc<dyn DiskReservation>) -> ChunkStore {
+        ChunkStore { reservation: Some(reservation), ..self }
     }
 
     /// Returns a handle that reads only local chunks.
     pub fn local(&self) -> ChunkStore {
-        ChunkStore { elsewhere: None, ..self.clone() }
+        ChunkStore { remote: None, ..self.clone() }
     }
 
-    pub(super) fn inner(&self) -> &Inner {
+    pub(super) fn inner(&self) -> &ChunkStoreInner {
         &self.inner
     }
 
     /// Reads locally, and falls back to a remote copy of the chunk.
-    fn reading<T>(
+    fn read_or_fetch<T>(
         &self,
         id: ChunkId,
         read: impl FnOnce() -> Result<T, Error>,
-        take: impl FnOnce(Vec<u8>, Seal) -> Result<T, Error>,
+        from_fetched: impl FnOnce(Vec<u8>, Seal) -> Result<T, Error>,
     ) -> Result<T, Error> {
         let result = match read() {
-            Err(Error::Io { source, .. }) if is_lost(&source) => {
-                Err(self.damaged(id, "the disk cannot read it"))
+            Err(Error::Io { source, .. }) if is_data_loss(&source) => {
+                Err(self.quarantine(id, "the disk cannot read it"))
             }
             result => result,
         };
 
-        if let (Err(Error::Missing(_) | Error::Damaged { .. }), Some(elsewhere)) =
-            (&result, &self.elsewhere)
-            && let Some((bytes, seal)) = elsewhere.fetch(id)
+        if let (Err(Error::Missing(_) | Error::Damaged { .. }), Some(remote)) =
+            (&result, &self.remote)
+            && let Some((bytes, seal)) = remote.fetch(id)
         {
-            if self.keeps_fetched
-                && let Err(error) = self.keep(id, &seal, &bytes)
+            if self.stores_fetched
+                && let Err(error) = self.store_fetched(id, &seal, &bytes)
             {
                 tracing::debug!(
                     chunk = %id,
@@ -201,20 +207,20 @@ impl ChunkStore {
                     "could not store a fetched copy of a missing or damaged chunk; the read uses it anyway"
                 );
             }
-            return take(bytes, seal);
+            return from_fetched(bytes, seal);
         }
         result
     }
 
     /// Fetches and stores a missing or damaged chunk, for callers that need its file and not just
     /// its bytes.
-    pub fn bring(&self, id: ChunkId) -> Result<(), Error> {
+    pub fn fetch_missing(&self, id: ChunkId) -> Result<(), Error> {
         let mut group = self.group();
-        group.bring(id)?;
+        group.fetch_missing(id)?;
         group.commit()
     }
 
-    fn keep(&self, id: ChunkId, seal: &Seal, bytes: &[u8]) -> Result<(), Error> {
+    fn store_fetched(&self, id: ChunkId, seal: &Seal, bytes: &[u8]) -> Result<(), Error> {
         let mut group = self.group();
         group.add_sealed(id, seal, bytes)?;
         group.commit()
@@ -246,7 +252,7 @@ impl ChunkStore {
             let bytes = self.read_units(id, &file, &seal, 0..seal.length)?;
             Ok((bytes, seal))
         };
-        self.reading(id, read, |bytes, seal| Ok((bytes, seal)))
+        self.read_or_fetch(id, read, |bytes, seal| Ok((bytes, seal)))
     }
 
     /// Reads a range of a chunk, verifying only the units that overlap it. `range` must lie within
@@ -261,7 +267,7 @@ impl ChunkStore {
             let seal = self.read_seal(id, &file)?;
             self.read_units(id, &file, &seal, range.clone())
         };
-        self.reading(id, read, |bytes, seal| {
+        self.read_or_fetch(id, read, |bytes, seal| {
             bytes.get(range.clone()).map(<[u8]>::to_vec).ok_or_else(|| out_of_range(&range, &seal))
         })
     }
@@ -279,7 +285,7 @@ impl ChunkStore {
         let mut tail = vec![0; tail_length as usize];
         read_at(file, &mut tail, file_length - tail_length)
             .map_err(Error::io("reading a chunk"))?;
-        Seal::decode(id, &tail, file_length).map_err(|why| self.damaged(id, why))
+        Seal::decode(id, &tail, file_length).map_err(|reason| self.quarantine(id, reason))
     }
 
     fn read_units(
@@ -290,22 +296,22 @@ impl ChunkStore {
         range: Range<usize>,
     ) -> Result<Vec<u8>, Error> {
         let bytes = read_units(file, 0, seal, range)?;
-        bytes.ok_or_else(|| self.damaged(id, "a unit does not have its value"))
+        bytes.ok_or_else(|| self.quarantine(id, "a unit does not have its value"))
     }
 
     /// Moves a chunk that failed verification to `damaged/`, so that a later write can store a good
     /// copy.
-    fn damaged(&self, id: ChunkId, why: &'static str) -> Error {
-        let _names = self.inner.names.lock();
+    fn quarantine(&self, id: ChunkId, why: &'static str) -> Error {
+        let _guard = self.inner.rename_lock.lock();
 
         // Check again, because a writer may have just replaced the chunk with a good copy.
         let is_bad = match read_file(&self.path(id)) {
             Ok(bytes) => !is_intact(id, &bytes),
-            Err(error) => is_lost(&error),
+            Err(error) => is_data_loss(&error),
         };
         if is_bad {
-            let aside = self.inner.root.join("damaged").join(id.to_string());
-            if let Err(error) = fs::rename(self.path(id), aside) {
+            let destination = self.inner.root.join("damaged").join(id.to_string());
+            if let Err(error) = fs::rename(self.path(id), destination) {
                 tracing::error!(chunk = %id, %error, "a damaged chunk could not be moved aside");
             }
         }
@@ -314,13 +320,14 @@ impl ChunkStore {
         Error::Damaged { id, why }
     }
 
-    /// Calls `each` for every chunk here with the time it was last written, in no particular order.
-    pub fn for_each(&self, mut each: impl FnMut(ChunkId, SystemTime)) -> Result<(), Error> {
-        (0..=255_u8).try_for_each(|byte| self.list(byte, |chunk| each(chunk.id, chunk.written)))
+    /// Calls `visit` for every chunk here with the time it was last written, in no particular
+    /// order.
+    pub fn for_each(&self, mut visit: impl FnMut(ChunkId, SystemTime)) -> Result<(), Error> {
+        (0..=255_u8).try_for_each(|byte| self.list(byte, |chunk| visit(chunk.id, chunk.written)))
     }
 
-    /// Calls `each` for every chunk whose name begins with this byte, in no particular order.
-    pub fn list(&self, byte: u8, mut each: impl FnMut(Listed)) -> Result<(), Error> {
+    /// Calls `visit` for every chunk whose name begins with this byte, in no particular order.
+    pub fn list(&self, byte: u8, mut visit: impl FnMut(ListedChunk)) -> Result<(), Error> {
         let entries = fs::read_dir(self.folder(byte)).map_err(Error::io("listing chunks"))?;
         for entry in entries {
             let entry = entry.map_err(Error::io("listing chunks"))?;
@@ -331,7 +338,7 @@ impl ChunkStore {
             // Skip a chunk that was removed during the listing.
             let Ok(metadata) = entry.metadata() else { continue };
             if let Ok(written) = metadata.modified() {
-                each(Listed { id, written, bytes: metadata.len() });
+                visit(ListedChunk { id, written, bytes: metadata.len() });
             }
         }
         Ok(())
@@ -344,18 +351,18 @@ impl ChunkStore {
         clippy::disallowed_methods,
         reason = "holds are compared with one another and with their age only"
     )]
-    pub fn hold(&self) -> Hold {
+    pub fn hold(&self) -> ChunkHold {
         let mut holds = self.inner.holds.lock();
         holds.next += 1;
         let number = holds.next;
-        holds.open.insert(number, Instant::now());
-        Hold { inner: Arc::clone(&self.inner), number }
+        holds.started.insert(number, Instant::now());
+        ChunkHold { inner: Arc::clone(&self.inner), number }
     }
 
-    /// The age of the oldest live [`Hold`] guard.
+    /// The age of the oldest live [`ChunkHold`] guard.
     pub fn oldest_hold(&self) -> Option<Duration> {
         // Holds are numbered under the lock, so the lowest number is the oldest.
-        self.inner.holds.lock().open.first_key_value().map(|(_, since)| since.elapsed())
+        self.inner.holds.lock().started.first_key_value().map(|(_, since)| since.elapsed())
     }
 
     /// Waits until a chunk is refused for lack of disk space. A refusal since the last call counts
@@ -372,7 +379,7 @@ impl ChunkStore {
     /// Removes a chunk if it was last written before `before`. A writer that reuses a chunk
     /// refreshes that time.
     pub fn remove_older(&self, id: ChunkId, before: SystemTime) -> Result<bool, Error> {
-        let _names = self.inner.names.lock();
+        let _guard = self.inner.rename_lock.lock();
         let path = self.path(id);
         match fs::metadata(&path).and_then(|metadata| metadata.modified()) {
             Ok(modified) if modified < before => {
@@ -389,26 +396,31 @@ impl ChunkStore {
             Some(seal) => Ok(seal),
             None => self.read_seal(id, &self.open_chunk(id)?),
         };
-        self.reading(id, read, |_, seal| Ok(seal))
+        self.read_or_fetch(id, read, |_, seal| Ok(seal))
     }
 
     /// Starts a batch of chunk writes that become durable together.
-    pub fn group(&self) -> Group {
-        Group { store: self.clone(), durable: true, pending: Vec::new(), folders: BTreeSet::new() }
+    pub fn group(&self) -> ChunkWriteGroup {
+        ChunkWriteGroup {
+            store: self.clone(),
+            durable: true,
+            pending: Vec::new(),
+            unsynced_folders: BTreeSet::new(),
+        }
     }
 
     /// Like [`ChunkStore::group`], but without syncing, for a cache of chunks that are durable
     /// elsewhere. A chunk that a crash corrupts fails verification on the next read, and is fetched
     /// again.
-    pub fn cache_group(&self) -> Group {
-        Group { durable: false, ..self.group() }
+    pub fn cache_group(&self) -> ChunkWriteGroup {
+        ChunkWriteGroup { durable: false, ..self.group() }
     }
 }
 
 /// Reads from a chunk at this offset of a file; `None` if a unit fails verification.
 pub(super) fn read_units(
     file: &File,
-    at: u64,
+    offset: u64,
     seal: &Seal,
     range: Range<usize>,
 ) -> Result<Option<Vec<u8>>, Error> {
@@ -421,7 +433,7 @@ pub(super) fn read_units(
     let start = seal.unit_range(first).start;
     let end = seal.unit_range(end_unit - 1).end;
     let mut bytes = vec![0; end - start];
-    read_at(file, &mut bytes, at + start as u64).map_err(Error::io("reading a chunk"))?;
+    read_at(file, &mut bytes, offset + start as u64).map_err(Error::io("reading a chunk"))?;
 
     for index in first..end_unit.min(seal.units.len()) {
         let unit = seal.unit_range(index);
@@ -444,7 +456,7 @@ fn out_of_range(range: &Range<usize>, seal: &Seal) -> Error {
 }
 
 /// Whether a read error means that the disk or file system has lost the data.
-fn is_lost(error: &io::Error) -> bool {
+fn is_data_loss(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::UCLEAN | Errno::BADMSG))
 }
 
@@ -455,12 +467,12 @@ thread_local! {
 }
 
 /// Every read of a chunk file goes through this function.
-fn read_at(file: &File, bytes: &mut [u8], at: u64) -> io::Result<()> {
+fn read_at(file: &File, bytes: &mut [u8], offset: u64) -> io::Result<()> {
     #[cfg(test)]
     if let Some(fault) = READ_FAULT.get() {
         return Err(fault.into());
     }
-    file.read_exact_at(bytes, at)
+    file.read_exact_at(bytes, offset)
 }
 
 fn read_file(path: &Path) -> io::Result<Vec<u8>> {
@@ -480,27 +492,27 @@ fn sync_folder(path: &Path) -> Result<(), Error> {
     File::open(path).and_then(|folder| folder.sync_all()).map_err(Error::io("flushing a folder"))
 }
 
-/// A batch of chunk writes. They are not durable until [`Group::commit`] returns; a dropped group
-/// leaves unreferenced chunks for garbage collection.
+/// A batch of chunk writes. They are not durable until [`ChunkWriteGroup::commit`] returns; a
+/// dropped group leaves unreferenced chunks for garbage collection.
 #[derive(Debug)]
-pub struct Group {
+pub struct ChunkWriteGroup {
     store: ChunkStore,
-    /// Whether [`Group::commit`] flushes.
+    /// Whether [`ChunkWriteGroup::commit`] flushes.
     durable: bool,
     /// Chunks that are written, but not yet flushed and renamed into place.
-    pending: Vec<Pending>,
+    pending: Vec<UnflushedChunk>,
     /// Folders whose new entries may not be durable yet.
-    folders: BTreeSet<u8>,
+    unsynced_folders: BTreeSet<u8>,
 }
 
 #[derive(Debug)]
-struct Pending {
+struct UnflushedChunk {
     id: ChunkId,
     path: PathBuf,
     file: Option<File>,
 }
 
-impl Drop for Pending {
+impl Drop for UnflushedChunk {
     fn drop(&mut self) {
         if self.file.is_some() {
             let _ = fs::remove_file(&self.path);
@@ -508,9 +520,9 @@ impl Drop for Pending {
     }
 }
 
-impl Group {
+impl ChunkWriteGroup {
     /// Adds a chunk at this position of its file, and returns its id.
-    pub fn add(&mut self, chunk: &[u8], position: Position) -> Result<ChunkId, Error> {
+    pub fn add(&mut self, chunk: &[u8], position: ChunkPosition) -> Result<ChunkId, Error> {
         debug_assert!(chunk.len() <= CHUNK);
         let (id, seal) = Seal::of(chunk, position);
         self.add_sealed(id, &seal, chunk)?;
@@ -523,22 +535,22 @@ impl Group {
     }
 
     /// Fetches a missing or damaged chunk from a peer, and adds it to the group.
-    pub fn bring(&mut self, id: ChunkId) -> Result<(), Error> {
-        let found = self.store.elsewhere.as_ref().and_then(|elsewhere| elsewhere.fetch(id));
-        let (bytes, seal) = found.ok_or(Error::Missing(id))?;
+    pub fn fetch_missing(&mut self, id: ChunkId) -> Result<(), Error> {
+        let fetched = self.store.remote.as_ref().and_then(|remote| remote.fetch(id));
+        let (bytes, seal) = fetched.ok_or(Error::Missing(id))?;
         self.add_sealed(id, &seal, &bytes)
     }
 
-    /// Like [`Group::add_sealed`], for bytes that are split into units.
+    /// Like [`ChunkWriteGroup::add_sealed`], for bytes that are split into units.
     pub fn add_units(
         &mut self,
         id: ChunkId,
         seal: &Seal,
         units: &[impl AsRef<[u8]>],
     ) -> Result<(), Error> {
-        self.folders.insert(id.0[0]);
-        let is_on_its_way = self.pending.iter().any(|pending| pending.id == id);
-        if is_on_its_way || (self.is_whole(id, seal, units) && self.renew(id, seal)) {
+        self.unsynced_folders.insert(id.0[0]);
+        let is_pending = self.pending.iter().any(|pending| pending.id == id);
+        if is_pending || (self.is_stored_intact(id, seal, units) && self.touch(id, seal)) {
             return Ok(());
         }
 
@@ -547,21 +559,21 @@ impl Group {
 
     /// Whether the stored chunk has exactly these bytes. If not, the caller overwrites the chunk
     /// with these verified bytes.
-    fn is_whole(&self, id: ChunkId, seal: &Seal, units: &[impl AsRef<[u8]>]) -> bool {
+    fn is_stored_intact(&self, id: ChunkId, seal: &Seal, units: &[impl AsRef<[u8]>]) -> bool {
         if !self.durable && self.store.inner.borrowed.contains(id) {
             return true;
         }
 
         let Ok(mut file) = File::open(self.store.path(id)) else { return false };
-        let mut buffer = vec![0; COMPARED_BYTES];
-        let mut is_next = |part: &[u8]| {
+        let mut buffer = vec![0; COMPARE_BUFFER_BYTES];
+        let mut matches_next = |part: &[u8]| {
             let read = &mut buffer[..part.len()];
             file.read_exact(read).is_ok() && *read == *part
         };
 
         let pieces = units.iter().map(AsRef::as_ref);
-        pieces.flat_map(|piece| piece.chunks(COMPARED_BYTES)).all(&mut is_next)
-            && seal.encode().chunks(COMPARED_BYTES).all(is_next)
+        pieces.flat_map(|piece| piece.chunks(COMPARE_BUFFER_BYTES)).all(&mut matches_next)
+            && seal.encode().chunks(COMPARE_BUFFER_BYTES).all(matches_next)
     }
 
     /// Writes a chunk, even if it is already stored.
@@ -571,15 +583,15 @@ impl Group {
         seal: &Seal,
         units: &[impl AsRef<[u8]>],
     ) -> Result<(), Error> {
-        if let (true, Some(room)) = (self.durable, &self.store.room) {
-            let asked = room.ask((seal.length + seal::trailer_length(seal.length)) as u64);
-            asked.inspect_err(|_| self.store.inner.refused.notify_one())?;
+        if let (true, Some(reservation)) = (self.durable, &self.store.reservation) {
+            let allowed = reservation.ask((seal.length + seal::trailer_length(seal.length)) as u64);
+            allowed.inspect_err(|_| self.store.inner.refused.notify_one())?;
         }
 
         let number = self.store.inner.next_temporary.fetch_add(1, Ordering::Relaxed);
         let path = self.store.inner.root.join("tmp").join(format!("{number:016x}"));
         let file = File::create_new(&path).map_err(Error::io("making a temporary file"))?;
-        let mut pending = Pending { id, path, file: Some(file) };
+        let mut pending = UnflushedChunk { id, path, file: Some(file) };
         if let Some(file) = &mut pending.file {
             for unit in units {
                 SparseWriter(file)
@@ -590,7 +602,7 @@ impl Group {
         }
 
         self.pending.push(pending);
-        if self.pending.len() >= GROUP {
+        if self.pending.len() >= GROUP_CHUNKS_MAX {
             self.flush()?;
         }
         Ok(())
@@ -600,8 +612,8 @@ impl Group {
     /// after the commit, and safe from garbage collection for the grace period.
     pub fn adopt(&mut self, id: ChunkId) -> Result<Seal, Error> {
         let seal = self.store.seal(id)?;
-        if self.renew(id, &seal) {
-            self.folders.insert(id.0[0]);
+        if self.touch(id, &seal) {
+            self.unsynced_folders.insert(id.0[0]);
             Ok(seal)
         } else {
             Err(Error::Missing(id))
@@ -615,14 +627,14 @@ impl Group {
         reason = "a renewed chunk takes the time the file system would give to a new one; only \
                   the collector's grace period compares it"
     )]
-    fn renew(&self, id: ChunkId, seal: &Seal) -> bool {
+    fn touch(&self, id: ChunkId, seal: &Seal) -> bool {
         // Accept a borrowed chunk only for a cache, since it is not durable. It needs no refresh:
         // garbage collection does not see it.
         if !self.durable && self.store.inner.borrowed.contains(id) {
             return true;
         }
 
-        let _names = self.store.inner.names.lock();
+        let _guard = self.store.inner.rename_lock.lock();
         let Ok(file) = File::open(self.store.path(id)) else { return false };
         let expected = (seal.length + seal::trailer_length(seal.length)) as u64;
         file.metadata().is_ok_and(|metadata| metadata.len() == expected)
@@ -632,11 +644,11 @@ impl Group {
     /// Syncs the pending chunks and renames them into place.
     fn flush(&mut self) -> Result<(), Error> {
         if self.durable {
-            self.flush_bytes()?;
+            self.sync_pending()?;
         }
 
         for mut pending in self.pending.drain(..) {
-            let _names = self.store.inner.names.lock();
+            let _guard = self.store.inner.rename_lock.lock();
             let path = self.store.path(pending.id);
             fs::rename(&pending.path, path).map_err(Error::io("naming a chunk"))?;
             pending.file = None;
@@ -644,13 +656,13 @@ impl Group {
         Ok(())
     }
 
-    fn flush_bytes(&self) -> Result<(), Error> {
-        let share = self.pending.len().div_ceil(FLUSH_THREADS).max(1);
+    fn sync_pending(&self) -> Result<(), Error> {
+        let per_thread = self.pending.len().div_ceil(FLUSH_THREADS).max(1);
         std::thread::scope(|scope| {
             let flushers: Vec<_> = self
                 .pending
-                .chunks(share)
-                .map(|part| scope.spawn(|| part.iter().try_for_each(Pending::flush)))
+                .chunks(per_thread)
+                .map(|part| scope.spawn(|| part.iter().try_for_each(UnflushedChunk::flush)))
                 .collect();
             flushers
                 .into_iter()
@@ -663,17 +675,17 @@ impl Group {
         self.flush()?;
 
         if !self.durable {
-            self.folders.clear();
+            self.unsynced_folders.clear();
         }
-        while let Some(byte) = self.folders.first().copied() {
+        while let Some(byte) = self.unsynced_folders.first().copied() {
             sync_folder(&self.store.folder(byte))?;
-            self.folders.remove(&byte);
+            self.unsynced_folders.remove(&byte);
         }
         Ok(())
     }
 }
 
-impl Pending {
+impl UnflushedChunk {
     fn flush(&self) -> Result<(), Error> {
         match &self.file {
             Some(file) => file.sync_data().map_err(Error::io("flushing a chunk")),

@@ -1,15 +1,17 @@
 //! The client and server of `/lote/swarm/1`, which forwards chunks while they are still arriving.
 
 use super::ChunkStore;
-use super::arriving::{Arriving, Partial};
-use super::borrowed::Target;
-use super::fetch::{Error, announced};
-use super::tree::ChunkId;
-use crate::network::rate::Rate;
-use crate::protocol::data::{self, StreamError};
+use super::borrowed::TargetFile;
+use super::fetch::{Error, decode_announced_seal};
+use super::hash_tree::ChunkId;
+use super::in_flight::{InFlightChunks, PartialChunk};
+use crate::network::rate_limit::RateLimiter;
+use crate::protocol::data::{self, DataStreamError};
 use bytes::{Bytes, BytesMut};
 use lote_types::protocol::codec;
-use lote_types::protocol::swarm::{MARK_EVERY, Request, Response, UNIT_FOLLOWS, WAIT};
+use lote_types::protocol::swarm::{
+    KEEP_ALIVE, KEEP_ALIVE_INTERVAL, SwarmRequest, SwarmResponse, UNIT_FOLLOWS,
+};
 use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::io;
@@ -19,49 +21,49 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::task::JoinHandle;
 
 /// The number of pipelined chunk requests.
-const WINDOW: usize = 4;
+const PIPELINE_WINDOW: usize = 4;
 /// A source that sends only keep-alives for this long is reported as slow.
-const PATIENCE: Duration = Duration::from_secs(3);
+const SLOW_SOURCE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a source waits for a requested chunk that it may still receive.
-const COMES_WITHIN: Duration = Duration::from_secs(30);
+const CHUNK_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Why a download stops using a source.
 #[derive(Debug, thiserror::Error)]
-pub enum Leave {
+pub enum SourceFailure {
     #[error(transparent)]
     Broken(#[from] Error),
-    #[error("it has had nothing to pass on for {} s", PATIENCE.as_secs())]
+    #[error("it has had nothing to pass on for {} s", SLOW_SOURCE_TIMEOUT.as_secs())]
     Slow,
     #[error("it does not hold the content")]
     Missing,
 }
 
-impl From<StreamError> for Leave {
-    fn from(error: StreamError) -> Leave {
-        Leave::Broken(error.into())
+impl From<DataStreamError> for SourceFailure {
+    fn from(error: DataStreamError) -> SourceFailure {
+        SourceFailure::Broken(error.into())
     }
 }
 
-impl From<io::Error> for Leave {
-    fn from(error: io::Error) -> Leave {
-        Leave::Broken(error.into())
+impl From<io::Error> for SourceFailure {
+    fn from(error: io::Error) -> SourceFailure {
+        SourceFailure::Broken(error.into())
     }
 }
 
 /// Downloads chunks from one source.
 #[derive(Debug)]
-pub struct Puller<S> {
+pub struct ChunkPuller<S> {
     stream: S,
     /// The task's file. Chunks that this file expects are written into it instead of into the
     /// store's folder.
-    target: Option<Arc<Target>>,
+    target: Option<Arc<TargetFile>>,
     /// The write of the previous chunk, which runs while the next chunk arrives.
-    keeping: Option<JoinHandle<Result<(), Error>>>,
+    pending_write: Option<JoinHandle<Result<(), Error>>>,
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Puller<S> {
-    pub fn new(stream: S, target: Option<Arc<Target>>) -> Puller<S> {
-        Puller { stream, target, keeping: None }
+impl<S: AsyncRead + AsyncWrite + Unpin> ChunkPuller<S> {
+    pub fn new(stream: S, target: Option<Arc<TargetFile>>) -> ChunkPuller<S> {
+        ChunkPuller { stream, target, pending_write: None }
     }
 
     /// Tells the source that no more requests follow, and returns the stream.
@@ -71,25 +73,25 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Puller<S> {
         self.stream
     }
 
-    /// Pulls the missing chunks into the cache, in order, and calls `arrived` with the length of
+    /// Pulls the missing chunks into the cache, in order, and calls `on_chunk` with the length of
     /// each. After an error the received chunks are kept, but the stream is unusable.
     pub async fn pull(
         &mut self,
         store: &ChunkStore,
-        arriving: &Arriving,
-        limit: &Rate,
+        in_flight: &InFlightChunks,
+        rate_limit: &RateLimiter,
         ids: &[ChunkId],
-        arrived: &mut (dyn FnMut(u64) + Send),
-    ) -> Result<(), Leave> {
-        let pulled = self.pull_all(store, arriving, limit, ids, arrived).await;
-        let kept = self.kept().await;
-        pulled.and(kept.map_err(Leave::from))
+        on_chunk: &mut (dyn FnMut(u64) + Send),
+    ) -> Result<(), SourceFailure> {
+        let pulled = self.pull_all(store, in_flight, rate_limit, ids, on_chunk).await;
+        let stored = self.finish_write().await;
+        pulled.and(stored.map_err(SourceFailure::from))
     }
 
     /// Waits until the received chunks are in the store.
-    async fn kept(&mut self) -> Result<(), Error> {
-        match self.keeping.take() {
-            Some(keeping) => keeping.await.unwrap_or(Err(super::Error::Stopped.into())),
+    async fn finish_write(&mut self) -> Result<(), Error> {
+        match self.pending_write.take() {
+            Some(write) => write.await.unwrap_or(Err(super::Error::Stopped.into())),
             None => Ok(()),
         }
     }
@@ -97,73 +99,75 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Puller<S> {
     async fn pull_all(
         &mut self,
         store: &ChunkStore,
-        arriving: &Arriving,
-        limit: &Rate,
+        in_flight: &InFlightChunks,
+        rate_limit: &RateLimiter,
         ids: &[ChunkId],
-        arrived: &mut (dyn FnMut(u64) + Send),
-    ) -> Result<(), Leave> {
+        on_chunk: &mut (dyn FnMut(u64) + Send),
+    ) -> Result<(), SourceFailure> {
         let mut missing = ids.iter().copied().filter(|id| !store.contains(*id));
-        let mut asked: VecDeque<ChunkId> = VecDeque::new();
+        let mut requested: VecDeque<ChunkId> = VecDeque::new();
         loop {
-            while asked.len() < WINDOW
+            while requested.len() < PIPELINE_WINDOW
                 && let Some(id) = missing.next()
             {
-                if !asked.contains(&id) {
-                    data::send(&mut self.stream, &Request::Pull { id }).await?;
-                    asked.push_back(id);
+                if !requested.contains(&id) {
+                    data::send(&mut self.stream, &SwarmRequest::Pull { id }).await?;
+                    requested.push_back(id);
                 }
             }
 
-            let Some(id) = asked.front().copied() else { return Ok(()) };
+            let Some(id) = requested.front().copied() else { return Ok(()) };
             self.stream.flush().await?;
-            let length = self.receive(store, arriving, limit, id).await?;
-            asked.pop_front();
-            arrived(length);
+            let length = self.receive(store, in_flight, rate_limit, id).await?;
+            requested.pop_front();
+            on_chunk(length);
         }
     }
 
     async fn receive(
         &mut self,
         store: &ChunkStore,
-        arriving: &Arriving,
-        limit: &Rate,
+        in_flight: &InFlightChunks,
+        rate_limit: &RateLimiter,
         id: ChunkId,
-    ) -> Result<u64, Leave> {
-        let mut marks = Marks::default();
+    ) -> Result<u64, SourceFailure> {
+        let mut keep_alives = KeepAliveCounter::default();
         let (length, trailer) = loop {
             match data::receive(&mut self.stream).await?.ok_or(Error::Protocol)? {
-                Response::Chunk { length, trailer } => break (length, trailer),
-                Response::Waiting => marks.another()?,
-                Response::Missing => return Err(Leave::Missing),
-                Response::Sources(_) | Response::Invalid(_) => return Err(Error::Protocol.into()),
+                SwarmResponse::Chunk { length, trailer } => break (length, trailer),
+                SwarmResponse::Waiting => keep_alives.record()?,
+                SwarmResponse::Missing => return Err(SourceFailure::Missing),
+                SwarmResponse::Sources(_) | SwarmResponse::Invalid(_) => {
+                    return Err(Error::Protocol.into());
+                }
             }
         };
 
-        let seal = announced(id, length, &trailer)?;
-        let mut chunk: Option<Arc<Partial>> = None;
+        let seal = decode_announced_seal(id, length, &trailer)?;
+        let mut chunk: Option<Arc<PartialChunk>> = None;
         for index in 0..seal.units.len() {
-            let mut marks = Marks::default();
+            let mut keep_alives = KeepAliveCounter::default();
             while self.stream.read_u8().await? != UNIT_FOLLOWS {
-                marks.another()?;
+                keep_alives.record()?;
             }
 
-            let unit = self.unit(seal.unit_range(index).len(), limit).await?;
+            let unit = self.read_unit(seal.unit_range(index).len(), rate_limit).await?;
             if !seal.check_unit(index, &unit) {
-                chunk.inspect(|chunk| arriving.give_up(id, chunk));
+                chunk.inspect(|chunk| in_flight.give_up(id, chunk));
                 return Err(Error::WrongChunk { id, why: "a unit does not have its value" }.into());
             }
-            chunk.get_or_insert_with(|| arriving.begin(id, &seal)).push(index, unit);
+            chunk.get_or_insert_with(|| in_flight.begin(id, &seal)).push(index, unit);
         }
 
         if let Some(chunk) = chunk {
-            self.kept().await?;
+            self.finish_write().await?;
             let store = store.clone();
-            let arriving = arriving.clone();
+            let in_flight = in_flight.clone();
             let target = self.target.clone();
-            self.keeping = Some(tokio::task::spawn_blocking(move || {
-                let kept = keep(&store, target.as_deref(), id, &chunk);
-                arriving.end(id);
-                kept
+            self.pending_write = Some(tokio::task::spawn_blocking(move || {
+                let stored = store_chunk(&store, target.as_deref(), id, &chunk);
+                in_flight.end(id);
+                stored
             }));
         }
 
@@ -171,8 +175,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Puller<S> {
     }
 
     /// Reads the bytes of one unit, without verifying them.
-    async fn unit(&mut self, length: usize, limit: &Rate) -> io::Result<Bytes> {
-        limit.take(length).await;
+    async fn read_unit(&mut self, length: usize, rate_limit: &RateLimiter) -> io::Result<Bytes> {
+        rate_limit.take(length).await;
         let mut unit = BytesMut::with_capacity(length);
         let mut stream = (&mut self.stream).take(length as u64);
         while unit.len() < length {
@@ -187,24 +191,28 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Puller<S> {
 
 /// Counts a waiting source's keep-alives.
 #[derive(Default)]
-struct Marks(u32);
+struct KeepAliveCounter(u32);
 
-impl Marks {
-    fn another(&mut self) -> Result<(), Leave> {
+impl KeepAliveCounter {
+    fn record(&mut self) -> Result<(), SourceFailure> {
         self.0 += 1;
-        if MARK_EVERY * self.0 > PATIENCE { Err(Leave::Slow) } else { Ok(()) }
+        if KEEP_ALIVE_INTERVAL * self.0 > SLOW_SOURCE_TIMEOUT {
+            Err(SourceFailure::Slow)
+        } else {
+            Ok(())
+        }
     }
 }
 
-fn keep(
+fn store_chunk(
     store: &ChunkStore,
-    target: Option<&Target>,
+    target: Option<&TargetFile>,
     id: ChunkId,
-    chunk: &Partial,
+    chunk: &PartialChunk,
 ) -> Result<(), Error> {
     let units = chunk.whole().ok_or(Error::Protocol)?;
     if let Some(target) = target
-        && target.place(store, id, &chunk.seal, &units)?
+        && target.write_chunk(store, id, &chunk.seal, &units)?
     {
         return Ok(());
     }
@@ -215,15 +223,15 @@ fn keep(
 }
 
 /// Serves chunk requests until the peer ends the conversation. `first` is a request that was read
-/// already. While `gives` returns false, no chunk is served.
+/// already. While `is_serving` returns false, no chunk is served.
 pub async fn serve_pulls<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     store: &ChunkStore,
-    arriving: &Arriving,
-    limit: &Rate,
-    gives: impl Fn() -> bool,
-    first: Request,
-) -> Result<(), StreamError> {
+    in_flight: &InFlightChunks,
+    rate_limit: &RateLimiter,
+    is_serving: impl Fn() -> bool,
+    first: SwarmRequest,
+) -> Result<(), DataStreamError> {
     let mut request = Some(first);
     loop {
         let next = match request.take() {
@@ -235,12 +243,16 @@ pub async fn serve_pulls<S: AsyncRead + AsyncWrite + Unpin>(
         };
 
         match next {
-            Request::Pull { .. } if !gives() => data::send(stream, &Response::Missing).await?,
-            Request::Pull { id } => send_chunk(stream, store, arriving, limit, id).await?,
+            SwarmRequest::Pull { .. } if !is_serving() => {
+                data::send(stream, &SwarmResponse::Missing).await?
+            }
+            SwarmRequest::Pull { id } => {
+                send_chunk(stream, store, in_flight, rate_limit, id).await?
+            }
             _ => {
                 data::send(
                     stream,
-                    &Response::Invalid("only chunks can be asked for here".to_owned()),
+                    &SwarmResponse::Invalid("only chunks can be asked for here".to_owned()),
                 )
                 .await?
             }
@@ -252,15 +264,15 @@ pub async fn serve_pulls<S: AsyncRead + AsyncWrite + Unpin>(
 async fn send_chunk<S: AsyncWrite + Unpin>(
     stream: &mut S,
     store: &ChunkStore,
-    arriving: &Arriving,
-    limit: &Rate,
+    in_flight: &InFlightChunks,
+    rate_limit: &RateLimiter,
     id: ChunkId,
-) -> Result<(), StreamError> {
+) -> Result<(), DataStreamError> {
     let mut waited = Duration::ZERO;
-    let mut changes = arriving.watch();
+    let mut changes = in_flight.watch();
     loop {
-        if let Some(chunk) = arriving.get(id) {
-            return pass_on(stream, limit, &chunk).await;
+        if let Some(chunk) = in_flight.get(id) {
+            return forward_chunk(stream, rate_limit, &chunk).await;
         }
 
         let reading = store.clone();
@@ -268,30 +280,31 @@ async fn send_chunk<S: AsyncWrite + Unpin>(
         let read = loop {
             tokio::select! {
                 read = &mut reading => break read,
-                () = tokio::time::sleep(MARK_EVERY) => mark(stream).await?,
+                () = tokio::time::sleep(KEEP_ALIVE_INTERVAL) => send_keep_alive(stream).await?,
             }
         };
 
         if let Ok(Ok((bytes, seal))) = read {
-            let header = Response::Chunk { length: seal.length as u32, trailer: seal.encode() };
+            let header =
+                SwarmResponse::Chunk { length: seal.length as u32, trailer: seal.encode() };
             data::send(stream, &header).await?;
 
             let mut frame = Vec::new();
             for index in 0..seal.units.len() {
                 let range = seal.unit_range(index);
-                limit.take(range.len()).await;
+                rate_limit.take(range.len()).await;
                 send_unit(stream, &bytes[range], &mut frame).await?;
             }
             return Ok(());
         }
 
-        if !arriving.is_expecting() || waited >= COMES_WITHIN {
-            return data::send(stream, &Response::Missing).await;
+        if !in_flight.is_expecting() || waited >= CHUNK_WAIT_TIMEOUT {
+            return data::send(stream, &SwarmResponse::Missing).await;
         }
 
-        if tokio::time::timeout(MARK_EVERY, changes.changed()).await.is_err() {
-            waited += MARK_EVERY;
-            mark(stream).await?;
+        if tokio::time::timeout(KEEP_ALIVE_INTERVAL, changes.changed()).await.is_err() {
+            waited += KEEP_ALIVE_INTERVAL;
+            send_keep_alive(stream).await?;
         }
     }
 }
@@ -321,20 +334,23 @@ fn outgoing(unit: &[u8]) -> Cow<'_, [u8]> {
     Cow::Owned(unit.iter().map(|byte| !byte).collect())
 }
 
-async fn mark<S: AsyncWrite + Unpin>(stream: &mut S) -> Result<(), StreamError> {
-    data::send(stream, &Response::Waiting).await?;
+async fn send_keep_alive<S: AsyncWrite + Unpin>(stream: &mut S) -> Result<(), DataStreamError> {
+    data::send(stream, &SwarmResponse::Waiting).await?;
     Ok(stream.flush().await?)
 }
 
 /// Forwards the units of a chunk as they arrive.
-async fn pass_on<S: AsyncWrite + Unpin>(
+async fn forward_chunk<S: AsyncWrite + Unpin>(
     stream: &mut S,
-    limit: &Rate,
-    chunk: &Partial,
-) -> Result<(), StreamError> {
+    rate_limit: &RateLimiter,
+    chunk: &PartialChunk,
+) -> Result<(), DataStreamError> {
     let seal = &chunk.seal;
-    data::send(stream, &Response::Chunk { length: seal.length as u32, trailer: seal.encode() })
-        .await?;
+    data::send(
+        stream,
+        &SwarmResponse::Chunk { length: seal.length as u32, trailer: seal.encode() },
+    )
+    .await?;
 
     let mut units = chunk.watch();
     let mut frame = Vec::new();
@@ -351,14 +367,14 @@ async fn pass_on<S: AsyncWrite + Unpin>(
             }
             // Flush, so that the peer gets each unit as soon as it arrives here.
             stream.flush().await?;
-            if tokio::time::timeout(MARK_EVERY, units.changed()).await.is_err() {
-                stream.write_u8(WAIT).await?;
+            if tokio::time::timeout(KEEP_ALIVE_INTERVAL, units.changed()).await.is_err() {
+                stream.write_u8(KEEP_ALIVE).await?;
                 stream.flush().await?;
             }
         }
 
         let unit = chunk.unit(index).unwrap_or_default();
-        limit.take(unit.len()).await;
+        rate_limit.take(unit.len()).await;
         send_unit(stream, &unit, &mut frame).await?;
     }
     Ok(())

@@ -5,7 +5,7 @@
     reason = "ages of chunks are set beside the real time, which the store reads"
 )]
 
-use super::compose::{Part, compose};
+use super::compose::{FilePart, compose};
 use super::*;
 use futures::StreamExt;
 use rustix::io::Errno;
@@ -118,7 +118,7 @@ fn ranges_come_back() {
         (0, end),
     ];
     for (start, end) in cases {
-        let mut walk = Walk::new(&store, &manifest, start as u64..end as u64).unwrap();
+        let mut walk = ChunkWalk::new(&store, &manifest, start as u64..end as u64).unwrap();
         let mut found = Vec::new();
         while let Some(bytes) = walk.next_bytes().unwrap() {
             found.extend_from_slice(&bytes);
@@ -126,7 +126,7 @@ fn ranges_come_back() {
         assert!(found == data[start..end], "{start}..{end}");
     }
     let past = end as u64 + 1;
-    assert!(matches!(Walk::new(&store, &manifest, 0..past), Err(Error::OutOfRange { .. })));
+    assert!(matches!(ChunkWalk::new(&store, &manifest, 0..past), Err(Error::OutOfRange { .. })));
 }
 
 #[test]
@@ -163,7 +163,7 @@ fn a_flipped_bit_is_an_error_is_moved_aside_and_heals_by_writing_again() {
 #[derive(Debug)]
 struct Other(ChunkStore);
 
-impl store::Elsewhere for Other {
+impl store::RemoteChunkSource for Other {
     fn fetch(&self, id: ChunkId) -> Option<(Vec<u8>, seal::Seal)> {
         let fault = store::READ_FAULT.take();
         let found = self.0.read(id).ok();
@@ -189,7 +189,7 @@ fn what_the_disk_cannot_read_is_damaged_and_heals_from_elsewhere() {
         assert!(matches!(store.read(id), Err(Error::Damaged { .. })), "{fault}");
         assert!(!store.contains(id) && store.damaged_count() == 1);
         put(&store, &data);
-        let found = store.with_elsewhere(Arc::new(Other(other))).read_range(id, 5..9);
+        let found = store.with_remote_source(Arc::new(Other(other))).read_range(id, 5..9);
         store::READ_FAULT.set(None);
         assert_eq!(found.unwrap(), data[5..9]);
         assert!(store.read(id).unwrap().0 == data, "the other copy was kept");
@@ -199,7 +199,7 @@ fn what_the_disk_cannot_read_is_damaged_and_heals_from_elsewhere() {
 #[derive(Debug)]
 struct Full;
 
-impl store::Room for Full {
+impl store::DiskReservation for Full {
     fn ask(&self, _bytes: u64) -> Result<(), Error> {
         Err(Error::Full("no room".to_owned()))
     }
@@ -211,7 +211,8 @@ fn without_room_nothing_is_written_and_what_lies_elsewhere_is_read() {
     let (_other_folder, other) = open();
     let data = bytes(2 * CHUNK + 5, 9);
     let manifest = put(&other, &data);
-    let store = store.with_room(Arc::new(Full)).with_elsewhere(Arc::new(Other(other)));
+    let store =
+        store.with_disk_reservation(Arc::new(Full)).with_remote_source(Arc::new(Other(other)));
     let refused = FileWriter::new(&store, ()).copy_from(data.as_slice());
     assert!(matches!(refused, Err(Error::Full(_))));
     assert!(read::read_all(&store, &manifest, u64::MAX).unwrap() == data);
@@ -220,7 +221,7 @@ fn without_room_nothing_is_written_and_what_lies_elsewhere_is_read() {
         store.seal(top).is_ok()
             && matches!(store.read_range(top, 0..CHUNK), Err(Error::OutOfRange { .. }))
     );
-    assert!(matches!(store.bring(top), Err(Error::Full(_))), "who needs it here is told");
+    assert!(matches!(store.fetch_missing(top), Err(Error::Full(_))), "who needs it here is told");
     assert_eq!(count(&store), 0);
     // A cache has its own size limit, so the disk reserve does not apply.
     FileWriter::cached(&store, ()).copy_from(data.as_slice()).unwrap();
@@ -247,7 +248,7 @@ fn leftovers_of_a_crash_are_ignored_and_removed() {
     let (folder, store) = open();
     let manifest = put(&store, b"kept");
     let mut group = store.group();
-    group.add(b"never committed", Position::Whole).unwrap();
+    group.add(b"never committed", ChunkPosition::Whole).unwrap();
     std::mem::forget(group);
     std::fs::write(folder.path().join("chunks/00/notes.txt"), "not a chunk").unwrap();
     assert_eq!(std::fs::read_dir(folder.path().join("tmp")).unwrap().count(), 1);
@@ -258,7 +259,7 @@ fn leftovers_of_a_crash_are_ignored_and_removed() {
     assert_eq!(read::read_all(&store, &manifest, 100).unwrap(), b"kept");
     // A dropped group cleans up after itself.
     let mut group = store.group();
-    group.add(b"never committed", Position::Whole).unwrap();
+    group.add(b"never committed", ChunkPosition::Whole).unwrap();
     drop(group);
     assert_eq!(std::fs::read_dir(folder.path().join("tmp")).unwrap().count(), 0);
 }
@@ -295,7 +296,8 @@ fn composing_keeps_content() {
     for sizes in cases {
         let blocks: Vec<_> =
             sizes.iter().enumerate().map(|(i, size)| bytes(*size, i as u64)).collect();
-        let parts: Vec<_> = blocks.iter().map(|block| Part::whole(put(&store, block))).collect();
+        let parts: Vec<_> =
+            blocks.iter().map(|block| FilePart::whole(put(&store, block))).collect();
         let manifest = compose(&store, &parts).unwrap();
         let expected = blocks.concat();
         assert!(manifest.is_plausible());
@@ -307,8 +309,8 @@ fn composing_keeps_content() {
         if let [first, second] = sizes {
             let edge = *first as u64;
             let swapped = [
-                Part { manifest, range: edge..manifest.length },
-                Part { manifest, range: 0..edge },
+                FilePart { manifest, range: edge..manifest.length },
+                FilePart { manifest, range: 0..edge },
             ];
             let again = compose(&store, &swapped).unwrap();
             let found = read::read_all(&store, &again, u64::MAX).unwrap();
@@ -327,16 +329,17 @@ fn parts_may_begin_and_end_inside_chunks() {
     let c = 12 * CHUNK;
     let parts = [a..b, b..c, 0..a, 3 * CHUNK..4 * CHUNK];
     let expected: Vec<u8> = parts.iter().flat_map(|range| data[range.clone()].to_vec()).collect();
-    let parts = parts.map(|range| Part { manifest, range: range.start as u64..range.end as u64 });
+    let parts =
+        parts.map(|range| FilePart { manifest, range: range.start as u64..range.end as u64 });
     let composed = compose(&store, &parts).unwrap();
-    assert!(matches!(composed.tree, Tree::Composed { .. }));
+    assert!(matches!(composed.tree, ChunkLayout::Composed { .. }));
     assert!(read::read_all(&store, &composed, u64::MAX).unwrap() == expected);
 }
 
 #[tokio::test]
 async fn uploads_and_streams_agree_with_the_blocking_forms() {
     struct Count(u64);
-    impl Tap for Count {
+    impl ByteObserver for Count {
         fn data(&mut self, bytes: &[u8]) {
             self.0 += bytes.len() as u64;
         }
@@ -344,7 +347,7 @@ async fn uploads_and_streams_agree_with_the_blocking_forms() {
     for size in SIZES {
         let (_folder, store) = open();
         let data = bytes(size, 5);
-        let mut upload = Upload::new(&store, Count(0));
+        let mut upload = AsyncFileWriter::new(&store, Count(0));
         for part in data.chunks(300_007) {
             upload.write(part).await.unwrap();
         }
@@ -364,7 +367,7 @@ async fn a_stream_over_a_damaged_chunk_ends_with_an_error() {
     let data = bytes(3 * CHUNK, 6);
     let manifest = put(&store, &data);
     let second = {
-        let mut walk = Walk::new(&store, &manifest, 0..manifest.length).unwrap();
+        let mut walk = ChunkWalk::new(&store, &manifest, 0..manifest.length).unwrap();
         walk.next_piece().unwrap();
         walk.next_piece().unwrap().unwrap()
     };
@@ -378,8 +381,9 @@ async fn a_stream_over_a_damaged_chunk_ends_with_an_error() {
 #[test]
 fn stored_forms_have_these_bytes() {
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-    let (id, seal) = seal::Seal::of(b"lote", Position::Part { offset: 3 * CHUNK as u64 });
-    let node = list::Node { depth: 1, entries: vec![list::Entry { id, length: 4 }] };
+    let (id, seal) = seal::Seal::of(b"lote", ChunkPosition::Part { offset: 3 * CHUNK as u64 });
+    let node =
+        list::ChunkListNode { depth: 1, entries: vec![list::ChunkListEntry { id, length: 4 }] };
     let found = [id.to_string(), hex(&seal.encode()), hex(&node.encode())];
     expect_test::expect![[r#"
         af48b9d16ceaace9e823f909a4f6b7cd1775aecd883d4e9085bb0d1d079a8728

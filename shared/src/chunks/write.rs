@@ -1,116 +1,120 @@
 //! Splits a stream of bytes into chunks, in bounded memory.
 //!
-//! [`FileWriter`] blocks; [`Upload`] is its asynchronous form: one buffer fills while the chunk
-//! before it is hashed and written on another thread, so a slow disk slows the sender down and an
-//! upload holds about three chunks.
+//! [`FileWriter`] blocks; [`AsyncFileWriter`] is its asynchronous form: one buffer fills while the
+//! chunk before it is hashed and written on another thread, so a slow disk slows the sender down
+//! and an upload holds about three chunks.
 
-use super::list::{Builder, Entry};
-use super::manifest::{Manifest, Tree};
-use super::store::Group;
-use super::tree::{CHUNK, ChunkId, Folder, Position};
+use super::hash_tree::{CHUNK, ChunkId, ChunkPosition, HashFold};
+use super::list::{ChunkListBuilder, ChunkListEntry};
+use super::manifest::{ChunkLayout, Manifest};
+use super::store::ChunkWriteGroup;
 use super::{ChunkStore, Error};
 use tokio::task::JoinHandle;
 
 /// Observes all bytes of a file in order, on the hashing thread, for example to compute an MD5
 /// hash.
-pub trait Tap: Send + 'static {
+pub trait ByteObserver: Send + 'static {
     fn data(&mut self, bytes: &[u8]);
 }
 
-impl Tap for () {
+impl ByteObserver for () {
     fn data(&mut self, _bytes: &[u8]) {}
 }
 
 /// Takes the chunks of a file, and the nodes of its list.
 pub trait ChunkSink {
-    fn add(&mut self, chunk: &[u8], position: Position) -> Result<ChunkId, Error>;
+    fn add(&mut self, chunk: &[u8], position: ChunkPosition) -> Result<ChunkId, Error>;
     /// Is called after the file's last chunk.
     fn commit(&mut self) -> Result<(), Error>;
 }
 
-impl ChunkSink for Group {
-    fn add(&mut self, chunk: &[u8], position: Position) -> Result<ChunkId, Error> {
-        Group::add(self, chunk, position)
+impl ChunkSink for ChunkWriteGroup {
+    fn add(&mut self, chunk: &[u8], position: ChunkPosition) -> Result<ChunkId, Error> {
+        ChunkWriteGroup::add(self, chunk, position)
     }
 
     fn commit(&mut self) -> Result<(), Error> {
-        Group::commit(self)
+        ChunkWriteGroup::commit(self)
     }
 }
 
 /// Writes one file chunk by chunk.
 #[derive(Debug)]
-pub struct FileWriter<T, S = Group> {
-    group: S,
-    list: Builder,
-    folder: Folder,
-    tap: T,
+pub struct FileWriter<T, S = ChunkWriteGroup> {
+    sink: S,
+    list: ChunkListBuilder,
+    hash_fold: HashFold,
+    observer: T,
 }
 
-impl<T: Tap> FileWriter<T> {
-    pub fn new(store: &ChunkStore, tap: T) -> FileWriter<T> {
+impl<T: ByteObserver> FileWriter<T> {
+    pub fn new(store: &ChunkStore, observer: T) -> FileWriter<T> {
         FileWriter {
-            group: store.group(),
-            list: Builder::default(),
-            folder: Folder::default(),
-            tap,
+            sink: store.group(),
+            list: ChunkListBuilder::default(),
+            hash_fold: HashFold::default(),
+            observer,
         }
     }
 
     /// As [`FileWriter::new`], but nothing is flushed: see [`ChunkStore::cache_group`].
-    pub fn cached(store: &ChunkStore, tap: T) -> FileWriter<T> {
-        FileWriter { group: store.cache_group(), ..FileWriter::new(store, tap) }
+    pub fn cached(store: &ChunkStore, observer: T) -> FileWriter<T> {
+        FileWriter { sink: store.cache_group(), ..FileWriter::new(store, observer) }
     }
 }
 
-impl<T: Tap, S: ChunkSink> FileWriter<T, S> {
+impl<T: ByteObserver, S: ChunkSink> FileWriter<T, S> {
     /// Adds a full chunk that is not the last one.
-    fn full_chunk(&mut self, chunk: &[u8]) -> Result<(), Error> {
+    fn add_full_chunk(&mut self, chunk: &[u8]) -> Result<(), Error> {
         debug_assert_eq!(chunk.len(), CHUNK);
-        self.tap.data(chunk);
-        self.part(chunk)
+        self.observer.data(chunk);
+        self.add_part(chunk)
     }
 
-    fn part(&mut self, chunk: &[u8]) -> Result<(), Error> {
-        let position = Position::Part { offset: self.list.length() };
-        let id = self.group.add(chunk, position)?;
-        self.folder.push(id);
+    fn add_part(&mut self, chunk: &[u8]) -> Result<(), Error> {
+        let position = ChunkPosition::Part { offset: self.list.length() };
+        let id = self.sink.add(chunk, position)?;
+        self.hash_fold.push(id);
 
-        let group = &mut self.group;
-        let entry = Entry { id, length: chunk.len() as u64 };
-        self.list.push(entry, &mut |node: Vec<u8>| group.add(&node, Position::Whole))
+        let sink = &mut self.sink;
+        let entry = ChunkListEntry { id, length: chunk.len() as u64 };
+        self.list.push(entry, &mut |node: Vec<u8>| sink.add(&node, ChunkPosition::Whole))
     }
 
     /// Adds the last bytes, at most a chunk, and returns once everything is durable.
     fn finish(mut self, last: &[u8]) -> Result<(Manifest, T), Error> {
         debug_assert!(last.len() <= CHUNK);
-        self.tap.data(last);
+        self.observer.data(last);
 
         if self.list.entries() == 0 {
             if last.is_empty() {
-                return Ok((Manifest::empty(), self.tap));
+                return Ok((Manifest::empty(), self.observer));
             }
-            let root = self.group.add(last, Position::Whole)?;
-            self.group.commit()?;
-            return Ok((Manifest { length: last.len() as u64, root, tree: Tree::Chunk }, self.tap));
+            let root = self.sink.add(last, ChunkPosition::Whole)?;
+            self.sink.commit()?;
+            return Ok((
+                Manifest { length: last.len() as u64, root, tree: ChunkLayout::Chunk },
+                self.observer,
+            ));
         }
 
         if !last.is_empty() {
-            self.part(last)?;
+            self.add_part(last)?;
         }
 
         let length = self.list.length();
-        let group = &mut self.group;
-        let top = self.list.finish(&mut |node: Vec<u8>| group.add(&node, Position::Whole))?;
-        self.group.commit()?;
+        let sink = &mut self.sink;
+        let top = self.list.finish(&mut |node: Vec<u8>| sink.add(&node, ChunkPosition::Whole))?;
+        self.sink.commit()?;
 
         // The fallbacks are never used: at least one chunk was pushed, so the top node and the root
         // hash exist.
-        let ((top, depth), Some(root)) = (top.unwrap_or((ChunkId([0; 32]), 0)), self.folder.root())
+        let ((top, depth), Some(root)) =
+            (top.unwrap_or((ChunkId([0; 32]), 0)), self.hash_fold.root())
         else {
             return Err(Error::Stopped);
         };
-        Ok((Manifest { length, root, tree: Tree::List { top, depth } }, self.tap))
+        Ok((Manifest { length, root, tree: ChunkLayout::List { top, depth } }, self.observer))
     }
 
     /// Writes everything from a reader.
@@ -118,15 +122,15 @@ impl<T: Tap, S: ChunkSink> FileWriter<T, S> {
         // Read one byte beyond the chunk, to detect whether the file ends with this chunk.
         let mut buffer = Vec::with_capacity(CHUNK + 1);
         loop {
-            let wanted = (CHUNK + 1 - buffer.len()) as u64;
-            let mut limited = std::io::Read::take(&mut reader, wanted);
+            let missing = (CHUNK + 1 - buffer.len()) as u64;
+            let mut limited = std::io::Read::take(&mut reader, missing);
             std::io::Read::read_to_end(&mut limited, &mut buffer)
                 .map_err(Error::io("reading the source"))?;
 
             if buffer.len() <= CHUNK {
                 return self.finish(&buffer);
             }
-            self.full_chunk(&buffer[..CHUNK])?;
+            self.add_full_chunk(&buffer[..CHUNK])?;
             buffer.drain(..CHUNK);
         }
     }
@@ -142,10 +146,10 @@ pub struct ChunkWriter<S> {
 impl<S: ChunkSink> ChunkWriter<S> {
     pub fn new(sink: S) -> ChunkWriter<S> {
         let writer = FileWriter {
-            group: sink,
-            list: Builder::default(),
-            folder: Folder::default(),
-            tap: (),
+            sink: sink,
+            list: ChunkListBuilder::default(),
+            hash_fold: HashFold::default(),
+            observer: (),
         };
         ChunkWriter { writer, buffer: Vec::new() }
     }
@@ -160,7 +164,7 @@ impl<S: ChunkSink> std::io::Write for ChunkWriter<S> {
         // A full chunk waits for the next byte, because the last chunk of a file is hashed
         // differently.
         if self.buffer.len() == CHUNK && !bytes.is_empty() {
-            self.writer.full_chunk(&self.buffer).map_err(std::io::Error::other)?;
+            self.writer.add_full_chunk(&self.buffer).map_err(std::io::Error::other)?;
             self.buffer.clear();
         }
 
@@ -174,10 +178,10 @@ impl<S: ChunkSink> std::io::Write for ChunkWriter<S> {
     }
 }
 
-/// An asynchronous writer of one file. Dropped before [`Upload::finish`], it leaves only
+/// An asynchronous writer of one file. Dropped before [`AsyncFileWriter::finish`], it leaves only
 /// unreferenced chunks.
 #[derive(Debug)]
-pub struct Upload<T: Tap> {
+pub struct AsyncFileWriter<T: ByteObserver> {
     /// The writer, unless another thread is using it.
     idle: Option<FileWriter<T>>,
     busy: Option<JoinHandle<Result<FileWriter<T>, Error>>>,
@@ -185,10 +189,10 @@ pub struct Upload<T: Tap> {
     length: u64,
 }
 
-impl<T: Tap> Upload<T> {
-    pub fn new(store: &ChunkStore, tap: T) -> Upload<T> {
-        let idle = Some(FileWriter::new(store, tap));
-        Upload { idle, busy: None, buffer: Vec::new(), length: 0 }
+impl<T: ByteObserver> AsyncFileWriter<T> {
+    pub fn new(store: &ChunkStore, observer: T) -> AsyncFileWriter<T> {
+        let idle = Some(FileWriter::new(store, observer));
+        AsyncFileWriter { idle, busy: None, buffer: Vec::new(), length: 0 }
     }
 
     /// The number of bytes written so far.
@@ -201,27 +205,27 @@ impl<T: Tap> Upload<T> {
         self.length += bytes.len() as u64;
         while !bytes.is_empty() {
             if self.buffer.len() == CHUNK {
-                self.spill().await?;
+                self.write_in_background().await?;
             }
-            let (now, later) = bytes.split_at(bytes.len().min(CHUNK - self.buffer.len()));
-            self.buffer.extend_from_slice(now);
-            bytes = later;
+            let (head, rest) = bytes.split_at(bytes.len().min(CHUNK - self.buffer.len()));
+            self.buffer.extend_from_slice(head);
+            bytes = rest;
         }
         Ok(())
     }
 
     /// Hands the full buffer, which is not the last chunk, to another thread.
-    async fn spill(&mut self) -> Result<(), Error> {
-        let mut writer = self.writer().await?;
+    async fn write_in_background(&mut self) -> Result<(), Error> {
+        let mut writer = self.take_writer().await?;
         let chunk = std::mem::replace(&mut self.buffer, Vec::with_capacity(CHUNK));
         self.busy = Some(tokio::task::spawn_blocking(move || {
-            writer.full_chunk(&chunk)?;
+            writer.add_full_chunk(&chunk)?;
             Ok(writer)
         }));
         Ok(())
     }
 
-    async fn writer(&mut self) -> Result<FileWriter<T>, Error> {
+    async fn take_writer(&mut self) -> Result<FileWriter<T>, Error> {
         if let Some(busy) = self.busy.take() {
             return busy.await.map_err(|_| Error::Stopped)?;
         }
@@ -231,7 +235,7 @@ impl<T: Tap> Upload<T> {
 
     /// Returns once every byte is on stable storage.
     pub async fn finish(mut self) -> Result<(Manifest, T), Error> {
-        let writer = self.writer().await?;
+        let writer = self.take_writer().await?;
         let last = std::mem::take(&mut self.buffer);
         tokio::task::spawn_blocking(move || writer.finish(&last))
             .await

@@ -5,13 +5,13 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 /// Maximum number of sections in a search result.
-const SHOWN_MAX: usize = 12;
+const HITS_MAX: usize = 12;
 /// Maximum length of a search query.
-const QUESTION_MAX: usize = 200;
+const QUERY_MAX: usize = 200;
 /// Maximum number of search words. Anyone may search, and each word costs time.
 const WORDS_MAX: usize = 12;
 /// Stop words, which the search ignores.
-const COMMON: [&str; 41] = [
+const STOP_WORDS: [&str; 41] = [
     "a", "an", "and", "are", "as", "at", "be", "by", "can", "do", "does", "for", "from", "get",
     "have", "how", "i", "if", "in", "is", "it", "me", "my", "of", "on", "or", "so", "that", "the",
     "there", "this", "to", "use", "what", "when", "where", "which", "who", "why", "will", "with",
@@ -28,7 +28,7 @@ pub struct SearchHit<'a> {
     pub line: &'static str,
 }
 
-struct Section<'a> {
+struct ManualSection<'a> {
     path: &'a str,
     title: &'static str,
     heading: &'static str,
@@ -50,9 +50,9 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
     text.split(|letter: char| !letter.is_alphanumeric()).filter(|word| !word.is_empty())
 }
 
-fn sections<'a>(path: &'a str, text: &'static str) -> Vec<Section<'a>> {
+fn sections<'a>(path: &'a str, text: &'static str) -> Vec<ManualSection<'a>> {
     let title = text.lines().find_map(|line| line.strip_prefix("# ")).unwrap_or_default();
-    let mut sections = vec![Section { path, title, heading: title, lines: Vec::new() }];
+    let mut sections = vec![ManualSection { path, title, heading: title, lines: Vec::new() }];
     let mut is_code = false;
     for line in text.lines() {
         is_code ^= line.starts_with("```");
@@ -61,7 +61,7 @@ fn sections<'a>(path: &'a str, text: &'static str) -> Vec<Section<'a>> {
             .filter(|_| !is_code)
             .map(|rest| rest.trim_start_matches('#').trim());
         if let Some(heading) = heading {
-            sections.push(Section { path, title, heading, lines: Vec::new() });
+            sections.push(ManualSection { path, title, heading, lines: Vec::new() });
         } else if let Some(section) = sections.last_mut().filter(|_| !line.starts_with("# ")) {
             section.lines.push(line);
         }
@@ -70,35 +70,35 @@ fn sections<'a>(path: &'a str, text: &'static str) -> Vec<Section<'a>> {
 }
 
 /// A search word and its weight. Rare words weigh most.
-struct Word {
+struct SearchTerm {
     stem: String,
     weight: u32,
 }
 
 /// Sums the weights of the search words that occur in `text`.
-fn fits(wanted: &[Word], text: &str) -> u32 {
-    let found: BTreeSet<String> = words(text).map(stem).collect();
-    wanted.iter().filter(|word| found.contains(&word.stem)).map(|word| word.weight).sum()
+fn score(terms: &[SearchTerm], text: &str) -> u32 {
+    let stems: BTreeSet<String> = words(text).map(stem).collect();
+    terms.iter().filter(|word| stems.contains(&word.stem)).map(|word| word.weight).sum()
 }
 
-impl Section<'_> {
+impl ManualSection<'_> {
     /// Returns the section's score and its best matching line; `None` if the section does not
     /// match.
-    fn rank(&self, wanted: &[Word]) -> Option<(u32, &'static str)> {
+    fn rank(&self, terms: &[SearchTerm]) -> Option<(u32, &'static str)> {
         let body = self.lines.join("\n");
-        let all = fits(wanted, &format!("{} {} {body}", self.title, self.heading));
-        if all == 0 {
+        let total = score(terms, &format!("{} {} {body}", self.title, self.heading));
+        if total == 0 {
             return None;
         }
 
         let line =
-            self.lines.iter().copied().max_by_key(|line| (fits(wanted, line), Reverse(line.len())));
+            self.lines.iter().copied().max_by_key(|line| (score(terms, line), Reverse(line.len())));
         let line = line.unwrap_or_default();
 
-        let place = 2 * fits(wanted, self.heading) + fits(wanted, self.title) + fits(wanted, line);
+        let bonus = 2 * score(terms, self.heading) + score(terms, self.title) + score(terms, line);
         // Rank guides above the detailed behaviour reference.
         let is_guide = !self.path.contains("/behaviour/");
-        Some(((3 * all + place) * if is_guide { 3 } else { 2 }, line))
+        Some(((3 * total + bonus) * if is_guide { 3 } else { 2 }, line))
     }
 }
 
@@ -111,49 +111,49 @@ fn is_for_users(path: &str) -> bool {
 
 impl Manual {
     /// Returns the sections that match a query, the best match first.
-    pub fn search(&self, question: &str) -> Vec<SearchHit<'_>> {
-        let question = question.chars().take(QUESTION_MAX).collect::<String>().to_lowercase();
-        let stems: BTreeSet<String> = words(&question)
-            .filter(|word| !COMMON.contains(word))
+    pub fn search(&self, query: &str) -> Vec<SearchHit<'_>> {
+        let query = query.chars().take(QUERY_MAX).collect::<String>().to_lowercase();
+        let stems: BTreeSet<String> = words(&query)
+            .filter(|word| !STOP_WORDS.contains(word))
             .take(WORDS_MAX)
             .map(stem)
             .collect();
 
         let pages = self.pages().filter(|(path, _)| is_for_users(path));
-        let all: Vec<Section> = pages.flat_map(|(path, text)| sections(path, text)).collect();
-        let stems_of = |section: &Section| -> BTreeSet<String> {
+        let all_sections: Vec<ManualSection> =
+            pages.flat_map(|(path, text)| sections(path, text)).collect();
+        let stems_of = |section: &ManualSection| -> BTreeSet<String> {
             let lines = section.lines.iter().chain([&section.heading, &section.title]);
             lines.flat_map(|line| words(line)).map(stem).collect()
         };
-        let known: Vec<BTreeSet<String>> = all.iter().map(stems_of).collect();
+        let section_stems: Vec<BTreeSet<String>> = all_sections.iter().map(stems_of).collect();
 
         let weigh = |stem: String| {
-            let having = known.iter().filter(|section| section.contains(&stem)).count();
-            Word { stem, weight: (all.len() / having.max(1)).max(1).ilog2() + 1 }
+            let frequency = section_stems.iter().filter(|section| section.contains(&stem)).count();
+            SearchTerm { stem, weight: (all_sections.len() / frequency.max(1)).max(1).ilog2() + 1 }
         };
-        let wanted: Vec<Word> = stems.into_iter().map(weigh).collect();
+        let terms: Vec<SearchTerm> = stems.into_iter().map(weigh).collect();
 
-        let mut found: Vec<_> = all
+        let mut ranked: Vec<_> = all_sections
             .into_iter()
-            .filter_map(|section| section.rank(&wanted).map(|(rank, line)| (rank, line, section)))
+            .filter_map(|section| section.rank(&terms).map(|(rank, line)| (rank, line, section)))
             .collect();
-        found.sort_by_key(|(rank, ..)| Reverse(*rank));
+        ranked.sort_by_key(|(rank, ..)| Reverse(*rank));
 
-        let shown = found.into_iter().take(SHOWN_MAX);
-        shown
-            .map(|(_, line, Section { path, title, heading, .. })| SearchHit {
-                path,
-                title,
-                heading,
-                line: line.trim(),
-            })
-            .collect()
+        let best = ranked.into_iter().take(HITS_MAX);
+        best.map(|(_, line, ManualSection { path, title, heading, .. })| SearchHit {
+            path,
+            title,
+            heading,
+            line: line.trim(),
+        })
+        .collect()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::of_this_checkout;
+    use super::super::from_checkout;
 
     /// Questions of users and operators, each with the page that answers it.
     const QUESTIONS: [(&str, &str); 23] = [
@@ -184,7 +184,7 @@ mod tests {
 
     #[test]
     fn questions_lead_to_the_page_with_the_answer() {
-        let manual = of_this_checkout().unwrap();
+        let manual = from_checkout().unwrap();
         let mut missed = Vec::new();
         for (question, page) in QUESTIONS {
             let found: Vec<&str> =

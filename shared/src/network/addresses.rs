@@ -19,21 +19,26 @@ const RESOLVED_PER_NAME_MAX: usize = 8;
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The maximum number of peers learnt by multicast, which anybody on the local network can send.
-const FOUND_MAX: usize = 1_024;
+const DISCOVERED_MAX: usize = 1_024;
 
-type Addresses = BTreeMap<PeerId, VecDeque<Multiaddr>>;
+type AddressesByPeer = BTreeMap<PeerId, VecDeque<Multiaddr>>;
 
 /// Known addresses, newest first.
 #[derive(Default)]
 pub(super) struct AddressBook {
-    told: Mutex<Addresses>,
+    configured: Mutex<AddressesByPeer>,
     /// The addresses from multicast discovery. A forged address is harmless: every peer must prove
     /// its identity when it is dialled.
-    found: Mutex<Addresses>,
+    discovered: Mutex<AddressesByPeer>,
 }
 
-fn enter(book: &mut Addresses, peer: PeerId, address: Multiaddr, most: usize) -> bool {
-    if book.len() >= most && !book.contains_key(&peer) {
+fn insert_address(
+    book: &mut AddressesByPeer,
+    peer: PeerId,
+    address: Multiaddr,
+    peers_max: usize,
+) -> bool {
+    if book.len() >= peers_max && !book.contains_key(&peer) {
         return false;
     }
 
@@ -49,57 +54,57 @@ impl AddressBook {
     /// the newest.
     pub(super) fn add(&self, peer: PeerId, address: Multiaddr) {
         let Some(address) = without_peer(peer, address) else { return };
-        if !enter(&mut self.told.lock(), peer, address, PEERS_MAX) {
+        if !insert_address(&mut self.configured.lock(), peer, address, PEERS_MAX) {
             tracing::warn!(%peer, "ignored an address: the address book is full");
         }
     }
 
     /// Records an address that was announced by multicast.
-    pub(super) fn found(&self, peer: PeerId, address: Multiaddr) {
+    pub(super) fn add_discovered(&self, peer: PeerId, address: Multiaddr) {
         if let Some(address) = without_peer(peer, address) {
-            enter(&mut self.found.lock(), peer, address, FOUND_MAX);
+            insert_address(&mut self.discovered.lock(), peer, address, DISCOVERED_MAX);
         }
     }
 
     /// Removes a multicast address that has expired.
-    pub(super) fn lost(&self, peer: PeerId, address: Multiaddr) {
-        let address = bare(address);
-        let mut found = self.found.lock();
-        if let Some(known) = found.get_mut(&peer) {
+    pub(super) fn remove_discovered(&self, peer: PeerId, address: Multiaddr) {
+        let address = strip_peer_id(address);
+        let mut discovered = self.discovered.lock();
+        if let Some(known) = discovered.get_mut(&peer) {
             known.retain(|other| *other != address);
             if known.is_empty() {
-                found.remove(&peer);
+                discovered.remove(&peer);
             }
         }
     }
 
-    pub(super) fn all_found(&self) -> Vec<Multiaddr> {
-        self.found.lock().values().flatten().cloned().collect()
+    pub(super) fn all_discovered(&self) -> Vec<Multiaddr> {
+        self.discovered.lock().values().flatten().cloned().collect()
     }
 
     pub(super) fn get(&self, peer: &PeerId) -> Vec<Multiaddr> {
-        let mut all: Vec<Multiaddr> = Vec::new();
-        for book in [&self.told, &self.found] {
-            all.extend(book.lock().get(peer).into_iter().flatten().cloned());
+        let mut addresses: Vec<Multiaddr> = Vec::new();
+        for book in [&self.configured, &self.discovered] {
+            addresses.extend(book.lock().get(peer).into_iter().flatten().cloned());
         }
 
         let mut seen = BTreeSet::new();
-        all.retain(|address| seen.insert(address.to_vec()));
-        all
+        addresses.retain(|address| seen.insert(address.to_vec()));
+        addresses
     }
 
     pub(super) fn forget(&self, peer: &PeerId) {
-        self.told.lock().remove(peer);
+        self.configured.lock().remove(peer);
     }
 }
 
 /// Builds the multiaddress for an IP address or host name.
 pub fn multiaddr(host: &str, port: u16) -> Multiaddr {
-    let machine = match host.parse::<IpAddr>() {
+    let host_part = match host.parse::<IpAddr>() {
         Ok(ip) => ip.into(),
         Err(_) => MultiaddrProtocol::Dns(host.into()),
     };
-    Multiaddr::empty().with(machine).with(MultiaddrProtocol::Tcp(port))
+    Multiaddr::empty().with(host_part).with(MultiaddrProtocol::Tcp(port))
 }
 
 /// Strips the final `/p2p/…` part; `None` if it names a different peer.
@@ -109,12 +114,12 @@ fn without_peer(peer: PeerId, address: Multiaddr) -> Option<Multiaddr> {
             tracing::warn!(%peer, %address, "ignored an address that belongs to another peer");
             None
         }
-        _ => Some(bare(address)),
+        _ => Some(strip_peer_id(address)),
     }
 }
 
 /// The address without a final `/p2p/…` part.
-pub(super) fn bare(mut address: Multiaddr) -> Multiaddr {
+pub(super) fn strip_peer_id(mut address: Multiaddr) -> Multiaddr {
     if let Some(MultiaddrProtocol::P2p(_)) = address.iter().last() {
         address.pop();
     }
@@ -122,7 +127,7 @@ pub(super) fn bare(mut address: Multiaddr) -> Multiaddr {
 }
 
 /// Returns the DNS name at the start of the address, if any.
-fn name_of(address: &Multiaddr) -> Option<String> {
+fn dns_name(address: &Multiaddr) -> Option<String> {
     match address.iter().next() {
         Some(
             MultiaddrProtocol::Dns(name)
@@ -134,14 +139,14 @@ fn name_of(address: &Multiaddr) -> Option<String> {
 }
 
 pub(super) fn need_resolving(addresses: &[Multiaddr]) -> bool {
-    addresses.iter().any(|address| name_of(address).is_some())
+    addresses.iter().any(|address| dns_name(address).is_some())
 }
 
 /// Resolves DNS names to IP addresses, and drops the names that cannot be resolved.
 pub(super) async fn resolve(addresses: Vec<Multiaddr>) -> Vec<Multiaddr> {
     let mut resolved = Vec::new();
     for address in addresses {
-        let Some(name) = name_of(&address) else {
+        let Some(name) = dns_name(&address) else {
             resolved.push(address);
             continue;
         };
@@ -149,8 +154,10 @@ pub(super) async fn resolve(addresses: Vec<Multiaddr>) -> Vec<Multiaddr> {
         match tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host((name.as_str(), 0)))
             .await
         {
-            Ok(Ok(found)) => {
-                let ips = found.map(|socket| socket.ip()).filter(|ip| fits(&address, *ip));
+            Ok(Ok(sockets)) => {
+                let ips = sockets
+                    .map(|socket| socket.ip())
+                    .filter(|ip| matches_ip_version(&address, *ip));
                 resolved
                     .extend(ips.take(RESOLVED_PER_NAME_MAX).filter_map(|ip| with_ip(&address, ip)));
             }
@@ -161,7 +168,7 @@ pub(super) async fn resolve(addresses: Vec<Multiaddr>) -> Vec<Multiaddr> {
     resolved
 }
 
-fn fits(address: &Multiaddr, ip: IpAddr) -> bool {
+fn matches_ip_version(address: &Multiaddr, ip: IpAddr) -> bool {
     match address.iter().next() {
         Some(MultiaddrProtocol::Dns4(_)) => ip.is_ipv4(),
         Some(MultiaddrProtocol::Dns6(_)) => ip.is_ipv6(),
@@ -207,15 +214,15 @@ mod tests {
         let book = AddressBook::default();
         let peer = PeerId::random();
         let [told, heard] = [5, 6].map(|port| address(&format!("/ip4/10.0.0.1/tcp/{port}")));
-        book.found(peer, heard.clone().with(MultiaddrProtocol::P2p(peer)));
-        book.found(peer, told.clone());
+        book.add_discovered(peer, heard.clone().with(MultiaddrProtocol::P2p(peer)));
+        book.add_discovered(peer, told.clone());
         book.add(peer, told.clone());
         assert_eq!(book.get(&peer), [told.clone(), heard.clone()]);
-        book.lost(peer, heard.with(MultiaddrProtocol::P2p(peer)));
-        assert_eq!((book.get(&peer), book.all_found().len()), (vec![told], 1));
-        (0..2 * FOUND_MAX)
-            .for_each(|_| book.found(PeerId::random(), address("/ip4/10.0.0.1/tcp/7")));
-        assert_eq!(book.all_found().len(), FOUND_MAX);
+        book.remove_discovered(peer, heard.with(MultiaddrProtocol::P2p(peer)));
+        assert_eq!((book.get(&peer), book.all_discovered().len()), (vec![told], 1));
+        (0..2 * DISCOVERED_MAX)
+            .for_each(|_| book.add_discovered(PeerId::random(), address("/ip4/10.0.0.1/tcp/7")));
+        assert_eq!(book.all_discovered().len(), DISCOVERED_MAX);
     }
 
     #[tokio::test]

@@ -5,10 +5,10 @@
 //! accepted, the server is busy, or the stream is forbidden. A place in the queue is reserved
 //! before the answer is sent: a stream answered with `ACCEPTED` is always delivered.
 
-use super::members::Members;
-use super::protocol::{Protocol, Role};
-use super::stream::{Origin, Stream};
-use super::wire::Wire;
+use super::allow_list::AllowList;
+use super::protocol::{PeerRole, Protocol};
+use super::stream::{PeerStream, StreamOrigin};
+use super::transport::StreamTransport;
 use libp2p::PeerId;
 use parking_lot::Mutex;
 use std::time::Duration;
@@ -30,15 +30,15 @@ pub(super) const REMOVED: u8 = 5;
 /// The timeout for writing the answer byte.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
-type Accepted = (PeerId, Stream);
+type AcceptedStream = (PeerId, PeerStream);
 
 /// The queue of accepted streams for each protocol.
 #[derive(Default)]
-pub(super) struct Acceptors([Mutex<Option<mpsc::Sender<Accepted>>>; Protocol::ALL.len()]);
+pub(super) struct Acceptors([Mutex<Option<mpsc::Sender<AcceptedStream>>>; Protocol::ALL.len()]);
 
 impl Acceptors {
     /// Returns a protocol's queue for its server; `None` if the protocol already has a server.
-    pub(super) fn register(&self, protocol: Protocol) -> Option<mpsc::Receiver<Accepted>> {
+    pub(super) fn register(&self, protocol: Protocol) -> Option<mpsc::Receiver<AcceptedStream>> {
         let mut acceptor = self.0[protocol.index()].lock();
         if acceptor.as_ref().is_some_and(|sender| !sender.is_closed()) {
             return None;
@@ -56,28 +56,28 @@ impl Acceptors {
         }
     }
 
-    fn get(&self, protocol: Protocol) -> Option<mpsc::Sender<Accepted>> {
+    fn get(&self, protocol: Protocol) -> Option<mpsc::Sender<AcceptedStream>> {
         self.0[protocol.index()].lock().clone()
     }
 }
 
 /// An inbound stream's reserved places in the limits and the queue.
-struct Admitted {
+struct AdmissionPermits {
     slot: OwnedSemaphorePermit,
-    place: mpsc::OwnedPermit<Accepted>,
+    queue_permit: mpsc::OwnedPermit<AcceptedStream>,
 }
 
 /// Checks one inbound stream; the error is the byte to answer with.
 fn admit(
-    members: &Members,
+    members: &AllowList,
     acceptors: &Acceptors,
     peer: &PeerId,
     protocol: Protocol,
-) -> Result<Admitted, u8> {
+) -> Result<AdmissionPermits, u8> {
     let member = members
         .get(peer)
         .ok_or_else(|| members.get_removed(peer).map_or(NOT_ALLOWED, |_| REMOVED))?;
-    let role: Role = member.role;
+    let role: PeerRole = member.role;
     if !protocol.may_open(role) {
         tracing::warn!(%peer, %role, %protocol, "refused a stream that this peer's role may not open");
         return Err(NOT_ALLOWED);
@@ -85,21 +85,21 @@ fn admit(
 
     let acceptor = acceptors.get(protocol).ok_or(NOT_SERVED)?;
     let slot = member.take_slot(protocol).ok_or(BUSY)?;
-    let place = acceptor.try_reserve_owned().map_err(|error| match error {
+    let queue_permit = acceptor.try_reserve_owned().map_err(|error| match error {
         mpsc::error::TrySendError::Full(_) => BUSY,
         mpsc::error::TrySendError::Closed(_) => NOT_SERVED,
     })?;
-    Ok(Admitted { slot, place })
+    Ok(AdmissionPermits { slot, queue_permit })
 }
 
 /// Answers an inbound stream and passes it on, or refuses it.
-pub(super) async fn greet(
-    members: &Members,
+pub(super) async fn answer_inbound(
+    members: &AllowList,
     acceptors: &Acceptors,
     peer: PeerId,
     protocol: Protocol,
-    mut stream: Wire,
-    cut: CancellationToken,
+    mut stream: StreamTransport,
+    cancel: CancellationToken,
 ) {
     let admitted = admit(members, acceptors, &peer, protocol);
     let answer = match &admitted {
@@ -134,8 +134,8 @@ pub(super) async fn greet(
         }
     }
 
-    if let Ok(Admitted { slot, place }) = admitted {
-        let origin = Origin { peer, protocol, cut, _slot: Some(slot) };
-        place.send((peer, Stream::new(stream, origin)));
+    if let Ok(AdmissionPermits { slot, queue_permit }) = admitted {
+        let origin = StreamOrigin { peer, protocol, cancel, _slot: Some(slot) };
+        queue_permit.send((peer, PeerStream::new(stream, origin)));
     }
 }

@@ -1,8 +1,8 @@
 //! The libp2p behaviours of the swarm: Lote's admission and streams, connection limits, and pings.
 
-use super::crowds::Crowds;
-use super::handler::{Handler, Request};
-use super::{ConnectionEvent, Shared};
+use super::handler::{OpenStreamRequest, StreamHandler};
+use super::handshake_limit::HandshakeLimit;
+use super::{ConnectionEvent, NetworkShared};
 use libp2p::core::transport::PortUse;
 use libp2p::core::{Endpoint, Multiaddr};
 use libp2p::swarm::behaviour::toggle::Toggle;
@@ -26,8 +26,8 @@ const REQUESTS_MAX: usize = 4_096;
 /// any other behaviour sees the connection.
 #[derive(NetworkBehaviour)]
 pub(super) struct Behaviour {
-    pub(super) streams: Streams,
-    crowds: Crowds,
+    pub(super) streams: StreamsBehaviour,
+    handshake_limit: HandshakeLimit,
     limits: connection_limits::Behaviour,
     ping: ping::Behaviour,
     discovery: Toggle<mdns::tokio::Behaviour>,
@@ -35,15 +35,15 @@ pub(super) struct Behaviour {
 
 impl Behaviour {
     pub(super) fn new(
-        shared: Arc<Shared>,
-        crowds: Crowds,
+        shared: Arc<NetworkShared>,
+        handshake_limit: HandshakeLimit,
         limits: connection_limits::ConnectionLimits,
         ping: ping::Config,
         discovery: Option<mdns::tokio::Behaviour>,
     ) -> Self {
         Self {
-            streams: Streams::new(shared),
-            crowds,
+            streams: StreamsBehaviour::new(shared),
+            handshake_limit,
             limits: connection_limits::Behaviour::new(limits),
             ping: ping::Behaviour::new(ping),
             discovery: discovery.into(),
@@ -54,36 +54,36 @@ impl Behaviour {
 /// The peer is not on the allow-list.
 #[derive(Debug, thiserror::Error)]
 #[error("peer `{0}` is not a member")]
-pub(super) struct Stranger(PeerId);
+pub(super) struct NotAMember(PeerId);
 
 /// Refuses non-members, routes stream requests to connections, and tracks which connections are
 /// usable.
 ///
-/// A connection can be *given up* before it is closed, because closing writes a final frame, which
+/// A connection can be *abandoned* before it is closed, because closing writes a final frame, which
 /// can block until the system's timeout if the peer is gone or does not read. From then on its
 /// streams fail and requests use other connections. If no connection is left, the peer counts as
 /// disconnected.
-pub(super) struct Streams {
-    shared: Arc<Shared>,
+pub(super) struct StreamsBehaviour {
+    shared: Arc<NetworkShared>,
     /// The cancellation token of each newly admitted connection, kept until the connection is
     /// established or fails.
     admitted: BTreeMap<ConnectionId, CancellationToken>,
     /// Each connected peer's connections, oldest first; never empty.
-    connections: BTreeMap<PeerId, Vec<Connection>>,
-    requests: VecDeque<(PeerId, ConnectionId, Request)>,
+    connections: BTreeMap<PeerId, Vec<TrackedConnection>>,
+    requests: VecDeque<(PeerId, ConnectionId, OpenStreamRequest)>,
     events: VecDeque<ConnectionEvent>,
 }
 
-struct Connection {
+struct TrackedConnection {
     id: ConnectionId,
-    /// Fires when the connection is given up or the peer's membership ends.
-    cut: CancellationToken,
+    /// Fires when the connection is abandoned or the peer's membership ends.
+    cancel: CancellationToken,
     /// The number of liveness checks since the peer last answered a ping on this connection.
-    quiet_checks: u32,
+    silent_checks: u32,
 }
 
-impl Streams {
-    fn new(shared: Arc<Shared>) -> Self {
+impl StreamsBehaviour {
+    fn new(shared: Arc<NetworkShared>) -> Self {
         Self {
             shared,
             admitted: BTreeMap::new(),
@@ -101,7 +101,11 @@ impl Streams {
     /// unnoticed. Gives the request back if the peer is not connected or the queue is full.
     ///
     /// Called only by the swarm's task, which polls the swarm right after; so no waker is needed.
-    pub(super) fn open(&mut self, peer: PeerId, request: Request) -> Result<(), Request> {
+    pub(super) fn open(
+        &mut self,
+        peer: PeerId,
+        request: OpenStreamRequest,
+    ) -> Result<(), OpenStreamRequest> {
         let newest = self.connections.get(&peer).and_then(|connections| connections.last());
         match newest {
             Some(connection) if self.requests.len() < REQUESTS_MAX => {
@@ -113,11 +117,11 @@ impl Streams {
     }
 
     /// Marks a connection as dead and fails its streams. Idempotent.
-    fn give_up(&mut self, peer: PeerId, id: ConnectionId) {
+    fn abandon(&mut self, peer: PeerId, id: ConnectionId) {
         let Some(connections) = self.connections.get_mut(&peer) else { return };
         connections.retain(|connection| {
             if connection.id == id {
-                connection.cut.cancel();
+                connection.cancel.cancel();
             }
             connection.id != id
         });
@@ -132,58 +136,62 @@ impl Streams {
         self.requests.retain(|(_, connection, _)| *connection != id);
     }
 
-    /// Gives up every connection whose peer's membership has ended, and returns them to be closed.
-    pub(super) fn give_up_strangers(&mut self) -> Vec<(PeerId, ConnectionId)> {
-        self.give_up_where(|connection| connection.cut.is_cancelled())
+    /// Abandons every connection whose peer's membership has ended, and returns them to be closed.
+    pub(super) fn abandon_non_members(&mut self) -> Vec<(PeerId, ConnectionId)> {
+        self.abandon_where(|connection| connection.cancel.is_cancelled())
     }
 
     /// Records that a ping on this connection was answered.
-    pub(super) fn heard(&mut self, peer: PeerId, id: ConnectionId) {
+    pub(super) fn on_ping_answered(&mut self, peer: PeerId, id: ConnectionId) {
         let connections = self.connections.get_mut(&peer).into_iter().flatten();
         for connection in connections.filter(|connection| connection.id == id) {
-            connection.quiet_checks = 0;
+            connection.silent_checks = 0;
         }
     }
 
-    /// Gives up the connections that answered no ping during the last `checks_max` checks, and
+    /// Abandons the connections that answered no ping during the last `checks_max` checks, and
     /// returns them to be closed. Called at regular intervals. Counts checks instead of time, so
     /// that a pause of this process does not make all peers look silent.
-    pub(super) fn give_up_silent(&mut self, checks_max: u32) -> Vec<(PeerId, ConnectionId)> {
+    pub(super) fn abandon_silent(&mut self, checks_max: u32) -> Vec<(PeerId, ConnectionId)> {
         for connection in self.connections.values_mut().flatten() {
-            connection.quiet_checks = connection.quiet_checks.saturating_add(1);
+            connection.silent_checks = connection.silent_checks.saturating_add(1);
         }
-        self.give_up_where(|connection| connection.quiet_checks > checks_max)
+        self.abandon_where(|connection| connection.silent_checks > checks_max)
     }
 
-    fn give_up_where(
+    fn abandon_where(
         &mut self,
-        matches: impl Fn(&Connection) -> bool,
+        matches: impl Fn(&TrackedConnection) -> bool,
     ) -> Vec<(PeerId, ConnectionId)> {
-        let mut given_up = Vec::new();
+        let mut abandoned = Vec::new();
         for (peer, connections) in &self.connections {
             let ids = connections.iter().filter(|connection| matches(connection));
-            given_up.extend(ids.map(|connection| (*peer, connection.id)));
+            abandoned.extend(ids.map(|connection| (*peer, connection.id)));
         }
 
-        for (peer, id) in &given_up {
-            self.give_up(*peer, *id);
+        for (peer, id) in &abandoned {
+            self.abandon(*peer, *id);
         }
-        given_up
+        abandoned
     }
 
-    fn handler(&mut self, peer: PeerId, id: ConnectionId) -> Result<Handler, ConnectionDenied> {
+    fn new_handler(
+        &mut self,
+        peer: PeerId,
+        id: ConnectionId,
+    ) -> Result<StreamHandler, ConnectionDenied> {
         let member =
             self.shared.members.get(&peer).or_else(|| self.shared.members.get_removed(&peer));
-        let member = member.ok_or_else(|| ConnectionDenied::new(Stranger(peer)))?;
+        let member = member.ok_or_else(|| ConnectionDenied::new(NotAMember(peer)))?;
 
-        let cut = member.left().child_token();
-        self.admitted.insert(id, cut.clone());
-        Ok(Handler::new(peer, self.shared.clone(), cut))
+        let cancel = member.ended().child_token();
+        self.admitted.insert(id, cancel.clone());
+        Ok(StreamHandler::new(peer, self.shared.clone(), cancel))
     }
 }
 
-impl NetworkBehaviour for Streams {
-    type ConnectionHandler = Handler;
+impl NetworkBehaviour for StreamsBehaviour {
+    type ConnectionHandler = StreamHandler;
     type ToSwarm = ConnectionEvent;
 
     fn handle_established_inbound_connection(
@@ -193,7 +201,7 @@ impl NetworkBehaviour for Streams {
         _: &Multiaddr,
         _: &Multiaddr,
     ) -> Result<THandler<Self>, ConnectionDenied> {
-        self.handler(peer, id)
+        self.new_handler(peer, id)
     }
 
     fn handle_established_outbound_connection(
@@ -204,7 +212,7 @@ impl NetworkBehaviour for Streams {
         _: Endpoint,
         _: PortUse,
     ) -> Result<THandler<Self>, ConnectionDenied> {
-        self.handler(peer, id)
+        self.new_handler(peer, id)
     }
 
     fn on_swarm_event(&mut self, event: FromSwarm) {
@@ -214,8 +222,8 @@ impl NetworkBehaviour for Streams {
                 connection_id,
                 ..
             }) => {
-                let Some(cut) = self.admitted.remove(&connection_id) else { return };
-                if cut.is_cancelled() {
+                let Some(cancel) = self.admitted.remove(&connection_id) else { return };
+                if cancel.is_cancelled() {
                     // Trigger another sweep for non-members: the membership ended during the
                     // handshake, so the last sweep may have missed this connection.
                     self.shared.members.changed.notify_one();
@@ -225,10 +233,10 @@ impl NetworkBehaviour for Streams {
                 if connections.is_empty() {
                     self.events.push_back(ConnectionEvent::Connected(peer_id));
                 }
-                connections.push(Connection { id: connection_id, cut, quiet_checks: 0 });
+                connections.push(TrackedConnection { id: connection_id, cancel, silent_checks: 0 });
             }
             FromSwarm::ConnectionClosed(ConnectionClosed { peer_id, connection_id, .. }) => {
-                self.give_up(peer_id, connection_id);
+                self.abandon(peer_id, connection_id);
             }
             // Forget an admitted connection that another behaviour, such as a connection limit, has
             // denied.

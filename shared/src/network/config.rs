@@ -1,13 +1,13 @@
 //! The network's configuration.
 
-use super::identity::Identity;
+use super::identity::PeerIdentity;
 use libp2p::Multiaddr;
 use std::time::Duration;
 
-/// Settings of a [`super::Network`]; start from [`Config::new`].
+/// Settings of a [`super::Network`]; start from [`NetworkConfig::new`].
 #[derive(Clone)]
-pub struct Config {
-    pub identity: Identity,
+pub struct NetworkConfig {
+    pub identity: PeerIdentity,
     /// Where to listen, e.g. `/ip4/0.0.0.0/tcp/11010`; port 0 = any free. May be empty for a
     /// machine that only dials.
     pub listen: Vec<Multiaddr>,
@@ -31,8 +31,8 @@ pub struct Config {
     pub discover: bool,
 }
 
-impl Config {
-    pub fn new(identity: Identity, listen: Vec<Multiaddr>) -> Self {
+impl NetworkConfig {
+    pub fn new(identity: PeerIdentity, listen: Vec<Multiaddr>) -> Self {
         Self {
             identity,
             listen,

@@ -4,8 +4,8 @@
 use super::addresses::{need_resolving, resolve};
 use super::behaviour::{Behaviour, BehaviourEvent};
 use super::error::OpenError;
-use super::handler::Request;
-use super::{ConnectionEvent, Shared};
+use super::handler::OpenStreamRequest;
+use super::{ConnectionEvent, NetworkShared};
 use futures::StreamExt as _;
 use libp2p::core::transport::ListenerId;
 use libp2p::swarm::dial_opts::{DialOpts, PeerCondition};
@@ -23,38 +23,38 @@ use tokio_util::sync::CancellationToken;
 const WAITING_PER_PEER_MAX: usize = 256;
 
 /// A request from a handle to the driver.
-pub(super) enum Command {
-    Open { peer: PeerId, request: Request },
+pub(super) enum NetworkCommand {
+    Open { peer: PeerId, request: OpenStreamRequest },
 }
 
-pub(super) struct Driver {
+pub(super) struct NetworkDriver {
     pub(super) swarm: Swarm<Behaviour>,
-    pub(super) shared: Arc<Shared>,
-    pub(super) commands: mpsc::Receiver<Command>,
+    pub(super) shared: Arc<NetworkShared>,
+    pub(super) commands: mpsc::Receiver<NetworkCommand>,
     pub(super) events: broadcast::Sender<ConnectionEvent>,
     /// Listeners whose first address is not known yet, each with the caller that waits for the
     /// address.
     pub(super) listening: HashMap<ListenerId, oneshot::Sender<Result<(), String>>>,
-    pub(super) dials: BTreeMap<PeerId, Dial>,
+    pub(super) dials: BTreeMap<PeerId, PendingDial>,
     pub(super) resolving: JoinSet<(PeerId, Vec<Multiaddr>)>,
     pub(super) stop: CancellationToken,
     /// The interval between pings, and between checks for silent connections.
     pub(super) check_interval: Duration,
     /// The number of checks for which a connection may stay silent.
-    pub(super) quiet_checks_max: u32,
+    pub(super) silent_checks_max: u32,
 }
 
 /// An attempt to connect to a peer, and the requests that wait for it.
 #[derive(Default)]
-pub(super) struct Dial {
-    waiting: Vec<Request>,
+pub(super) struct PendingDial {
+    waiting: Vec<OpenStreamRequest>,
     /// The id of the connection that is being dialled; `None` while DNS names are being resolved.
     connection: Option<ConnectionId>,
     /// Addresses at which a different peer answered in this attempt.
-    wrong: Vec<Multiaddr>,
+    wrong_addresses: Vec<Multiaddr>,
 }
 
-impl Driver {
+impl NetworkDriver {
     /// Runs until it is told to stop or every handle is gone. Dropping the swarm then ends all
     /// connections.
     pub(super) async fn run(mut self) {
@@ -67,12 +67,12 @@ impl Driver {
         loop {
             tokio::select! {
                 () = self.stop.cancelled() => break,
-                () = self.shared.members.changed.notified() => self.cut_strangers(),
+                () = self.shared.members.changed.notified() => self.close_non_members(),
                 Some(Ok((peer, addresses))) = self.resolving.join_next() => self.on_resolved(peer, addresses),
-                _ = check.tick() => self.cut_silent(),
+                _ = check.tick() => self.close_silent(),
                 event = self.swarm.select_next_some() => self.on_swarm_event(event),
                 command = self.commands.recv() => match command {
-                    Some(Command::Open { peer, request }) => self.open(peer, request),
+                    Some(NetworkCommand::Open { peer, request }) => self.open(peer, request),
                     None => break,
                 },
             }
@@ -85,7 +85,7 @@ impl Driver {
         drop(self.swarm);
     }
 
-    fn open(&mut self, peer: PeerId, request: Request) {
+    fn open(&mut self, peer: PeerId, request: OpenStreamRequest) {
         let streams = &mut self.swarm.behaviour_mut().streams;
         if streams.is_connected(&peer) {
             if let Err(request) = streams.open(peer, request) {
@@ -105,7 +105,7 @@ impl Driver {
         }
 
         let addresses = self.shared.addresses.get(&peer);
-        let dial = Dial { waiting: vec![request], ..Dial::default() };
+        let dial = PendingDial { waiting: vec![request], ..PendingDial::default() };
         if need_resolving(&addresses) {
             self.dials.insert(peer, dial);
             self.resolving.spawn(async move { (peer, resolve(addresses).await) });
@@ -121,7 +121,7 @@ impl Driver {
         }
     }
 
-    fn dial(&mut self, peer: PeerId, mut dial: Dial, addresses: Vec<Multiaddr>) {
+    fn dial(&mut self, peer: PeerId, mut dial: PendingDial, addresses: Vec<Multiaddr>) {
         let options = DialOpts::peer_id(peer)
             // Always dial: the driver has already decided that a dial is needed, from the same
             // events that libp2p would use.
@@ -151,11 +151,11 @@ impl Driver {
         if let DialError::WrongPeerId { address, .. } = error {
             // A dial ends at the first address that connects, even to the wrong peer. So retry with
             // the remaining addresses.
-            dial.wrong.push(super::addresses::bare(address.clone()));
-            let mut others = self.shared.addresses.get(&peer);
-            others.retain(|address| !dial.wrong.contains(address));
-            if !others.is_empty() && !need_resolving(&others) {
-                return self.dial(peer, dial, others);
+            dial.wrong_addresses.push(super::addresses::strip_peer_id(address.clone()));
+            let mut remaining = self.shared.addresses.get(&peer);
+            remaining.retain(|address| !dial.wrong_addresses.contains(address));
+            if !remaining.is_empty() && !need_resolving(&remaining) {
+                return self.dial(peer, dial, remaining);
             }
         }
 
@@ -184,15 +184,18 @@ impl Driver {
     fn on_swarm_event(&mut self, event: SwarmEvent<BehaviourEvent>) {
         match event {
             SwarmEvent::Behaviour(BehaviourEvent::Streams(event)) => self.on_connection(event),
-            SwarmEvent::Behaviour(BehaviourEvent::Discovery(mdns::Event::Discovered(found))) => {
-                for (peer, address) in found {
+            SwarmEvent::Behaviour(BehaviourEvent::Discovery(mdns::Event::Discovered(
+                discovered,
+            ))) => {
+                for (peer, address) in discovered {
                     tracing::debug!(%peer, %address, "discovered a peer on the local network");
-                    self.shared.addresses.found(peer, address);
+                    self.shared.addresses.add_discovered(peer, address);
                 }
             }
-            SwarmEvent::Behaviour(BehaviourEvent::Discovery(mdns::Event::Expired(lost))) => {
-                lost.into_iter()
-                    .for_each(|(peer, address)| self.shared.addresses.lost(peer, address));
+            SwarmEvent::Behaviour(BehaviourEvent::Discovery(mdns::Event::Expired(expired))) => {
+                expired.into_iter().for_each(|(peer, address)| {
+                    self.shared.addresses.remove_discovered(peer, address)
+                });
             }
             SwarmEvent::OutgoingConnectionError { peer_id: Some(peer), connection_id, error } => {
                 tracing::debug!(%peer, %error, "dial failed");
@@ -237,7 +240,7 @@ impl Driver {
                 result,
             })) => {
                 match result {
-                    Ok(_) => self.swarm.behaviour_mut().streams.heard(peer, connection),
+                    Ok(_) => self.swarm.behaviour_mut().streams.on_ping_answered(peer, connection),
                     // Only log: the periodic silence check closes dead connections, because libp2p
                     // reports some failures late or never.
                     Err(error) => tracing::debug!(%peer, %error, "ping failed"),
@@ -247,9 +250,9 @@ impl Driver {
         }
     }
 
-    fn cut_silent(&mut self) {
+    fn close_silent(&mut self) {
         for (peer, connection) in
-            self.swarm.behaviour_mut().streams.give_up_silent(self.quiet_checks_max)
+            self.swarm.behaviour_mut().streams.abandon_silent(self.silent_checks_max)
         {
             tracing::info!(%peer, "closed the connection to a peer that does not answer pings");
             self.swarm.close_connection(connection);
@@ -257,15 +260,15 @@ impl Driver {
     }
 
     /// Closes the connections of peers that are no longer members or whose role has changed.
-    fn cut_strangers(&mut self) {
-        for (peer, connection) in self.swarm.behaviour_mut().streams.give_up_strangers() {
+    fn close_non_members(&mut self) {
+        for (peer, connection) in self.swarm.behaviour_mut().streams.abandon_non_members() {
             tracing::info!(%peer, "closed the connection to a peer that was removed or changed its role");
             self.swarm.close_connection(connection);
         }
     }
 }
 
-impl Dial {
+impl PendingDial {
     fn fail(self, error: &OpenError) {
         for request in self.waiting {
             request.reply.send(Err(error.clone())).ok();
@@ -281,28 +284,29 @@ fn open_error(peer: PeerId, error: &DialError) -> OpenError {
             OpenError::WrongPeer { peer, found: *obtained, address: address.clone() }
         }
         DialError::Denied { cause }
-            if cause.downcast_ref::<super::behaviour::Stranger>().is_some() =>
+            if cause.downcast_ref::<super::behaviour::NotAMember>().is_some() =>
         {
             OpenError::ConnectionLost
         }
-        other => OpenError::Unreachable { peer, reason: reason_of(other) },
+        other => OpenError::Unreachable { peer, reason: dial_failure_reason(other) },
     }
 }
 
 /// The causes of a failed dial on one line: libp2p's own text spreads over many and hides the
 /// system's error.
-fn reason_of(error: &DialError) -> String {
+fn dial_failure_reason(error: &DialError) -> String {
     match error {
         DialError::Transport(attempts) => {
-            let each =
-                attempts.iter().map(|(address, error)| format!("{address}: {}", chain(error)));
-            each.collect::<Vec<_>>().join("; ")
+            let reasons = attempts
+                .iter()
+                .map(|(address, error)| format!("{address}: {}", error_chain(error)));
+            reasons.collect::<Vec<_>>().join("; ")
         }
-        other => chain(other),
+        other => error_chain(other),
     }
 }
 
-fn chain(error: &dyn std::error::Error) -> String {
+fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(cause) = source {

@@ -2,14 +2,14 @@
 
 use super::admission::{ACCEPTED, BUSY, NOT_ALLOWED, NOT_SERVED, REMOVED};
 use super::behaviour::Behaviour;
-use super::config::Config;
-use super::crowds::Crowds;
-use super::driver::{Command, Driver};
+use super::config::NetworkConfig;
+use super::driver::{NetworkCommand, NetworkDriver};
 use super::error::{Error, OpenError};
-use super::handler::{Opened, Request};
-use super::protocol::{Protocol, Role};
-use super::stream::{Origin, Stream};
-use super::{ConnectionEvent, MultiaddrProtocol, Shared, muxer};
+use super::handler::{OpenStreamRequest, OpenedStream};
+use super::handshake_limit::HandshakeLimit;
+use super::protocol::{PeerRole, Protocol};
+use super::stream::{PeerStream, StreamOrigin};
+use super::{ConnectionEvent, MultiaddrProtocol, NetworkShared, muxer};
 use futures::future::BoxFuture;
 use libp2p::connection_limits::ConnectionLimits;
 use libp2p::{Multiaddr, PeerId, SwarmBuilder, mdns, noise, ping, tcp};
@@ -35,7 +35,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The interval between multicast queries, if discovery is enabled.
-const QUERY_EVERY: Duration = Duration::from_secs(30);
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The maximum number of tries per `open` if the peer is busy or the connection breaks.
 const TRIES_MAX: u32 = 5;
@@ -48,11 +48,11 @@ const RETRY_DELAY_MS: u64 = 20;
 pub struct Network {
     pub(super) peer: PeerId,
     pub(super) open_timeout: Duration,
-    pub(super) commands: mpsc::Sender<Command>,
+    pub(super) commands: mpsc::Sender<NetworkCommand>,
     pub(super) events: broadcast::Sender<ConnectionEvent>,
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<NetworkShared>,
     pub(super) stop: CancellationToken,
-    pub(super) chance: Arc<dyn Fn() -> u64 + Send + Sync>,
+    pub(super) random: Arc<dyn Fn() -> u64 + Send + Sync>,
 }
 
 impl std::fmt::Debug for Network {
@@ -63,12 +63,12 @@ impl std::fmt::Debug for Network {
 
 /// The inbound streams of one protocol, in order of arrival. They have passed the checks of roles
 /// and limits. After this value is dropped, the protocol can be accepted again.
-pub struct Incoming(mpsc::Receiver<(PeerId, Stream)>);
+pub struct IncomingStreams(mpsc::Receiver<(PeerId, PeerStream)>);
 
-impl Incoming {
+impl IncomingStreams {
     /// Returns the next stream, or `None` after shutdown. Handle each stream in a spawned task: the
     /// queue is bounded, and peers are refused while it is full.
-    pub async fn next(&mut self) -> Option<(PeerId, Stream)> {
+    pub async fn next(&mut self) -> Option<(PeerId, PeerStream)> {
         self.0.recv().await
     }
 }
@@ -79,12 +79,12 @@ impl Network {
     ///
     /// Boxed, so that libp2p's protocols are compiled only here, and not again in every crate that
     /// starts a network.
-    pub fn start(config: Config) -> BoxFuture<'static, Result<Network, Error>> {
+    pub fn start(config: NetworkConfig) -> BoxFuture<'static, Result<Network, Error>> {
         Box::pin(Network::listen(config))
     }
 
-    async fn listen(config: Config) -> Result<Network, Error> {
-        let shared = Arc::new(Shared::default());
+    async fn listen(config: NetworkConfig) -> Result<Network, Error> {
+        let shared = Arc::new(NetworkShared::default());
         let limits = ConnectionLimits::default()
             .with_max_pending_incoming(Some(config.handshakes_max))
             .with_max_pending_outgoing(Some(config.handshakes_max))
@@ -93,24 +93,24 @@ impl Network {
         let ping = ping::Config::new()
             .with_interval(config.ping_interval)
             .with_timeout(config.ping_timeout);
-        let multiplexer = || muxer::Config::new(STREAMS_PER_CONNECTION_MAX);
+        let multiplexer = || muxer::MuxerConfig::new(STREAMS_PER_CONNECTION_MAX);
         let behaviour_shared = shared.clone();
 
         let discovery = config.discover.then(|| {
             // A machine that moved is found again within a minute, and its old address expires in
             // two.
-            let often = mdns::Config {
-                query_interval: QUERY_EVERY,
-                ttl: 2 * QUERY_EVERY,
+            let mdns_config = mdns::Config {
+                query_interval: DISCOVERY_INTERVAL,
+                ttl: 2 * DISCOVERY_INTERVAL,
                 ..Default::default()
             };
-            mdns::tokio::Behaviour::new(often, config.identity.peer())
+            mdns::tokio::Behaviour::new(mdns_config, config.identity.peer())
         });
         let discovery = discovery
             .transpose()
             .map_err(|error| Error::Transport(format!("multicast: {error}")))?;
 
-        let one_crowd_max = (config.handshakes_max as usize / 2).max(1);
+        let handshakes_per_address_max = (config.handshakes_max as usize / 2).max(1);
         let mut swarm = SwarmBuilder::with_existing_identity(config.identity.keypair().clone())
             .with_tokio()
             .with_tcp(tcp::Config::default().nodelay(true), noise::Config::new, multiplexer)
@@ -118,7 +118,7 @@ impl Network {
             .with_behaviour(|_| {
                 Behaviour::new(
                     behaviour_shared,
-                    Crowds::new(one_crowd_max),
+                    HandshakeLimit::new(handshakes_per_address_max),
                     limits,
                     ping,
                     discovery,
@@ -132,10 +132,11 @@ impl Network {
         let mut listening = HashMap::new();
         let mut listeners = Vec::new();
         for address in config.listen {
-            let failed = |reason| Error::Listen { address: address.clone(), reason };
-            check_free(&address).map_err(|error| failed(error.to_string()))?;
-            let listener =
-                swarm.listen_on(address.clone()).map_err(|error| failed(error.to_string()))?;
+            let listen_error = |reason| Error::Listen { address: address.clone(), reason };
+            check_port_free(&address).map_err(|error| listen_error(error.to_string()))?;
+            let listener = swarm
+                .listen_on(address.clone())
+                .map_err(|error| listen_error(error.to_string()))?;
             let (waiter, waiting) = oneshot::channel();
             listening.insert(listener, waiter);
             listeners.push((address, waiting));
@@ -145,7 +146,7 @@ impl Network {
         let (events, _) = broadcast::channel(CONNECTION_EVENTS_MAX);
         let stop = CancellationToken::new();
         let peer = config.identity.peer();
-        let driver = Driver {
+        let driver = NetworkDriver {
             swarm,
             shared: shared.clone(),
             commands: queue,
@@ -155,13 +156,13 @@ impl Network {
             resolving: JoinSet::new(),
             stop: stop.clone(),
             check_interval: config.ping_interval.max(Duration::from_millis(1)),
-            quiet_checks_max: quiet_checks_max(config.ping_interval, config.ping_timeout),
+            silent_checks_max: silent_checks_max(config.ping_interval, config.ping_timeout),
         };
         tokio::spawn(driver.run());
 
         let open_timeout = config.open_timeout;
-        let chance = Arc::new(rand::random::<u64>);
-        let network = Network { peer, open_timeout, commands, events, shared, stop, chance };
+        let random = Arc::new(rand::random::<u64>);
+        let network = Network { peer, open_timeout, commands, events, shared, stop, random };
 
         for (address, waiting) in listeners {
             let reason = match tokio::time::timeout(LISTEN_TIMEOUT, waiting).await {
@@ -178,7 +179,7 @@ impl Network {
 
     /// The addresses discovered by multicast on the local network; empty if discovery is disabled.
     pub fn neighbours(&self) -> Vec<Multiaddr> {
-        self.shared.addresses.all_found()
+        self.shared.addresses.all_discovered()
     }
 
     /// The local peer id.
@@ -194,7 +195,7 @@ impl Network {
 
     /// Replaces the allow-list; acts at once. A peer that is no longer on it loses streams,
     /// connection and addresses; a peer whose role changed loses its streams.
-    pub fn set_allowed(&self, peers: BTreeMap<PeerId, Role>) {
+    pub fn set_allowed(&self, peers: BTreeMap<PeerId, PeerRole>) {
         for peer in self.shared.members.replace(peers) {
             self.shared.addresses.forget(&peer);
         }
@@ -207,7 +208,7 @@ impl Network {
 
     /// A random number for jitter. The in-memory network derives it from a seed.
     pub fn draw(&self) -> u64 {
-        (self.chance)()
+        (self.random)()
     }
 
     /// Remembers where a peer may be reached; IP addresses and DNS names, with or without a final
@@ -216,17 +217,17 @@ impl Network {
         self.shared.addresses.add(peer, address);
     }
 
-    /// Begins to serve a protocol. There is one [`Incoming`] per protocol at a time.
-    pub fn accept(&self, protocol: Protocol) -> Result<Incoming, Error> {
+    /// Begins to serve a protocol. There is one [`IncomingStreams`] per protocol at a time.
+    pub fn accept(&self, protocol: Protocol) -> Result<IncomingStreams, Error> {
         let receiver =
             self.shared.acceptors.register(protocol).ok_or(Error::AlreadyAccepted(protocol))?;
-        Ok(Incoming(receiver))
+        Ok(IncomingStreams(receiver))
     }
 
     /// Opens a stream, connecting first if necessary. Returns once the peer has accepted the
     /// stream, so an error means that no handler at the peer saw it. Retries a few times if the
     /// peer is busy or the connection breaks.
-    pub async fn open(&self, peer: PeerId, protocol: Protocol) -> Result<Stream, OpenError> {
+    pub async fn open(&self, peer: PeerId, protocol: Protocol) -> Result<PeerStream, OpenError> {
         match tokio::time::timeout(self.open_timeout, self.open_with_retries(peer, protocol)).await
         {
             Ok(result) => result,
@@ -255,7 +256,7 @@ impl Network {
         &self,
         peer: PeerId,
         protocol: Protocol,
-    ) -> Result<Stream, OpenError> {
+    ) -> Result<PeerStream, OpenError> {
         let mut tries = 1;
         loop {
             match self.try_open(peer, protocol).await {
@@ -270,7 +271,7 @@ impl Network {
         }
     }
 
-    async fn try_open(&self, peer: PeerId, protocol: Protocol) -> Result<Stream, OpenError> {
+    async fn try_open(&self, peer: PeerId, protocol: Protocol) -> Result<PeerStream, OpenError> {
         if peer == self.peer {
             return Err(OpenError::ToSelf);
         }
@@ -283,13 +284,13 @@ impl Network {
 
         // Hold a permit until the peer answers, to limit the pending streams on both sides. The
         // multiplexer closes a connection that has too many streams.
-        let _turn = member.take_turn().await;
+        let _permit = member.acquire_open_permit().await;
         let (reply, answer) = oneshot::channel();
-        let request = Request { protocol, reply };
-        let command = Command::Open { peer, request };
+        let request = OpenStreamRequest { protocol, reply };
+        let command = NetworkCommand::Open { peer, request };
         self.commands.send(command).await.map_err(|_| OpenError::ShutDown)?;
         // If the request was dropped, its connection closed before it could be handled.
-        let Opened { mut stream, cut } = match answer.await {
+        let OpenedStream { mut stream, cancel } = match answer.await {
             Ok(result) => result?,
             Err(_) if self.shared.stopped.is_cancelled() => return Err(OpenError::ShutDown),
             Err(_) => return Err(OpenError::ConnectionLost),
@@ -299,8 +300,8 @@ impl Network {
         match stream.read(&mut byte).await {
             Ok(1) => match byte[0] {
                 ACCEPTED => {
-                    let origin = Origin { peer, protocol, cut, _slot: None };
-                    Ok(Stream::new(stream, origin))
+                    let origin = StreamOrigin { peer, protocol, cancel, _slot: None };
+                    Ok(PeerStream::new(stream, origin))
                 }
                 BUSY => Err(OpenError::Busy),
                 NOT_ALLOWED => Err(OpenError::Refused { peer, protocol }),
@@ -319,14 +320,14 @@ impl Network {
 }
 
 /// The number of checks that cover the timeout plus one ping interval.
-fn quiet_checks_max(interval: Duration, timeout: Duration) -> u32 {
+fn silent_checks_max(interval: Duration, timeout: Duration) -> u32 {
     let checks = timeout.as_millis().div_ceil(interval.as_millis().max(1)) + 1;
     u32::try_from(checks).unwrap_or(u32::MAX)
 }
 
 /// Fails if somebody listens at this address already. libp2p listens with `SO_REUSEPORT`, by which
 /// two processes that are given the same port would silently share its connections.
-fn check_free(address: &Multiaddr) -> std::io::Result<()> {
+fn check_port_free(address: &Multiaddr) -> std::io::Result<()> {
     let mut parts = address.iter();
     let ip = match parts.next() {
         Some(MultiaddrProtocol::Ip4(ip)) => IpAddr::from(ip),

@@ -4,11 +4,11 @@
 //! queue is busy, drops concurrent dial requests, leaks a channel per connection, and hands out
 //! streams before the peer's role can be checked.
 
-use super::Shared;
-use super::admission::greet;
+use super::NetworkShared;
+use super::admission::answer_inbound;
 use super::error::OpenError;
 use super::protocol::Protocol;
-use super::wire::Wire;
+use super::transport::StreamTransport;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -30,60 +30,74 @@ use tokio_util::sync::CancellationToken;
 
 /// The maximum number of inbound streams per connection that wait for their answer byte. Further
 /// streams are reset, which the opener treats as "busy".
-const GREETINGS_MAX: usize = 64;
+const UNANSWERED_MAX: usize = 64;
 
 /// The channel for the opened stream or the error.
-pub(super) type Reply = oneshot::Sender<Result<Opened, OpenError>>;
+pub(super) type OpenReply = oneshot::Sender<Result<OpenedStream, OpenError>>;
 
-/// A stream, and the token that fires when its connection is given up.
+/// A stream, and the token that fires when its connection is abandoned.
 #[derive(Debug)]
-pub(super) struct Opened {
-    pub(super) stream: Wire,
-    pub(super) cut: CancellationToken,
+pub(super) struct OpenedStream {
+    pub(super) stream: StreamTransport,
+    pub(super) cancel: CancellationToken,
 }
 
 /// A local request to open a stream.
 #[derive(Debug)]
-pub(super) struct Request {
+pub(super) struct OpenStreamRequest {
     pub(super) protocol: Protocol,
-    pub(super) reply: Reply,
+    pub(super) reply: OpenReply,
 }
 
-pub(super) struct Handler {
+pub(super) struct StreamHandler {
     peer: PeerId,
-    shared: Arc<Shared>,
-    cut: CancellationToken,
-    requests: VecDeque<Request>,
-    greetings: FuturesUnordered<BoxFuture<'static, ()>>,
+    shared: Arc<NetworkShared>,
+    cancel: CancellationToken,
+    requests: VecDeque<OpenStreamRequest>,
+    unanswered: FuturesUnordered<BoxFuture<'static, ()>>,
 }
 
-impl Handler {
-    pub(super) fn new(peer: PeerId, shared: Arc<Shared>, cut: CancellationToken) -> Self {
-        Self { peer, shared, cut, requests: VecDeque::new(), greetings: FuturesUnordered::new() }
+impl StreamHandler {
+    pub(super) fn new(peer: PeerId, shared: Arc<NetworkShared>, cancel: CancellationToken) -> Self {
+        Self {
+            peer,
+            shared,
+            cancel,
+            requests: VecDeque::new(),
+            unanswered: FuturesUnordered::new(),
+        }
     }
 
     fn on_inbound(&mut self, stream: Stream, protocol: Protocol) {
-        if self.greetings.len() >= GREETINGS_MAX {
+        if self.unanswered.len() >= UNANSWERED_MAX {
             tracing::debug!(peer = %self.peer, %protocol, "too many streams at once; one was reset");
             return;
         }
 
         let shared = self.shared.clone();
         let peer = self.peer;
-        let cut = self.cut.clone();
-        self.greetings.push(Box::pin(async move {
-            greet(&shared.members, &shared.acceptors, peer, protocol, stream.into(), cut).await;
+        let cancel = self.cancel.clone();
+        self.unanswered.push(Box::pin(async move {
+            answer_inbound(
+                &shared.members,
+                &shared.acceptors,
+                peer,
+                protocol,
+                stream.into(),
+                cancel,
+            )
+            .await;
         }));
     }
 }
 
-impl ConnectionHandler for Handler {
-    type FromBehaviour = Request;
+impl ConnectionHandler for StreamHandler {
+    type FromBehaviour = OpenStreamRequest;
     type ToBehaviour = Infallible;
     type InboundProtocol = Negotiation;
     type OutboundProtocol = Negotiation;
     type InboundOpenInfo = ();
-    type OutboundOpenInfo = Reply;
+    type OutboundOpenInfo = OpenReply;
 
     fn listen_protocol(&self) -> SubstreamProtocol<Negotiation, ()> {
         // Offer every protocol to every role: the answer byte says why a stream is refused, a
@@ -94,12 +108,12 @@ impl ConnectionHandler for Handler {
     fn poll(
         &mut self,
         cx: &mut Context<'_>,
-    ) -> Poll<ConnectionHandlerEvent<Negotiation, Reply, Infallible>> {
-        while let Poll::Ready(Some(())) = self.greetings.poll_next_unpin(cx) {}
+    ) -> Poll<ConnectionHandlerEvent<Negotiation, OpenReply, Infallible>> {
+        while let Poll::Ready(Some(())) = self.unanswered.poll_next_unpin(cx) {}
 
         // The connection polls again after each request it is given, so no waker is needed for this
         // queue.
-        while let Some(Request { protocol, reply }) = self.requests.pop_front() {
+        while let Some(OpenStreamRequest { protocol, reply }) = self.requests.pop_front() {
             if reply.is_closed() {
                 continue;
             }
@@ -127,11 +141,14 @@ impl ConnectionHandler for Handler {
         Poll::Pending
     }
 
-    fn on_behaviour_event(&mut self, request: Request) {
+    fn on_behaviour_event(&mut self, request: OpenStreamRequest) {
         self.requests.push_back(request);
     }
 
-    fn on_connection_event(&mut self, event: ConnectionEvent<Negotiation, Negotiation, (), Reply>) {
+    fn on_connection_event(
+        &mut self,
+        event: ConnectionEvent<Negotiation, Negotiation, (), OpenReply>,
+    ) {
         match event {
             ConnectionEvent::FullyNegotiatedInbound(FullyNegotiatedInbound {
                 protocol: (stream, protocol),
@@ -142,7 +159,9 @@ impl ConnectionHandler for Handler {
                 info: reply,
             }) => {
                 // If the caller no longer waits, the stream is dropped here, which resets it.
-                reply.send(Ok(Opened { stream: stream.into(), cut: self.cut.clone() })).ok();
+                reply
+                    .send(Ok(OpenedStream { stream: stream.into(), cancel: self.cancel.clone() }))
+                    .ok();
             }
             ConnectionEvent::DialUpgradeError(DialUpgradeError { info: reply, error }) => {
                 let error = match error {
@@ -165,20 +184,20 @@ pub(super) struct Negotiation(&'static [Protocol]);
 
 /// Provides a protocol's name for libp2p's negotiation.
 #[derive(Clone, Copy)]
-pub(super) struct Name(Protocol);
+pub(super) struct ProtocolName(Protocol);
 
-impl AsRef<str> for Name {
+impl AsRef<str> for ProtocolName {
     fn as_ref(&self) -> &str {
         self.0.name()
     }
 }
 
 impl UpgradeInfo for Negotiation {
-    type Info = Name;
-    type InfoIter = std::vec::IntoIter<Name>;
+    type Info = ProtocolName;
+    type InfoIter = std::vec::IntoIter<ProtocolName>;
 
     fn protocol_info(&self) -> Self::InfoIter {
-        self.0.iter().copied().map(Name).collect::<Vec<_>>().into_iter()
+        self.0.iter().copied().map(ProtocolName).collect::<Vec<_>>().into_iter()
     }
 }
 
@@ -187,7 +206,7 @@ impl InboundUpgrade<Stream> for Negotiation {
     type Error = Infallible;
     type Future = Ready<Result<Self::Output, Infallible>>;
 
-    fn upgrade_inbound(self, stream: Stream, name: Name) -> Self::Future {
+    fn upgrade_inbound(self, stream: Stream, name: ProtocolName) -> Self::Future {
         ready(Ok((stream, name.0)))
     }
 }
@@ -197,7 +216,7 @@ impl OutboundUpgrade<Stream> for Negotiation {
     type Error = Infallible;
     type Future = Ready<Result<Self::Output, Infallible>>;
 
-    fn upgrade_outbound(self, stream: Stream, name: Name) -> Self::Future {
+    fn upgrade_outbound(self, stream: Stream, name: ProtocolName) -> Self::Future {
         ready(Ok((stream, name.0)))
     }
 }

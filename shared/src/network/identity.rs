@@ -17,7 +17,7 @@ const MODE_OWNER_ONLY: u32 = 0o600;
 
 /// A machine's key pair.
 #[derive(Clone)]
-pub struct Identity(Keypair);
+pub struct PeerIdentity(Keypair);
 
 /// Why the identity could not be loaded or created.
 #[derive(Debug, thiserror::Error)]
@@ -33,7 +33,7 @@ pub enum Error {
     Exposed { path: PathBuf, mode: u32 },
 }
 
-impl Identity {
+impl PeerIdentity {
     /// A new identity that lives as long as the process; for tests and throw-away clusters.
     pub fn ephemeral() -> Self {
         Self(Keypair::generate_ed25519())
@@ -54,7 +54,7 @@ impl Identity {
         self.0.public().to_peer_id()
     }
 
-    /// Signs a statement, so that others can tell that the owner of [`Identity::peer`] made it.
+    /// Signs a statement, so that others can tell that the owner of [`PeerIdentity::peer`] made it.
     pub fn sign(&self, statement: &[u8]) -> Result<Vec<u8>, SigningError> {
         self.0.sign(statement).map_err(|error| SigningError(error.to_string()))
     }
@@ -147,8 +147,8 @@ mod tests {
     fn made_once_then_kept() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("deep/er/identity");
-        let first = Identity::load_or_create(&path).unwrap();
-        let again = Identity::load_or_create(&path).unwrap();
+        let first = PeerIdentity::load_or_create(&path).unwrap();
+        let again = PeerIdentity::load_or_create(&path).unwrap();
         assert_eq!(first.peer(), again.peer());
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         let names: Vec<_> = fs::read_dir(path.parent().unwrap()).unwrap().collect();
@@ -157,10 +157,10 @@ mod tests {
 
     #[test]
     fn a_statement_is_its_makers_alone() {
-        let ours = Identity::ephemeral();
-        let other = Identity::ephemeral();
+        let ours = PeerIdentity::ephemeral();
+        let other = PeerIdentity::ephemeral();
         let signature = ours.sign(b"statement").unwrap();
-        let check = |who: &Identity, key: &Identity, text: &[u8], signature: &[u8]| {
+        let check = |who: &PeerIdentity, key: &PeerIdentity, text: &[u8], signature: &[u8]| {
             verify(&who.peer(), &key.public_key(), text, signature)
         };
         assert!(check(&ours, &ours, b"statement", &signature));
@@ -175,13 +175,13 @@ mod tests {
     fn every_damaged_byte_is_noticed_and_nothing_is_overwritten() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("identity");
-        let peer = Identity::load_or_create(&path).unwrap().peer();
+        let peer = PeerIdentity::load_or_create(&path).unwrap().peer();
         let good = fs::read(&path).unwrap();
         for position in 0..good.len() {
             let mut bad = good.clone();
             bad[position] ^= 0x20;
             fs::write(&path, &bad).unwrap();
-            match Identity::load_or_create(&path) {
+            match PeerIdentity::load_or_create(&path) {
                 Err(Error::Damaged { .. }) => {}
                 Ok(other) => panic!("byte {position}: accepted as {}, was {peer}", other.peer()),
                 Err(other) => panic!("byte {position}: {other}"),
@@ -190,7 +190,7 @@ mod tests {
         }
         for bad in [&b""[..], &good[..good.len() - 1], &[0_u8; 2000]] {
             fs::write(&path, bad).unwrap();
-            assert!(matches!(Identity::load_or_create(&path), Err(Error::Damaged { .. })));
+            assert!(matches!(PeerIdentity::load_or_create(&path), Err(Error::Damaged { .. })));
         }
     }
 
@@ -198,8 +198,11 @@ mod tests {
     fn a_key_that_others_can_read_is_refused() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("identity");
-        Identity::load_or_create(&path).unwrap();
+        PeerIdentity::load_or_create(&path).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
-        assert!(matches!(Identity::load_or_create(&path), Err(Error::Exposed { mode: 0o640, .. })));
+        assert!(matches!(
+            PeerIdentity::load_or_create(&path),
+            Err(Error::Exposed { mode: 0o640, .. })
+        ));
     }
 }

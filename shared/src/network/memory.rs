@@ -1,17 +1,17 @@
 //! A network in memory, for the simulator: the same handles, admission and streams as over libp2p,
-//! over links that the simulator can delay or cut ([`Conditions`]).
+//! over links that the simulator can delay or cut ([`LinkConditions`]).
 //!
 //! Links behave like TCP: data arrive in order, though possibly late or never. A silent connection
 //! times out, and a connection to a killed process breaks at once. The network is deterministic on
 //! a single-threaded runtime with a paused clock.
 
-use super::admission::greet;
-use super::driver::Command;
+use super::admission::answer_inbound;
+use super::driver::NetworkCommand;
 use super::error::OpenError;
 use super::handle::Network;
-use super::handler::{Opened, Request};
-use super::wire::Wire;
-use super::{ConnectionEvent, Shared};
+use super::handler::{OpenStreamRequest, OpenedStream};
+use super::transport::StreamTransport;
+use super::{ConnectionEvent, NetworkShared};
 use bytes::{Bytes, BytesMut};
 use libp2p::PeerId;
 use parking_lot::Mutex;
@@ -31,12 +31,12 @@ const BUFFER_BYTES: usize = 64 * 1024;
 /// The maximum number of pieces of data in transit on a stream.
 const PIECES_MAX: usize = 64;
 /// The retry interval on a link that is cut.
-const TRY_EVERY: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const OPEN_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The state of the links between machines.
-pub trait Conditions: Send + Sync + 'static {
+pub trait LinkConditions: Send + Sync + 'static {
     /// Whether the link from `from` to `to` is up now.
     fn is_open(&self, from: PeerId, to: PeerId) -> bool;
     /// The link's current latency.
@@ -45,26 +45,26 @@ pub trait Conditions: Send + Sync + 'static {
 
 /// All machines and the connections between them; clones share their state.
 #[derive(Clone)]
-pub struct Fabric(Arc<Inner>);
+pub struct MemoryNetwork(Arc<MemoryNetworkInner>);
 
-struct Inner {
-    conditions: Box<dyn Conditions>,
+struct MemoryNetworkInner {
+    conditions: Box<dyn LinkConditions>,
     /// A connection is closed after it has been silent for this long.
-    quiet_max: Duration,
-    hosts: Mutex<BTreeMap<PeerId, Host>>,
+    silence_timeout: Duration,
+    hosts: Mutex<BTreeMap<PeerId, MemoryHost>>,
     /// The cancellation token of each connection, keyed by the two peer ids, the smaller id first.
     connections: Mutex<BTreeMap<(PeerId, PeerId), CancellationToken>>,
 }
 
 #[derive(Clone)]
-struct Host {
-    shared: Arc<Shared>,
+struct MemoryHost {
+    shared: Arc<NetworkShared>,
     events: broadcast::Sender<ConnectionEvent>,
     stop: CancellationToken,
 }
 
-impl Host {
-    fn tell(&self, event: ConnectionEvent) {
+impl MemoryHost {
+    fn notify(&self, event: ConnectionEvent) {
         match event {
             ConnectionEvent::Connected(peer) => self.shared.connected.lock().insert(peer),
             ConnectionEvent::Disconnected(peer) => self.shared.connected.lock().remove(&peer),
@@ -74,28 +74,33 @@ impl Host {
     }
 }
 
-fn pair(a: PeerId, b: PeerId) -> (PeerId, PeerId) {
+fn connection_key(a: PeerId, b: PeerId) -> (PeerId, PeerId) {
     (a.min(b), a.max(b))
 }
 
-impl Fabric {
-    pub fn new(conditions: impl Conditions, quiet_max: Duration) -> Fabric {
+impl MemoryNetwork {
+    pub fn new(conditions: impl LinkConditions, silence_timeout: Duration) -> MemoryNetwork {
         let conditions = Box::new(conditions);
-        let inner =
-            Inner { conditions, quiet_max, hosts: Mutex::default(), connections: Mutex::default() };
-        Fabric(Arc::new(inner))
+        let inner = MemoryNetworkInner {
+            conditions,
+            silence_timeout,
+            hosts: Mutex::default(),
+            connections: Mutex::default(),
+        };
+        MemoryNetwork(Arc::new(inner))
     }
 
-    /// Starts a machine on the current runtime, replacing any machine with this peer id. `chance`
+    /// Starts a machine on the current runtime, replacing any machine with this peer id. `random`
     /// supplies the random numbers for [`Network::draw`].
-    pub fn join(&self, peer: PeerId, chance: impl Fn() -> u64 + Send + Sync + 'static) -> Network {
+    pub fn join(&self, peer: PeerId, random: impl Fn() -> u64 + Send + Sync + 'static) -> Network {
         self.leave(peer, true);
 
         let (commands, mut queue) = mpsc::channel(COMMANDS_MAX);
         let (events, _) = broadcast::channel(CONNECTION_EVENTS_MAX);
-        let shared = Arc::new(Shared::default());
+        let shared = Arc::new(NetworkShared::default());
         let stop = CancellationToken::new();
-        let host = Host { shared: shared.clone(), events: events.clone(), stop: stop.clone() };
+        let host =
+            MemoryHost { shared: shared.clone(), events: events.clone(), stop: stop.clone() };
         self.0.hosts.lock().insert(peer, host);
 
         let network = Network {
@@ -105,15 +110,15 @@ impl Fabric {
             events,
             shared: shared.clone(),
             stop: stop.clone(),
-            chance: Arc::new(chance),
+            random: Arc::new(random),
         };
 
-        let fabric = self.clone();
+        let memory_network = self.clone();
         tokio::spawn(async move {
             let _stopped = shared.stopped.clone().drop_guard();
             let serving = async {
-                while let Some(Command::Open { peer: to, request }) = queue.recv().await {
-                    tokio::spawn(fabric.clone().open(peer, to, request));
+                while let Some(NetworkCommand::Open { peer: to, request }) = queue.recv().await {
+                    tokio::spawn(memory_network.clone().open(peer, to, request));
                 }
             };
             stop.run_until_cancelled(serving).await;
@@ -123,43 +128,51 @@ impl Fabric {
         network
     }
 
-    /// Stops a machine. With `breaks` its connections are reset, as after a kill; otherwise they
-    /// fall silent, as after a power loss.
-    pub fn leave(&self, peer: PeerId, breaks: bool) {
+    /// Stops a machine. With `resets_connections` its connections are reset, as after a kill;
+    /// otherwise they fall silent, as after a power loss.
+    pub fn leave(&self, peer: PeerId, resets_connections: bool) {
         if let Some(host) = self.0.hosts.lock().remove(&peer) {
             host.stop.cancel();
         }
 
-        if breaks {
-            let mut all: Vec<_> = self.0.connections.lock().keys().copied().collect();
-            all.retain(|(a, b)| *a == peer || *b == peer);
-            all.into_iter().for_each(|pair| self.cut(pair));
+        if resets_connections {
+            let mut keys: Vec<_> = self.0.connections.lock().keys().copied().collect();
+            keys.retain(|(a, b)| *a == peer || *b == peer);
+            keys.into_iter().for_each(|pair| self.disconnect(pair));
         }
     }
 
-    fn cut(&self, (a, b): (PeerId, PeerId)) {
+    fn disconnect(&self, (a, b): (PeerId, PeerId)) {
         let Some(connection) = self.0.connections.lock().remove(&(a, b)) else { return };
         connection.cancel();
-        for (here, there) in [(a, b), (b, a)] {
-            let host = self.0.hosts.lock().get(&here).cloned();
-            host.into_iter().for_each(|host| host.tell(ConnectionEvent::Disconnected(there)));
+        for (local, remote) in [(a, b), (b, a)] {
+            let host = self.0.hosts.lock().get(&local).cloned();
+            host.into_iter().for_each(|host| host.notify(ConnectionEvent::Disconnected(remote)));
         }
     }
 
-    async fn open(self, from: PeerId, to: PeerId, request: Request) {
-        let Request { protocol, reply } = request;
+    async fn open(self, from: PeerId, to: PeerId, request: OpenStreamRequest) {
+        let OpenStreamRequest { protocol, reply } = request;
         let opened = match self.connect(from, to).await {
-            Ok((host, cut)) => {
+            Ok((host, cancel)) => {
                 let (near, near_end) = tokio::io::duplex(BUFFER_BYTES);
                 let (far, far_end) = tokio::io::duplex(BUFFER_BYTES);
-                tokio::spawn(self.carry(from, to, near_end, far_end, cut.clone()));
-                let greeted = cut.clone();
+                tokio::spawn(self.relay(from, to, near_end, far_end, cancel.clone()));
+                let inbound_cancel = cancel.clone();
                 tokio::spawn(async move {
                     let members = &host.shared.members;
                     let acceptors = &host.shared.acceptors;
-                    greet(members, acceptors, from, protocol, Wire::Memory(far), greeted).await;
+                    answer_inbound(
+                        members,
+                        acceptors,
+                        from,
+                        protocol,
+                        StreamTransport::Memory(far),
+                        inbound_cancel,
+                    )
+                    .await;
                 });
-                Ok(Opened { stream: Wire::Memory(near), cut })
+                Ok(OpenedStream { stream: StreamTransport::Memory(near), cancel })
             }
             Err(error) => Err(error),
         };
@@ -171,13 +184,14 @@ impl Fabric {
         &self,
         from: PeerId,
         to: PeerId,
-    ) -> Result<(Host, CancellationToken), OpenError> {
-        let known = |fabric: &Fabric| {
-            let cut = fabric.0.connections.lock().get(&pair(from, to)).cloned()?;
-            Some((fabric.0.hosts.lock().get(&to).cloned()?, cut))
+    ) -> Result<(MemoryHost, CancellationToken), OpenError> {
+        let existing = |memory_network: &MemoryNetwork| {
+            let cancel =
+                memory_network.0.connections.lock().get(&connection_key(from, to)).cloned()?;
+            Some((memory_network.0.hosts.lock().get(&to).cloned()?, cancel))
         };
-        if let Some(known) = known(self) {
-            return Ok(known);
+        if let Some(existing) = existing(self) {
+            return Ok(existing);
         }
 
         let conditions = &self.0.conditions;
@@ -189,58 +203,62 @@ impl Fabric {
         }
         tokio::time::sleep(conditions.delay(from, to) + conditions.delay(to, from)).await;
 
-        if let Some(known) = known(self) {
-            return Ok(known);
+        if let Some(existing) = existing(self) {
+            return Ok(existing);
         }
 
         let hosts = [from, to].map(|peer| self.0.hosts.lock().get(&peer).cloned());
-        let [Some(here), Some(there)] = hosts else {
+        let [Some(local), Some(remote)] = hosts else {
             return Err(unreachable("nobody listens there"));
         };
 
-        let cut = CancellationToken::new();
-        self.0.connections.lock().insert(pair(from, to), cut.clone());
-        here.tell(ConnectionEvent::Connected(to));
-        there.tell(ConnectionEvent::Connected(from));
-        tokio::spawn(self.clone().watch(pair(from, to), cut.clone()));
-        Ok((there, cut))
+        let cancel = CancellationToken::new();
+        self.0.connections.lock().insert(connection_key(from, to), cancel.clone());
+        local.notify(ConnectionEvent::Connected(to));
+        remote.notify(ConnectionEvent::Connected(from));
+        tokio::spawn(self.clone().close_when_silent(connection_key(from, to), cancel.clone()));
+        Ok((remote, cancel))
     }
 
     /// Closes the connection once it has been silent for too long.
-    async fn watch(self, (a, b): (PeerId, PeerId), cut: CancellationToken) {
+    async fn close_when_silent(self, (a, b): (PeerId, PeerId), cancel: CancellationToken) {
         let watching = async {
-            let mut heard = Instant::now();
-            while heard.elapsed() < self.0.quiet_max {
-                tokio::time::sleep(self.0.quiet_max / 8).await;
-                let there = [a, b].iter().all(|peer| self.0.hosts.lock().contains_key(peer));
-                if there && self.0.conditions.is_open(a, b) && self.0.conditions.is_open(b, a) {
-                    heard = Instant::now();
+            let mut last_heard = Instant::now();
+            while last_heard.elapsed() < self.0.silence_timeout {
+                tokio::time::sleep(self.0.silence_timeout / 8).await;
+                let are_both_running =
+                    [a, b].iter().all(|peer| self.0.hosts.lock().contains_key(peer));
+                if are_both_running
+                    && self.0.conditions.is_open(a, b)
+                    && self.0.conditions.is_open(b, a)
+                {
+                    last_heard = Instant::now();
                 }
             }
         };
 
-        if cut.run_until_cancelled(watching).await.is_some() {
-            self.cut((a, b));
+        if cancel.run_until_cancelled(watching).await.is_some() {
+            self.disconnect((a, b));
         }
     }
 
     /// Relays both directions of a stream, until its connection is cut.
-    async fn carry(
+    async fn relay(
         self,
         from: PeerId,
         to: PeerId,
         near: DuplexStream,
         far: DuplexStream,
-        cut: CancellationToken,
+        cancel: CancellationToken,
     ) {
         let (near_read, near_write) = tokio::io::split(near);
         let (far_read, far_write) = tokio::io::split(far);
-        let there = self.one_way(from, to, near_read, far_write);
-        let back = self.one_way(to, from, far_read, near_write);
-        cut.run_until_cancelled(futures::future::join(there, back)).await;
+        let forward = self.relay_one_way(from, to, near_read, far_write);
+        let back = self.relay_one_way(to, from, far_read, near_write);
+        cancel.run_until_cancelled(futures::future::join(forward, back)).await;
     }
 
-    async fn one_way(
+    async fn relay_one_way(
         &self,
         from: PeerId,
         to: PeerId,
@@ -248,7 +266,7 @@ impl Fabric {
         mut sink: impl AsyncWrite + Unpin,
     ) {
         let conditions = &self.0.conditions;
-        let (sent, mut on_the_way) = mpsc::channel::<(Instant, Bytes)>(PIECES_MAX);
+        let (sender, mut in_transit) = mpsc::channel::<(Instant, Bytes)>(PIECES_MAX);
         let sending = async move {
             let mut piece = BytesMut::new();
             loop {
@@ -257,38 +275,38 @@ impl Fabric {
                     Ok(0) | Err(_) => return,
                     Ok(_) => {}
                 }
-                let arrives = Instant::now() + conditions.delay(from, to);
-                if sent.send((arrives, piece.split().freeze())).await.is_err() {
+                let arrival_time = Instant::now() + conditions.delay(from, to);
+                if sender.send((arrival_time, piece.split().freeze())).await.is_err() {
                     return;
                 }
             }
         };
 
-        let arriving = async {
-            while let Some((arrives, piece)) = on_the_way.recv().await {
-                tokio::time::sleep_until(arrives).await;
+        let receiving = async {
+            while let Some((arrival_time, piece)) = in_transit.recv().await {
+                tokio::time::sleep_until(arrival_time).await;
                 while !conditions.is_open(from, to) {
-                    tokio::time::sleep(TRY_EVERY).await;
+                    tokio::time::sleep(RETRY_INTERVAL).await;
                 }
                 sink.write_all(&piece).await?;
             }
             sink.shutdown().await
         };
 
-        let _: ((), io::Result<()>) = futures::future::join(sending, arriving).await;
+        let _: ((), io::Result<()>) = futures::future::join(sending, receiving).await;
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::network::{Protocol, Role};
+    use crate::network::{PeerRole, Protocol};
 
     /// A link with a latency of ten milliseconds each way, which can be cut.
     #[derive(Clone, Default)]
     struct Line(Arc<Mutex<bool>>);
 
-    impl Conditions for Line {
+    impl LinkConditions for Line {
         fn is_open(&self, _: PeerId, _: PeerId) -> bool {
             !*self.0.lock()
         }
@@ -300,20 +318,20 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn streams_cross_and_break_as_connections_do() {
         let line = Line::default();
-        let fabric = Fabric::new(line.clone(), Duration::from_secs(8));
+        let memory_network = MemoryNetwork::new(line.clone(), Duration::from_secs(8));
         let [a, b] = [(); 2].map(|()| PeerId::random());
-        let [here, there] = [a, b].map(|peer| fabric.join(peer, || 0));
-        let allowed = BTreeMap::from([(a, Role::Coordinator), (b, Role::Coordinator)]);
-        here.set_allowed(allowed.clone());
+        let [local, there] = [a, b].map(|peer| memory_network.join(peer, || 0));
+        let allowed = BTreeMap::from([(a, PeerRole::Coordinator), (b, PeerRole::Coordinator)]);
+        local.set_allowed(allowed.clone());
         assert_eq!(
-            here.open(b, Protocol::Raft).await.err(),
+            local.open(b, Protocol::Raft).await.err(),
             Some(OpenError::Refused { peer: b, protocol: Protocol::Raft })
         );
         there.set_allowed(allowed);
         let mut incoming = there.accept(Protocol::Raft).unwrap();
-        let mut events = here.connections();
+        let mut events = local.connections();
         let started = Instant::now();
-        let mut near = here.open(b, Protocol::Raft).await.unwrap();
+        let mut near = local.open(b, Protocol::Raft).await.unwrap();
         assert_eq!(
             started.elapsed(),
             Duration::from_millis(10),
@@ -332,9 +350,9 @@ mod tests {
         assert!(cut_at.elapsed() >= Duration::from_secs(7), "silence is noticed late");
         *line.0.lock() = false;
 
-        let _near = here.open(b, Protocol::Raft).await.unwrap();
+        let _near = local.open(b, Protocol::Raft).await.unwrap();
         let (_, mut far) = incoming.next().await.unwrap();
-        fabric.leave(a, true);
+        memory_network.leave(a, true);
         assert!(far.receive::<u64>().await.is_err(), "a killed process is noticed at once");
         assert!(there.connected().is_empty());
     }

@@ -18,21 +18,21 @@ use yamux::{Connection, ConnectionError, Mode};
 const FRAME_BYTES_MAX: usize = 80 * 1024;
 /// The limit on inbound streams that wait to be accepted. Yamux lets the peer open no more until
 /// some are acknowledged.
-const UNTAKEN_MAX: usize = 256;
+const BACKLOG_MAX: usize = 256;
 
 /// How connections are multiplexed.
 #[derive(Debug, Clone)]
-pub(super) struct Config(yamux::Config);
+pub(super) struct MuxerConfig(yamux::Config);
 
-impl Config {
-    pub(super) fn new(streams_max: usize) -> Config {
+impl MuxerConfig {
+    pub(super) fn new(streams_max: usize) -> MuxerConfig {
         let mut config = yamux::Config::default();
         config.set_max_num_streams(streams_max).set_split_send_size(FRAME_BYTES_MAX);
-        Config(config)
+        MuxerConfig(config)
     }
 }
 
-impl UpgradeInfo for Config {
+impl UpgradeInfo for MuxerConfig {
     type Info = &'static str;
     type InfoIter = std::iter::Once<&'static str>;
 
@@ -41,7 +41,7 @@ impl UpgradeInfo for Config {
     }
 }
 
-impl<C: AsyncRead + AsyncWrite + Unpin> InboundConnectionUpgrade<C> for Config {
+impl<C: AsyncRead + AsyncWrite + Unpin> InboundConnectionUpgrade<C> for MuxerConfig {
     type Output = Muxer<C>;
     type Error = io::Error;
     type Future = Ready<io::Result<Muxer<C>>>;
@@ -51,7 +51,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> InboundConnectionUpgrade<C> for Config {
     }
 }
 
-impl<C: AsyncRead + AsyncWrite + Unpin> OutboundConnectionUpgrade<C> for Config {
+impl<C: AsyncRead + AsyncWrite + Unpin> OutboundConnectionUpgrade<C> for MuxerConfig {
     type Output = Muxer<C>;
     type Error = io::Error;
     type Future = Ready<io::Result<Muxer<C>>>;
@@ -65,18 +65,18 @@ impl<C: AsyncRead + AsyncWrite + Unpin> OutboundConnectionUpgrade<C> for Config 
 /// always polls for them, and buffers the streams that arrive.
 pub(super) struct Muxer<C> {
     connection: Connection<C>,
-    untaken: VecDeque<yamux::Stream>,
-    taker: Option<Waker>,
+    backlog: VecDeque<yamux::Stream>,
+    accept_waker: Option<Waker>,
 }
 
 impl<C: AsyncRead + AsyncWrite + Unpin> Muxer<C> {
     fn new(connection: Connection<C>) -> Muxer<C> {
-        Muxer { connection, untaken: VecDeque::new(), taker: None }
+        Muxer { connection, backlog: VecDeque::new(), accept_waker: None }
     }
 
     fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<yamux::Stream>> {
         let next = ready!(self.connection.poll_next_inbound(cx));
-        Poll::Ready(next.unwrap_or(Err(ConnectionError::Closed)).map_err(failed))
+        Poll::Ready(next.unwrap_or(Err(ConnectionError::Closed)).map_err(into_io_error))
     }
 }
 
@@ -88,13 +88,13 @@ impl<C: AsyncRead + AsyncWrite + Unpin> StreamMuxer for Muxer<C> {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<yamux::Stream>> {
-        if let Some(stream) = self.untaken.pop_front() {
+        if let Some(stream) = self.backlog.pop_front() {
             return Poll::Ready(Ok(stream));
         }
 
         let next = self.poll_next(cx);
         if next.is_pending() {
-            self.taker = Some(cx.waker().clone());
+            self.accept_waker = Some(cx.waker().clone());
         }
         next
     }
@@ -103,19 +103,19 @@ impl<C: AsyncRead + AsyncWrite + Unpin> StreamMuxer for Muxer<C> {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<yamux::Stream>> {
-        self.connection.poll_new_outbound(cx).map_err(failed)
+        self.connection.poll_new_outbound(cx).map_err(into_io_error)
     }
 
     fn poll_close(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.connection.poll_close(cx).map_err(failed)
+        self.connection.poll_close(cx).map_err(into_io_error)
     }
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<StreamMuxerEvent>> {
         let stream = ready!(self.poll_next(cx))?;
         // A stream over the limit is dropped, which resets it.
-        if self.untaken.len() < UNTAKEN_MAX {
-            self.untaken.push_back(stream);
-            self.taker.take().inspect(Waker::wake_by_ref);
+        if self.backlog.len() < BACKLOG_MAX {
+            self.backlog.push_back(stream);
+            self.accept_waker.take().inspect(Waker::wake_by_ref);
         }
 
         // More streams may be ready, but yield to other tasks first.
@@ -124,7 +124,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> StreamMuxer for Muxer<C> {
     }
 }
 
-fn failed(error: ConnectionError) -> io::Error {
+fn into_io_error(error: ConnectionError) -> io::Error {
     match error {
         ConnectionError::Io(error) => error,
         error => io::Error::other(error),

@@ -1,6 +1,6 @@
 //! The stream protocols, and the roles that may use each.
 
-pub use lote_types::protocol::members::Role;
+pub use lote_types::protocol::members::PeerRole;
 use std::fmt;
 
 /// One kind of stream. Each has its own name on the wire, roles, and limits, so that none can
@@ -31,11 +31,11 @@ pub enum Protocol {
     Swarm,
     /// Requests between coordinators about the chunks they keep (`protocol::storage`).
     Storage,
-    /// A coordinator's health problems (`protocol::condition`).
+    /// A coordinator's health problems (`protocol::coordinator_health`).
     Condition,
     /// Bytes to and from a running task (`protocol::tunnel`).
     Tunnel,
-    /// A worker's requests on behalf of the users of its machine (`protocol::people`).
+    /// A worker's requests on behalf of the users of its machine (`protocol::local_sign_in`).
     People,
 }
 
@@ -77,10 +77,10 @@ impl Protocol {
     }
 
     /// Whether a member of this role may open such a stream to another.
-    pub const fn may_open(self, role: Role) -> bool {
+    pub const fn may_open(self, role: PeerRole) -> bool {
         match self {
             Protocol::Session | Protocol::Output | Protocol::Swarm | Protocol::People => {
-                matches!(role, Role::Worker)
+                matches!(role, PeerRole::Worker)
             }
             Protocol::Files
             | Protocol::Raft
@@ -89,14 +89,14 @@ impl Protocol {
             | Protocol::Build
             | Protocol::Storage
             | Protocol::Condition
-            | Protocol::Tunnel => matches!(role, Role::Coordinator),
+            | Protocol::Tunnel => matches!(role, PeerRole::Coordinator),
             Protocol::Data => true,
         }
     }
 
     /// Whether a member of this role serves such streams. Coordinators serve `Files` and `Tunnel`
     /// too: a follower relays through the coordinator that holds the host's session.
-    pub const fn may_serve(self, role: Role) -> bool {
+    pub const fn may_serve(self, role: PeerRole) -> bool {
         match self {
             Protocol::Session
             | Protocol::Raft
@@ -106,7 +106,7 @@ impl Protocol {
             | Protocol::Output
             | Protocol::Storage
             | Protocol::Condition
-            | Protocol::People => matches!(role, Role::Coordinator),
+            | Protocol::People => matches!(role, PeerRole::Coordinator),
             Protocol::Files | Protocol::Data | Protocol::Swarm | Protocol::Tunnel => true,
         }
     }
@@ -200,7 +200,7 @@ mod tests {
 
     #[test]
     fn roles_per_protocol() {
-        use Role::{Coordinator, Worker};
+        use PeerRole::{Coordinator, Worker};
         let cases = [
             // Columns: protocol, coordinator opens, worker opens, coordinator serves, worker serves
             (Protocol::Session, false, true, true, false),

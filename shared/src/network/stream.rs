@@ -13,7 +13,7 @@
 //! next [`ReceiveHalf::receive`], a half-written one is finished by the next write.
 
 use super::protocol::Protocol;
-use super::wire::Wire;
+use super::transport::StreamTransport;
 use bytes::{Buf as _, BytesMut};
 use libp2p::PeerId;
 use lote_types::protocol::codec;
@@ -31,17 +31,17 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 /// The read buffer's initial size.
-const READ_FIRST_BYTES: usize = 1024;
+const READ_INITIAL_BYTES: usize = 1024;
 /// The step by which the read buffer grows while a frame arrives.
 const READ_STEP_BYTES: usize = 64 * 1024;
 /// A buffer that grew above this is freed once it is empty.
-const BUFFER_KEPT_BYTES: usize = 256 * 1024;
+const BUFFER_RETAINED_BYTES: usize = 256 * 1024;
 /// The timeout for closing a stream whose peer does not read.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a frame could not be sent or received. The stream is of no further use.
 #[derive(Debug, thiserror::Error)]
-pub enum StreamError {
+pub enum PeerStreamError {
     /// The stream was reset, the connection broke, or the peer left the allow-list.
     #[error("the stream broke: {0}")]
     Io(#[from] io::Error),
@@ -54,54 +54,54 @@ pub enum StreamError {
     Frame(#[from] codec::Error),
 }
 
-/// Both directions of a stream. Dropping it without [`Stream::close`] tells the peer that something
-/// went wrong.
-pub struct Stream {
+/// Both directions of a stream. Dropping it without [`PeerStream::close`] tells the peer that
+/// something went wrong.
+pub struct PeerStream {
     send: SendHalf,
     receive: ReceiveHalf,
 }
 
 /// The sending half of a stream.
 pub struct SendHalf {
-    io: Guarded<tokio::io::WriteHalf<Wire>>,
+    io: CancellableIo<tokio::io::WriteHalf<StreamTransport>>,
     /// The frame that is being sent. The bytes from `position` on are not written yet.
     outgoing: Vec<u8>,
     position: usize,
     /// Whether the last write was raw bytes. If so, no end mark is sent, because the peer would
     /// read it as content.
-    raw: bool,
+    last_write_was_raw: bool,
 }
 
 /// The receiving half of a stream.
 pub struct ReceiveHalf {
-    io: Guarded<tokio::io::ReadHalf<Wire>>,
+    io: CancellableIo<tokio::io::ReadHalf<StreamTransport>>,
     buffer: BytesMut,
     ended: bool,
 }
 
 /// The stream's peer and connection, shared by both halves.
-pub(super) struct Origin {
+pub(super) struct StreamOrigin {
     pub(super) peer: PeerId,
     pub(super) protocol: Protocol,
-    /// Fires when the connection is given up or its peer is no longer a member.
-    pub(super) cut: CancellationToken,
+    /// Fires when the connection is abandoned or its peer is no longer a member.
+    pub(super) cancel: CancellationToken,
     /// For an inbound stream, the permit that counts it against the peer's limit.
     pub(super) _slot: Option<OwnedSemaphorePermit>,
 }
 
-impl Stream {
-    pub(super) fn new(stream: Wire, origin: Origin) -> Self {
+impl PeerStream {
+    pub(super) fn new(stream: StreamTransport, origin: StreamOrigin) -> Self {
         let origin = Arc::new(origin);
         let (read, write) = tokio::io::split(stream);
         Self {
             send: SendHalf {
-                io: Guarded::new(write, origin.clone()),
+                io: CancellableIo::new(write, origin.clone()),
                 outgoing: Vec::new(),
                 position: 0,
-                raw: false,
+                last_write_was_raw: false,
             },
             receive: ReceiveHalf {
-                io: Guarded::new(read, origin),
+                io: CancellableIo::new(read, origin),
                 buffer: BytesMut::new(),
                 ended: false,
             },
@@ -118,12 +118,12 @@ impl Stream {
     }
 
     /// See [`SendHalf::send`].
-    pub async fn send<T: Serialize>(&mut self, value: &T) -> Result<(), StreamError> {
+    pub async fn send<T: Serialize>(&mut self, value: &T) -> Result<(), PeerStreamError> {
         self.send.send(value).await
     }
 
     /// See [`ReceiveHalf::receive`].
-    pub async fn receive<T: DeserializeOwned>(&mut self) -> Result<Option<T>, StreamError> {
+    pub async fn receive<T: DeserializeOwned>(&mut self) -> Result<Option<T>, PeerStreamError> {
         self.receive.receive().await
     }
 
@@ -142,7 +142,7 @@ impl Stream {
 impl SendHalf {
     /// Sends one frame; returns once it is handed to the connection, waiting while the peer does
     /// not read.
-    pub async fn send<T: Serialize>(&mut self, value: &T) -> Result<(), StreamError> {
+    pub async fn send<T: Serialize>(&mut self, value: &T) -> Result<(), PeerStreamError> {
         poll_fn(|cx| self.poll_drain(cx)).await?;
 
         let protocol = self.io.origin.protocol;
@@ -152,7 +152,7 @@ impl SendHalf {
             value,
             protocol.frame_bytes_max(),
         )?;
-        self.raw = false;
+        self.last_write_was_raw = false;
 
         poll_fn(|cx| self.poll_drain(cx)).await?;
         Ok(self.io.flush().await?)
@@ -162,15 +162,15 @@ impl SendHalf {
     /// whose length the peer knows. Ignores errors, and waits only briefly for a peer that does not
     /// read.
     pub async fn close(&mut self) {
-        let ending = async {
+        let closing = async {
             poll_fn(|cx| self.poll_drain(cx)).await?;
-            if !self.raw {
+            if !self.last_write_was_raw {
                 self.io.write_all(&codec::END_MARK).await?;
             }
             self.io.shutdown().await
         };
 
-        match tokio::time::timeout(CLOSE_TIMEOUT, ending).await {
+        match tokio::time::timeout(CLOSE_TIMEOUT, closing).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::trace!(%error, "stream was not closed in good order"),
             Err(_) => {
@@ -191,14 +191,14 @@ impl SendHalf {
 
         self.position = 0;
         self.outgoing.clear();
-        self.outgoing.shrink_to(BUFFER_KEPT_BYTES);
+        self.outgoing.shrink_to(BUFFER_RETAINED_BYTES);
         Poll::Ready(Ok(()))
     }
 }
 
 impl ReceiveHalf {
     /// Receives one frame. `None` is the clean end: the peer called `close` after its last frame.
-    pub async fn receive<T: DeserializeOwned>(&mut self) -> Result<Option<T>, StreamError> {
+    pub async fn receive<T: DeserializeOwned>(&mut self) -> Result<Option<T>, PeerStreamError> {
         let Some(length) = self.fill_frame().await? else { return Ok(None) };
         self.buffer.advance(FRAME_PREFIX_BYTES);
         let body = self.buffer.split_to(length);
@@ -207,7 +207,7 @@ impl ReceiveHalf {
             codec::decode(protocol.frame_version(), &body, protocol.frame_bytes_max().into());
 
         drop(body);
-        if self.buffer.is_empty() && length > BUFFER_KEPT_BYTES {
+        if self.buffer.is_empty() && length > BUFFER_RETAINED_BYTES {
             self.buffer = BytesMut::new();
         }
         Ok(Some(value?))
@@ -219,7 +219,7 @@ impl ReceiveHalf {
     }
 
     /// Reads until the buffer begins with a whole frame, and returns the length of its body.
-    async fn fill_frame(&mut self) -> Result<Option<usize>, StreamError> {
+    async fn fill_frame(&mut self) -> Result<Option<usize>, PeerStreamError> {
         while !self.ended {
             let missing = match self.buffer.first_chunk::<FRAME_PREFIX_BYTES>() {
                 None => FRAME_PREFIX_BYTES - self.buffer.len(),
@@ -240,10 +240,10 @@ impl ReceiveHalf {
             // Grow the buffer only as bytes arrive, so that a false length cannot force a large
             // allocation.
             if self.buffer.capacity() == self.buffer.len() {
-                self.buffer.reserve(missing.clamp(READ_FIRST_BYTES, READ_STEP_BYTES));
+                self.buffer.reserve(missing.clamp(READ_INITIAL_BYTES, READ_STEP_BYTES));
             }
             if self.io.read_buf(&mut self.buffer).await? == 0 {
-                return Err(StreamError::Cut { buffered: self.buffer.len() });
+                return Err(PeerStreamError::Cut { buffered: self.buffer.len() });
             }
         }
         Ok(None)
@@ -274,7 +274,7 @@ impl AsyncWrite for SendHalf {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_drain(cx))?;
-        self.raw = true;
+        self.last_write_was_raw = true;
         Pin::new(&mut self.io).poll_write(cx, bytes)
     }
 
@@ -291,7 +291,7 @@ impl AsyncWrite for SendHalf {
     }
 }
 
-impl AsyncRead for Stream {
+impl AsyncRead for PeerStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -301,7 +301,7 @@ impl AsyncRead for Stream {
     }
 }
 
-impl AsyncWrite for Stream {
+impl AsyncWrite for PeerStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -319,62 +319,64 @@ impl AsyncWrite for Stream {
     }
 }
 
-/// Wraps a stream half so that it fails as soon as its connection is given up, even if the
+/// Wraps a stream half so that it fails as soon as its connection is abandoned, even if the
 /// connection cannot close cleanly because the peer does not read.
-struct Guarded<I> {
+struct CancellableIo<I> {
     io: I,
-    origin: Arc<Origin>,
-    cut: Pin<Box<WaitForCancellationFutureOwned>>,
+    origin: Arc<StreamOrigin>,
+    cancelled: Pin<Box<WaitForCancellationFutureOwned>>,
 }
 
-impl<I> Guarded<I> {
-    fn new(io: I, origin: Arc<Origin>) -> Self {
-        let cut = Box::pin(origin.cut.clone().cancelled_owned());
-        Self { io, origin, cut }
+impl<I> CancellableIo<I> {
+    fn new(io: I, origin: Arc<StreamOrigin>) -> Self {
+        let cancelled = Box::pin(origin.cancel.clone().cancelled_owned());
+        Self { io, origin, cancelled }
     }
 
-    fn poll_guarded<R>(
+    fn poll_unless_cancelled<R>(
         &mut self,
         cx: &mut Context<'_>,
-        act: impl FnOnce(&mut I, &mut Context<'_>) -> Poll<io::Result<R>>,
+        poll: impl FnOnce(&mut I, &mut Context<'_>) -> Poll<io::Result<R>>,
     ) -> Poll<io::Result<R>> {
         let aborted =
             || io::Error::new(io::ErrorKind::ConnectionAborted, "the connection was given up");
-        if self.origin.cut.is_cancelled() {
+        if self.origin.cancel.is_cancelled() {
             return Poll::Ready(Err(aborted()));
         }
 
-        match act(&mut self.io, cx) {
-            Poll::Pending if self.cut.as_mut().poll(cx).is_ready() => Poll::Ready(Err(aborted())),
+        match poll(&mut self.io, cx) {
+            Poll::Pending if self.cancelled.as_mut().poll(cx).is_ready() => {
+                Poll::Ready(Err(aborted()))
+            }
             result => result,
         }
     }
 }
 
-impl<I: AsyncRead + Unpin> AsyncRead for Guarded<I> {
+impl<I: AsyncRead + Unpin> AsyncRead for CancellableIo<I> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         out: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.poll_guarded(cx, |io, cx| Pin::new(io).poll_read(cx, out))
+        self.poll_unless_cancelled(cx, |io, cx| Pin::new(io).poll_read(cx, out))
     }
 }
 
-impl<I: AsyncWrite + Unpin> AsyncWrite for Guarded<I> {
+impl<I: AsyncWrite + Unpin> AsyncWrite for CancellableIo<I> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.poll_guarded(cx, |io, cx| Pin::new(io).poll_write(cx, bytes))
+        self.poll_unless_cancelled(cx, |io, cx| Pin::new(io).poll_write(cx, bytes))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_guarded(cx, |io, cx| Pin::new(io).poll_flush(cx))
+        self.poll_unless_cancelled(cx, |io, cx| Pin::new(io).poll_flush(cx))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_guarded(cx, |io, cx| Pin::new(io).poll_shutdown(cx))
+        self.poll_unless_cancelled(cx, |io, cx| Pin::new(io).poll_shutdown(cx))
     }
 }

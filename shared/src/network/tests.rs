@@ -20,8 +20,8 @@ async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
         .unwrap_or_else(|_| panic!("{what}: nothing within {PATIENCE:?}"))
 }
 
-fn config() -> Config {
-    Config::new(Identity::ephemeral(), vec![ANY_LOOPBACK_PORT.parse().unwrap()])
+fn config() -> NetworkConfig {
+    NetworkConfig::new(PeerIdentity::ephemeral(), vec![ANY_LOOPBACK_PORT.parse().unwrap()])
 }
 
 async fn start() -> Network {
@@ -29,8 +29,8 @@ async fn start() -> Network {
 }
 
 /// Gives each network the allow-list and the addresses of all `members`.
-fn introduce(members: &[(&Network, Role)]) {
-    let allowed: BTreeMap<PeerId, Role> =
+fn introduce(members: &[(&Network, PeerRole)]) {
+    let allowed: BTreeMap<PeerId, PeerRole> =
         members.iter().map(|(network, role)| (network.peer(), *role)).collect();
     for (network, _) in members {
         network.set_allowed(allowed.clone());
@@ -42,7 +42,7 @@ fn introduce(members: &[(&Network, Role)]) {
     }
 }
 
-async fn pair(a: Role, b: Role) -> (Network, Network) {
+async fn pair(a: PeerRole, b: PeerRole) -> (Network, Network) {
     let first = start().await;
     let second = start().await;
     introduce(&[(&first, a), (&second, b)]);
@@ -60,7 +60,7 @@ fn echo(network: &Network, protocol: Protocol) {
                     stream.send(&message).await?;
                 }
                 stream.close().await;
-                Ok::<(), StreamError>(())
+                Ok::<(), PeerStreamError>(())
             });
         }
     });
@@ -97,9 +97,9 @@ async fn every_protocol_echoes() {
     let other_coordinator = start().await;
     let worker = start().await;
     introduce(&[
-        (&coordinator, Role::Coordinator),
-        (&other_coordinator, Role::Coordinator),
-        (&worker, Role::Worker),
+        (&coordinator, PeerRole::Coordinator),
+        (&other_coordinator, PeerRole::Coordinator),
+        (&worker, PeerRole::Worker),
     ]);
     for protocol in Protocol::ALL {
         echo(&coordinator, protocol);
@@ -121,7 +121,7 @@ async fn every_protocol_echoes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn roles_are_checked_at_both_ends() {
-    let (coordinator, worker) = pair(Role::Coordinator, Role::Worker).await;
+    let (coordinator, worker) = pair(PeerRole::Coordinator, PeerRole::Worker).await;
     for protocol in Protocol::ALL {
         echo(&coordinator, protocol);
         echo(&worker, protocol);
@@ -149,7 +149,7 @@ async fn roles_are_checked_at_both_ends() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_protocol_nobody_accepts_is_not_served_yet() {
-    let (coordinator, worker) = pair(Role::Coordinator, Role::Worker).await;
+    let (coordinator, worker) = pair(PeerRole::Coordinator, PeerRole::Worker).await;
     let error = within("answer", worker.open(coordinator.peer(), Protocol::Session))
         .await
         .map(drop)
@@ -169,11 +169,11 @@ async fn a_protocol_nobody_accepts_is_not_served_yet() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stranger_gets_a_handshake_and_nothing_more() {
-    let (coordinator, worker) = pair(Role::Coordinator, Role::Worker).await;
+    let (coordinator, worker) = pair(PeerRole::Coordinator, PeerRole::Worker).await;
     echo(&coordinator, Protocol::Data);
     let mut events = coordinator.connections();
     let stranger = start().await;
-    stranger.set_allowed([(coordinator.peer(), Role::Coordinator)].into());
+    stranger.set_allowed([(coordinator.peer(), PeerRole::Coordinator)].into());
     stranger.add_address(coordinator.peer(), coordinator.addresses()[0].clone());
 
     let error = within("refusal", stranger.open(coordinator.peer(), Protocol::Data))
@@ -193,8 +193,9 @@ async fn a_stranger_gets_a_handshake_and_nothing_more() {
     assert!(matches!(error, OpenError::NotAllowed { .. }));
 
     // Once added to the allow-list at run time, the stranger is served.
-    coordinator
-        .set_allowed([(worker.peer(), Role::Worker), (stranger.peer(), Role::Worker)].into());
+    coordinator.set_allowed(
+        [(worker.peer(), PeerRole::Worker), (stranger.peer(), PeerRole::Worker)].into(),
+    );
     within("echo", echo_once(&stranger, coordinator.peer(), Protocol::Data)).await.unwrap();
 }
 
@@ -204,9 +205,9 @@ async fn a_removed_peer_is_cut() {
     let removed = start().await;
     let kept = start().await;
     introduce(&[
-        (&coordinator, Role::Coordinator),
-        (&removed, Role::Worker),
-        (&kept, Role::Worker),
+        (&coordinator, PeerRole::Coordinator),
+        (&removed, PeerRole::Worker),
+        (&kept, PeerRole::Worker),
     ]);
     let mut incoming = coordinator.accept(Protocol::Session).unwrap();
     let mut of_removed =
@@ -221,11 +222,14 @@ async fn a_removed_peer_is_cut() {
     });
     let mut events = coordinator.connections();
 
-    coordinator.set_allowed([(kept.peer(), Role::Worker)].into());
+    coordinator.set_allowed([(kept.peer(), PeerRole::Worker)].into());
 
     let (mut held, received) = within("cut of a waiting read", waiting).await.unwrap();
-    assert!(matches!(received, Err(StreamError::Io(_) | StreamError::Cut { .. })), "{received:?}");
-    assert!(matches!(held.send(&1_u8).await, Err(StreamError::Io(_))));
+    assert!(
+        matches!(received, Err(PeerStreamError::Io(_) | PeerStreamError::Cut { .. })),
+        "{received:?}"
+    );
+    assert!(matches!(held.send(&1_u8).await, Err(PeerStreamError::Io(_))));
     let event = within("event", events.recv()).await.unwrap();
     assert_eq!(event, ConnectionEvent::Disconnected(removed.peer()));
     let received = within("cut at the removed side", of_removed.receive::<Message>()).await;
@@ -244,7 +248,7 @@ async fn a_removed_peer_is_cut() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_opens_at_once_to_one_peer() {
-    let (coordinator, worker) = pair(Role::Coordinator, Role::Worker).await;
+    let (coordinator, worker) = pair(PeerRole::Coordinator, PeerRole::Worker).await;
     echo(&worker, Protocol::Files);
     for round in 0..5 {
         // The first round also has to connect.
@@ -261,7 +265,7 @@ async fn many_opens_at_once_to_one_peer() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flood_of_opens_does_not_end_the_connection() {
-    let (coordinator, worker) = pair(Role::Coordinator, Role::Worker).await;
+    let (coordinator, worker) = pair(PeerRole::Coordinator, PeerRole::Worker).await;
     echo(&worker, Protocol::Files);
     let mut session = coordinator.accept(Protocol::Session).unwrap();
     let mut stream =
@@ -285,9 +289,9 @@ async fn streams_per_peer_are_limited_and_come_back() {
     let worker = start().await;
     let other = start().await;
     introduce(&[
-        (&coordinator, Role::Coordinator),
-        (&worker, Role::Worker),
-        (&other, Role::Worker),
+        (&coordinator, PeerRole::Coordinator),
+        (&worker, PeerRole::Worker),
+        (&other, PeerRole::Worker),
     ]);
     let mut incoming = coordinator.accept(Protocol::Data).unwrap();
     let mut held = Vec::new();
@@ -327,9 +331,9 @@ async fn a_full_accept_queue_refuses_and_loses_nothing() {
     for _ in 0..5 {
         workers.push(start().await);
     }
-    let mut members: Vec<(&Network, Role)> =
-        workers.iter().map(|worker| (worker, Role::Worker)).collect();
-    members.push((&coordinator, Role::Coordinator));
+    let mut members: Vec<(&Network, PeerRole)> =
+        workers.iter().map(|worker| (worker, PeerRole::Worker)).collect();
+    members.push((&coordinator, PeerRole::Coordinator));
     introduce(&members);
     let mut incoming = coordinator.accept(Protocol::Data).unwrap();
 
@@ -359,7 +363,7 @@ async fn a_full_accept_queue_refuses_and_loses_nothing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bulk_both_ways_at_once() {
     const SIZE: usize = 64 * 1024 * 1024;
-    let (a, b) = pair(Role::Worker, Role::Worker).await;
+    let (a, b) = pair(PeerRole::Worker, PeerRole::Worker).await;
     let mut incoming = b.accept(Protocol::Data).unwrap();
     let mine = within("open", a.open(b.peer(), Protocol::Data)).await.unwrap();
     let (_, theirs) = within("accept", incoming.next()).await.unwrap();
@@ -394,7 +398,7 @@ async fn bulk_both_ways_at_once() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_oversized_length_is_refused_before_anything_is_allocated() {
-    let (a, b) = pair(Role::Worker, Role::Worker).await;
+    let (a, b) = pair(PeerRole::Worker, PeerRole::Worker).await;
     let mut incoming = b.accept(Protocol::Data).unwrap();
     let limit = Protocol::Data.frame_bytes_max();
     for (claimed, is_refused) in [(u32::MAX, true), (limit + 1, true), (limit, false)] {
@@ -407,11 +411,13 @@ async fn an_oversized_length_is_refused_before_anything_is_allocated() {
         let (_, receive) = theirs.split();
         assert!(receive.allocated() <= 128 * 1024, "{} bytes allocated", receive.allocated());
         match error {
-            StreamError::Frame(lote_types::protocol::codec::Error::TooLarge { size, .. }) => {
+            PeerStreamError::Frame(lote_types::protocol::codec::Error::TooLarge {
+                size, ..
+            }) => {
                 assert!(is_refused);
                 assert_eq!(size, u64::from(claimed));
             }
-            StreamError::Cut { buffered: 7 } => assert!(!is_refused),
+            PeerStreamError::Cut { buffered: 7 } => assert!(!is_refused),
             other => panic!("{claimed}: {other}"),
         }
     }
@@ -420,7 +426,10 @@ async fn an_oversized_length_is_refused_before_anything_is_allocated() {
     let (_, mut theirs) = within("accept", incoming.next()).await.unwrap();
     let error = mine.send(&vec![0_u8; limit as usize]).await.unwrap_err();
     assert!(
-        matches!(error, StreamError::Frame(lote_types::protocol::codec::Error::TooLarge { .. })),
+        matches!(
+            error,
+            PeerStreamError::Frame(lote_types::protocol::codec::Error::TooLarge { .. })
+        ),
         "{error}"
     );
     mine.send(&7_u8).await.unwrap();
@@ -433,7 +442,7 @@ async fn an_oversized_length_is_refused_before_anything_is_allocated() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn malformed_frames_are_errors() {
-    let (a, b) = pair(Role::Worker, Role::Worker).await;
+    let (a, b) = pair(PeerRole::Worker, PeerRole::Worker).await;
     let mut incoming = b.accept(Protocol::Data).unwrap();
     let cases: [&[u8]; 5] = [
         &[0, 0, 0, 1, 1],            // no version
@@ -448,13 +457,13 @@ async fn malformed_frames_are_errors() {
         mine.write_all(bytes).await.unwrap();
         mine.flush().await.unwrap();
         let error = within("refusal", theirs.receive::<Vec<u8>>()).await.unwrap_err();
-        assert!(matches!(error, StreamError::Frame(_)), "{bytes:?}: {error}");
+        assert!(matches!(error, PeerStreamError::Frame(_)), "{bytes:?}: {error}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_end_without_a_mark_is_not_clean() {
-    let (a, b) = pair(Role::Worker, Role::Worker).await;
+    let (a, b) = pair(PeerRole::Worker, PeerRole::Worker).await;
     let mut incoming = b.accept(Protocol::Data).unwrap();
     let mut mine = within("open", a.open(b.peer(), Protocol::Data)).await.unwrap();
     let (_, mut theirs) = within("accept", incoming.next()).await.unwrap();
@@ -466,12 +475,12 @@ async fn an_end_without_a_mark_is_not_clean() {
         "what was sent arrives"
     );
     let error = within("end", theirs.receive::<u8>()).await.unwrap_err();
-    assert!(matches!(error, StreamError::Cut { buffered: 0 }), "{error}");
+    assert!(matches!(error, PeerStreamError::Cut { buffered: 0 }), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn receive_may_be_dropped_in_the_middle_of_a_frame() {
-    let (a, b) = pair(Role::Worker, Role::Worker).await;
+    let (a, b) = pair(PeerRole::Worker, PeerRole::Worker).await;
     let mut incoming = b.accept(Protocol::Data).unwrap();
     let mut mine = within("open", a.open(b.peer(), Protocol::Data)).await.unwrap();
     let (_, mut theirs) = within("accept", incoming.next()).await.unwrap();
@@ -497,7 +506,7 @@ async fn receive_may_be_dropped_in_the_middle_of_a_frame() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_send_dropped_in_the_middle_is_finished_by_the_next() {
-    let (a, b) = pair(Role::Worker, Role::Worker).await;
+    let (a, b) = pair(PeerRole::Worker, PeerRole::Worker).await;
     let mut incoming = b.accept(Protocol::Data).unwrap();
     let mut mine = within("open", a.open(b.peer(), Protocol::Data)).await.unwrap();
     let (_, mut theirs) = within("accept", incoming.next()).await.unwrap();
@@ -529,15 +538,15 @@ async fn a_send_dropped_in_the_middle_is_finished_by_the_next() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_key_at_a_known_address() {
-    let (worker, impostor) = pair(Role::Worker, Role::Coordinator).await;
+    let (worker, impostor) = pair(PeerRole::Worker, PeerRole::Coordinator).await;
     let real = start().await;
     let expected = real.peer();
     echo(&real, Protocol::Session);
     echo(&impostor, Protocol::Session);
     let members: BTreeMap<_, _> = [
-        (worker.peer(), Role::Worker),
-        (impostor.peer(), Role::Coordinator),
-        (expected, Role::Coordinator),
+        (worker.peer(), PeerRole::Worker),
+        (impostor.peer(), PeerRole::Coordinator),
+        (expected, PeerRole::Coordinator),
     ]
     .into();
     for network in [&worker, &impostor, &real] {
@@ -564,7 +573,7 @@ async fn another_key_at_a_known_address() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn both_sides_dial_at_the_same_time() {
     for _ in 0..10 {
-        let (a, b) = pair(Role::Coordinator, Role::Coordinator).await;
+        let (a, b) = pair(PeerRole::Coordinator, PeerRole::Coordinator).await;
         echo(&a, Protocol::Raft);
         echo(&b, Protocol::Raft);
         let (from_a, from_b) = within("echo", async {
@@ -580,7 +589,7 @@ async fn both_sides_dial_at_the_same_time() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shutdown_ends_everything_in_order() {
-    let (coordinator, worker) = pair(Role::Coordinator, Role::Worker).await;
+    let (coordinator, worker) = pair(PeerRole::Coordinator, PeerRole::Worker).await;
     let mut incoming = coordinator.accept(Protocol::Session).unwrap();
     let mut stream =
         within("open", worker.open(coordinator.peer(), Protocol::Session)).await.unwrap();
@@ -603,7 +612,7 @@ async fn shutdown_ends_everything_in_order() {
 async fn start_tells_why_it_cannot_listen() {
     let first = start().await;
     let taken = first.addresses()[0].clone();
-    let error = Network::start(Config::new(Identity::ephemeral(), vec![taken.clone()]))
+    let error = Network::start(NetworkConfig::new(PeerIdentity::ephemeral(), vec![taken.clone()]))
         .await
         .map(drop)
         .unwrap_err();
@@ -618,19 +627,19 @@ async fn opens_that_cannot_work() {
     let open = async |peer| network.open(peer, Protocol::Data).await.map(drop).unwrap_err();
     assert_eq!(open(network.peer()).await, OpenError::ToSelf);
     assert_eq!(open(other).await, OpenError::NotAllowed { peer: other, protocol: Protocol::Data });
-    network.set_allowed([(other, Role::Worker)].into());
+    network.set_allowed([(other, PeerRole::Worker)].into());
     assert_eq!(open(other).await, OpenError::NoAddress(other));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_of_role_ends_what_the_old_role_held() {
-    let (coordinator, worker) = pair(Role::Coordinator, Role::Worker).await;
+    let (coordinator, worker) = pair(PeerRole::Coordinator, PeerRole::Worker).await;
     echo(&coordinator, Protocol::Raft);
     let mut incoming = coordinator.accept(Protocol::Session).unwrap();
     let mut stream =
         within("open", worker.open(coordinator.peer(), Protocol::Session)).await.unwrap();
     let _held = within("accept", incoming.next()).await.unwrap();
-    coordinator.set_allowed([(worker.peer(), Role::Coordinator)].into());
+    coordinator.set_allowed([(worker.peer(), PeerRole::Coordinator)].into());
     assert!(within("cut", stream.receive::<u8>()).await.is_err());
     within("echo", echo_once(&worker, coordinator.peer(), Protocol::Raft)).await.unwrap();
     let error = within("refusal", worker.open(coordinator.peer(), Protocol::Session))
@@ -642,7 +651,7 @@ async fn a_change_of_role_ends_what_the_old_role_held() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_network_ends_with_its_last_handle() {
-    let (coordinator, worker) = pair(Role::Coordinator, Role::Worker).await;
+    let (coordinator, worker) = pair(PeerRole::Coordinator, PeerRole::Worker).await;
     let mut incoming = coordinator.accept(Protocol::Session).unwrap();
     let mut stream =
         within("open", worker.open(coordinator.peer(), Protocol::Session)).await.unwrap();

@@ -10,7 +10,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// Why a frame could not be sent or received.
 #[derive(Debug, thiserror::Error)]
-pub enum StreamError {
+pub enum DataStreamError {
     #[error("the stream broke: {0}")]
     Io(#[from] io::Error),
     #[error("a frame of {0} bytes is too long")]
@@ -23,11 +23,11 @@ pub enum StreamError {
 pub async fn send<T: Serialize>(
     stream: &mut (impl AsyncWrite + Unpin),
     message: &T,
-) -> Result<(), StreamError> {
+) -> Result<(), DataStreamError> {
     let body = codec::encode(VERSION, message)?;
     let length = u32::try_from(body.len()).unwrap_or(u32::MAX);
     if length > FRAME_MAX {
-        return Err(StreamError::TooLong(length));
+        return Err(DataStreamError::TooLong(length));
     }
 
     stream.write_all(&length.to_be_bytes()).await?;
@@ -38,7 +38,7 @@ pub async fn send<T: Serialize>(
 /// Reads one frame; `None` at the end mark, or when the peer stopped between frames.
 pub async fn receive<T: DeserializeOwned>(
     stream: &mut (impl AsyncRead + Unpin),
-) -> Result<Option<T>, StreamError> {
+) -> Result<Option<T>, DataStreamError> {
     let mut prefix = [0; 4];
     match stream.read_exact(&mut prefix).await {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
@@ -48,7 +48,7 @@ pub async fn receive<T: DeserializeOwned>(
     let length = u32::from_be_bytes(prefix);
     match length {
         0 => return Ok(None),
-        length if length > FRAME_MAX => return Err(StreamError::TooLong(length)),
+        length if length > FRAME_MAX => return Err(DataStreamError::TooLong(length)),
         _ => {}
     }
 
@@ -56,7 +56,7 @@ pub async fn receive<T: DeserializeOwned>(
     let mut body = Vec::new();
     stream.take(u64::from(length)).read_to_end(&mut body).await?;
     if body.len() as u64 != u64::from(length) {
-        return Err(StreamError::Io(io::ErrorKind::UnexpectedEof.into()));
+        return Err(DataStreamError::Io(io::ErrorKind::UnexpectedEof.into()));
     }
 
     Ok(Some(codec::decode(VERSION, &body, u64::from(FRAME_MAX))?))

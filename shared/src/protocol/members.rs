@@ -10,12 +10,12 @@ use crate::network::{Multiaddr, PeerId};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ParsedMember {
     pub peer: PeerId,
-    pub role: Role,
+    pub role: PeerRole,
     pub addresses: Vec<Multiaddr>,
 }
 
 /// Returns a member in its wire format.
-pub fn member(peer: PeerId, role: Role, addresses: &[Multiaddr]) -> Member {
+pub fn member(peer: PeerId, role: PeerRole, addresses: &[Multiaddr]) -> Member {
     let addresses = addresses.iter().take(ADDRESSES_MAX).map(Multiaddr::to_string).collect();
     Member { peer: peer.to_string(), role, addresses, storage: None }
 }
@@ -23,15 +23,15 @@ pub fn member(peer: PeerId, role: Role, addresses: &[Multiaddr]) -> Member {
 /// Returns the valid members in their original order, without duplicates.
 pub fn read(members: &[Member]) -> Vec<ParsedMember> {
     let mut seen = std::collections::BTreeSet::new();
-    let known = |member: &Member| {
+    let parse = |member: &Member| {
         let peer: PeerId = member.peer.parse().ok()?;
         let addresses = member.addresses.iter().take(ADDRESSES_MAX);
         let addresses = addresses.filter_map(|address| address.parse().ok()).collect();
         Some(ParsedMember { peer, role: member.role, addresses })
     };
 
-    let understood = members.iter().take(MEMBERS_MAX).filter_map(known);
-    understood.filter(|member| seen.insert(member.peer)).collect()
+    let parsed = members.iter().take(MEMBERS_MAX).filter_map(parse);
+    parsed.filter(|member| seen.insert(member.peer)).collect()
 }
 
 #[cfg(test)]
@@ -42,8 +42,8 @@ mod tests {
     fn what_makes_no_sense_is_left_out() {
         let [a, b] = [(); 2].map(|()| PeerId::random());
         let address: Multiaddr = "/ip4/10.0.0.1/tcp/11010".parse().unwrap();
-        let good = member(a, Role::Coordinator, std::slice::from_ref(&address));
-        let mut odd = member(b, Role::Worker, &[]);
+        let good = member(a, PeerRole::Coordinator, std::slice::from_ref(&address));
+        let mut odd = member(b, PeerRole::Worker, &[]);
         odd.addresses = vec!["no address".into(); 3];
         odd.addresses.extend(vec![address.to_string(); ADDRESSES_MAX]);
         let nobody = Member { peer: "nobody".into(), ..good.clone() };
@@ -51,7 +51,7 @@ mod tests {
         assert_eq!(known.len(), 2);
         assert_eq!(
             known[0],
-            ParsedMember { peer: a, role: Role::Coordinator, addresses: vec![address] }
+            ParsedMember { peer: a, role: PeerRole::Coordinator, addresses: vec![address] }
         );
         assert_eq!((known[1].peer, known[1].addresses.len()), (b, ADDRESSES_MAX - 3));
     }

@@ -7,15 +7,15 @@
 //! * [`protocol`]: versioned messages between members, and the codec that encodes them and limits
 //!   their size.
 //! * [`content`]: identifiers for the content of a file.
-//! * [`software`]: this build's version name.
-//! * [`typed`]: parsers for user input, such as durations and amounts of memory.
-//! * [`words`]: formats numbers for people to read.
+//! * [`build_name`]: this build's version name.
+//! * [`parse`]: parsers for user input, such as durations and amounts of memory.
+//! * [`format`]: formats numbers for people to read.
 
+pub mod build_name;
 pub mod content;
+pub mod format;
 pub mod model;
+pub mod parse;
 pub mod protocol;
-pub mod software;
 pub mod spec;
-pub mod typed;
 pub mod versions;
-pub mod words;

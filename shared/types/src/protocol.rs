@@ -1,12 +1,12 @@
 //! The messages between hosts and coordinators, and their limits.
 //!
 //! * [`build`]: which build a coordinator is, and what it supports.
-//! * [`condition`]: a coordinator's health, and the state of file replication.
+//! * [`coordinator_health`]: a coordinator's health, and the state of file replication.
 //! * [`codec`]: bincode with a format byte, a schema version and a size limit. The only entry point
 //!   to bincode.
 //! * [`host`]: the messages of a host's session with the leader.
 //! * [`members`]: the member list that members exchange.
-//! * [`people`]: a worker's requests on behalf of the users of its machine.
+//! * [`local_sign_in`]: a worker's requests on behalf of the users of its machine.
 //! * [`session`]: numbering, acknowledgement and resend of those messages; a pure state machine.
 //! * [`data`]: content of our own storage, chunk by chunk.
 //! * [`swarm`]: content from host to host, and the plan of who pulls from whom.
@@ -16,14 +16,14 @@
 
 pub mod build;
 pub mod codec;
-pub mod condition;
+pub mod coordinator_health;
 pub mod data;
 pub mod delivery;
 pub mod files;
 pub mod folder;
 pub mod host;
+pub mod local_sign_in;
 pub mod members;
-pub mod people;
 pub mod results;
 pub mod session;
 pub mod storage;

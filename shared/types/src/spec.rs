@@ -46,13 +46,13 @@ macro_rules! stored_as_text {
     };
 }
 
-pub mod folder;
 mod job;
 mod patch;
 mod pool;
 pub mod process;
 mod schedule;
 pub mod slurm;
+pub mod snapshot;
 mod start;
 mod task;
 
@@ -61,7 +61,8 @@ pub use patch::{JobPatch, PoolPatch, PoolRulesPatch, SchedulePatch};
 pub use pool::{AutoScale, PoolSpec, StartTask};
 pub use schedule::ScheduleSpec;
 pub use start::{
-    ClusterHold, Hold, IfNever, JobDependency, OtherJob, StartChange, StartConditions, Until,
+    ClusterHold, DependencyEvent, DependencyTarget, IfNever, JobDependency, StartChange,
+    StartConditions, UserHold,
 };
 pub use task::{MultiInstance, TaskSpec};
 

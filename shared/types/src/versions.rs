@@ -17,7 +17,7 @@ pub mod slurm;
 pub mod task;
 
 /// Converts each item of a list.
-fn all<A, B: From<A>>(items: Vec<A>) -> Vec<B> {
+fn convert_all<A, B: From<A>>(items: Vec<A>) -> Vec<B> {
     items.into_iter().map(B::from).collect()
 }
 

@@ -1,70 +1,70 @@
 //! `lote sim raft`: runs the consensus simulation over many seeds until the first violation, or
 //! replays one seed.
 
-use super::planted;
+use super::find_bug;
 use anyhow::Result;
 use indicatif::{ProgressBar, ProgressStyle};
-use lote_simulations::raft::{Bug, Counts, Options, Report, run_with};
-use lote_terminal::sim::Raft;
+use lote_simulations::raft::{Bug, RaftCounts, RaftOptions, RaftReport, run_with};
+use lote_terminal::sim::RaftArguments;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc;
 
 /// Returns the command line that replays this seed.
-fn replay(plant: Option<Bug>, seed: u64) -> String {
+fn replay_command(plant: Option<Bug>, seed: u64) -> String {
     let plant = plant.map_or_else(String::new, |bug| format!(" --plant {bug:?}"));
     format!("lote sim raft --seed {seed}{plant}")
 }
 
-pub fn main(what: &Raft) -> Result<ExitCode> {
-    let bug = what.plant.as_deref().map(|name| planted(name, Bug::ALL)).transpose()?;
-    let found = match what.seed {
+pub fn main(arguments: &RaftArguments) -> Result<ExitCode> {
+    let bug = arguments.plant.as_deref().map(|name| find_bug(name, Bug::ALL)).transpose()?;
+    let failure = match arguments.seed {
         Some(seed) => {
-            let mut options = Options { bug, ..Options::default() };
-            if what.trace {
+            let mut options = RaftOptions { bug, ..RaftOptions::default() };
+            if arguments.trace {
                 options.listener = Some(Box::new(|line| println!("{line}")));
             }
             let report = run_with(seed, options);
             println!("{report}");
             (!report.is_clean()).then_some(report)
         }
-        None => sweep(what, bug)?,
+        None => sweep(arguments, bug)?,
     };
 
-    let Some(report) = found else { return Ok(ExitCode::SUCCESS) };
-    println!("to see it again: {} --trace", replay(bug, report.seed));
+    let Some(report) = failure else { return Ok(ExitCode::SUCCESS) };
+    println!("to see it again: {} --trace", replay_command(bug, report.seed));
     Ok(ExitCode::FAILURE)
 }
 
 /// The first seed with a violation.
-fn sweep(what: &Raft, bug: Option<Bug>) -> Result<Option<Report>> {
+fn sweep(arguments: &RaftArguments, bug: Option<Bug>) -> Result<Option<RaftReport>> {
     let next = AtomicU64::new(0);
     let stop = AtomicBool::new(false);
-    let (tell, told) = mpsc::sync_channel(64);
+    let (sender, receiver) = mpsc::sync_channel(64);
 
-    let bar = ProgressBar::new(what.seeds);
+    let bar = ProgressBar::new(arguments.seeds);
     bar.set_style(ProgressStyle::with_template(
         "{bar:40} {pos}/{len} seeds  {per_sec}  {eta} left",
     )?);
 
-    let mut sums = Counts::default().named();
+    let mut sums = RaftCounts::default().named();
     let mut runs = 0;
     let mut virtual_ms = 0;
-    let mut found = None::<Report>;
+    let mut failure = None::<RaftReport>;
 
     std::thread::scope(|scope| {
-        for _ in 0..what.jobs.clamp(1, 64) {
-            let tell = tell.clone();
+        for _ in 0..arguments.jobs.clamp(1, 64) {
+            let sender = sender.clone();
             let next = &next;
             let stop = &stop;
             scope.spawn(move || {
                 while !stop.load(Ordering::Relaxed) {
                     let number = next.fetch_add(1, Ordering::Relaxed);
-                    if number >= what.seeds
-                        || tell
+                    if number >= arguments.seeds
+                        || sender
                             .send(run_with(
-                                what.first + number,
-                                Options { bug, ..Options::default() },
+                                arguments.first + number,
+                                RaftOptions { bug, ..RaftOptions::default() },
                             ))
                             .is_err()
                     {
@@ -74,8 +74,8 @@ fn sweep(what: &Raft, bug: Option<Bug>) -> Result<Option<Report>> {
             });
         }
 
-        drop(tell);
-        for report in told {
+        drop(sender);
+        for report in receiver {
             runs += 1;
             virtual_ms += report.virtual_ms;
             sums.iter_mut()
@@ -84,22 +84,28 @@ fn sweep(what: &Raft, bug: Option<Bug>) -> Result<Option<Report>> {
             bar.inc(1);
 
             // Keep the lowest failing seed, regardless of which run finished first.
-            if !report.is_clean() && found.as_ref().is_none_or(|found| report.seed < found.seed) {
+            if !report.is_clean()
+                && failure.as_ref().is_none_or(|failure| report.seed < failure.seed)
+            {
                 stop.store(true, Ordering::Relaxed);
-                found = Some(report);
+                failure = Some(report);
             }
         }
     });
 
     bar.finish_and_clear();
-    println!("{runs} runs from seed {} on, {} simulated seconds", what.first, virtual_ms / 1_000);
+    println!(
+        "{runs} runs from seed {} on, {} simulated seconds",
+        arguments.first,
+        virtual_ms / 1_000
+    );
     for (name, sum) in sums {
         println!("{sum:>9}  {name}");
     }
 
-    match &found {
+    match &failure {
         Some(report) => println!("{report}"),
         None => println!("no violation"),
     }
-    Ok(found)
+    Ok(failure)
 }

@@ -1,13 +1,13 @@
 //! A coordinator's rows on its simulated disk. As in the real store, a crash rolls the rows back to
 //! the last flush, and replaying the log restores the later changes.
 
-use super::book::Rows;
+use super::shared_state::Rows;
 use crate::simulation::World;
 use lote_core::state::keys::RowKey;
-use lote_core::state::{Batch, Cluster, LoadError};
+use lote_core::state::{Cluster, LoadError, WriteBatch};
 
 #[derive(Debug, Default)]
-pub struct Disk {
+pub struct CoordinatorDisk {
     rows: Rows,
     /// The undo log: each row changed since the last flush, with its previous value.
     unflushed: Vec<(RowKey, Option<Vec<u8>>)>,
@@ -15,11 +15,11 @@ pub struct Disk {
     flushed: u64,
 }
 
-impl Disk {
+impl CoordinatorDisk {
     /// Reads one row: from the shared state if the coordinators share one, else from this disk.
     pub fn row<'a>(&'a self, world: &'a World, key: &[u8]) -> Option<&'a [u8]> {
         match &world.book {
-            Some(book) => book.row(key),
+            Some(shared_state) => shared_state.row(key),
             None => self.rows.get(key).map(Vec::as_slice),
         }
     }
@@ -29,17 +29,17 @@ impl Disk {
     }
 
     /// Writes the rows of an applied entry as one batch.
-    pub fn write(&mut self, batch: Batch) {
+    pub fn write(&mut self, batch: WriteBatch) {
         for (key, value) in batch.writes {
             let key = RowKey::from_slice(&key);
-            let before = match value {
+            let previous = match value {
                 Some(value) => match self.rows.get_mut(&key) {
                     Some(row) => Some(std::mem::replace(row, value)),
                     None => self.rows.insert(key.clone(), value),
                 },
                 None => self.rows.remove(&key),
             };
-            self.unflushed.push((key, before));
+            self.unflushed.push((key, previous));
         }
     }
 
@@ -51,9 +51,9 @@ impl Disk {
 
     /// Takes the rows back to the last flush.
     pub fn crash(&mut self) {
-        for (key, before) in std::mem::take(&mut self.unflushed).into_iter().rev() {
-            match before {
-                Some(before) => self.rows.insert(key, before),
+        for (key, previous) in std::mem::take(&mut self.unflushed).into_iter().rev() {
+            match previous {
+                Some(previous) => self.rows.insert(key, previous),
                 None => self.rows.remove(&key),
             };
         }
@@ -72,7 +72,7 @@ impl Disk {
 
     /// Replaces all rows with another coordinator's snapshot.
     pub fn replace(&mut self, rows: Rows, applied: u64) {
-        *self = Disk { rows, unflushed: Vec::new(), flushed: applied };
+        *self = CoordinatorDisk { rows, unflushed: Vec::new(), flushed: applied };
     }
 }
 

@@ -7,23 +7,25 @@
 //! the delays that mailboxes, threads and the disk would cause. [`super::sessions`] handles the
 //! connections.
 
-use super::book::AppliedEntry;
-use super::sessions::Connection;
-use super::{Coordinator, Timer as MemberTimer, front, parcel};
+use super::sessions::HostConnection;
+use super::shared_state::AppliedEntry;
+use super::{CoordinatorTimer, SimulatedCoordinator, client_requests, launch_batch};
 use crate::links::FILE;
-use crate::sabotage::Sabotage;
+use crate::planted_bugs::Sabotage;
 use crate::simulation::World;
-use crate::work::job_named;
-use crate::world::{SessionId, peer};
-use lote_coordinator::data::plan::DistributionPlan;
-use lote_core::leader::scaling::{LOOK_EVERY_MS, Scaling, counted};
-use lote_core::leader::{Effect, Group, Hosts, Now, Plan, Proposal, TICK_MS, due};
-use lote_core::scheduling::Decision;
-use lote_core::scheduling::near::Input;
+use crate::workload::find_job;
+use crate::world::{NetworkSessionId, peer};
+use lote_coordinator::chunks::swarm_plan::DistributionPlan;
+use lote_core::leader::scaling::{AutoscalePoller, POLL_INTERVAL_MS, sample_commands};
+use lote_core::leader::{
+    Hosts, HostsEffect, HostsProposal, LeaderTime, NextAction, PoolScheduler, TICK_MS, due_commands,
+};
+use lote_core::scheduling::DispatchDecision;
+use lote_core::scheduling::locality_rank::InputFile;
 use lote_core::state::autoscale::TaskSums;
 use lote_core::state::command::NodeChange;
 use lote_core::state::{
-    Action, Cluster, Command, Event as News, IdempotencyKey, Outcome, Reply, keys,
+    Action, Cluster, Command, CommandOutcome, IdempotencyKey, Reply, StateEvent, keys,
 };
 use lote_types::model::{AccountId, AttemptRef, DeallocationOption, NodeKey, PoolKey, TaskKey};
 use lote_types::protocol::host::LeaderMessage;
@@ -31,14 +33,14 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 /// Interval at which the pools' dispatchers plan even without an event.
-const CHECK_MS: u64 = 500;
+const PLAN_INTERVAL_MS: u64 = 500;
 /// Longest delay until the actors receive an entry's events.
-const NEWS_MS: u64 = 5;
+const EVENT_DELAY_MAX_MS: u64 = 5;
 /// Longest time that a thread needs to read task specs.
-const READ_MS: u64 = 3;
+const READ_DELAY_MAX_MS: u64 = 3;
 
 #[derive(Debug)]
-pub enum Timer {
+pub enum LeaderTimer {
     /// Check the leases.
     Tick,
     /// Wake every pool's dispatcher to plan.
@@ -48,31 +50,31 @@ pub enum Timer {
     Group {
         pool: PoolKey,
         generation: u64,
-        work: GroupWork,
+        work: PoolWork,
     },
     /// The specs have been read: tell the host to start these attempts.
     Launch {
-        session: SessionId,
+        session: NetworkSessionId,
         node: NodeKey,
         attempts: Vec<AttemptRef>,
     },
     /// A host has reconnected, and the probe of its old connection timed out.
-    Unanswered(SessionId),
+    Unanswered(NetworkSessionId),
     /// Make a session whose handshake has succeeded the host's active session.
-    Up(SessionId),
+    Up(NetworkSessionId),
     /// The session learns that it has ended.
-    End(SessionId),
+    End(NetworkSessionId),
     /// An acknowledgement to the host may be due.
-    Acknowledge(SessionId),
+    Acknowledge(NetworkSessionId),
     /// A command may be due: the next step of a long operation, a retry or a deadline.
     Due,
     /// A pool's autoscale formula may be due.
     Formulas,
 }
 
-/// The next step of a pool's dispatcher (`Group`).
+/// The next step of a pool's dispatcher.
 #[derive(Debug)]
-pub enum GroupWork {
+pub enum PoolWork {
     Plan,
     /// Check again for tasks to preempt, because a task still waits for slots.
     LookAgain,
@@ -87,93 +89,93 @@ pub enum Waiter {
     /// A client's request.
     Client(u64),
     /// A command of this session's handshake.
-    Handshake(SessionId),
+    Handshake(NetworkSessionId),
     /// A numbered message of a host.
-    Report(SessionId, u64),
+    Report(NetworkSessionId, u64),
     /// The last command of a proposal of [`Hosts`].
-    Hosts(Box<Proposal>),
-    /// A decision of a pool's dispatcher (`Group`).
+    Hosts(Box<HostsProposal>),
+    /// A decision of a pool's dispatcher.
     Group {
         pool: PoolKey,
         generation: u64,
-        decision: Decision,
+        decision: DispatchDecision,
     },
     /// A command that was due: the next step of a long operation, a retry or a deadline.
     Due,
 }
 
 #[derive(Debug)]
-pub struct Leader {
+pub struct LeaderState {
     pub term: u64,
     /// Waiters for proposed commands, in ascending key order. Commands are mostly applied in the
     /// same order.
     waiters: VecDeque<(IdempotencyKey, Waiter)>,
     pub hosts: Hosts,
-    pub connections: BTreeMap<SessionId, Connection>,
+    pub connections: BTreeMap<NetworkSessionId, HostConnection>,
     /// Number of connections per host.
     pub connected: BTreeMap<u32, u32>,
     /// Maps each probed session to the new session that claims to be the same host. The probe
     /// checks whether the old one is alive.
-    pub asked: BTreeMap<SessionId, SessionId>,
-    pub groups: BTreeMap<PoolKey, PoolGroup>,
+    pub probes: BTreeMap<NetworkSessionId, NetworkSessionId>,
+    pub pool_actors: BTreeMap<PoolKey, SimulatedPoolActor>,
     next_generation: u64,
     /// Applied entries whose events the actors have not received yet.
-    news: VecDeque<Arc<AppliedEntry>>,
+    pending_events: VecDeque<Arc<AppliedEntry>>,
     /// Number of due commands that are proposed but not yet answered.
     due_proposed: usize,
     due_timer_ms: Option<u64>,
     /// Which host pulls large files from which source.
     pub files: DistributionPlan,
-    scaling: Scaling,
+    scaling: AutoscalePoller,
 }
 
-/// A pool's actor group.
+/// A pool's actor.
 #[derive(Debug)]
-pub struct PoolGroup {
+pub struct SimulatedPoolActor {
     generation: u64,
-    core: Group,
+    core: PoolScheduler,
 }
 
-impl Leader {
+impl LeaderState {
     /// Removes and returns the waiter for this command.
-    pub fn waiter(&mut self, key: IdempotencyKey) -> Option<Waiter> {
-        let at = self.waiters.binary_search_by_key(&key, |(key, _)| *key).ok()?;
-        self.waiters.remove(at).map(|(_, waiter)| waiter)
+    pub fn take_waiter(&mut self, key: IdempotencyKey) -> Option<Waiter> {
+        let index = self.waiters.binary_search_by_key(&key, |(key, _)| *key).ok()?;
+        self.waiters.remove(index).map(|(_, waiter)| waiter)
     }
 
-    pub fn into_sessions(self) -> impl Iterator<Item = SessionId> {
+    pub fn into_sessions(self) -> impl Iterator<Item = NetworkSessionId> {
         self.connections.into_keys()
     }
 }
 
-impl Coordinator {
+impl SimulatedCoordinator {
     /// Builds the leader's actor tree when this coordinator starts to lead a term, and drops the
     /// tree when the leadership ends.
-    pub(super) fn follow_leadership(&mut self, world: &mut World) {
-        let term = self.raft.leads().then(|| self.raft.term());
-        if let Some(reign) = self.reign()
-            && term != Some(reign)
+    pub(super) fn update_leadership(&mut self, world: &mut World) {
+        let term = self.raft.is_leader().then(|| self.raft.term());
+        if let Some(leader_term) = self.leader_term()
+            && term != Some(leader_term)
         {
             self.step_down(world);
         }
 
         let is_settled =
             self.process.as_ref().is_some_and(|process| Some(process.applied.term) == term);
-        if let Some(term) = term.filter(|_| is_settled && self.reign().is_none()) {
-            self.take_office(world, term);
+        if let Some(term) = term.filter(|_| is_settled && self.leader_term().is_none()) {
+            self.become_leader(world, term);
         }
     }
 
-    pub(super) fn now(&self, world: &World) -> Now {
-        Now { time: self.wall(world), ms: self.clock_ms(world) }
+    pub(super) fn now(&self, world: &World) -> LeaderTime {
+        LeaderTime { time: self.wall_clock(world), ms: self.clock_ms(world) }
     }
 
-    fn take_office(&mut self, world: &mut World, term: u64) {
+    fn become_leader(&mut self, world: &mut World, term: u64) {
         let mut now = self.now(world);
         let Some(process) = &mut self.process else { return };
 
-        if let Some(book) = &world.book {
-            process.cluster = book.state(process.applied.index);
+        if let Some(shared_state) = &world.book {
+            process.cluster = shared_state.state(process.applied.index);
         }
         // Another coordinator may briefly be ahead in the shared state; wait until this one has
         // caught up.
@@ -181,44 +183,44 @@ impl Coordinator {
 
         world.counts.leaderships += 1;
         let lease_ms = world.scenario.cluster.lease_ms;
-        if world.is_sabotaged(Sabotage::TrustNoLease) {
+        if world.has_bug(Sabotage::TrustNoLease) {
             now.ms = now.ms.saturating_sub(3 * lease_ms);
         }
 
         let pools: Vec<PoolKey> = cluster.all_pools().map(|pool| pool.key).collect();
-        process.leader = Some(Leader {
+        process.leader = Some(LeaderState {
             term,
             waiters: VecDeque::new(),
             hosts: Hosts::new(now, lease_ms, cluster),
             connections: BTreeMap::new(),
             connected: BTreeMap::new(),
-            asked: BTreeMap::new(),
-            groups: BTreeMap::new(),
+            probes: BTreeMap::new(),
+            pool_actors: BTreeMap::new(),
             next_generation: 1,
-            news: VecDeque::new(),
+            pending_events: VecDeque::new(),
             due_proposed: 0,
             due_timer_ms: None,
             files: DistributionPlan::default(),
-            scaling: Scaling::default(),
+            scaling: AutoscalePoller::default(),
         });
 
         world.note(self.source(), "leads", &term.to_le_bytes(), || format!("term {term}"));
         for pool in pools {
-            self.build_group(world, pool);
+            self.start_pool_actor(world, pool);
         }
 
-        self.tree_timer(world, TICK_MS, Timer::Tick);
-        self.tree_timer(world, CHECK_MS, Timer::Check);
+        self.set_leader_timer(world, TICK_MS, LeaderTimer::Tick);
+        self.set_leader_timer(world, PLAN_INTERVAL_MS, LeaderTimer::Check);
         let is_first = world.counts.leaderships == 1;
         if world.scenario.pool.formula.is_some()
-            && (is_first || !world.is_sabotaged(Sabotage::ForgetFormulas))
+            && (is_first || !world.has_bug(Sabotage::ForgetFormulas))
         {
-            self.look_at_formulas(world);
+            self.evaluate_formulas(world);
         }
 
         self.decide(world, Hosts::allocate);
-        self.look_what_is_due(world);
-        self.look_at_requests(world);
+        self.propose_due_commands(world);
+        self.process_requests(world);
     }
 
     fn step_down(&mut self, world: &mut World) {
@@ -230,8 +232,8 @@ impl Coordinator {
         }
         // Client changes are resent to the next leader; the pending proposals of the leader's own
         // actors are discarded.
-        process.gathered.clear();
-        process.front.deposed();
+        process.pending_commands.clear();
+        process.client_requests.on_step_down();
 
         world.counts.depositions += 1;
         world.note(self.source(), "deposed", &leader.term.to_le_bytes(), || {
@@ -252,7 +254,7 @@ impl Coordinator {
             DeallocationOption::TaskCompletion
         };
 
-        let Some((cluster, _)) = self.led() else { return };
+        let Some((cluster, _)) = self.leader_mut() else { return };
         let host = cluster.host_by_peer(&peer(host.into()).to_string()).map(|host| host.key);
         let node = host.and_then(|host| cluster.nodes_on_host(host).next());
         let Some((node, pool)) = node.and_then(|node| Some((node, cluster.pool(node.pool)?)))
@@ -267,49 +269,53 @@ impl Coordinator {
         self.propose(world, account, action, Waiter::Nobody);
     }
 
-    pub(super) fn tree_timer(&self, world: &mut World, delay_ms: u64, timer: Timer) {
-        if let Some(term) = self.reign() {
-            self.timer(world, delay_ms, MemberTimer::Tree { term, timer });
+    pub(super) fn set_leader_timer(&self, world: &mut World, delay_ms: u64, timer: LeaderTimer) {
+        if let Some(term) = self.leader_term() {
+            self.timer(world, delay_ms, CoordinatorTimer::Tree { term, timer });
         }
     }
 
-    pub(super) fn on_tree_timer(&mut self, world: &mut World, timer: Timer) {
+    pub(super) fn on_leader_timer(&mut self, world: &mut World, timer: LeaderTimer) {
         match timer {
-            Timer::Tick => {
+            LeaderTimer::Tick => {
                 self.decide(world, Hosts::on_tick);
-                self.tree_timer(world, TICK_MS, Timer::Tick);
+                self.set_leader_timer(world, TICK_MS, LeaderTimer::Tick);
             }
-            Timer::Check => {
-                let pools =
-                    self.led().map(|(_, leader)| leader.groups.keys().copied().collect::<Vec<_>>());
+            LeaderTimer::Check => {
+                let pools = self
+                    .leader_mut()
+                    .map(|(_, leader)| leader.pool_actors.keys().copied().collect::<Vec<_>>());
                 pools.into_iter().flatten().for_each(|pool| self.wake(world, pool));
-                self.tree_timer(world, CHECK_MS, Timer::Check);
+                self.set_leader_timer(world, PLAN_INTERVAL_MS, LeaderTimer::Check);
             }
-            Timer::News => {
-                let came = self.led().and_then(|(_, leader)| leader.news.pop_front());
-                if let Some(came) = came {
-                    self.hear(world, &came.events);
+            LeaderTimer::News => {
+                let applied_entry =
+                    self.leader_mut().and_then(|(_, leader)| leader.pending_events.pop_front());
+                if let Some(applied_entry) = applied_entry {
+                    self.on_events(world, &applied_entry.events);
                 }
-                self.await_news(world);
+                self.schedule_events(world);
             }
-            Timer::Group { pool, generation, work } => {
-                self.on_group_work(world, pool, generation, work)
+            LeaderTimer::Group { pool, generation, work } => {
+                self.on_pool_work(world, pool, generation, work)
             }
-            Timer::Launch { session, node, attempts } => {
-                if let Some(message) = self.chunk(world, node, &attempts) {
-                    self.say(world, session, message);
+            LeaderTimer::Launch { session, node, attempts } => {
+                if let Some(message) = self.launch_message(world, node, &attempts) {
+                    self.send_to_host(world, session, message);
                 }
             }
-            Timer::Unanswered(session) => self.probed(world, session),
-            Timer::Up(session) => self.up(world, session),
-            Timer::End(session) => self.end(world, session),
-            Timer::Acknowledge(session) => self.acknowledge(world, session, self.clock_ms(world)),
-            Timer::Formulas => self.look_at_formulas(world),
-            Timer::Due => {
-                if let Some((_, leader)) = self.led() {
+            LeaderTimer::Unanswered(session) => self.on_probe_done(world, session),
+            LeaderTimer::Up(session) => self.activate_session(world, session),
+            LeaderTimer::End(session) => self.end_session(world, session),
+            LeaderTimer::Acknowledge(session) => {
+                self.acknowledge(world, session, self.clock_ms(world))
+            }
+            LeaderTimer::Formulas => self.evaluate_formulas(world),
+            LeaderTimer::Due => {
+                if let Some((_, leader)) = self.leader_mut() {
                     leader.due_timer_ms = None;
                 }
-                self.look_what_is_due(world);
+                self.propose_due_commands(world);
             }
         }
     }
@@ -330,33 +336,34 @@ impl Coordinator {
         if !matches!(waiter, Waiter::Nobody) {
             leader.waiters.push_back((key, waiter));
         }
-        process.gathered.push(Command { account, key, action });
+        process.pending_commands.push(Command { account, key, action });
         self.begin_entry(world);
     }
 
     pub(super) fn answer(&mut self, world: &mut World, waiter: Waiter, reply: Reply) {
         match waiter {
             Waiter::Nobody => {}
-            Waiter::Client(request) => front::answer_change(world, request, reply),
-            Waiter::Handshake(session) => self.replied(world, session, reply),
+            Waiter::Client(request) => client_requests::answer_change(world, request, reply),
+            Waiter::Handshake(session) => self.on_handshake_reply(world, session, reply),
             // The leader acknowledges a report even if the state machine refused the report: a
             // resend would change nothing.
-            Waiter::Report(session, number) => self.durable(world, session, number),
+            Waiter::Report(session, number) => self.mark_durable(world, session, number),
             Waiter::Hosts(proposal) => {
                 self.decide(world, |core, now, cluster| {
                     core.on_answer(now, cluster, &proposal, true)
                 });
             }
             Waiter::Group { pool, generation, decision } => {
-                let group = self.led().and_then(|(_, leader)| leader.groups.get_mut(&pool));
-                // Ignore answers for an earlier generation of the group.
-                if let Some(group) = group.filter(|group| group.generation == generation) {
-                    group.core.on_answer(&decision);
+                let actor =
+                    self.leader_mut().and_then(|(_, leader)| leader.pool_actors.get_mut(&pool));
+                // Ignore answers for an earlier generation of the pool's actor.
+                if let Some(actor) = actor.filter(|actor| actor.generation == generation) {
+                    actor.core.on_answer(&decision);
                     self.wake(world, pool);
                 }
             }
             Waiter::Due => {
-                if let Some((_, leader)) = self.led() {
+                if let Some((_, leader)) = self.leader_mut() {
                     leader.due_proposed -= 1;
                 }
             }
@@ -367,52 +374,54 @@ impl Coordinator {
 
     /// Delivers an entry's events to the actors, at once or after a short delay. The state may have
     /// advanced by then.
-    pub(super) fn news(&mut self, world: &mut World, came: &Arc<AppliedEntry>) {
-        let Some((_, leader)) = self.led() else { return };
-        if came.events.is_empty() {
+    pub(super) fn deliver_events(&mut self, world: &mut World, applied_entry: &Arc<AppliedEntry>) {
+        let Some((_, leader)) = self.leader_mut() else { return };
+        if applied_entry.events.is_empty() {
             return;
         }
-        if leader.news.is_empty() && world.chance.coin() {
-            return self.hear(world, &came.events);
+        if leader.pending_events.is_empty() && world.chance.coin() {
+            return self.on_events(world, &applied_entry.events);
         }
 
-        let Some((_, leader)) = self.led() else { return };
-        leader.news.push_back(Arc::clone(came));
-        if leader.news.len() == 1 {
-            self.await_news(world);
-        }
-    }
-
-    fn await_news(&mut self, world: &mut World) {
-        if self.led().is_some_and(|(_, leader)| !leader.news.is_empty()) {
-            let delay_ms = world.chance.between(0, NEWS_MS);
-            self.tree_timer(world, delay_ms, Timer::News);
+        let Some((_, leader)) = self.leader_mut() else { return };
+        leader.pending_events.push_back(Arc::clone(applied_entry));
+        if leader.pending_events.len() == 1 {
+            self.schedule_events(world);
         }
     }
 
-    fn hear(&mut self, world: &mut World, events: &[News]) {
+    fn schedule_events(&mut self, world: &mut World) {
+        if self.leader_mut().is_some_and(|(_, leader)| !leader.pending_events.is_empty()) {
+            let delay_ms = world.chance.between(0, EVENT_DELAY_MAX_MS);
+            self.set_leader_timer(world, delay_ms, LeaderTimer::News);
+        }
+    }
+
+    fn on_events(&mut self, world: &mut World, events: &[StateEvent]) {
         for event in events {
             match event {
-                News::PoolAdded(pool) => self.build_group(world, *pool),
-                News::PoolRemoved(pool) => {
-                    if let Some((_, leader)) = self.led() {
-                        leader.groups.remove(pool);
+                StateEvent::PoolAdded(pool) => self.start_pool_actor(world, *pool),
+                StateEvent::PoolRemoved(pool) => {
+                    if let Some((_, leader)) = self.leader_mut() {
+                        leader.pool_actors.remove(pool);
                     }
                 }
-                News::PoolChanged(pool) | News::Dispatch(pool) => self.wake(world, *pool),
-                News::NodeFreed { pool, node } => {
-                    if let Some(group) =
-                        self.led().and_then(|(_, leader)| leader.groups.get_mut(pool))
+                StateEvent::PoolChanged(pool) | StateEvent::Dispatch(pool) => {
+                    self.wake(world, *pool)
+                }
+                StateEvent::NodeFreed { pool, node } => {
+                    if let Some(actor) =
+                        self.leader_mut().and_then(|(_, leader)| leader.pool_actors.get_mut(pool))
                     {
-                        group.core.on_node_changed(*node);
+                        actor.core.on_node_changed(*node);
                     }
                     self.wake(world, *pool);
                 }
-                News::NodeRemoved { pool, node } => {
-                    if let Some(group) =
-                        self.led().and_then(|(_, leader)| leader.groups.get_mut(pool))
+                StateEvent::NodeRemoved { pool, node } => {
+                    if let Some(actor) =
+                        self.leader_mut().and_then(|(_, leader)| leader.pool_actors.get_mut(pool))
                     {
-                        group.core.on_node_gone(*node);
+                        actor.core.on_node_gone(*node);
                     }
                 }
                 _ => {}
@@ -425,56 +434,71 @@ impl Coordinator {
     // ---- hosts ----
 
     /// Calls `decide` on the [`Hosts`] core and carries out the resulting effects.
-    pub(super) fn decide<D: IntoIterator<Item = Effect>>(
+    pub(super) fn decide<D: IntoIterator<Item = HostsEffect>>(
         &mut self,
         world: &mut World,
-        decide: impl FnOnce(&mut Hosts, Now, &Cluster) -> D,
+        decide: impl FnOnce(&mut Hosts, LeaderTime, &Cluster) -> D,
     ) {
         let now = self.now(world);
-        let Some((cluster, leader)) = self.led() else { return };
+        let Some((cluster, leader)) = self.leader_mut() else { return };
         for effect in decide(&mut leader.hosts, now, cluster) {
-            self.carry_out(world, effect);
+            self.apply_effect(world, effect);
         }
     }
 
-    pub(super) fn carry_out(&mut self, world: &mut World, effect: Effect) {
+    pub(super) fn apply_effect(&mut self, world: &mut World, effect: HostsEffect) {
         match effect {
-            Effect::Say { session, message } => self.say(world, SessionId(session), message),
-            Effect::Launch { session, node, attempts } => {
-                let read_ms = world.chance.between(0, READ_MS);
-                let launch = Timer::Launch { session: SessionId(session), node, attempts };
-                self.tree_timer(world, read_ms, launch);
+            HostsEffect::Say { session, message } => {
+                self.send_to_host(world, NetworkSessionId(session), message)
             }
-            Effect::Grant { session, node } => {
-                let grant = self.led().and_then(|(cluster, _)| parcel::grant(world, cluster, node));
+            HostsEffect::Launch { session, node, attempts } => {
+                let read_ms = world.chance.between(0, READ_DELAY_MAX_MS);
+                let launch =
+                    LeaderTimer::Launch { session: NetworkSessionId(session), node, attempts };
+                self.set_leader_timer(world, read_ms, launch);
+            }
+            HostsEffect::Grant { session, node } => {
+                let grant = self
+                    .leader_mut()
+                    .and_then(|(cluster, _)| launch_batch::node_grant(world, cluster, node));
                 if let Some(grant) = grant {
-                    self.say(world, SessionId(session), LeaderMessage::Grant(grant.into()));
+                    self.send_to_host(
+                        world,
+                        NetworkSessionId(session),
+                        LeaderMessage::Grant(grant.into()),
+                    );
                 }
             }
-            Effect::Reboot { session, node, asked } => {
-                let grant = self.led().and_then(|(cluster, _)| parcel::grant(world, cluster, node));
+            HostsEffect::Reboot { session, node, asked } => {
+                let grant = self
+                    .leader_mut()
+                    .and_then(|(cluster, _)| launch_batch::node_grant(world, cluster, node));
                 if let Some(grant) = grant {
-                    self.say(
+                    self.send_to_host(
                         world,
-                        SessionId(session),
+                        NetworkSessionId(session),
                         LeaderMessage::Reboot { grant: grant.into(), asked },
                     );
                 }
             }
-            Effect::End { session } => self.end_soon(world, SessionId(session)),
-            Effect::Level { pool, node, slots } => {
-                let group = self.led().and_then(|(_, leader)| leader.groups.get_mut(&pool));
-                let Some(group) = group else { return };
+            HostsEffect::End { session } => {
+                self.schedule_session_end(world, NetworkSessionId(session))
+            }
+            HostsEffect::Level { pool, node, slots } => {
+                let actor =
+                    self.leader_mut().and_then(|(_, leader)| leader.pool_actors.get_mut(&pool));
+                let Some(actor) = actor else { return };
                 match slots {
-                    Some(slots) => group.core.on_ask(node, slots),
-                    None => return group.core.on_node_gone(node),
+                    Some(slots) => actor.core.on_slot_request(node, slots),
+                    None => return actor.core.on_node_gone(node),
                 }
                 self.wake(world, pool);
             }
-            Effect::Propose(Proposal::HostLost { .. })
-                if world.is_sabotaged(Sabotage::ForgetHostLoss) => {}
-            Effect::Propose(proposal) => {
-                world.counts.hosts_lost += u64::from(matches!(proposal, Proposal::HostLost { .. }));
+            HostsEffect::Propose(HostsProposal::HostLost { .. })
+                if world.has_bug(Sabotage::ForgetHostLoss) => {}
+            HostsEffect::Propose(proposal) => {
+                world.counts.hosts_lost +=
+                    u64::from(matches!(proposal, HostsProposal::HostLost { .. }));
                 let mut actions = proposal.actions();
                 let last = actions.pop();
                 for action in actions {
@@ -489,151 +513,162 @@ impl Coordinator {
 
     // ---- pools ----
 
-    /// Drops every pool's actor group and rebuilds it from the state.
+    /// Drops every pool's actor and rebuilds it from the state.
     pub fn restart_groups(&mut self, world: &mut World) {
         let pools: Vec<PoolKey> = self
-            .led()
-            .map(|(_, leader)| leader.groups.keys().copied().collect())
+            .leader_mut()
+            .map(|(_, leader)| leader.pool_actors.keys().copied().collect())
             .unwrap_or_default();
         for pool in pools {
-            self.build_group(world, pool);
+            self.start_pool_actor(world, pool);
         }
     }
 
-    fn build_group(&mut self, world: &mut World, pool: PoolKey) {
-        let Some((_, leader)) = self.led() else { return };
+    fn start_pool_actor(&mut self, world: &mut World, pool: PoolKey) {
+        let Some((_, leader)) = self.leader_mut() else { return };
         let generation = leader.next_generation;
         leader.next_generation += 1;
-        let group = PoolGroup { generation, core: Group::new(pool) };
-        leader.groups.insert(pool, group);
-        self.decide(world, |core, _, cluster| core.levels_of(cluster, pool));
+        let actor = SimulatedPoolActor { generation, core: PoolScheduler::new(pool) };
+        leader.pool_actors.insert(pool, actor);
+        self.decide(world, |core, _, cluster| core.slot_requests_of(cluster, pool));
         self.wake(world, pool);
     }
 
     fn wake(&mut self, world: &mut World, pool: PoolKey) {
         let now = self.now(world);
-        let group = self.led().and_then(|(_, leader)| leader.groups.get_mut(&pool));
-        if let Some(group) = group
-            && group.core.wake()
+        let actor = self.leader_mut().and_then(|(_, leader)| leader.pool_actors.get_mut(&pool));
+        if let Some(actor) = actor
+            && actor.core.wake()
         {
-            let generation = group.generation;
-            let pause_ms = group.core.pause_ms(now);
-            self.tree_timer(
+            let generation = actor.generation;
+            let pause_ms = actor.core.pause_ms(now);
+            self.set_leader_timer(
                 world,
                 pause_ms,
-                Timer::Group { pool, generation, work: GroupWork::Plan },
+                LeaderTimer::Group { pool, generation, work: PoolWork::Plan },
             );
         }
     }
 
-    fn on_group_work(
-        &mut self,
-        world: &mut World,
-        pool: PoolKey,
-        generation: u64,
-        work: GroupWork,
-    ) {
+    fn on_pool_work(&mut self, world: &mut World, pool: PoolKey, generation: u64, work: PoolWork) {
         let now = self.now(world);
-        let Some((cluster, leader)) = self.led() else { return };
-        // Ignore work for an earlier generation of the group.
-        let group = leader.groups.get_mut(&pool).filter(|group| group.generation == generation);
-        let Some(group) = group else { return };
+        let Some((cluster, leader)) = self.leader_mut() else { return };
+        // Ignore work for an earlier generation of the pool's actor.
+        let actor =
+            leader.pool_actors.get_mut(&pool).filter(|actor| actor.generation == generation);
+        let Some(actor) = actor else { return };
 
         let plan = match work {
-            GroupWork::Plan => group.core.plan(now, cluster, &leader.files),
-            GroupWork::Found(tasks) => {
+            PoolWork::Plan => actor.core.plan(now, cluster, &leader.files),
+            PoolWork::Found(tasks) => {
                 let takes_file = |task: TaskKey| {
                     let job = cluster.job(cluster.task(task)?.job)?;
-                    Some(job_named(&world.scenario, &job.id.to_string()).file_mib > 0)
+                    Some(find_job(&world.scenario, &job.id.to_string()).file_mib > 0)
                 };
                 let length = u64::from(world.scenario.file_mib()) << 20;
-                let file: Arc<[Input]> = [Input { content: FILE, length }].into();
+                let file: Arc<[InputFile]> = [InputFile { content: FILE, length }].into();
                 let found = tasks.into_iter().map(|task| match takes_file(task) {
                     Some(true) => (task, Arc::clone(&file)),
                     _ => (task, [].into()),
                 });
-                Some(group.core.on_found(now, cluster, &leader.files, found.collect()))
+                Some(actor.core.on_inputs_found(now, cluster, &leader.files, found.collect()))
             }
-            GroupWork::LookAgain => {
-                group.core.on_look_again();
+            PoolWork::LookAgain => {
+                actor.core.on_recheck_timer();
                 return self.wake(world, pool);
             }
         };
 
         if let Some(plan) = plan {
-            self.follow_plan(world, pool, generation, plan);
+            self.apply_plan(world, pool, generation, plan);
         }
     }
 
-    fn follow_plan(&mut self, world: &mut World, pool: PoolKey, generation: u64, plan: Plan) {
-        let (decisions, is_to_look_again) = match plan {
-            Plan::LookUp(tasks) => {
-                let read_ms = world.chance.between(0, READ_MS);
-                let work = GroupWork::Found(tasks);
-                return self.tree_timer(world, read_ms, Timer::Group { pool, generation, work });
+    fn apply_plan(&mut self, world: &mut World, pool: PoolKey, generation: u64, plan: NextAction) {
+        let (decisions, needs_recheck) = match plan {
+            NextAction::LookUp(tasks) => {
+                let read_ms = world.chance.between(0, READ_DELAY_MAX_MS);
+                let work = PoolWork::Found(tasks);
+                return self.set_leader_timer(
+                    world,
+                    read_ms,
+                    LeaderTimer::Group { pool, generation, work },
+                );
             }
-            Plan::Do { decisions, is_to_look_again } => (decisions, is_to_look_again),
+            NextAction::Do { decisions, is_to_look_again: needs_recheck } => {
+                (decisions, needs_recheck)
+            }
         };
 
-        if is_to_look_again {
-            let work = GroupWork::LookAgain;
-            self.tree_timer(world, Group::LOOK_AGAIN_MS, Timer::Group { pool, generation, work });
+        if needs_recheck {
+            let work = PoolWork::LookAgain;
+            self.set_leader_timer(
+                world,
+                PoolScheduler::LOOK_AGAIN_MS,
+                LeaderTimer::Group { pool, generation, work },
+            );
         }
 
         if decisions.is_empty()
-            && world.is_sabotaged(Sabotage::TakeWhateverFits)
-            && let Some((account, action)) =
-                self.led().and_then(|(cluster, _)| crate::sabotage::whatever_fits(cluster, pool))
+            && world.has_bug(Sabotage::TakeWhateverFits)
+            && let Some((account, action)) = self
+                .leader_mut()
+                .and_then(|(cluster, _)| crate::planted_bugs::assign_first_fit(cluster, pool))
         {
             self.propose(world, account, action, Waiter::Nobody);
         }
 
         for decision in decisions {
             match &decision {
-                Decision::MakeRoom { .. } if world.is_sabotaged(Sabotage::MakeNoRoom) => continue,
-                Decision::Preempt { attempts, .. } | Decision::MakeRoom { attempts, .. } => {
+                DispatchDecision::MakeRoom { .. } if world.has_bug(Sabotage::MakeNoRoom) => {
+                    continue;
+                }
+                DispatchDecision::Preempt { attempts, .. }
+                | DispatchDecision::MakeRoom { attempts, .. } => {
                     world.counts.put_back += attempts.len() as u64
                 }
-                Decision::Evict { .. } => world.counts.put_back += 1,
-                Decision::Recall { node, attempts } => {
+                DispatchDecision::Evict { .. } => world.counts.put_back += 1,
+                DispatchDecision::Recall { node, attempts } => {
                     world.counts.asked_back += attempts.len() as u64;
                     let node = *node;
                     let attempts = attempts.clone();
                     let message = LeaderMessage::Recall { node, attempts };
-                    self.decide(world, |core, _, cluster| core.tell(cluster, node, message));
+                    self.decide(world, |core, _, cluster| {
+                        core.send_to_node(cluster, node, message)
+                    });
                     continue;
                 }
-                Decision::Assign { .. }
-                | Decision::AssignGang { .. }
-                | Decision::AssignParts { .. } => {}
+                DispatchDecision::Assign { .. }
+                | DispatchDecision::AssignGang { .. }
+                | DispatchDecision::AssignParts { .. } => {}
             }
 
-            let command = self.led().and_then(|(cluster, _)| decision.command(cluster));
+            let command = self.leader_mut().and_then(|(cluster, _)| decision.command(cluster));
             let waiter = Waiter::Group { pool, generation, decision };
             match command {
                 Some((account, action)) => self.propose(world, account, action, waiter),
-                None => self.answer(world, waiter, Ok(Outcome::Done)),
+                None => self.answer(world, waiter, Ok(CommandOutcome::Done)),
             }
         }
     }
 
     /// Builds the message that tells a node's host to start these attempts.
-    pub(super) fn chunk(
+    pub(super) fn launch_message(
         &self,
         world: &World,
         node: NodeKey,
         attempts: &[AttemptRef],
     ) -> Option<LeaderMessage> {
         let (_, cluster) = self.replica()?;
-        parcel::launch(cluster, |key| self.disk.row(world, key), node, attempts)
+        launch_batch::launch_message(cluster, |key| self.disk.row(world, key), node, attempts)
     }
 
     // ---- due commands ----
 
-    fn look_at_formulas(&mut self, world: &mut World) {
-        let now = self.wall(world);
-        let Some((cluster, leader)) = self.led() else { return };
-        let due = leader.scaling.look(now, cluster);
+    fn evaluate_formulas(&mut self, world: &mut World) {
+        let now = self.wall_clock(world);
+        let Some((cluster, leader)) = self.leader_mut() else { return };
+        let due = leader.scaling.poll(now, cluster);
         let mut actions: Vec<Action> =
             due.formulas.iter().filter_map(|formula| formula.run()).collect();
 
@@ -646,31 +681,31 @@ impl Coordinator {
                     break;
                 }
             }
-            actions.extend(counted(cluster, &sums, None));
+            actions.extend(sample_commands(cluster, &sums, None));
         }
 
         for action in actions {
             self.propose(world, keys::CLUSTER, action, Waiter::Nobody);
         }
-        self.tree_timer(world, LOOK_EVERY_MS, Timer::Formulas);
+        self.set_leader_timer(world, POLL_INTERVAL_MS, LeaderTimer::Formulas);
     }
 
     /// Proposes all due commands, or sets a timer for the next one if none is due.
-    pub(super) fn look_what_is_due(&mut self, world: &mut World) {
-        let now = self.wall(world);
+    pub(super) fn propose_due_commands(&mut self, world: &mut World) {
+        let now = self.wall_clock(world);
         let now_ms = world.now_ms();
-        let Some((cluster, leader)) = self.led() else { return };
+        let Some((cluster, leader)) = self.leader_mut() else { return };
         if leader.due_proposed > 0 {
             return; // Applying their entry calls this function again.
         }
 
-        let commands = due::commands(now, cluster);
+        let commands = due_commands::commands(now, cluster);
         leader.due_proposed = commands.len();
-        if let (true, Some(next)) = (commands.is_empty(), due::next(cluster)) {
+        if let (true, Some(next)) = (commands.is_empty(), due_commands::next_deadline(cluster)) {
             let delay_ms = next.since_ms(now).max(1);
             if leader.due_timer_ms.is_none_or(|timer_ms| now_ms + delay_ms < timer_ms) {
                 leader.due_timer_ms = Some(now_ms + delay_ms);
-                self.tree_timer(world, delay_ms, Timer::Due);
+                self.set_leader_timer(world, delay_ms, LeaderTimer::Due);
             }
         }
 

@@ -33,7 +33,7 @@ pub struct LogPosition {
 }
 
 #[derive(Debug)]
-pub struct Entry {
+pub struct SimulatedLogEntry {
     pub place: LogPosition,
     pub now: Timestamp,
     pub commands: Vec<Command>,
@@ -42,13 +42,13 @@ pub struct Entry {
 /// A Raft message. `round_ms` is the send time by the leader's clock, which followers echo in their
 /// replies.
 #[derive(Debug, Clone)]
-pub enum Word {
+pub enum RaftMessage {
     /// A vote request, with the last position of the candidate's log.
     Ask(LogPosition),
     Vote,
     Append {
         before: LogPosition,
-        entries: Vec<Arc<Entry>>,
+        entries: Vec<Arc<SimulatedLogEntry>>,
         committed: u64,
         round_ms: u64,
     },
@@ -69,49 +69,49 @@ pub enum Word {
     Admit,
 }
 
-impl Word {
+impl RaftMessage {
     pub fn kind(&self) -> &'static str {
         match self {
-            Word::Ask(_) => "ask-for-vote",
-            Word::Vote => "vote",
-            Word::Append { .. } => "append",
-            Word::Stored { .. } => "stored",
-            Word::Gap { .. } => "gap",
-            Word::Admit => "admit",
+            RaftMessage::Ask(_) => "ask-for-vote",
+            RaftMessage::Vote => "vote",
+            RaftMessage::Append { .. } => "append",
+            RaftMessage::Stored { .. } => "stored",
+            RaftMessage::Gap { .. } => "gap",
+            RaftMessage::Admit => "admit",
         }
     }
 }
 
 #[derive(Debug, Clone)]
-pub struct Letter {
+pub struct RaftEnvelope {
     pub from: u32,
     pub term: u64,
-    pub word: Word,
+    pub word: RaftMessage,
 }
 
 /// Outgoing messages, each with its recipient.
-pub type Words = Vec<(u32, Word)>;
+pub type OutgoingMessages = Vec<(u32, RaftMessage)>;
 
 #[derive(Debug, Default)]
-struct Log {
+struct SimulatedLog {
     /// The position of the last purged entry.
     base: LogPosition,
-    entries: VecDeque<Arc<Entry>>,
+    entries: VecDeque<Arc<SimulatedLogEntry>>,
     /// The index of the last entry on stable storage.
     synced: u64,
 }
 
-impl Log {
+impl SimulatedLog {
     fn last(&self) -> LogPosition {
         self.entries.back().map_or(self.base, |entry| entry.place)
     }
 
-    fn get(&self, index: u64) -> Option<&Arc<Entry>> {
-        let at = index.checked_sub(self.base.index + 1)?;
-        self.entries.get(usize::try_from(at).ok()?)
+    fn get(&self, index: u64) -> Option<&Arc<SimulatedLogEntry>> {
+        let offset = index.checked_sub(self.base.index + 1)?;
+        self.entries.get(usize::try_from(offset).ok()?)
     }
 
-    fn place(&self, index: u64) -> Option<LogPosition> {
+    fn position(&self, index: u64) -> Option<LogPosition> {
         if index == self.base.index {
             Some(self.base)
         } else {
@@ -127,7 +127,7 @@ impl Log {
 }
 
 #[derive(Debug, Default)]
-struct Follower {
+struct FollowerProgress {
     /// The index of the next entry to send. Entries between `stored` and `next` may be in flight.
     next: u64,
     stored: u64,
@@ -140,15 +140,15 @@ struct Follower {
     learns_up_to: Option<u64>,
 }
 
-impl Follower {
+impl FollowerProgress {
     /// Returns the progress that counts towards a majority: `reached` for a voter, 0 for a learner.
-    fn counts(&self, reached: u64) -> u64 {
+    fn quorum_value(&self, reached: u64) -> u64 {
         if self.learns_up_to.is_some() { 0 } else { reached }
     }
 }
 
 #[derive(Debug)]
-enum Role {
+enum SimulatedRaftRole {
     Follower {
         leader: Option<u32>,
         /// The last index at which this log is known to match the leader's.
@@ -156,67 +156,68 @@ enum Role {
         round_ms: u64,
     },
     Candidate(BTreeSet<u32>),
-    Leader(BTreeMap<u32, Follower>),
+    Leader(BTreeMap<u32, FollowerProgress>),
 }
 
-const ALONE: Role = Role::Follower { leader: None, matching: 0, round_ms: 0 };
+const LEADERLESS: SimulatedRaftRole =
+    SimulatedRaftRole::Follower { leader: None, matching: 0, round_ms: 0 };
 
 #[derive(Debug)]
-pub struct Raft {
+pub struct SimulatedRaft {
     me: u32,
     size: u32,
     term: u64,
-    voted: Option<u32>,
-    log: Log,
+    voted_for: Option<u32>,
+    log: SimulatedLog,
     committed: u64,
-    role: Role,
+    role: SimulatedRaftRole,
     /// When a leader was last heard of, by this member's clock.
     heard_ms: Option<u64>,
     /// Whether this member is a learner: it has lost its disk and must not vote.
-    learns: bool,
+    is_learner: bool,
     /// Whether this member has the planted bug of acknowledging entries before they are synced.
-    pub boasts: bool,
+    pub acks_before_sync: bool,
 }
 
-impl Raft {
-    pub fn new(me: u32, size: u32) -> Raft {
-        Raft {
+impl SimulatedRaft {
+    pub fn new(me: u32, size: u32) -> SimulatedRaft {
+        SimulatedRaft {
             me,
             size,
             term: 0,
-            voted: None,
-            log: Log::default(),
+            voted_for: None,
+            log: SimulatedLog::default(),
             committed: 0,
-            role: ALONE,
+            role: LEADERLESS,
             heard_ms: None,
-            learns: false,
-            boasts: false,
+            is_learner: false,
+            acks_before_sync: false,
         }
     }
 
-    /// Like [`Raft::new`], for a member that has lost its disk.
-    pub fn learner(me: u32, size: u32) -> Raft {
-        Raft { learns: true, ..Raft::new(me, size) }
+    /// Like [`SimulatedRaft::new`], for a member that has lost its disk.
+    pub fn learner(me: u32, size: u32) -> SimulatedRaft {
+        SimulatedRaft { is_learner: true, ..SimulatedRaft::new(me, size) }
     }
 
-    pub fn votes(&self) -> bool {
-        !self.learns
+    pub fn is_voter(&self) -> bool {
+        !self.is_learner
     }
 
     pub fn term(&self) -> u64 {
         self.term
     }
 
-    pub fn leads(&self) -> bool {
-        matches!(self.role, Role::Leader(_))
+    pub fn is_leader(&self) -> bool {
+        matches!(self.role, SimulatedRaftRole::Leader(_))
     }
 
     /// Returns the leader, if this member knows it.
     pub fn leader(&self) -> Option<u32> {
         match &self.role {
-            Role::Follower { leader, .. } => *leader,
-            Role::Candidate(_) => None,
-            Role::Leader(_) => Some(self.me),
+            SimulatedRaftRole::Follower { leader, .. } => *leader,
+            SimulatedRaftRole::Candidate(_) => None,
+            SimulatedRaftRole::Leader(_) => Some(self.me),
         }
     }
 
@@ -226,7 +227,7 @@ impl Raft {
 
     /// Returns the entry if it is committed, synced locally, and not purged. The local sync keeps
     /// the rows from getting ahead of the log on the same disk.
-    pub fn entry(&self, index: u64) -> Option<Arc<Entry>> {
+    pub fn entry(&self, index: u64) -> Option<Arc<SimulatedLogEntry>> {
         (index <= self.committed.min(self.log.synced))
             .then(|| self.log.get(index).cloned())
             .flatten()
@@ -234,13 +235,13 @@ impl Raft {
 
     /// Returns the position of entry `index`, or of the last purged entry if the log does not have
     /// `index`.
-    pub fn place(&self, index: u64) -> LogPosition {
-        self.log.place(index).unwrap_or(self.log.base)
+    pub fn position(&self, index: u64) -> LogPosition {
+        self.log.position(index).unwrap_or(self.log.base)
     }
 
     /// Returns the position of the last entry on stable storage.
     pub fn stored(&self) -> LogPosition {
-        self.place(self.log.synced)
+        self.position(self.log.synced)
     }
 
     /// Returns the position of the last entry, if that entry is not synced yet.
@@ -265,14 +266,14 @@ impl Raft {
         }
     }
 
-    /// Simulates a crash that `kept` unsynced entries survive. Afterwards, entries up to `applied`
-    /// are known to be committed.
-    pub fn crash(&mut self, kept: u64, applied: u64) {
-        let left = self.log.synced + kept.min(self.log.last().index - self.log.synced);
-        self.log.truncate(left);
-        self.log.synced = left;
+    /// Simulates a crash that `surviving` unsynced entries survive. Afterwards, entries up to
+    /// `applied` are known to be committed.
+    pub fn crash(&mut self, surviving: u64, applied: u64) {
+        let last_index = self.log.synced + surviving.min(self.log.last().index - self.log.synced);
+        self.log.truncate(last_index);
+        self.log.synced = last_index;
         self.committed = applied;
-        self.role = ALONE;
+        self.role = LEADERLESS;
         self.heard_ms = None;
     }
 
@@ -283,13 +284,12 @@ impl Raft {
 
     /// If member `gone` was this follower's leader, allows an election without waiting for the
     /// timeout, and returns true.
-    pub fn leader_is_gone(&mut self, gone: u32) -> bool {
-        let is_ours =
-            matches!(self.role, Role::Follower { leader: Some(leader), .. } if leader == gone);
-        if is_ours {
+    pub fn on_member_lost(&mut self, gone: u32) -> bool {
+        let was_leader = matches!(self.role, SimulatedRaftRole::Follower { leader: Some(leader), .. } if leader == gone);
+        if was_leader {
             self.heard_ms = None;
         }
-        is_ours
+        was_leader
     }
 
     /// Returns the time since this member last heard from a leader.
@@ -298,71 +298,74 @@ impl Raft {
     }
 
     /// Asks the others for their votes.
-    pub fn campaign(&mut self, now_ms: u64, now: Timestamp) -> Words {
+    pub fn campaign(&mut self, now_ms: u64, now: Timestamp) -> OutgoingMessages {
         self.term += 1;
-        self.voted = Some(self.me);
-        self.role = Role::Candidate(BTreeSet::from([self.me]));
+        self.voted_for = Some(self.me);
+        self.role = SimulatedRaftRole::Candidate(BTreeSet::from([self.me]));
         if self.size == 1 {
-            return self.win(now_ms, now);
+            return self.become_leader(now_ms, now);
         }
 
         let last = self.log.last();
-        self.others().map(|member| (member, Word::Ask(last))).collect()
+        self.peers().map(|member| (member, RaftMessage::Ask(last))).collect()
     }
 
-    fn others(&self) -> impl Iterator<Item = u32> + use<> {
+    fn peers(&self) -> impl Iterator<Item = u32> + use<> {
         let me = self.me;
         (0..self.size).filter(move |member| *member != me)
     }
 
-    fn win(&mut self, now_ms: u64, now: Timestamp) -> Words {
+    fn become_leader(&mut self, now_ms: u64, now: Timestamp) -> OutgoingMessages {
         let next = self.log.last().index + 1;
-        let follower = |member| (member, Follower { next, ..Follower::default() });
-        self.role = Role::Leader(self.others().map(follower).collect());
+        let follower = |member| (member, FollowerProgress { next, ..FollowerProgress::default() });
+        self.role = SimulatedRaftRole::Leader(self.peers().map(follower).collect());
         // Append an empty entry: committing an entry of the new term also commits all earlier
         // entries.
         self.append(now, Vec::new());
-        self.spread(now_ms)
+        self.replicate(now_ms)
     }
 
     /// Gives up leadership, for example because the disk is full.
     pub fn resign(&mut self) {
-        self.role = ALONE;
+        self.role = LEADERLESS;
         self.heard_ms = None;
     }
 
     /// Appends an entry to the leader's log. The caller must then send the messages from
-    /// [`Raft::spread`].
+    /// [`SimulatedRaft::replicate`].
     pub fn append(&mut self, now: Timestamp, commands: Vec<Command>) -> u64 {
         let place = LogPosition { term: self.term, index: self.log.last().index + 1 };
-        self.log.entries.push_back(Arc::new(Entry { place, now, commands }));
+        self.log.entries.push_back(Arc::new(SimulatedLogEntry { place, now, commands }));
         place.index
     }
 
     /// Returns the messages that carry unsent entries to the followers.
-    pub fn spread(&mut self, now_ms: u64) -> Words {
-        self.tell_followers(now_ms, |log, follower| follower.next <= log.last().index)
+    pub fn replicate(&mut self, now_ms: u64) -> OutgoingMessages {
+        self.append_messages(now_ms, |log, follower| follower.next <= log.last().index)
     }
 
     /// Asks the followers to confirm that this member still leads.
-    pub fn round(&mut self, now_ms: u64) -> Words {
-        self.tell_followers(now_ms, |_, _| true)
+    pub fn confirm_leadership(&mut self, now_ms: u64) -> OutgoingMessages {
+        self.append_messages(now_ms, |_, _| true)
     }
 
     /// Returns the heartbeat messages, which resend all unacknowledged entries.
-    pub fn beat(&mut self, now_ms: u64) -> Words {
+    pub fn heartbeat(&mut self, now_ms: u64) -> OutgoingMessages {
         let last = self.log.last().index;
         let committed = self.committed;
-        let Role::Leader(followers) = &mut self.role else { return Vec::new() };
+        let SimulatedRaftRole::Leader(followers) = &mut self.role else { return Vec::new() };
 
         // Rewind only followers that have acknowledged an entry: the logs of the other followers
         // are still unknown.
         let known = followers.values_mut().filter(|follower| follower.stored > 0);
         known.for_each(|follower| follower.next = follower.stored + 1);
 
-        let learns =
-            |follower: &Follower, known| follower.learns_up_to.is_some_and(|up_to| up_to <= known);
-        let ready = |follower: &Follower| learns(follower, committed.min(follower.stored));
+        let is_learning_within = |follower: &FollowerProgress, known| {
+            follower.learns_up_to.is_some_and(|up_to| up_to <= known)
+        };
+        let ready = |follower: &FollowerProgress| {
+            is_learning_within(follower, committed.min(follower.stored))
+        };
         let admitted: Vec<u32> = followers
             .iter()
             .filter(|(_, follower)| ready(follower))
@@ -371,18 +374,25 @@ impl Raft {
 
         if followers
             .values()
-            .any(|follower| follower.learns_up_to.is_some() && !learns(follower, last))
+            .any(|follower| follower.learns_up_to.is_some() && !is_learning_within(follower, last))
         {
             let now = self.log.entries.back().map_or(Timestamp(0), |entry| entry.now);
             self.append(now, Vec::new());
         }
 
-        let words = self.tell_followers(now_ms, |_, _| true);
-        words.into_iter().chain(admitted.into_iter().map(|member| (member, Word::Admit))).collect()
+        let messages = self.append_messages(now_ms, |_, _| true);
+        messages
+            .into_iter()
+            .chain(admitted.into_iter().map(|member| (member, RaftMessage::Admit)))
+            .collect()
     }
 
-    fn tell_followers(&mut self, now_ms: u64, is_due: impl Fn(&Log, &Follower) -> bool) -> Words {
-        let Role::Leader(followers) = &mut self.role else { return Vec::new() };
+    fn append_messages(
+        &mut self,
+        now_ms: u64,
+        is_due: impl Fn(&SimulatedLog, &FollowerProgress) -> bool,
+    ) -> OutgoingMessages {
+        let SimulatedRaftRole::Leader(followers) = &mut self.role else { return Vec::new() };
         let log = &self.log;
         let committed = self.committed;
         let due = followers.iter_mut().filter(|(_, follower)| is_due(log, follower));
@@ -390,29 +400,29 @@ impl Raft {
             follower.is_behind = follower.next <= log.base.index;
             follower.next = follower.next.max(log.base.index + 1);
 
-            let before = log.place(follower.next - 1).unwrap_or(log.base);
+            let before = log.position(follower.next - 1).unwrap_or(log.base);
             let entries: Vec<_> = (follower.next..)
                 .map_while(|index| log.get(index).cloned())
                 .take(ENTRIES_MAX)
                 .collect();
             follower.next += entries.len() as u64;
-            (*member, Word::Append { before, entries, committed, round_ms: now_ms })
+            (*member, RaftMessage::Append { before, entries, committed, round_ms: now_ms })
         })
         .collect()
     }
 
     /// Records that the log is synced up to `up_to`, unless that entry has been removed since.
-    pub fn synced(&mut self, up_to: LogPosition) -> Words {
-        if self.log.place(up_to.index) != Some(up_to) {
+    pub fn on_synced(&mut self, up_to: LogPosition) -> OutgoingMessages {
+        if self.log.position(up_to.index) != Some(up_to) {
             return Vec::new();
         }
 
         self.log.synced = self.log.synced.max(up_to.index);
-        self.count();
+        self.advance_commit();
         match self.role {
-            Role::Follower { leader: Some(leader), matching, round_ms } => {
+            SimulatedRaftRole::Follower { leader: Some(leader), matching, round_ms } => {
                 let up_to = matching.min(self.log.synced);
-                vec![(leader, Word::Stored { up_to, round_ms, learns: self.learns })]
+                vec![(leader, RaftMessage::Stored { up_to, round_ms, learns: self.is_learner })]
             }
             _ => Vec::new(),
         }
@@ -421,82 +431,91 @@ impl Raft {
     /// Returns the send time of the last heartbeat round that a majority answered, by the leader's
     /// clock.
     pub fn quorum_ms(&self, now_ms: u64) -> u64 {
-        let Role::Leader(followers) = &self.role else { return 0 };
+        let SimulatedRaftRole::Leader(followers) = &self.role else { return 0 };
         self.majority(
             now_ms,
-            followers.values().map(|follower| follower.counts(follower.confirmed_ms)),
+            followers.values().map(|follower| follower.quorum_value(follower.confirmed_ms)),
         )
     }
 
     /// Returns the greatest value that a majority of the members has reached.
     fn majority(&self, own: u64, others: impl Iterator<Item = u64>) -> u64 {
-        let mut all: Vec<u64> = others.chain([own]).collect();
-        all.sort_unstable();
-        all[(all.len() - 1) / 2]
+        let mut values: Vec<u64> = others.chain([own]).collect();
+        values.sort_unstable();
+        values[(values.len() - 1) / 2]
     }
 
-    fn count(&mut self) {
-        let Role::Leader(followers) = &self.role else { return };
+    fn advance_commit(&mut self) {
+        let SimulatedRaftRole::Leader(followers) = &self.role else { return };
         let stored = self.majority(
             self.log.synced,
-            followers.values().map(|follower| follower.counts(follower.stored)),
+            followers.values().map(|follower| follower.quorum_value(follower.stored)),
         );
 
         // Commit only at an entry of this term: an entry of an earlier term can be overwritten even
         // if a majority has it.
         if stored > self.committed
-            && self.log.place(stored).is_some_and(|place| place.term == self.term)
+            && self.log.position(stored).is_some_and(|place| place.term == self.term)
         {
             self.committed = stored;
         }
     }
 
-    pub fn on_letter(&mut self, now_ms: u64, now: Timestamp, letter: Letter) -> Words {
-        let Letter { from, term, word } = letter;
-        let asks = matches!(word, Word::Ask(_));
-        let has_leader = self.leads() || self.silence_ms(now_ms) < ELECTION_MIN_MS;
-        if asks && has_leader {
+    pub fn on_message(
+        &mut self,
+        now_ms: u64,
+        now: Timestamp,
+        envelope: RaftEnvelope,
+    ) -> OutgoingMessages {
+        let RaftEnvelope { from, term, word: message } = envelope;
+        let is_vote_request = matches!(message, RaftMessage::Ask(_));
+        let has_leader = self.is_leader() || self.silence_ms(now_ms) < ELECTION_MIN_MS;
+        if is_vote_request && has_leader {
             return Vec::new();
         }
 
         if term > self.term {
-            (self.term, self.voted, self.role) = (term, None, ALONE);
+            (self.term, self.voted_for, self.role) = (term, None, LEADERLESS);
         }
         if term < self.term {
             // Tell an outdated leader the current term. Ignore other outdated messages: an answer
             // would not help an old candidate.
-            let told = matches!(word, Word::Append { .. });
-            return if told {
-                vec![(from, Word::Gap { up_to: 0, round_ms: 0, learns: self.learns })]
+            let is_from_leader = matches!(message, RaftMessage::Append { .. });
+            return if is_from_leader {
+                vec![(from, RaftMessage::Gap { up_to: 0, round_ms: 0, learns: self.is_learner })]
             } else {
                 Vec::new()
             };
         }
 
-        match word {
-            Word::Ask(_) if self.learns => Vec::new(),
-            Word::Ask(last) => {
-                let is_free = self.voted.is_none_or(|voted| voted == from);
-                if !is_free || last < self.log.last() {
+        match message {
+            RaftMessage::Ask(_) if self.is_learner => Vec::new(),
+            RaftMessage::Ask(last) => {
+                let may_vote = self.voted_for.is_none_or(|voted| voted == from);
+                if !may_vote || last < self.log.last() {
                     return Vec::new();
                 }
-                self.voted = Some(from);
-                vec![(from, Word::Vote)]
+                self.voted_for = Some(from);
+                vec![(from, RaftMessage::Vote)]
             }
-            Word::Vote => {
-                let Role::Candidate(votes) = &mut self.role else { return Vec::new() };
+            RaftMessage::Vote => {
+                let SimulatedRaftRole::Candidate(votes) = &mut self.role else { return Vec::new() };
                 votes.insert(from);
-                if votes.len() as u32 * 2 > self.size { self.win(now_ms, now) } else { Vec::new() }
+                if votes.len() as u32 * 2 > self.size {
+                    self.become_leader(now_ms, now)
+                } else {
+                    Vec::new()
+                }
             }
-            Word::Admit => {
-                self.learns = false;
+            RaftMessage::Admit => {
+                self.is_learner = false;
                 Vec::new()
             }
-            Word::Append { before, entries, committed, round_ms } => {
+            RaftMessage::Append { before, entries, committed, round_ms } => {
                 self.heard_ms = Some(now_ms);
                 self.on_append(from, before, entries, committed, round_ms)
             }
-            Word::Stored { up_to, round_ms, learns } => {
+            RaftMessage::Stored { up_to, round_ms, learns } => {
                 let next = self.log.last().index + 1;
                 if let Some(follower) = self.follower(from) {
                     follower.stored = follower.stored.max(up_to);
@@ -505,10 +524,10 @@ impl Raft {
                     follower.learns_up_to = learns.then(|| follower.learns_up_to.unwrap_or(next));
                 }
 
-                self.count();
-                self.spread(now_ms)
+                self.advance_commit();
+                self.replicate(now_ms)
             }
-            Word::Gap { up_to, round_ms, learns } => {
+            RaftMessage::Gap { up_to, round_ms, learns } => {
                 let base = self.log.base.index;
                 let next = self.log.last().index + 1;
                 let Some(follower) = self.follower(from) else { return Vec::new() };
@@ -520,14 +539,14 @@ impl Raft {
                 follower.stored = follower.stored.min(up_to);
                 follower.confirmed_ms = follower.confirmed_ms.max(round_ms);
                 follower.is_behind = follower.next <= base;
-                if follower.is_behind { Vec::new() } else { self.spread(now_ms) }
+                if follower.is_behind { Vec::new() } else { self.replicate(now_ms) }
             }
         }
     }
 
-    fn follower(&mut self, member: u32) -> Option<&mut Follower> {
+    fn follower(&mut self, member: u32) -> Option<&mut FollowerProgress> {
         match &mut self.role {
-            Role::Leader(followers) => followers.get_mut(&member),
+            SimulatedRaftRole::Leader(followers) => followers.get_mut(&member),
             _ => None,
         }
     }
@@ -535,54 +554,64 @@ impl Raft {
     fn on_append(
         &mut self,
         from: u32,
-        before: LogPosition,
-        entries: Vec<Arc<Entry>>,
+        previous: LogPosition,
+        entries: Vec<Arc<SimulatedLogEntry>>,
         committed: u64,
         round_ms: u64,
-    ) -> Words {
+    ) -> OutgoingMessages {
         let base = self.log.base.index;
-        let known = match &self.role {
-            Role::Follower { leader: Some(leader), matching, .. } if *leader == from => *matching,
+        let known_matching = match &self.role {
+            SimulatedRaftRole::Follower { leader: Some(leader), matching, .. }
+                if *leader == from =>
+            {
+                *matching
+            }
             _ => 0,
         };
 
         // Purged entries count as matching: they were committed, so the leader has the same
         // entries.
-        let fits = before.index <= base || self.log.place(before.index) == Some(before);
-        if !fits {
-            self.role = Role::Follower { leader: Some(from), matching: known, round_ms };
-            let up_to = self.log.last().index.min(before.index - 1);
-            return vec![(from, Word::Gap { up_to, round_ms, learns: self.learns })];
+        let is_consistent =
+            previous.index <= base || self.log.position(previous.index) == Some(previous);
+        if !is_consistent {
+            self.role = SimulatedRaftRole::Follower {
+                leader: Some(from),
+                matching: known_matching,
+                round_ms,
+            };
+            let up_to = self.log.last().index.min(previous.index - 1);
+            return vec![(from, RaftMessage::Gap { up_to, round_ms, learns: self.is_learner })];
         }
 
-        let end = before.index + entries.len() as u64;
+        let end = previous.index + entries.len() as u64;
         for entry in entries {
             let index = entry.place.index;
-            if index <= base || self.log.place(index) == Some(entry.place) {
+            if index <= base || self.log.position(index) == Some(entry.place) {
                 continue;
             }
             self.log.truncate(index - 1);
             self.log.entries.push_back(entry);
         }
 
-        let matching = known.max(end);
-        self.role = Role::Follower { leader: Some(from), matching, round_ms };
+        let matching = known_matching.max(end);
+        self.role = SimulatedRaftRole::Follower { leader: Some(from), matching, round_ms };
         self.committed = self.committed.max(committed.min(matching));
 
         // If entries are unsynced, delay the reply until the sync completes.
         match self.unsynced() {
-            Some(_) if !self.boasts => Vec::new(),
+            Some(_) if !self.acks_before_sync => Vec::new(),
             _ => {
-                let up_to = if self.boasts { matching } else { matching.min(self.log.synced) };
-                vec![(from, Word::Stored { up_to, round_ms, learns: self.learns })]
+                let up_to =
+                    if self.acks_before_sync { matching } else { matching.min(self.log.synced) };
+                vec![(from, RaftMessage::Stored { up_to, round_ms, learns: self.is_learner })]
             }
         }
     }
 
     /// Returns the members that need a snapshot, because the entries that they lack are purged.
-    pub fn behind(&mut self) -> Vec<u32> {
-        let Role::Leader(followers) = &mut self.role else { return Vec::new() };
-        let take = |(member, follower): (&u32, &mut Follower)| {
+    pub fn take_lagging_members(&mut self) -> Vec<u32> {
+        let SimulatedRaftRole::Leader(followers) = &mut self.role else { return Vec::new() };
+        let take = |(member, follower): (&u32, &mut FollowerProgress)| {
             std::mem::take(&mut follower.is_behind).then_some(*member)
         };
         followers.iter_mut().filter_map(take).collect()
@@ -591,9 +620,10 @@ impl Raft {
     /// Records that the leader's snapshot up to `up_to` was installed. The log continues after that
     /// position.
     pub fn install(&mut self, from: u32, up_to: LogPosition) {
-        self.log = Log { base: up_to, entries: VecDeque::new(), synced: up_to.index };
+        self.log = SimulatedLog { base: up_to, entries: VecDeque::new(), synced: up_to.index };
         self.committed = self.committed.max(up_to.index);
-        self.role = Role::Follower { leader: Some(from), matching: up_to.index, round_ms: 0 };
+        self.role =
+            SimulatedRaftRole::Follower { leader: Some(from), matching: up_to.index, round_ms: 0 };
     }
 }
 

@@ -2,48 +2,50 @@
 //!
 //! Simulates `lote_coordinator::pools::host_session`. Both drive the same [`Handshake`].
 
-use super::leader::{Timer, Waiter};
-use super::{Coordinator, parcel};
-use crate::sabotage::Sabotage;
+use super::leader::{LeaderTimer, Waiter};
+use super::{SimulatedCoordinator, launch_batch};
+use crate::planted_bugs::Sabotage;
 use crate::simulation::{Packet, World};
-use crate::world::{SessionId, Side, peer};
-use lote_core::leader::handshake::{Handshake, Request, Response};
-use lote_core::leader::reports::{MessageHandling, meaning};
-use lote_core::leader::returning::Reconciliation;
-use lote_core::leader::{Effect, WelcomedHost};
-use lote_core::state::{Action, Admission, Cluster, Replacing, Reply, keys};
+use crate::world::{NetworkSessionId, Side, peer};
+use lote_core::leader::handshake::{Handshake, HandshakeRequest, HandshakeResponse};
+use lote_core::leader::reconcile::Reconciliation;
+use lote_core::leader::reports::{MessageHandling, translate};
+use lote_core::leader::{HostsEffect, WelcomedHost};
+use lote_core::state::{Action, AdmissionRequest, Cluster, ReplacementMode, Reply, keys};
 use lote_types::model::{BootId, HostKey, MemberRole, NodeKey};
 use lote_types::protocol::host::{
-    AttemptReport, Frame, Hello, HostMessage, LeaderMessage, Lease, PROTOCOL, Welcome,
+    AttemptReport, Hello, HostMessage, LeaderMessage, LeaseRenewal, PROTOCOL, SessionFrame, Welcome,
 };
 use lote_types::protocol::session;
-use lote_types::protocol::session::{Accept, Acks, Limits, Resume, Session};
+use lote_types::protocol::session::{
+    AcceptOutcome, DelayedAcks, Session, SessionLimits, SessionResume,
+};
 
 /// The longest usual delay between the decision to end a session and its end.
-const END_MS: u64 = 10;
+const END_DELAY_MAX_MS: u64 = 10;
 /// How many sessions per million are slow to end: one in twenty.
-const SLOW: u32 = 50_000;
+const SLOW_ENDS_PER_MILLION: u32 = 50_000;
 /// The longest delay for a session that is slow to end.
-const SLOW_END_MS: u64 = 3_000;
+const SLOW_END_DELAY_MAX_MS: u64 = 3_000;
 /// The longest delay, in milliseconds, until the leader's actors learn of a new session.
-const UP_MS: u64 = 10;
+const ACTIVATE_DELAY_MAX_MS: u64 = 10;
 /// How long a connected host has to prove that it is alive when another machine claims its
 /// identity.
-const ALIVE_WITHIN_MS: u64 = 2_000;
+const PROBE_TIMEOUT_MS: u64 = 2_000;
 
 #[derive(Debug)]
-pub struct Connection {
+pub struct HostConnection {
     /// The number of the host's machine, which also serves as its peer id.
     pub peer: u32,
-    stage: Stage,
+    stage: ConnectionStage,
     /// The session's protocol state. It only counts outgoing messages: a message that the host
     /// missed is not resent.
     session: Session<()>,
-    acks: Acks,
+    acks: DelayedAcks,
 }
 
 #[derive(Debug)]
-enum Stage {
+enum ConnectionStage {
     /// Waiting for the host's `Hello` message.
     Greeting,
     /// Waiting to see whether the host's old session answers, which would mean that two machines
@@ -57,31 +59,35 @@ enum Stage {
         boot: BootId,
         lease_ms: u64,
         plan: Box<Reconciliation>,
-        heard: Vec<Frame<HostMessage>>,
+        buffered: Vec<SessionFrame<HostMessage>>,
     },
     Open {
         host: HostKey,
     },
 }
 
-impl Coordinator {
+impl SimulatedCoordinator {
     /// Accepts a host's connection if this coordinator leads.
-    pub fn accept(&mut self, session: SessionId, peer: u32) {
-        if let Some((_, leader)) = self.led() {
-            let stage = Stage::Greeting;
-            let acks = Acks::default();
-            let connection =
-                Connection { peer, stage, session: Session::new(Limits::default()), acks };
+    pub fn accept(&mut self, session: NetworkSessionId, peer: u32) {
+        if let Some((_, leader)) = self.leader_mut() {
+            let stage = ConnectionStage::Greeting;
+            let acks = DelayedAcks::default();
+            let connection = HostConnection {
+                peer,
+                stage,
+                session: Session::new(SessionLimits::default()),
+                acks,
+            };
             leader.connections.insert(session, connection);
             *leader.connected.entry(peer).or_default() += 1;
         }
     }
 
-    fn connection(&mut self, id: SessionId) -> Option<&mut Connection> {
-        self.led()?.1.connections.get_mut(&id)
+    fn connection(&mut self, id: NetworkSessionId) -> Option<&mut HostConnection> {
+        self.leader_mut()?.1.connections.get_mut(&id)
     }
 
-    pub fn on_packet(&mut self, world: &mut World, id: SessionId, packet: Packet) {
+    pub fn on_packet(&mut self, world: &mut World, id: NetworkSessionId, packet: Packet) {
         if self.connection(id).is_none() {
             // Redirect the host to the leader, if that is another coordinator.
             let leader = self.raft.leader().filter(|leader| *leader != self.number);
@@ -90,105 +96,120 @@ impl Coordinator {
         }
 
         match packet {
-            Packet::Resume(offer) => self.resumed(world, id, offer),
+            Packet::Resume(offer) => self.on_resume(world, id, offer),
             Packet::Hello(hello) => self.hello(world, id, *hello),
             Packet::Swarm(request) => self.on_swarm(world, id, request),
-            Packet::FromHost(frame) => self.heard(world, id, *frame),
+            Packet::FromHost(frame) => self.on_frame(world, id, *frame),
             Packet::Elsewhere(_)
             | Packet::Welcome(_)
             | Packet::Sources(_)
-            | Packet::FromLeader(_) => self.end(world, id),
+            | Packet::FromLeader(_) => self.end_session(world, id),
         }
     }
 
-    fn resumed(&mut self, world: &mut World, id: SessionId, offer: Resume) {
-        let fresh = session::SessionId(world.chance.number());
-        match self.connection(id).map(|connection| connection.session.on_offer(offer, fresh)) {
+    fn on_resume(&mut self, world: &mut World, id: NetworkSessionId, offer: SessionResume) {
+        let new_id = session::SessionId(world.chance.number());
+        match self.connection(id).map(|connection| connection.session.on_offer(offer, new_id)) {
             Some(Ok((answer, _))) => world.send(id, Side::Coordinator, Packet::Resume(answer)),
-            Some(Err(_)) => self.end(world, id),
+            Some(Err(_)) => self.end_session(world, id),
             None => {}
         }
     }
 
-    fn hello(&mut self, world: &mut World, id: SessionId, hello: Hello) {
+    fn hello(&mut self, world: &mut World, id: NetworkSessionId, on_hello: Hello) {
         world.counts.sessions += 1;
-        let Some((cluster, leader)) = self.led() else { return };
+        let Some((cluster, leader)) = self.leader_mut() else { return };
         let Some(connection) = leader.connections.get(&id) else { return };
 
         let peer = peer(connection.peer.into()).to_string();
         if cluster.host_by_peer(&peer).is_none() {
-            self.propose(world, keys::CLUSTER, admit(peer.clone()), Waiter::Nobody);
+            self.propose(world, keys::CLUSTER, admit_action(peer.clone()), Waiter::Nobody);
         }
 
-        self.shake_hands(world, id, Box::new(Handshake::new(peer, hello)), Response::Begin);
+        self.drive_handshake(
+            world,
+            id,
+            Box::new(Handshake::new(peer, on_hello)),
+            HandshakeResponse::Begin,
+        );
     }
 
     /// Continues the handshake of session `id` after the host's old session has ended or stayed
     /// silent.
-    pub(super) fn probed(&mut self, world: &mut World, id: SessionId) {
+    pub(super) fn on_probe_done(&mut self, world: &mut World, id: NetworkSessionId) {
         let Some(connection) = self.connection(id) else { return };
-        match std::mem::replace(&mut connection.stage, Stage::Greeting) {
-            Stage::Probing(handshake) => {
-                self.shake_hands(world, id, handshake, Response::IsCopied(false))
+        match std::mem::replace(&mut connection.stage, ConnectionStage::Greeting) {
+            ConnectionStage::Probing(handshake) => {
+                self.drive_handshake(world, id, handshake, HandshakeResponse::IsCopied(false))
             }
             stage => connection.stage = stage,
         }
     }
 
     /// Continues the handshake of session `id` with the reply to its command.
-    pub(super) fn replied(&mut self, world: &mut World, id: SessionId, reply: Reply) {
+    pub(super) fn on_handshake_reply(
+        &mut self,
+        world: &mut World,
+        id: NetworkSessionId,
+        reply: Reply,
+    ) {
         let Some(connection) = self.connection(id) else { return };
-        match std::mem::replace(&mut connection.stage, Stage::Greeting) {
-            Stage::Proposing(handshake) => {
-                self.shake_hands(world, id, handshake, Response::Reply(reply))
+        match std::mem::replace(&mut connection.stage, ConnectionStage::Greeting) {
+            ConnectionStage::Proposing(handshake) => {
+                self.drive_handshake(world, id, handshake, HandshakeResponse::Reply(reply))
             }
-            _ => self.end(world, id),
+            _ => self.end_session(world, id),
         }
     }
 
     /// Carries out the requests of a handshake until one has to wait.
-    fn shake_hands(
+    fn drive_handshake(
         &mut self,
         world: &mut World,
-        id: SessionId,
+        id: NetworkSessionId,
         mut handshake: Box<Handshake>,
-        mut response: Response,
+        mut response: HandshakeResponse,
     ) {
         let now = self.now(world);
-        let Some((cluster, leader)) = self.led() else { return };
+        let Some((cluster, leader)) = self.leader_mut() else { return };
 
         loop {
             response = match handshake.next(now.time, cluster, response) {
-                Request::Probe { .. } if world.is_sabotaged(Sabotage::LoseWhoJoins) => {
-                    Response::IsCopied(false)
+                HandshakeRequest::Probe { .. } if world.has_bug(Sabotage::LoseWhoJoins) => {
+                    HandshakeResponse::IsCopied(false)
                 }
-                Request::Probe { host, boot } => {
-                    let other = leader.hosts.on_hello(now, host, id.0, boot).map(SessionId);
-                    if let Some(other) =
-                        other.filter(|other| leader.connections.contains_key(other))
+                HandshakeRequest::Probe { host, boot } => {
+                    let old_session =
+                        leader.hosts.on_hello(now, host, id.0, boot).map(NetworkSessionId);
+                    if let Some(old_session) = old_session
+                        .filter(|old_session| leader.connections.contains_key(old_session))
                     {
-                        leader.asked.insert(other, id);
-                        self.set_stage(id, Stage::Probing(handshake));
-                        return self.tree_timer(world, ALIVE_WITHIN_MS, Timer::Unanswered(id));
+                        leader.probes.insert(old_session, id);
+                        self.set_stage(id, ConnectionStage::Probing(handshake));
+                        return self.set_leader_timer(
+                            world,
+                            PROBE_TIMEOUT_MS,
+                            LeaderTimer::Unanswered(id),
+                        );
                     }
-                    Response::IsCopied(false)
+                    HandshakeResponse::IsCopied(false)
                 }
-                Request::CheckNewest { host } => {
-                    Response::IsNewest(leader.hosts.is_newest(host, id.0))
+                HandshakeRequest::CheckNewest { host } => {
+                    HandshakeResponse::IsNewest(leader.hosts.is_newest(host, id.0))
                 }
-                Request::Propose { account, action } => {
-                    self.set_stage(id, Stage::Proposing(handshake));
+                HandshakeRequest::Propose { account, action } => {
+                    self.set_stage(id, ConnectionStage::Proposing(handshake));
                     return self.propose(world, account, action, Waiter::Handshake(id));
                 }
-                Request::Welcome { host, boot, plan } => {
+                HandshakeRequest::Welcome { host, boot, plan } => {
                     return self.welcome(world, id, (host, boot), plan);
                 }
-                Request::Reject(_) => return self.end(world, id),
+                HandshakeRequest::Reject(_) => return self.end_session(world, id),
             };
         }
     }
 
-    fn set_stage(&mut self, id: SessionId, stage: Stage) {
+    fn set_stage(&mut self, id: NetworkSessionId, stage: ConnectionStage) {
         if let Some(connection) = self.connection(id) {
             connection.stage = stage;
         }
@@ -199,12 +220,12 @@ impl Coordinator {
     fn welcome(
         &mut self,
         world: &mut World,
-        id: SessionId,
+        id: NetworkSessionId,
         (host, boot): (HostKey, BootId),
         plan: Box<Reconciliation>,
     ) {
-        let now = self.wall(world);
-        let Some((cluster, leader)) = self.led() else { return };
+        let now = self.wall_clock(world);
+        let Some((cluster, leader)) = self.leader_mut() else { return };
         let Some(connection) = leader.connections.get_mut(&id) else { return };
 
         let lease_ms = cluster.lease_terms(world.scenario.cluster.lease_ms).lease_ms;
@@ -216,7 +237,7 @@ impl Coordinator {
             grants: plan
                 .nodes
                 .iter()
-                .filter_map(|node| parcel::grant(world, cluster, *node))
+                .filter_map(|node| launch_batch::node_grant(world, cluster, *node))
                 .collect(),
             keep: plan.keep.clone(),
             storage_endpoints: Vec::new(),
@@ -224,119 +245,137 @@ impl Coordinator {
         };
 
         // The tasks to resend are read first, from the disk that also holds the log.
-        let is_read = !plan.resend.is_empty();
-        connection.stage = Stage::Welcomed { host, boot, lease_ms, plan, heard: Vec::new() };
+        let needs_read = !plan.resend.is_empty();
+        connection.stage =
+            ConnectionStage::Welcomed { host, boot, lease_ms, plan, buffered: Vec::new() };
         world.send(id, Side::Coordinator, Packet::Welcome(Box::new(welcome)));
 
-        let delay_ms = if is_read {
+        let delay_ms = if needs_read {
             world.scenario.cluster.commit_ms.draw(&mut world.chance)
         } else {
-            world.chance.between(0, UP_MS)
+            world.chance.between(0, ACTIVATE_DELAY_MAX_MS)
         };
-        self.tree_timer(world, delay_ms, Timer::Up(id));
+        self.set_leader_timer(world, delay_ms, LeaderTimer::Up(id));
     }
 
     /// Makes `id` the host's active session, resends lost task chunks and handles the buffered
     /// frames.
-    pub(super) fn up(&mut self, world: &mut World, id: SessionId) {
+    pub(super) fn activate_session(&mut self, world: &mut World, id: NetworkSessionId) {
         let Some(connection) = self.connection(id) else { return };
-        let stage = std::mem::replace(&mut connection.stage, Stage::Greeting);
-        let Stage::Welcomed { host, boot, lease_ms, plan, heard } = stage else { return };
-        connection.stage = Stage::Open { host };
+        let stage = std::mem::replace(&mut connection.stage, ConnectionStage::Greeting);
+        let ConnectionStage::Welcomed { host, boot, lease_ms, plan, buffered } = stage else {
+            return;
+        };
+        connection.stage = ConnectionStage::Open { host };
 
-        let resend = plan.resend.iter().filter(|_| !world.is_sabotaged(Sabotage::ForgetChunks));
-        let chunks: Vec<LeaderMessage> =
-            resend.filter_map(|(node, attempts)| self.chunk(world, *node, attempts)).collect();
+        let resend = plan.resend.iter().filter(|_| !world.has_bug(Sabotage::ForgetChunks));
+        let chunks: Vec<LeaderMessage> = resend
+            .filter_map(|(node, attempts)| self.launch_message(world, *node, attempts))
+            .collect();
         world.counts.chunks_sent_again += chunks.len() as u64;
         for message in chunks {
-            self.say(world, id, message);
+            self.send_to_host(world, id, message);
         }
 
         let session = id.0;
         let attempts = plan.attempts();
         let welcomed = WelcomedHost { host, session, boot, lease_ms, nodes: plan.nodes, attempts };
-        let forgets = world.is_sabotaged(Sabotage::ReconcileTooEarly);
+        let drops_launches = world.has_bug(Sabotage::ReconcileTooEarly);
         self.decide(world, |core, now, cluster| {
             let mut effects = core.on_welcomed(now, cluster, welcomed);
-            effects.retain(|effect| !forgets || !matches!(effect, Effect::Launch { .. }));
+            effects
+                .retain(|effect| !drops_launches || !matches!(effect, HostsEffect::Launch { .. }));
             effects
         });
 
-        for frame in heard {
-            self.heard(world, id, frame);
+        for frame in buffered {
+            self.on_frame(world, id, frame);
         }
     }
 
-    fn heard(&mut self, world: &mut World, id: SessionId, frame: Frame<HostMessage>) {
+    fn on_frame(
+        &mut self,
+        world: &mut World,
+        id: NetworkSessionId,
+        frame: SessionFrame<HostMessage>,
+    ) {
         let Some(connection) = self.connection(id) else { return };
         let host = match &mut connection.stage {
-            Stage::Open { host } => *host,
-            Stage::Welcomed { heard, .. } => return heard.push(frame),
-            _ => return self.end(world, id),
+            ConnectionStage::Open { host } => *host,
+            ConnectionStage::Welcomed { buffered, .. } => return buffered.push(frame),
+            _ => return self.end_session(world, id),
         };
 
         match frame {
-            Frame::Ping { sent_ms } => self.ping(world, id, host, sent_ms),
-            Frame::Message { number, message } => match connection.session.inbox.accept(number) {
-                Ok(Accept::New) => self.message(world, id, host, number, message),
-                Ok(Accept::Duplicate) => {}
-                Err(_) => self.end(world, id),
-            },
-            Frame::Ack { up_to } => {
-                if connection.session.outbox.ack(up_to).is_err() {
-                    self.end(world, id);
+            SessionFrame::Ping { sent_ms } => self.on_ping(world, id, host, sent_ms),
+            SessionFrame::Message { number, message } => {
+                match connection.session.inbox.accept(number) {
+                    Ok(AcceptOutcome::New) => self.on_message(world, id, host, number, message),
+                    Ok(AcceptOutcome::Duplicate) => {}
+                    Err(_) => self.end_session(world, id),
                 }
             }
-            Frame::Lease(_) => self.end(world, id),
+            SessionFrame::Ack { up_to } => {
+                if connection.session.outbox.ack(up_to).is_err() {
+                    self.end_session(world, id);
+                }
+            }
+            SessionFrame::Lease(_) => self.end_session(world, id),
         }
     }
 
-    fn ping(&mut self, world: &mut World, id: SessionId, host: HostKey, sent_ms: u64) {
+    fn on_ping(&mut self, world: &mut World, id: NetworkSessionId, host: HostKey, sent_ms: u64) {
         let now = self.now(world);
         // The lease counts from when a majority last confirmed this leader.
         let quorum_ms = self.raft.quorum_ms(now.ms);
-        let Some((_, leader)) = self.led() else { return };
+        let Some((_, leader)) = self.leader_mut() else { return };
         if let Some(lease_ms) = leader.hosts.on_ping(now, host, id.0, quorum_ms) {
-            let lease = Lease { sent_ms, lease_ms, now: now.time };
-            world.send(id, Side::Coordinator, Packet::FromLeader(Box::new(Frame::Lease(lease))));
+            let lease = LeaseRenewal { sent_ms, lease_ms, now: now.time };
+            world.send(
+                id,
+                Side::Coordinator,
+                Packet::FromLeader(Box::new(SessionFrame::Lease(lease))),
+            );
         }
     }
 
-    fn message(
+    fn on_message(
         &mut self,
         world: &mut World,
-        id: SessionId,
+        id: NetworkSessionId,
         host: HostKey,
         number: u64,
         message: HostMessage,
     ) {
-        let Some((cluster, _)) = self.led() else { return };
+        let Some((cluster, _)) = self.leader_mut() else { return };
         world.counts.nodes_rebooted += u64::from(matches!(message, HostMessage::Rebooted { .. }));
 
-        let (account, mut actions) = match meaning(cluster, host, message) {
-            MessageHandling::Nothing => return self.durable(world, id, number),
+        let (account, mut actions) = match translate(cluster, host, message) {
+            MessageHandling::Nothing => return self.mark_durable(world, id, number),
             MessageHandling::Asks { node, slots } => {
-                self.decide(world, |core, _, cluster| core.on_ask(cluster, host, node, slots));
-                return self.durable(world, id, number);
+                self.decide(world, |core, _, cluster| {
+                    core.on_slot_request(cluster, host, node, slots)
+                });
+                return self.mark_durable(world, id, number);
             }
             MessageHandling::Answer(answer) => {
-                self.say(world, id, answer);
-                return self.durable(world, id, number);
+                self.send_to_host(world, id, answer);
+                return self.mark_durable(world, id, number);
             }
             MessageHandling::Propose { account, actions } => (account, actions),
         };
 
         for action in &mut actions {
             if let Action::Report { node, attempts } = action {
-                world.counts.fenced += fenced(cluster, attempts);
-                if world.is_sabotaged(Sabotage::SkipFence) {
-                    take_for_latest(cluster, node, attempts);
+                world.counts.fenced += count_fenced(cluster, attempts);
+                if world.has_bug(Sabotage::SkipFence) {
+                    rewrite_to_latest_attempt(cluster, node, attempts);
                 }
             }
         }
 
-        if world.is_sabotaged(Sabotage::AcknowledgeBeforeDurable) {
-            self.durable(world, id, number);
+        if world.has_bug(Sabotage::AcknowledgeBeforeDurable) {
+            self.mark_durable(world, id, number);
             self.acknowledge(world, id, u64::MAX);
         }
 
@@ -350,83 +389,96 @@ impl Coordinator {
     }
 
     /// Marks a host's message as durable, so that it can be acknowledged.
-    pub(super) fn durable(&mut self, world: &mut World, id: SessionId, number: u64) {
+    pub(super) fn mark_durable(&mut self, world: &mut World, id: NetworkSessionId, number: u64) {
         let now_ms = self.clock_ms(world);
         let Some(connection) = self.connection(id) else { return };
         match connection.session.inbox.durable(number) {
             Ok(Some(up_to)) => {
-                let is_waited_for = connection.acks.due_ms().is_some();
-                connection.acks.rose(now_ms, up_to);
-                if !is_waited_for || connection.acks.due_ms() <= Some(now_ms) {
+                let is_timer_set = connection.acks.due_ms().is_some();
+                connection.acks.mark_durable(now_ms, up_to);
+                if !is_timer_set || connection.acks.due_ms() <= Some(now_ms) {
                     self.acknowledge(world, id, now_ms);
                 }
             }
             Ok(None) => {}
-            Err(_) => self.end(world, id),
+            Err(_) => self.end_session(world, id),
         }
     }
 
     /// Sends a host the acknowledgement that is due, or sets a timer for it.
-    pub(super) fn acknowledge(&mut self, world: &mut World, id: SessionId, now_ms: u64) {
-        let Some(Connection { acks, .. }) = self.connection(id) else { return };
+    pub(super) fn acknowledge(&mut self, world: &mut World, id: NetworkSessionId, now_ms: u64) {
+        let Some(HostConnection { acks, .. }) = self.connection(id) else { return };
         if let Some(up_to) = acks.take(now_ms) {
-            world.send(id, Side::Coordinator, Packet::FromLeader(Box::new(Frame::Ack { up_to })));
+            world.send(
+                id,
+                Side::Coordinator,
+                Packet::FromLeader(Box::new(SessionFrame::Ack { up_to })),
+            );
         } else if let Some(due_ms) = acks.due_ms() {
-            self.tree_timer(world, due_ms - now_ms, Timer::Acknowledge(id));
+            self.set_leader_timer(world, due_ms - now_ms, LeaderTimer::Acknowledge(id));
         }
     }
 
     /// Sends a numbered message to a host.
-    pub(super) fn say(&mut self, world: &mut World, id: SessionId, message: LeaderMessage) {
+    pub(super) fn send_to_host(
+        &mut self,
+        world: &mut World,
+        id: NetworkSessionId,
+        message: LeaderMessage,
+    ) {
         let Some(connection) = self.connection(id) else { return };
         match connection.session.outbox.push((), 0) {
             Ok(number) => {
-                let frame = Box::new(Frame::Message { number, message });
+                let frame = Box::new(SessionFrame::Message { number, message });
                 world.send(id, Side::Coordinator, Packet::FromLeader(frame));
             }
-            Err(_) => self.end(world, id),
+            Err(_) => self.end_session(world, id),
         }
     }
 
     /// Ends a session after a delay: the real session is a separate task, which accepts the host's
     /// messages until that task is notified.
-    pub(super) fn end_soon(&mut self, world: &mut World, id: SessionId) {
-        let late_ms = if world.chance.chance(SLOW) { SLOW_END_MS } else { END_MS };
-        let delay_ms = world.chance.between(0, late_ms);
-        self.tree_timer(world, delay_ms, Timer::End(id));
+    pub(super) fn schedule_session_end(&mut self, world: &mut World, id: NetworkSessionId) {
+        let delay_max_ms = if world.chance.chance(SLOW_ENDS_PER_MILLION) {
+            SLOW_END_DELAY_MAX_MS
+        } else {
+            END_DELAY_MAX_MS
+        };
+        let delay_ms = world.chance.between(0, delay_max_ms);
+        self.set_leader_timer(world, delay_ms, LeaderTimer::End(id));
     }
 
     /// Closes a session from the leader's side and cleans up.
-    pub(super) fn end(&mut self, world: &mut World, id: SessionId) {
+    pub(super) fn end_session(&mut self, world: &mut World, id: NetworkSessionId) {
         world.close(id, Side::Coordinator, false);
         self.session_over(world, id);
     }
 
     /// Cleans up after a session that ended for any reason.
-    pub fn session_over(&mut self, world: &mut World, id: SessionId) {
-        let Some((_, leader)) = self.led() else { return };
+    pub fn session_over(&mut self, world: &mut World, id: NetworkSessionId) {
+        let Some((_, leader)) = self.leader_mut() else { return };
         let Some(connection) = leader.connections.remove(&id) else { return };
 
-        let others = leader.connected.entry(connection.peer).or_insert(1);
-        *others -= 1;
-        if *others == 0 {
+        let connection_count = leader.connected.entry(connection.peer).or_insert(1);
+        *connection_count -= 1;
+        if *connection_count == 0 {
             leader.connected.remove(&connection.peer);
             leader.files.gone(peer(connection.peer.into()));
         }
 
-        let waiting = leader.asked.remove(&id);
-        if let Stage::Open { host } = connection.stage {
+        let waiting = leader.probes.remove(&id);
+        if let ConnectionStage::Open { host } = connection.stage {
             self.decide(world, |core, _, cluster| core.on_session_over(cluster, host, id.0));
         }
         if let Some(waiting) = waiting {
-            self.probed(world, waiting);
+            self.on_probe_done(world, waiting);
         }
     }
 }
 
 /// Returns the action that admits a peer as a worker, as joining with a token does.
-fn admit(peer: String) -> Action {
-    let admission = Admission {
+fn admit_action(peer: String) -> Action {
+    let admission = AdmissionRequest {
         peer,
         role: MemberRole::Worker,
         name: "simulated".to_owned(),
@@ -438,18 +490,22 @@ fn admit(peer: String) -> Action {
     Action::MemberAdmit {
         token: None,
         admission: Box::new(admission),
-        replacing: Replacing::AtOnce,
+        replacing: ReplacementMode::AtOnce,
     }
 }
 
 /// Counts the reports that are not about the latest attempt of their task.
-fn fenced(cluster: &Cluster, attempts: &[AttemptReport]) -> u64 {
+fn count_fenced(cluster: &Cluster, attempts: &[AttemptReport]) -> u64 {
     attempts.iter().filter(|report| cluster.run(report.attempt).is_none()).count() as u64
 }
 
 /// Rewrites reports to name the latest attempt, as if the leader did not check which attempt they
 /// are about.
-fn take_for_latest(cluster: &Cluster, node: &mut NodeKey, attempts: &mut [AttemptReport]) {
+fn rewrite_to_latest_attempt(
+    cluster: &Cluster,
+    node: &mut NodeKey,
+    attempts: &mut [AttemptReport],
+) {
     for report in &mut *attempts {
         if let Some(task) = cluster.task(report.attempt.task) {
             report.attempt.attempt = task.attempt;

@@ -4,9 +4,9 @@
 //! unacknowledged exits. At the lease deadline that the worker last set, the keeper kills all
 //! processes that must not outlive the lease, without the worker's help.
 
-use super::process::Lifetime;
+use super::process::ProcessBehaviour;
 use litemap::LiteMap;
-use lote_keeper::wire::Cause;
+use lote_keeper::wire::ExitCause;
 use lote_types::model::AttemptRef;
 use smallvec::{SmallVec, smallvec};
 
@@ -19,7 +19,7 @@ const EXIT_KILL: i32 = 137;
 
 /// The keeper's timers. A timer for a process that has already ended is ignored.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Timer {
+pub enum KeeperTimer {
     /// The process ends by itself, with this code.
     Ends {
         attempt: AttemptRef,
@@ -34,20 +34,20 @@ pub enum Timer {
 
 /// How a process ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Exit {
+pub struct KeeperExit {
     pub attempt: AttemptRef,
     pub exit_code: i32,
-    pub cause: Cause,
+    pub cause: ExitCause,
 }
 
 /// An action or notification that the keeper returns to its caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Effect {
+pub enum KeeperEffect {
     /// Tell the worker that a process has exited.
-    Exited(Exit),
+    Exited(KeeperExit),
     /// Tell the worker that the process was not started, because the lease has expired.
     Refused(AttemptRef),
-    At(u64, Timer),
+    At(u64, KeeperTimer),
     /// A process has started, and uses this number of slots.
     Born(AttemptRef, u16),
     /// A process has ended with this exit code.
@@ -55,37 +55,43 @@ pub enum Effect {
 }
 
 /// The effects of one call; usually one or two.
-pub type Effects = SmallVec<[Effect; 2]>;
+pub type KeeperEffects = SmallVec<[KeeperEffect; 2]>;
 
 #[derive(Debug)]
-struct Process<C> {
-    lifetime: Lifetime,
+struct KeeperProcess<C> {
+    lifetime: ProcessBehaviour,
     context: C,
-    ending: Option<Cause>,
+    ending: Option<ExitCause>,
     outlives_lease: bool,
 }
 
 /// The simulated keeper. `C` is opaque data that a worker stores with each attempt, so that a
 /// restarted worker can adopt the attempt.
 #[derive(Debug)]
-pub struct Keeper<C> {
-    running: LiteMap<AttemptRef, Process<C>>,
+pub struct SimulatedKeeper<C> {
+    running: LiteMap<AttemptRef, KeeperProcess<C>>,
     /// Unacknowledged exits. Exits from an earlier boot have no context.
-    exits: LiteMap<AttemptRef, (Exit, Option<C>)>,
+    exits: LiteMap<AttemptRef, (KeeperExit, Option<C>)>,
     deadline_ms: Option<u64>,
     pub is_shutting_down: bool,
 }
 
-impl<C: Clone> Keeper<C> {
-    /// Creates a keeper with no running processes. `found` holds the exits that were saved on disk.
-    pub fn new(found: Vec<Exit>) -> Keeper<C> {
-        let exits = found.into_iter().map(|exit| (exit.attempt, (exit, None))).collect();
-        Keeper { running: LiteMap::new(), exits, deadline_ms: None, is_shutting_down: false }
+impl<C: Clone> SimulatedKeeper<C> {
+    /// Creates a keeper with no running processes. `saved_exits` holds the exits that were saved on
+    /// disk.
+    pub fn new(saved_exits: Vec<KeeperExit>) -> SimulatedKeeper<C> {
+        let exits = saved_exits.into_iter().map(|exit| (exit.attempt, (exit, None))).collect();
+        SimulatedKeeper {
+            running: LiteMap::new(),
+            exits,
+            deadline_ms: None,
+            is_shutting_down: false,
+        }
     }
 
     /// Simulates a power loss, and returns the exits that survive. `on_disk` decides whether each
     /// exit had reached the disk.
-    pub fn power_loss(self, mut on_disk: impl FnMut() -> bool) -> Vec<Exit> {
+    pub fn power_loss(self, mut on_disk: impl FnMut() -> bool) -> Vec<KeeperExit> {
         self.exits.values().map(|(exit, _)| *exit).filter(|_| on_disk()).collect()
     }
 
@@ -94,24 +100,24 @@ impl<C: Clone> Keeper<C> {
     }
 
     /// Sets the time at which the lease expires.
-    pub fn set_deadline(&mut self, at_ms: u64) -> Effects {
+    pub fn set_deadline(&mut self, at_ms: u64) -> KeeperEffects {
         self.deadline_ms = Some(at_ms);
-        smallvec![Effect::At(at_ms, Timer::Deadline)]
+        smallvec![KeeperEffect::At(at_ms, KeeperTimer::Deadline)]
     }
 
     /// Forgets an exit that the worker has processed.
-    pub fn acknowledge(&mut self, attempt: AttemptRef) -> Effects {
+    pub fn acknowledge(&mut self, attempt: AttemptRef) -> KeeperEffects {
         self.exits.remove(&attempt);
-        Effects::new()
+        KeeperEffects::new()
     }
 
     /// Ends a process at the worker's request: SIGTERM first, then a kill after `grace_ms`.
-    pub fn end(&mut self, now_ms: u64, attempt: AttemptRef, grace_ms: u64) -> Effects {
-        self.end_for(now_ms, attempt, Cause::Asked, grace_ms)
+    pub fn end(&mut self, now_ms: u64, attempt: AttemptRef, grace_ms: u64) -> KeeperEffects {
+        self.terminate(now_ms, attempt, ExitCause::Asked, grace_ms)
     }
 
     /// Ends all processes, and refuses new ones.
-    pub fn shut_down(&mut self, now_ms: u64, grace_ms: u64) -> Effects {
+    pub fn shut_down(&mut self, now_ms: u64, grace_ms: u64) -> KeeperEffects {
         self.is_shutting_down = true;
         let attempts: Vec<AttemptRef> = self.attempts().collect();
         attempts.into_iter().flat_map(|attempt| self.end(now_ms, attempt, grace_ms)).collect()
@@ -123,26 +129,28 @@ impl<C: Clone> Keeper<C> {
         now_ms: u64,
         attempt: AttemptRef,
         context: C,
-        lifetime: Lifetime,
-    ) -> Effects {
+        lifetime: ProcessBehaviour,
+    ) -> KeeperEffects {
         if self.running.contains_key(&attempt) || self.exits.contains_key(&attempt) {
-            return Effects::new();
+            return KeeperEffects::new();
         }
 
         // Refuse to start a process after the lease deadline: a worker that was paused may not know
         // that the deadline has passed.
         if self.is_shutting_down || self.deadline_ms.is_some_and(|deadline| deadline <= now_ms) {
-            return smallvec![Effect::Refused(attempt)];
+            return smallvec![KeeperEffect::Refused(attempt)];
         }
 
-        let mut effects = smallvec![Effect::Born(attempt, lifetime.slots)];
+        let mut effects = smallvec![KeeperEffect::Born(attempt, lifetime.slots)];
         if let Some(run_ms) = lifetime.run_ms {
-            let ends = Timer::Ends { attempt, exit_code: lifetime.exit_code };
-            effects.push(Effect::At(now_ms + run_ms, ends));
+            let ends = KeeperTimer::Ends { attempt, exit_code: lifetime.exit_code };
+            effects.push(KeeperEffect::At(now_ms + run_ms, ends));
         }
 
-        self.running
-            .insert(attempt, Process { lifetime, context, ending: None, outlives_lease: false });
+        self.running.insert(
+            attempt,
+            KeeperProcess { lifetime, context, ending: None, outlives_lease: false },
+        );
         effects
     }
 
@@ -154,7 +162,7 @@ impl<C: Clone> Keeper<C> {
     }
 
     /// Returns the attempts whose processes are killed when the lease expires.
-    fn fenced(&self) -> Vec<AttemptRef> {
+    fn lease_bound_attempts(&self) -> Vec<AttemptRef> {
         self.running
             .iter()
             .filter(|(_, process)| !process.outlives_lease)
@@ -162,68 +170,78 @@ impl<C: Clone> Keeper<C> {
             .collect()
     }
 
-    pub fn tick(&mut self, now_ms: u64, timer: Timer) -> Effects {
+    pub fn tick(&mut self, now_ms: u64, timer: KeeperTimer) -> KeeperEffects {
         match timer {
-            Timer::Ends { attempt, exit_code } => self.died(attempt, exit_code, Cause::Itself),
-            Timer::Terminated(attempt) => self.died(attempt, EXIT_TERM, Cause::Asked),
-            Timer::Killed(attempt) => self.died(attempt, EXIT_KILL, Cause::Asked),
-            Timer::Deadline => self.check_deadline(now_ms, DEADLINE_GRACE_MS),
+            KeeperTimer::Ends { attempt, exit_code } => {
+                self.record_exit(attempt, exit_code, ExitCause::Itself)
+            }
+            KeeperTimer::Terminated(attempt) => {
+                self.record_exit(attempt, EXIT_TERM, ExitCause::Asked)
+            }
+            KeeperTimer::Killed(attempt) => self.record_exit(attempt, EXIT_KILL, ExitCause::Asked),
+            KeeperTimer::Deadline => self.check_deadline(now_ms, DEADLINE_GRACE_MS),
         }
     }
 
     /// Resumes after a machine freeze. If the lease expired during the freeze, the affected
     /// processes die before they can run again.
-    pub fn thaw(&mut self, now_ms: u64) -> Effects {
+    pub fn thaw(&mut self, now_ms: u64) -> KeeperEffects {
         if self.deadline_ms.is_none_or(|deadline| deadline > now_ms) {
-            return Effects::new();
+            return KeeperEffects::new();
         }
 
-        let mut effects = Effects::new();
-        for attempt in self.fenced() {
+        let mut effects = KeeperEffects::new();
+        for attempt in self.lease_bound_attempts() {
             if let Some(process) = self.running.get_mut(&attempt) {
-                process.ending = Some(Cause::Deadline);
+                process.ending = Some(ExitCause::Deadline);
             }
-            effects.extend(self.died(attempt, EXIT_KILL, Cause::Deadline));
+            effects.extend(self.record_exit(attempt, EXIT_KILL, ExitCause::Deadline));
         }
         effects
     }
 
-    fn check_deadline(&mut self, now_ms: u64, grace_ms: u64) -> Effects {
+    fn check_deadline(&mut self, now_ms: u64, grace_ms: u64) -> KeeperEffects {
         if self.deadline_ms.is_none_or(|deadline| deadline > now_ms) {
-            return Effects::new(); // The deadline was extended after this timer was set.
+            return KeeperEffects::new(); // The deadline was extended after this timer was set.
         }
 
-        let attempts = self.fenced();
-        let end = |attempt| self.end_for(now_ms, attempt, Cause::Deadline, grace_ms);
+        let attempts = self.lease_bound_attempts();
+        let end = |attempt| self.terminate(now_ms, attempt, ExitCause::Deadline, grace_ms);
         attempts.into_iter().flat_map(end).collect()
     }
 
-    fn end_for(
+    fn terminate(
         &mut self,
         now_ms: u64,
         attempt: AttemptRef,
-        cause: Cause,
+        cause: ExitCause,
         grace_ms: u64,
-    ) -> Effects {
-        let Some(process) = self.running.get_mut(&attempt) else { return Effects::new() };
-        if process.ending.is_none() || cause == Cause::Deadline {
+    ) -> KeeperEffects {
+        let Some(process) = self.running.get_mut(&attempt) else { return KeeperEffects::new() };
+        if process.ending.is_none() || cause == ExitCause::Deadline {
             process.ending = Some(cause);
         }
 
-        let mut effects = smallvec![Effect::At(now_ms + grace_ms, Timer::Killed(attempt))];
+        let mut effects =
+            smallvec![KeeperEffect::At(now_ms + grace_ms, KeeperTimer::Killed(attempt))];
         if let Some(term_ms) = process.lifetime.term_ms {
-            effects.push(Effect::At(now_ms + term_ms, Timer::Terminated(attempt)));
+            effects.push(KeeperEffect::At(now_ms + term_ms, KeeperTimer::Terminated(attempt)));
         }
         effects
     }
 
-    fn died(&mut self, attempt: AttemptRef, exit_code: i32, cause: Cause) -> Effects {
-        let Some(process) = self.running.remove(&attempt) else { return Effects::new() };
+    fn record_exit(
+        &mut self,
+        attempt: AttemptRef,
+        exit_code: i32,
+        cause: ExitCause,
+    ) -> KeeperEffects {
+        let Some(process) = self.running.remove(&attempt) else { return KeeperEffects::new() };
         // Once SIGTERM was sent, report the reason for the signal as the cause, even if the process
         // ended by itself.
-        let exit = Exit { attempt, exit_code, cause: process.ending.unwrap_or(cause) };
+        let exit = KeeperExit { attempt, exit_code, cause: process.ending.unwrap_or(cause) };
         self.exits.insert(attempt, (exit, Some(process.context)));
-        smallvec![Effect::Died(attempt, exit_code), Effect::Exited(exit)]
+        smallvec![KeeperEffect::Died(attempt, exit_code), KeeperEffect::Exited(exit)]
     }
 
     /// Returns the contexts of the running processes.
@@ -231,7 +249,7 @@ impl<C: Clone> Keeper<C> {
         self.running.values().map(|process| &process.context)
     }
 
-    pub fn exits(&self) -> impl Iterator<Item = &(Exit, Option<C>)> {
+    pub fn exits(&self) -> impl Iterator<Item = &(KeeperExit, Option<C>)> {
         self.exits.values()
     }
 }
@@ -248,10 +266,10 @@ mod tests {
     /// Fires the keeper's timers up to `until_ms`. Returns the process exits as (time, task,
     /// cause).
     fn run(
-        keeper: &mut Keeper<u64>,
-        mut timers: Vec<(u64, Timer)>,
+        keeper: &mut SimulatedKeeper<u64>,
+        mut timers: Vec<(u64, KeeperTimer)>,
         until_ms: u64,
-    ) -> Vec<(u64, u64, Cause)> {
+    ) -> Vec<(u64, u64, ExitCause)> {
         let mut deaths = Vec::new();
         timers.sort_by_key(|(at_ms, _)| *at_ms);
         while let Some((at_ms, timer)) =
@@ -259,8 +277,10 @@ mod tests {
         {
             for effect in keeper.tick(at_ms, timer) {
                 match effect {
-                    Effect::At(at_ms, timer) => timers.push((at_ms, timer)),
-                    Effect::Exited(exit) => deaths.push((at_ms, exit.attempt.task.0, exit.cause)),
+                    KeeperEffect::At(at_ms, timer) => timers.push((at_ms, timer)),
+                    KeeperEffect::Exited(exit) => {
+                        deaths.push((at_ms, exit.attempt.task.0, exit.cause))
+                    }
                     _ => {}
                 }
             }
@@ -270,18 +290,18 @@ mod tests {
     }
 
     fn spawn(
-        keeper: &mut Keeper<u64>,
+        keeper: &mut SimulatedKeeper<u64>,
         task: u64,
         run_ms: Option<u64>,
         term_ms: Option<u64>,
-    ) -> Vec<(u64, Timer)> {
-        let lifetime = Lifetime { run_ms, exit_code: 0, term_ms, slots: 1 };
+    ) -> Vec<(u64, KeeperTimer)> {
+        let lifetime = ProcessBehaviour { run_ms, exit_code: 0, term_ms, slots: 1 };
         timers(keeper.spawn(0, attempt(task), task, lifetime))
     }
 
-    fn timers(effects: Effects) -> Vec<(u64, Timer)> {
+    fn timers(effects: KeeperEffects) -> Vec<(u64, KeeperTimer)> {
         let timer = |effect| match effect {
-            Effect::At(at_ms, timer) => Some((at_ms, timer)),
+            KeeperEffect::At(at_ms, timer) => Some((at_ms, timer)),
             _ => None,
         };
         effects.into_iter().filter_map(timer).collect()
@@ -289,7 +309,7 @@ mod tests {
 
     #[test]
     fn the_deadline_ends_everything_and_a_later_one_moves_it() {
-        let mut keeper = Keeper::new(Vec::new());
+        let mut keeper = SimulatedKeeper::new(Vec::new());
         let mut all = spawn(&mut keeper, 1, None, None);
         all.extend(spawn(&mut keeper, 2, None, Some(7)));
         all.extend(spawn(&mut keeper, 3, Some(900), Some(7)));
@@ -298,23 +318,27 @@ mod tests {
         let deaths = run(&mut keeper, all, 10_000);
         assert_eq!(
             deaths,
-            [(900, 3, Cause::Itself), (1_007, 2, Cause::Deadline), (1_200, 1, Cause::Deadline)]
+            [
+                (900, 3, ExitCause::Itself),
+                (1_007, 2, ExitCause::Deadline),
+                (1_200, 1, ExitCause::Deadline)
+            ]
         );
         // No process starts after the deadline.
         let late = spawn(&mut keeper, 4, None, None);
         assert_eq!(late, []);
-        let lifetime = Lifetime { run_ms: None, exit_code: 0, term_ms: None, slots: 1 };
+        let lifetime = ProcessBehaviour { run_ms: None, exit_code: 0, term_ms: None, slots: 1 };
         let late = keeper.spawn(1_300, attempt(5), 5, lifetime);
-        assert_eq!(*late, [Effect::Refused(attempt(5))]);
+        assert_eq!(*late, [KeeperEffect::Refused(attempt(5))]);
     }
 
     #[test]
     fn exits_are_kept_until_acknowledged_and_a_worker_finds_what_runs() {
-        let mut keeper = Keeper::new(Vec::new());
+        let mut keeper = SimulatedKeeper::new(Vec::new());
         let mut all = spawn(&mut keeper, 1, Some(10), None);
         all.extend(spawn(&mut keeper, 2, Some(500), None));
         run(&mut keeper, all, 100);
-        let there = |keeper: &Keeper<u64>| {
+        let there = |keeper: &SimulatedKeeper<u64>| {
             let running: Vec<u64> = keeper.running().copied().collect();
             let exited: Vec<_> = keeper.exits().map(|(exit, task)| (exit.attempt, *task)).collect();
             (running, exited)
@@ -328,12 +352,12 @@ mod tests {
 
     #[test]
     fn a_machine_that_stood_still_past_the_deadline_runs_nothing_on() {
-        let mut keeper = Keeper::new(Vec::new());
+        let mut keeper = SimulatedKeeper::new(Vec::new());
         spawn(&mut keeper, 1, None, Some(5));
         keeper.set_deadline(500);
         assert!(keeper.thaw(499).is_empty());
         let effects = keeper.thaw(2_000);
-        assert_eq!(effects[0], Effect::Died(attempt(1), EXIT_KILL));
+        assert_eq!(effects[0], KeeperEffect::Died(attempt(1), EXIT_KILL));
         assert_eq!(keeper.attempts().count(), 0);
     }
 }

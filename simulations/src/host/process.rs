@@ -6,11 +6,11 @@ use crate::world::Random;
 use lote_types::model::AttemptRef;
 
 /// One process in sixteen ignores SIGTERM and has to be killed.
-const STUBBORN_PER_MILLION: u32 = 62_500;
+const IGNORES_TERM_PER_MILLION: u32 = 62_500;
 
 /// The behaviour of one process, determined by the seed, the task and the attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Lifetime {
+pub struct ProcessBehaviour {
     /// The run time; `None` if the process never ends by itself.
     pub run_ms: Option<u64>,
     pub exit_code: i32,
@@ -28,26 +28,31 @@ pub fn coordination_ms(random: Random, attempt: AttemptRef) -> u64 {
         .between(20, 2_000)
 }
 
-impl Lifetime {
-    pub fn of(random: Random, job: &JobScenario, attempt: AttemptRef, slots: u16) -> Lifetime {
-        let mut stream =
+impl ProcessBehaviour {
+    pub fn of(
+        random: Random,
+        job: &JobScenario,
+        attempt: AttemptRef,
+        slots: u16,
+    ) -> ProcessBehaviour {
+        let mut rng =
             random.short_stream("process", &[attempt.task.0, u64::from(attempt.attempt.0)]);
-        let run_ms = job.run_time_ms.draw(&mut stream);
-        let hangs = stream.chance(job.hanging);
-        let fails = stream.chance(job.failing);
-        let exit_code = if fails { stream.between(1, 127) as i32 } else { 0 };
-        let stubborn = stream.chance(STUBBORN_PER_MILLION);
-        let term_ms = stream.between(1, 20);
+        let run_ms = job.run_time_ms.draw(&mut rng);
+        let hangs = rng.chance(job.hanging);
+        let fails = rng.chance(job.failing);
+        let exit_code = if fails { rng.between(1, 127) as i32 } else { 0 };
+        let ignores_term = rng.chance(IGNORES_TERM_PER_MILLION);
+        let term_ms = rng.between(1, 20);
 
         let run_ms = (!hangs).then_some(run_ms);
-        let term_ms = (!stubborn).then_some(term_ms);
-        Lifetime { run_ms, exit_code, term_ms, slots }
+        let term_ms = (!ignores_term).then_some(term_ms);
+        ProcessBehaviour { run_ms, exit_code, term_ms, slots }
     }
 
     /// Makes the process run until it is killed, which is how the keeper sees a coordination
     /// command.
-    pub fn without_end(self) -> Lifetime {
-        Lifetime { run_ms: None, ..self }
+    pub fn without_end(self) -> ProcessBehaviour {
+        ProcessBehaviour { run_ms: None, ..self }
     }
 }
 
@@ -62,10 +67,10 @@ mod tests {
         let job = Scenario::first_light().job;
         let fate = |task| {
             let attempt = AttemptRef { task: TaskKey(task), attempt: Attempt(1) };
-            Lifetime::of(Random::new(3), &job, attempt, 1)
+            ProcessBehaviour::of(Random::new(3), &job, attempt, 1)
         };
         assert_eq!(fate(17), fate(17));
-        let fates: Vec<Lifetime> = (0..50_000).map(fate).collect();
+        let fates: Vec<ProcessBehaviour> = (0..50_000).map(fate).collect();
         let failing = fates.iter().filter(|fate| fate.exit_code != 0).count();
         let hanging = fates.iter().filter(|fate| fate.run_ms.is_none()).count();
         let stubborn = fates.iter().filter(|fate| fate.term_ms.is_none()).count();

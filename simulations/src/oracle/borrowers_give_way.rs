@@ -6,7 +6,7 @@
 
 use lote_core::scheduling::Forecast;
 use lote_core::state::planning::{PlannedNode, WaitingTask};
-use lote_core::state::preemption::PREEMPTED_AFTER_MS;
+use lote_core::state::preemption::RUN_BEFORE_PREEMPTION_MS;
 use lote_core::state::{Cluster, HostState};
 use lote_types::model::{AttemptRef, JobKey, Timestamp};
 use std::collections::BTreeMap;
@@ -16,10 +16,14 @@ const SLACK_MS: u64 = 25_000;
 
 /// Since when each job has waited for each borrowing attempt.
 #[derive(Debug, Default)]
-pub struct Borrowers(BTreeMap<(JobKey, AttemptRef), Timestamp>);
+pub struct BorrowerChecker(BTreeMap<(JobKey, AttemptRef), Timestamp>);
 
 /// The attempts beyond other people's limits without which the task would fit on the node.
-fn in_the_way(cluster: &Cluster, task: &WaitingTask, node: &PlannedNode) -> Vec<AttemptRef> {
+fn blocking_borrowers(
+    cluster: &Cluster,
+    task: &WaitingTask,
+    node: &PlannedNode,
+) -> Vec<AttemptRef> {
     let mut free = node.has.minus(&node.taken);
     let mut borrowers = Vec::new();
     for (holder, claim) in cluster.claims_on_machine(node.machine) {
@@ -32,9 +36,9 @@ fn in_the_way(cluster: &Cluster, task: &WaitingTask, node: &PlannedNode) -> Vec<
     if task.fits_in(node, &free) { borrowers } else { Vec::new() }
 }
 
-impl Borrowers {
-    pub fn look(&mut self, cluster: &Cluster) -> Result<(), String> {
-        let before = std::mem::take(&mut self.0);
+impl BorrowerChecker {
+    pub fn check(&mut self, cluster: &Cluster) -> Result<(), String> {
+        let previous = std::mem::take(&mut self.0);
         let Some(view) = cluster.planned_pools().find(|view| view.pool.spec.rules.lends) else {
             return Ok(());
         };
@@ -44,26 +48,27 @@ impl Borrowers {
 
         let now = cluster.clock();
         let reconnected = cluster.hosts().map(|host| host.changed).max().unwrap_or_default();
-        let forecast = Forecast::of(cluster, now);
+        let forecast = Forecast::compute(cluster, now);
         let waiting = view.jobs_by_age().flat_map(|ready| view.first_tasks(ready.job));
 
         for task in waiting.filter(|task| !task.is_preemptible && task.machines == 1) {
             let job = task.record.job;
-            let is_open = |node: &PlannedNode| {
-                let mut others =
+            let is_available = |node: &PlannedNode| {
+                let mut other_reservations =
                     forecast.reservations().iter().filter(|reservation| reservation.job != job);
                 view.allows_task(&task, node.record.key, &view.held(task.owner))
-                    && !others.any(|reservation| reservation.hosts.contains(&node.record.host))
+                    && !other_reservations
+                        .any(|reservation| reservation.hosts.contains(&node.record.host))
             };
 
             for borrower in view
                 .planned_nodes()
-                .filter(is_open)
-                .flat_map(|node| in_the_way(cluster, &task, &node))
+                .filter(is_available)
+                .flat_map(|node| blocking_borrowers(cluster, &task, &node))
             {
                 let since =
-                    before.get(&(job, borrower)).map_or(now, |since| reconnected.max(*since));
-                if now.since_ms(since) > PREEMPTED_AFTER_MS + SLACK_MS {
+                    previous.get(&(job, borrower)).map_or(now, |since| reconnected.max(*since));
+                if now.since_ms(since) > RUN_BEFORE_PREEMPTION_MS + SLACK_MS {
                     return Err(format!(
                         "job {job} has waited since {since} for the borrower {borrower}"
                     ));

@@ -8,22 +8,22 @@ use lote_types::model::{DependsOn, TaskKey};
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
-pub struct Dependencies {
+pub struct DependencyChecker {
     /// The dependencies that the client requested, by numeric task id.
-    asked: BTreeMap<i32, DependsOn>,
+    requested: BTreeMap<i32, DependsOn>,
     numbers: BTreeMap<TaskKey, i32>,
     /// Whether the task of this number is completed.
     completed: BTreeMap<i32, bool>,
 }
 
-impl Dependencies {
-    pub fn asked(&mut self, task: i32, depends_on: DependsOn) {
-        self.asked.insert(task, depends_on);
+impl DependencyChecker {
+    pub fn record_request(&mut self, task: i32, depends_on: DependsOn) {
+        self.requested.insert(task, depends_on);
     }
 
     /// Records a change of a task's record.
-    pub fn changed(&mut self, task: &TaskRecord, is_completed: bool) {
-        if self.asked.is_empty() {
+    pub fn record_change(&mut self, task: &TaskRecord, is_completed: bool) {
+        if self.requested.is_empty() {
             return;
         }
         if let Some(number) = task.id.number() {
@@ -32,13 +32,13 @@ impl Dependencies {
         }
     }
 
-    pub fn born(&self, task: TaskKey) -> Result<(), String> {
+    pub fn check_start(&self, task: TaskKey) -> Result<(), String> {
         let Some(number) = self.numbers.get(&task) else { return Ok(()) };
-        let Some(asked) = self.asked.get(number) else { return Ok(()) };
+        let Some(requested) = self.requested.get(number) else { return Ok(()) };
 
-        let ranges = asked.ranges.iter().flat_map(|range| range.start..=range.end);
-        let mut all = ranges.chain(asked.ids.iter().filter_map(|id| id.number()));
-        match all.find(|other| self.completed.get(other) != Some(&true)) {
+        let ranges = requested.ranges.iter().flat_map(|range| range.start..=range.end);
+        let mut dependencies = ranges.chain(requested.ids.iter().filter_map(|id| id.number()));
+        match dependencies.find(|other| self.completed.get(other) != Some(&true)) {
             Some(other) => Err(format!("task {number} started before task {other} had ended")),
             None => Ok(()),
         }

@@ -6,64 +6,65 @@ use lote_types::model::{AttemptRef, TaskKey};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Default)]
-pub struct Gangs {
+pub struct GangStartChecker {
     /// Maps each subtask's attempt to the attempt of its multi-node task.
     parts: BTreeMap<AttemptRef, AttemptRef>,
     /// For each attempt of a multi-node task, the subtasks whose coordination command has returned.
     returned: BTreeMap<AttemptRef, BTreeSet<TaskKey>>,
     /// The number of nodes needed by each attempt whose main command may start.
-    needed: BTreeMap<AttemptRef, u16>,
+    needed_nodes: BTreeMap<AttemptRef, u16>,
     /// The cores that each subtask was granted.
     cores: BTreeMap<AttemptRef, u32>,
     /// The total cores needed by each divided attempt whose main command may start.
     needed_cores: BTreeMap<AttemptRef, u32>,
 }
 
-impl Gangs {
-    /// Records that `part` is a subtask of the multi-node attempt `whole`.
-    pub fn coordinates(&mut self, whole: AttemptRef, part: AttemptRef) {
-        self.parts.insert(part, whole);
+impl GangStartChecker {
+    /// Records that `part` is a subtask of the multi-node attempt `gang`.
+    pub fn record_subtask(&mut self, gang: AttemptRef, part: AttemptRef) {
+        self.parts.insert(part, gang);
     }
 
-    pub fn coordinated(&mut self, part: AttemptRef) {
-        if let Some(whole) = self.parts.get(&part) {
-            self.returned.entry(*whole).or_default().insert(part.task);
+    pub fn record_coordinated(&mut self, part: AttemptRef) {
+        if let Some(gang) = self.parts.get(&part) {
+            self.returned.entry(*gang).or_default().insert(part.task);
         }
     }
 
     /// Records that the main command of a task on `instances` nodes is about to start.
-    pub fn gathered(&mut self, whole: AttemptRef, instances: u16) {
-        self.needed.insert(whole, instances);
+    pub fn expect_nodes(&mut self, gang: AttemptRef, instances: u16) {
+        self.needed_nodes.insert(gang, instances);
     }
 
-    pub fn holds_cores(&mut self, part: AttemptRef, cores: u32) {
+    pub fn record_cores(&mut self, part: AttemptRef, cores: u32) {
         self.cores.insert(part, cores);
     }
 
-    /// Like [`Gangs::gathered`], for a divided task.
-    pub fn gathered_in_parts(&mut self, whole: AttemptRef, cores: u32) {
-        self.needed_cores.insert(whole, cores);
+    /// Like [`GangStartChecker::expect_nodes`], for a divided task.
+    pub fn expect_cores(&mut self, gang: AttemptRef, cores: u32) {
+        self.needed_cores.insert(gang, cores);
     }
 
-    fn check_parts(&self, whole: AttemptRef) -> Result<(), String> {
-        let Some(needed) = self.needed_cores.get(&whole) else { return Ok(()) };
-        let parts = self.returned.get(&whole).into_iter().flatten();
+    fn check_parts(&self, gang: AttemptRef) -> Result<(), String> {
+        let Some(needed) = self.needed_cores.get(&gang) else { return Ok(()) };
+        let parts = self.returned.get(&gang).into_iter().flatten();
         let cores: u32 =
-            parts.filter_map(|&task| self.cores.get(&AttemptRef { task, ..whole })).sum();
+            parts.filter_map(|&task| self.cores.get(&AttemptRef { task, ..gang })).sum();
         if cores != *needed {
-            return Err(format!("{whole} started with {cores} of {needed} cores"));
+            return Err(format!("{gang} started with {cores} of {needed} cores"));
         }
         Ok(())
     }
 
-    /// Checks the start of a process. `runs` tells whether another attempt's process is running.
-    pub fn born(
+    /// Checks the start of a process. `is_running` tells whether another attempt's process is
+    /// running.
+    pub fn check_start(
         &self,
         attempt: AttemptRef,
-        runs: impl Fn(AttemptRef) -> bool,
+        is_running: impl Fn(AttemptRef) -> bool,
     ) -> Result<(), String> {
-        let whole = match (self.parts.get(&attempt), self.needed.get(&attempt)) {
-            (Some(whole), _) => *whole,
+        let gang = match (self.parts.get(&attempt), self.needed_nodes.get(&attempt)) {
+            (Some(gang), _) => *gang,
             (None, Some(needed)) => {
                 let returned = self.returned.get(&attempt).map_or(0, BTreeSet::len);
                 if returned != usize::from(*needed) {
@@ -80,8 +81,8 @@ impl Gangs {
         };
 
         let is_earlier =
-            |other: &AttemptRef| other.task == whole.task && other.attempt < whole.attempt;
-        match self.parts.iter().find(|(part, of)| is_earlier(of) && runs(**part)) {
+            |other: &AttemptRef| other.task == gang.task && other.attempt < gang.attempt;
+        match self.parts.iter().find(|(part, primary)| is_earlier(primary) && is_running(**part)) {
             Some((part, _)) => {
                 Err(format!("{attempt} started while {part} runs, which is of an earlier attempt"))
             }

@@ -9,32 +9,32 @@ use lote_types::model::{AttemptRef, TaskResult};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Default)]
-pub struct WholeGangs {
+pub struct GangChecker {
     /// The subtasks of each attempt whose command has not ended.
-    needed: BTreeMap<AttemptRef, Vec<AttemptRef>>,
+    required_subtasks: BTreeMap<AttemptRef, Vec<AttemptRef>>,
     /// The subtasks whose processes have not ended, also those on frozen machines.
     alive: BTreeSet<AttemptRef>,
     /// For an attempt, a subtask that was dead when the command ended.
-    missed: BTreeMap<AttemptRef, AttemptRef>,
+    dead_subtask: BTreeMap<AttemptRef, AttemptRef>,
 }
 
-impl WholeGangs {
-    pub fn needs(&mut self, whole: AttemptRef, subtask: AttemptRef) {
-        self.needed.entry(whole).or_default().push(subtask);
+impl GangChecker {
+    pub fn add_subtask(&mut self, primary: AttemptRef, subtask: AttemptRef) {
+        self.required_subtasks.entry(primary).or_default().push(subtask);
         self.alive.insert(subtask);
     }
 
     /// Records the end of any process.
-    pub fn died(&mut self, attempt: AttemptRef) {
+    pub fn record_exit(&mut self, attempt: AttemptRef) {
         self.alive.remove(&attempt);
-        let subtasks = self.needed.remove(&attempt).unwrap_or_default();
+        let subtasks = self.required_subtasks.remove(&attempt).unwrap_or_default();
         if let Some(dead) = subtasks.into_iter().find(|subtask| !self.alive.contains(subtask)) {
-            self.missed.insert(attempt, dead);
+            self.dead_subtask.insert(attempt, dead);
         }
     }
 
-    pub fn changed(&self, task: &TaskRecord) -> Result<(), String> {
-        match (task.place, self.missed.get(&task.attempt_ref())) {
+    pub fn check_task(&self, task: &TaskRecord) -> Result<(), String> {
+        match (task.place, self.dead_subtask.get(&task.attempt_ref())) {
             (TaskPlace::Completed { result: TaskResult::Success }, Some(dead)) => Err(format!(
                 "task {} succeeded, but its subtask {dead} died before its command ended",
                 task.key

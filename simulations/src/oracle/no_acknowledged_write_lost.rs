@@ -5,18 +5,18 @@ use lote_core::state::{Cluster, TaskPlace};
 use lote_types::model::{AttemptRef, TaskId};
 
 #[derive(Debug, Default)]
-pub struct Acknowledged {
+pub struct AcknowledgedWrites {
     /// Attempts whose acknowledged end has not been checked against the state yet.
     ends: Vec<AttemptRef>,
     tasks: Vec<TaskId>,
 }
 
-impl Acknowledged {
-    pub fn ended(&mut self, attempt: AttemptRef) {
+impl AcknowledgedWrites {
+    pub fn record_end(&mut self, attempt: AttemptRef) {
         self.ends.push(attempt);
     }
 
-    pub fn added(&mut self, task: TaskId) {
+    pub fn record_task(&mut self, task: TaskId) {
         self.tasks.push(task);
     }
 
@@ -25,7 +25,7 @@ impl Acknowledged {
     pub fn check_ends(&mut self, cluster: &Cluster) -> Result<(), String> {
         for attempt in std::mem::take(&mut self.ends) {
             let task = cluster.task(attempt.task).filter(|task| task.attempt == attempt.attempt);
-            let open = |place| {
+            let is_live = |place| {
                 matches!(
                     place,
                     TaskPlace::Assigned { .. }
@@ -34,7 +34,9 @@ impl Acknowledged {
                         | TaskPlace::Running { .. }
                 )
             };
-            if task.is_some_and(|task| open(task.place) && !cluster.is_exit_unconfirmed(task.key)) {
+            if task
+                .is_some_and(|task| is_live(task.place) && !cluster.is_exit_unconfirmed(task.key))
+            {
                 return Err(format!(
                     "the end of {attempt} was acknowledged and the state does not have it"
                 ));
@@ -44,14 +46,14 @@ impl Acknowledged {
     }
 
     pub fn check_tasks(&mut self, cluster: &Cluster) -> Result<(), String> {
-        let mut there: Vec<&str> = cluster.all_tasks().map(|task| task.id.as_str()).collect();
-        there.sort_unstable();
-        self.tasks.sort_unstable_by(|one, other| one.as_str().cmp(other.as_str()));
+        let mut existing: Vec<&str> = cluster.all_tasks().map(|task| task.id.as_str()).collect();
+        existing.sort_unstable();
+        self.tasks.sort_unstable_by(|left, other| left.as_str().cmp(other.as_str()));
 
-        let mut there = there.into_iter().peekable();
+        let mut existing = existing.into_iter().peekable();
         let is_gone = |id: &&TaskId| {
-            while there.next_if(|other| *other < id.as_str()).is_some() {}
-            there.peek() != Some(&id.as_str())
+            while existing.next_if(|other| *other < id.as_str()).is_some() {}
+            existing.peek() != Some(&id.as_str())
         };
         match self.tasks.iter().find(is_gone) {
             Some(id) => Err(format!("task `{id}` was acknowledged and is gone")),

@@ -12,13 +12,13 @@ use lote_types::model::{JobKey, Resources, Timestamp};
 const SLACK_MS: u64 = 90_000;
 
 #[derive(Debug, Default)]
-pub struct Promise(Option<Given>);
+pub struct OverdueJobChecker(Option<StartGuarantee>);
 
 #[derive(Debug, Clone, Copy)]
-struct Given {
+struct StartGuarantee {
     job: JobKey,
-    at: Timestamp,
-    until: Timestamp,
+    since: Timestamp,
+    deadline: Timestamp,
 }
 
 fn oldest_overdue(cluster: &Cluster) -> Option<&JobRecord> {
@@ -30,12 +30,12 @@ fn oldest_overdue(cluster: &Cluster) -> Option<&JobRecord> {
         .min()?;
     let job = cluster.job(job)?;
 
-    let mut firsts = cluster.planned_pools().filter_map(|view| view.jobs_by_age().next());
-    firsts.all(|first| first.priority <= job.spec.priority).then_some(job)
+    let mut first_jobs = cluster.planned_pools().filter_map(|view| view.jobs_by_age().next());
+    first_jobs.all(|first| first.priority <= job.spec.priority).then_some(job)
 }
 
 /// When the last of the tasks that hold claims reaches its time limit; `None` if one has no limit.
-fn last_limit(cluster: &Cluster) -> Option<Timestamp> {
+fn latest_time_limit(cluster: &Cluster) -> Option<Timestamp> {
     let mut holders = cluster.hosts().flat_map(|host| cluster.claims_on_machine(host.key));
     holders.try_fold(cluster.clock(), |last, (task, _)| {
         let limit_ms = task.constraints.max_wall_clock.as_limit_ms()?;
@@ -43,26 +43,31 @@ fn last_limit(cluster: &Cluster) -> Option<Timestamp> {
     })
 }
 
-impl Promise {
-    pub fn look(&mut self, cluster: &Cluster) -> Result<(), String> {
+impl OverdueJobChecker {
+    pub fn check(&mut self, cluster: &Cluster) -> Result<(), String> {
         let now = cluster.clock();
-        let given = self.0.take();
-        let is_whole = || {
+        let guarantee = self.0.take();
+        let is_healthy = || {
             cluster.hosts().all(|host| host.state == HostState::Joined)
                 && cluster.all_nodes().all(|node| cluster.node_accepts(node.key))
         };
-        let Some(job) = oldest_overdue(cluster).filter(|_| is_whole()) else { return Ok(()) };
+        let Some(job) = oldest_overdue(cluster).filter(|_| is_healthy()) else { return Ok(()) };
 
-        let holds = |given: &Given| {
-            given.job == job.key && cluster.hosts().all(|host| host.changed <= given.at)
+        let still_applies = |guarantee: &StartGuarantee| {
+            guarantee.job == job.key && cluster.hosts().all(|host| host.changed <= guarantee.since)
         };
-        let give =
-            || Some(Given { job: job.key, at: now, until: last_limit(cluster)?.plus_ms(SLACK_MS) });
-        self.0 = given.filter(holds).or_else(give);
+        let new_guarantee = || {
+            Some(StartGuarantee {
+                job: job.key,
+                since: now,
+                deadline: latest_time_limit(cluster)?.plus_ms(SLACK_MS),
+            })
+        };
+        self.0 = guarantee.filter(still_applies).or_else(new_guarantee);
 
         match self.0 {
-            Some(Given { at, until, .. }) if now > until => Err(format!(
-                "job `{}` has been the oldest overdue job since {at}, and was to start by {until}",
+            Some(StartGuarantee { since, deadline, .. }) if now > deadline => Err(format!(
+                "job `{}` has been the oldest overdue job since {since}, and was to start by {deadline}",
                 job.id
             )),
             _ => Ok(()),
@@ -78,7 +83,7 @@ fn sum_of_largest<T: Ord + std::iter::Sum>(count: usize, values: impl Iterator<I
 
 pub fn check_claims(cluster: &Cluster) -> Result<(), String> {
     for host in cluster.hosts() {
-        let Some((has, _)) = cluster.machine_of(host.key) else { continue };
+        let Some((capacity, _)) = cluster.machine_of(host.key) else { continue };
         let (nodes, claims): (Vec<_>, Vec<_>) = cluster
             .claims_on_machine(host.key)
             .map(|(task, claim)| (task.held_by(), claim))
@@ -96,8 +101,8 @@ pub fn check_claims(cluster: &Cluster) -> Result<(), String> {
             memory_mib: sum_of_largest(running, claims.iter().map(|claim| claim.memory_mib)),
             gpus: sum_of_largest(running, claims.iter().map(|claim| claim.gpus)),
         };
-        if !claimed.fit_in(&has) {
-            return Err(format!("tasks claim {claimed} on `{}`, which has {has}", host.name));
+        if !claimed.fit_in(&capacity) {
+            return Err(format!("tasks claim {claimed} on `{}`, which has {capacity}", host.name));
         }
     }
     Ok(())

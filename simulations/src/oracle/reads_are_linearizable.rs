@@ -10,23 +10,23 @@ pub struct TaskTally {
 }
 
 #[derive(Debug, Default)]
-pub struct Reads {
+pub struct ReadChecker {
     known: TaskTally,
 }
 
-impl Reads {
+impl ReadChecker {
     /// Returns the minimum task counts that a read starting now must see.
     pub fn known(&self) -> TaskTally {
         self.known
     }
 
     /// Records the total number of acknowledged tasks.
-    pub fn added(&mut self, tasks: u64) {
+    pub fn record_added(&mut self, tasks: u64) {
         self.known.tasks = self.known.tasks.max(tasks);
     }
 
     /// Checks the counts that a read returned against the counts known `before` the read began.
-    pub fn answered(&mut self, before: TaskTally, seen: TaskTally) -> Result<(), String> {
+    pub fn check_read(&mut self, before: TaskTally, seen: TaskTally) -> Result<(), String> {
         if seen.tasks < before.tasks || seen.completed < before.completed {
             return Err(format!("a read saw {seen:?} after {before:?} had been answered"));
         }

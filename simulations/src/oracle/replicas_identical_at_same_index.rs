@@ -8,38 +8,43 @@ use lote_core::state::Cluster;
 use std::collections::BTreeMap;
 
 /// Number of entries whose results are kept for comparison.
-const KEPT: usize = 50_000;
+const ENTRIES_MAX: usize = 50_000;
 
 #[derive(Debug, Default)]
-pub struct Replicas {
+pub struct ReplicaChecker {
     /// For each entry, the hash of its result and the coordinator that applied it first.
     entries: BTreeMap<u64, (blake3::Hash, u32)>,
     newest: u64,
 }
 
-impl Replicas {
+impl ReplicaChecker {
     /// Compares an entry's result with its earlier result. Returns true if the entry was applied
     /// for the first time.
-    pub fn applied(&mut self, by: u32, index: u64, written: blake3::Hash) -> Result<bool, String> {
+    pub fn check_applied(
+        &mut self,
+        coordinator: u32,
+        index: u64,
+        hash: blake3::Hash,
+    ) -> Result<bool, String> {
         if index > self.newest {
             self.newest = index;
-            self.entries.insert(index, (written, by));
-            if self.entries.len() > KEPT {
+            self.entries.insert(index, (hash, coordinator));
+            if self.entries.len() > ENTRIES_MAX {
                 self.entries.pop_first();
             }
             return Ok(true);
         }
 
         match self.entries.get(&index) {
-            Some((first, who)) if *first != written => Err(format!(
-                "entry {index} came to something else on coordinator {by} than on {who}"
+            Some((first_hash, first_coordinator)) if *first_hash != hash => Err(format!(
+                "entry {index} came to something else on coordinator {coordinator} than on {first_coordinator}"
             )),
             _ => Ok(false),
         }
     }
 
     /// Records that some coordinator has applied the log up to `index`.
-    pub fn reached(&mut self, index: u64) {
+    pub fn record_index(&mut self, index: u64) {
         self.newest = self.newest.max(index);
     }
 
@@ -52,9 +57,9 @@ impl Replicas {
 pub fn check<'a>(replicas: impl Iterator<Item = (u64, &'a Cluster)>) -> Result<(), String> {
     let mut by_index: BTreeMap<u64, Vec<&Cluster>> = BTreeMap::new();
     for (index, cluster) in replicas {
-        let others = by_index.entry(index).or_default();
-        if !others.iter().any(|other| std::ptr::eq(*other, cluster)) {
-            others.push(cluster);
+        let states = by_index.entry(index).or_default();
+        if !states.iter().any(|other| std::ptr::eq(*other, cluster)) {
+            states.push(cluster);
         }
     }
 

@@ -9,37 +9,37 @@ use std::collections::BTreeMap;
 
 /// The latest process of a task.
 #[derive(Debug)]
-struct Latest {
+struct LatestProcess {
     attempt: AttemptRef,
     host: u32,
-    born_ms: u64,
+    started_ms: u64,
     outlives_lease: bool,
     /// Whether the process has ended by itself or died with its machine.
-    is_over: bool,
+    has_ended: bool,
 }
 
 #[derive(Debug, Default, Clone, Copy)]
-struct Leases {
+struct LeaseHistory {
     renewed_ms: u64,
     /// When the last long silence ended.
     returned_ms: u64,
 }
 
 #[derive(Debug, Default)]
-pub struct Restarts {
+pub struct RestartChecker {
     /// The latest process of each task that must not run twice or that outlives the lease.
-    latest: BTreeMap<TaskKey, Latest>,
-    hosts: BTreeMap<u32, Leases>,
+    latest: BTreeMap<TaskKey, LatestProcess>,
+    hosts: BTreeMap<u32, LeaseHistory>,
 }
 
-impl Restarts {
+impl RestartChecker {
     pub fn outlives_lease(&self, task: TaskKey) -> bool {
         self.latest.get(&task).is_some_and(|latest| latest.outlives_lease)
     }
 
     /// Records a host's lease renewal. A gap of at least `silence_ms` between renewals allows the
     /// host's tasks to restart.
-    pub fn renewed(&mut self, at_ms: u64, host: u32, silence_ms: u64) {
+    pub fn record_renewal(&mut self, at_ms: u64, host: u32, silence_ms: u64) {
         let leases = self.hosts.entry(host).or_default();
         if at_ms - leases.renewed_ms >= silence_ms {
             leases.returned_ms = at_ms;
@@ -47,16 +47,16 @@ impl Restarts {
         leases.renewed_ms = at_ms;
     }
 
-    pub fn is_over(&mut self, attempt: AttemptRef) {
+    pub fn record_exit(&mut self, attempt: AttemptRef) {
         if let Some(latest) =
             self.latest.get_mut(&attempt.task).filter(|latest| latest.attempt == attempt)
         {
-            latest.is_over = true;
+            latest.has_ended = true;
         }
     }
 
     /// Checks that the task may start another process. The error names the violated invariant.
-    pub fn born(
+    pub fn check_start(
         &mut self,
         at_ms: u64,
         (host, attempt): (u32, AttemptRef),
@@ -67,22 +67,23 @@ impl Restarts {
             return Ok(());
         }
 
-        let latest = Latest { attempt, host, born_ms: at_ms, outlives_lease, is_over: false };
-        let Some(before) = self.latest.insert(attempt.task, latest) else { return Ok(()) };
+        let latest =
+            LatestProcess { attempt, host, started_ms: at_ms, outlives_lease, has_ended: false };
+        let Some(previous) = self.latest.insert(attempt.task, latest) else { return Ok(()) };
 
-        let leases = self.hosts.get(&before.host).copied().unwrap_or_default();
+        let leases = self.hosts.get(&previous.host).copied().unwrap_or_default();
         let was_silent =
-            at_ms - leases.renewed_ms >= silence_ms || leases.returned_ms > before.born_ms;
-        match (runs_once, before.is_over || was_silent) {
+            at_ms - leases.renewed_ms >= silence_ms || leases.returned_ms > previous.started_ms;
+        match (runs_once, previous.has_ended || was_silent) {
             (true, _) => {
-                Err(("runs_once", format!("{attempt} starts after {} has run", before.attempt)))
+                Err(("runs_once", format!("{attempt} starts after {} has run", previous.attempt)))
             }
             (false, true) => Ok(()),
             (false, false) => Err((
                 "outlives_lease",
                 format!(
                     "{attempt} starts although host {} of {} answers",
-                    before.host, before.attempt
+                    previous.host, previous.attempt
                 ),
             )),
         }

@@ -1,13 +1,13 @@
 //! Checks that a completed task stays completed, and that its result is the real outcome of its
 //! latest attempt.
 
-use crate::numbered::of_number;
+use crate::numbered::get_or_grow;
 use lote_core::state::{TaskPlace, TaskRecord};
 use lote_types::model::{Attempt, AttemptRef, TaskKey, TaskResult};
 use smallvec::SmallVec;
 
 #[derive(Debug, Default)]
-pub struct Results {
+pub struct ResultChecker {
     /// The exit codes of each task's attempts, indexed by task key. They are kept until the task's
     /// result has been checked.
     exits: Vec<SmallVec<[(Attempt, i32); 1]>>,
@@ -15,53 +15,57 @@ pub struct Results {
     completed: Vec<Option<Attempt>>,
 }
 
-impl Results {
-    pub fn ended(&mut self, attempt: AttemptRef, exit_code: i32) {
-        of_number(&mut self.exits, attempt.task.0 as usize).push((attempt.attempt, exit_code));
+impl ResultChecker {
+    pub fn record_exit(&mut self, attempt: AttemptRef, exit_code: i32) {
+        get_or_grow(&mut self.exits, attempt.task.0 as usize).push((attempt.attempt, exit_code));
     }
 
     /// Checks a task's changed record. `task` is `None` if the record was removed.
-    pub fn changed(&mut self, key: TaskKey, task: Option<&TaskRecord>) -> Result<(), String> {
+    pub fn check_task(&mut self, key: TaskKey, task: Option<&TaskRecord>) -> Result<(), String> {
         let Some(task) = task else {
             return Err(format!("task {key} was removed and nobody asked for it"));
         };
 
-        let completed = of_number(&mut self.completed, key.0 as usize);
+        let completed = get_or_grow(&mut self.completed, key.0 as usize);
         let attempt = task.attempt_ref();
         let result = match (task.place, *completed) {
             (TaskPlace::Completed { result }, None) => result,
-            (TaskPlace::Completed { .. }, Some(before)) if before == attempt.attempt => {
+            (TaskPlace::Completed { .. }, Some(earlier_attempt))
+                if earlier_attempt == attempt.attempt =>
+            {
                 return Ok(());
             }
-            (TaskPlace::Completed { .. }, Some(before)) => {
+            (TaskPlace::Completed { .. }, Some(earlier_attempt)) => {
                 return Err(format!(
-                    "task {key} was completed by attempt {before} and then by {attempt}"
+                    "task {key} was completed by attempt {earlier_attempt} and then by {attempt}"
                 ));
             }
             (_, None) => return Ok(()),
-            (place, Some(before)) => {
+            (state, Some(earlier_attempt)) => {
                 return Err(format!(
-                    "task {key} was completed by attempt {before} and is {place:?}"
+                    "task {key} was completed by attempt {earlier_attempt} and is {state:?}"
                 ));
             }
         };
         *completed = Some(attempt.attempt);
 
-        let exits = std::mem::take(of_number(&mut self.exits, key.0 as usize));
-        let exit =
-            exits.iter().rfind(|(of, _)| *of == attempt.attempt).map(|(_, exit_code)| *exit_code);
+        let exits = std::mem::take(get_or_grow(&mut self.exits, key.0 as usize));
+        let actual_code = exits
+            .iter()
+            .rfind(|(exited_attempt, _)| *exited_attempt == attempt.attempt)
+            .map(|(_, exit_code)| *exit_code);
         let success = result == TaskResult::Success;
-        let code = task.exit_code;
+        let recorded_code = task.exit_code;
 
-        if success && exit != Some(0) {
+        if success && actual_code != Some(0) {
             return Err(format!(
-                "task {key} succeeded, but the process of {attempt} ended with {exit:?}"
+                "task {key} succeeded, but the process of {attempt} ended with {actual_code:?}"
             ));
         }
-        if code.is_some() && code != exit {
+        if recorded_code.is_some() && recorded_code != actual_code {
             return Err(format!(
-                "task {key} has exit code {code:?}, but the process of {attempt} ended with \
-                 {exit:?}"
+                "task {key} has exit code {recorded_code:?}, but the process of {attempt} ended with \
+                 {actual_code:?}"
             ));
         }
         Ok(())

@@ -1,10 +1,10 @@
 //! Bugs planted on purpose, to show that the checks find such bugs. They are injected in the
 //! simulation's wrappers around the production code, where they have the same effect as a real bug.
 
-use super::runtime::{Runtime, TypeConfig};
-use super::world::World;
-use crate::sabotage::bugs;
-use lote_coordinator::replication::log::disk::{Disk, File};
+use super::runtime::{SimulatedRuntime, TypeConfig};
+use super::world::RaftWorld;
+use crate::planted_bugs::bugs;
+use lote_coordinator::replication::log::disk::{LogDisk, LogFile};
 use lote_coordinator::replication::log::simulated::SimulatedDisk;
 use lote_coordinator::replication::{LogStore, MemberId};
 use lote_core::state::{Command, IdempotencyKey};
@@ -41,40 +41,40 @@ bugs! { Bug:
 }
 
 /// Returns the disk for the log, with the planted bug if that bug affects the disk.
-pub fn disk(bug: Option<Bug>, disk: SimulatedDisk) -> Arc<dyn Disk> {
+pub fn disk(bug: Option<Bug>, wrap_disk: SimulatedDisk) -> Arc<dyn LogDisk> {
     match bug {
-        Some(Bug::AcknowledgeBeforeSync) => Arc::new(Hasty(disk)),
-        _ => Arc::new(disk),
+        Some(Bug::AcknowledgeBeforeSync) => Arc::new(NoSyncDisk(wrap_disk)),
+        _ => Arc::new(wrap_disk),
     }
 }
 
 /// Returns the commands to apply for the entry at `index`, as altered by the planted bug.
-pub fn commands(bug: Option<Bug>, index: u64, commands: &[Command]) -> Vec<Command> {
-    let mut commands = commands.to_vec();
+pub fn commands(bug: Option<Bug>, index: u64, alter_commands: &[Command]) -> Vec<Command> {
+    let mut alter_commands = alter_commands.to_vec();
     if bug == Some(Bug::ApplyTwice) {
-        for (number, command) in commands.iter_mut().enumerate() {
+        for (number, command) in alter_commands.iter_mut().enumerate() {
             command.key = IdempotencyKey((u128::from(index) << 64) + number as u128);
         }
     }
-    commands
+    alter_commands
 }
 
 /// A disk whose files say that they are synced when they are not.
 #[derive(Debug)]
-struct Hasty(SimulatedDisk);
+struct NoSyncDisk(SimulatedDisk);
 
 #[derive(Debug)]
-struct HastyFile(Arc<dyn File>);
+struct NoSyncFile(Arc<dyn LogFile>);
 
-impl Disk for Hasty {
+impl LogDisk for NoSyncDisk {
     fn list(&self) -> io::Result<Vec<String>> {
         self.0.list()
     }
-    fn create(&self, name: &str) -> io::Result<Arc<dyn File>> {
-        Ok(Arc::new(HastyFile(self.0.create(name)?)))
+    fn create(&self, name: &str) -> io::Result<Arc<dyn LogFile>> {
+        Ok(Arc::new(NoSyncFile(self.0.create(name)?)))
     }
-    fn open(&self, name: &str) -> io::Result<Arc<dyn File>> {
-        Ok(Arc::new(HastyFile(self.0.open(name)?)))
+    fn open(&self, name: &str) -> io::Result<Arc<dyn LogFile>> {
+        Ok(Arc::new(NoSyncFile(self.0.open(name)?)))
     }
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         self.0.rename(from, to)
@@ -87,12 +87,12 @@ impl Disk for Hasty {
     }
 }
 
-impl File for HastyFile {
+impl LogFile for NoSyncFile {
     fn size(&self) -> io::Result<u64> {
         self.0.size()
     }
-    fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
-        self.0.read_at(offset, into)
+    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        self.0.read_at(offset, buffer)
     }
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.0.write_at(offset, bytes)
@@ -108,17 +108,17 @@ impl File for HastyFile {
 /// The log storage for openraft, with an optional planted bug. Reports every vote to the
 /// simulation.
 #[derive(Clone)]
-pub struct Adapter {
+pub struct SimulatedLogStore {
     pub store: LogStore,
     pub member: MemberId,
-    pub world: Arc<World>,
+    pub world: Arc<RaftWorld>,
     pub bug: Option<Bug>,
 }
 
 type Result<T> = std::result::Result<T, StorageError<MemberId>>;
 type Entry = openraft::Entry<TypeConfig>;
 
-impl RaftLogReader<TypeConfig> for Adapter {
+impl RaftLogReader<TypeConfig> for SimulatedLogStore {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
@@ -127,7 +127,7 @@ impl RaftLogReader<TypeConfig> for Adapter {
     }
 }
 
-impl RaftLogStorage<TypeConfig> for Adapter {
+impl RaftLogStorage<TypeConfig> for SimulatedLogStore {
     type LogReader = LogStore;
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>> {
@@ -140,16 +140,16 @@ impl RaftLogStorage<TypeConfig> for Adapter {
 
     async fn save_vote(&mut self, vote: &Vote<MemberId>) -> Result<()> {
         let mut store = self.store.clone();
-        let given = *vote;
+        let owned_vote = *vote;
         let saving =
-            async move { RaftLogStorage::<TypeConfig>::save_vote(&mut store, &given).await };
+            async move { RaftLogStorage::<TypeConfig>::save_vote(&mut store, &owned_vote).await };
         if self.bug == Some(Bug::VoteBeforeSync) {
-            drop(Runtime::spawn(saving));
+            drop(SimulatedRuntime::spawn(saving));
         } else {
             saving.await?;
         }
 
-        self.world.voted(self.member, vote);
+        self.world.record_vote(self.member, vote);
         Ok(())
     }
 

@@ -6,13 +6,13 @@
 //! must find at least the value that was acknowledged, or that any client had read, before it asked
 //! ([`AllowedReadRange`]).
 
-use super::member::{Running, Site};
-use crate::world::{Source, Stream};
+use super::member::{RaftEnvironment, RunningMember};
+use crate::world::{RandomStream, TraceSource};
 use lote_coordinator::engine::Unavailable;
 use lote_coordinator::replication::MemberId;
-use lote_core::state::version::NEWEST;
+use lote_core::state::cluster_version::NEWEST;
 use lote_core::state::{
-    Action, Command, Condition, IdempotencyKey, Outcome, RefusalCode, Reply, keys,
+    Action, Command, CommandOutcome, IdempotencyKey, Precondition, RefusalCode, Reply, keys,
 };
 use lote_types::model::{AccountId, JobId, PoolId, Span};
 use lote_types::spec::{JobPatch, JobSpec, PoolSpec};
@@ -24,7 +24,7 @@ use std::time::Duration;
 
 const ACCOUNT: AccountId = AccountId(1);
 /// How long a client waits for an answer before it tries another member.
-const TIMEOUT: Duration = Duration::from_secs(12);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// The range of values that a read of one writer's job may return.
 #[derive(Debug, Clone, Copy, Default)]
@@ -36,36 +36,41 @@ struct AllowedReadRange {
 }
 
 /// The running Raft members that clients can reach, by id.
-pub type RunningMembers = Arc<Mutex<BTreeMap<MemberId, Running>>>;
+pub type RunningMembers = Arc<Mutex<BTreeMap<MemberId, RunningMember>>>;
 
 /// The state that all clients share.
-pub struct Clients {
-    pub site: Arc<Site>,
-    pub open: RunningMembers,
+pub struct RaftClients {
+    pub site: Arc<RaftEnvironment>,
+    pub members: RunningMembers,
     registers: Mutex<BTreeMap<u64, AllowedReadRange>>,
     /// Whether the writers must stop beginning new writes.
-    pub is_over: AtomicBool,
+    pub should_stop: AtomicBool,
 }
 
-fn job(writer: u64) -> JobId {
+fn job_id(writer: u64) -> JobId {
     JobId::new(&format!("writer-{writer}")).expect("a valid name")
 }
 
-impl Clients {
-    pub fn new(site: Arc<Site>, open: RunningMembers) -> Clients {
-        Clients { site, open, registers: Mutex::default(), is_over: AtomicBool::new(false) }
+impl RaftClients {
+    pub fn new(site: Arc<RaftEnvironment>, members: RunningMembers) -> RaftClients {
+        RaftClients {
+            site,
+            members,
+            registers: Mutex::default(),
+            should_stop: AtomicBool::new(false),
+        }
     }
 
-    fn stream(&self, name: &str, number: u64) -> Stream {
+    fn stream(&self, name: &str, number: u64) -> RandomStream {
         self.site.world.random.stream(name, &[number])
     }
 
-    async fn somebody(&self, chance: &mut Stream) -> (MemberId, Running) {
+    async fn random_member(&self, rng: &mut RandomStream) -> (MemberId, RunningMember) {
         loop {
-            let open: Vec<_> =
-                self.open.lock().iter().map(|(id, running)| (*id, running.clone())).collect();
-            if !open.is_empty() {
-                return open[chance.below(open.len() as u64) as usize].clone();
+            let members: Vec<_> =
+                self.members.lock().iter().map(|(id, running)| (*id, running.clone())).collect();
+            if !members.is_empty() {
+                return members[rng.below(members.len() as u64) as usize].clone();
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
@@ -74,16 +79,16 @@ impl Clients {
     /// Sends one request to a random member; `None` if the outcome is unknown.
     async fn request(
         &self,
-        chance: &mut Stream,
+        rng: &mut RandomStream,
         account: AccountId,
         action: Action,
     ) -> Option<Reply> {
-        let key = (u128::from(chance.number()) << 64) | u128::from(chance.number());
-        let (member, running) = self.somebody(chance).await;
-        let asked =
+        let key = (u128::from(rng.number()) << 64) | u128::from(rng.number());
+        let (member, running) = self.random_member(rng).await;
+        let proposal =
             running.engine.propose_command(Command { account, key: IdempotencyKey(key), action });
 
-        match tokio::time::timeout(TIMEOUT, asked).await {
+        match tokio::time::timeout(RESPONSE_TIMEOUT, proposal).await {
             Ok(Ok(reply)) => Some(reply),
             Ok(Err(unavailable)) => {
                 self.site.world.count(|counts| counts.unavailable += 1);
@@ -93,23 +98,33 @@ impl Clients {
                 None
             }
             Err(_) => {
-                self.site.world.note(Source::Client, "timeout", &member.to_le_bytes(), String::new);
+                self.site.world.trace(
+                    TraceSource::Client,
+                    "timeout",
+                    &member.to_le_bytes(),
+                    String::new,
+                );
                 None
             }
         }
     }
 
     /// Retries a request until it succeeds or is refused because the pool or job already exists.
-    async fn insist(&self, chance: &mut Stream, account: AccountId, action: Action) {
-        while self.site.world.is_content() {
-            match self.request(chance, account, action.clone()).await {
+    async fn request_until_applied(
+        &self,
+        rng: &mut RandomStream,
+        account: AccountId,
+        action: Action,
+    ) {
+        while self.site.world.is_clean() {
+            match self.request(rng, account, action.clone()).await {
                 Some(Ok(_)) => return,
-                Some(Err(refusal)) if is_there(refusal.code) => return,
+                Some(Err(refusal)) if is_already_exists(refusal.code) => return,
                 Some(Err(refusal)) => {
-                    self.site.world.violated("setup", format!("refused: {refusal}"));
+                    self.site.world.report_violation("setup", format!("refused: {refusal}"));
                     return;
                 }
-                None => tokio::time::sleep(Duration::from_millis(chance.between(50, 500))).await,
+                None => tokio::time::sleep(Duration::from_millis(rng.between(50, 500))).await,
             }
         }
     }
@@ -117,151 +132,161 @@ impl Clients {
     /// Creates the account and the pool that writers and readers need, and raises the cluster
     /// version.
     pub async fn set_up(&self) {
-        let mut chance = self.stream("setup", 0);
+        let mut rng = self.stream("setup", 0);
         let account = Action::AccountAdd { name: "simulated".to_owned(), keys: vec![vec![7; 32]] };
-        self.insist(&mut chance, keys::CLUSTER, account).await;
+        self.request_until_applied(&mut rng, keys::CLUSTER, account).await;
         let raise = Action::VersionRaise { to: NEWEST, witnesses: Vec::new() };
-        self.insist(&mut chance, keys::CLUSTER, raise).await;
-        self.insist(&mut chance, ACCOUNT, Action::PoolAdd { spec: Box::new(pool()) }).await;
+        self.request_until_applied(&mut rng, keys::CLUSTER, raise).await;
+        self.request_until_applied(
+            &mut rng,
+            ACCOUNT,
+            Action::PoolAdd { spec: Box::new(pool_spec()) },
+        )
+        .await;
     }
 
-    pub async fn write(&self, writer: u64) {
+    pub async fn run_writer(&self, writer: u64) {
         let world = &self.site.world;
-        let mut chance = self.stream("writer", writer);
-        self.insist(&mut chance, ACCOUNT, Action::JobAdd { spec: Box::new(job_spec(writer)) })
-            .await;
+        let mut rng = self.stream("writer", writer);
+        self.request_until_applied(
+            &mut rng,
+            ACCOUNT,
+            Action::JobAdd { spec: Box::new(job_spec(writer)) },
+        )
+        .await;
 
         let mut etag = loop {
-            match self.read(&mut chance, writer).await {
+            match self.read(&mut rng, writer).await {
                 Some((_, etag)) => break etag,
-                None if world.is_content() => {}
+                None if world.is_clean() => {}
                 None => return,
             }
         };
 
         for value in 1.. {
-            if self.is_over.load(Ordering::Relaxed) || !world.is_content() {
+            if self.should_stop.load(Ordering::Relaxed) || !world.is_clean() {
                 return;
             }
 
             self.registers.lock().entry(writer).or_default().most = value;
-            let mut is_first = true;
+            let mut is_first_try = true;
             loop {
                 let condition =
-                    Condition { if_match: Some(vec![etag.clone()]), ..Condition::default() };
+                    Precondition { if_match: Some(vec![etag.clone()]), ..Precondition::default() };
                 let patch = Box::new(JobPatch { priority: Some(value), ..JobPatch::default() });
-                let action = Action::JobPatch { job: job(writer), condition, patch };
-                match self.request(&mut chance, ACCOUNT, action).await {
-                    Some(Ok(Outcome::Record(version))) => {
+                let action = Action::JobPatch { job: job_id(writer), condition, patch };
+                match self.request(&mut rng, ACCOUNT, action).await {
+                    Some(Ok(CommandOutcome::Record(version))) => {
                         etag = version.etag_text();
                         break;
                     }
                     // A retry was refused because an earlier try of this write was applied.
                     Some(Err(refusal))
-                        if refusal.code == RefusalCode::ConditionNotMet && !is_first =>
+                        if refusal.code == RefusalCode::ConditionNotMet && !is_first_try =>
                     {
-                        let Some((found, found_etag)) = self.read(&mut chance, writer).await else {
+                        let Some((found, found_etag)) = self.read(&mut rng, writer).await else {
                             continue;
                         };
 
                         if found != value {
-                            let what = format!(
+                            let message = format!(
                                 "writer {writer} wrote {} and then {value}, and finds {found}",
                                 value - 1
                             );
-                            return world.violated("no_acknowledged_write_lost", what);
+                            return world.report_violation("no_acknowledged_write_lost", message);
                         }
                         etag = found_etag;
                         break;
                     }
                     Some(reply) => {
-                        let what = format!(
+                        let message = format!(
                             "writer {writer} wrote {value} for the first time and is told \
                              {reply:?}"
                         );
-                        return world.violated("applied_once", what);
+                        return world.report_violation("applied_once", message);
                     }
                     None => {
-                        is_first = false;
-                        tokio::time::sleep(Duration::from_millis(chance.between(50, 500))).await;
+                        is_first_try = false;
+                        tokio::time::sleep(Duration::from_millis(rng.between(50, 500))).await;
                     }
                 }
             }
 
             world.count(|counts| counts.writes += 1);
-            world.note(Source::Client, "acknowledged", &value.to_le_bytes(), || {
+            world.trace(TraceSource::Client, "acknowledged", &value.to_le_bytes(), || {
                 format!("{value} of writer {writer}")
             });
-            self.found(writer, value);
-            tokio::time::sleep(Duration::from_millis(chance.exponential(120))).await;
+            self.record_observed(writer, value);
+            tokio::time::sleep(Duration::from_millis(rng.exponential(120))).await;
         }
     }
 
-    fn found(&self, writer: u64, value: i16) {
+    fn record_observed(&self, writer: u64, value: i16) {
         let mut registers = self.registers.lock();
         let register = registers.entry(writer).or_default();
         register.least = register.least.max(value);
     }
 
     /// Reads a writer's value and ETag from a random member; `None` if the member could not answer.
-    async fn read(&self, chance: &mut Stream, writer: u64) -> Option<(i16, String)> {
-        let (member, running) = self.somebody(chance).await;
-        let least = self.registers.lock().get(&writer).copied().unwrap_or_default().least;
-        let reading = tokio::time::timeout(TIMEOUT, running.linearize(self.site.bug)).await;
+    async fn read(&self, rng: &mut RandomStream, writer: u64) -> Option<(i16, String)> {
+        let (member, running) = self.random_member(rng).await;
+        let minimum = self.registers.lock().get(&writer).copied().unwrap_or_default().least;
+        let reading =
+            tokio::time::timeout(RESPONSE_TIMEOUT, running.linearize(self.site.bug)).await;
         if !matches!(reading, Ok(Ok(()))) || running.process.is_dead() {
             return None;
         }
 
         let found = running.engine.read(|cluster| {
             cluster
-                .job_by_id(ACCOUNT, &job(writer))
+                .job_by_id(ACCOUNT, &job_id(writer))
                 .map(|job| (job.spec.priority, job.version.etag_text()))
         });
         let value = found.as_ref().map_or(0, |(value, _)| *value);
 
-        let most = self.registers.lock().get(&writer).copied().unwrap_or_default().most;
+        let maximum = self.registers.lock().get(&writer).copied().unwrap_or_default().most;
         let world = &self.site.world;
-        world.note(Source::Client, "read", &value.to_le_bytes(), || {
+        world.trace(TraceSource::Client, "read", &value.to_le_bytes(), || {
             format!("{value} of writer {writer} from member {member}")
         });
-        if value < least || value > most {
-            let what = format!(
-                "member {member} reads {value} of writer {writer}, which was {least} to {most}"
+        if value < minimum || value > maximum {
+            let message = format!(
+                "member {member} reads {value} of writer {writer}, which was {minimum} to {maximum}"
             );
-            world.violated("reads_are_linearizable", what);
+            world.report_violation("reads_are_linearizable", message);
         }
 
-        self.found(writer, value);
+        self.record_observed(writer, value);
         world.count(|counts| counts.reads += 1);
         found
     }
 
-    pub async fn look(&self, reader: u64, writers: u64) {
-        let mut chance = self.stream("reader", reader);
-        while !self.is_over.load(Ordering::Relaxed) && self.site.world.is_content() {
-            let writer = chance.below(writers);
-            let _ = self.read(&mut chance, writer).await;
-            tokio::time::sleep(Duration::from_millis(chance.exponential(150))).await;
+    pub async fn run_reader(&self, reader: u64, writers: u64) {
+        let mut rng = self.stream("reader", reader);
+        while !self.should_stop.load(Ordering::Relaxed) && self.site.world.is_clean() {
+            let writer = rng.below(writers);
+            let _ = self.read(&mut rng, writer).await;
+            tokio::time::sleep(Duration::from_millis(rng.exponential(150))).await;
         }
     }
 
     /// Checks a member's final state: each writer's job must hold the last acknowledged value, or a
     /// later value that was sent.
-    pub fn check_end(&self, member: MemberId, running: &Running) {
+    pub fn check_end(&self, member: MemberId, running: &RunningMember) {
         for (writer, register) in &*self.registers.lock() {
             let found = running.engine.read(|cluster| {
-                cluster.job_by_id(ACCOUNT, &job(*writer)).map_or(0, |job| job.spec.priority)
+                cluster.job_by_id(ACCOUNT, &job_id(*writer)).map_or(0, |job| job.spec.priority)
             });
             if found < register.least || found > register.most {
-                let what =
+                let message =
                     format!("member {member} ends with {found} of writer {writer}: {register:?}");
-                self.site.world.violated("no_acknowledged_write_lost", what);
+                self.site.world.report_violation("no_acknowledged_write_lost", message);
             }
         }
     }
 }
 
-fn is_there(code: RefusalCode) -> bool {
+fn is_already_exists(code: RefusalCode) -> bool {
     matches!(code, RefusalCode::PoolExists | RefusalCode::JobExists)
 }
 
@@ -269,7 +294,7 @@ fn pool_id() -> PoolId {
     PoolId::new("pool").expect("a valid name")
 }
 
-fn pool() -> PoolSpec {
+fn pool_spec() -> PoolSpec {
     PoolSpec {
         resize_timeout: Span::from_secs(3_600),
         ..PoolSpec::new(pool_id(), "standard_a1_v2".to_owned())
@@ -277,5 +302,5 @@ fn pool() -> PoolSpec {
 }
 
 fn job_spec(writer: u64) -> JobSpec {
-    JobSpec::new(job(writer), pool_id())
+    JobSpec::new(job_id(writer), pool_id())
 }

@@ -5,13 +5,13 @@
 //! replaced atomically, so the simulation does not test them.
 
 use super::bug::{self, Bug};
-use super::runtime::Process;
-use crate::world::Stream;
-use lote_coordinator::replication::folder::Folder;
+use super::runtime::RaftProcess;
+use crate::world::RandomStream;
+use lote_coordinator::replication::data_dir::CoordinatorDataDir;
 use lote_coordinator::replication::log::simulated::SimulatedDisk;
-use lote_coordinator::replication::log::{self, Hand, Log};
+use lote_coordinator::replication::log::{self, ManualWriter, RaftLog};
 use lote_coordinator::replication::{Disks, Error};
-use lote_coordinator::store::{self, MemoryStore, Store, Write};
+use lote_coordinator::sled_store::{self, MemoryStore, RowStore, RowWrite};
 use parking_lot::Mutex;
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::SeedableRng;
@@ -21,16 +21,16 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
-/// The idle time after which the log writer calls `settle`, as the real log's thread does.
-const IDLE: Duration = Duration::from_millis(100);
+/// The idle time after which the log writer calls `sync_all`, as the real log's thread does.
+const IDLE_DELAY: Duration = Duration::from_millis(100);
 const SIZE_BYTES: u64 = 1 << 20;
 
 /// The disks of one machine; they outlive its processes.
 #[derive(Default)]
-pub struct Hardware {
+pub struct DiskHardware {
     log: SimulatedDisk,
-    /// The handle that drives the writes of the currently open log.
-    hand: Option<Hand>,
+    /// The writer of the currently open log.
+    writer: Option<ManualWriter>,
     stores: BTreeMap<PathBuf, Arc<LaggingStore>>,
     /// Whether the disk is full, as if another program had filled it.
     pub is_full: bool,
@@ -38,81 +38,84 @@ pub struct Hardware {
     pub slow_ms: u64,
 }
 
-impl Hardware {
+impl DiskHardware {
     /// Simulates a power loss, possibly in the middle of a write. The process must already be dead.
-    pub fn lose_power(&mut self, chance: &mut Stream) {
-        if let Some(hand) = self.hand.take()
-            && chance.coin()
+    pub fn lose_power(&mut self, rng: &mut RandomStream) {
+        if let Some(writer) = self.writer.take()
+            && rng.coin()
         {
-            self.log.turn_off_after(chance.below(4));
-            hand.write();
+            self.log.turn_off_after(rng.below(4));
+            writer.write();
         }
-        self.log = self.log.crash(&mut ChaCha8Rng::seed_from_u64(chance.number()));
-        self.forget_buffers(chance);
+        self.log = self.log.crash(&mut ChaCha8Rng::seed_from_u64(rng.number()));
+        self.forget_buffers(rng);
     }
 
     /// Simulates a killed process: writes that have reached the operating system survive.
-    pub fn lose_process(&mut self, chance: &mut Stream) {
-        self.hand = None;
+    pub fn lose_process(&mut self, rng: &mut RandomStream) {
+        self.writer = None;
         self.log = self.log.kill();
-        self.forget_buffers(chance);
+        self.forget_buffers(rng);
     }
 
-    fn forget_buffers(&mut self, chance: &mut Stream) {
+    fn forget_buffers(&mut self, rng: &mut RandomStream) {
         for store in self.stores.values_mut() {
-            *store = Arc::new(store.after_crash(chance));
+            *store = Arc::new(store.after_crash(rng));
         }
     }
 }
 
 /// One process's access to its machine's disks.
-pub struct Mounted {
-    pub hardware: Arc<Mutex<Hardware>>,
-    pub process: Process,
-    pub chance: Stream,
+pub struct MountedDisks {
+    pub hardware: Arc<Mutex<DiskHardware>>,
+    pub process: RaftProcess,
+    pub rng: RandomStream,
     pub bug: Option<Bug>,
 }
 
-impl fmt::Debug for Mounted {
+impl fmt::Debug for MountedDisks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Mounted")
     }
 }
 
-impl Disks for Mounted {
-    fn open_log(&self, folder: &Folder, options: &log::Options) -> Result<Log, Error> {
+impl Disks for MountedDisks {
+    fn open_log(
+        &self,
+        data_dir: &CoordinatorDataDir,
+        options: &log::LogOptions,
+    ) -> Result<RaftLog, Error> {
         // Call this only to create the folder, which other files need. The log itself uses the
         // simulated disk.
-        folder.log_disk()?;
+        data_dir.log_disk()?;
         let disk = bug::disk(self.bug, self.hardware.lock().log.clone());
-        let (log, hand) = Log::open_by_hand(disk, options)?;
-        self.hardware.lock().hand = Some(hand.clone());
+        let (log, writer) = RaftLog::open_manual(disk, options)?;
+        self.hardware.lock().writer = Some(writer.clone());
 
         let hardware = self.hardware.clone();
-        let mut chance = self.chance.clone();
+        let mut rng = self.rng.clone();
         self.process.spawn(async move {
             loop {
-                if tokio::time::timeout(IDLE, hand.wanted()).await.is_err() {
-                    hand.settle();
-                    hand.wanted().await;
+                if tokio::time::timeout(IDLE_DELAY, writer.wait_for_request()).await.is_err() {
+                    writer.sync_all();
+                    writer.wait_for_request().await;
                 }
 
                 // Make 1% of the syncs slow.
-                let sync_ms =
-                    if chance.chance(10_000) { chance.below(400) } else { chance.below(5) };
+                let sync_ms = if rng.chance(10_000) { rng.below(400) } else { rng.below(5) };
                 let slow_ms = hardware.lock().slow_ms;
                 tokio::time::sleep(Duration::from_millis(sync_ms + slow_ms)).await;
-                hand.write();
+                writer.write();
             }
         });
         Ok(log)
     }
 
-    fn open_store(&self, path: &Path) -> Result<Arc<dyn Store>, store::Error> {
+    fn open_store(&self, path: &Path) -> Result<Arc<dyn RowStore>, sled_store::Error> {
         // A real folder marks that the simulated store exists. If the folder was removed or
         // renamed, the store starts empty.
         let is_new = !path.is_dir();
-        std::fs::create_dir_all(path).map_err(|error| store::Error::Io(error.to_string()))?;
+        std::fs::create_dir_all(path).map_err(|error| sled_store::Error::Io(error.to_string()))?;
 
         let stores = &mut self.hardware.lock().stores;
         if is_new {
@@ -130,16 +133,16 @@ impl Disks for Mounted {
 #[derive(Debug, Default)]
 struct LaggingStore {
     live: MemoryStore,
-    lagging: Mutex<Lagging>,
+    flush_state: Mutex<FlushState>,
 }
 
 #[derive(Debug, Default)]
-struct Lagging {
+struct FlushState {
     durable: BTreeMap<Vec<u8>, Vec<u8>>,
-    unflushed: Vec<Vec<Write>>,
+    unflushed: Vec<Vec<RowWrite>>,
 }
 
-impl Lagging {
+impl FlushState {
     fn flush(&mut self, batches: usize) {
         for (key, value) in self.unflushed.drain(..batches).flatten() {
             match value {
@@ -151,22 +154,25 @@ impl Lagging {
 }
 
 impl LaggingStore {
-    fn after_crash(&self, chance: &mut Stream) -> LaggingStore {
-        let mut lagging = self.lagging.lock();
-        let survive = chance.between(0, lagging.unflushed.len() as u64) as usize;
-        lagging.flush(survive);
-        let durable = std::mem::take(&mut lagging.durable);
+    fn after_crash(&self, rng: &mut RandomStream) -> LaggingStore {
+        let mut flush_state = self.flush_state.lock();
+        let surviving_batches = rng.between(0, flush_state.unflushed.len() as u64) as usize;
+        flush_state.flush(surviving_batches);
+        let durable = std::mem::take(&mut flush_state.durable);
 
         let live = MemoryStore::new();
-        let rows: Vec<Write> =
+        let rows: Vec<RowWrite> =
             durable.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect();
         live.write(&rows).expect("memory takes everything");
-        LaggingStore { live, lagging: Mutex::new(Lagging { durable, unflushed: Vec::new() }) }
+        LaggingStore {
+            live,
+            flush_state: Mutex::new(FlushState { durable, unflushed: Vec::new() }),
+        }
     }
 }
 
-impl Store for LaggingStore {
-    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, store::Error> {
+impl RowStore for LaggingStore {
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, sled_store::Error> {
         self.live.get(key)
     }
 
@@ -175,20 +181,20 @@ impl Store for LaggingStore {
         start: &[u8],
         end: Option<&[u8]>,
         each: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), store::Error> {
+    ) -> Result<(), sled_store::Error> {
         self.live.scan(start, end, each)
     }
 
-    fn write(&self, batch: &[Write]) -> Result<(), store::Error> {
+    fn write(&self, batch: &[RowWrite]) -> Result<(), sled_store::Error> {
         self.live.write(batch)?;
-        self.lagging.lock().unflushed.push(batch.to_vec());
+        self.flush_state.lock().unflushed.push(batch.to_vec());
         Ok(())
     }
 
-    fn flush(&self) -> Result<(), store::Error> {
-        let mut lagging = self.lagging.lock();
-        let all = lagging.unflushed.len();
-        lagging.flush(all);
+    fn flush(&self) -> Result<(), sled_store::Error> {
+        let mut flush_state = self.flush_state.lock();
+        let batches = flush_state.unflushed.len();
+        flush_state.flush(batches);
         Ok(())
     }
 }

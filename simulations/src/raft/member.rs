@@ -1,23 +1,26 @@
 //! One simulated coordinator: a machine, and the process that currently runs on it. The process
-//! runs [`life::live`] like production's `lote-raft` thread, but without a thread of its own.
+//! runs [`member_thread::run_member`] like production's `lote-raft` thread, but without a thread of
+//! its own.
 
-use super::bug::{self, Adapter, Bug};
-use super::disks::{Hardware, Mounted};
-use super::runtime::{Process, TypeConfig};
-use super::tenant::{LeaseGranter, Tenant};
-use super::weather::Weather;
-use super::world::World;
-use crate::world::{Source, Stream, peer};
+use super::bug::{self, Bug, SimulatedLogStore};
+use super::disks::{DiskHardware, MountedDisks};
+use super::lease_holder::{LeaseGranter, LeaseHolder};
+use super::network_conditions::NetworkConditions;
+use super::runtime::{RaftProcess, TypeConfig};
+use super::world::RaftWorld;
+use crate::world::{RandomStream, TraceSource, peer};
 use lote_coordinator::engine::{Engine, Unavailable};
-use lote_coordinator::replication::life::{self, Life, Parts};
+use lote_coordinator::replication::member_thread::{self, MemberParts, MemberThreadArgs};
 use lote_coordinator::replication::{
-    self, Applied, Config, EngineMachine, LogStore, Machine, Member, MemberId, Reading, Replica,
-    Start, StateMachine, Time, opening,
+    self, Applied, CommandMachine, EngineMachine, LogStore, MemberId, RaftMember, Replica,
+    ReplicationConfig, StartMode, StateMachine, TimeReading, TimeSource, opening,
 };
-use lote_coordinator::store::{self, MemoryStore, Store, SwitchStore, Write};
-use lote_core::state::{Action, Batch, Cluster, ClusterVersion, Command, LoadError, Reply, Stamp};
-use lote_shared::network::Role;
-use lote_shared::network::memory::Fabric;
+use lote_coordinator::sled_store::{self, MemoryStore, RowStore, RowWrite, SwitchStore};
+use lote_core::state::{
+    Action, Cluster, ClusterVersion, Command, LoadError, LogStamp, Reply, WriteBatch,
+};
+use lote_shared::network::PeerRole;
+use lote_shared::network::memory::MemoryNetwork;
 use lote_types::model::Timestamp;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,82 +32,82 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 /// The first moment of every run, in milliseconds since 1970.
-const BEGIN_MS: i64 = 1_700_000_000_000;
-const FLUSH_EVERY: Duration = Duration::from_millis(500);
+const START_TIME_MS: i64 = 1_700_000_000_000;
+const FLUSH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The state that all members share.
-pub struct Site {
-    pub world: Arc<World>,
-    pub fabric: Fabric,
-    pub weather: Weather,
-    pub folder: PathBuf,
+pub struct RaftEnvironment {
+    pub world: Arc<RaftWorld>,
+    pub fabric: MemoryNetwork,
+    pub conditions: NetworkConditions,
+    pub data_dir: PathBuf,
     pub bug: Option<Bug>,
     /// The desired membership of the cluster.
-    pub roster: Mutex<BTreeMap<MemberId, Member>>,
-    pub tenant: Arc<Tenant>,
+    pub desired_members: Mutex<BTreeMap<MemberId, RaftMember>>,
+    pub lease_holder: Arc<LeaseHolder>,
 }
 
-pub fn identity(member: MemberId) -> Member {
-    Member { peer: peer(member).to_string(), addresses: Vec::new() }
+pub fn identity(member: MemberId) -> RaftMember {
+    RaftMember { peer: peer(member).to_string(), addresses: Vec::new() }
 }
 
 /// A member's machine, which outlives its processes.
-pub struct Host {
+pub struct MemberMachine {
     pub number: MemberId,
-    site: Arc<Site>,
-    pub hardware: Arc<Mutex<Hardware>>,
-    pub clock: Arc<Clock>,
-    chance: Stream,
-    lives: u64,
-    pub running: Option<Running>,
+    environment: Arc<RaftEnvironment>,
+    pub hardware: Arc<Mutex<DiskHardware>>,
+    pub clock: Arc<MachineClock>,
+    rng: RandomStream,
+    starts: u64,
+    pub running: Option<RunningMember>,
 }
 
 /// A member's running process.
 #[derive(Clone)]
-pub struct Running {
-    pub process: Process,
+pub struct RunningMember {
+    pub process: RaftProcess,
     pub engine: Engine,
     /// The replica; `None` until it has started.
     pub replica: watch::Receiver<Option<Arc<Replica<TypeConfig>>>>,
-    pub landlord: Arc<LeaseGranter>,
-    is_told_to_end: Arc<AtomicBool>,
+    pub lease_granter: Arc<LeaseGranter>,
+    is_stopping: Arc<AtomicBool>,
 }
 
 /// A machine's monotonic clock and wall clock. A fault can shift the wall clock.
 #[derive(Debug)]
-pub struct Clock {
-    began: Instant,
+pub struct MachineClock {
+    started: Instant,
     pub ahead_ms: AtomicI64,
 }
 
-impl Time for Clock {
-    fn read(&self) -> Reading {
-        let passed = self.began.elapsed();
-        let passed_ms = i64::try_from(passed.as_millis()).unwrap_or(i64::MAX);
-        let wall_ms = BEGIN_MS + passed_ms + self.ahead_ms.load(Ordering::Relaxed);
-        let monotonic_us = u64::try_from(passed.as_micros()).unwrap_or(u64::MAX);
-        Reading { wall: Timestamp(wall_ms.unsigned_abs()), monotonic_us }
+impl TimeSource for MachineClock {
+    fn read(&self) -> TimeReading {
+        let elapsed = self.started.elapsed();
+        let elapsed_ms = i64::try_from(elapsed.as_millis()).unwrap_or(i64::MAX);
+        let wall_ms = START_TIME_MS + elapsed_ms + self.ahead_ms.load(Ordering::Relaxed);
+        let monotonic_us = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
+        TimeReading { wall: Timestamp(wall_ms.unsigned_abs()), monotonic_us }
     }
 }
 
-impl Host {
-    pub fn new(site: Arc<Site>, number: MemberId) -> Host {
-        Host {
+impl MemberMachine {
+    pub fn new(environment: Arc<RaftEnvironment>, number: MemberId) -> MemberMachine {
+        MemberMachine {
             number,
-            chance: site.world.random.stream("host", &[number]),
-            site,
+            rng: environment.world.random.stream("host", &[number]),
+            environment,
             hardware: Arc::default(),
-            clock: Arc::new(Clock { began: Instant::now(), ahead_ms: AtomicI64::new(0) }),
-            lives: 0,
+            clock: Arc::new(MachineClock { started: Instant::now(), ahead_ms: AtomicI64::new(0) }),
+            starts: 0,
             running: None,
         }
     }
 
-    fn note(&self, kind: &'static str) {
-        self.site.world.note(
-            Source::Member(self.number),
+    fn trace(&self, kind: &'static str) {
+        self.environment.world.trace(
+            TraceSource::Member(self.number),
             kind,
-            &self.lives.to_le_bytes(),
+            &self.starts.to_le_bytes(),
             String::new,
         );
     }
@@ -115,69 +118,87 @@ impl Host {
             return;
         }
 
-        self.lives += 1;
-        self.note("starts");
+        self.starts += 1;
+        self.trace("starts");
 
-        let site = self.site.clone();
-        let process = Process::new(site.world.random, self.number, self.lives);
-        let draw = Mutex::new(site.world.random.stream("network", &[self.number, self.lives]));
-        let network = site.fabric.join(peer(self.number), move || draw.lock().number());
-        network.set_allowed((1..=64).map(|member| (peer(member), Role::Coordinator)).collect());
+        let environment = self.environment.clone();
+        let process = RaftProcess::new(environment.world.random, self.number, self.starts);
+        let rng =
+            Mutex::new(environment.world.random.stream("network", &[self.number, self.starts]));
+        let network = environment.fabric.join(peer(self.number), move || rng.lock().number());
+        network.set_allowed((1..=64).map(|member| (peer(member), PeerRole::Coordinator)).collect());
 
         let store = Arc::new(SwitchStore::new(Arc::new(MemoryStore::new())));
         let (engine, queue) = Engine::new(Cluster::new(), store.clone());
-        let machine = EngineMachine::new(&engine, store);
-        let machine = Arc::new(Watched { machine, member: self.number, site: site.clone() });
+        let state_machine = EngineMachine::new(&engine, store);
+        let state_machine = Arc::new(ObservedStateMachine {
+            inner: state_machine,
+            member: self.number,
+            environment: environment.clone(),
+        });
 
-        let config = Config {
+        let config = ReplicationConfig {
             snapshot_entries: Some(80),
             keep_entries: 10,
             segment_bytes: 60_000,
-            ..Config::new(site.folder.join(self.number.to_string()))
+            ..ReplicationConfig::new(environment.data_dir.join(self.number.to_string()))
         };
-        let disks = Arc::new(Mounted {
+        let disks = Arc::new(MountedDisks {
             hardware: self.hardware.clone(),
             process: process.clone(),
-            chance: site.world.random.stream("disk", &[self.number, self.lives]),
-            bug: site.bug,
+            rng: environment.world.random.stream("disk", &[self.number, self.starts]),
+            bug: environment.bug,
         });
 
         let start = match self.number {
-            1 => Start::Found { me: identity(1) },
-            member => Start::Join { member },
+            1 => StartMode::Found { me: identity(1) },
+            member => StartMode::Join { member },
         };
-        let life =
-            Life { config, start, network: Some(network), queue, time: self.clock.clone(), disks };
+        let args = MemberThreadArgs {
+            config,
+            start,
+            network: Some(network),
+            queue,
+            time: self.clock.clone(),
+            disks,
+        };
 
-        let (tell, replica) = watch::channel(None);
-        let (landlord, is_told_to_end) = Default::default();
+        let (replica_sender, replica) = watch::channel(None);
+        let (lease_granter, is_stopping) = Default::default();
         let running =
-            Running { process: process.clone(), engine, replica, landlord, is_told_to_end };
-        process.spawn(run(site, self.number, running.clone(), life, machine, tell));
+            RunningMember { process: process.clone(), engine, replica, lease_granter, is_stopping };
+        process.spawn(run(
+            environment,
+            self.number,
+            running.clone(),
+            args,
+            state_machine,
+            replica_sender,
+        ));
         self.running = Some(running);
     }
 
-    /// Kills the process. If `power` is true, the machine also loses power.
-    pub fn crash(&mut self, power: bool) {
+    /// Kills the process. If `loses_power` is true, the machine also loses power.
+    pub fn crash(&mut self, loses_power: bool) {
         let Some(running) = self.running.take() else { return };
-        self.note(if power { "loses power" } else { "is killed" });
+        self.trace(if loses_power { "loses power" } else { "is killed" });
         running.process.kill();
-        self.site.weather.thaw(self.number);
-        self.site.fabric.leave(peer(self.number), !power);
+        self.environment.conditions.thaw(self.number);
+        self.environment.fabric.leave(peer(self.number), !loses_power);
 
         let mut hardware = self.hardware.lock();
-        if power {
-            hardware.lose_power(&mut self.chance);
+        if loses_power {
+            hardware.lose_power(&mut self.rng);
         } else {
-            hardware.lose_process(&mut self.chance);
+            hardware.lose_process(&mut self.rng);
         }
     }
 
     /// Shuts the process down gracefully.
     pub async fn stop(&mut self) {
         let Some(running) = &self.running else { return };
-        self.note("is stopped");
-        running.is_told_to_end.store(true, Ordering::Relaxed);
+        self.trace("is stopped");
+        running.is_stopping.store(true, Ordering::Relaxed);
 
         let replica = running.replica.borrow().clone();
         if let Some(replica) = replica {
@@ -189,39 +210,41 @@ impl Host {
 
     pub fn freeze(&self) {
         let Some(running) = &self.running else { return };
-        self.note("stands still");
-        self.site.weather.freeze(self.number);
+        self.trace("stands still");
+        self.environment.conditions.freeze(self.number);
         running.process.freeze();
     }
 
     pub fn thaw(&self) {
         let Some(running) = &self.running else { return };
-        self.note("goes on");
-        self.site.weather.thaw(self.number);
+        self.trace("goes on");
+        self.environment.conditions.thaw(self.number);
         running.process.thaw();
     }
 }
 
-/// Runs a member's process like [`life::run`], but on a single thread.
+/// Runs a member's process like [`member_thread::run`], but on a single thread.
 async fn run(
-    site: Arc<Site>,
+    environment: Arc<RaftEnvironment>,
     number: MemberId,
-    running: Running,
-    life: Life,
-    machine: Arc<Watched>,
-    tell: watch::Sender<Option<Arc<Replica<TypeConfig>>>>,
+    running: RunningMember,
+    args: MemberThreadArgs,
+    observed: Arc<ObservedStateMachine>,
+    replica_sender: watch::Sender<Option<Arc<Replica<TypeConfig>>>>,
 ) {
     let process = running.process.clone();
-    let failed = |error: &replication::Error| {
-        site.world.violated("members_go_on", format!("member {number} does not start: {error}"));
+    let report_failure = |error: &replication::Error| {
+        environment
+            .world
+            .report_violation("members_go_on", format!("member {number} does not start: {error}"));
     };
-    let opened = opening::open(&life.config, &life.start, &life.disks, machine.clone());
-    let (opening::Opened { member, log, clock, folder }, applier) = match opened {
+    let opened = opening::open(&args.config, &args.start, &args.disks, observed.clone());
+    let (opening::OpenedDataDir { member, log, clock, folder: data_dir }, applier) = match opened {
         Ok(opened) => opened,
-        Err(error) => return failed(&error),
+        Err(error) => return report_failure(&error),
     };
 
-    if site.bug == Some(Bug::LoseTail)
+    if environment.bug == Some(Bug::LoseTail)
         && let Some(last) = log
             .state()
             .last
@@ -231,35 +254,40 @@ async fn run(
     }
 
     let state_machine = StateMachine::inline(applier);
-    let (end, ended) = watch::channel(false);
-    let store = LogStore::of_member(log.clone(), member);
-    let log_store = Adapter { store, member: number, world: site.world.clone(), bug: site.bug };
-    let parts = Parts { member, log: log.clone(), log_store, state_machine, clock, ended };
-    let (started, starting) = oneshot::channel();
+    let (end_sender, ended) = watch::channel(false);
+    let store = LogStore::for_member(log.clone(), member);
+    let log_store = SimulatedLogStore {
+        store,
+        member: number,
+        world: environment.world.clone(),
+        bug: environment.bug,
+    };
+    let parts = MemberParts { member, log: log.clone(), log_store, state_machine, clock, ended };
+    let (started_sender, started_receiver) = oneshot::channel();
 
     process.spawn({
-        let machine = machine.clone();
+        let observed = observed.clone();
         async move {
             loop {
-                tokio::time::sleep(FLUSH_EVERY).await;
-                let _ = machine.store().flush();
+                tokio::time::sleep(FLUSH_INTERVAL).await;
+                let _ = observed.store().flush();
             }
         }
     });
 
-    let landlord = running.landlord.clone();
-    let chance = site.world.random.stream("landlord", &[number, site.world.now_ms()]);
-    process.spawn(async move { landlord.watch(chance).await });
+    let lease_granter = running.lease_granter.clone();
+    let rng = environment.world.random.stream("landlord", &[number, environment.world.now_ms()]);
+    process.spawn(async move { lease_granter.watch_expiry(rng).await });
 
     process.spawn({
-        let site = site.clone();
+        let environment = environment.clone();
         async move {
-            let why = match starting.await {
+            let reason = match started_receiver.await {
                 Ok(Ok((replica, _))) => {
                     let replica: Arc<Replica<TypeConfig>> = Arc::new(replica);
-                    tell.send_replace(Some(replica.clone()));
-                    watch_over(&site, number, &running, &replica).await;
-                    if running.is_told_to_end.load(Ordering::Relaxed) {
+                    replica_sender.send_replace(Some(replica.clone()));
+                    track_leadership(&environment, number, &running, &replica).await;
+                    if running.is_stopping.load(Ordering::Relaxed) {
                         return;
                     }
                     // Treat a stop without a reason as a panic: openraft reports no reason when it
@@ -269,43 +297,49 @@ async fn run(
                 Ok(Err(error)) => format!("it does not start: {error}"),
                 Err(_) => return,
             };
-            site.world.violated("members_go_on", format!("member {number} stopped: {why}"));
+            environment
+                .world
+                .report_violation("members_go_on", format!("member {number} stopped: {reason}"));
         }
     });
 
-    life::live::<TypeConfig, _, _>(life, parts, started).await;
+    member_thread::run_member::<TypeConfig, _, _>(args, parts, started_sender).await;
 
-    let _ = machine.store().flush();
+    let _ = observed.store().flush();
     log.close();
-    drop(folder);
-    let _ = end.send(true);
+    drop(data_dir);
+    let _ = end_sender.send(true);
 }
 
 /// Until the member stops, records leadership changes and, while the member leads, adjusts Raft's
-/// membership to the roster.
-async fn watch_over(
-    site: &Arc<Site>,
+/// membership to the desired members.
+async fn track_leadership(
+    environment: &Arc<RaftEnvironment>,
     number: MemberId,
-    running: &Running,
+    running: &RunningMember,
     replica: &Replica<TypeConfig>,
 ) {
-    let roster = site.clone();
-    replica.keep_membership(move || Some(roster.roster.lock().clone()));
+    let shared = environment.clone();
+    replica.keep_membership(move || Some(shared.desired_members.lock().clone()));
 
     let mut leadership = replica.leadership();
-    let mut led = None;
+    let mut previous_term = None;
     loop {
-        let now = leadership.borrow_and_update().clone();
-        let leads = now.is_ours.then_some(now.term);
-        if leads != led {
-            running.landlord.end();
-            if let Some(term) = leads {
-                site.world.leads(number, term);
+        let current = leadership.borrow_and_update().clone();
+        let leading_term = current.is_ours.then_some(current.term);
+        if leading_term != previous_term {
+            running.lease_granter.end_term();
+            if let Some(term) = leading_term {
+                environment.world.record_leader(number, term);
                 let engine = running.engine.in_term(term, replica.leadership(), true);
-                running.landlord.begin(site.world.clone(), engine, site.bug);
+                running.lease_granter.begin_term(
+                    environment.world.clone(),
+                    engine,
+                    environment.bug,
+                );
             }
         }
-        led = leads;
+        previous_term = leading_term;
 
         if leadership.changed().await.is_err() {
             return;
@@ -314,71 +348,71 @@ async fn watch_over(
 }
 
 /// Wraps the engine's state so that the simulation can check every applied entry.
-struct Watched {
-    machine: EngineMachine,
+struct ObservedStateMachine {
+    inner: EngineMachine,
     member: MemberId,
-    site: Arc<Site>,
+    environment: Arc<RaftEnvironment>,
 }
 
-impl Machine for Watched {
+impl CommandMachine for ObservedStateMachine {
     fn apply(
         &self,
-        stamp: Stamp,
+        stamp: LogStamp,
         commands: &[Command],
-        position: &mut dyn FnMut(&Batch) -> Vec<Write>,
-    ) -> Result<Vec<Reply>, store::Error> {
+        position: &mut dyn FnMut(&WriteBatch) -> Vec<RowWrite>,
+    ) -> Result<Vec<Reply>, sled_store::Error> {
         let mut applied = None;
-        let mut apart = Vec::new();
-        let mut watch = |batch: &Batch| {
-            let mut more = position(batch);
-            applied = more
+        let mut position_writes = Vec::new();
+        let mut observe_position = |batch: &WriteBatch| {
+            let mut writes = position(batch);
+            applied = writes
                 .iter()
                 .find(|(key, _)| *key == Applied::key())
                 .and_then(|(_, row)| row.clone());
-            if self.site.bug == Some(Bug::PositionApart) {
-                apart = std::mem::take(&mut more);
+            if self.environment.bug == Some(Bug::PositionApart) {
+                position_writes = std::mem::take(&mut writes);
             }
-            more
+            writes
         };
 
-        let commands = bug::commands(self.site.bug, stamp.index, commands);
-        let replies = self.machine.apply(stamp, &commands, &mut watch)?;
+        let commands = bug::commands(self.environment.bug, stamp.index, commands);
+        let replies = self.inner.apply(stamp, &commands, &mut observe_position)?;
 
         if commands.iter().any(|command| matches!(command.action, Action::HostLost { .. })) {
-            self.site.tenant.lost(stamp.index);
+            self.environment.lease_holder.on_host_lost(stamp.index);
         }
-        if !apart.is_empty() {
-            self.machine.store().write(&apart)?;
+        if !position_writes.is_empty() {
+            self.inner.store().write(&position_writes)?;
         }
         if let Some(applied) = applied.and_then(|row| Applied::decode(&row).ok()) {
-            self.site.world.applied(self.member, &applied);
+            self.environment.world.applied(self.member, &applied);
         }
         Ok(replies)
     }
 
     fn set_voters(&self, voters: &[BTreeSet<MemberId>]) {
-        self.machine.set_voters(voters);
+        self.inner.set_voters(voters);
     }
 
-    fn store(&self) -> Arc<dyn Store> {
-        self.machine.store()
+    fn store(&self) -> Arc<dyn RowStore> {
+        self.inner.store()
     }
 
     fn version(&self) -> ClusterVersion {
-        self.machine.version()
+        self.inner.version()
     }
 
-    fn load(&self, store: Arc<dyn Store>) -> Result<(), LoadError> {
-        self.machine.load(store)
+    fn load(&self, store: Arc<dyn RowStore>) -> Result<(), LoadError> {
+        self.inner.load(store)
     }
 }
 
-impl Running {
+impl RunningMember {
     /// Waits until reads on this member see every acknowledged write.
     pub async fn linearize(&self, bug: Option<Bug>) -> Result<(), Unavailable> {
         let replica = self.replica.borrow().clone();
-        let leads = replica.is_some_and(|replica| replica.leadership().borrow().is_ours);
-        if bug == Some(Bug::ReadWithoutQuorum) && leads {
+        let is_leader = replica.is_some_and(|replica| replica.leadership().borrow().is_ours);
+        if bug == Some(Bug::ReadWithoutQuorum) && is_leader {
             Ok(())
         } else {
             self.engine.linearize().await

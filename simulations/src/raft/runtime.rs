@@ -1,7 +1,7 @@
 //! openraft's runtime for the simulation: tokio with one thread and a paused clock, random numbers
 //! from the seed, and every task part of a *process* that can be frozen and killed.
 
-use crate::world::{Random, Stream};
+use crate::world::{Random, RandomStream};
 use openraft::{AsyncRuntime, OptionalSend, TokioInstant, TokioRuntime};
 use parking_lot::Mutex;
 use rand_core_06::{Error, RngCore, impls};
@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::task::{AbortHandle, JoinHandle};
 
 /// How many polls per million yield to other tasks first, to vary the scheduling order.
-const GIVE_WAY_PER_MILLION: u32 = 60_000;
+const YIELDS_PER_MILLION: u32 = 60_000;
 
 openraft::declare_raft_types!(
     /// openraft as the coordinator uses it, on this runtime.
@@ -22,25 +22,25 @@ openraft::declare_raft_types!(
         D = lote_coordinator::replication::Payload,
         R = lote_coordinator::replication::Replies,
         NodeId = lote_coordinator::replication::MemberId,
-        Node = lote_coordinator::replication::Member,
+        Node = lote_coordinator::replication::RaftMember,
         Entry = openraft::Entry<TypeConfig>,
         SnapshotData = lote_coordinator::replication::SnapshotFile,
         Responder = openraft::impls::OneshotResponder<TypeConfig>,
-        AsyncRuntime = Runtime,
+        AsyncRuntime = SimulatedRuntime,
 );
 
 thread_local! {
     /// The process whose task is being polled.
-    static CURRENT: RefCell<Option<Process>> = const { RefCell::new(None) };
+    static CURRENT: RefCell<Option<RaftProcess>> = const { RefCell::new(None) };
 }
 
 /// A handle to one run of a member's process. Clones refer to the same process.
 #[derive(Clone)]
-pub struct Process(Arc<Mutex<Inner>>);
+pub struct RaftProcess(Arc<Mutex<RaftProcessState>>);
 
-struct Inner {
+struct RaftProcessState {
     random: Random,
-    chance: Stream,
+    rng: RandomStream,
     is_dead: bool,
     /// The wakers of the tasks that wait for the process to resume; `None` unless the process is
     /// frozen.
@@ -49,13 +49,19 @@ struct Inner {
     spawned: u64,
 }
 
-impl Process {
-    pub fn new(random: Random, member: u64, life: u64) -> Process {
-        let random = Random::new(random.stream("process", &[member, life]).number());
-        let chance = random.stream("raft", &[]);
-        let inner =
-            Inner { random, chance, is_dead: false, frozen: None, tasks: Vec::new(), spawned: 0 };
-        Process(Arc::new(Mutex::new(inner)))
+impl RaftProcess {
+    pub fn new(random: Random, member: u64, start_number: u64) -> RaftProcess {
+        let random = Random::new(random.stream("process", &[member, start_number]).number());
+        let rng = random.stream("raft", &[]);
+        let inner = RaftProcessState {
+            random,
+            rng,
+            is_dead: false,
+            frozen: None,
+            tasks: Vec::new(),
+            spawned: 0,
+        };
+        RaftProcess(Arc::new(Mutex::new(inner)))
     }
 
     pub fn spawn<F>(&self, future: F) -> JoinHandle<F::Output>
@@ -63,13 +69,16 @@ impl Process {
         F: Future + Send + 'static,
         F::Output: Send + 'static,
     {
-        let order = {
+        let yield_rng = {
             let mut inner = self.0.lock();
             inner.spawned += 1;
             inner.random.stream("order", &[inner.spawned])
         };
-        let task =
-            tokio::spawn(Task { process: self.clone(), order, future: Some(Box::pin(future)) });
+        let task = tokio::spawn(ProcessTask {
+            process: self.clone(),
+            yield_rng,
+            future: Some(Box::pin(future)),
+        });
         self.0.lock().tasks.push(task.abort_handle());
         task
     }
@@ -85,24 +94,24 @@ impl Process {
         self.0.lock().is_dead
     }
 
-    /// Suspends all tasks of the process until [`Process::thaw`].
+    /// Suspends all tasks of the process until [`RaftProcess::thaw`].
     pub fn freeze(&self) {
         self.0.lock().frozen.get_or_insert_default();
     }
 
     pub fn thaw(&self) {
-        let waiting = self.0.lock().frozen.take();
-        waiting.into_iter().flatten().for_each(Waker::wake);
+        let wakers = self.0.lock().frozen.take();
+        wakers.into_iter().flatten().for_each(Waker::wake);
     }
 }
 
-struct Task<F> {
-    process: Process,
-    order: Stream,
+struct ProcessTask<F> {
+    process: RaftProcess,
+    yield_rng: RandomStream,
     future: Option<Pin<Box<F>>>,
 }
 
-impl<F: Future> Future for Task<F> {
+impl<F: Future> Future for ProcessTask<F> {
     type Output = F::Output;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
@@ -113,32 +122,32 @@ impl<F: Future> Future for Task<F> {
                 self.future = None;
                 return Poll::Pending;
             }
-            if let Some(waiting) = &mut inner.frozen {
-                waiting.push(context.waker().clone());
+            if let Some(wakers) = &mut inner.frozen {
+                wakers.push(context.waker().clone());
                 return Poll::Pending;
             }
         }
 
-        if self.order.chance(GIVE_WAY_PER_MILLION) {
+        if self.yield_rng.chance(YIELDS_PER_MILLION) {
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
 
-        let before = CURRENT.replace(Some(self.process.clone()));
+        let previous = CURRENT.replace(Some(self.process.clone()));
         let polled = match &mut self.future {
             Some(future) => future.as_mut().poll(context),
             None => Poll::Pending,
         };
-        CURRENT.set(before);
+        CURRENT.set(previous);
         polled
     }
 }
 
 /// A random number generator that draws from the current process's seeded stream.
 #[derive(Debug)]
-pub struct Chance;
+pub struct ProcessRng;
 
-impl RngCore for Chance {
+impl RngCore for ProcessRng {
     fn next_u32(&mut self) -> u32 {
         self.next_u64() as u32
     }
@@ -147,7 +156,7 @@ impl RngCore for Chance {
         // A current process is always set here: only openraft's core draws numbers, and it runs as
         // a task of a process.
         CURRENT.with_borrow(|process| {
-            process.as_ref().map_or(0, |process| process.0.lock().chance.number())
+            process.as_ref().map_or(0, |process| process.0.lock().rng.number())
         })
     }
 
@@ -162,18 +171,18 @@ impl RngCore for Chance {
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Runtime;
+pub struct SimulatedRuntime;
 
 type Tokio = TokioRuntime;
 
-impl AsyncRuntime for Runtime {
+impl AsyncRuntime for SimulatedRuntime {
     type JoinError = <Tokio as AsyncRuntime>::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = <Tokio as AsyncRuntime>::JoinHandle<T>;
     type Sleep = <Tokio as AsyncRuntime>::Sleep;
     type Instant = TokioInstant;
     type TimeoutError = <Tokio as AsyncRuntime>::TimeoutError;
     type Timeout<R, T: Future<Output = R> + OptionalSend> = <Tokio as AsyncRuntime>::Timeout<R, T>;
-    type ThreadLocalRng = Chance;
+    type ThreadLocalRng = ProcessRng;
     type OneshotSender<T: OptionalSend> = <Tokio as AsyncRuntime>::OneshotSender<T>;
     type OneshotReceiver<T: OptionalSend> = <Tokio as AsyncRuntime>::OneshotReceiver<T>;
     type OneshotReceiverError = <Tokio as AsyncRuntime>::OneshotReceiverError;
@@ -215,8 +224,8 @@ impl AsyncRuntime for Runtime {
         Tokio::is_panic(join_error)
     }
 
-    fn thread_rng() -> Chance {
-        Chance
+    fn thread_rng() -> ProcessRng {
+        ProcessRng
     }
 
     fn oneshot<T>() -> (Self::OneshotSender<T>, Self::OneshotReceiver<T>)

@@ -1,8 +1,8 @@
 //! The state shared by a whole run: the seed, the time, the trace, and the invariant checks.
 
-use super::Counts;
-use crate::oracle::Violation;
-use crate::world::{Random, Source, Trace};
+use super::RaftCounts;
+use crate::oracle::OracleViolation;
+use crate::world::{Random, Trace, TraceSource};
 use lote_coordinator::replication::{Applied, MemberId};
 use openraft::Vote;
 use parking_lot::Mutex;
@@ -10,24 +10,24 @@ use std::collections::BTreeMap;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-pub struct World {
+pub struct RaftWorld {
     pub random: Random,
-    began: Instant,
-    inner: Mutex<Inner>,
-    votes: watch::Sender<Option<Voted>>,
+    started: Instant,
+    inner: Mutex<RaftWorldState>,
+    votes: watch::Sender<Option<CastVote>>,
 }
 
 /// A vote that a member is about to send to a candidate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Voted {
+pub struct CastVote {
     pub member: MemberId,
     pub candidate: MemberId,
 }
 
-struct Inner {
+struct RaftWorldState {
     trace: Trace,
-    counts: Counts,
-    violations: Vec<Violation>,
+    counts: RaftCounts,
+    violations: Vec<OracleViolation>,
     /// Every entry that any member applied.
     applied: BTreeMap<u64, Applied>,
     /// The member that announced its leadership in each term.
@@ -35,36 +35,36 @@ struct Inner {
 }
 
 /// The data collected by the end of a run.
-pub struct Left {
+pub struct RunData {
     pub trace: Trace,
-    pub counts: Counts,
-    pub violations: Vec<Violation>,
+    pub counts: RaftCounts,
+    pub violations: Vec<OracleViolation>,
 }
 
-impl World {
-    pub fn new(random: Random, trace: Trace) -> World {
-        let inner = Inner {
+impl RaftWorld {
+    pub fn new(random: Random, trace: Trace) -> RaftWorld {
+        let inner = RaftWorldState {
             trace,
-            counts: Counts::default(),
+            counts: RaftCounts::default(),
             violations: Vec::new(),
             applied: BTreeMap::new(),
             leaders: BTreeMap::new(),
         };
-        World {
+        RaftWorld {
             random,
-            began: Instant::now(),
+            started: Instant::now(),
             inner: Mutex::new(inner),
             votes: watch::Sender::new(None),
         }
     }
 
     pub fn now_ms(&self) -> u64 {
-        u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX)
+        u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    pub fn note(
+    pub fn trace(
         &self,
-        source: Source,
+        source: TraceSource,
         kind: &'static str,
         payload: &[u8],
         detail: impl FnOnce() -> String,
@@ -72,57 +72,69 @@ impl World {
         self.inner.lock().trace.event(self.now_ms(), source, kind, payload, detail);
     }
 
-    pub fn count(&self, count: impl FnOnce(&mut Counts)) {
+    pub fn count(&self, count: impl FnOnce(&mut RaftCounts)) {
         count(&mut self.inner.lock().counts);
     }
 
-    pub fn violated(&self, invariant: &'static str, what: String) {
+    pub fn report_violation(&self, invariant: &'static str, message: String) {
         let at_ms = self.now_ms();
-        self.note(Source::World, "violation", invariant.as_bytes(), || what.clone());
-        self.inner.lock().violations.push(Violation { at_ms, invariant, what });
+        self.trace(TraceSource::World, "violation", invariant.as_bytes(), || message.clone());
+        self.inner.lock().violations.push(OracleViolation { at_ms, invariant, what: message });
     }
 
-    pub fn is_content(&self) -> bool {
+    pub fn is_clean(&self) -> bool {
         self.inner.lock().violations.is_empty()
     }
 
     /// Checks an applied entry: the state must match that of other members at this index, and time
     /// must not go backwards.
-    pub fn applied(&self, member: MemberId, applied: &Applied) {
-        let index = applied.index().unwrap_or(0);
-        self.note(Source::Member(member), "applied", &applied.hash, || {
-            format!("entry {:?} at {} ms", applied.id, applied.now.0)
+    pub fn applied(&self, member: MemberId, check_applied: &Applied) {
+        let index = check_applied.index().unwrap_or(0);
+        self.trace(TraceSource::Member(member), "applied", &check_applied.hash, || {
+            format!("entry {:?} at {} ms", check_applied.id, check_applied.now.0)
         });
         self.count(|counts| counts.applied += 1);
 
-        let (other, before) = {
+        let (other, previous_time) = {
             let mut inner = self.inner.lock();
-            let before = inner.applied.range(..index).next_back().map(|(_, applied)| applied.now);
-            (inner.applied.entry(index).or_insert_with(|| applied.clone()).clone(), before)
+            let previous_time = inner
+                .applied
+                .range(..index)
+                .next_back()
+                .map(|(_, check_applied)| check_applied.now);
+            (
+                inner.applied.entry(index).or_insert_with(|| check_applied.clone()).clone(),
+                previous_time,
+            )
         };
 
-        if other != *applied {
-            let what = format!(
-                "entry {index} of member {member} is {applied:?}, and was {other:?} elsewhere"
+        if other != *check_applied {
+            let message = format!(
+                "entry {index} of member {member} is {check_applied:?}, and was {other:?} elsewhere"
             );
-            self.violated("replicas_identical_at_same_index", what);
+            self.report_violation("replicas_identical_at_same_index", message);
         }
-        if let Some(before) = before.filter(|before| *before > applied.now) {
-            let what = format!("entry {index} is of {}, the one before of {before}", applied.now);
-            self.violated("time_never_runs_backwards", what);
+        if let Some(previous_time) =
+            previous_time.filter(|previous_time| *previous_time > check_applied.now)
+        {
+            let message = format!(
+                "entry {index} is of {}, the one before of {previous_time}",
+                check_applied.now
+            );
+            self.report_violation("time_never_runs_backwards", message);
         }
     }
 
     /// Records that a member announced its leadership of `term`.
-    pub fn leads(&self, member: MemberId, term: u64) {
-        self.note(Source::Member(member), "leads", &term.to_le_bytes(), || {
+    pub fn record_leader(&self, member: MemberId, term: u64) {
+        self.trace(TraceSource::Member(member), "leads", &term.to_le_bytes(), || {
             format!("in term {term}")
         });
         self.count(|counts| counts.leaders += 1);
 
         let other = *self.inner.lock().leaders.entry(term).or_insert(member);
         if other != member {
-            self.violated(
+            self.report_violation(
                 "one_leader_per_term",
                 format!("members {other} and {member} led in term {term}"),
             );
@@ -130,21 +142,21 @@ impl World {
     }
 
     /// Records a member's vote for a candidate or an established leader.
-    pub fn voted(&self, member: MemberId, vote: &Vote<MemberId>) {
+    pub fn record_vote(&self, member: MemberId, vote: &Vote<MemberId>) {
         let term = vote.leader_id.term;
         let candidate = vote.leader_id.node_id;
         let payload = [term.to_le_bytes(), candidate.to_le_bytes()].concat();
-        self.note(Source::Member(member), "votes", &payload, || {
+        self.trace(TraceSource::Member(member), "votes", &payload, || {
             format!("for {candidate} in term {term}")
         });
 
         if candidate != member && !vote.committed {
-            self.votes.send_replace(Some(Voted { member, candidate }));
+            self.votes.send_replace(Some(CastVote { member, candidate }));
         }
     }
 
     /// Subscribes to future votes.
-    pub fn votes(&self) -> watch::Receiver<Option<Voted>> {
+    pub fn subscribe_to_votes(&self) -> watch::Receiver<Option<CastVote>> {
         self.votes.subscribe()
     }
 
@@ -154,9 +166,9 @@ impl World {
     }
 
     /// Ends the run and stops recording.
-    pub fn leave(&self) -> Left {
+    pub fn finish(&self) -> RunData {
         let mut inner = self.inner.lock();
-        Left {
+        RunData {
             trace: std::mem::replace(&mut inner.trace, Trace::new(0, None)),
             counts: inner.counts.clone(),
             violations: std::mem::take(&mut inner.violations),

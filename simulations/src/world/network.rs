@@ -14,30 +14,30 @@
 //! A cut blocks one direction of a link. Cuts may overlap; the direction works again when the last
 //! cut is healed.
 //!
-//! Coordinators exchange datagrams (*letters*). Each datagram may be delayed, duplicated or lost
-//! independently.
+//! Coordinators exchange datagrams (`letters` in the settings). Each datagram may be delayed,
+//! duplicated or lost independently.
 //!
 //! The network schedules no events itself. Its methods return each [`Arrival`] or [`Notice`] with a
 //! time, for the caller to schedule.
 
-use super::random::Stream;
+use super::random::RandomStream;
 use std::collections::{BTreeMap, VecDeque};
 
 /// Events for the caller to schedule, each with its time in milliseconds.
-pub type Due<T> = Vec<(u64, T)>;
+pub type Scheduled<T> = Vec<(u64, T)>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Machine {
+pub enum MachineId {
     Host(u32),
     Coordinator(u32),
 }
 
 /// A directed network path: (sender, receiver).
-pub type Way = (Machine, Machine);
+pub type NetworkPath = (MachineId, MachineId);
 
 /// Identifies a connection. Ids are never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SessionId(pub u64);
+pub struct NetworkSessionId(pub u64);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Side {
@@ -68,23 +68,24 @@ pub struct NetworkSettings {
     pub letters_doubled: u32,
 }
 
-/// Signals that a message may have arrived. Receive the message with [`Network::take`].
+/// Signals that a message may have arrived. Receive the message with [`SimulatedNetwork::take`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Arrival {
-    pub session: SessionId,
+pub struct PacketArrival {
+    pub session: NetworkSessionId,
     pub to: Side,
 }
 
-/// Signals that a side may now detect the end of its session. Check with [`Network::noticed`].
+/// Signals that a side may now detect the end of its session. Check with
+/// [`SimulatedNetwork::detect_disconnect`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Notice {
-    pub session: SessionId,
+pub struct DisconnectNotice {
+    pub session: NetworkSessionId,
     pub to: Side,
-    why: Why,
+    reason: DisconnectReason,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Why {
+enum DisconnectReason {
     /// The other side closed the session.
     Closed,
     /// The other side died without closing the session.
@@ -101,76 +102,79 @@ struct Cut {
 }
 
 #[derive(Debug)]
-struct Session<M> {
+struct NetworkSession<M> {
     /// The host and the coordinator.
-    ends: [Machine; 2],
+    ends: [MachineId; 2],
     /// Whether the host's end and the coordinator's end are still open.
     open: [bool; 2],
     /// Messages in transit to the host and to the coordinator, each with its arrival time.
-    on_the_way: [VecDeque<(u64, M)>; 2],
+    in_transit: [VecDeque<(u64, M)>; 2],
 }
 
-impl<M> Session<M> {
+impl<M> NetworkSession<M> {
     /// Returns the network path that leads to side `to`.
-    fn way(&self, to: Side) -> Way {
+    fn path_to(&self, to: Side) -> NetworkPath {
         (self.ends[to.other() as usize], self.ends[to as usize])
     }
 
     /// The earliest time at which another message may arrive without overtaking.
     fn not_before(&self, to: Side) -> u64 {
-        self.on_the_way[to as usize].back().map_or(0, |(due, _)| *due)
+        self.in_transit[to as usize].back().map_or(0, |(due, _)| *due)
     }
 }
 
-fn session_of<M>(sessions: &mut [Option<Session<M>>], id: SessionId) -> Option<&mut Session<M>> {
+fn session_mut<M>(
+    sessions: &mut [Option<NetworkSession<M>>],
+    id: NetworkSessionId,
+) -> Option<&mut NetworkSession<M>> {
     sessions.get_mut(id.0 as usize)?.as_mut()
 }
 
 #[derive(Debug)]
-pub struct Network<M> {
+pub struct SimulatedNetwork<M> {
     settings: NetworkSettings,
-    stream: Stream,
+    rng: RandomStream,
     /// All sessions of the run, indexed by id; `None` once both ends are closed.
-    sessions: Vec<Option<Session<M>>>,
+    sessions: Vec<Option<NetworkSession<M>>>,
     /// The network paths that are currently cut.
-    cuts: BTreeMap<Way, Cut>,
+    cuts: BTreeMap<NetworkPath, Cut>,
     next_cut: u64,
 }
 
-impl<M> Network<M> {
-    pub fn new(settings: NetworkSettings, stream: Stream) -> Network<M> {
-        Network { settings, stream, sessions: Vec::new(), cuts: BTreeMap::new(), next_cut: 1 }
+impl<M> SimulatedNetwork<M> {
+    pub fn new(settings: NetworkSettings, rng: RandomStream) -> SimulatedNetwork<M> {
+        SimulatedNetwork { settings, rng, sessions: Vec::new(), cuts: BTreeMap::new(), next_cut: 1 }
     }
 
-    fn session(&self, id: SessionId) -> Option<&Session<M>> {
+    fn session(&self, id: NetworkSessionId) -> Option<&NetworkSession<M>> {
         self.sessions.get(id.0 as usize)?.as_ref()
     }
 
     fn delay(&mut self) -> u64 {
-        self.stream.between(self.settings.delay_min_ms, self.settings.delay_max_ms)
+        self.rng.between(self.settings.delay_min_ms, self.settings.delay_max_ms)
     }
 
     /// Whether the link between the two machines is cut in either direction.
-    pub fn is_cut(&self, one: Machine, other: Machine) -> bool {
+    pub fn is_cut(&self, one: MachineId, other: MachineId) -> bool {
         !self.cuts.is_empty()
             && (self.cuts.contains_key(&(one, other)) || self.cuts.contains_key(&(other, one)))
     }
 
     /// Returns the arrival times of a message between coordinators: no time if it is lost, two
     /// times if it is duplicated.
-    pub fn letter(
+    pub fn send_datagram(
         &mut self,
         now_ms: u64,
-        from: Machine,
-        to: Machine,
+        from: MachineId,
+        to: MachineId,
     ) -> impl Iterator<Item = u64> + use<M> {
         let first = now_ms + self.delay();
         let second = now_ms + self.delay();
         // A cut in either direction loses the message, because real connections need both
         // directions.
-        let arrives = !self.is_cut(from, to) && !self.stream.chance(self.settings.letters_lost);
-        let again = arrives && self.stream.chance(self.settings.letters_doubled);
-        arrives.then_some(first).into_iter().chain(again.then_some(second))
+        let arrives = !self.is_cut(from, to) && !self.rng.chance(self.settings.letters_lost);
+        let is_duplicated = arrives && self.rng.chance(self.settings.letters_doubled);
+        arrives.then_some(first).into_iter().chain(is_duplicated.then_some(second))
     }
 
     /// Returns the time at which a connection request reaches the other side.
@@ -179,15 +183,15 @@ impl<M> Network<M> {
     }
 
     /// Opens a session, unless the link is cut in either direction.
-    pub fn open(&mut self, host: u32, coordinator: u32) -> Option<SessionId> {
-        let ends = [Machine::Host(host), Machine::Coordinator(coordinator)];
+    pub fn open(&mut self, host: u32, coordinator: u32) -> Option<NetworkSessionId> {
+        let ends = [MachineId::Host(host), MachineId::Coordinator(coordinator)];
         if self.is_cut(ends[0], ends[1]) {
             return None;
         }
 
-        let on_the_way = [VecDeque::new(), VecDeque::new()];
-        self.sessions.push(Some(Session { ends, open: [true; 2], on_the_way }));
-        Some(SessionId(self.sessions.len() as u64 - 1))
+        let in_transit = [VecDeque::new(), VecDeque::new()];
+        self.sessions.push(Some(NetworkSession { ends, open: [true; 2], in_transit }));
+        Some(NetworkSessionId(self.sessions.len() as u64 - 1))
     }
 
     /// Sends a message and returns its arrival event; `None` if this side's end is closed and
@@ -195,44 +199,46 @@ impl<M> Network<M> {
     pub fn send(
         &mut self,
         now_ms: u64,
-        id: SessionId,
+        id: NetworkSessionId,
         from: Side,
         message: M,
-    ) -> Option<(u64, Arrival)> {
+    ) -> Option<(u64, PacketArrival)> {
         let delay = self.delay();
         let to = from.other();
         let session =
-            session_of(&mut self.sessions, id).filter(|session| session.open[from as usize])?;
+            session_mut(&mut self.sessions, id).filter(|session| session.open[from as usize])?;
 
         let due = (now_ms + delay).max(session.not_before(to));
-        session.on_the_way[to as usize].push_back((due, message));
-        Some((due, Arrival { session: id, to }))
+        session.in_transit[to as usize].push_back((due, message));
+        Some((due, PacketArrival { session: id, to }))
     }
 
     /// Returns the next message that has arrived at side `to`, unless that end is closed or the
     /// path to it is cut.
-    pub fn take(&mut self, now_ms: u64, id: SessionId, to: Side) -> Option<M> {
-        let session = session_of(&mut self.sessions, id)?;
-        let is_cut = !self.cuts.is_empty() && self.cuts.contains_key(&session.way(to));
+    pub fn take(&mut self, now_ms: u64, id: NetworkSessionId, to: Side) -> Option<M> {
+        let session = session_mut(&mut self.sessions, id)?;
+        let is_cut = !self.cuts.is_empty() && self.cuts.contains_key(&session.path_to(to));
         if is_cut || !session.open[to as usize] {
             return None;
         }
 
-        let way = &mut session.on_the_way[to as usize];
-        let due = way.front().is_some_and(|(due, _)| *due <= now_ms);
-        if due { way.pop_front().map(|(_, message)| message) } else { None }
+        let in_transit = &mut session.in_transit[to as usize];
+        let is_due = in_transit.front().is_some_and(|(is_due, _)| *is_due <= now_ms);
+        if is_due { in_transit.pop_front().map(|(_, message)| message) } else { None }
     }
 
     /// Returns the host and the coordinator of a session, if at least one end is still open.
-    pub fn ends(&self, id: SessionId) -> Option<(u32, u32)> {
+    pub fn ends(&self, id: NetworkSessionId) -> Option<(u32, u32)> {
         match self.session(id)?.ends {
-            [Machine::Host(host), Machine::Coordinator(coordinator)] => Some((host, coordinator)),
+            [MachineId::Host(host), MachineId::Coordinator(coordinator)] => {
+                Some((host, coordinator))
+            }
             _ => None,
         }
     }
 
     /// Whether this side's end of the session is still open.
-    pub fn is_open(&self, id: SessionId, side: Side) -> bool {
+    pub fn is_open(&self, id: NetworkSessionId, side: Side) -> bool {
         self.session(id).is_some_and(|session| session.open[side as usize])
     }
 
@@ -241,38 +247,46 @@ impl<M> Network<M> {
     pub fn close(
         &mut self,
         now_ms: u64,
-        id: SessionId,
+        id: NetworkSessionId,
         by: Side,
         reset: bool,
-    ) -> Option<(u64, Notice)> {
+    ) -> Option<(u64, DisconnectNotice)> {
         let delay = self.delay();
-        let lost = if reset { self.stream.number() } else { 0 };
+        let lost = if reset { self.rng.number() } else { 0 };
         let to = by.other();
-        let session = self.end(id, by)?;
+        let session = self.close_end(id, by)?;
 
-        let way = &mut session.on_the_way[to as usize];
+        let in_transit = &mut session.in_transit[to as usize];
         if reset {
-            let kept = way.len() - (lost % (way.len() as u64 + 1)) as usize;
-            way.truncate(kept);
+            let surviving = in_transit.len() - (lost % (in_transit.len() as u64 + 1)) as usize;
+            in_transit.truncate(surviving);
         }
 
         let due = (now_ms + delay).max(session.not_before(to));
-        Some((due, Notice { session: id, to, why: Why::Closed }))
+        Some((due, DisconnectNotice { session: id, to, reason: DisconnectReason::Closed }))
     }
 
     /// Drops one side's end without notifying the other side, as a power failure does.
-    pub fn vanish(&mut self, now_ms: u64, id: SessionId, side: Side) -> Option<(u64, Notice)> {
+    pub fn vanish(
+        &mut self,
+        now_ms: u64,
+        id: NetworkSessionId,
+        side: Side,
+    ) -> Option<(u64, DisconnectNotice)> {
         let silence_ms = self.settings.silence_ms;
-        self.end(id, side)?;
-        Some((now_ms + silence_ms, Notice { session: id, to: side.other(), why: Why::Vanished }))
+        self.close_end(id, side)?;
+        Some((
+            now_ms + silence_ms,
+            DisconnectNotice { session: id, to: side.other(), reason: DisconnectReason::Vanished },
+        ))
     }
 
     /// Closes one end. Returns the session if the other end is still open.
-    fn end(&mut self, id: SessionId, side: Side) -> Option<&mut Session<M>> {
+    fn close_end(&mut self, id: NetworkSessionId, side: Side) -> Option<&mut NetworkSession<M>> {
         let session = self.sessions.get_mut(id.0 as usize)?;
         let ended = session.as_mut()?;
         ended.open[side as usize] = false;
-        ended.on_the_way[side as usize].clear();
+        ended.in_transit[side as usize].clear();
         if ended.open == [false; 2] {
             *session = None;
         }
@@ -281,74 +295,85 @@ impl<M> Network<M> {
 
     /// Returns whether this notice makes the side detect that its session is over. If so, closes
     /// that side's end.
-    pub fn noticed(&mut self, notice: Notice) -> bool {
+    pub fn detect_disconnect(&mut self, notice: DisconnectNotice) -> bool {
         let Some(session) = self.session(notice.session) else { return false };
-        let cut = self.cuts.get(&session.way(notice.to)).map(|cut| cut.number);
-        let learns = match notice.why {
-            Why::Closed => cut.is_none(),
-            Why::Vanished => true,
-            Why::Cut(number) => cut == Some(number),
+        let cut = self.cuts.get(&session.path_to(notice.to)).map(|cut| cut.number);
+        let is_detected = match notice.reason {
+            DisconnectReason::Closed => cut.is_none(),
+            DisconnectReason::Vanished => true,
+            DisconnectReason::Cut(number) => cut == Some(number),
         };
-        let open = session.open[notice.to as usize];
+        let is_open = session.open[notice.to as usize];
 
-        if learns && open {
-            self.end(notice.session, notice.to);
+        if is_detected && is_open {
+            self.close_end(notice.session, notice.to);
         }
-        learns && open
+        is_detected && is_open
     }
 
     /// Cuts a network path. Returns the timeouts to schedule for the sessions that use the path.
-    pub fn cut(&mut self, now_ms: u64, way: Way) -> Due<Notice> {
-        if let Some(cut) = self.cuts.get_mut(&way) {
+    pub fn cut(&mut self, now_ms: u64, path: NetworkPath) -> Scheduled<DisconnectNotice> {
+        if let Some(cut) = self.cuts.get_mut(&path) {
             cut.depth += 1;
             return Vec::new();
         }
 
         let number = self.next_cut;
         self.next_cut += 1;
-        self.cuts.insert(way, Cut { number, depth: 1 });
+        self.cuts.insert(path, Cut { number, depth: 1 });
 
         let at_ms = now_ms + self.settings.silence_ms;
-        let notice = |(id, to)| (at_ms, Notice { session: id, to, why: Why::Cut(number) });
-        self.sessions_on(way).map(notice).collect()
+        let notice = |(id, to)| {
+            (at_ms, DisconnectNotice { session: id, to, reason: DisconnectReason::Cut(number) })
+        };
+        self.sessions_on(path).map(notice).collect()
     }
 
     /// Returns the sessions on this path whose receiving end is open, each with its receiving side.
-    fn sessions_on(&self, way: Way) -> impl Iterator<Item = (SessionId, Side)> {
-        let to = if matches!(way.1, Machine::Host(_)) { Side::Host } else { Side::Coordinator };
-        let on = move |session: &Session<M>| session.way(to) == way && session.open[to as usize];
-        let numbered = (0..).map(SessionId).zip(&self.sessions);
+    fn sessions_on(&self, path: NetworkPath) -> impl Iterator<Item = (NetworkSessionId, Side)> {
+        let to = if matches!(path.1, MachineId::Host(_)) { Side::Host } else { Side::Coordinator };
+        let uses_path = move |session: &NetworkSession<M>| {
+            session.path_to(to) == path && session.open[to as usize]
+        };
+        let numbered = (0..).map(NetworkSessionId).zip(&self.sessions);
         numbered
-            .filter(move |(_, session)| session.as_ref().is_some_and(on))
+            .filter(move |(_, session)| session.as_ref().is_some_and(uses_path))
             .map(move |(id, _)| (id, to))
     }
 
     /// Removes one cut from a path. After the last cut, waiting messages arrive with a new delay,
     /// and each side learns if its peer closed the session during the cut.
-    pub fn heal(&mut self, now_ms: u64, way: Way) -> (Due<Arrival>, Due<Notice>) {
+    pub fn heal(
+        &mut self,
+        now_ms: u64,
+        path: NetworkPath,
+    ) -> (Scheduled<PacketArrival>, Scheduled<DisconnectNotice>) {
         let mut arrivals = Vec::new();
         let mut notices = Vec::new();
-        let Some(cut) = self.cuts.get_mut(&way) else { return (arrivals, notices) };
+        let Some(cut) = self.cuts.get_mut(&path) else { return (arrivals, notices) };
         cut.depth -= 1;
         if cut.depth > 0 {
             return (arrivals, notices);
         }
-        self.cuts.remove(&way);
+        self.cuts.remove(&path);
 
-        for (id, side) in self.sessions_on(way).collect::<Vec<_>>() {
-            let Some(session) = session_of(&mut self.sessions, id) else { continue };
-            let mut due_before = now_ms;
-            for (due, _) in &mut session.on_the_way[side as usize] {
+        for (id, side) in self.sessions_on(path).collect::<Vec<_>>() {
+            let Some(session) = session_mut(&mut self.sessions, id) else { continue };
+            let mut previous_due = now_ms;
+            for (due, _) in &mut session.in_transit[side as usize] {
                 let delay =
-                    self.stream.between(self.settings.delay_min_ms, self.settings.delay_max_ms);
-                *due = (now_ms + delay).max(*due).max(due_before);
-                due_before = *due;
-                arrivals.push((*due, Arrival { session: id, to: side }));
+                    self.rng.between(self.settings.delay_min_ms, self.settings.delay_max_ms);
+                *due = (now_ms + delay).max(*due).max(previous_due);
+                previous_due = *due;
+                arrivals.push((*due, PacketArrival { session: id, to: side }));
             }
 
             if !session.open[side.other() as usize] {
-                let at_ms = due_before + self.settings.delay_max_ms;
-                notices.push((at_ms, Notice { session: id, to: side, why: Why::Closed }));
+                let at_ms = previous_due + self.settings.delay_max_ms;
+                notices.push((
+                    at_ms,
+                    DisconnectNotice { session: id, to: side, reason: DisconnectReason::Closed },
+                ));
             }
         }
         (arrivals, notices)
@@ -357,22 +382,22 @@ impl<M> Network<M> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Queue, Random};
+    use super::super::{EventQueue, Random};
     use super::*;
 
-    const TO: Way = (Machine::Host(4), Machine::Coordinator(0));
-    const BACK: Way = (TO.1, TO.0);
+    const TO: NetworkPath = (MachineId::Host(4), MachineId::Coordinator(0));
+    const BACK: NetworkPath = (TO.1, TO.0);
 
     #[derive(Debug)]
     enum Event {
-        Arrival(Arrival),
-        Notice(Notice),
-        Heal(Way),
+        Arrival(PacketArrival),
+        Notice(DisconnectNotice),
+        Heal(NetworkPath),
     }
 
     struct Rig {
-        network: Network<u32>,
-        queue: Queue<Event>,
+        network: SimulatedNetwork<u32>,
+        queue: EventQueue<Event>,
         /// The received messages as (time, side, message). `None` means that the side detected the
         /// end of the session.
         seen: Vec<(u64, Side, Option<u32>)>,
@@ -389,11 +414,11 @@ mod tests {
                 letters_lost,
                 letters_doubled,
             };
-            let network = Network::new(settings, Random::new(seed).stream("network", &[]));
-            Rig { network, queue: Queue::default(), seen: Vec::new() }
+            let network = SimulatedNetwork::new(settings, Random::new(seed).stream("network", &[]));
+            Rig { network, queue: EventQueue::default(), seen: Vec::new() }
         }
 
-        fn send(&mut self, id: SessionId, from: Side, numbers: std::ops::Range<u32>) {
+        fn send(&mut self, id: NetworkSessionId, from: Side, numbers: std::ops::Range<u32>) {
             for number in numbers {
                 let sent = self.network.send(self.queue.now_ms(), id, from, number);
                 let (due, arrival) = sent.expect("the end is open");
@@ -401,7 +426,7 @@ mod tests {
             }
         }
 
-        fn notices(&mut self, notices: impl IntoIterator<Item = (u64, Notice)>) {
+        fn notices(&mut self, notices: impl IntoIterator<Item = (u64, DisconnectNotice)>) {
             for (at_ms, notice) in notices {
                 self.queue.at(at_ms, Event::Notice(notice));
             }
@@ -410,18 +435,18 @@ mod tests {
         fn run(&mut self) {
             while let Some((now_ms, event)) = self.queue.pop() {
                 match event {
-                    Event::Arrival(Arrival { session, to }) => {
+                    Event::Arrival(PacketArrival { session, to }) => {
                         while let Some(message) = self.network.take(now_ms, session, to) {
                             self.seen.push((now_ms, to, Some(message)));
                         }
                     }
                     Event::Notice(notice) => {
-                        if self.network.noticed(notice) {
+                        if self.network.detect_disconnect(notice) {
                             self.seen.push((now_ms, notice.to, None));
                         }
                     }
-                    Event::Heal(way) => {
-                        let (arrivals, notices) = self.network.heal(now_ms, way);
+                    Event::Heal(path) => {
+                        let (arrivals, notices) = self.network.heal(now_ms, path);
                         for (at_ms, arrival) in arrivals {
                             self.queue.at(at_ms, Event::Arrival(arrival));
                         }
@@ -491,11 +516,11 @@ mod tests {
             let mut rig = Rig::new(1);
             let id = rig.network.open(4, 0).unwrap();
             rig.send(id, Side::Host, 0..10);
-            for way in [TO, BACK] {
-                let notices = rig.network.cut(0, way);
+            for path in [TO, BACK] {
+                let notices = rig.network.cut(0, path);
                 rig.notices(notices);
                 assert_eq!((rig.network.open(4, 0), rig.network.is_cut(TO.0, TO.1)), (None, true));
-                rig.queue.at(heal_at_ms, Event::Heal(way));
+                rig.queue.at(heal_at_ms, Event::Heal(path));
             }
             rig.run();
             if breaks {
@@ -518,10 +543,10 @@ mod tests {
     fn an_end_closed_during_a_cut_is_told_after_it() {
         let mut rig = Rig::new(3);
         let id = rig.network.open(4, 0).unwrap();
-        for way in [TO, BACK] {
-            let notices = rig.network.cut(0, way);
+        for path in [TO, BACK] {
+            let notices = rig.network.cut(0, path);
             rig.notices(notices);
-            rig.queue.at(1_000, Event::Heal(way));
+            rig.queue.at(1_000, Event::Heal(path));
         }
         let notice = rig.network.close(10, id, Side::Coordinator, false);
         rig.notices(notice);
@@ -571,14 +596,14 @@ mod tests {
     #[test]
     fn letters_arrive_once_twice_or_never() {
         let mut network = Rig::new(5).network;
-        let one = Machine::Coordinator(1);
-        let other = Machine::Coordinator(2);
+        let one = MachineId::Coordinator(1);
+        let other = MachineId::Coordinator(2);
         let mut times = [0; 3];
         for _ in 0..1_000 {
-            times[network.letter(0, one, other).count()] += 1;
+            times[network.send_datagram(0, one, other).count()] += 1;
         }
         assert!(times[0] > 50 && times[1] > 700 && times[2] > 50, "{times:?}");
         network.cut(0, (other, one));
-        assert_eq!(network.letter(0, one, other).count(), 0);
+        assert_eq!(network.send_datagram(0, one, other).count(), 0);
     }
 }

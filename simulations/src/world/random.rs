@@ -15,7 +15,7 @@ pub struct Random {
 
 /// One sequence of random numbers.
 #[derive(Debug, Clone)]
-pub struct Stream(Generator);
+pub struct RandomStream(Generator);
 
 #[derive(Debug, Clone)]
 enum Generator {
@@ -31,7 +31,7 @@ fn mix(number: u64) -> u64 {
     number ^ (number >> 31)
 }
 
-const GOLDEN: u64 = 0x9e37_79b9_7f4a_7c15;
+const GOLDEN_GAMMA: u64 = 0x9e37_79b9_7f4a_7c15;
 
 impl Random {
     pub fn new(seed: u64) -> Random {
@@ -39,23 +39,26 @@ impl Random {
     }
 
     /// Creates the random stream that the seed, `name` and `numbers` determine.
-    pub fn stream(self, name: &str, numbers: &[u64]) -> Stream {
+    pub fn stream(self, name: &str, numbers: &[u64]) -> RandomStream {
         // Hash one buffer: an incremental hasher only pays off for long inputs.
         let mut bytes = Vec::with_capacity(64);
         for number in [self.seed].iter().chain(numbers) {
             bytes.extend(number.to_le_bytes());
         }
         bytes.extend(name.as_bytes());
-        Stream(Generator::Long(Box::new(ChaCha8Rng::from_seed(*blake3::hash(&bytes).as_bytes()))))
+        RandomStream(Generator::Long(Box::new(ChaCha8Rng::from_seed(
+            *blake3::hash(&bytes).as_bytes(),
+        ))))
     }
 
     /// Like `stream`, but very cheap to create and meant for a few draws. Every simulated process
     /// has such a stream.
-    pub fn short_stream(self, name: &str, numbers: &[u64]) -> Stream {
+    pub fn short_stream(self, name: &str, numbers: &[u64]) -> RandomStream {
         let parts = name.bytes().map(u64::from).chain(numbers.iter().copied());
-        let sum =
-            parts.fold(mix(self.seed ^ GOLDEN), |sum, part| mix(sum.wrapping_add(GOLDEN) ^ part));
-        Stream(Generator::Short(sum))
+        let state = parts.fold(mix(self.seed ^ GOLDEN_GAMMA), |state, part| {
+            mix(state.wrapping_add(GOLDEN_GAMMA) ^ part)
+        });
+        RandomStream(Generator::Short(state))
     }
 }
 
@@ -64,13 +67,13 @@ const LOG_BITS: u32 = 16;
 /// ln 2 with [`LOG_BITS`] fraction bits.
 const LN_2: u128 = 45_426;
 
-impl Stream {
+impl RandomStream {
     pub fn number(&mut self) -> u64 {
         match &mut self.0 {
             Generator::Long(generator) => generator.next_u64(),
-            Generator::Short(sum) => {
-                *sum = sum.wrapping_add(GOLDEN);
-                mix(*sum)
+            Generator::Short(state) => {
+                *state = state.wrapping_add(GOLDEN_GAMMA);
+                mix(*state)
             }
         }
     }

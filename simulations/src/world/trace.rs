@@ -7,13 +7,13 @@ use std::collections::VecDeque;
 use std::fmt;
 
 /// Events are buffered up to this size before hashing, because hashing long inputs is much faster.
-const PIECE_BYTES: usize = 64 * 1024;
+const BUFFER_BYTES: usize = 64 * 1024;
 /// Maximum length of an event's description.
 const DETAIL_MAX: usize = 400;
 
 /// The component that produced an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Source {
+pub enum TraceSource {
     World,
     Coordinator(u32),
     Client,
@@ -22,26 +22,26 @@ pub enum Source {
     Member(u64),
 }
 
-impl Source {
+impl TraceSource {
     fn code(self) -> u64 {
         match self {
-            Source::World => 0,
-            Source::Client => 1,
-            Source::Coordinator(number) => 2 + u64::from(number),
-            Source::Host(number) => (1 << 32) + u64::from(number),
-            Source::Member(number) => (1 << 33) + number,
+            TraceSource::World => 0,
+            TraceSource::Client => 1,
+            TraceSource::Coordinator(number) => 2 + u64::from(number),
+            TraceSource::Host(number) => (1 << 32) + u64::from(number),
+            TraceSource::Member(number) => (1 << 33) + number,
         }
     }
 }
 
-impl fmt::Display for Source {
+impl fmt::Display for TraceSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Source::World => f.write_str("world"),
-            Source::Coordinator(number) => write!(f, "coordinator {number}"),
-            Source::Client => f.write_str("client"),
-            Source::Host(number) => write!(f, "host {number}"),
-            Source::Member(number) => write!(f, "member {number}"),
+            TraceSource::World => f.write_str("world"),
+            TraceSource::Coordinator(number) => write!(f, "coordinator {number}"),
+            TraceSource::Client => f.write_str("client"),
+            TraceSource::Host(number) => write!(f, "host {number}"),
+            TraceSource::Member(number) => write!(f, "member {number}"),
         }
     }
 }
@@ -58,15 +58,15 @@ impl fmt::Display for TraceHash {
 
 /// One event as text.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Line {
+pub struct TraceLine {
     pub at_ms: u64,
-    pub source: Source,
+    pub source: TraceSource,
     pub kind: &'static str,
     /// A human-readable description, which is not hashed.
     pub detail: String,
 }
 
-impl fmt::Display for Line {
+impl fmt::Display for TraceLine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:>9} ms  {:<13} {}", self.at_ms, self.source.to_string(), self.kind)?;
         if self.detail.is_empty() { Ok(()) } else { write!(f, "  {}", self.detail) }
@@ -74,26 +74,26 @@ impl fmt::Display for Line {
 }
 
 /// A callback for every event.
-pub type Listener = Box<dyn FnMut(&Line) + Send>;
+pub type TraceListener = Box<dyn FnMut(&TraceLine) + Send>;
 
 pub struct Trace {
     hasher: blake3::Hasher,
     /// Buffered bytes that are not hashed yet.
-    piece: Vec<u8>,
+    buffer: Vec<u8>,
     events: u64,
     /// How many lines are kept; 0 = none.
-    keep: usize,
-    lines: VecDeque<Line>,
-    listener: Option<Listener>,
+    lines_max: usize,
+    lines: VecDeque<TraceLine>,
+    listener: Option<TraceListener>,
 }
 
 impl Trace {
-    /// Creates a trace that keeps the last `keep` events as text, and passes every event to the
-    /// listener.
-    pub fn new(keep: usize, listener: Option<Listener>) -> Trace {
+    /// Creates a trace that keeps the last `lines_max` events as text, and passes every event to
+    /// the listener.
+    pub fn new(lines_max: usize, listener: Option<TraceListener>) -> Trace {
         let hasher = blake3::Hasher::new();
-        let piece = Vec::with_capacity(PIECE_BYTES);
-        Trace { hasher, piece, events: 0, keep, lines: VecDeque::new(), listener }
+        let buffer = Vec::with_capacity(BUFFER_BYTES);
+        Trace { hasher, buffer, events: 0, lines_max, lines: VecDeque::new(), listener }
     }
 
     /// Records an event. `payload` is hashed; `detail` builds the description, and is called only
@@ -101,34 +101,34 @@ impl Trace {
     pub fn event(
         &mut self,
         at_ms: u64,
-        source: Source,
+        source: TraceSource,
         kind: &'static str,
         payload: &[u8],
         detail: impl FnOnce() -> String,
     ) {
         self.events += 1;
         // Hash the lengths first, so that different events never give the same bytes.
-        let head =
+        let header =
             [at_ms, source.code(), kind.len() as u64, payload.len() as u64].map(u64::to_le_bytes);
-        for part in [head.as_flattened(), kind.as_bytes(), payload] {
-            self.piece.extend_from_slice(part);
+        for part in [header.as_flattened(), kind.as_bytes(), payload] {
+            self.buffer.extend_from_slice(part);
         }
-        if self.piece.len() >= PIECE_BYTES {
-            self.hasher.update(&self.piece);
-            self.piece.clear();
+        if self.buffer.len() >= BUFFER_BYTES {
+            self.hasher.update(&self.buffer);
+            self.buffer.clear();
         }
 
-        if self.keep == 0 && self.listener.is_none() {
+        if self.lines_max == 0 && self.listener.is_none() {
             return;
         }
 
         let line =
-            Line { at_ms, source, kind, detail: detail().chars().take(DETAIL_MAX).collect() };
+            TraceLine { at_ms, source, kind, detail: detail().chars().take(DETAIL_MAX).collect() };
         if let Some(listener) = &mut self.listener {
             listener(&line);
         }
-        if self.keep > 0 {
-            if self.lines.len() == self.keep {
+        if self.lines_max > 0 {
+            if self.lines.len() == self.lines_max {
                 self.lines.pop_front();
             }
             self.lines.push_back(line);
@@ -141,12 +141,12 @@ impl Trace {
 
     pub fn hash(&self) -> TraceHash {
         let mut hasher = self.hasher.clone();
-        hasher.update(&self.piece);
+        hasher.update(&self.buffer);
         TraceHash(*hasher.finalize().as_bytes())
     }
 
     /// The last events, oldest first.
-    pub fn lines(&self) -> impl Iterator<Item = &Line> {
+    pub fn lines(&self) -> impl Iterator<Item = &TraceLine> {
         self.lines.iter()
     }
 }
@@ -155,7 +155,7 @@ impl Trace {
 mod tests {
     use super::*;
 
-    type Event<'a> = (u64, Source, &'static str, &'a [u8]);
+    type Event<'a> = (u64, TraceSource, &'static str, &'a [u8]);
 
     fn hash(events: &[Event]) -> TraceHash {
         let mut trace = Trace::new(0, None);
@@ -167,15 +167,18 @@ mod tests {
 
     #[test]
     fn every_part_of_an_event_counts() {
-        let base = hash(&[(1, Source::Host(0), "kind", b"payload")]);
-        assert_eq!(base, hash(&[(1, Source::Host(0), "kind", b"payload")]));
+        let base = hash(&[(1, TraceSource::Host(0), "kind", b"payload")]);
+        assert_eq!(base, hash(&[(1, TraceSource::Host(0), "kind", b"payload")]));
         let others: [&[Event]; 6] = [
-            &[(2, Source::Host(0), "kind", b"payload")],
-            &[(1, Source::Host(1), "kind", b"payload")],
-            &[(1, Source::Client, "kind", b"payload")],
-            &[(1, Source::Host(0), "kin", b"dpayload")],
-            &[(1, Source::Host(0), "kind", b"payloaD")],
-            &[(1, Source::Host(0), "kind", b"pay"), (1, Source::Host(0), "kind", b"load")],
+            &[(2, TraceSource::Host(0), "kind", b"payload")],
+            &[(1, TraceSource::Host(1), "kind", b"payload")],
+            &[(1, TraceSource::Client, "kind", b"payload")],
+            &[(1, TraceSource::Host(0), "kin", b"dpayload")],
+            &[(1, TraceSource::Host(0), "kind", b"payloaD")],
+            &[
+                (1, TraceSource::Host(0), "kind", b"pay"),
+                (1, TraceSource::Host(0), "kind", b"load"),
+            ],
         ];
         for other in others {
             assert_ne!(base, hash(other), "{other:?}");
@@ -186,7 +189,7 @@ mod tests {
     fn keeps_the_last_lines() {
         let mut trace = Trace::new(2, None);
         for n in 0..5_u64 {
-            trace.event(n, Source::World, "tick", &[], || n.to_string());
+            trace.event(n, TraceSource::World, "tick", &[], || n.to_string());
         }
         let lines: Vec<&str> = trace.lines().map(|line| line.detail.as_str()).collect();
         assert_eq!((lines, trace.events()), (vec!["3", "4"], 5));

@@ -3,14 +3,14 @@
 //! check determinism across processes.)
 
 use lote_simulations::scenario::{FaultsScenario, JobScenario, RunTime};
-use lote_simulations::{Counts, Report, Scenario, run};
+use lote_simulations::{Counts, Scenario, SimulationReport, run};
 
 /// The name of an event that must occur, and a function that reads its count.
 type Mark = (&'static str, fn(&Counts) -> u64);
 
 fn check(seeds: impl Iterator<Item = u64>) {
     let scenario = Scenario::first_light();
-    let reports: Vec<Report> = seeds.map(|seed| run(&scenario, seed)).collect();
+    let reports: Vec<SimulationReport> = seeds.map(|seed| run(&scenario, seed)).collect();
     for report in &reports {
         println!("{report}");
         assert!(report.is_clean(), "{report}");

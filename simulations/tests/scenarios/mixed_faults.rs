@@ -1,14 +1,14 @@
 //! Tests three coordinators under all kinds of faults. Every seed must pass the checks and exercise
 //! the scenario's main faults.
 
-use lote_simulations::{Report, Scenario, run};
+use lote_simulations::{Scenario, SimulationReport, run};
 
 /// The number of seeds to test. For more, run `lote sim sweep mixed-faults --seeds 2000`.
 const SEEDS: u64 = 100;
 
 fn check(seeds: impl Iterator<Item = u64>) {
     let scenario = Scenario::named("mixed-faults").expect("it is built in");
-    let reports: Vec<Report> = seeds.map(|seed| run(&scenario, seed)).collect();
+    let reports: Vec<SimulationReport> = seeds.map(|seed| run(&scenario, seed)).collect();
     for report in &reports {
         assert!(report.is_clean(), "{report}");
         let counts = &report.counts;
@@ -23,7 +23,7 @@ fn check(seeds: impl Iterator<Item = u64>) {
         }
     }
     // Rarer events must occur with at least one seed.
-    let sum = |count: fn(&Report) -> u64| reports.iter().map(count).sum::<u64>();
+    let sum = |count: fn(&SimulationReport) -> u64| reports.iter().map(count).sum::<u64>();
     assert!(sum(|it| it.counts.depositions) > 0, "no leader was replaced while it ran");
     assert!(sum(|it| it.counts.sent_again) > 0, "no command was sent twice");
     assert!(sum(|it| it.counts.states_installed) > 0, "no state was sent to another coordinator");

@@ -1,7 +1,7 @@
 //! Tests the simulator's checks: each planted bug is found within a range of seeds, and runs
 //! without a planted bug are clean. `docs/development/planted-bugs.md` has the table.
 
-use lote_simulations::{Options, Sabotage, Scenario, run, run_with};
+use lote_simulations::{Sabotage, Scenario, SimulationOptions, run, run_with};
 use std::ops::RangeInclusive;
 
 fn scenario(name: &str) -> Scenario {
@@ -14,8 +14,11 @@ fn scenario(name: &str) -> Scenario {
 fn check(sabotage: Sabotage, seeds: RangeInclusive<u64>, expected: &[&str]) {
     let scenario = scenario(sabotage.scenario());
     let found = seeds.clone().find_map(|seed| {
-        let report =
-            run_with(&scenario, seed, Options { sabotage: Some(sabotage), ..Options::default() });
+        let report = run_with(
+            &scenario,
+            seed,
+            SimulationOptions { sabotage: Some(sabotage), ..SimulationOptions::default() },
+        );
         report.violations.first().map(|violation| (seed, violation.invariant))
     });
     let Some((seed, invariant)) = found else {

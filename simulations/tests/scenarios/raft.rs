@@ -1,7 +1,7 @@
 //! Tests the Raft simulation: runs are deterministic, they violate no invariant, and each planted
 //! bug is found.
 
-use lote_simulations::raft::{Bug, Options, run, run_with};
+use lote_simulations::raft::{Bug, RaftOptions, run, run_with};
 
 /// The number of seeds to try, starting at a seed known to find the bug. One seed is not enough,
 /// because code changes alter its run.
@@ -10,7 +10,7 @@ const SEEDS: u64 = 60;
 /// Asserts that a seed from `known` onwards finds the bug through an `expected` invariant.
 fn check(bug: Bug, known: u64, expected: &[&str]) {
     let found = (known..known + SEEDS).find_map(|seed| {
-        let report = run_with(seed, Options { bug: Some(bug), ..Options::default() });
+        let report = run_with(seed, RaftOptions { bug: Some(bug), ..RaftOptions::default() });
         report.violations.first().map(|violation| (seed, violation.clone()))
     });
     let Some((seed, violation)) = found else { panic!("{bug:?} was not found in {SEEDS} seeds") };

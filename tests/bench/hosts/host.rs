@@ -2,7 +2,7 @@
 
 use crate::seen::Seen;
 use lote_coordinator::clock::monotonic;
-use lote_shared::network::{Config, Identity, Network};
+use lote_shared::network::{Network, NetworkConfig, PeerIdentity};
 use lote_types::model::{
     AttemptOutcome, AttemptRef, BootId, HostCapacity, Machine, NodeKey, Resources, Usage,
 };
@@ -10,13 +10,13 @@ use lote_types::protocol::host::{
     Hello, LeaderMessage, NodeGrant, PROTOCOL, PROTOCOL_LABEL, Welcome,
 };
 use lote_types::protocol::session::LeaseClock;
-use lote_worker::attempt::work::Work;
-use lote_worker::machine::clock::{Clock, Now};
-use lote_worker::node::machine::{Effect, NodeMachine};
-use lote_worker::session::coordinators::Coordinators;
-use lote_worker::session::outgoing::Outgoing;
-use lote_worker::session::{Coordinator, FromSession, SessionTask};
-use lote_worker::transfer::own::Home;
+use lote_worker::attempt::assigned::AssignedAttempt;
+use lote_worker::machine::clock::{HostClock, HostTime};
+use lote_worker::node::state_machine::{NodeEffect, NodeMachine};
+use lote_worker::session::coordinators::KnownCoordinators;
+use lote_worker::session::outbox::HostOutbox;
+use lote_worker::session::{Coordinator, SessionEvent, SessionTask};
+use lote_worker::transfer::cluster_store::StorageEndpoints;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::Path;
@@ -35,7 +35,7 @@ const PEAK_MIB: u32 = 12;
 
 /// A host that has not started its session yet.
 pub struct Host {
-    pub identity: Identity,
+    pub identity: PeerIdentity,
     pub name: String,
     /// The id of the host's machine.
     pub machine: String,
@@ -47,19 +47,19 @@ impl Host {
     pub async fn start(self, folder: &Path, seen: Arc<Seen>) -> anyhow::Result<()> {
         let folder = folder.join(&self.name);
         std::fs::create_dir_all(&folder)?;
-        let network = Network::start(Config::new(self.identity, Vec::new())).await?;
-        let outgoing = Outgoing::new();
-        let clock = Clock::new();
+        let network = Network::start(NetworkConfig::new(self.identity, Vec::new())).await?;
+        let outgoing = HostOutbox::new();
+        let clock = HostClock::new();
         let (events, session) = mpsc::channel(EVENTS_MAX);
         let task = SessionTask {
-            coordinators: Coordinators::open(&folder, network.clone(), &self.coordinators),
+            coordinators: KnownCoordinators::open(&folder, network.clone(), &self.coordinators),
             network,
             outgoing: outgoing.clone(),
             clock: clock.clone(),
             on_lease: Box::new(|_, _| {}),
             events,
             lease: Arc::new(Mutex::new(LeaseClock::new())),
-            home: Home::default(),
+            home: StorageEndpoints::default(),
             folders: None,
         };
         tokio::spawn(task.run());
@@ -75,7 +75,7 @@ impl Host {
                 disk_mib: DISK_MIB,
                 labels,
             },
-            software: lote_types::software::name().to_owned(),
+            software: lote_types::build_name::name().to_owned(),
             address: "127.0.0.1".to_owned(),
             nodes: Vec::new(),
             attempts: Vec::new(),
@@ -97,8 +97,8 @@ struct Node {
 struct Running {
     /// Template for the `Hello`, without the current nodes and attempts.
     hello: Hello,
-    outgoing: Outgoing,
-    clock: Clock,
+    outgoing: HostOutbox,
+    clock: HostClock,
     seen: Arc<Seen>,
     nodes: BTreeMap<NodeKey, Node>,
     /// End times of the simulated processes, by the boot clock.
@@ -106,7 +106,7 @@ struct Running {
 }
 
 impl Running {
-    async fn run(mut self, mut session: mpsc::Receiver<FromSession>) {
+    async fn run(mut self, mut session: mpsc::Receiver<SessionEvent>) {
         loop {
             let now = self.clock.now();
             let nodes = self.nodes.values().filter_map(|node| node.machine.next_time_ms(now));
@@ -135,9 +135,9 @@ impl Running {
         }
     }
 
-    fn on_session(&mut self, event: FromSession) {
+    fn on_session(&mut self, event: SessionEvent) {
         match event {
-            FromSession::NeedHello(reply) => {
+            SessionEvent::NeedHello(reply) => {
                 let held = |(key, node): (&NodeKey, &Node)| {
                     let key = *key;
                     node.machine.inventory().into_iter().map(move |attempt| (key, attempt))
@@ -146,14 +146,14 @@ impl Running {
                 let nodes = self.nodes.keys().copied().collect();
                 let _ = reply.send(Hello { nodes, attempts, ..self.hello.clone() });
             }
-            FromSession::Welcome { welcome, restarted } => self.on_welcome(*welcome, restarted),
-            FromSession::Message(message) => self.on_leader(message),
-            FromSession::Acknowledged(acknowledged) => {
+            SessionEvent::Welcome { welcome, restarted } => self.on_welcome(*welcome, restarted),
+            SessionEvent::Message(message) => self.on_leader(message),
+            SessionEvent::Acknowledged(acknowledged) => {
                 for (node, attempts) in acknowledged {
                     self.step(node, |machine, now| machine.on_acknowledged(now, &attempts));
                 }
             }
-            FromSession::Refused | FromSession::Disconnected => {}
+            SessionEvent::Refused | SessionEvent::Disconnected => {}
         }
     }
 
@@ -191,7 +191,11 @@ impl Running {
         self.carry_out(key, effects);
     }
 
-    fn step(&mut self, key: NodeKey, step: impl FnOnce(&mut NodeMachine, Now) -> Vec<Effect>) {
+    fn step(
+        &mut self,
+        key: NodeKey,
+        step: impl FnOnce(&mut NodeMachine, HostTime) -> Vec<NodeEffect>,
+    ) {
         let now = self.clock.now();
         if let Some(node) = self.nodes.get_mut(&key) {
             let effects = step(&mut node.machine, now);
@@ -199,17 +203,17 @@ impl Running {
         }
     }
 
-    fn carry_out(&mut self, key: NodeKey, effects: Vec<Effect>) {
+    fn carry_out(&mut self, key: NodeKey, effects: Vec<NodeEffect>) {
         let mut queue = VecDeque::from(effects);
         while let Some(effect) = queue.pop_front() {
             let now = self.clock.now();
             let Some(node) = self.nodes.get_mut(&key) else { return };
             let more = match effect {
-                Effect::Tell(message) => {
+                NodeEffect::Tell(message) => {
                     self.outgoing.push(message);
                     continue;
                 }
-                Effect::Start(work) => {
+                NodeEffect::Start(work) => {
                     if let Some(ended) = node.free.pop_front() {
                         self.seen.starts_after(ended);
                     }
@@ -222,27 +226,27 @@ impl Running {
                         }
                     }
                 }
-                Effect::Kill { attempt, .. } | Effect::HostStopping { attempt } => {
+                NodeEffect::Kill { attempt, .. } | NodeEffect::HostStopping { attempt } => {
                     self.ends.retain(|(_, _, running)| *running != attempt);
                     node.end(now, attempt, AttemptOutcome::Killed { exit_code: None })
                 }
-                Effect::MakeDirectories => node.machine.on_directories(now, Ok(())),
-                Effect::RunStartTask { .. } => node.machine.on_start_task_ended(now, exited()),
-                Effect::Wipe => node.machine.on_wiped(),
-                Effect::Gone => {
+                NodeEffect::MakeDirectories => node.machine.on_directories(now, Ok(())),
+                NodeEffect::RunStartTask { .. } => node.machine.on_start_task_ended(now, exited()),
+                NodeEffect::Wipe => node.machine.on_wiped(),
+                NodeEffect::Gone => {
                     self.nodes.remove(&key);
                     return;
                 }
                 // These effects concern files and real processes, and this host has neither.
-                Effect::EndStartTask { .. }
-                | Effect::Regrant(_)
-                | Effect::ConfirmIdle { .. }
-                | Effect::LastTry { .. }
-                | Effect::WallClock { .. }
-                | Effect::RemoveDirectories(_)
-                | Effect::Pack { .. }
-                | Effect::Remember(_)
-                | Effect::Forget(_) => continue,
+                NodeEffect::EndStartTask { .. }
+                | NodeEffect::Regrant(_)
+                | NodeEffect::ConfirmIdle { .. }
+                | NodeEffect::LastTry { .. }
+                | NodeEffect::WallClock { .. }
+                | NodeEffect::RemoveDirectories(_)
+                | NodeEffect::Pack { .. }
+                | NodeEffect::Remember(_)
+                | NodeEffect::Forget(_) => continue,
             };
             queue.extend(more);
         }
@@ -258,7 +262,12 @@ impl Running {
 }
 
 impl Node {
-    fn end(&mut self, now: Now, attempt: AttemptRef, outcome: AttemptOutcome) -> Vec<Effect> {
+    fn end(
+        &mut self,
+        now: HostTime,
+        attempt: AttemptRef,
+        outcome: AttemptOutcome,
+    ) -> Vec<NodeEffect> {
         self.free.push_back(monotonic());
         let mut effects = self.machine.on_attempt_ended(now, attempt, outcome, 0);
         effects.extend(self.machine.on_used(now, attempt, USED, PEAK_MIB));
@@ -272,7 +281,7 @@ fn exited() -> AttemptOutcome {
 
 /// A random run time between zero and twice the command's `sleep`, so that tasks which start
 /// together do not end together.
-fn length_ms(work: &Work) -> u64 {
+fn length_ms(work: &AssignedAttempt) -> u64 {
     let seconds =
         work.launch.spec.command_line.strip_prefix("sleep ").and_then(|text| text.parse().ok());
     let mean = Duration::try_from_secs_f64(seconds.unwrap_or(0.0)).unwrap_or_default();

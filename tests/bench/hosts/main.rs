@@ -12,9 +12,9 @@ use anyhow::Context;
 use clap::Parser;
 use futures::{StreamExt, TryStreamExt};
 use host::Host;
-use lote_coordinator::join::client::{self, Newcomer};
-use lote_coordinator::join::token::Token;
-use lote_shared::network::{Identity, Multiaddr, PeerId};
+use lote_coordinator::join::client::{self, JoiningMember};
+use lote_coordinator::join::token::JoinToken;
+use lote_shared::network::{Multiaddr, PeerId, PeerIdentity};
 use lote_shared::open_files;
 use seen::Seen;
 use std::path::PathBuf;
@@ -47,8 +47,8 @@ struct Arguments {
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let Arguments { join, hosts, cores, folder } = Arguments::parse();
-    open_files::take_all();
-    let token = Token::parse(&join)?;
+    open_files::raise_limit();
+    let token = JoinToken::parse(&join)?;
     let admissions = futures::stream::iter(0..hosts).map(|number| admit(&token, number, cores));
     // Let all hosts join before any session starts, because each open session is notified of every
     // new member.
@@ -68,11 +68,12 @@ async fn main() -> anyhow::Result<()> {
 }
 
 /// Makes a host a member of the cluster.
-async fn admit(token: &Token, number: usize, cores: u32) -> anyhow::Result<Host> {
-    let identity = Identity::ephemeral();
+async fn admit(token: &JoinToken, number: usize, cores: u32) -> anyhow::Result<Host> {
+    let identity = PeerIdentity::ephemeral();
     let name = format!("host-{number}");
     let machine = format!("{number:016x}");
-    let newcomer = Newcomer { name: name.clone(), machine: machine.clone(), ..Newcomer::default() };
+    let newcomer =
+        JoiningMember { name: name.clone(), machine: machine.clone(), ..JoiningMember::default() };
     let mut answer = client::join(token, &identity, &newcomer).await;
     for _ in 1..TRIES {
         if answer.is_ok() {

@@ -1,6 +1,6 @@
 //! Reads AMD's GPUs from the kernel's files.
 
-use super::{Card, GpuLook, Reading, field, needed_groups, texts_below};
+use super::{Card, GpuProbe, GpuReading, needed_groups, parse_field, read_in_subdirectories};
 use lote_types::model::{FaultSubject, MachineFault};
 use rustix::fs::{Access, access};
 use std::fs;
@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 /// The Linux major device number of DRM render nodes.
 const MAJOR: u32 = 226;
-pub(super) const NODES: &str = "sys/class/kfd/kfd/topology/nodes";
+pub(super) const TOPOLOGY_NODES_DIR: &str = "sys/class/kfd/kfd/topology/nodes";
 const COMPUTE_FILE: &str = "dev/kfd";
 /// The kernel's files do not mark built-in graphics, so its size has to: firmware rarely sets more
 /// memory aside for it.
@@ -17,17 +17,17 @@ const BUILT_IN_MIB_MAX: u64 = 4_096;
 const BUILT_IN_SIMDS_MAX: u32 = 32;
 
 /// `root` is the root of the file system.
-pub(super) fn look(root: &Path) -> GpuLook {
-    let nodes = texts_below(&root.join(NODES), "properties");
+pub(super) fn probe(root: &Path) -> GpuProbe {
+    let nodes = read_in_subdirectories(&root.join(TOPOLOGY_NODES_DIR), "properties");
     let gpus = nodes.iter().filter_map(|text| {
         // Topology nodes without SIMD units are CPUs.
-        let simds = field(text, "simd_count ").filter(|simds| *simds > 0)?;
-        Some((simds, field(text, "drm_render_minor ")?))
+        let simds = parse_field(text, "simd_count ").filter(|simds| *simds > 0)?;
+        Some((simds, parse_field(text, "drm_render_minor ")?))
     });
 
     let mut cards = Vec::new();
     for (index, (simds, number)) in (0..).zip(gpus) {
-        let reading = read(&root.join(format!("sys/class/drm/renderD{number}/device")));
+        let reading = read_state(&root.join(format!("sys/class/drm/renderD{number}/device")));
         let card = Card {
             index,
             device: Some((MAJOR, number)),
@@ -41,7 +41,7 @@ pub(super) fn look(root: &Path) -> GpuLook {
 
     let has_real_card = cards.iter().any(|(card, _)| !card.is_built_in);
     let fault = if has_real_card { check_access(root).err() } else { None };
-    GpuLook { cards, is_amd: true, model: None, fault }
+    GpuProbe { cards, is_amd: true, model: None, fault }
 }
 
 /// The files that a process opens to compute on the GPUs with these render nodes.
@@ -60,14 +60,14 @@ fn check_access(root: &Path) -> Result<(), MachineFault> {
     })
 }
 
-fn read(folder: &Path) -> Reading {
-    let value = |name| fs::read_to_string(folder.join(name)).ok()?.trim().parse::<u64>().ok();
-    Reading {
-        is_lost: !folder.exists(),
+fn read_state(directory: &Path) -> GpuReading {
+    let value = |name| fs::read_to_string(directory.join(name)).ok()?.trim().parse::<u64>().ok();
+    GpuReading {
+        is_lost: !directory.exists(),
         load_percent: value("gpu_busy_percent").and_then(|load| load.try_into().ok()),
         used_mib: value("mem_info_vram_used").map(|bytes| bytes >> 20),
         all_mib: value("mem_info_vram_total").map(|bytes| bytes >> 20),
-        ..Reading::default()
+        ..GpuReading::default()
     }
 }
 
@@ -90,12 +90,12 @@ mod tests {
             fs::write(path, text).unwrap();
         }
 
-        let GpuLook { cards, fault, .. } = look(root.path());
+        let GpuProbe { cards, fault, .. } = probe(root.path());
         let devices: Vec<_> = cards.iter().map(|(card, _)| card.device).collect();
         assert_eq!(devices, [Some((226, 129)), Some((226, 128))]);
         assert_eq!(
             cards[0].1,
-            Reading { load_percent: Some(37), used_mib: Some(3), ..Reading::default() }
+            GpuReading { load_percent: Some(37), used_mib: Some(3), ..GpuReading::default() }
         );
         assert!(cards[1].1.is_lost);
         assert!(fault.unwrap().message.contains("/dev/kfd cannot be opened"));

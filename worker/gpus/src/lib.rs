@@ -1,4 +1,4 @@
-//! One look at the machine's GPUs. It runs in a child process ([`super::reader`]).
+//! Probes the machine's GPUs. The probe runs in a child process ([`super::reader`]).
 
 pub mod amd;
 mod nvidia;
@@ -18,9 +18,9 @@ pub const GPU_UUIDS: &str = "LOTE_GPU_UUIDS";
 pub const AMD_GPUS: &str = "ROCR_VISIBLE_DEVICES";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GpuLook {
+pub struct GpuProbe {
     /// All GPUs, in the order of their numbers.
-    pub cards: Vec<(Card, Reading)>,
+    pub cards: Vec<(Card, GpuReading)>,
     pub is_amd: bool,
     /// The driver's name for the GPUs, if all are of one model.
     pub model: Option<String>,
@@ -44,7 +44,7 @@ pub struct Card {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Reading {
+pub struct GpuReading {
     pub is_lost: bool,
     pub load_percent: Option<u32>,
     pub used_mib: Option<u64>,
@@ -53,45 +53,50 @@ pub struct Reading {
     pub has_foreign_process: bool,
 }
 
-/// Looks at the GPUs of one maker, NVIDIA first. `stated` is how many GPUs the operator says there
-/// are.
-fn look(stated: u32) -> GpuLook {
-    let of_nvidia = nvidia::look(stated);
-    if !of_nvidia.cards.is_empty() {
-        return of_nvidia;
+/// Probes the GPUs of one maker, NVIDIA first. `configured_count` is how many GPUs the operator
+/// says there are.
+fn probe(configured_count: u32) -> GpuProbe {
+    let nvidia_probe = nvidia::probe(configured_count);
+    if !nvidia_probe.cards.is_empty() {
+        return nvidia_probe;
     }
 
     // Built-in graphics must not hide that the driver of the real cards fails.
-    let of_amd = amd::look(Path::new("/"));
-    let counts = |(card, _): &(Card, Reading)| !card.is_built_in || of_nvidia.fault.is_none();
-    if of_amd.cards.iter().any(counts) { of_amd } else { of_nvidia }
+    let amd_probe = amd::probe(Path::new("/"));
+    let is_relevant =
+        |(card, _): &(Card, GpuReading)| !card.is_built_in || nvidia_probe.fault.is_none();
+    if amd_probe.cards.iter().any(is_relevant) { amd_probe } else { nvidia_probe }
 }
 
 /// Whether each maker's kernel module is loaded. This is cheap, and cannot hang.
 fn loaded_modules() -> [bool; 2] {
-    [nvidia::CARDS, amd::NODES].map(|folder| Path::new("/").join(folder).exists())
+    [nvidia::GPUS_DIR, amd::TOPOLOGY_NODES_DIR]
+        .map(|directory| Path::new("/").join(directory).exists())
 }
 
 /// The groups of those files that only their group may use. Root's group is left out, because it
 /// opens much else.
 fn needed_groups(files: &[impl AsRef<Path>]) -> Vec<u32> {
     let group = |file| {
-        let found = stat(AsRef::<Path>::as_ref(file)).ok()?;
-        let mode = Mode::from_raw_mode(found.st_mode);
-        (mode.contains(Mode::WGRP) && !mode.contains(Mode::WOTH) && found.st_gid != 0)
-            .then_some(found.st_gid)
+        let metadata = stat(AsRef::<Path>::as_ref(file)).ok()?;
+        let mode = Mode::from_raw_mode(metadata.st_mode);
+        (mode.contains(Mode::WGRP) && !mode.contains(Mode::WOTH) && metadata.st_gid != 0)
+            .then_some(metadata.st_gid)
     };
     files.iter().filter_map(group).collect()
 }
 
 /// The file `name` of each subfolder, in the order of the subfolders' numbers.
-fn texts_below(folder: &Path, name: &str) -> Vec<String> {
-    let mut folders: Vec<PathBuf> =
-        fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
-    folders.sort_by_key(|path| (path.as_os_str().len(), path.clone()));
-    folders.iter().filter_map(|folder| fs::read_to_string(folder.join(name)).ok()).collect()
+fn read_in_subdirectories(directory: &Path, name: &str) -> Vec<String> {
+    let mut subdirectories: Vec<PathBuf> =
+        fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
+    subdirectories.sort_by_key(|path| (path.as_os_str().len(), path.clone()));
+    subdirectories
+        .iter()
+        .filter_map(|directory| fs::read_to_string(directory.join(name)).ok())
+        .collect()
 }
 
-fn field(text: &str, name: &str) -> Option<u32> {
+fn parse_field(text: &str, name: &str) -> Option<u32> {
     text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
 }

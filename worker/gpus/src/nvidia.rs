@@ -1,8 +1,8 @@
 //! Reads NVIDIA's GPUs through NVML, which is loaded at run time. Without NVML the kernel's files
 //! name the GPUs, but not their state.
 
-use super::{Card, GpuLook, Reading, field, needed_groups, texts_below};
-use lote_keeper::is_of_a_task;
+use super::{Card, GpuProbe, GpuReading, needed_groups, parse_field, read_in_subdirectories};
+use lote_keeper::belongs_to_task;
 use lote_types::model::{FaultSubject, MachineFault};
 use nvml_wrapper::Nvml;
 use nvml_wrapper::error::NvmlError;
@@ -13,29 +13,31 @@ use std::process::{Command, Stdio};
 
 /// The Linux major device number of NVIDIA's GPUs.
 const MAJOR: u32 = 195;
-pub(super) const CARDS: &str = "/proc/driver/nvidia/gpus";
+pub(super) const GPUS_DIR: &str = "/proc/driver/nvidia/gpus";
 const UVM_FILE: &str = "/dev/nvidia-uvm";
 
-pub(super) fn look(stated: u32) -> GpuLook {
-    let informations = texts_below(Path::new(CARDS), "information");
-    let read = Nvml::init()
-        .and_then(|nvml| Ok((0..nvml.device_count()?).map(|index| read(&nvml, index)).collect()));
+pub(super) fn probe(configured_count: u32) -> GpuProbe {
+    let info_files = read_in_subdirectories(Path::new(GPUS_DIR), "information");
+    let nvml_cards = Nvml::init().and_then(|nvml| {
+        Ok((0..nvml.device_count()?).map(|index| read_card(&nvml, index)).collect())
+    });
 
-    let (cards, fault) = match read {
+    let (cards, fault) = match nvml_cards {
         Ok(cards) => (cards, None),
         Err(error) => {
-            let numbers = (0..).zip(file_numbers(&informations, stated));
-            let cards =
-                numbers.map(|(index, number)| (card_of_file(index, number), Reading::default()));
-            (cards.collect(), fault_of(&error, !informations.is_empty()))
+            let numbers = (0..).zip(device_file_numbers(&info_files, configured_count));
+            let cards = numbers.map(|(index, number)| {
+                (card_from_device_file(index, number), GpuReading::default())
+            });
+            (cards.collect(), classify_error(&error, !info_files.is_empty()))
         }
     };
-    GpuLook { cards, is_amd: false, model: only_model(informations.into_iter()), fault }
+    GpuProbe { cards, is_amd: false, model: common_model(info_files.into_iter()), fault }
 }
 
 /// Judges an error of NVML; `None` if the machine simply has no GPU of NVIDIA. `has_module`: the
 /// kernel's module lists GPUs.
-fn fault_of(error: &NvmlError, has_module: bool) -> Option<MachineFault> {
+fn classify_error(error: &NvmlError, has_module: bool) -> Option<MachineFault> {
     let cause = match error {
         NvmlError::LibloadingError(_)
         | NvmlError::LibraryNotFound
@@ -66,29 +68,29 @@ fn fault_of(error: &NvmlError, has_module: bool) -> Option<MachineFault> {
 
 /// Whether a display controller of NVIDIA is on the PCI bus, and no driver has taken it.
 fn has_card_on_bus() -> bool {
-    let devices = texts_below(Path::new("/sys/bus/pci/devices"), "uevent");
+    let devices = read_in_subdirectories(Path::new("/sys/bus/pci/devices"), "uevent");
     devices.iter().any(|text| {
         text.contains("PCI_ID=10DE:") && text.contains("PCI_CLASS=3") && !text.contains("DRIVER=")
     })
 }
 
 /// A figure that the GPU does not give stays unknown: many models lack some.
-fn read(nvml: &Nvml, index: u32) -> (Card, Reading) {
+fn read_card(nvml: &Nvml, index: u32) -> (Card, GpuReading) {
     let unknown = Card { index, ..Card::default() };
     // Whatever keeps NVML from a GPU keeps CUDA from it too.
     let Ok(gpu) = nvml.device_by_index(index) else {
-        return (unknown, Reading { is_lost: true, ..Reading::default() });
+        return (unknown, GpuReading { is_lost: true, ..GpuReading::default() });
     };
     let card = Card {
         uuid: gpu.uuid().ok(),
         is_partitioned: gpu.mig_mode().is_ok_and(|mode| mode.current != 0),
-        ..gpu.minor_number().map_or(unknown, |number| card_of_file(index, number))
+        ..gpu.minor_number().map_or(unknown, |number| card_from_device_file(index, number))
     };
 
     let load = gpu.utilization_rates();
     let memory = gpu.memory_info().ok();
     let processes = gpu.running_compute_processes().unwrap_or_default();
-    let reading = Reading {
+    let reading = GpuReading {
         is_lost: matches!(load, Err(NvmlError::GpuLost | NvmlError::ResetRequired)),
         load_percent: load.ok().map(|load| load.gpu),
         used_mib: memory.as_ref().map(|memory| memory.used >> 20),
@@ -96,39 +98,39 @@ fn read(nvml: &Nvml, index: u32) -> (Card, Reading) {
         has_processes: !processes.is_empty(),
         has_foreign_process: processes
             .iter()
-            .any(|process| is_of_a_task(process.pid) == Some(false)),
+            .any(|process| belongs_to_task(process.pid) == Some(false)),
     };
     (card, reading)
 }
 
-fn card_of_file(index: u32, number: u32) -> Card {
+fn card_from_device_file(index: u32, number: u32) -> Card {
     Card {
         index,
-        device: Some(device(number).unwrap_or((MAJOR, number))),
-        groups: needed_groups(&[file(number).as_str(), "/dev/nvidiactl", UVM_FILE]),
+        device: Some(device_numbers(number).unwrap_or((MAJOR, number))),
+        groups: needed_groups(&[device_path(number).as_str(), "/dev/nvidiactl", UVM_FILE]),
         ..Card::default()
     }
 }
 
-fn file(number: u32) -> String {
+fn device_path(number: u32) -> String {
     format!("/dev/nvidia{number}")
 }
 
-fn device(number: u32) -> Option<(u32, u32)> {
-    let file = stat(file(number)).ok()?;
-    (FileType::from_raw_mode(file.st_mode) == FileType::CharacterDevice)
-        .then(|| (major(file.st_rdev), minor(file.st_rdev)))
+fn device_numbers(number: u32) -> Option<(u32, u32)> {
+    let metadata = stat(device_path(number)).ok()?;
+    (FileType::from_raw_mode(metadata.st_mode) == FileType::CharacterDevice)
+        .then(|| (major(metadata.st_rdev), minor(metadata.st_rdev)))
 }
 
 /// The numbers of the GPUs' device files.
-fn file_numbers(informations: &[String], stated: u32) -> Vec<u32> {
-    let has_file = |number: &u32| device(*number).is_some();
+fn device_file_numbers(info_files: &[String], configured_count: u32) -> Vec<u32> {
+    let has_file = |number: &u32| device_numbers(*number).is_some();
     let listed: Vec<u32> = (0..)
-        .zip(informations)
-        .map(|(index, text)| field(text, "Device Minor:").unwrap_or(index))
+        .zip(info_files)
+        .map(|(index, text)| parse_field(text, "Device Minor:").unwrap_or(index))
         .collect();
     if listed.is_empty() {
-        return (0..stated).take_while(has_file).collect();
+        return (0..configured_count).take_while(has_file).collect();
     }
 
     // Prefer the cards that have device files: a container sees all of its host's cards listed, but
@@ -143,29 +145,29 @@ fn file_numbers(informations: &[String], stated: u32) -> Vec<u32> {
 pub fn load_cuda_module() -> Result<(), MachineFault> {
     let is_loaded =
         [UVM_FILE, "/sys/module/nvidia_uvm"].iter().all(|path| Path::new(path).exists());
-    if is_loaded || !Path::new(CARDS).exists() {
+    if is_loaded || !Path::new(GPUS_DIR).exists() {
         return Ok(());
     }
 
-    let why =
+    let reason =
         match Command::new("nvidia-modprobe").args(["-u", "-c=0"]).stdout(Stdio::null()).status() {
             Ok(status) if status.success() => return Ok(()),
             Ok(status) => status.to_string(),
             Err(error) => error.to_string(),
         };
     let message = format!(
-        "CUDA may not start, because `nvidia-modprobe -u -c=0` fails ({why}); install it, or load \
+        "CUDA may not start, because `nvidia-modprobe -u -c=0` fails ({reason}); install it, or load \
          nvidia_uvm and create {UVM_FILE} at boot"
     );
     Err(MachineFault::warning(FaultSubject::Gpus, &message))
 }
 
-fn only_model(informations: impl Iterator<Item = String>) -> Option<String> {
+fn common_model(info_files: impl Iterator<Item = String>) -> Option<String> {
     let model = |text: String| {
         text.lines().find_map(|line| Some(line.strip_prefix("Model:")?.trim().to_owned()))
     };
     let mut models: BTreeSet<String> =
-        informations.filter_map(model).filter(|model| model != "Unknown").collect();
+        info_files.filter_map(model).filter(|model| model != "Unknown").collect();
     models.pop_first().filter(|_| models.is_empty())
 }
 
@@ -176,7 +178,9 @@ mod tests {
     #[test]
     fn gpus_have_a_type_only_if_all_are_of_one_model() {
         let of = |models: &[&str]| {
-            only_model(models.iter().map(|model| format!("Model: \t\t {model}\nIRQ:   \t\t 140\n")))
+            common_model(
+                models.iter().map(|model| format!("Model: \t\t {model}\nIRQ:   \t\t 140\n")),
+            )
         };
         assert_eq!(of(&["NVIDIA A100-SXM4-80GB"; 2]).as_deref(), Some("NVIDIA A100-SXM4-80GB"));
         assert_eq!(

@@ -4,7 +4,7 @@
 //! `nvidia-smi --gpu-reset`, and hangs or crashes with the driver. So the worker itself never loads
 //! that library.
 
-use crate::{GpuLook, nvidia};
+use crate::{GpuProbe, nvidia};
 use lote_types::model::{FaultSubject, MachineFault};
 use std::io::{self, Read};
 use std::os::fd::OwnedFd;
@@ -17,110 +17,116 @@ use tokio::time::Instant;
 /// The hidden command of `lote` that calls [`serve`].
 pub const COMMAND: &str = "read-gpus";
 /// Without persistence mode the driver takes seconds to wake each idle GPU.
-const ANSWER_WITHIN: Duration = Duration::from_secs(60);
-const ANSWER_BYTES_MAX: u64 = 1 << 20;
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+const RESPONSE_BYTES_MAX: u64 = 1 << 20;
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(20);
-/// A pause is this many times as long as the look before it, so that the GPUs are mostly left
+/// A pause is this many times as long as the probe before it, so that the GPUs are mostly left
 /// alone.
 const PAUSE_FACTOR: u32 = 10;
 /// The pause on a machine without GPUs. A kernel module that appears ends it.
 const PAUSE_WITHOUT_GPUS: Duration = Duration::from_secs(60);
 
-/// `lote read-gpus [STATED]` prints a [`GpuLook`]. A worker gives the number of GPUs that its
+/// `lote read-gpus [STATED]` prints a [`GpuProbe`]. A worker gives the number of GPUs that its
 /// operator has stated, and only then the command also prepares the GPUs for tasks.
 pub fn serve() -> io::Result<()> {
-    let stated =
-        std::env::args().nth(2).map(|word| word.parse()).transpose().map_err(io::Error::other)?;
+    let configured_count = std::env::args()
+        .nth(2)
+        .map(|argument| argument.parse())
+        .transpose()
+        .map_err(io::Error::other)?;
 
-    let mut look = crate::look(stated.unwrap_or(0));
-    let is_usable = !look.is_amd && !look.fault.as_ref().is_some_and(|fault| fault.is_fatal);
-    if stated.is_some()
+    let mut probe = crate::probe(configured_count.unwrap_or(0));
+    let is_usable = !probe.is_amd && !probe.fault.as_ref().is_some_and(|fault| fault.is_fatal);
+    if configured_count.is_some()
         && is_usable
         && let Err(fault) = nvidia::load_cuda_module()
     {
-        look.fault = Some(fault);
+        probe.fault = Some(fault);
     }
 
-    Ok(serde_json::to_writer(io::stdout().lock(), &look)?)
+    Ok(serde_json::to_writer(io::stdout().lock(), &probe)?)
 }
 
-/// Looks once, with the rights and variables of this process, and changes nothing.
-pub fn read_gpus() -> GpuLook {
+/// Probes once, with the rights and variables of this process, and changes nothing.
+pub fn read_gpus() -> GpuProbe {
     GpuReader::default().read()
 }
 
-/// Passes each look to `note`, until that returns `false`.
-pub fn watch(stated: u32, mut note: impl FnMut(GpuLook) -> bool) {
-    let mut reader = GpuReader { stated: Some(stated), hanging: None };
+/// Passes the result of each probe to `on_probe`, until that returns `false`.
+pub fn watch(configured_count: u32, mut on_probe: impl FnMut(GpuProbe) -> bool) {
+    let mut reader = GpuReader { configured_count: Some(configured_count), stuck_child: None };
     loop {
         let modules = crate::loaded_modules();
-        let began = Instant::now();
-        let look = reader.read();
+        let started = Instant::now();
+        let probe = reader.read();
 
-        let pause = if look.cards.is_empty() && look.fault.is_none() {
+        let pause = if probe.cards.is_empty() && probe.fault.is_none() {
             PAUSE_WITHOUT_GPUS
         } else {
-            (began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)
+            (started.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)
         };
-        if !note(look) {
+        if !on_probe(probe) {
             return;
         }
 
-        let next = Instant::now() + pause;
-        while Instant::now() < next && crate::loaded_modules() == modules {
+        let next_probe = Instant::now() + pause;
+        while Instant::now() < next_probe && crate::loaded_modules() == modules {
             std::thread::sleep(PAUSE_MIN);
         }
     }
 }
 
-/// The look that stands for a child's missing answer.
-pub fn failed_look(error: &io::Error) -> GpuLook {
+/// The result that stands for a child's missing answer.
+pub fn failed_probe(error: &io::Error) -> GpuProbe {
     let message = format!(
         "no GPU is handed out, because the driver cannot be read ({error}); see `dmesg` there"
     );
-    GpuLook { fault: Some(MachineFault::fatal(FaultSubject::Gpus, &message)), ..GpuLook::default() }
+    GpuProbe {
+        fault: Some(MachineFault::fatal(FaultSubject::Gpus, &message)),
+        ..GpuProbe::default()
+    }
 }
 
 #[derive(Default)]
 struct GpuReader {
-    stated: Option<u32>,
+    configured_count: Option<u32>,
     /// A child that was killed. It may be stuck in the kernel, where further children would pile
     /// up.
-    hanging: Option<Child>,
+    stuck_child: Option<Child>,
 }
 
 impl GpuReader {
-    fn read(&mut self) -> GpuLook {
-        let answer = match self.ask_child() {
+    fn read(&mut self) -> GpuProbe {
+        let result = match self.probe_in_child() {
             // A service that stops signals all its processes, which is no fault of the driver.
-            Err(error) if error.kind() != io::ErrorKind::TimedOut => self.ask_child(),
-            answer => answer,
+            Err(error) if error.kind() != io::ErrorKind::TimedOut => self.probe_in_child(),
+            result => result,
         };
-        answer.unwrap_or_else(|error| failed_look(&error))
+        result.unwrap_or_else(|error| failed_probe(&error))
     }
 
-    fn ask_child(&mut self) -> io::Result<GpuLook> {
-        self.hanging.take_if(|child| !matches!(child.try_wait(), Ok(None)));
-        if self.hanging.is_some() {
+    fn probe_in_child(&mut self) -> io::Result<GpuProbe> {
+        self.stuck_child.take_if(|child| !matches!(child.try_wait(), Ok(None)));
+        if self.stuck_child.is_some() {
             return Err(io::ErrorKind::TimedOut.into());
         }
 
         let (ours, theirs) = UnixStream::pair()?;
-        ours.set_read_timeout(Some(ANSWER_WITHIN))?;
+        ours.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
         // This link names the running build even after an upgrade has replaced its file.
         let mut child = Command::new("/proc/self/exe")
             .arg0("lote")
             .arg(COMMAND)
-            .args(self.stated.map(|count| count.to_string()))
+            .args(self.configured_count.map(|count| count.to_string()))
             .stdin(Stdio::null())
             .stdout(OwnedFd::from(theirs))
             .stderr(Stdio::null())
             .spawn()?;
 
-        let mut answer = Vec::new();
-        if ours.take(ANSWER_BYTES_MAX).read_to_end(&mut answer).is_err() {
-            self.hanging.insert(child).kill()?;
+        let mut output = Vec::new();
+        if ours.take(RESPONSE_BYTES_MAX).read_to_end(&mut output).is_err() {
+            self.stuck_child.insert(child).kill()?;
             return Err(io::ErrorKind::TimedOut.into());
         }
 
@@ -128,6 +134,6 @@ impl GpuReader {
         if !status.success() {
             return Err(io::Error::other(format!("`lote {COMMAND}` ended with {status}")));
         }
-        Ok(serde_json::from_slice(&answer)?)
+        Ok(serde_json::from_slice(&output)?)
     }
 }

@@ -8,7 +8,7 @@
 
 use super::sockets::socket_path;
 use super::versions::{KeeperFeatures, greeting};
-use super::wire::{self, Event, Exit, Request, Running};
+use super::wire::{self, AttemptExit, KeeperEvent, KeeperRequest, ListedAttempt};
 use super::{BOOT_VARIABLE, SOCKET, scope};
 use std::ffi::OsString;
 use std::io;
@@ -23,7 +23,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
 /// The time limit for a new keeper to open its socket, and for any keeper to answer.
-const ANSWER_WITHIN: Duration = Duration::from_secs(15);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How many times to try starting the keeper in a systemd scope. The first tries may fail while the
 /// previous keeper is still exiting.
 const SCOPE_TRIES: u32 = 12;
@@ -62,7 +62,7 @@ pub struct KeeperConfig {
 /// Sends requests to the keeper. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct KeeperLink {
-    requests: mpsc::Sender<Request>,
+    requests: mpsc::Sender<KeeperRequest>,
 }
 
 impl KeeperLink {
@@ -77,7 +77,7 @@ impl KeeperLink {
     }
 
     /// Queues a request. An error means that the connection is unusable.
-    pub fn send(&self, request: Request) -> Result<(), Error> {
+    pub fn send(&self, request: KeeperRequest) -> Result<(), Error> {
         self.requests.try_send(request).map_err(|_| Error::Gone)
     }
 }
@@ -89,15 +89,15 @@ pub struct KeeperConnection {
     /// The keeper's process id.
     pub process: u32,
     pub is_shutting_down: bool,
-    pub running: Vec<Running>,
+    pub running: Vec<ListedAttempt>,
     /// Exits not yet acknowledged, each with the data that the worker saved for the attempt (empty
     /// for an earlier keeper's exits).
-    pub exited: Vec<(Exit, Vec<u8>)>,
-    /// Further events about the exited attempts, such as [`Event::Used`].
-    pub told: Vec<Event>,
+    pub exited: Vec<(AttemptExit, Vec<u8>)>,
+    /// Further events about the exited attempts, such as [`KeeperEvent::Used`].
+    pub told: Vec<KeeperEvent>,
     pub features: KeeperFeatures,
     pub link: KeeperLink,
-    pub events: mpsc::Receiver<Vec<Event>>,
+    pub events: mpsc::Receiver<Vec<KeeperEvent>>,
 }
 
 /// Connects to the keeper of `config.directory`, starting one if none listens there.
@@ -117,11 +117,12 @@ pub async fn connect_with_boot(
     let mut child: Option<std::process::Child> = None;
 
     loop {
-        if let Ok(stream) = open(config).await {
-            let left = ANSWER_WITHIN.saturating_sub(started.elapsed()).max(Duration::from_secs(1));
-            match timeout(left, greet(stream)).await {
+        if let Ok(stream) = open_socket(config).await {
+            let remaining =
+                RESPONSE_TIMEOUT.saturating_sub(started.elapsed()).max(Duration::from_secs(1));
+            match timeout(remaining, handshake(stream)).await {
                 Ok(Ok(connection)) => {
-                    reap_in_time(child);
+                    reap_in_background(child);
                     return Ok(connection);
                 }
                 // Retry: the keeper may be exiting, and its socket will then disappear.
@@ -130,8 +131,8 @@ pub async fn connect_with_boot(
             }
         }
 
-        let running = child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)));
-        if !running {
+        let is_running = child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)));
+        if !is_running {
             starts += 1;
             if config.wants_scope && starts == SCOPE_TRIES + 1 {
                 tracing::warn!(
@@ -139,11 +140,11 @@ pub async fn connect_with_boot(
                      kernel limits (see keeper.log)"
                 );
             }
-            child = Some(start(config, config.wants_scope && starts <= SCOPE_TRIES, boot)?);
+            child = Some(start_keeper(config, config.wants_scope && starts <= SCOPE_TRIES, boot)?);
         }
 
-        if started.elapsed() > ANSWER_WITHIN {
-            reap_in_time(child);
+        if started.elapsed() > RESPONSE_TIMEOUT {
+            reap_in_background(child);
             return Err(Error::NoAnswer(config.directory.clone()));
         }
 
@@ -154,53 +155,55 @@ pub async fn connect_with_boot(
 
 /// Connects to the keeper of `config.directory` if one listens there; starts none.
 pub async fn find(config: &KeeperConfig) -> Result<KeeperConnection, Error> {
-    let silent = |_| Error::NoAnswer(config.directory.clone());
-    timeout(ANSWER_WITHIN, greet(open(config).await?)).await.map_err(silent)?
+    let no_answer = |_| Error::NoAnswer(config.directory.clone());
+    timeout(RESPONSE_TIMEOUT, handshake(open_socket(config).await?)).await.map_err(no_answer)?
 }
 
 /// Reaps the keeper, which is the worker's child, when it exits. The keeper outlives the worker or
 /// ends at its request, so a blocked thread with a 16 KiB stack is the simplest way to wait.
-fn reap_in_time(child: Option<std::process::Child>) {
+fn reap_in_background(child: Option<std::process::Child>) {
     let Some(mut child) = child else { return };
     let waiter = std::thread::Builder::new().name("keeper-wait".into()).stack_size(16 * 1024);
     let _ = waiter.spawn(move || child.wait());
 }
 
-async fn open(config: &KeeperConfig) -> io::Result<UnixStream> {
+async fn open_socket(config: &KeeperConfig) -> io::Result<UnixStream> {
     if !config.directory.join(SOCKET).exists() {
         return Err(io::ErrorKind::NotFound.into());
     }
-    let (path, _open) = socket_path(&config.directory, SOCKET)?;
+    let (path, _directory) = socket_path(&config.directory, SOCKET)?;
     UnixStream::connect(path).await
 }
 
 /// Starts the keeper detached: in its own session, and without the worker's standard streams.
-fn start(
+fn start_keeper(
     config: &KeeperConfig,
     in_scope: bool,
     boot: Option<u64>,
 ) -> Result<std::process::Child, Error> {
-    let failed = |source: io::Error| {
-        let words: Vec<_> = config.command.iter().map(|w| w.to_string_lossy()).collect();
-        Error::Start { command: words.join(" "), source }
+    let start_error = |source: io::Error| {
+        let command_line: Vec<_> = config.command.iter().map(|w| w.to_string_lossy()).collect();
+        Error::Start { command: command_line.join(" "), source }
     };
 
-    let (program, arguments) =
-        config.command.split_first().ok_or_else(|| failed(io::ErrorKind::InvalidInput.into()))?;
+    let (program, arguments) = config
+        .command
+        .split_first()
+        .ok_or_else(|| start_error(io::ErrorKind::InvalidInput.into()))?;
 
     std::fs::DirBuilder::new()
         .recursive(true)
         .mode(0o700)
         .create(&config.directory)
-        .map_err(failed)?;
+        .map_err(start_error)?;
     let log = std::fs::OpenOptions::new()
         .create(true)
         .append(true)
         .open(config.directory.join("keeper.log"))
-        .map_err(failed)?;
+        .map_err(start_error)?;
 
     in_scope
-        .then(|| scope::command(program, config.longest_grace))
+        .then(|| scope::scoped_command(program, config.longest_grace))
         .flatten()
         .unwrap_or_else(|| Command::new(program))
         .args(arguments)
@@ -212,30 +215,30 @@ fn start(
         .stdout(Stdio::null())
         .stderr(log)
         .spawn()
-        .map_err(failed)
+        .map_err(start_error)
 }
 
-async fn greet(stream: UnixStream) -> Result<KeeperConnection, Error> {
-    let (reading, mut writing) = stream.into_split();
-    let mut reading = BufReader::new(reading);
-    writing.write_all(&greeting::frame()?).await?;
+async fn handshake(stream: UnixStream) -> Result<KeeperConnection, Error> {
+    let (reader, mut writer) = stream.into_split();
+    let mut reader = BufReader::new(reader);
+    writer.write_all(&greeting::first_frame()?).await?;
 
     let mut hello = None;
-    let mut told = Vec::new();
+    let mut exit_events = Vec::new();
     let mut is_shutting_down = false;
     let mut features = KeeperFeatures::default();
 
     loop {
-        let Some(batch) = read(&mut reading).await? else { return Err(Error::Gone) };
+        let Some(batch) = read_batch(&mut reader).await? else { return Err(Error::Gone) };
         let mut batch = batch.into_iter();
         while let Some(event) = batch.next() {
             match event {
-                Event::Hello { boot, process } => hello = Some((boot, process)),
-                Event::ShuttingDown => is_shutting_down = true,
-                Event::Used { .. } | Event::UsedAtMost { .. } | Event::Result { .. } => {
-                    told.push(event)
-                }
-                Event::Listing { running, exited } => {
+                KeeperEvent::Hello { boot, process } => hello = Some((boot, process)),
+                KeeperEvent::ShuttingDown => is_shutting_down = true,
+                KeeperEvent::Used { .. }
+                | KeeperEvent::UsedAtMost { .. }
+                | KeeperEvent::Result { .. } => exit_events.push(event),
+                KeeperEvent::Listing { running, exited } => {
                     let Some((boot, process)) = hello else { return Err(Error::Gone) };
                     let (requests, queue) = mpsc::channel(REQUESTS_QUEUED_MAX);
                     let (sender, events) = mpsc::channel(EVENT_BATCHES_QUEUED_MAX);
@@ -244,8 +247,8 @@ async fn greet(stream: UnixStream) -> Result<KeeperConnection, Error> {
                         sender.try_send(batch.collect()).map_err(|_| Error::Gone)?;
                     }
 
-                    tokio::spawn(write_requests(writing, queue, features));
-                    tokio::spawn(read_events(reading, sender));
+                    tokio::spawn(write_requests(writer, queue, features));
+                    tokio::spawn(read_events(reader, sender));
                     let link = KeeperLink { requests };
                     return Ok(KeeperConnection {
                         boot,
@@ -253,20 +256,22 @@ async fn greet(stream: UnixStream) -> Result<KeeperConnection, Error> {
                         is_shutting_down,
                         running,
                         exited,
-                        told,
+                        told: exit_events,
                         features,
                         link,
                         events,
                     });
                 }
                 // Any event that names no feature is covered by the listing that follows.
-                other => features.learn(&other),
+                other => features.record_feature(&other),
             }
         }
     }
 }
 
-async fn read(stream: &mut BufReader<OwnedReadHalf>) -> Result<Option<Vec<Event>>, Error> {
+async fn read_batch(
+    stream: &mut BufReader<OwnedReadHalf>,
+) -> Result<Option<Vec<KeeperEvent>>, Error> {
     let mut prefix = [0_u8; 4];
     match stream.read_exact(&mut prefix).await {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
@@ -278,9 +283,9 @@ async fn read(stream: &mut BufReader<OwnedReadHalf>) -> Result<Option<Vec<Event>
     Ok(Some(wire::decode(&body)?))
 }
 
-async fn read_events(mut stream: BufReader<OwnedReadHalf>, events: mpsc::Sender<Vec<Event>>) {
+async fn read_events(mut stream: BufReader<OwnedReadHalf>, events: mpsc::Sender<Vec<KeeperEvent>>) {
     loop {
-        match read(&mut stream).await {
+        match read_batch(&mut stream).await {
             Ok(Some(batch)) => {
                 if events.send(batch).await.is_err() {
                     return;
@@ -294,7 +299,7 @@ async fn read_events(mut stream: BufReader<OwnedReadHalf>, events: mpsc::Sender<
 
 async fn write_requests(
     mut stream: OwnedWriteHalf,
-    mut queue: mpsc::Receiver<Request>,
+    mut queue: mpsc::Receiver<KeeperRequest>,
     features: KeeperFeatures,
 ) {
     let mut batch = Vec::new();
@@ -305,7 +310,7 @@ async fn write_requests(
         };
         match written {
             Ok(()) => batch.clear(),
-            // The keeper has exited. The host learns of that from the events, and features whether
+            // The keeper has exited. The host learns of that from the events, and decides whether
             // it is a fault.
             Err(Error::Io(error)) if error.kind() == io::ErrorKind::BrokenPipe => return,
             Err(error) => return tracing::warn!(%error, "lost the connection to the keeper"),

@@ -1,8 +1,8 @@
 //! The keeper's end of its connection with the worker: one thread reads requests, and another
 //! writes events.
 
-use super::wire::{self, Event};
-use super::{Keeper, say, sys, versions};
+use super::wire::{self, KeeperEvent};
+use super::{Keeper, log_line, sys, versions};
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::{io, thread};
@@ -11,80 +11,82 @@ const EVENTS_PER_FRAME_MAX: usize = 1024;
 
 impl Keeper {
     /// Serves a new connection and closes the previous connection.
-    pub(super) fn connect(self: &Arc<Self>, stream: UnixStream) {
-        let (Ok(reading), Ok(kept)) = (stream.try_clone(), stream.try_clone()) else { return };
-        let number = {
+    pub(super) fn serve_connection(self: &Arc<Self>, stream: UnixStream) {
+        let (Ok(read_stream), Ok(stored_stream)) = (stream.try_clone(), stream.try_clone()) else {
+            return;
+        };
+        let connection = {
             let mut state = self.lock();
-            if let Some(old) = state.stream.replace(kept) {
+            if let Some(old) = state.stream.replace(stored_stream) {
                 let _ = old.shutdown(std::net::Shutdown::Both);
             }
             state.table.connection += 1;
-            state.table.connected = true;
+            state.table.is_connected = true;
             versions::greeting::reset(&mut state.table);
             state.table.outbox.clear();
             state.table.connection
         };
-        self.writer.notify_all();
+        self.wake_writer.notify_all();
 
         let reader = Arc::clone(self);
-        let read = thread::Builder::new().name("reader".into()).spawn(move || {
-            reader.run_reader(number, reading);
-            reader.disconnected(number);
+        let reader_thread = thread::Builder::new().name("reader".into()).spawn(move || {
+            reader.run_reader(connection, read_stream);
+            reader.on_disconnected(connection);
         });
 
         let writer = Arc::clone(self);
-        let write = thread::Builder::new().name("writer".into()).spawn(move || {
-            writer.run_writer(number, stream);
-            writer.disconnected(number);
+        let writer_thread = thread::Builder::new().name("writer".into()).spawn(move || {
+            writer.run_writer(connection, stream);
+            writer.on_disconnected(connection);
         });
 
-        if read.is_err() || write.is_err() {
-            self.disconnected(number);
+        if reader_thread.is_err() || writer_thread.is_err() {
+            self.on_disconnected(connection);
         }
     }
 
-    fn disconnected(&self, number: u64) {
+    fn on_disconnected(&self, connection: u64) {
         let mut state = self.lock();
-        if state.table.connection == number && state.table.connected {
-            state.table.connected = false;
-            state.table.alone_since_ms = sys::boottime_ms();
+        if state.table.connection == connection && state.table.is_connected {
+            state.table.is_connected = false;
+            state.table.disconnected_since_ms = sys::boottime_ms();
             if let Some(stream) = state.stream.take() {
                 let _ = stream.shutdown(std::net::Shutdown::Both);
             }
         }
-        self.writer.notify_all();
+        self.wake_writer.notify_all();
     }
 
-    fn run_reader(&self, number: u64, stream: UnixStream) {
+    fn run_reader(&self, connection: u64, stream: UnixStream) {
         let mut stream = io::BufReader::with_capacity(64 * 1024, stream);
         loop {
             let batch = match versions::read_requests(&mut stream) {
                 Ok(Some(batch)) => batch,
                 Ok(None) => return,
-                Err(error) => return say(&format!("connection dropped: {error}")),
+                Err(error) => return log_line(&format!("connection dropped: {error}")),
             };
 
             let mut state = self.lock();
-            if state.table.connection != number {
+            if state.table.connection != connection {
                 return;
             }
             for request in batch {
-                self.handle(&mut state, request);
+                self.handle_request(&mut state, request);
             }
         }
     }
 
-    fn run_writer(&self, number: u64, mut stream: UnixStream) {
+    fn run_writer(&self, connection: u64, mut stream: UnixStream) {
         loop {
-            let batch: Vec<Event> = {
+            let batch: Vec<KeeperEvent> = {
                 let mut state = self.lock();
                 while state.table.outbox.is_empty()
-                    && state.table.connection == number
-                    && state.table.connected
+                    && state.table.connection == connection
+                    && state.table.is_connected
                 {
-                    self.writer.wait(&mut state);
+                    self.wake_writer.wait(&mut state);
                 }
-                if state.table.connection != number || !state.table.connected {
+                if state.table.connection != connection || !state.table.is_connected {
                     return;
                 }
 
@@ -93,7 +95,7 @@ impl Keeper {
             };
 
             if let Err(error) = wire::write_frame(&mut stream, &batch) {
-                return say(&format!("connection dropped: {error}"));
+                return log_line(&format!("connection dropped: {error}"));
             }
         }
     }

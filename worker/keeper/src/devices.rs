@@ -22,7 +22,7 @@ const EXIT: u8 = 0x95;
 
 #[repr(C)]
 #[derive(Clone, Copy)]
-struct Instruction {
+struct BpfInstruction {
     code: u8,
     registers: u8,
     offset: i16,
@@ -30,7 +30,7 @@ struct Instruction {
 }
 
 #[repr(C)]
-struct Load {
+struct ProgLoadAttributes {
     kind: u32,
     count: u32,
     instructions: u64,
@@ -38,8 +38,8 @@ struct Load {
 }
 
 #[repr(C)]
-struct Attach {
-    group: i32,
+struct ProgAttachAttributes {
+    cgroup: i32,
     program: i32,
     kind: u32,
     flags: u32,
@@ -47,29 +47,35 @@ struct Attach {
 
 /// Builds the BPF filter. Register 1 points to three words: device type and access, major number,
 /// minor number. Returning 1 in register 0 allows the access.
-fn program(denied: &[(u32, u32)]) -> Vec<Instruction> {
-    let with = |code, (to, from): (u8, u8), offset, value| {
+fn build_filter(denied: &[(u32, u32)]) -> Vec<BpfInstruction> {
+    let instruction = |code, (to, from): (u8, u8), offset, value| {
         let registers =
             if cfg!(target_endian = "little") { from << 4 | to } else { to << 4 | from };
-        Instruction { code, registers, offset, value }
+        BpfInstruction { code, registers, offset, value }
     };
-    let load = |to, offset| with(LOAD_WORD, (to, 1), offset, 0);
-    let unless = |register, value, skipped| with(SKIP_UNLESS_EQUAL, (register, 0), skipped, value);
-    let answer = |value| [with(SET, (0, 0), 0, value), with(EXIT, (0, 0), 0, 0)];
+    let load = |to, offset| instruction(LOAD_WORD, (to, 1), offset, 0);
+    let skip_unless =
+        |register, value, skipped| instruction(SKIP_UNLESS_EQUAL, (register, 0), skipped, value);
+    let exit_with = |value| [instruction(SET, (0, 0), 0, value), instruction(EXIT, (0, 0), 0, 0)];
 
-    let mut all = vec![load(2, 0), with(AND, (2, 0), 0, 0xffff), load(3, 4), load(4, 8)];
+    let mut instructions =
+        vec![load(2, 0), instruction(AND, (2, 0), 0, 0xffff), load(3, 4), load(4, 8)];
     for (major, minor) in denied {
-        all.extend([unless(2, CHARACTER_DEVICE, 4), unless(3, *major, 3), unless(4, *minor, 2)]);
-        all.extend(answer(0));
+        instructions.extend([
+            skip_unless(2, CHARACTER_DEVICE, 4),
+            skip_unless(3, *major, 3),
+            skip_unless(4, *minor, 2),
+        ]);
+        instructions.extend(exit_with(0));
     }
-    all.extend(answer(1));
-    all
+    instructions.extend(exit_with(1));
+    instructions
 }
 
 /// Denies these devices to a control group. The filter stays until the group is removed.
-pub fn deny(group: BorrowedFd<'_>, denied: &[(u32, u32)]) -> io::Result<()> {
-    let instructions = program(denied);
-    let load = Load {
+pub fn deny(cgroup: BorrowedFd<'_>, denied: &[(u32, u32)]) -> io::Result<()> {
+    let instructions = build_filter(denied);
+    let load = ProgLoadAttributes {
         kind: PROG_TYPE_CGROUP_DEVICE,
         count: instructions.len().try_into().map_err(io::Error::other)?,
         instructions: instructions.as_ptr() as u64,
@@ -80,10 +86,18 @@ pub fn deny(group: BorrowedFd<'_>, denied: &[(u32, u32)]) -> io::Result<()> {
     // outlives the call. The first call returns a new descriptor.
     unsafe {
         let program = OwnedFd::from_raw_fd(bpf(PROG_LOAD, &load)?);
-        let group = group.as_raw_fd();
+        let cgroup = cgroup.as_raw_fd();
         let program = program.as_raw_fd();
-        bpf(PROG_ATTACH, &Attach { group, program, kind: ATTACH_CGROUP_DEVICE, flags: ALLOW_MULTI })
-            .map(drop)
+        bpf(
+            PROG_ATTACH,
+            &ProgAttachAttributes {
+                cgroup,
+                program,
+                kind: ATTACH_CGROUP_DEVICE,
+                flags: ALLOW_MULTI,
+            },
+        )
+        .map(drop)
     }
 }
 

@@ -2,9 +2,9 @@
 //! acknowledges them.
 
 use super::spawn::ProcessHandles;
-use super::table::{Ending, MainEnd, Reaped};
-use super::wire::{Cause, Exit};
-use super::{Keeper, State, say, sys, tree};
+use super::table::{AttemptEnding, ChildExit, Reaped};
+use super::wire::{AttemptExit, ExitCause};
+use super::{Keeper, KeeperState, log_line, process_tree, sys};
 use rustix::io::Errno;
 use rustix::process::{WaitId, WaitIdOptions, waitid};
 
@@ -12,7 +12,7 @@ use rustix::process::{WaitId, WaitIdOptions, waitid};
 pub const LEFTOVER_GRACE_MS: u64 = 5_000;
 /// The exit journal is compacted once it reaches this size and has doubled since the last
 /// compaction.
-const RECORDS_KEPT_BYTES: u64 = 64 * 1024;
+const COMPACTION_THRESHOLD_BYTES: u64 = 64 * 1024;
 /// `__WNOTHREAD`: wait only for children of the calling thread.
 const WAIT_NO_THREAD: u32 = 0x2000_0000;
 
@@ -20,9 +20,9 @@ impl Keeper {
     /// Reaps all child processes. Runs on the main thread.
     pub(super) fn run_reaper(&self) {
         loop {
-            let started = {
+            let started_count = {
                 let state = self.lock();
-                if state.finished {
+                if state.is_finished {
                     return;
                 }
                 state.table.started_count
@@ -34,8 +34,8 @@ impl Keeper {
                 // No child at all: wait for the next one to be started.
                 Err(_) => {
                     let mut state = self.lock();
-                    while !state.finished && state.table.started_count == started {
-                        self.reaper.wait(&mut state);
+                    while !state.is_finished && state.table.started_count == started_count {
+                        self.wake_reaper.wait(&mut state);
                     }
                 }
             }
@@ -44,43 +44,52 @@ impl Keeper {
 
     fn reap(&self, process: u32) {
         let now_ms = sys::boottime_ms();
-        let may_be_doubted = self.lock().table.may_doubt_exit_of(process, now_ms);
-        let handles_sigterm = may_be_doubted && tree::handles_sigterm(process);
+        let may_be_doubted = self.lock().table.may_hold_exit(process, now_ms);
+        let handles_sigterm = may_be_doubted && process_tree::handles_sigterm(process);
 
         let Some(child) = sys::reap(process) else { return };
-        let orphans = orphans_live();
-        let end = MainEnd {
+        let has_orphans = has_live_orphans();
+        let end = ChildExit {
             exit_code: exit_code(child.status),
             usage: child.usage,
             peak_mib: child.peak_mib,
-            members: child.members(),
-            orphans,
+            result_properties: child.result_properties(),
+            has_orphans,
             handles_sigterm,
         };
 
         let mut state = self.lock();
-        state.mains.remove(process);
-        match state.table.reaped(process, end, now_ms) {
-            Reaped::Main(key) => self.main_ended(&mut state, &key, orphans, now_ms),
-            Reaped::Other => _ = self.warden.notify_one(),
+        state.pid_records.remove(process);
+        match state.table.record_reaped(process, end, now_ms) {
+            Reaped::Main(key) => self.on_main_exit(&mut state, &key, has_orphans, now_ms),
+            Reaped::Other => _ = self.wake_warden.notify_one(),
         }
     }
 
     /// Handles the exit of the main process of attempt `key`.
-    pub(super) fn main_ended(&self, state: &mut State, key: &str, orphans: bool, now_ms: u64) {
-        let orphans = orphans || state.table.entries.get(key).is_some_and(|entry| entry.has_guests);
+    pub(super) fn on_main_exit(
+        &self,
+        state: &mut KeeperState,
+        key: &str,
+        has_orphans: bool,
+        now_ms: u64,
+    ) {
+        let has_orphans =
+            has_orphans || state.table.entries.get(key).is_some_and(|entry| entry.has_guests);
         let ends_all =
             state.table.entries.get(key).is_some_and(|e| !e.leave_children || e.ending.is_some());
 
-        if orphans && !ends_all {
+        if has_orphans && !ends_all {
             if let Some(exit) = state.table.linger(key, now_ms) {
-                self.record(state, &exit);
+                self.record_exit(state, &exit);
             }
-        } else if orphans {
+        } else if has_orphans {
             if let Some(entry) = state.table.entries.get_mut(key) {
-                entry.ending.get_or_insert_with(|| Ending::new(Cause::Itself, LEFTOVER_GRACE_MS));
+                entry.ending.get_or_insert_with(|| {
+                    AttemptEnding::new(ExitCause::Itself, LEFTOVER_GRACE_MS)
+                });
             }
-            self.warden.notify_one();
+            self.wake_warden.notify_one();
         } else {
             self.finish(state, key, 0, now_ms);
         }
@@ -88,72 +97,73 @@ impl Keeper {
 
     /// Called when no process of `key` is left. Runs the attempt's clean-up command, if needed,
     /// then records and reports the exit.
-    pub(super) fn finish(&self, state: &mut State, key: &str, survivors: u32, now_ms: u64) {
+    pub(super) fn finish(&self, state: &mut KeeperState, key: &str, survivors: u32, now_ms: u64) {
         if survivors == 0
             && let Some(clean_up) = state.table.begin_clean_up(key)
         {
-            state.spawns.push_back((clean_up, ProcessHandles::default()));
-            self.spawner.notify_one();
+            state.spawn_queue.push_back((clean_up, ProcessHandles::default()));
+            self.wake_spawner.notify_one();
             return;
         }
 
-        self.ask_kernel_about_memory(state, key);
+        self.check_kernel_oom(state, key);
         self.release(state, key, survivors == 0);
         match state.table.finish(key, survivors, now_ms) {
-            Some(exit) => self.record(state, &exit),
+            Some(exit) => self.record_exit(state, &exit),
             // The warden records an exit that is held back.
-            None => _ = self.warden.notify_one(),
+            None => _ = self.wake_warden.notify_one(),
         }
     }
 
-    pub(super) fn record(&self, state: &mut State, exit: &Exit) {
+    pub(super) fn record_exit(&self, state: &mut KeeperState, exit: &AttemptExit) {
         // Report the exit even if a full disk prevents recording it. The exit is lost only if both
         // keeper and worker die before the disk has space again.
-        if let Err(error) = state.records.append(std::slice::from_ref(exit)) {
+        if let Err(error) = state.exit_journal.append(std::slice::from_ref(exit)) {
             if state.unrecorded.is_empty() {
-                say(&format!("exit of `{}` not recorded, tried again: {error}", exit.key));
+                log_line(&format!("exit of `{}` not recorded, tried again: {error}", exit.key));
             }
             state.unrecorded.insert(exit.key.clone());
         }
-        self.writer.notify_all();
+        self.wake_writer.notify_all();
     }
 
     /// Retries writing the unacknowledged exits that could not be recorded earlier.
-    pub(super) fn record_again(&self, state: &mut State) {
+    pub(super) fn retry_unrecorded(&self, state: &mut KeeperState) {
         if state.unrecorded.is_empty() {
             return;
         }
 
-        let held = state.unrecorded.iter().filter_map(|key| state.table.exited.get(key));
-        let exits: Vec<Exit> = held.map(|(exit, _)| exit.clone()).collect();
-        if state.records.append(&exits).is_ok() {
-            say(&format!("{} exits are recorded late", exits.len()));
+        let pending = state.unrecorded.iter().filter_map(|key| state.table.exited.get(key));
+        let exits: Vec<AttemptExit> = pending.map(|(exit, _)| exit.clone()).collect();
+        if state.exit_journal.append(&exits).is_ok() {
+            log_line(&format!("{} exits are recorded late", exits.len()));
             state.unrecorded.clear();
         }
     }
 
-    pub(super) fn forget_exit(&self, state: &mut State, key: &str) {
+    pub(super) fn forget_exit(&self, state: &mut KeeperState, key: &str) {
         state.table.exited.remove(key);
         state.table.awaited.remove(key);
-        state.table.ends.remove(key);
+        state.table.main_exits.remove(key);
         state.terminals.remove(key);
         state.unrecorded.remove(key);
 
-        if state.records.length() > RECORDS_KEPT_BYTES.max(2 * state.compacted_bytes) {
-            self.compact(state);
+        if state.exit_journal.length() > COMPACTION_THRESHOLD_BYTES.max(2 * state.compacted_bytes) {
+            self.compact_journal(state);
         }
     }
 
     /// Rewrites the journal with only the unacknowledged exits. There are always some while tasks
     /// upload their output.
-    fn compact(&self, state: &mut State) {
-        let held: Vec<Exit> = state.table.exited.values().map(|(exit, _)| exit.clone()).collect();
+    fn compact_journal(&self, state: &mut KeeperState) {
+        let pending: Vec<AttemptExit> =
+            state.table.exited.values().map(|(exit, _)| exit.clone()).collect();
         state.unrecorded.clear();
-        if let Err(error) = state.records.keep(&held) {
-            say(&format!("{} exits are not recorded, tried again: {error}", held.len()));
-            state.unrecorded = held.into_iter().map(|exit| exit.key).collect();
+        if let Err(error) = state.exit_journal.replace(&pending) {
+            log_line(&format!("{} exits are not recorded, tried again: {error}", pending.len()));
+            state.unrecorded = pending.into_iter().map(|exit| exit.key).collect();
         }
-        state.compacted_bytes = state.records.length();
+        state.compacted_bytes = state.exit_journal.length();
     }
 }
 
@@ -169,7 +179,7 @@ fn exit_code(status: i32) -> i32 {
 
 /// Reaps dead re-parented processes, and returns whether any are still alive. Call it only on the
 /// main thread.
-fn orphans_live() -> bool {
+fn has_live_orphans() -> bool {
     let options = WaitIdOptions::EXITED
         | WaitIdOptions::NOHANG
         | WaitIdOptions::from_bits_retain(WAIT_NO_THREAD);

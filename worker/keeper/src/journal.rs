@@ -22,7 +22,7 @@ pub struct Journal<T> {
     file: File,
     length: u64,
     /// Whether a partly written batch may follow `length`.
-    torn: bool,
+    is_torn: bool,
     records: PhantomData<fn(T)>,
 }
 
@@ -39,7 +39,7 @@ impl<T: Serialize + DeserializeOwned> Journal<T> {
         file.read_to_end(&mut bytes)?;
         let (records, length) = parse(&bytes);
         file.set_len(length)?;
-        Ok((Journal { file, length, torn: false, records: PhantomData }, records))
+        Ok((Journal { file, length, is_torn: false, records: PhantomData }, records))
     }
 
     /// Appends all records or none, so the call can be retried after an error.
@@ -50,33 +50,33 @@ impl<T: Serialize + DeserializeOwned> Journal<T> {
             frames.extend_from_slice(
                 &u32::try_from(body.len()).map_err(io::Error::other)?.to_le_bytes(),
             );
-            frames.extend_from_slice(&check(&body));
+            frames.extend_from_slice(&checksum(&body));
             frames.extend_from_slice(&body);
         }
 
-        if self.torn {
+        if self.is_torn {
             self.file.set_len(self.length)?;
         }
 
         // Mark the file as torn until the write succeeds: a partial write on a full disk would hide
         // all later records.
-        self.torn = true;
+        self.is_torn = true;
         if let Err(error) = self.file.write_all(&frames) {
-            self.torn = self.file.set_len(self.length).is_err();
+            self.is_torn = self.file.set_len(self.length).is_err();
             return Err(error);
         }
 
-        self.torn = false;
+        self.is_torn = false;
         self.length += frames.len() as u64;
         Ok(())
     }
 
     /// Replaces the content with these records. A crash or an error in between leaves the journal
     /// empty.
-    pub fn keep(&mut self, records: &[T]) -> io::Result<()> {
+    pub fn replace(&mut self, records: &[T]) -> io::Result<()> {
         self.file.set_len(0)?;
         self.length = 0;
-        self.torn = false;
+        self.is_torn = false;
         self.append(records)
     }
 
@@ -85,22 +85,22 @@ impl<T: Serialize + DeserializeOwned> Journal<T> {
     }
 }
 
-pub fn check(body: &[u8]) -> [u8; 4] {
+pub fn checksum(body: &[u8]) -> [u8; 4] {
     let hash = blake3::hash(body);
-    let mut check = [0; 4];
-    check.copy_from_slice(&hash.as_bytes()[..4]);
-    check
+    let mut checksum = [0; 4];
+    checksum.copy_from_slice(&hash.as_bytes()[..4]);
+    checksum
 }
 
 /// The whole records at the start of `bytes`, and how many bytes they take.
 fn parse<T: DeserializeOwned>(bytes: &[u8]) -> (Vec<T>, u64) {
     let mut records = Vec::new();
     let mut rest = bytes;
-    while let Some((head, tail)) = rest.split_first_chunk::<8>() {
-        let [a, b, c, d, hash @ ..] = *head;
+    while let Some((header, tail)) = rest.split_first_chunk::<8>() {
+        let [a, b, c, d, hash @ ..] = *header;
         let length = u32::from_le_bytes([a, b, c, d]);
         let Some((body, next)) = tail.split_at_checked(length as usize) else { break };
-        if length > RECORD_LIMIT_BYTES || check(body) != hash {
+        if length > RECORD_LIMIT_BYTES || checksum(body) != hash {
             break;
         }
 
@@ -149,7 +149,7 @@ mod tests {
         let path = directory.path().join("exits");
         let (mut journal, _) = Journal::<String>::open(&path).unwrap();
         journal.append(&["a".to_owned(), "b".to_owned(), "c".to_owned()]).unwrap();
-        journal.keep(&["b".to_owned()]).unwrap();
+        journal.replace(&["b".to_owned()]).unwrap();
         journal.append(&["d".to_owned()]).unwrap();
         assert_eq!(journal.length(), std::fs::metadata(&path).unwrap().len());
         assert_eq!(Journal::<String>::open(&path).unwrap().1, ["b", "d"]);

@@ -13,9 +13,9 @@
 //!   not outlive the lease are killed, whatever the worker does.
 //! * **Survives** the worker: a new connection asks for the list and finds running attempts and
 //!   unacknowledged exits, each with the context its worker left. If the keeper itself dies, its
-//!   processes are killed by the next keeper of the directory (it knows them by `mains` and by the
-//!   marker variable); exits are still on disk; the boot id changes, which tells the leader that
-//!   attempts were lost.
+//!   processes are killed by the next keeper of the directory (it knows them by `pid_records` and
+//!   by the marker variable); exits are still on disk; the boot id changes, which tells the leader
+//!   that attempts were lost.
 //! * **Ends** when told, when its directory is gone, when the machine shuts down (`shutdown`), or
 //!   when it has nothing to keep and no worker has been connected for the length of a lease.
 //!
@@ -25,26 +25,27 @@
 //! so one `waitid(__WNOTHREAD)` on the main thread detects leftovers. Only then is `/proc`
 //! searched.
 
+mod cgroups;
 pub mod client;
 mod connection;
 pub mod cores;
+mod deadlines;
 mod devices;
+pub mod exec_in_task;
 mod exits;
-mod groups;
-pub mod guests;
 pub mod journal;
-mod mains;
 pub mod measure;
-mod meter;
+mod memory_watch;
 pub mod mounts;
+mod pid_records;
 mod priorities;
 mod private_tmp;
 pub mod process;
+mod process_tree;
 pub mod removal;
 mod requests;
 pub mod scope;
 pub mod setup;
-mod shared_memory;
 mod shutdown;
 mod sockets;
 pub mod spawn;
@@ -53,22 +54,21 @@ mod startup;
 pub mod sys;
 mod table;
 pub mod terminals;
-mod tree;
 mod unmount;
 pub mod users;
 pub mod versions;
-mod warden;
+mod vfork_choice;
 pub mod wire;
 
-pub use groups::CONTROLLERS;
+pub use cgroups::CONTROLLERS;
+pub use process_tree::{belongs_to_task, has_children};
 pub use spawn::MARKER;
 pub use startup::{Error, run};
-pub use tree::{has_children, is_of_a_task};
 
-use groups::Groups;
+use cgroups::Cgroups;
 use journal::Journal;
-use mains::Mains;
 use parking_lot::{Condvar, Mutex, MutexGuard};
+use pid_records::PidRecords;
 use process::ProcessSpec;
 use spawn::ProcessHandles;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -79,33 +79,33 @@ use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use table::Table;
-use wire::Exit;
+use table::AttemptTable;
+use wire::AttemptExit;
 
 /// Writes a line to `keeper.log`. Avoids `eprintln!`, which panics on a full disk: a keeper that
 /// lost a thread to such a panic would hold ended attempts for ever.
-fn say(line: &str) {
+fn log_line(line: &str) {
     let _ = writeln!(io::stderr(), "lote keeper: {line}");
 }
 
 /// Everything the threads share.
-struct State {
-    table: Table,
-    records: Journal<Exit>,
-    /// The size of `records` after the last compaction.
+struct KeeperState {
+    table: AttemptTable,
+    exit_journal: Journal<AttemptExit>,
+    /// The size of `exit_journal` after the last compaction.
     compacted_bytes: u64,
-    /// The keys of unacknowledged exits that are not in `records` because the write failed.
+    /// The keys of unacknowledged exits that are not in `exit_journal` because the write failed.
     unrecorded: BTreeSet<String>,
-    mains: Mains,
-    spawns: VecDeque<(Box<ProcessSpec>, ProcessHandles)>,
-    spawners: spawners::Spawners,
+    pid_records: PidRecords,
+    spawn_queue: VecDeque<(Box<ProcessSpec>, ProcessHandles)>,
+    spawners: spawners::SpawnerPool,
     /// The master ends of the attempts' terminals. Each is kept until the exit is acknowledged, as
     /// it may hold unread output.
     terminals: BTreeMap<String, Arc<OwnedFd>>,
     /// The current connection, kept so that a newer connection can close it.
     stream: Option<UnixStream>,
-    finished: bool,
-    /// The cores for attempts without reserved cores; see [`wire::Request::ShareCores`].
+    is_finished: bool,
+    /// The cores for attempts without reserved cores; see [`wire::KeeperRequest::ShareCores`].
     shared_cores: Vec<u32>,
 }
 
@@ -114,21 +114,21 @@ struct Keeper {
     boot: u64,
     /// This keeper's id. The marker variable of each task process has the value `<id>/<key>`.
     id: String,
-    null: File,
-    groups: Option<Groups>,
-    state: Mutex<State>,
-    spawner: Condvar,
-    setup_watcher: Condvar,
-    writer: Condvar,
-    warden: Condvar,
-    reaper: Condvar,
-    meter: Condvar,
-    mover: Condvar,
+    dev_null: File,
+    cgroups: Option<Cgroups>,
+    state: Mutex<KeeperState>,
+    wake_spawner: Condvar,
+    wake_setup_watcher: Condvar,
+    wake_writer: Condvar,
+    wake_warden: Condvar,
+    wake_reaper: Condvar,
+    wake_memory_watch: Condvar,
+    wake_core_mover: Condvar,
 }
 
 /// The control group of the keeper's own process, if there is one.
 pub fn control_group() -> Option<String> {
-    groups::group_of("self")
+    cgroups::process_cgroup("self")
 }
 
 /// Hands the boot id of an idle keeper to the keeper that replaces it.
@@ -138,13 +138,13 @@ const BOOT_VARIABLE: &str = "LOTE_KEEPER_BOOT";
 pub const SOCKET: &str = "keeper.sock";
 
 impl Keeper {
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, KeeperState> {
         self.state.lock()
     }
 
-    fn close_groups(&self) {
-        if let Some(groups) = &self.groups {
-            groups.close();
+    fn close_cgroups(&self) {
+        if let Some(cgroups) = &self.cgroups {
+            cgroups.close();
         }
     }
 
@@ -154,31 +154,43 @@ impl Keeper {
     }
 
     /// Sends a signal to all processes of an attempt, or only to one process.
-    fn signal_tree(&self, owners: &[tree::Owner], (key, only): (&str, Option<u32>), signal: i32) {
+    fn signal_tree(
+        &self,
+        owners: &[process_tree::ProcessOwner],
+        (key, only_pid): (&str, Option<u32>),
+        signal: i32,
+    ) {
         let Some(signal) = rustix::process::Signal::from_named_raw(signal) else { return };
-        let members = self.members(&tree::processes(), owners);
+        let members = self.attribute_processes(&process_tree::list_processes(), owners);
         let members = members.by_key.get(key).into_iter().flatten();
-        for (id, process) in members.filter(|(id, _)| only.is_none_or(|only| only == *id)) {
-            tree::signal(*id, process, signal);
+        for (id, process) in
+            members.filter(|(id, _)| only_pid.is_none_or(|only_pid| only_pid == *id))
+        {
+            process_tree::signal(*id, process, signal);
         }
     }
 
     /// Assigns each of `processes` to the attempt in `owners` that it belongs to.
-    fn members(
+    fn attribute_processes(
         &self,
-        processes: &BTreeMap<u32, tree::Process>,
-        owners: &[tree::Owner],
-    ) -> tree::Members {
+        processes: &BTreeMap<u32, process_tree::ProcessInfo>,
+        owners: &[process_tree::ProcessOwner],
+    ) -> process_tree::AttributedProcesses {
         let prefix = format!("{}/", self.id);
-        let marked = |id| tree::marker(id)?.strip_prefix(&prefix).map(str::to_owned);
-        let marker =
-            |id| self.groups.as_ref().and_then(|groups| groups.key_of(id)).or_else(|| marked(id));
-        tree::attribute(std::process::id(), processes, owners, marker)
+        let key_from_marker =
+            |id| process_tree::read_marker(id)?.strip_prefix(&prefix).map(str::to_owned);
+        let find_key = |id| {
+            self.cgroups
+                .as_ref()
+                .and_then(|cgroups| cgroups.find_key(id))
+                .or_else(|| key_from_marker(id))
+        };
+        process_tree::attribute(std::process::id(), processes, owners, find_key)
     }
 }
 
 /// How long an exiting keeper waits, so that the worker can read the last event.
-const FAREWELL: Duration = Duration::from_millis(200);
+const EXIT_DELAY: Duration = Duration::from_millis(200);
 
 #[cfg(test)]
 mod small_disk;

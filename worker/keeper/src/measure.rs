@@ -2,7 +2,7 @@
 //! request per connection.
 
 use super::sockets::socket_path;
-use super::{Keeper, meter, priorities, sys, tree, warden, wire};
+use super::{Keeper, deadlines, memory_watch, priorities, process_tree, sys, wire};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -13,15 +13,15 @@ use std::time::Duration;
 
 pub const SOCKET: &str = "measure.sock";
 /// The sampling interval for CPU usage.
-const WINDOW: Duration = Duration::from_millis(300);
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const CPU_SAMPLE_WINDOW: Duration = Duration::from_millis(300);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of requests that are served concurrently.
 pub(super) const THREADS: usize = 2;
 
 /// The keeper's reply with the measured usage. As with the messages in [`wire`], its format must
 /// never change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Measured {
+pub struct MeasuredUsage {
     pub cpu_percent: u32,
     pub memory_mib: u64,
     pub cpu_ms: u64,
@@ -30,25 +30,25 @@ pub struct Measured {
 
 /// Asks the keeper in `directory` for the total resource usage of these attempts. Blocking; the
 /// error is a message for the user.
-pub fn ask(directory: &Path, keys: &[String]) -> Result<Measured, String> {
+pub fn request_usage(directory: &Path, keys: &[String]) -> Result<MeasuredUsage, String> {
     let exchange = || {
-        let (path, _open) = socket_path(directory, SOCKET)?;
+        let (path, _directory) = socket_path(directory, SOCKET)?;
         let mut stream = UnixStream::connect(path)?;
-        stream.set_read_timeout(Some(ANSWER_WITHIN))?;
+        stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
         wire::write_frame(&mut stream, keys)?;
-        wire::read_frame::<Measured>(&mut stream)
+        wire::read_frame::<MeasuredUsage>(&mut stream)
     };
 
-    let answer = exchange().map_err(|error| {
+    let response = exchange().map_err(|error| {
         format!("its keeper is of an earlier release, or does not answer: {error}")
     })?;
-    answer.into_iter().flatten().next().ok_or_else(|| "none of its processes runs now".to_owned())
+    response.into_iter().flatten().next().ok_or_else(|| "none of its processes runs now".to_owned())
 }
 
 pub(super) fn serve(keeper: &Arc<Keeper>, listener: &UnixListener) {
-    priorities::run_behind();
+    priorities::lower_thread_priority();
     for mut stream in listener.incoming().flatten() {
-        let _ = stream.set_read_timeout(Some(ANSWER_WITHIN));
+        let _ = stream.set_read_timeout(Some(RESPONSE_TIMEOUT));
         if let Ok(Some(keys)) = wire::read_frame::<String>(&mut stream) {
             // Ignore a failed write: the worker may have stopped waiting.
             let _ = wire::write_frame(&mut stream, measure(keeper, &keys).as_slice());
@@ -56,50 +56,51 @@ pub(super) fn serve(keeper: &Arc<Keeper>, listener: &UnixListener) {
     }
 }
 
-fn measure(keeper: &Keeper, keys: &[String]) -> Option<Measured> {
+fn measure(keeper: &Keeper, keys: &[String]) -> Option<MeasuredUsage> {
     let sample = || {
         let processes =
-            Some(processes_of(keeper, keys)).filter(|processes| !processes.is_empty())?;
-        let cpu_ms: u64 = processes.iter().filter_map(|process| tree::cpu_ms(*process)).sum();
+            Some(find_processes(keeper, keys)).filter(|processes| !processes.is_empty())?;
+        let cpu_ms: u64 =
+            processes.iter().filter_map(|process| process_tree::cpu_ms(*process)).sum();
         Some((processes, cpu_ms, sys::boottime_ms()))
     };
 
     let (_, cpu_before_ms, before_ms) = sample()?;
-    thread::sleep(WINDOW);
+    thread::sleep(CPU_SAMPLE_WINDOW);
     let (processes, cpu_ms, now_ms) = sample()?;
     let cpu_percent =
         (cpu_ms.saturating_sub(cpu_before_ms) * 100).checked_div(now_ms - before_ms)?;
 
-    let of_groups: Option<u64> =
-        keys.iter().map(|key| keeper.groups.as_ref()?.memory_mib(key)).sum();
-    let memory_mib = of_groups.unwrap_or_else(|| meter::taken_mib(&processes));
-    let peak_kib = processes.iter().map(|process| meter::status_kib(*process, &["VmHWM"])).max()?;
-    Some(Measured { cpu_percent: cpu_percent.try_into().ok()?, memory_mib, cpu_ms, peak_kib })
+    let cgroup_mib: Option<u64> =
+        keys.iter().map(|key| keeper.cgroups.as_ref()?.memory_mib(key)).sum();
+    let memory_mib = cgroup_mib.unwrap_or_else(|| memory_watch::pss_mib(&processes));
+    let peak_kib =
+        processes.iter().map(|process| memory_watch::status_kib(*process, &["VmHWM"])).max()?;
+    Some(MeasuredUsage { cpu_percent: cpu_percent.try_into().ok()?, memory_mib, cpu_ms, peak_kib })
 }
 
-fn processes_of(keeper: &Keeper, keys: &[String]) -> Vec<u32> {
-    let all = tree::processes();
+fn find_processes(keeper: &Keeper, keys: &[String]) -> Vec<u32> {
+    let processes = process_tree::list_processes();
     let (owners, has_container) = {
         let table = &keeper.lock().table;
         (
-            warden::owners(table),
+            deadlines::process_owners(table),
             keys.iter()
                 .any(|key| table.entries.get(key).is_some_and(|entry| entry.clean_up.is_some())),
         )
     };
 
-    let members = keeper.members(&all, &owners).by_key;
-    let mut found: BTreeSet<u32> =
+    let members = keeper.attribute_processes(&processes, &owners).by_key;
+    let mut pids: BTreeSet<u32> =
         keys.iter().filter_map(|key| members.get(key)).flatten().map(|(id, _)| *id).collect();
 
     // Find a container's processes by their marker variable: under docker they descend from its
     // daemon, not from the keeper.
     if has_container {
         let markers: Vec<String> = keys.iter().map(|key| format!("{}/{key}", keeper.id)).collect();
-        found.extend(
-            all.keys()
-                .filter(|id| tree::marker(**id).is_some_and(|marker| markers.contains(&marker))),
-        );
+        pids.extend(processes.keys().filter(|id| {
+            process_tree::read_marker(**id).is_some_and(|marker| markers.contains(&marker))
+        }));
     }
-    found.into_iter().collect()
+    pids.into_iter().collect()
 }

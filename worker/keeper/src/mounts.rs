@@ -9,7 +9,7 @@
 #![allow(unsafe_code)]
 
 use super::unmount::DeferredUnmount;
-use super::users::Credentials;
+use super::users::UnixCredentials;
 use rustix::fs::{Mode, OFlags, StatVfsMountFlags};
 use rustix::io::{Errno, Result};
 use rustix::mount::{self, MountFlags, MountPropagationFlags};
@@ -26,11 +26,11 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 
 /// The timeout for mounting, because a path may be on an unreachable file server.
-const MOUNT_WITHIN: Duration = Duration::from_secs(30);
+const MOUNT_TIMEOUT: Duration = Duration::from_secs(30);
 /// A thread that hangs cannot be ended, so their number is limited.
-static MOUNTERS: Semaphore = Semaphore::const_new(1_024);
-const NO_ANSWER: &str = "a file system on the folder's path does not answer";
-const HARMLESS: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);
+static MOUNT_THREAD_PERMITS: Semaphore = Semaphore::const_new(1_024);
+const TIMEOUT_MESSAGE: &str = "a file system on the folder's path does not answer";
+const NOSUID_NODEV: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NamespacePlan {
@@ -73,7 +73,7 @@ impl Namespaces {
     }
 }
 
-fn check(result: libc::c_long) -> Result<()> {
+fn syscall_result(result: libc::c_long) -> Result<()> {
     if result == -1 {
         Err(Errno::from_io_error(&io::Error::last_os_error()).unwrap_or(Errno::IO))
     } else {
@@ -81,9 +81,9 @@ fn check(result: libc::c_long) -> Result<()> {
     }
 }
 
-pub(crate) fn unshare(kinds: libc::c_int) -> Result<()> {
+pub(crate) fn unshare(flags: libc::c_int) -> Result<()> {
     // SAFETY: a plain system call on a number; no caller unshares its descriptors.
-    check(unsafe { libc::unshare(kinds) }.into())
+    syscall_result(unsafe { libc::unshare(flags) }.into())
 }
 
 /// Moves the calling process into new user and mount namespaces. `maps` are the files to write
@@ -103,16 +103,16 @@ fn enter_user_namespace(maps: &[(&CStr, String)]) -> Result<()> {
 }
 
 impl NamespacePlan {
-    /// Performs the mounts in a new namespace, derived from `within`. `user` is the attempt's user
+    /// Performs the mounts in a new namespace, derived from `parent`. `user` is the attempt's user
     /// with its supplementary groups.
-    pub fn carry_out(
+    pub fn execute(
         &self,
-        within: Option<&Namespaces>,
-        user: Option<(Credentials, &[u32])>,
+        parent: Option<&Namespaces>,
+        user: Option<(UnixCredentials, &[u32])>,
     ) -> io::Result<Namespaces> {
         if geteuid().is_root() {
-            self.mount_on_thread(within, user)
-        } else if within.is_none() && user.is_none() {
+            self.mount_on_thread(parent, user)
+        } else if parent.is_none() && user.is_none() {
             self.mount_in_child()
         } else {
             Err(io::ErrorKind::PermissionDenied.into())
@@ -121,24 +121,24 @@ impl NamespacePlan {
 
     fn mount_on_thread(
         &self,
-        within: Option<&Namespaces>,
-        user: Option<(Credentials, &[u32])>,
+        parent: Option<&Namespaces>,
+        user: Option<(UnixCredentials, &[u32])>,
     ) -> io::Result<Namespaces> {
-        let permit = MOUNTERS
+        let permit = MOUNT_THREAD_PERMITS
             .try_acquire()
             .map_err(|_| io::Error::other("too many earlier mounts hang on this machine"))?;
 
         let plan = self.clone();
-        let within = within.map(|within| within.mount.try_clone()).transpose()?;
+        let parent = parent.map(|parent| parent.mount.try_clone()).transpose()?;
         let user =
             user.map(|(credentials, groups)| (credentials, [groups, &[credentials.also]].concat()));
 
         let mount_all = move || {
             let _permit = permit;
-            if let Some(within) = within {
+            if let Some(parent) = parent {
                 // A thread can enter a mount namespace only with a working directory of its own.
                 unshare(libc::CLONE_FS)?;
-                rustix::thread::move_into_link_name_space(within.as_fd(), None)?;
+                rustix::thread::move_into_link_name_space(parent.as_fd(), None)?;
             }
             unshare(libc::CLONE_NEWNS)?;
 
@@ -147,27 +147,27 @@ impl NamespacePlan {
             Ok(Namespaces { user: None, mount, unmount: None })
         };
 
-        let (answer, answers) = sync_channel(1);
+        let (sender, receiver) = sync_channel(1);
         thread::Builder::new()
             .name("mounter".into())
-            .spawn(move || _ = answer.send(mount_all()))?;
-        answers.recv_timeout(MOUNT_WITHIN).map_err(|_| io::Error::other(NO_ANSWER))?
+            .spawn(move || _ = sender.send(mount_all()))?;
+        receiver.recv_timeout(MOUNT_TIMEOUT).map_err(|_| io::Error::other(TIMEOUT_MESSAGE))?
     }
 
     fn mount_in_child(&self) -> io::Result<Namespaces> {
-        let own = |id: u32| format!("{id} {id} 1");
+        let identity_map = |id: u32| format!("{id} {id} 1");
         let maps = [
             (c"/proc/self/setgroups", "deny".to_owned()),
-            (c"/proc/self/uid_map", own(geteuid().as_raw())),
-            (c"/proc/self/gid_map", own(getegid().as_raw())),
+            (c"/proc/self/uid_map", identity_map(geteuid().as_raw())),
+            (c"/proc/self/gid_map", identity_map(getegid().as_raw())),
         ];
         let (mut ours, theirs) = UnixStream::pair()?;
-        ours.set_read_timeout(Some(MOUNT_WITHIN))?;
+        ours.set_read_timeout(Some(MOUNT_TIMEOUT))?;
 
         // SAFETY: the child makes only plain system calls on memory that was prepared before, and
         // never returns.
         let child = unsafe { libc::fork() };
-        check(child.into())?;
+        syscall_result(child.into())?;
         let Some(child) = Pid::from_raw(child) else {
             // SAFETY: as above. The child must not hold the keeper's lock and sockets. The child
             // exits at the latest when the keeper closes its end of their connection.
@@ -189,11 +189,11 @@ impl NamespacePlan {
             if error.kind() == io::ErrorKind::WouldBlock {
                 rustix::process::kill_process(child, Signal::KILL)?;
             }
-            return Err(io::Error::other(NO_ANSWER));
+            return Err(io::Error::other(TIMEOUT_MESSAGE));
         }
 
         let open = |kind: &str| File::open(format!("/proc/{}/ns/{kind}", child.as_raw_nonzero()));
-        let made = match i32::from_ne_bytes(code) {
+        let namespaces = match i32::from_ne_bytes(code) {
             0 => open("mnt").and_then(|mount| {
                 Ok(Namespaces { mount, unmount: None, user: Some(open("user")?) })
             }),
@@ -203,23 +203,23 @@ impl NamespacePlan {
         ours.shutdown(std::net::Shutdown::Both)?;
         // Ignore errors: the keeper's reaper thread may reap the child first.
         let _ = rustix::process::waitpid(Some(child), WaitOptions::empty());
-        made
+        namespaces
     }
 
     /// The calling thread must be in a mount namespace of its own, and keeps the user's rights to
     /// files.
-    fn mount(&self, user: Option<&(Credentials, Vec<u32>)>) -> Result<()> {
+    fn mount(&self, user: Option<&(UnixCredentials, Vec<u32>)>) -> Result<()> {
         mount::mount_change(c"/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?;
         rustix::process::chdir(&self.stage)?;
         for (options, target) in &self.overlays {
-            mount::mount(c"lote", target, c"overlay", HARMLESS, options.as_c_str())?;
+            mount::mount(c"lote", target, c"overlay", NOSUID_NODEV, options.as_c_str())?;
         }
 
         if let Some((credentials, groups)) = user {
             // SAFETY: plain system calls on numbers and a list of them. They take away root's
             // rights to files, and leave the right to mount.
             unsafe {
-                check(libc::syscall(libc::SYS_setgroups, groups.len(), groups.as_ptr()))?;
+                syscall_result(libc::syscall(libc::SYS_setgroups, groups.len(), groups.as_ptr()))?;
                 libc::setfsgid(credentials.group);
                 libc::setfsuid(credentials.user);
             }
@@ -233,7 +233,7 @@ impl NamespacePlan {
             MountStep::ReadOnly(folder) => {
                 mount::mount_bind_recursive(folder, folder)?;
                 // Keep the mount's existing flags, because a user namespace may not clear them.
-                let mut flags = MountFlags::BIND | MountFlags::RDONLY | HARMLESS;
+                let mut flags = MountFlags::BIND | MountFlags::RDONLY | NOSUID_NODEV;
                 flags.set(
                     MountFlags::NOEXEC,
                     rustix::fs::statvfs(folder)?.f_flag.contains(StatVfsMountFlags::NOEXEC),

@@ -5,9 +5,9 @@
 //! field that it does not know, so it never starts a process in another way than asked.
 
 use super::mounts::NamespacePlan;
-use super::users::Credentials;
+use super::users::UnixCredentials;
 use lote_types::model::{OutputTo, TerminalSize};
-use lote_types::spec::process::Limit;
+use lote_types::spec::process::ProcessLimit;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -16,7 +16,7 @@ use std::path::PathBuf;
 pub const LEVEL: u32 = 2;
 
 /// The path for output that is discarded.
-pub const NOWHERE: &str = "/dev/null";
+pub const DEV_NULL: &str = "/dev/null";
 
 /// A process to start, and the rules by which the keeper watches and ends it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,7 +50,7 @@ pub struct ProcessSpec {
     pub setup: Option<Box<UserSetup>>,
 
     /// `None`: the keeper's own user.
-    pub credentials: Option<Credentials>,
+    pub credentials: Option<UnixCredentials>,
     /// The groups in addition to those of `credentials`.
     pub supplementary_groups: Vec<u32>,
     /// Whether set-user-ID programs grant no privileges. Applies only with `credentials`.
@@ -105,8 +105,8 @@ impl ProcessSpec {
             environment: self.clean_up_environment.clone(),
             // The attempt's directory may have been deleted by then.
             directory: "/".to_owned(),
-            stdout: NOWHERE.to_owned(),
-            stderr: NOWHERE.to_owned(),
+            stdout: DEV_NULL.to_owned(),
+            stderr: DEV_NULL.to_owned(),
             ..ProcessSpec::default()
         })
     }
@@ -116,8 +116,8 @@ impl ProcessSpec {
         Some(ProcessSpec {
             arguments: self.guest_command.clone()?,
             wrapped_program: None,
-            stdout: NOWHERE.to_owned(),
-            stderr: NOWHERE.to_owned(),
+            stdout: DEV_NULL.to_owned(),
+            stderr: DEV_NULL.to_owned(),
             terminal: None,
             setup: None,
             ..self.clone()
@@ -158,7 +158,7 @@ pub struct UserSetup {
     /// The name of a variable to set to the id of the process.
     pub id_variable: Option<String>,
     /// Soft limits; the hard limits cap them.
-    pub limits: BTreeMap<Limit, Option<u64>>,
+    pub limits: BTreeMap<ProcessLimit, Option<u64>>,
     /// Whether to run `/bin/sh` in place of a program that does not exist.
     #[serde(rename = "or_sh")]
     pub falls_back_to_sh: bool,

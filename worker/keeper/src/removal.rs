@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// How many names to try when moving a nested directory to the top of the tree that is being
 /// removed.
-const NAMES_TRIED: u32 = 1_000;
+const RENAME_TRIES_MAX: u32 = 1_000;
 
 /// Removes a directory tree; links in it are removed, not followed. Directories that a task made
 /// unreadable are made accessible first. A missing tree is not an error.
@@ -41,86 +41,93 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
 
 /// Removes whatever has this name in a directory.
 pub fn remove_in(parent: BorrowedFd<'_>, name: &CStr) -> Result<()> {
-    let removed = is_removed(parent, name);
+    let removed = try_remove(parent, name);
     if removed == Ok(true) {
         return Ok(());
     }
 
     // Empty the directory even if the directory itself cannot be removed.
-    let top = open(parent, name).map_err(|error| removed.err().unwrap_or(error))?;
-    let cleared = clear(top.as_fd());
+    let top = open_private(parent, name).map_err(|error| removed.err().unwrap_or(error))?;
+    let cleared = remove_contents(top.as_fd());
     // Fails if a process has written to the directory since it was emptied.
-    if is_removed(parent, name)? { Ok(()) } else { cleared.and(Err(Errno::NOTEMPTY)) }
+    if try_remove(parent, name)? { Ok(()) } else { cleared.and(Err(Errno::NOTEMPTY)) }
 }
 
 /// Removes everything in a directory. Nothing is moved out of it, because its parent may hold other
 /// users' files.
-fn clear(top: BorrowedFd<'_>) -> Result<()> {
-    let mut left = Vec::new();
-    let mut outcome = each(top, |child| {
-        if !is_removed(top, child)? {
-            left.push(child.to_owned());
+fn remove_contents(top: BorrowedFd<'_>) -> Result<()> {
+    let mut pending = Vec::new();
+    let mut outcome = for_each_entry(top, |child| {
+        if !try_remove(top, child)? {
+            pending.push(child.to_owned());
         }
         Ok(())
     });
 
-    while let Some(name) = left.pop() {
+    while let Some(name) = pending.pop() {
         // Continue after an error, because only this loop knows which directories were moved up.
-        outcome = outcome.and(remove_level(top, &name, &mut left));
+        outcome = outcome.and(remove_level(top, &name, &mut pending));
     }
     outcome
 }
 
-/// Removes a directory. Its non-empty subdirectories are moved up and added to `left`.
-fn remove_level(parent: BorrowedFd<'_>, name: &CStr, left: &mut Vec<CString>) -> Result<()> {
-    if is_removed(parent, name)? {
+/// Removes a directory. Its non-empty subdirectories are moved up and added to `pending`.
+fn remove_level(parent: BorrowedFd<'_>, name: &CStr, pending: &mut Vec<CString>) -> Result<()> {
+    if try_remove(parent, name)? {
         return Ok(());
     }
 
-    let directory = open(parent, name)?;
-    each(directory.as_fd(), |child| {
-        if !is_removed(directory.as_fd(), child)? {
-            left.push(move_up(directory.as_fd(), child, parent)?);
+    let directory = open_private(parent, name)?;
+    for_each_entry(directory.as_fd(), |child| {
+        if !try_remove(directory.as_fd(), child)? {
+            pending.push(move_up(directory.as_fd(), child, parent)?);
         }
         Ok(())
     })?;
 
     // Fails if a process has written to the directory since it was emptied.
-    if is_removed(parent, name)? { Ok(()) } else { Err(Errno::NOTEMPTY) }
+    if try_remove(parent, name)? { Ok(()) } else { Err(Errno::NOTEMPTY) }
 }
 
 /// Removes everything in a directory. Without `recursive`, only checks that the directory is empty.
-pub fn empty(directory: BorrowedFd<'_>, recursive: bool) -> Result<()> {
-    if recursive { clear(directory) } else { each(directory, |_| Err(Errno::NOTEMPTY)) }
+pub fn ensure_empty(directory: BorrowedFd<'_>, recursive: bool) -> Result<()> {
+    if recursive {
+        remove_contents(directory)
+    } else {
+        for_each_entry(directory, |_| Err(Errno::NOTEMPTY))
+    }
 }
 
-fn each(directory: BorrowedFd<'_>, mut act: impl FnMut(&CStr) -> Result<()>) -> Result<()> {
+fn for_each_entry(
+    directory: BorrowedFd<'_>,
+    mut visit: impl FnMut(&CStr) -> Result<()>,
+) -> Result<()> {
     for entry in Dir::read_from(directory)? {
         let entry = entry?;
         if ![c".", c".."].contains(&entry.file_name()) {
-            act(entry.file_name())?;
+            visit(entry.file_name())?;
         }
     }
     Ok(())
 }
 
 /// Removes a file or an empty directory. Returns false for a non-empty directory.
-fn is_removed(parent: BorrowedFd<'_>, name: &CStr) -> Result<bool> {
-    let refusal = match unlinkat(parent, name, AtFlags::empty()) {
+fn try_remove(parent: BorrowedFd<'_>, name: &CStr) -> Result<bool> {
+    let unlink_error = match unlinkat(parent, name, AtFlags::empty()) {
         Ok(()) | Err(Errno::NOENT) => return Ok(true),
-        Err(refusal) => refusal,
+        Err(unlink_error) => unlink_error,
     };
 
     match unlinkat(parent, name, AtFlags::REMOVEDIR) {
         Ok(()) | Err(Errno::NOENT) => Ok(true),
         Err(Errno::NOTEMPTY | Errno::EXIST) => Ok(false),
-        Err(Errno::NOTDIR) => Err(refusal),
+        Err(Errno::NOTDIR) => Err(unlink_error),
         Err(other) => Err(other),
     }
 }
 
 /// Opens a directory and makes it accessible only to its owner.
-fn open(parent: BorrowedFd<'_>, name: &CStr) -> Result<OwnedFd> {
+fn open_private(parent: BorrowedFd<'_>, name: &CStr) -> Result<OwnedFd> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let directory = match openat(parent, name, flags, Mode::empty()) {
         // `chmodat` could follow a symlink. That would be dangerous only for root, and root never
@@ -139,8 +146,8 @@ fn open(parent: BorrowedFd<'_>, name: &CStr) -> Result<OwnedFd> {
 /// may have kept other users out.
 fn move_up(directory: BorrowedFd<'_>, child: &CStr, parent: BorrowedFd<'_>) -> Result<CString> {
     static NUMBER: AtomicU64 = AtomicU64::new(0);
-    open(directory, child)?;
-    for _ in 0..NAMES_TRIED {
+    open_private(directory, child)?;
+    for _ in 0..RENAME_TRIES_MAX {
         let name = format!(".removed-{}", NUMBER.fetch_add(1, Ordering::Relaxed));
         let name = CString::new(name).map_err(|_| Errno::INVAL)?;
         match renameat(directory, child, parent, &name) {
@@ -155,7 +162,7 @@ fn move_up(directory: BorrowedFd<'_>, child: &CStr, parent: BorrowedFd<'_>) -> R
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::users::{Credentials, acting_as};
+    use crate::users::{UnixCredentials, acting_as};
     use std::fs;
     use std::os::unix::fs::{PermissionsExt, chown, symlink};
 
@@ -180,7 +187,7 @@ mod tests {
         let top = base.path().join("top");
         fs::create_dir_all(top.join("a/b/c")).unwrap();
         fs::write(top.join("a/b/file"), "x").unwrap();
-        let alice = Credentials { user: 0x7000_0001, group: 0x7000_0001, also: 0x7000_0001 };
+        let alice = UnixCredentials { user: 0x7000_0001, group: 0x7000_0001, also: 0x7000_0001 };
         for name in ["", "a", "a/b", "a/b/c"] {
             chown(top.join(name), Some(alice.user), Some(alice.group)).unwrap();
         }
@@ -231,9 +238,9 @@ mod tests {
                 openat(&directory, c"d", OFlags::PATH | OFlags::DIRECTORY, Mode::empty()).unwrap();
         }
         remove_tree(&top).unwrap();
-        let left: Vec<_> =
+        let pending: Vec<_> =
             fs::read_dir(base.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
-        assert_eq!(left, ["outside"]);
+        assert_eq!(pending, ["outside"]);
         assert!(outside.join("keep").exists());
         remove_tree(&top).unwrap();
         remove_tree(&base.path().join("not/there")).unwrap();

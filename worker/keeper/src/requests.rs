@@ -1,73 +1,74 @@
 //! Carries out the worker's requests, under the keeper's lock.
 
 use super::process::ProcessSpec;
-use super::shutdown::Shutdown;
+use super::shutdown::ShutdownReason;
 use super::spawn::{ProcessHandles, SpawnFailure, launch_failure};
 use super::terminals::PseudoTerminal;
 use super::versions::greeting;
-use super::wire::{self, Cause, Event, Request, SpawnError};
-use super::{Keeper, State, sys, warden};
+use super::wire::{self, ExitCause, KeeperEvent, KeeperRequest, SpawnError};
+use super::{Keeper, KeeperState, deadlines, sys};
 
 const SPAWNS_QUEUED_MAX: usize = 20_000;
 
 impl Keeper {
-    pub(super) fn handle(&self, state: &mut State, request: Request) {
+    pub(super) fn handle_request(&self, state: &mut KeeperState, request: KeeperRequest) {
         match request {
-            Request::Hello => {
+            KeeperRequest::Hello => {
                 let process = std::process::id();
-                state.table.outbox.push_back(Event::Hello { boot: self.boot, process });
-                self.writer.notify_all();
+                state.table.outbox.push_back(KeeperEvent::Hello { boot: self.boot, process });
+                self.wake_writer.notify_all();
             }
-            Request::Start(mut spec) => match self.admit(state, &mut spec) {
+            KeeperRequest::Start(mut spec) => match self.admit(state, &mut spec) {
                 Ok(handles) => {
-                    state.spawns.push_back((spec, handles));
-                    self.spawner.notify_one();
+                    state.spawn_queue.push_back((spec, handles));
+                    self.wake_spawner.notify_one();
                 }
                 Err((error, message)) => {
-                    state.table.outbox.push_back(Event::NotSpawned {
+                    state.table.outbox.push_back(KeeperEvent::NotSpawned {
                         key: spec.key,
                         error,
                         message,
                     });
-                    self.writer.notify_all();
+                    self.wake_writer.notify_all();
                 }
             },
-            Request::Signal { key, signal } => {
+            KeeperRequest::Signal { key, signal } => {
                 if let Some(entry) = state.table.entries.get(&key) {
-                    let only = if signal < 0 { entry.main } else { None };
+                    let only_pid = if signal < 0 { entry.main_pid } else { None };
                     self.signal_tree(
-                        &warden::owners(&state.table),
-                        (&key, only),
+                        &deadlines::process_owners(&state.table),
+                        (&key, only_pid),
                         signal.saturating_abs(),
                     );
                 }
             }
-            Request::ShareCores(cores) => self.share_cores(state, &cores),
-            Request::End { key, grace_ms } => {
-                state.table.end(&key, Cause::Asked, grace_ms);
-                self.warden.notify_one();
+            KeeperRequest::ShareCores(cores) => self.share_cores(state, &cores),
+            KeeperRequest::End { key, grace_ms } => {
+                state.table.end(&key, ExitCause::Asked, grace_ms);
+                self.wake_warden.notify_one();
             }
-            Request::List => {
+            KeeperRequest::List => {
                 // Drop the queued events, which the listing covers; keep only the handshake
                 // replies.
                 state.table.outbox.retain(greeting::is_reply);
                 state.table.list();
-                self.writer.notify_all();
+                self.wake_writer.notify_all();
             }
-            Request::Deadline { at_ms, lease_ms } => {
+            KeeperRequest::Deadline { at_ms, lease_ms } => {
                 state.table.deadline_ms = Some(at_ms);
                 state.table.lease_ms = lease_ms;
-                self.warden.notify_one();
+                self.wake_warden.notify_one();
             }
-            Request::Acknowledge { key } if greeting::PROBES.contains(&key.as_str()) => {
-                let groups = self.groups.as_ref().map(|groups| groups.support);
-                greeting::answer(&key, groups, &mut state.table);
-                self.writer.notify_all();
+            KeeperRequest::Acknowledge { key } if greeting::PROBES.contains(&key.as_str()) => {
+                let cgroup_support =
+                    self.cgroups.as_ref().map(|cgroup_support| cgroup_support.support);
+                greeting::answer_probe(&key, cgroup_support, &mut state.table);
+                self.wake_writer.notify_all();
             }
-            Request::Acknowledge { key } => self.forget_exit(state, &key),
-            Request::Shutdown { grace_ms } => {
-                state.table.shutdown.get_or_insert(Shutdown::OfKeeper { grace_ms });
-                self.warden.notify_one();
+            KeeperRequest::Acknowledge { key } => self.forget_exit(state, &key),
+            KeeperRequest::Shutdown { grace_ms } => {
+                state.table.shutdown.get_or_insert(ShutdownReason::Keeper { grace_ms });
+                self.wake_warden.notify_one();
             }
         }
     }
@@ -75,7 +76,7 @@ impl Keeper {
     /// Registers a new attempt and opens its terminal, if the attempt may start.
     fn admit(
         &self,
-        state: &mut State,
+        state: &mut KeeperState,
         spec: &mut ProcessSpec,
     ) -> Result<ProcessHandles, SpawnFailure> {
         let now_ms = sys::boottime_ms();
@@ -86,9 +87,12 @@ impl Keeper {
         let terminal = spec.terminal.map(|size| PseudoTerminal::open(size.rows, size.columns));
         let terminal = terminal.transpose().map_err(launch_failure("no terminal can be made"))?;
 
-        let fits = state.spawns.len() < SPAWNS_QUEUED_MAX && spec.key.len() <= wire::KEY_LENGTH_MAX;
+        let is_within_limits =
+            state.spawn_queue.len() < SPAWNS_QUEUED_MAX && spec.key.len() <= wire::KEY_LENGTH_MAX;
         let context = std::mem::take(&mut spec.context);
-        if !fits || !state.table.reserve(&spec.key, context, spec.leave_children, now_ms) {
+        if !is_within_limits
+            || !state.table.reserve(&spec.key, context, spec.leave_children, now_ms)
+        {
             return Err((SpawnError::Refused, "refused by the keeper".to_owned()));
         }
         self.watch_limits(state, spec);
@@ -102,7 +106,7 @@ impl Keeper {
     }
 
     /// Hands a new attempt's rules to the threads that watch and end attempts.
-    fn watch_limits(&self, state: &mut State, spec: &ProcessSpec) {
+    fn watch_limits(&self, state: &mut KeeperState, spec: &ProcessSpec) {
         if let Some(entry) = state.table.entries.get_mut(&spec.key) {
             entry.clean_up = spec.clean_up_process().map(Box::new);
             entry.memory_mib = spec.memory_mib;
@@ -118,7 +122,7 @@ impl Keeper {
             self.share_cores(state, &spec.cores);
         }
         if spec.memory_mib.is_some() {
-            self.meter.notify_one();
+            self.wake_memory_watch.notify_one();
         }
     }
 }

@@ -8,7 +8,7 @@
 //! mounts, and leaves the tasks to the keeper.
 
 use super::shutdown::SCOPE_SIGNAL;
-use super::{cores, groups};
+use super::{cgroups, cores};
 use std::ffi::OsStr;
 use std::path::Path;
 use std::process::Command;
@@ -16,17 +16,17 @@ use std::time::Duration;
 
 const SYSTEMD_RUN: &str = "/usr/bin/systemd-run";
 /// This folder exists if systemd has booted the machine.
-const BOOTED: &str = "/run/systemd/system";
+const SYSTEMD_RUNTIME_DIR: &str = "/run/systemd/system";
 /// The units that tasks need until they have ended.
 const NEEDED_UNITS: &str = "network.target network-online.target local-fs.target remote-fs.target \
                             nss-user-lookup.target autofs.service docker.service";
 /// The time, after the grace period, in which the keeper kills the remaining processes and removes
 /// containers.
-const CLEAN_UP: Duration = Duration::from_secs(30);
+const CLEAN_UP_TIME: Duration = Duration::from_secs(30);
 
 /// Whether systemd is shutting the machine down. Blocking.
 pub fn is_machine_stopping() -> bool {
-    if !Path::new(BOOTED).exists() {
+    if !Path::new(SYSTEMD_RUNTIME_DIR).exists() {
         return false;
     }
     match Command::new("systemctl").arg("is-system-running").output() {
@@ -40,8 +40,8 @@ pub fn is_machine_stopping() -> bool {
 
 /// The service or login session that this process belongs to.
 fn own_unit() -> Option<String> {
-    let group = groups::group_of("self")?;
-    group
+    let cgroup = cgroups::process_cgroup("self")?;
+    cgroup
         .split('/')
         .find(|name| name.ends_with(".service") || name.ends_with(".scope"))
         .map(str::to_owned)
@@ -49,27 +49,30 @@ fn own_unit() -> Option<String> {
 
 /// The command that runs `program` in a delegated scope, with the worker's own limits; `None`
 /// without systemd on cgroup v2.
-pub(super) fn command(program: &OsStr, longest_grace: Duration) -> Option<Command> {
-    let needed = [SYSTEMD_RUN, BOOTED, "/sys/fs/cgroup/cgroup.controllers"];
-    if !needed.iter().all(|path| Path::new(path).exists()) {
+pub(super) fn scoped_command(program: &OsStr, longest_grace: Duration) -> Option<Command> {
+    let required_paths = [SYSTEMD_RUN, SYSTEMD_RUNTIME_DIR, "/sys/fs/cgroup/cgroup.controllers"];
+    if !required_paths.iter().all(|path| Path::new(path).exists()) {
         return None;
     }
 
     let cores = cores::allowed();
-    let usable = std::thread::available_parallelism().ok()?.get();
+    let parallelism = std::thread::available_parallelism().ok()?.get();
     let mut properties = vec![
         "Delegate=yes".to_owned(),
         "TasksMax=infinity".to_owned(),
-        format!("AllowedCPUs={}", cores::list(&cores)),
+        format!("AllowedCPUs={}", cores::format_list(&cores)),
         format!("KillSignal={SCOPE_SIGNAL}"),
-        format!("TimeoutStopSec={}", (longest_grace + CLEAN_UP).as_secs()),
+        format!("TimeoutStopSec={}", (longest_grace + CLEAN_UP_TIME).as_secs()),
         format!("After={NEEDED_UNITS}"),
     ];
     properties.extend(own_unit().map(|unit| format!("After={unit}")));
     properties.extend(
-        Some(allowed_mib()).filter(|mib| *mib < u64::MAX).map(|mib| format!("MemoryMax={mib}M")),
+        Some(memory_limit_mib())
+            .filter(|mib| *mib < u64::MAX)
+            .map(|mib| format!("MemoryMax={mib}M")),
     );
-    properties.extend((usable < cores.len()).then(|| format!("CPUQuota={}%", usable * 100)));
+    properties
+        .extend((parallelism < cores.len()).then(|| format!("CPUQuota={}%", parallelism * 100)));
 
     let mut command = Command::new(SYSTEMD_RUN);
     command.args(["--scope", "--quiet", "--collect", "--description=Tasks of a Lote worker"]);
@@ -83,15 +86,15 @@ pub(super) fn command(program: &OsStr, longest_grace: Duration) -> Option<Comman
 
 /// The memory limit of the worker's control groups, set by a container or by a service's
 /// `MemoryMax=`.
-pub fn allowed_mib() -> u64 {
-    let own = groups::group_of("self").unwrap_or_default();
-    let groups = Path::new(own.trim_start_matches('/')).ancestors();
-    let limits = groups.map(|group| Path::new("/sys/fs/cgroup").join(group).join("memory.max"));
+pub fn memory_limit_mib() -> u64 {
+    let own_cgroup = cgroups::process_cgroup("self").unwrap_or_default();
+    let cgroups = Path::new(own_cgroup.trim_start_matches('/')).ancestors();
+    let limits = cgroups.map(|group| Path::new("/sys/fs/cgroup").join(group).join("memory.max"));
     let limits = limits.chain(["/sys/fs/cgroup/memory/memory.limit_in_bytes".into()]);
-    limits.filter_map(|path| limit_mib(&path)).min().unwrap_or(u64::MAX)
+    limits.filter_map(|path| read_limit_mib(&path)).min().unwrap_or(u64::MAX)
 }
 
-fn limit_mib(path: &Path) -> Option<u64> {
+fn read_limit_mib(path: &Path) -> Option<u64> {
     let bytes: u64 = std::fs::read_to_string(path).ok()?.trim().parse().ok()?;
     Some(bytes >> 20)
 }

@@ -9,7 +9,7 @@
 #![allow(unsafe_code)]
 
 use super::process::{ProcessSpec, UserSetup};
-use lote_types::spec::process::Limit;
+use lote_types::spec::process::ProcessLimit;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::cell::Cell;
 use std::ffi::{CStr, CString, NulError};
@@ -30,7 +30,7 @@ const DESCRIPTORS_MAX: i32 = 65_536;
 const ID_BYTES: usize = 11;
 
 /// The text of each `errno`.
-static REASONS: LazyLock<Vec<String>> = LazyLock::new(|| {
+static ERRNO_MESSAGES: LazyLock<Vec<String>> = LazyLock::new(|| {
     (0..=libc::EHWPOISON)
         .map(|code| format!(": {}\n", io::Error::from_raw_os_error(code)))
         .collect()
@@ -46,7 +46,7 @@ pub enum SetupStep {
 }
 
 impl SetupStep {
-    pub fn of(letter: u8) -> Option<SetupStep> {
+    pub fn from_letter(letter: u8) -> Option<SetupStep> {
         [SetupStep::Folder, SetupStep::File, SetupStep::Program]
             .into_iter()
             .find(|step| *step as u8 == letter)
@@ -59,10 +59,10 @@ struct PreparedPath {
     failure: String,
 }
 
-struct OutputFile {
+struct PreparedOutput {
     file: PreparedPath,
     /// The path to which the previous run's file is renamed.
-    earlier: Option<CString>,
+    backup_path: Option<CString>,
     /// The folders above the file, the outermost first.
     folders: Vec<CString>,
     /// The standard streams to redirect to the file.
@@ -77,7 +77,7 @@ pub struct PreparedSetup {
     /// The folder's expected inode, and the error message for a mismatch.
     folder_inode: Option<(u64, String)>,
     input: Option<PreparedPath>,
-    streams: Vec<OutputFile>,
+    streams: Vec<PreparedOutput>,
     output_flags: i32,
     tmpdir: Option<CString>,
     limits: Vec<(Resource, Rlimit)>,
@@ -93,21 +93,21 @@ pub struct PreparedSetup {
     without_tmpdir: Vec<*const libc::c_char>,
     /// The environment variable that holds the process's id; the environment lists point into this
     /// buffer. The buffer ends in [`ID_BYTES`] zeros, which the process overwrites with its id.
-    own_id: Option<Box<[Cell<u8>]>>,
+    pid_variable: Option<Box<[Cell<u8>]>>,
     /// The fallback `TMPDIR` variable, kept alive because `without_tmpdir` points to it.
     _other_tmpdir: Option<CString>,
     failure_mark: Option<CString>,
-    reasons: &'static [String],
+    errno_messages: &'static [String],
 }
 
 #[doc(hidden)]
-pub fn resource(limit: Limit) -> Resource {
+pub fn resource(limit: ProcessLimit) -> Resource {
     limit.resource()
 }
 
-fn capped(limit: Limit, wanted: Option<u64>) -> (Resource, Rlimit) {
+fn capped_limit(limit: ProcessLimit, requested: Option<u64>) -> (Resource, Rlimit) {
     let maximum = getrlimit(limit.resource()).maximum;
-    (limit.resource(), Rlimit { current: wanted.into_iter().chain(maximum).min(), maximum })
+    (limit.resource(), Rlimit { current: requested.into_iter().chain(maximum).min(), maximum })
 }
 
 /// The paths at which a shell would look for a program.
@@ -133,26 +133,27 @@ impl PreparedSetup {
         let failure = |what: &str, path: &str| {
             format!("lote: this task runs as {}, who cannot {what} {path}", setup.user_and_host)
         };
-        let place = |what: &str, path: &str| {
+        let prepare_path = |what: &str, path: &str| {
             Ok(PreparedPath { path: CString::new(path)?, failure: failure(what, path) })
         };
         let variable = |name: &str| spec.environment.iter().rfind(|(known, _)| known == name);
         let variable = |name: &str| variable(name).map(|(_, value)| value.as_str());
 
-        let to = setup.output.clone().unwrap_or_default();
-        let suffix = if to.append { None } else { setup.earlier_output_suffix.as_ref() };
-        let stream = |path: &str| {
+        let output = setup.output.clone().unwrap_or_default();
+        let suffix = if output.append { None } else { setup.earlier_output_suffix.as_ref() };
+        let prepare_output = |path: &str| {
             let folders =
                 Path::new(path).ancestors().skip(1).filter_map(Path::to_str).map(CString::new);
             let mut folders = folders.collect::<Result<Vec<_>, NulError>>()?;
             folders.reverse();
 
-            let wanted = [(1, &to.stdout), (2, &to.stderr)].into_iter();
-            let descriptors =
-                wanted.filter(|(_, to)| to.as_deref() == Some(path)).map(|(number, _)| number);
-            Ok(OutputFile {
-                file: place("write its output to", path)?,
-                earlier: suffix
+            let wanted = [(1, &output.stdout), (2, &output.stderr)].into_iter();
+            let descriptors = wanted
+                .filter(|(_, output)| output.as_deref() == Some(path))
+                .map(|(number, _)| number);
+            Ok(PreparedOutput {
+                file: prepare_path("write its output to", path)?,
+                backup_path: suffix
                     .map(|suffix| CString::new(format!("{path}{suffix}")))
                     .transpose()?,
                 folders,
@@ -163,7 +164,7 @@ impl PreparedSetup {
         let name = spec.arguments.first().map_or("", String::as_str);
         let programs = program_paths(name, variable("PATH").unwrap_or_default());
 
-        let own_id: Option<Box<[Cell<u8>]>> = (setup.id_variable.as_ref())
+        let pid_variable: Option<Box<[Cell<u8>]>> = (setup.id_variable.as_ref())
             .map(|name| name.bytes().chain([b'=']).chain([0; ID_BYTES]).map(Cell::new).collect());
         let other_tmpdir = setup
             .other_tmpdir
@@ -171,22 +172,34 @@ impl PreparedSetup {
             .map(|path| CString::new(format!("TMPDIR={path}")))
             .transpose()?;
 
-        let last =
-            own_id.iter().map(|pair| pair.as_ptr().cast::<libc::c_char>()).chain([ptr::null()]);
-        let kept = environment.iter().filter(|pair| !pair.as_bytes().starts_with(b"TMPDIR="));
-        let without_tmpdir =
-            kept.chain(&other_tmpdir).map(|pair| pair.as_ptr()).chain(last.clone()).collect();
-        let environment = environment.iter().map(|pair| pair.as_ptr()).chain(last).collect();
+        let tail = pid_variable
+            .iter()
+            .map(|pair| pair.as_ptr().cast::<libc::c_char>())
+            .chain([ptr::null()]);
+        let other_variables =
+            environment.iter().filter(|pair| !pair.as_bytes().starts_with(b"TMPDIR="));
+        let without_tmpdir = other_variables
+            .chain(&other_tmpdir)
+            .map(|pair| pair.as_ptr())
+            .chain(tail.clone())
+            .collect();
+        let environment = environment.iter().map(|pair| pair.as_ptr()).chain(tail).collect();
         let arguments =
             [SHELL].into_iter().chain(arguments.iter().map(CString::as_c_str)).map(CStr::as_ptr);
 
         Ok(PreparedSetup {
             file: match &setup.file {
-                Some((path, text)) => Some((place("write", path)?, text.clone().into_bytes())),
+                Some((path, text)) => {
+                    Some((prepare_path("write", path)?, text.clone().into_bytes()))
+                }
                 None => None,
             },
             umask: setup.umask,
-            folder: setup.folder.as_deref().map(|folder| place("enter", folder)).transpose()?,
+            folder: setup
+                .folder
+                .as_deref()
+                .map(|folder| prepare_path("enter", folder))
+                .transpose()?,
             folder_inode: setup.folder_inode.zip(setup.folder.as_ref()).map(|(inode, folder)| {
                 (
                     inode,
@@ -196,17 +209,21 @@ impl PreparedSetup {
                     ),
                 )
             }),
-            input: setup.input.as_deref().map(|input| place("read", input)).transpose()?,
-            streams: to.paths().map(stream).collect::<Result<_, NulError>>()?,
+            input: setup.input.as_deref().map(|input| prepare_path("read", input)).transpose()?,
+            streams: output.paths().map(prepare_output).collect::<Result<_, NulError>>()?,
             output_flags: libc::O_WRONLY
                 | libc::O_CREAT
                 | libc::O_APPEND
-                | if to.append { 0 } else { libc::O_TRUNC },
+                | if output.append { 0 } else { libc::O_TRUNC },
             tmpdir: variable("TMPDIR")
                 .filter(|_| setup.checks_tmpdir)
                 .map(CString::new)
                 .transpose()?,
-            limits: setup.limits.iter().map(|(limit, wanted)| capped(*limit, *wanted)).collect(),
+            limits: setup
+                .limits
+                .iter()
+                .map(|(limit, wanted)| capped_limit(*limit, *wanted))
+                .collect(),
             programs: programs.into_iter().map(CString::new).collect::<Result<_, _>>()?,
             program_failure: failure("run", &format!("`{name}`")),
             falls_back_to_sh: setup.falls_back_to_sh,
@@ -215,10 +232,10 @@ impl PreparedSetup {
             arguments: arguments.chain([ptr::null(); 2]).map(Cell::new).collect(),
             environment,
             without_tmpdir,
-            own_id,
+            pid_variable,
             _other_tmpdir: other_tmpdir,
             failure_mark: setup.failure_mark.as_deref().map(CString::new).transpose()?,
-            reasons: &REASONS,
+            errno_messages: &ERRNO_MESSAGES,
         })
     }
 
@@ -253,17 +270,19 @@ impl PreparedSetup {
                 self.fail(SetupStep::Folder, &folder.failure, errno(), CANNOT_RUN);
             }
             if let Some((inode, failure)) = &self.folder_inode
-                && rustix::fs::stat(c".").is_ok_and(|found| found.st_ino != *inode)
+                && rustix::fs::stat(c".").is_ok_and(|metadata| metadata.st_ino != *inode)
             {
                 self.fail(SetupStep::Folder, failure, NO_ERRNO, CANNOT_RUN);
             }
 
             if let Some(input) = &self.input {
-                replace(self.open(input, libc::O_RDONLY, 0), &[0]);
+                redirect(self.open(input, libc::O_RDONLY, 0), &[0]);
             }
-            for OutputFile { file, earlier, folders, descriptors } in &self.streams {
-                if let Some(earlier) = earlier.as_ref().filter(|_| is_plain_file(&file.path)) {
-                    libc::rename(file.path.as_ptr(), earlier.as_ptr());
+            for PreparedOutput { file, backup_path, folders, descriptors } in &self.streams {
+                if let Some(backup_path) =
+                    backup_path.as_ref().filter(|_| is_regular_file(&file.path))
+                {
+                    libc::rename(file.path.as_ptr(), backup_path.as_ptr());
                 }
 
                 let mut descriptor =
@@ -281,7 +300,7 @@ impl PreparedSetup {
                     descriptor = self.open(file, self.output_flags, 0o666);
                 }
 
-                replace(descriptor, descriptors);
+                redirect(descriptor, descriptors);
             }
 
             let lacks_tmpdir = self.tmpdir.as_deref().is_some_and(|folder| !is_folder(folder));
@@ -290,11 +309,12 @@ impl PreparedSetup {
                 let _ = setrlimit(*resource, *limit);
             }
 
-            if let Some(place) = self.own_id.as_ref().and_then(|pair| pair.last_chunk::<ID_BYTES>())
+            if let Some(digits) =
+                self.pid_variable.as_ref().and_then(|pair| pair.last_chunk::<ID_BYTES>())
             {
-                let id = libc::syscall(libc::SYS_getpid).unsigned_abs();
-                for (digit, power) in place.iter().zip((0..=id.max(1).ilog10()).rev()) {
-                    digit.set(b'0' + (id / 10_u64.pow(power) % 10) as u8);
+                let pid = libc::syscall(libc::SYS_getpid).unsigned_abs();
+                for (digit, power) in digits.iter().zip((0..=pid.max(1).ilog10()).rev()) {
+                    digit.set(b'0' + (pid / 10_u64.pow(power) % 10) as u8);
                 }
             }
 
@@ -306,15 +326,15 @@ impl PreparedSetup {
 
     /// Executes the program, searching `PATH` as a shell does.
     unsafe fn execute(&self, environment: *const *const libc::c_char) -> ! {
-        let with_shell = self.arguments.as_ptr().cast::<*const libc::c_char>();
+        let shell_argv = self.arguments.as_ptr().cast::<*const libc::c_char>();
         let mut reason = libc::ENOENT;
 
         // SAFETY: a `Cell` has the layout of its content. The list has at least three elements, and
         // ends in null.
         unsafe {
-            let own = with_shell.add(1);
+            let program_argv = shell_argv.add(1);
             for program in &self.programs {
-                libc::execve(program.as_ptr(), own, environment);
+                libc::execve(program.as_ptr(), program_argv, environment);
                 match errno() {
                     libc::ENOENT | libc::ENOTDIR => {}
                     // Skip a folder of `PATH` that the user cannot search.
@@ -324,7 +344,7 @@ impl PreparedSetup {
                     libc::EACCES => reason = libc::EACCES,
                     libc::ENOEXEC => {
                         self.arguments[1].set(program.as_ptr());
-                        libc::execve(SHELL.as_ptr(), with_shell, environment);
+                        libc::execve(SHELL.as_ptr(), shell_argv, environment);
                         self.fail(SetupStep::Program, &self.program_failure, errno(), CANNOT_RUN);
                     }
                     other => {
@@ -335,7 +355,7 @@ impl PreparedSetup {
 
             if self.falls_back_to_sh {
                 self.arguments[1].set(SHELL.as_ptr());
-                libc::execve(SHELL.as_ptr(), own, environment);
+                libc::execve(SHELL.as_ptr(), program_argv, environment);
             }
         }
 
@@ -355,9 +375,9 @@ impl PreparedSetup {
         }
     }
 
-    fn fail(&self, step: SetupStep, what: &str, errno: i32, exit_code: i32) -> ! {
-        let reason = usize::try_from(errno).ok().and_then(|errno| self.reasons.get(errno));
-        write_all(2, what.as_bytes());
+    fn fail(&self, step: SetupStep, message: &str, errno: i32, exit_code: i32) -> ! {
+        let reason = usize::try_from(errno).ok().and_then(|errno| self.errno_messages.get(errno));
+        write_all(2, message.as_bytes());
         write_all(2, reason.map_or("\n", String::as_str).as_bytes());
 
         // SAFETY: a plain system call on a string. The forked child must not return into the
@@ -384,13 +404,15 @@ fn errno() -> i32 {
 
 fn is_folder(path: &CStr) -> bool {
     use rustix::fs::{FileType, stat};
-    stat(path).is_ok_and(|found| FileType::from_raw_mode(found.st_mode) == FileType::Directory)
+    stat(path)
+        .is_ok_and(|metadata| FileType::from_raw_mode(metadata.st_mode) == FileType::Directory)
 }
 
 /// Whether the path is a regular file, and not a symlink or a device such as `/dev/null`.
-fn is_plain_file(path: &CStr) -> bool {
+fn is_regular_file(path: &CStr) -> bool {
     use rustix::fs::{FileType, lstat};
-    lstat(path).is_ok_and(|found| FileType::from_raw_mode(found.st_mode) == FileType::RegularFile)
+    lstat(path)
+        .is_ok_and(|metadata| FileType::from_raw_mode(metadata.st_mode) == FileType::RegularFile)
 }
 
 fn write_all(descriptor: i32, mut bytes: &[u8]) -> bool {
@@ -406,7 +428,7 @@ fn write_all(descriptor: i32, mut bytes: &[u8]) -> bool {
 }
 
 /// Redirects standard streams to an open file.
-fn replace(descriptor: i32, streams: &[i32]) {
+fn redirect(descriptor: i32, streams: &[i32]) {
     // SAFETY: plain system calls on descriptors of this process, which has one thread.
     unsafe {
         streams.iter().for_each(|stream| _ = libc::dup2(descriptor, *stream));

@@ -28,21 +28,21 @@ impl SmallDisk {
         self.directory.path()
     }
 
-    fn filler(&self) -> PathBuf {
+    fn filler_path(&self) -> PathBuf {
         self.path().join("filler")
     }
 
-    /// Fills the disk, leaving about `left` bytes free.
-    pub fn fill(&self, left: usize) {
-        let mut filler = fs::File::create(self.filler()).unwrap();
+    /// Fills the disk, leaving about `free_bytes` bytes free.
+    pub fn fill(&self, free_bytes: usize) {
+        let mut filler = fs::File::create(self.filler_path()).unwrap();
         while filler.write_all(&[7; 512]).is_ok() {}
         let length = filler.metadata().unwrap().len();
         // Round up, because a tmpfs frees only whole pages.
-        filler.set_len(length.saturating_sub(left.next_multiple_of(4096) as u64)).unwrap();
+        filler.set_len(length.saturating_sub(free_bytes.next_multiple_of(4096) as u64)).unwrap();
     }
 
     pub fn make_room(&self) {
-        fs::remove_file(self.filler()).unwrap();
+        fs::remove_file(self.filler_path()).unwrap();
     }
 }
 

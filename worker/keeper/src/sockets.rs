@@ -13,13 +13,13 @@ pub fn socket_path(directory: &Path, name: &str) -> io::Result<(PathBuf, Option<
         return Ok((path, None));
     }
 
-    let open = File::open(directory)?;
-    let descriptor = std::os::fd::AsRawFd::as_raw_fd(&open);
-    Ok((PathBuf::from(format!("/proc/self/fd/{descriptor}/{name}")), Some(open)))
+    let handle = File::open(directory)?;
+    let descriptor = std::os::fd::AsRawFd::as_raw_fd(&handle);
+    Ok((PathBuf::from(format!("/proc/self/fd/{descriptor}/{name}")), Some(handle)))
 }
 
 pub fn listen(directory: &Path, name: &str) -> io::Result<UnixListener> {
-    let (path, _open) = socket_path(directory, name)?;
+    let (path, _directory) = socket_path(directory, name)?;
     match std::fs::remove_file(&path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}

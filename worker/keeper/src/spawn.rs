@@ -1,12 +1,12 @@
 //! Starts the process for a [`ProcessSpec`]: finds the program, opens the streams, builds the
 //! environment and classifies failures.
 
-use super::cores::on_cores;
+use super::cores::with_affinity;
 use super::mounts::Namespaces;
-use super::process::{NOWHERE, ProcessSpec};
+use super::process::{DEV_NULL, ProcessSpec};
 use super::setup::PreparedSetup;
 use super::sys;
-use super::users::acting_in;
+use super::users::acting_with_groups;
 use super::wire::SpawnError;
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 use std::ffi::{CString, NulError};
@@ -78,7 +78,7 @@ pub fn spawn(
         namespaces: handles.namespaces.as_deref(),
         control_group: handles.control_group.as_ref().map(AsFd::as_fd),
     };
-    on_cores(&spec.cores, || sys::spawn(&call))
+    with_affinity(&spec.cores, || sys::spawn(&call))
         .map_err(|error| exec_failure(spec, &program, &error))
 }
 
@@ -94,18 +94,18 @@ fn c_string(text: impl AsRef<[u8]>) -> Result<CString, SpawnFailure> {
     CString::new(text.as_ref()).map_err(nul_failure)
 }
 
-/// Looks at files as the process's user, because a file server may refuse root.
-fn as_its_user<T>(spec: &ProcessSpec, look: impl FnOnce() -> T) -> io::Result<T> {
+/// Accesses files as the process's user, because a file server may refuse root.
+fn as_process_user<T>(spec: &ProcessSpec, action: impl FnOnce() -> T) -> io::Result<T> {
     match spec.credentials {
-        None => Ok(look()),
-        Some(credentials) => acting_in(credentials, &spec.supplementary_groups, look),
+        None => Ok(action()),
+        Some(credentials) => acting_with_groups(credentials, &spec.supplementary_groups, action),
     }
 }
 
 /// The program to execute; only its name, if the process looks it up during its setup.
 fn program_path(spec: &ProcessSpec) -> Result<PathBuf, SpawnFailure> {
     let find = |name| {
-        as_its_user(spec, || find_program(spec, name))
+        as_process_user(spec, || find_program(spec, name))
             .map_err(launch_failure("the program cannot be looked up as its user"))?
     };
 
@@ -135,12 +135,12 @@ fn marked_environment(spec: &ProcessSpec, marker: &str) -> Result<Vec<CString>, 
 }
 
 fn exec_failure(spec: &ProcessSpec, program: &Path, error: &io::Error) -> SpawnFailure {
-    let is_from_windows = || as_its_user(spec, || has_windows_line_end(program)).unwrap_or(false);
+    let has_crlf = || as_process_user(spec, || has_windows_line_end(program)).unwrap_or(false);
     let reason = match error.raw_os_error() {
         Some(libc::ENOEXEC) => {
             "it is neither a program for this machine nor a script with a `#!` line"
         }
-        Some(libc::ENOENT) if is_from_windows() => {
+        Some(libc::ENOENT) if has_crlf() => {
             "its `#!` line has a Windows line end; `dos2unix` converts the script"
         }
         Some(libc::ENOENT) => "its interpreter does not exist",
@@ -163,7 +163,7 @@ fn has_windows_line_end(script: &Path) -> bool {
 fn create_output(spec: &ProcessSpec, path: &str) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.write(true);
-    if path == NOWHERE {
+    if path == DEV_NULL {
         return options.open(path);
     }
 
@@ -207,10 +207,10 @@ fn find_program(spec: &ProcessSpec, name: Option<&String>) -> Result<PathBuf, Sp
         };
     }
 
-    let search =
+    let search_path =
         spec.environment.iter().rev().find(|(n, _)| n == "PATH").map_or("", |(_, v)| v.as_str());
     let mut denied = None;
-    for directory in search.split(':') {
+    for directory in search_path.split(':') {
         let path = Path::new(&spec.directory).join(directory).join(name);
         if directory.is_empty() || !path.is_file() {
             continue;
@@ -223,6 +223,8 @@ fn find_program(spec: &ProcessSpec, name: Option<&String>) -> Result<PathBuf, Sp
 
     match denied {
         Some(path) => Err((SpawnError::Launch, format!("`{}` is not executable", path.display()))),
-        None => Err((SpawnError::NotFound, format!("there is no program `{name}` in `{search}`"))),
+        None => {
+            Err((SpawnError::NotFound, format!("there is no program `{name}` in `{search_path}`")))
+        }
     }
 }

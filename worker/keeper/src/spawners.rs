@@ -1,16 +1,16 @@
 //! The threads that start processes. A hanging file server blocks such a thread, so more threads
 //! are added when they are stuck.
 //!
-//! A process that [shares the keeper's memory](super::shared_memory) blocks its thread until its
+//! A process that [shares the keeper's memory](super::vfork_choice) blocks its thread until its
 //! setup is over. If that takes long, [`watch_setups`] registers the process instead, so that it
 //! can be ended.
 
-use super::guests::GuestTemplate;
-use super::mains::Main;
+use super::exec_in_task::GuestTemplate;
 use super::mounts::Namespaces;
+use super::pid_records::MainProcessId;
 use super::process::ProcessSpec;
 use super::spawn::{ProcessHandles, SpawnFailure, launch_failure};
-use super::{Keeper, State, priorities, private_tmp, say, shared_memory, spawn, sys};
+use super::{Keeper, KeeperState, log_line, priorities, private_tmp, spawn, sys, vfork_choice};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -23,17 +23,17 @@ const SPAWNERS_MAX: usize = 1_024;
 /// threads.
 const BUSY_MAX: usize = SPAWNERS_MAX / 2;
 /// How long a process may stay unregistered during its setup.
-const SETUP_WITHIN_MS: u64 = 20;
+const UNREGISTERED_MAX_MS: u64 = 20;
 
 /// The pool of spawner threads. A thread never exits, because its children would then look like
 /// orphans.
 #[derive(Default)]
-pub(super) struct Spawners {
+pub(super) struct SpawnerPool {
     count: usize,
     idle: usize,
     /// When a thread last took a request.
-    taken_ms: u64,
-    starts: Vec<PendingStart>,
+    last_taken_ms: u64,
+    pending_starts: Vec<PendingStart>,
 }
 
 /// A process that a thread is starting, and that is not registered yet.
@@ -50,21 +50,23 @@ struct PendingStart {
 pub(super) fn watch_setups(keeper: &Arc<Keeper>) {
     loop {
         keeper
-            .setup_watcher
-            .wait_while(&mut keeper.lock(), |state| state.spawners.starts.is_empty());
-        thread::sleep(Duration::from_millis(SETUP_WITHIN_MS));
+            .wake_setup_watcher
+            .wait_while(&mut keeper.lock(), |state| state.spawners.pending_starts.is_empty());
+        thread::sleep(Duration::from_millis(UNREGISTERED_MAX_MS));
 
         let mut state = keeper.lock();
         let now_ms = sys::boottime_ms();
         let is_slow = |start: &mut PendingStart| {
-            now_ms >= start.from_ms + SETUP_WITHIN_MS && start.pid_slot.load(Ordering::Acquire) != 0
+            now_ms >= start.from_ms + UNREGISTERED_MAX_MS
+                && start.pid_slot.load(Ordering::Acquire) != 0
         };
-        let slow: Vec<PendingStart> = state.spawners.starts.extract_if(.., is_slow).collect();
+        let slow: Vec<PendingStart> =
+            state.spawners.pending_starts.extract_if(.., is_slow).collect();
         keeper.replace_spawners(&mut state, slow.len());
 
         for start in slow {
-            let process = start.pid_slot.load(Ordering::Acquire);
-            keeper.register(&mut state, start, Ok(process));
+            let pid = start.pid_slot.load(Ordering::Acquire);
+            keeper.register(&mut state, start, Ok(pid));
         }
     }
 }
@@ -72,7 +74,7 @@ pub(super) fn watch_setups(keeper: &Arc<Keeper>) {
 impl Keeper {
     pub(super) fn add_spawners(
         self: &Arc<Self>,
-        state: &mut State,
+        state: &mut KeeperState,
         count: usize,
     ) -> io::Result<()> {
         for _ in 0..count.min(SPAWNERS_MAX - state.spawners.count) {
@@ -83,18 +85,18 @@ impl Keeper {
         Ok(())
     }
 
-    pub(super) fn replace_stuck_spawners(self: &Arc<Self>, state: &mut State, now_ms: u64) {
-        let Spawners { count, taken_ms, .. } = state.spawners;
-        if now_ms > taken_ms + STUCK_AFTER_MS {
-            self.replace_spawners(state, state.spawns.len().min(count));
+    pub(super) fn replace_stuck_spawners(self: &Arc<Self>, state: &mut KeeperState, now_ms: u64) {
+        let SpawnerPool { count, last_taken_ms, .. } = state.spawners;
+        if now_ms > last_taken_ms + STUCK_AFTER_MS {
+            self.replace_spawners(state, state.spawn_queue.len().min(count));
         }
     }
 
-    fn replace_spawners(self: &Arc<Self>, state: &mut State, count: usize) {
+    fn replace_spawners(self: &Arc<Self>, state: &mut KeeperState, count: usize) {
         if state.spawners.idle == 0
             && let Err(error) = self.add_spawners(state, count)
         {
-            say(&format!(
+            log_line(&format!(
                 "starts wait behind others that hang, as no thread can be added: {error}"
             ));
         }
@@ -106,8 +108,8 @@ impl Keeper {
         spec: &mut ProcessSpec,
         handles: &mut ProcessHandles,
     ) -> Result<(), SpawnFailure> {
-        if let Some(needed) = &spec.private_tmp {
-            let mount = private_tmp::make(&self.directory, &spec.key, needed)
+        if let Some(visible_paths) = &spec.private_tmp {
+            let mount = private_tmp::create_namespace(&self.directory, &spec.key, visible_paths)
                 .map_err(launch_failure("the task cannot get its own /tmp"))?;
             handles.namespaces = Some(Arc::new(Namespaces { user: None, mount, unmount: None }));
         }
@@ -115,7 +117,7 @@ impl Keeper {
         if let Some(plan) = spec.snapshot_mounts.take() {
             let user = spec.credentials.map(|user| (user, &spec.supplementary_groups[..]));
             let namespaces = plan
-                .carry_out(handles.namespaces.as_deref(), user)
+                .execute(handles.namespaces.as_deref(), user)
                 .and_then(Namespaces::with_deferred_unmount)
                 .map_err(launch_failure("the task's folder cannot be mounted"))?;
             handles.namespaces = Some(Arc::new(namespaces));
@@ -123,13 +125,13 @@ impl Keeper {
 
         // Use no control group for the keeper's own user: the process could leave the group, and
         // starts faster without it.
-        if let Some(groups) = &self.groups
+        if let Some(cgroups) = &self.cgroups
             && spec.credentials.is_some()
         {
-            handles.control_group = groups
-                .take(spec)
+            handles.control_group = cgroups
+                .acquire(spec)
                 .map_err(launch_failure("the task's control group cannot be set up"))?;
-            if spec.shares_cores && groups.support.has_controllers {
+            if spec.shares_cores && cgroups.support.has_controllers {
                 // Set no affinity: the kernel would keep it even when the control group gets more
                 // cores.
                 spec.cores.clear();
@@ -139,9 +141,9 @@ impl Keeper {
     }
 
     /// Undoes [`Keeper::confine`]. `is_empty`: no process of the attempt is left.
-    pub(super) fn release(&self, state: &State, key: &str, is_empty: bool) {
-        if let Some(groups) = &self.groups {
-            groups.give_back(key, is_empty);
+    pub(super) fn release(&self, state: &KeeperState, key: &str, is_empty: bool) {
+        if let Some(cgroups) = &self.cgroups {
+            cgroups.release(key, is_empty);
         }
         if state.table.entries.get(key).is_some_and(|entry| entry.has_private_tmp) {
             private_tmp::remove(&self.directory, key);
@@ -149,7 +151,7 @@ impl Keeper {
     }
 
     fn run_spawner(&self) {
-        priorities::run_behind();
+        priorities::lower_thread_priority();
         loop {
             let (spec, handles) = self.next_to_start();
             self.start_process(spec, handles);
@@ -159,13 +161,13 @@ impl Keeper {
     fn next_to_start(&self) -> (ProcessSpec, ProcessHandles) {
         let mut state = self.lock();
         loop {
-            if let Some((spec, handles)) = state.spawns.pop_front() {
-                state.spawners.taken_ms = sys::boottime_ms();
+            if let Some((spec, handles)) = state.spawn_queue.pop_front() {
+                state.spawners.last_taken_ms = sys::boottime_ms();
                 return (*spec, handles);
             }
 
             state.spawners.idle += 1;
-            self.spawner.wait(&mut state);
+            self.wake_spawner.wait(&mut state);
             state.spawners.idle -= 1;
         }
     }
@@ -175,44 +177,49 @@ impl Keeper {
         let from_ms = sys::boottime_ms();
         if let Err(failure) = self.confine(&mut spec, &mut handles) {
             drop(handles);
-            return self.note_failed_start(&mut self.lock(), &key, failure);
+            return self.record_failed_start(&mut self.lock(), &key, failure);
         }
 
         let spec = Arc::new(spec);
         let pid_slot = Arc::new(AtomicU32::new(0));
-        let shares_memory = spec.setup.is_some() && shared_memory::is_safe_for(&spec);
+        let shares_memory = spec.setup.is_some() && vfork_choice::is_safe_for(&spec);
         let start = PendingStart {
             key,
             from_ms,
             pid_slot: Arc::clone(&pid_slot),
-            guest_template: GuestTemplate::of(&spec, &handles).map(Arc::new),
+            guest_template: GuestTemplate::for_process(&spec, &handles).map(Arc::new),
             overlays: handles.namespaces.clone().filter(|namespaces| namespaces.unmount.is_some()),
         };
 
         let mut state = self.lock();
-        state.spawners.starts.push(start);
+        state.spawners.pending_starts.push(start);
         if shares_memory && state.spawners.count - state.spawners.idle < BUSY_MAX {
             handles.pid_slot = Some(Arc::clone(&pid_slot));
-            self.setup_watcher.notify_one();
+            self.wake_setup_watcher.notify_one();
         }
         drop(state);
 
-        let started = spawn::spawn(&spec, &handles, &self.marker(&spec.key), &self.null);
+        let started = spawn::spawn(&spec, &handles, &self.marker(&spec.key), &self.dev_null);
         drop(handles);
-        if let Ok(process) = started {
-            priorities::run_session_behind(process);
+        if let Ok(pid) = started {
+            priorities::lower_session_priority(pid);
         }
 
         let mut state = self.lock();
-        let starts = &mut state.spawners.starts;
-        if let Some(place) = starts.iter().position(|start| Arc::ptr_eq(&start.pid_slot, &pid_slot))
+        let starts = &mut state.spawners.pending_starts;
+        if let Some(index) = starts.iter().position(|start| Arc::ptr_eq(&start.pid_slot, &pid_slot))
         {
-            let start = starts.swap_remove(place);
+            let start = starts.swap_remove(index);
             self.register(&mut state, start, started);
         }
     }
 
-    fn register(&self, state: &mut State, start: PendingStart, started: Result<u32, SpawnFailure>) {
+    fn register(
+        &self,
+        state: &mut KeeperState,
+        start: PendingStart,
+        started: Result<u32, SpawnFailure>,
+    ) {
         let PendingStart { key, from_ms, guest_template, overlays, .. } = start;
         if let Some(entry) = state.table.entries.get_mut(&key) {
             entry.guest_template = guest_template;
@@ -220,39 +227,46 @@ impl Keeper {
         }
 
         match started {
-            Ok(process) => {
-                self.note_start(state, &key, Main { process, from_ms, to_ms: sys::boottime_ms() })
-            }
-            Err(failure) => self.note_failed_start(state, &key, failure),
+            Ok(pid) => self.record_start(
+                state,
+                &key,
+                MainProcessId { pid, from_ms, to_ms: sys::boottime_ms() },
+            ),
+            Err(failure) => self.record_failed_start(state, &key, failure),
         }
     }
 
-    fn note_start(&self, state: &mut State, key: &str, main: Main) {
-        self.reaper.notify_one();
-        if let Some(orphans) = state.table.spawned(key, main.process, main.to_ms) {
-            return self.main_ended(state, key, orphans, main.to_ms);
+    fn record_start(&self, state: &mut KeeperState, key: &str, main: MainProcessId) {
+        self.wake_reaper.notify_one();
+        if let Some(has_orphans) = state.table.record_spawn(key, main.pid, main.to_ms) {
+            return self.on_main_exit(state, key, has_orphans, main.to_ms);
         }
-        state.mains.add(main);
+        state.pid_records.add(main);
 
         // Requests for the attempt may have arrived while its process was starting.
         let Some(entry) = state.table.entries.get(key) else { return };
         if entry.shared_cores.as_ref().is_some_and(|cores| *cores != state.shared_cores) {
-            self.mover.notify_one();
+            self.wake_core_mover.notify_one();
         }
         if entry.ending.is_some() {
-            self.warden.notify_one();
+            self.wake_warden.notify_one();
         }
     }
 
-    fn note_failed_start(&self, state: &mut State, key: &str, (error, message): SpawnFailure) {
+    fn record_failed_start(
+        &self,
+        state: &mut KeeperState,
+        key: &str,
+        (error, message): SpawnFailure,
+    ) {
         if state.table.clean_up_failed(key) {
-            say(&format!("`{key}` could not be cleaned up after: {message}"));
+            log_line(&format!("`{key}` could not be cleaned up after: {message}"));
             return self.finish(state, key, 0, sys::boottime_ms());
         }
 
         self.release(state, key, true);
         state.terminals.remove(key);
-        state.table.not_spawned(key, error, message);
-        self.writer.notify_all();
+        state.table.record_spawn_failure(key, error, message);
+        self.wake_writer.notify_all();
     }
 }

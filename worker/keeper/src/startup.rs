@@ -1,15 +1,15 @@
 //! Starts a keeper: takes over its directory from any earlier keeper, opens its sockets and starts
 //! its threads.
 
-use super::groups::Groups;
+use super::cgroups::Cgroups;
 use super::journal::Journal;
-use super::mains::{self, Mains};
+use super::pid_records::{self, PidRecords};
 use super::sockets::listen;
-use super::table::Table;
-use super::wire::Exit;
+use super::table::AttemptTable;
+use super::wire::AttemptExit;
 use super::{
-    BOOT_VARIABLE, Keeper, SOCKET, State, cores, guests, measure, meter, priorities, private_tmp,
-    shutdown, spawners, sys, terminals, tree, warden,
+    BOOT_VARIABLE, Keeper, KeeperState, SOCKET, cores, deadlines, exec_in_task, measure,
+    memory_watch, priorities, private_tmp, process_tree, shutdown, spawners, sys, terminals,
 };
 use parking_lot::{Condvar, Mutex};
 use rustix::fs::{FlockOperation, flock};
@@ -51,11 +51,11 @@ pub fn run(directory: &Path) -> Result<(), Error> {
     let lock = lock_directory(directory)?;
     set_up_own_process()?;
 
-    let keeper = Arc::new(open(directory)?);
+    let keeper = Arc::new(open_keeper(directory)?);
     start_threads(&keeper)?;
     keeper.run_reaper();
 
-    keeper.close_groups();
+    keeper.close_cgroups();
     let _ = std::fs::remove_file(directory.join(SOCKET));
     drop(lock);
     Ok(())
@@ -83,9 +83,9 @@ fn lock_directory(directory: &Path) -> Result<File, Error> {
 }
 
 fn set_up_own_process() -> Result<(), Error> {
-    sys::keep_files();
+    sys::set_close_on_exec();
     sys::block_termination().map_err(context("block signals"))?;
-    priorities::give_memory_back_first();
+    priorities::raise_oom_score();
 
     // Start a new session to detach from the terminal of `lote up`. Ignore the error if the keeper
     // already leads a session.
@@ -95,41 +95,42 @@ fn set_up_own_process() -> Result<(), Error> {
 }
 
 /// Kills the processes that an earlier keeper has left, and reads its exits.
-fn recover_state(directory: &Path, id: &str) -> Result<State, Error> {
-    let written = directory.join("mains");
-    tree::kill_left(&format!("{id}/"), &mains::read(&written));
-    let mains = Mains::create(&written).map_err(context("write down main processes"))?;
+fn recover_state(directory: &Path, id: &str) -> Result<KeeperState, Error> {
+    let pid_records_path = directory.join("mains");
+    process_tree::kill_leftovers(&format!("{id}/"), &pid_records::read(&pid_records_path));
+    let pid_records =
+        PidRecords::create(&pid_records_path).map_err(context("write down main processes"))?;
 
-    let (records, exits) = Journal::<Exit>::open(&directory.join("exits"))
+    let (exit_journal, exits) = Journal::<AttemptExit>::open(&directory.join("exits"))
         .map_err(context("open the exit records"))?;
-    let mut table = Table::default();
+    let mut table = AttemptTable::default();
     table.lease_ms = LEASE_DEFAULT_MS;
-    table.alone_since_ms = sys::boottime_ms();
-    let earlier = exits.len().saturating_sub(EARLIER_EXITS_MAX);
-    for exit in exits.into_iter().skip(earlier) {
+    table.disconnected_since_ms = sys::boottime_ms();
+    let skipped = exits.len().saturating_sub(EARLIER_EXITS_MAX);
+    for exit in exits.into_iter().skip(skipped) {
         table.exited.insert(exit.key.clone(), (exit, Vec::new()));
     }
 
-    Ok(State {
+    Ok(KeeperState {
         table,
-        records,
+        exit_journal,
         compacted_bytes: 0,
         unrecorded: BTreeSet::new(),
-        mains,
-        spawns: VecDeque::new(),
-        spawners: spawners::Spawners::default(),
+        pid_records,
+        spawn_queue: VecDeque::new(),
+        spawners: spawners::SpawnerPool::default(),
         terminals: BTreeMap::new(),
         stream: None,
-        finished: false,
+        is_finished: false,
         shared_cores: Vec::new(),
     })
 }
 
-fn open(directory: &Path) -> Result<Keeper, Error> {
-    let id = identity(directory).map_err(context("read the keeper's id"))?;
+fn open_keeper(directory: &Path) -> Result<Keeper, Error> {
+    let id = read_or_create_id(directory).map_err(context("read the keeper's id"))?;
     let state = recover_state(directory, &id)?;
-    let groups = Groups::open(&id, &directory.join("groups"));
-    private_tmp::clear(directory);
+    let cgroups = Cgroups::open(&id, &directory.join("groups"));
+    private_tmp::remove_leftovers(directory);
 
     Ok(Keeper {
         directory: directory.to_owned(),
@@ -138,48 +139,48 @@ fn open(directory: &Path) -> Result<Keeper, Error> {
             .and_then(|boot| boot.parse().ok())
             .unwrap_or_else(rand::random),
         id,
-        null: OpenOptions::new()
+        dev_null: OpenOptions::new()
             .read(true)
             .write(true)
             .open("/dev/null")
             .map_err(context("open /dev/null"))?,
-        groups,
+        cgroups,
         state: Mutex::new(state),
-        setup_watcher: Condvar::new(),
-        spawner: Condvar::new(),
-        writer: Condvar::new(),
-        warden: Condvar::new(),
-        reaper: Condvar::new(),
-        meter: Condvar::new(),
-        mover: Condvar::new(),
+        wake_setup_watcher: Condvar::new(),
+        wake_spawner: Condvar::new(),
+        wake_writer: Condvar::new(),
+        wake_warden: Condvar::new(),
+        wake_reaper: Condvar::new(),
+        wake_memory_watch: Condvar::new(),
+        wake_core_mover: Condvar::new(),
     })
 }
 
 fn start_threads(keeper: &Arc<Keeper>) -> Result<(), Error> {
     let listen = |name| listen(&keeper.directory, name).map_err(context("listen on the socket"));
-    let of_workers = listen(SOCKET)?;
-    let of_terminals = listen(terminals::SOCKET)?;
-    let of_measures = Arc::new(listen(measure::SOCKET)?);
-    let of_guests = listen(guests::SOCKET)?;
+    let worker_listener = listen(SOCKET)?;
+    let terminal_listener = listen(terminals::SOCKET)?;
+    let measure_listener = Arc::new(listen(measure::SOCKET)?);
+    let guest_listener = listen(exec_in_task::SOCKET)?;
 
     let spawners = thread::available_parallelism().map_or(1, usize::from).min(4);
     keeper.add_spawners(&mut keeper.lock(), spawners).map_err(context("start a thread"))?;
     start_thread(keeper, "setups", spawners::watch_setups)?;
-    start_thread(keeper, "warden", warden::run)?;
-    start_thread(keeper, "meter", meter::run)?;
-    start_thread(keeper, "mover", cores::run_mover)?;
+    start_thread(keeper, "warden", deadlines::run)?;
+    start_thread(keeper, "meter", memory_watch::run)?;
+    start_thread(keeper, "mover", cores::run_core_mover)?;
     start_thread(keeper, "signals", shutdown::watch_signals)?;
 
     start_thread(keeper, "accept", move |keeper| {
-        for stream in of_workers.incoming().flatten() {
-            keeper.connect(stream);
+        for stream in worker_listener.incoming().flatten() {
+            keeper.serve_connection(stream);
         }
     })?;
-    start_thread(keeper, "terminals", move |keeper| terminals::serve(keeper, &of_terminals))?;
-    for listener in std::iter::repeat_n(of_measures, measure::THREADS) {
+    start_thread(keeper, "terminals", move |keeper| terminals::serve(keeper, &terminal_listener))?;
+    for listener in std::iter::repeat_n(measure_listener, measure::THREADS) {
         start_thread(keeper, "measure", move |keeper| measure::serve(keeper, &listener))?;
     }
-    start_thread(keeper, "guests", move |keeper| guests::serve(keeper, &of_guests))
+    start_thread(keeper, "guests", move |keeper| exec_in_task::serve(keeper, &guest_listener))
 }
 
 fn start_thread(
@@ -194,7 +195,7 @@ fn start_thread(
 
 /// Reads or creates the directory's id, which distinguishes this keeper's task processes from
 /// another keeper's.
-fn identity(directory: &Path) -> io::Result<String> {
+fn read_or_create_id(directory: &Path) -> io::Result<String> {
     let path = directory.join("id");
     match std::fs::read_to_string(&path) {
         Ok(id) if id.len() == 16 && id.bytes().all(|b| b.is_ascii_hexdigit()) => Ok(id),

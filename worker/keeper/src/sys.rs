@@ -13,10 +13,10 @@
 
 use super::mounts::Namespaces;
 use super::process::ProcessSpec;
+use super::process_tree;
 use super::setup::PreparedSetup;
-use super::tree;
-use super::users::Credentials;
-use super::wire::Usage;
+use super::users::UnixCredentials;
+use super::wire::ProcessUsage;
 use rustix::process::{getegid, geteuid};
 use std::ffi::{CStr, CString};
 use std::io::{self, Read};
@@ -43,7 +43,7 @@ pub struct ReapedChild {
     pub process: u32,
     /// The raw status from `wait`.
     pub status: i32,
-    pub usage: Usage,
+    pub usage: ProcessUsage,
     /// The peak memory of the child or its largest reaped descendant. 0 if below the keeper's own
     /// peak, which a child inherits.
     pub peak_mib: u32,
@@ -52,45 +52,45 @@ pub struct ReapedChild {
 /// Waits for a child of any thread to exit, and leaves it a zombie, which `/proc` still describes.
 /// `None`: a signal interrupted the wait. The error is `ECHILD` if there is no child.
 pub fn wait_for_exit() -> io::Result<Option<u32>> {
-    let mut found = MaybeUninit::<libc::siginfo_t>::zeroed();
-    // SAFETY: `found` is a valid output buffer, even when zeroed; `si_pid` is set if the call
+    let mut info = MaybeUninit::<libc::siginfo_t>::zeroed();
+    // SAFETY: `info` is a valid output buffer, even when zeroed; `si_pid` is set if the call
     // succeeded.
-    let process = unsafe {
-        match libc::waitid(libc::P_ALL, 0, found.as_mut_ptr(), libc::WEXITED | libc::WNOWAIT) {
-            0 => found.assume_init().si_pid(),
+    let pid = unsafe {
+        match libc::waitid(libc::P_ALL, 0, info.as_mut_ptr(), libc::WEXITED | libc::WNOWAIT) {
+            0 => info.assume_init().si_pid(),
             _ => match io::Error::last_os_error() {
                 error if error.kind() == io::ErrorKind::Interrupted => return Ok(None),
                 error => return Err(error),
             },
         }
     };
-    Ok(u32::try_from(process).ok())
+    Ok(u32::try_from(pid).ok())
 }
 
 /// Reaps a child that has exited; `None` if another thread has reaped it.
 pub fn reap(id: u32) -> Option<ReapedChild> {
     // The child's I/O counters disappear with the zombie.
-    let mut usage = transferred(id);
+    let mut usage = read_io_counters(id);
 
-    let process = id.cast_signed();
+    let pid = id.cast_signed();
     let mut status = 0;
-    let mut times = MaybeUninit::<libc::rusage>::zeroed();
+    let mut rusage = MaybeUninit::<libc::rusage>::zeroed();
     // SAFETY: both pointers are valid for writing; zeroes are a valid `rusage`.
-    let (taken, times) = unsafe {
-        let taken = libc::wait4(process, &raw mut status, 0, times.as_mut_ptr());
-        (taken, times.assume_init())
+    let (reaped, rusage) = unsafe {
+        let reaped = libc::wait4(pid, &raw mut status, 0, rusage.as_mut_ptr());
+        (reaped, rusage.assume_init())
     };
-    if taken != process {
+    if reaped != pid {
         return None;
     }
 
-    let ms = |time: libc::timeval| {
+    let to_ms = |time: libc::timeval| {
         time.tv_sec.unsigned_abs() * 1000 + time.tv_usec.unsigned_abs() / 1000
     };
-    usage.user_ms = ms(times.ru_utime);
-    usage.kernel_ms = ms(times.ru_stime);
+    usage.user_ms = to_ms(rusage.ru_utime);
+    usage.kernel_ms = to_ms(rusage.ru_stime);
 
-    let peak_kib = Some(times.ru_maxrss)
+    let peak_kib = Some(rusage.ru_maxrss)
         .filter(|peak| *peak > KNOWN_PEAK_KIB.load(Ordering::Relaxed) && *peak > own_peak_kib())
         .unwrap_or(0);
     let peak_mib = u32::try_from(peak_kib.unsigned_abs().div_ceil(1024)).unwrap_or(u32::MAX);
@@ -98,13 +98,13 @@ pub fn reap(id: u32) -> Option<ReapedChild> {
 }
 
 impl ReapedChild {
-    /// Returns the JSON properties for [`Event::Result`](super::wire::Event::Result). Add new
+    /// Returns the JSON properties for [`Event::Result`](super::wire::KeeperEvent::Result). Add new
     /// measurements here: the cluster stores them, and `lote inspect task` shows them by name.
-    pub fn members(&self) -> String {
+    pub fn result_properties(&self) -> String {
         let signal = libc::WIFSIGNALED(self.status).then(|| libc::WTERMSIG(self.status));
-        let members =
-            signal.map(|signal| serde_json::json!({ lote_types::model::ENDING_SIGNAL: signal }));
-        members.map(|members| members.to_string()).unwrap_or_default()
+        let properties = signal
+            .map(|signal| serde_json::json!({ lote_types::model::ENDING_SIGNAL_PROPERTY: signal }));
+        properties.map(|properties| properties.to_string()).unwrap_or_default()
     }
 }
 
@@ -123,11 +123,11 @@ fn own_peak_kib() -> i64 {
 
 /// The I/O counters of a process and its reaped descendants; zero if the kernel does not report
 /// them.
-fn transferred(process: u32) -> Usage {
-    let text = tree::read_closed(process, "io").unwrap_or_default();
+fn read_io_counters(pid: u32) -> ProcessUsage {
+    let text = process_tree::read_private_file(pid, "io").unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
 
-    let mut usage = Usage::default();
+    let mut usage = ProcessUsage::default();
     for (name, value) in text.lines().filter_map(|line| line.split_once(": ")) {
         let value = value.parse().unwrap_or(0);
         match name {
@@ -154,13 +154,13 @@ pub fn read_as(user: u32, group: u32, path: &str) -> io::Result<Vec<u8>> {
     };
 
     become_reader(user, group);
-    let read = std::fs::read(path);
+    let contents = std::fs::read(path);
     become_reader(geteuid().as_raw(), getegid().as_raw());
-    read
+    contents
 }
 
 /// Registers a non-blocking descriptor with tokio for readiness events.
-pub fn watch(descriptor: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
+pub fn register_async(descriptor: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
     // SAFETY: an `OwnedFd` stays open and refers to the same file for as long as it is owned.
     Ok(unsafe { AsyncFd::register(descriptor) }?)
 }
@@ -187,22 +187,22 @@ pub struct ExecCall<'a> {
     pub control_group: Option<BorrowedFd<'a>>,
 }
 
-fn check(code: libc::c_int) -> io::Result<()> {
+fn check_errno(code: libc::c_int) -> io::Result<()> {
     if code == 0 { Ok(()) } else { Err(io::Error::from_raw_os_error(code)) }
 }
 
-struct Actions(libc::posix_spawn_file_actions_t);
+struct SpawnFileActions(libc::posix_spawn_file_actions_t);
 
-impl Drop for Actions {
+impl Drop for SpawnFileActions {
     fn drop(&mut self) {
         // SAFETY: initialised in `spawn`, destroyed once.
         unsafe { libc::posix_spawn_file_actions_destroy(&raw mut self.0) };
     }
 }
 
-struct Attributes(libc::posix_spawnattr_t);
+struct SpawnAttributes(libc::posix_spawnattr_t);
 
-impl Drop for Attributes {
+impl Drop for SpawnAttributes {
     fn drop(&mut self) {
         // SAFETY: initialised in `spawn`, destroyed once.
         unsafe { libc::posix_spawnattr_destroy(&raw mut self.0) };
@@ -216,7 +216,7 @@ fn pointers(strings: &[CString]) -> Vec<*mut libc::c_char> {
 
 /// Marks the open descriptors close-on-exec, because the keeper's parent may have leaked some.
 /// Needs Linux 5.11.
-pub fn keep_files() {
+pub fn set_close_on_exec() {
     const CLOSE_ON_EXEC: libc::c_uint = 4;
     let first: libc::c_uint = 3;
     let last: libc::c_uint = libc::c_uint::MAX;
@@ -225,7 +225,8 @@ pub fn keep_files() {
 }
 
 /// Starts a process as leader of a new session, with default signal handling, and returns its id.
-/// All other file descriptors of ours are close-on-exec ([`keep_files`], and Rust's default).
+/// All other file descriptors of ours are close-on-exec ([`set_close_on_exec`], and Rust's
+/// default).
 pub fn spawn(call: &ExecCall<'_>) -> io::Result<u32> {
     let fits_posix_spawn = call.spec.credentials.is_none()
         && call.spec.terminal.is_none()
@@ -233,32 +234,32 @@ pub fn spawn(call: &ExecCall<'_>) -> io::Result<u32> {
         && call.namespaces.is_none()
         && call.control_group.is_none();
 
-    match directory_adder() {
-        Some(add_directory) if fits_posix_spawn => by_posix_spawn(call, add_directory),
+    match find_addchdir() {
+        Some(add_chdir) if fits_posix_spawn => by_posix_spawn(call, add_chdir),
         _ => without_posix_spawn(call),
     }
 }
 
-type AddDirectory =
+type AddChdirFn =
     unsafe extern "C" fn(*mut libc::posix_spawn_file_actions_t, *const libc::c_char) -> libc::c_int;
 
 /// Looks up the `posix_spawn` action that changes directory. glibc has it since 2.29, but the
 /// packages also run on 2.28.
-fn directory_adder() -> Option<AddDirectory> {
-    static FOUND: OnceLock<Option<AddDirectory>> = OnceLock::new();
+fn find_addchdir() -> Option<AddChdirFn> {
+    static FOUND: OnceLock<Option<AddChdirFn>> = OnceLock::new();
     *FOUND.get_or_init(|| {
         // SAFETY: the name is a C string, and the function of this name has this type wherever it
         // exists.
         unsafe {
-            let found =
+            let symbol =
                 libc::dlsym(libc::RTLD_DEFAULT, c"posix_spawn_file_actions_addchdir_np".as_ptr());
-            (!found.is_null())
-                .then(|| std::mem::transmute::<*mut libc::c_void, AddDirectory>(found))
+            (!symbol.is_null())
+                .then(|| std::mem::transmute::<*mut libc::c_void, AddChdirFn>(symbol))
         }
     })
 }
 
-fn by_posix_spawn(call: &ExecCall<'_>, add_directory: AddDirectory) -> io::Result<u32> {
+fn by_posix_spawn(call: &ExecCall<'_>, add_chdir: AddChdirFn) -> io::Result<u32> {
     let arguments = pointers(call.arguments);
     let environment = pointers(call.environment);
     let mut pid: libc::pid_t = 0;
@@ -268,29 +269,29 @@ fn by_posix_spawn(call: &ExecCall<'_>, add_directory: AddDirectory) -> io::Resul
     // keeps; the vectors end in null as the C interface asks.
     unsafe {
         let mut attributes = MaybeUninit::uninit();
-        check(libc::posix_spawnattr_init(attributes.as_mut_ptr()))?;
-        let mut attributes = Attributes(attributes.assume_init());
+        check_errno(libc::posix_spawnattr_init(attributes.as_mut_ptr()))?;
+        let mut attributes = SpawnAttributes(attributes.assume_init());
         let mut actions = MaybeUninit::uninit();
-        check(libc::posix_spawn_file_actions_init(actions.as_mut_ptr()))?;
-        let mut actions = Actions(actions.assume_init());
+        check_errno(libc::posix_spawn_file_actions_init(actions.as_mut_ptr()))?;
+        let mut actions = SpawnFileActions(actions.assume_init());
 
         let mut signals = MaybeUninit::uninit();
         libc::sigemptyset(signals.as_mut_ptr());
-        check(libc::posix_spawnattr_setsigmask(&raw mut attributes.0, signals.as_ptr()))?;
+        check_errno(libc::posix_spawnattr_setsigmask(&raw mut attributes.0, signals.as_ptr()))?;
         libc::sigfillset(signals.as_mut_ptr());
-        check(libc::posix_spawnattr_setsigdefault(&raw mut attributes.0, signals.as_ptr()))?;
+        check_errno(libc::posix_spawnattr_setsigdefault(&raw mut attributes.0, signals.as_ptr()))?;
         let flags = libc::POSIX_SPAWN_SETSIGMASK as libc::c_short
             | libc::POSIX_SPAWN_SETSIGDEF as libc::c_short
             | libc::POSIX_SPAWN_SETSID as libc::c_short;
-        check(libc::posix_spawnattr_setflags(&raw mut attributes.0, flags))?;
+        check_errno(libc::posix_spawnattr_setflags(&raw mut attributes.0, flags))?;
 
         for (from, to) in [(call.stdin, 0), (call.stdout, 1), (call.stderr, 2)] {
             let from = from.as_raw_fd();
-            check(libc::posix_spawn_file_actions_adddup2(&raw mut actions.0, from, to))?;
+            check_errno(libc::posix_spawn_file_actions_adddup2(&raw mut actions.0, from, to))?;
         }
-        check(add_directory(&raw mut actions.0, call.directory.as_ptr()))?;
+        check_errno(add_chdir(&raw mut actions.0, call.directory.as_ptr()))?;
 
-        check(libc::posix_spawn(
+        check_errno(libc::posix_spawn(
             &raw mut pid,
             call.program.as_ptr(),
             &raw const actions.0,
@@ -312,21 +313,21 @@ const CLONE_INTO_CGROUP: u64 = 0x2_0000_0000;
 struct CloneArguments {
     flags: u64,
     /// `pidfd`, `child_tid` and `parent_tid`.
-    places: [u64; 3],
+    unused_pointers: [u64; 3],
     exit_signal: u64,
     stack: u64,
     stack_size: u64,
     /// `tls`, `set_tid` and `set_tid_size`.
-    nothing: [u64; 3],
-    group: u64,
+    unused_tls_and_tid: [u64; 3],
+    cgroup: u64,
 }
 
 impl CloneArguments {
-    fn new(group: Option<BorrowedFd<'_>>) -> CloneArguments {
+    fn new(cgroup: Option<BorrowedFd<'_>>) -> CloneArguments {
         CloneArguments {
-            flags: if group.is_some() { CLONE_INTO_CGROUP } else { 0 },
+            flags: if cgroup.is_some() { CLONE_INTO_CGROUP } else { 0 },
             exit_signal: libc::SIGCHLD.unsigned_abs().into(),
-            group: group.map_or(0, |group| group.as_raw_fd().unsigned_abs().into()),
+            cgroup: cgroup.map_or(0, |cgroup| cgroup.as_raw_fd().unsigned_abs().into()),
             ..CloneArguments::default()
         }
     }
@@ -374,12 +375,12 @@ fn without_posix_spawn(call: &ExecCall<'_>) -> io::Result<u32> {
         failure: 0,
     };
 
-    let group = call.control_group;
+    let cgroup = call.control_group;
     if call.setup.is_some() && call.pid_slot.is_none() {
-        return by_fork(&context, group);
+        return by_fork(&context, cgroup);
     }
-    match by_vfork(&mut context, group) {
-        None => by_fork(&context, group),
+    match by_vfork(&mut context, cgroup) {
+        None => by_fork(&context, cgroup),
         Some(_) if context.failure != 0 => Err(io::Error::from_raw_os_error(context.failure)),
         Some(child) => u32::try_from(child).map_err(io::Error::other),
     }
@@ -390,7 +391,7 @@ fn without_posix_spawn(call: &ExecCall<'_>) -> io::Result<u32> {
 /// process changes its user, the kernel closes that memory to all but root, so the user's other
 /// processes cannot read it. `None`: the kernel or a security policy refuses the call.
 #[cfg(target_arch = "x86_64")]
-fn by_vfork(context: &mut ChildContext<'_>, group: Option<BorrowedFd<'_>>) -> Option<libc::pid_t> {
+fn by_vfork(context: &mut ChildContext<'_>, cgroup: Option<BorrowedFd<'_>>) -> Option<libc::pid_t> {
     /// The size of the child's stack, in units of 16 bytes (the stack's alignment).
     const STACK: usize = 4_096;
 
@@ -405,13 +406,13 @@ fn by_vfork(context: &mut ChildContext<'_>, group: Option<BorrowedFd<'_>>) -> Op
     }
 
     let mut stack: Vec<MaybeUninit<u128>> = Vec::with_capacity(STACK);
-    let mut arguments = CloneArguments::new(group);
+    let mut arguments = CloneArguments::new(cgroup);
     arguments.flags |=
         CLONE_CLEAR_SIGHAND | (libc::CLONE_VM | libc::CLONE_VFORK).unsigned_abs() as u64;
     arguments.stack = stack.as_mut_ptr() as u64;
     arguments.stack_size = (STACK * size_of::<u128>()) as u64;
-    let mut all = MaybeUninit::uninit();
-    let mut before = MaybeUninit::uninit();
+    let mut all_signals = MaybeUninit::uninit();
+    let mut previous_mask = MaybeUninit::uninit();
     let mut child = libc::SYS_clone3;
 
     // SAFETY: a valid structure of that size. The child calls `begin` on its own stack and never
@@ -419,8 +420,8 @@ fn by_vfork(context: &mut ChildContext<'_>, group: Option<BorrowedFd<'_>>) -> Op
     // so no handler of the keeper runs there. The child inherits registers 12 and 13. The parent's
     // call returns once the child no longer shares the keeper's memory.
     unsafe {
-        libc::sigfillset(all.as_mut_ptr());
-        libc::pthread_sigmask(libc::SIG_SETMASK, all.as_ptr(), before.as_mut_ptr());
+        libc::sigfillset(all_signals.as_mut_ptr());
+        libc::pthread_sigmask(libc::SIG_SETMASK, all_signals.as_ptr(), previous_mask.as_mut_ptr());
         std::arch::asm!(
             "syscall",
             "test rax, rax",
@@ -438,7 +439,7 @@ fn by_vfork(context: &mut ChildContext<'_>, group: Option<BorrowedFd<'_>>) -> Op
             lateout("rcx") _,
             lateout("r11") _,
         );
-        libc::pthread_sigmask(libc::SIG_SETMASK, before.as_ptr(), ptr::null_mut());
+        libc::pthread_sigmask(libc::SIG_SETMASK, previous_mask.as_ptr(), ptr::null_mut());
     }
     libc::pid_t::try_from(child).ok().filter(|child| *child > 0)
 }
@@ -448,12 +449,12 @@ fn by_vfork(_: &mut ChildContext<'_>, _: Option<BorrowedFd<'_>>) -> Option<libc:
     None
 }
 
-/// Forks into the control group `group`; -1 if the kernel or a security policy refuses the call.
+/// Forks into the control group `cgroup`; -1 if the kernel or a security policy refuses the call.
 ///
 /// # Safety
 /// As after `fork`, but glibc does not know of it: in the child only plain system calls are safe.
-unsafe fn fork_into(group: BorrowedFd<'_>) -> libc::pid_t {
-    let arguments = CloneArguments::new(Some(group));
+unsafe fn fork_into_cgroup(cgroup: BorrowedFd<'_>) -> libc::pid_t {
+    let arguments = CloneArguments::new(Some(cgroup));
     // SAFETY: the structure is valid and has that size; without a new stack the child continues on
     // its copy of the parent's stack.
     let child = unsafe {
@@ -464,21 +465,22 @@ unsafe fn fork_into(group: BorrowedFd<'_>) -> libc::pid_t {
 
 /// Moves the calling process into a control group, if it could not be forked into the group. Does
 /// not allocate.
-fn join(group: BorrowedFd<'_>) -> io::Result<()> {
+fn join_cgroup(cgroup: BorrowedFd<'_>) -> io::Result<()> {
     use rustix::fs::{Mode, OFlags, openat};
-    let members = openat(group, c"cgroup.procs", OFlags::WRONLY | OFlags::CLOEXEC, Mode::empty())?;
-    Ok(rustix::io::write(members, b"0").map(drop)?)
+    let procs_file =
+        openat(cgroup, c"cgroup.procs", OFlags::WRONLY | OFlags::CLOEXEC, Mode::empty())?;
+    Ok(rustix::io::write(procs_file, b"0").map(drop)?)
 }
 
 /// Starts the process by forking the keeper.
-fn by_fork(context: &ChildContext<'_>, group: Option<BorrowedFd<'_>>) -> io::Result<u32> {
+fn by_fork(context: &ChildContext<'_>, cgroup: Option<BorrowedFd<'_>>) -> io::Result<u32> {
     // A successful `exec` closes this pipe without writing to it.
-    let (mut failure, report) = io::pipe()?;
+    let (mut error_reader, error_writer) = io::pipe()?;
     // SAFETY: the child only makes calls that are safe after a fork of a process with threads, on
     // memory that was prepared before it, and never returns.
     let (child, to_join) = unsafe {
-        match group.map_or(-1, |group| fork_into(group)) {
-            -1 => (libc::fork(), group),
+        match cgroup.map_or(-1, |cgroup| fork_into_cgroup(cgroup)) {
+            -1 => (libc::fork(), cgroup),
             child => (child, None),
         }
     };
@@ -487,20 +489,20 @@ fn by_fork(context: &ChildContext<'_>, group: Option<BorrowedFd<'_>>) -> io::Res
         0 => {
             // SAFETY: as above.
             let error = to_join
-                .and_then(|group| join(group).err())
+                .and_then(|cgroup| join_cgroup(cgroup).err())
                 .unwrap_or_else(|| unsafe { exec_in_child(context) });
             let code = error.raw_os_error().unwrap_or(libc::EIO).to_ne_bytes();
             // SAFETY: the buffer is valid. The child must not return into the keeper's code.
             unsafe {
-                libc::write(report.as_raw_fd(), code.as_ptr().cast(), code.len());
+                libc::write(error_writer.as_raw_fd(), code.as_ptr().cast(), code.len());
                 libc::_exit(127)
             }
         }
         -1 => Err(io::Error::last_os_error()),
         child => {
-            drop(report);
+            drop(error_writer);
             let mut code = [0; 4];
-            match failure.read(&mut code)? {
+            match error_reader.read(&mut code)? {
                 0 => u32::try_from(child).map_err(io::Error::other),
                 // The reaper thread collects the failed child like any other.
                 _ => Err(io::Error::from_raw_os_error(i32::from_ne_bytes(code))),
@@ -517,10 +519,10 @@ fn by_fork(context: &ChildContext<'_>, group: Option<BorrowedFd<'_>>) -> io::Res
 unsafe fn set_no_new_privs() -> bool {
     // The kernel checks all bits of these arguments, so they must have the full width.
     let on: libc::c_ulong = 1;
-    let nothing: libc::c_ulong = 0;
+    let unused: libc::c_ulong = 0;
     let option = libc::c_long::from(libc::PR_SET_NO_NEW_PRIVS);
     // SAFETY: a plain system call on numbers.
-    unsafe { libc::syscall(libc::SYS_prctl, option, on, nothing, nothing, nothing) != -1 }
+    unsafe { libc::syscall(libc::SYS_prctl, option, on, unused, unused, unused) != -1 }
 }
 
 /// # Safety
@@ -528,7 +530,7 @@ unsafe fn set_no_new_privs() -> bool {
 unsafe fn exec_in_child(context: &ChildContext<'_>) -> io::Error {
     let ChildContext { call, groups, arguments, environment, .. } = context;
     let succeeded = |result: libc::c_int| result != -1;
-    let become_user = |Credentials { user, group, .. }| {
+    let become_user = |UnixCredentials { user, group, .. }| {
         // SAFETY: plain system calls on numbers and a list of them. glibc's wrappers would try to
         // change the parent's threads too, which the child lacks.
         unsafe {
@@ -545,9 +547,9 @@ unsafe fn exec_in_child(context: &ChildContext<'_>) -> io::Error {
         for signal in context.changed_signals {
             libc::signal(*signal, libc::SIG_DFL);
         }
-        let mut none = MaybeUninit::uninit();
-        libc::sigemptyset(none.as_mut_ptr());
-        libc::sigprocmask(libc::SIG_SETMASK, none.as_ptr(), ptr::null_mut());
+        let mut no_signals = MaybeUninit::uninit();
+        libc::sigemptyset(no_signals.as_mut_ptr());
+        libc::sigprocmask(libc::SIG_SETMASK, no_signals.as_ptr(), ptr::null_mut());
 
         let streams = [(call.stdin, 0), (call.stdout, 1), (call.stderr, 2)];
         let is_ready =
@@ -591,7 +593,9 @@ fn termination_signals() -> libc::sigset_t {
 pub fn block_termination() -> io::Result<()> {
     let signals = termination_signals();
     // SAFETY: the signal set is valid, and the pointer for the old set may be null.
-    check(unsafe { libc::pthread_sigmask(libc::SIG_BLOCK, &raw const signals, ptr::null_mut()) })
+    check_errno(unsafe {
+        libc::pthread_sigmask(libc::SIG_BLOCK, &raw const signals, ptr::null_mut())
+    })
 }
 
 /// Waits for one of the signals that [`block_termination`] blocked.
@@ -599,7 +603,7 @@ pub fn wait_for_termination() -> io::Result<i32> {
     let signals = termination_signals();
     let mut signal = 0;
     // SAFETY: the signal set is valid, and `signal` is writable.
-    check(unsafe { libc::sigwait(&raw const signals, &raw mut signal) })?;
+    check_errno(unsafe { libc::sigwait(&raw const signals, &raw mut signal) })?;
     Ok(signal)
 }
 

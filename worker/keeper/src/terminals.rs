@@ -22,7 +22,7 @@ use std::time::Duration;
 /// Name of the socket in the keeper's directory.
 pub const SOCKET: &str = "terminals.sock";
 /// The timeout for the request on a new connection.
-const REQUEST_WITHIN: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Both ends of a terminal.
 #[derive(Debug)]
@@ -58,12 +58,12 @@ pub fn resize(terminal: impl AsFd, rows: u16, columns: u16) -> io::Result<()> {
 pub(super) fn serve(keeper: &Keeper, listener: &UnixListener) {
     for stream in listener.incoming().flatten() {
         // Ignore errors: the worker is either gone or will ask again.
-        let _ = answer(keeper, stream);
+        let _ = send_terminal(keeper, stream);
     }
 }
 
-fn answer(keeper: &Keeper, mut stream: UnixStream) -> Result<(), wire::Error> {
-    stream.set_read_timeout(Some(REQUEST_WITHIN))?;
+fn send_terminal(keeper: &Keeper, mut stream: UnixStream) -> Result<(), wire::Error> {
+    stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
     let keys: Vec<String> = wire::read_frame(&mut stream)?.unwrap_or_default();
     let Some(key) = keys.first().filter(|key| key.len() <= KEY_LENGTH_MAX) else { return Ok(()) };
     let Some(terminal) = keeper.lock().terminals.get(key).cloned() else { return Ok(()) };
@@ -79,18 +79,18 @@ fn answer(keeper: &Keeper, mut stream: UnixStream) -> Result<(), wire::Error> {
 
 /// Gets an attempt's terminal from the keeper in `directory`. `None` if the keeper has no terminal
 /// for `key` yet. Blocking.
-pub fn find(directory: &Path, key: &str) -> io::Result<Option<OwnedFd>> {
-    let (path, _open) = socket_path(directory, SOCKET)?;
+pub fn request_terminal(directory: &Path, key: &str) -> io::Result<Option<OwnedFd>> {
+    let (path, _directory) = socket_path(directory, SOCKET)?;
     let mut stream = UnixStream::connect(path)?;
-    stream.set_read_timeout(Some(REQUEST_WITHIN))?;
+    stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
     wire::write_frame(&mut stream, &[key]).map_err(io::Error::other)?;
 
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     recvmsg(&stream, &mut [IoSliceMut::new(&mut [0])], &mut control, RecvFlags::CMSG_CLOEXEC)?;
-    let found = control.drain().find_map(|message| match message {
+    let terminal = control.drain().find_map(|message| match message {
         RecvAncillaryMessage::ScmRights(mut descriptors) => descriptors.next(),
         _ => None,
     });
-    Ok(found)
+    Ok(terminal)
 }

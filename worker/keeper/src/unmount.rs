@@ -9,9 +9,9 @@ use std::fs::File;
 use std::thread;
 use std::time::Duration;
 
-const COLLECT_FOR: Duration = Duration::from_secs(2);
+const BATCH_DELAY: Duration = Duration::from_secs(2);
 /// Each waiting namespace takes one of the keeper's descriptors.
-const GROUP_MAX: usize = 128;
+const BATCH_MAX: usize = 128;
 /// With more unmounts than this waiting for the disk, new attempts wait too.
 const CLOSING_MAX: usize = 2_048;
 const STACK_BYTES: usize = 64 * 1024;
@@ -38,11 +38,11 @@ impl Drop for DeferredUnmount {
         collected.extend(self.0.take());
 
         let pause = match collected.len() {
-            1 => COLLECT_FOR,
-            count if count.is_multiple_of(GROUP_MAX) => Duration::ZERO,
+            1 => BATCH_DELAY,
+            count if count.is_multiple_of(BATCH_MAX) => Duration::ZERO,
             _ => return,
         };
-        in_background(move || {
+        spawn_background(move || {
             thread::sleep(pause);
             close_collected();
         });
@@ -52,9 +52,9 @@ impl Drop for DeferredUnmount {
 /// `close` frees its descriptor before it waits for the disk, so one thread for each namespace
 /// keeps the descriptors few.
 fn close_collected() {
-    let group = std::mem::take(&mut *COLLECTED.lock());
-    for namespace in group {
-        in_background(move || {
+    let batch = std::mem::take(&mut *COLLECTED.lock());
+    for namespace in batch {
+        spawn_background(move || {
             *CLOSING.lock() += 1;
             drop(namespace);
             *CLOSING.lock() -= 1;
@@ -63,11 +63,11 @@ fn close_collected() {
     }
 }
 
-fn in_background(work: impl FnOnce() + Send + 'static) {
+fn spawn_background(work: impl FnOnce() + Send + 'static) {
     if let Err(error) =
         thread::Builder::new().name("unmount".into()).stack_size(STACK_BYTES).spawn(work)
     {
-        super::say(&format!(
+        super::log_line(&format!(
             "the mounts of an ended task stay longer, as no thread can be added: {error}"
         ));
     }

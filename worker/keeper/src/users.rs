@@ -8,7 +8,7 @@ use std::{io, iter};
 
 /// The user and groups that an attempt's processes run as.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Credentials {
+pub struct UnixCredentials {
     pub user: u32,
     pub group: u32,
     /// A supplementary group.
@@ -28,13 +28,13 @@ pub fn is_pool_id(id: u32) -> bool {
 
 /// Runs `work` with a user's file permissions. Only this thread changes its ids, and only for the
 /// call.
-pub fn acting_as<T>(credentials: Credentials, work: impl FnOnce() -> T) -> io::Result<T> {
-    acting_in(credentials, &[], work)
+pub fn acting_as<T>(credentials: UnixCredentials, work: impl FnOnce() -> T) -> io::Result<T> {
+    acting_with_groups(credentials, &[], work)
 }
 
 /// Like [`acting_as`], with supplementary groups.
-pub fn acting_in<T>(
-    credentials: Credentials,
+pub fn acting_with_groups<T>(
+    credentials: UnixCredentials,
     groups: &[u32],
     work: impl FnOnce() -> T,
 ) -> io::Result<T> {
@@ -49,7 +49,7 @@ struct RootGuard {
 }
 
 impl RootGuard {
-    fn become_user(credentials: Credentials, groups: &[u32]) -> io::Result<RootGuard> {
+    fn become_user(credentials: UnixCredentials, groups: &[u32]) -> io::Result<RootGuard> {
         let guard = RootGuard { group: getegid(), groups: getgroups()? };
         let groups = iter::once(&credentials.also).chain(groups);
         set_thread_groups(&groups.copied().map(Gid::from_raw).collect::<Vec<_>>())?;

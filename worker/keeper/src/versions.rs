@@ -12,11 +12,11 @@
 //! | 7732dae | `Start`, at level 1 | setup, mounts, shared cores, guests |
 
 mod convert;
-pub mod forms;
 pub(crate) mod greeting;
+pub mod released_requests;
 
 use crate::process::LEVEL;
-use crate::wire::{self, Event, GroupSupport, REQUEST_VERSION, Request};
+use crate::wire::{self, CgroupSupport, KeeperEvent, KeeperRequest, REQUEST_VERSION};
 use lote_types::protocol::codec;
 use std::io::{self, Read};
 
@@ -32,7 +32,7 @@ pub struct KeeperFeatures {
     pub terminals: bool,
     /// The keeper's [`LEVEL`]; 0 before release 7732dae.
     level: u32,
-    pub groups: GroupSupport,
+    pub groups: CgroupSupport,
 }
 
 impl KeeperFeatures {
@@ -51,20 +51,20 @@ impl KeeperFeatures {
     }
 
     /// Notes the feature that an event announces, if any.
-    pub(crate) fn learn(&mut self, event: &Event) {
+    pub(crate) fn record_feature(&mut self, event: &KeeperEvent) {
         match *event {
-            Event::KnowsMore => self.credentials = true,
-            Event::KnowsTerms => self.limits = true,
-            Event::KnowsBounds => self.no_new_privs = true,
-            Event::KnowsTerminals => self.terminals = true,
-            Event::KnowsStart(level) => self.level = level,
-            Event::KnowsGroups(groups) => self.groups = groups,
+            KeeperEvent::KnowsMore => self.credentials = true,
+            KeeperEvent::KnowsTerms => self.limits = true,
+            KeeperEvent::KnowsBounds => self.no_new_privs = true,
+            KeeperEvent::KnowsTerminals => self.terminals = true,
+            KeeperEvent::KnowsStart(level) => self.level = level,
+            KeeperEvent::KnowsGroups(groups) => self.groups = groups,
             _ => {}
         }
     }
 
     /// Encodes requests in the form that this keeper reads, in as many frames as their size needs.
-    pub(crate) fn encode(self, batch: &[Request]) -> Result<Vec<u8>, wire::Error> {
+    pub(crate) fn encode(self, batch: &[KeeperRequest]) -> Result<Vec<u8>, wire::Error> {
         match self.encode_frame(batch) {
             Err(wire::Error::TooLarge(_) | wire::Error::Codec(codec::Error::TooLarge { .. }))
                 if batch.len() > 1 =>
@@ -76,7 +76,7 @@ impl KeeperFeatures {
         }
     }
 
-    fn encode_frame(self, batch: &[Request]) -> Result<Vec<u8>, wire::Error> {
+    fn encode_frame(self, batch: &[KeeperRequest]) -> Result<Vec<u8>, wire::Error> {
         if self.level >= PROCESS_SPEC_LEVEL {
             return wire::encode_as(REQUEST_VERSION, batch);
         }
@@ -87,9 +87,11 @@ impl KeeperFeatures {
 }
 
 /// Reads one frame from a worker of any build; `None` at the end of the stream. Blocking.
-pub(crate) fn read_requests(stream: &mut impl Read) -> Result<Option<Vec<Request>>, wire::Error> {
+pub(crate) fn read_requests(
+    stream: &mut impl Read,
+) -> Result<Option<Vec<KeeperRequest>>, wire::Error> {
     let Some(body) = wire::read_body(stream)? else { return Ok(None) };
-    if codec::version_of(&body) == Some(REQUEST_VERSION) {
+    if codec::schema_version(&body) == Some(REQUEST_VERSION) {
         return wire::decode_as(REQUEST_VERSION, &body).map(Some);
     }
 

@@ -16,11 +16,12 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::io::{self, Read, Write};
 
-pub use super::users::Credentials;
+pub use super::users::UnixCredentials;
 
-/// The version of all frames but those with a [`Request`].
+/// The version of all frames but those with a [`KeeperRequest`].
 pub const VERSION: u8 = 1;
-/// The version of frames with a [`Request`]. The requests of version 1 are in [`super::versions`].
+/// The version of frames with a [`KeeperRequest`]. The requests of version 1 are in
+/// [`super::versions`].
 pub const REQUEST_VERSION: u8 = 2;
 
 /// The maximum size of a frame, far more than one spawn request with its context needs.
@@ -32,7 +33,7 @@ pub const KEY_LENGTH_MAX: usize = 120;
 pub const LEASE_OVER: &str = "the lease has run out";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Request {
+pub enum KeeperRequest {
     /// The first request on a connection. The new connection replaces any older connection.
     Hello,
     /// Start the main process of an attempt.
@@ -42,7 +43,7 @@ pub enum Request {
     Signal { key: String, signal: i32 },
     /// End an attempt's processes: SIGTERM, `grace_ms`, SIGKILL until none is left.
     End { key: String, grace_ms: u64 },
-    /// List all tracked attempts; answered by [`Event::Listing`].
+    /// List all tracked attempts; answered by [`KeeperEvent::Listing`].
     List,
     /// Every attempt is killed when `CLOCK_BOOTTIME` reaches `at_ms`; a later request replaces an
     /// earlier one. `lease_ms` is also how long the keeper outlives its last connection while
@@ -54,29 +55,29 @@ pub enum Request {
     /// End all attempts with this grace period, then exit.
     Shutdown { grace_ms: u64 },
     /// Sets the cores for attempts without reserved cores; empty = all. Only for keepers that have
-    /// said [`Event::KnowsStart`].
+    /// said [`KeeperEvent::KnowsStart`].
     ShareCores(Vec<u32>),
 }
 
 /// A feature probe: a worker acknowledges this key after its `Hello` request to ask for
-/// [`Event::KnowsMore`]. Older keepers ignore it.
-pub const MORE: &str = "more";
-/// The feature probe for [`Event::KnowsTerms`].
-pub const TERMS: &str = "terms";
-/// The feature probe for [`Event::KnowsBounds`].
-pub const BOUNDS: &str = "bounds";
-/// The feature probe for [`Event::KnowsTerminals`].
-pub const TERMINALS: &str = "terminals";
-/// The feature probe for [`Event::KnowsStart`].
-pub const START: &str = "start";
+/// [`KeeperEvent::KnowsMore`]. Older keepers ignore it.
+pub const CREDENTIALS_PROBE: &str = "more";
+/// The feature probe for [`KeeperEvent::KnowsTerms`].
+pub const LIMITS_PROBE: &str = "terms";
+/// The feature probe for [`KeeperEvent::KnowsBounds`].
+pub const NO_NEW_PRIVS_PROBE: &str = "bounds";
+/// The feature probe for [`KeeperEvent::KnowsTerminals`].
+pub const TERMINALS_PROBE: &str = "terminals";
+/// The feature probe for [`KeeperEvent::KnowsStart`].
+pub const START_PROBE: &str = "start";
 
 /// Why an attempt ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Cause {
+pub enum ExitCause {
     /// The attempt's main process exited on its own.
     Itself,
-    /// The attempt was ended by [`Request::End`], [`Request::Shutdown`] or the shutdown of the
-    /// machine.
+    /// The attempt was ended by [`KeeperRequest::End`], [`KeeperRequest::Shutdown`] or the shutdown
+    /// of the machine.
     Asked,
     /// The deadline of the host's lease passed.
     Deadline,
@@ -86,11 +87,11 @@ pub enum Cause {
 
 /// How an attempt's processes ended. No process of the attempt is left, but for `survivors`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Exit {
+pub struct AttemptExit {
     pub key: String,
     /// The main process's exit code; 128 + n for death by signal n.
     pub exit_code: i32,
-    pub cause: Cause,
+    pub cause: ExitCause,
     pub started_ms: u64,
     /// When the main process ended.
     pub ended_ms: u64,
@@ -110,16 +111,16 @@ pub enum SpawnError {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Running {
+pub struct ListedAttempt {
     pub key: String,
     pub started_ms: u64,
     pub context: Vec<u8>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Event {
-    /// Answer to [`Request::Hello`]. `boot` is a random id, chosen when this keeper started with
-    /// nothing running.
+pub enum KeeperEvent {
+    /// Answer to [`KeeperRequest::Hello`]. `boot` is a random id, chosen when this keeper started
+    /// with nothing running.
     Hello {
         boot: u64,
         process: u32,
@@ -129,31 +130,32 @@ pub enum Event {
         error: SpawnError,
         message: String,
     },
-    Exited(Exit),
+    Exited(AttemptExit),
     /// All running attempts and unacknowledged exits. An exit comes with its context if this keeper
     /// started the attempt.
     Listing {
-        running: Vec<Running>,
-        exited: Vec<(Exit, Vec<u8>)>,
+        running: Vec<ListedAttempt>,
+        exited: Vec<(AttemptExit, Vec<u8>)>,
     },
     /// The last event before the keeper exits.
     Bye,
     /// An attempt's resource usage, sent before its exit and before a listing that contains the
-    /// exit. Workers opt in by acknowledging [`NOTHING`] after their `Hello` request, which older
-    /// keepers ignore.
+    /// exit. Workers opt in by acknowledging [`USAGE_PROBE`] after their `Hello` request, which
+    /// older keepers ignore.
     Used {
         key: String,
-        usage: Usage,
+        usage: ProcessUsage,
     },
     /// This keeper supports credentials and a clean-up command.
     KnowsMore,
     /// This keeper supports a memory limit, cores and supplementary groups.
     KnowsTerms,
-    /// Replaces [`Event::Used`], and adds the peak memory of the largest process (0: too small to
-    /// measure). Only for workers that acknowledge [`PEAKS`] after their `Hello` request.
+    /// Replaces [`KeeperEvent::Used`], and adds the peak memory of the largest process (0: too
+    /// small to measure). Only for workers that acknowledge [`PEAKS_PROBE`] after their `Hello`
+    /// request.
     UsedAtMost {
         key: String,
-        usage: Usage,
+        usage: ProcessUsage,
         peak_mib: u32,
     },
     /// This keeper supports `no_new_privs`.
@@ -161,45 +163,45 @@ pub enum Event {
     /// This keeper supports terminals.
     KnowsTerminals,
     /// Further properties of an attempt's result, as a JSON object; not sent if there are none.
-    /// Comes after [`Event::Used`]. Only for workers that acknowledge [`RESULTS`] after their
-    /// `Hello` request. New properties need no new event type.
+    /// Comes after [`KeeperEvent::Used`]. Only for workers that acknowledge [`RESULTS_PROBE`] after
+    /// their `Hello` request. New properties need no new event type.
     Result {
         key: String,
         members: String,
     },
     /// This keeper supports the settings of this [`process::LEVEL`].
     KnowsStart(u32),
-    /// The control group features that this keeper can use; sent after [`Event::KnowsStart`].
-    KnowsGroups(GroupSupport),
+    /// The control group features that this keeper can use; sent after [`KeeperEvent::KnowsStart`].
+    KnowsGroups(CgroupSupport),
     /// The machine shuts down, so the keeper ends all attempts and exits. Comes before their exits,
-    /// and before a listing. Only for workers that acknowledge [`SHUTDOWNS`] after their `Hello`
-    /// request.
+    /// and before a listing. Only for workers that acknowledge [`SHUTDOWNS_PROBE`] after their
+    /// `Hello` request.
     ShuttingDown,
 }
 
 /// The kernel features available to the control groups of this keeper's attempts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GroupSupport {
+pub struct CgroupSupport {
     /// Whether the groups can limit memory, cores and processes.
     pub has_controllers: bool,
     pub filters_devices: bool,
 }
 
-/// A worker acknowledges this key to opt in to [`Event::UsedAtMost`].
-pub const PEAKS: &str = "peaks";
+/// A worker acknowledges this key to opt in to [`KeeperEvent::UsedAtMost`].
+pub const PEAKS_PROBE: &str = "peaks";
 
-/// A worker acknowledges this key to opt in to [`Event::Result`].
-pub const RESULTS: &str = "results";
+/// A worker acknowledges this key to opt in to [`KeeperEvent::Result`].
+pub const RESULTS_PROBE: &str = "results";
 
-/// A worker acknowledges this key to opt in to [`Event::ShuttingDown`].
-pub const SHUTDOWNS: &str = "shutdowns";
+/// A worker acknowledges this key to opt in to [`KeeperEvent::ShuttingDown`].
+pub const SHUTDOWNS_PROBE: &str = "shutdowns";
 
-/// A key that no attempt has.
-pub const NOTHING: &str = "";
+/// A worker acknowledges this key, which no attempt has, to opt in to [`KeeperEvent::Used`].
+pub const USAGE_PROBE: &str = "";
 
 /// The resource usage of the main process and its reaped descendants.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Usage {
+pub struct ProcessUsage {
     pub user_ms: u64,
     pub kernel_ms: u64,
     /// The number of read system calls.
@@ -293,27 +295,31 @@ mod tests {
     #[test]
     fn events_are_frozen() {
         assert_eq!(
-            encode(&[Event::KnowsBounds, Event::KnowsTerminals]).unwrap(),
+            encode(&[KeeperEvent::KnowsBounds, KeeperEvent::KnowsTerminals]).unwrap(),
             [5, 0, 0, 0, 1, 1, 2, 9, 10]
         );
 
-        let exit = Exit {
+        let exit = AttemptExit {
             key: "k".into(),
             exit_code: 143,
-            cause: Cause::Deadline,
+            cause: ExitCause::Deadline,
             started_ms: 1,
             ended_ms: 2,
             survivors: 0,
         };
         let events = [
-            Event::Hello { boot: 9, process: 4 },
-            Event::NotSpawned { key: "k".into(), error: SpawnError::Launch, message: "m".into() },
-            Event::Exited(exit.clone()),
-            Event::Listing {
-                running: vec![Running { key: "k".into(), started_ms: 1, context: vec![1] }],
+            KeeperEvent::Hello { boot: 9, process: 4 },
+            KeeperEvent::NotSpawned {
+                key: "k".into(),
+                error: SpawnError::Launch,
+                message: "m".into(),
+            },
+            KeeperEvent::Exited(exit.clone()),
+            KeeperEvent::Listing {
+                running: vec![ListedAttempt { key: "k".into(), started_ms: 1, context: vec![1] }],
                 exited: vec![(exit, vec![])],
             },
-            Event::Bye,
+            KeeperEvent::Bye,
         ];
         let hex: String = encode(&events).unwrap().iter().map(|b| format!("{b:02x}")).collect();
         expect_test::expect![
@@ -324,15 +330,15 @@ mod tests {
 
     #[test]
     fn frames_are_bounded_and_whole() {
-        let bytes = encode(&[Request::List, Request::Hello]).unwrap();
+        let bytes = encode(&[KeeperRequest::List, KeeperRequest::Hello]).unwrap();
         assert_eq!(
-            read_frame::<Request>(&mut &bytes[..]).unwrap(),
-            Some(vec![Request::List, Request::Hello])
+            read_frame::<KeeperRequest>(&mut &bytes[..]).unwrap(),
+            Some(vec![KeeperRequest::List, KeeperRequest::Hello])
         );
-        assert_eq!(read_frame::<Request>(&mut &bytes[..bytes.len() - 1]).unwrap(), None);
-        assert_eq!(read_frame::<Request>(&mut &[][..]).unwrap(), None);
+        assert_eq!(read_frame::<KeeperRequest>(&mut &bytes[..bytes.len() - 1]).unwrap(), None);
+        assert_eq!(read_frame::<KeeperRequest>(&mut &[][..]).unwrap(), None);
         assert!(matches!(
-            read_frame::<Request>(&mut &[255, 255, 255, 255, 0][..]),
+            read_frame::<KeeperRequest>(&mut &[255, 255, 255, 255, 0][..]),
             Err(Error::TooLarge(_))
         ));
     }

@@ -11,7 +11,7 @@ mod ending;
 mod idling;
 mod launching;
 mod preparing;
-mod seating;
+mod reserve_resources;
 mod slurm;
 mod snapshot;
 mod variables;
@@ -19,31 +19,33 @@ mod watching;
 
 pub use self::idling::ConfirmIdle;
 pub use super::keys::{AttemptName, key, parse_key};
-use super::machine::{AttemptMachine, Effect, Effects, Input, Plan};
-use super::upload::{Reader, UploadContext};
+use super::state_machine::{
+    AttemptEffect, AttemptEffects, AttemptEvent, AttemptMachine, AttemptSettings,
+};
+use super::upload::{ReadPermissions, UploadContext};
 pub use super::versions::SavedAttempt;
-use super::{directories, traces, upload};
-use crate::attempt::work::Work;
-use crate::context::{HostContext, NodeContext, guarded};
-use crate::disk::layout::{TaskLayout, inside};
-use crate::machine::Seat;
-use crate::machine::clock::Now;
-use crate::users::rights::Owner;
-use crate::users::{TaskUsers, User, group_of};
+use super::{diagnose, directories, upload};
+use crate::attempt::assigned::AssignedAttempt;
+use crate::context::{HostContext, NodeContext, catch_panic};
+use crate::disk::layout::{TaskLayout, safe_relative_path};
+use crate::machine::ResourceReservation;
+use crate::machine::clock::HostTime;
+use crate::users::permissions::TreeOwnership;
+use crate::users::{TaskUser, TaskUsers, pool_group_id};
 use actix::dev::ToEnvelope;
 use actix::{
     Actor, ActorFutureExt, Addr, AsyncContext, Context, Handler, Message, Recipient, SpawnHandle,
     WrapFuture,
 };
 use futures::FutureExt;
-use lote_keeper::wire::{Credentials, Request};
+use lote_keeper::wire::{KeeperRequest, UnixCredentials};
 use lote_types::model::{
-    Assignment, AttemptOutcome, AttemptRef, Container, FailureInfo, Others, OutputFile, OutputTo,
-    Producer, ResourceFile, ResourceSource, UserIdentity, WarnBefore, signal_number,
+    Assignment, AttemptOutcome, AttemptRef, Container, ExtraProperties, FailureInfo, OutputFile,
+    OutputTo, Producer, ResourceFile, ResourceSource, UserIdentity, WarnBefore, signal_number,
 };
-use lote_types::protocol::host::{KillReason, Part};
+use lote_types::protocol::host::{AttemptRole, KillReason};
 use lote_types::spec::StartTask;
-use lote_types::spec::process::{FileSums, Process};
+use lote_types::spec::process::{FileSums, ProcessSettings};
 use std::collections::VecDeque;
 use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
@@ -51,12 +53,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The time limit for examining a failed attempt's files for the cause of the failure.
-const TRACES_WITHIN: Duration = Duration::from_secs(10);
+const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The task or start task that an attempt runs.
 #[derive(Debug, Clone)]
 pub enum AttemptSubject {
-    Task(Arc<Work>),
+    Task(Arc<AssignedAttempt>),
     Start { task: Box<StartTask>, run: u32 },
 }
 
@@ -72,7 +74,7 @@ impl AttemptSubject {
         work.launch.spec.assignment.as_deref()
     }
 
-    fn is_of_slurm(&self) -> bool {
+    fn is_slurm_job(&self) -> bool {
         self.assignment().is_some_and(|assignment| assignment.is_of_slurm)
     }
 
@@ -91,7 +93,7 @@ impl AttemptSubject {
 /// Tells the node that an attempt has ended.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
-pub struct Done {
+pub struct AttemptDone {
     pub name: AttemptName,
     pub outcome: AttemptOutcome,
     pub survivors: u32,
@@ -100,33 +102,33 @@ pub struct Done {
     pub said: Option<String>,
     /// The final properties of the attempt's result. The node reports them before it reports the
     /// attempt's end.
-    pub result: Option<Others>,
+    pub result: Option<ExtraProperties>,
 }
 
 /// A progress message from a running attempt to its node.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
-pub enum Progress {
+pub enum AttemptProgress {
     /// The attempt, whose start report was deferred, started at this time.
-    Began(AttemptRef, Now),
+    Began(AttemptRef, HostTime),
     /// The attempt's coordination command returned 0.
     Coordinated(AttemptRef),
     /// The attempt runs in the container with this id.
     Contained(AttemptRef, String),
 }
 
-/// The addresses to which an attempt sends its `Progress` and `Done` messages.
+/// The addresses to which an attempt sends its `AttemptProgress` and `AttemptDone` messages.
 #[derive(Debug, Clone)]
 pub struct AttemptRecipients {
-    done: Recipient<Done>,
-    progress: Recipient<Progress>,
+    done: Recipient<AttemptDone>,
+    progress: Recipient<AttemptProgress>,
 }
 
 impl AttemptRecipients {
-    pub fn of<A>(address: &Addr<A>) -> AttemptRecipients
+    pub fn from_address<A>(address: &Addr<A>) -> AttemptRecipients
     where
-        A: Handler<Done> + Handler<Progress>,
-        A::Context: ToEnvelope<A, Done> + ToEnvelope<A, Progress>,
+        A: Handler<AttemptDone> + Handler<AttemptProgress>,
+        A::Context: ToEnvelope<A, AttemptDone> + ToEnvelope<A, AttemptProgress>,
     {
         AttemptRecipients {
             done: address.clone().recipient(),
@@ -138,29 +140,29 @@ impl AttemptRecipients {
 /// An input for the attempt's state machine.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
-pub struct AttemptInput(pub Input);
+pub struct AttemptInput(pub AttemptEvent);
 
 pub struct AttemptActor {
-    machine: AttemptMachine,
+    state_machine: AttemptMachine,
     host: Arc<HostContext>,
     node: Arc<NodeContext>,
     subject: AttemptSubject,
     name: AttemptName,
-    started: Now,
+    started: HostTime,
     directories: TaskLayout,
     /// The user that the attempt runs as (`None`: the worker's user), or why that user cannot be
     /// used.
-    user: Result<Option<User>, FailureInfo>,
+    user: Result<Option<TaskUser>, FailureInfo>,
     parent: AttemptRecipients,
     /// The machine resources reserved for the attempt, if it takes a slot.
-    seat: Option<Arc<Seat>>,
+    reservation: Option<Arc<ResourceReservation>>,
     /// The effects to carry out when the actor starts; empty for an adopted attempt.
-    first: Effects,
+    initial_effects: AttemptEffects,
     /// The reason for a failure, taken from the end of the attempt's output.
-    said: String,
+    failure_line: String,
     /// The setup step that failed, if the process exited during its setup.
-    failed_step: Option<traces::SetupStep>,
-    killed: Option<KillReason>,
+    failed_step: Option<diagnose::SetupStep>,
+    kill_reason: Option<KillReason>,
     transfer: Option<SpawnHandle>,
     tick: Option<SpawnHandle>,
     /// The mounts for the attempt's folder snapshot; set once the snapshot is unpacked.
@@ -168,10 +170,10 @@ pub struct AttemptActor {
     /// The result of comparing the sent files with their hashes, once that is done.
     sent_files_verdict: Option<Result<(), String>>,
     /// The background future that sends new output lines to the submitter's folder.
-    following: Option<SpawnHandle>,
-    admission: admission::Admission,
-    idling: Option<Box<idling::Idling>>,
-    done: bool,
+    live_output: Option<SpawnHandle>,
+    admission: admission::AdmissionState,
+    idling: Option<Box<idling::IdleMonitor>>,
+    is_done: bool,
 }
 
 impl AttemptActor {
@@ -181,13 +183,22 @@ impl AttemptActor {
         host: Arc<HostContext>,
         node: Arc<NodeContext>,
         subject: AttemptSubject,
-        started: Now,
+        started: HostTime,
         parent: AttemptRecipients,
     ) -> Option<AttemptActor> {
-        let (machine, first) = AttemptMachine::start(plan(&host, &subject), started.ms);
-        let mut actor = AttemptActor::build(host, node, subject, started, parent, machine, first)?;
-        actor.take_seat(|machine, holder, launch| {
-            Some(machine.seat(holder, &launch.grant.resources))
+        let (state_machine, initial_effects) =
+            AttemptMachine::start(attempt_settings(&host, &subject), started.ms);
+        let mut actor = AttemptActor::build(
+            host,
+            node,
+            subject,
+            started,
+            parent,
+            state_machine,
+            initial_effects,
+        )?;
+        actor.reserve_resources(|state_machine, holder, launch| {
+            Some(state_machine.reserve(holder, &launch.grant.resources))
         });
         actor.plan_admission();
         Some(actor)
@@ -199,14 +210,25 @@ impl AttemptActor {
         host: Arc<HostContext>,
         node: Arc<NodeContext>,
         subject: AttemptSubject,
-        started: Now,
+        started: HostTime,
         parent: AttemptRecipients,
     ) -> Option<AttemptActor> {
-        let machine = AttemptMachine::adopt(plan(&host, &subject), started.ms, host.clock.now().ms);
-        let mut actor =
-            AttemptActor::build(host, node, subject, started, parent, machine, Effects::new())?;
-        actor.take_seat(|machine, holder, launch| {
-            machine.seat_again(holder, &launch.spec.environment)
+        let state_machine = AttemptMachine::adopt(
+            attempt_settings(&host, &subject),
+            started.ms,
+            host.clock.now().ms,
+        );
+        let mut actor = AttemptActor::build(
+            host,
+            node,
+            subject,
+            started,
+            parent,
+            state_machine,
+            AttemptEffects::new(),
+        )?;
+        actor.reserve_resources(|state_machine, holder, launch| {
+            state_machine.restore_reservation(holder, &launch.spec.environment)
         });
         actor.adopt_epilog();
         Some(actor)
@@ -216,10 +238,10 @@ impl AttemptActor {
         host: Arc<HostContext>,
         node: Arc<NodeContext>,
         subject: AttemptSubject,
-        started: Now,
+        started: HostTime,
         parent: AttemptRecipients,
-        machine: AttemptMachine,
-        first: Effects,
+        state_machine: AttemptMachine,
+        initial_effects: AttemptEffects,
     ) -> Option<AttemptActor> {
         let (name, directories) = match &subject {
             AttemptSubject::Task(work) => {
@@ -231,7 +253,7 @@ impl AttemptActor {
         };
 
         // A task's coordination command and its own command run as the same user.
-        let whose = match &subject {
+        let task_owner = match &subject {
             AttemptSubject::Task(work) => Some(work.owner()),
             AttemptSubject::Start { .. } => None,
         };
@@ -239,13 +261,13 @@ impl AttemptActor {
             host.serves_root,
             (subject.identity(), subject.job_owner()),
             &node.grant,
-            whose,
+            task_owner,
         );
 
         let transfer = None;
         let tick = None;
         Some(AttemptActor {
-            machine,
+            state_machine,
             host,
             node,
             subject,
@@ -254,19 +276,19 @@ impl AttemptActor {
             directories,
             user,
             parent,
-            seat: None,
-            first,
-            said: String::new(),
+            reservation: None,
+            initial_effects,
+            failure_line: String::new(),
             failed_step: None,
-            killed: None,
+            kill_reason: None,
             transfer,
             tick,
             mounts: None,
             sent_files_verdict: None,
-            following: None,
-            admission: admission::Admission::default(),
+            live_output: None,
+            admission: admission::AdmissionState::default(),
             idling: None,
-            done: false,
+            is_done: false,
         })
     }
 
@@ -283,12 +305,12 @@ impl AttemptActor {
 
     /// Passes an input to the state machine. After a failure it first examines the attempt's files,
     /// on another thread, because opening a task's file may block.
-    fn hear(&mut self, input: Input, ctx: &mut Context<Self>) {
-        if let Input::Kill(reason) = input {
-            self.killed = Some(reason);
+    fn on_input(&mut self, input: AttemptEvent, ctx: &mut Context<Self>) {
+        if let AttemptEvent::Kill(reason) = input {
+            self.kill_reason = Some(reason);
         }
 
-        if input == Input::Fetched(Ok(())) {
+        if input == AttemptEvent::Fetched(Ok(())) {
             if let Some(sums) = self.subject.file_sums()
                 && self.sent_files_verdict.is_none()
             {
@@ -301,12 +323,12 @@ impl AttemptActor {
             }
         }
 
-        if !traces::are_wanted(&input) {
-            let input = self.look_for_container(input, "");
+        if !diagnose::needs_diagnosis(&input) {
+            let input = self.detect_container_failure(input, "");
             return self.step(input, ctx);
         }
 
-        let place = traces::TraceSources {
+        let sources = diagnose::DiagnosisSources {
             node_root: self.node.layout.root.clone(),
             directories: self.directories.clone(),
             stage: self.stage().0,
@@ -314,18 +336,18 @@ impl AttemptActor {
             output: self.written_output().map(|to| (to, self.user.clone().ok().flatten())),
         };
 
-        let look = tokio::task::spawn_blocking(move || traces::look(&place));
-        let look = tokio::time::timeout(TRACES_WITHIN, look);
-        ctx.spawn(look.into_actor(self).map(move |found, actor, ctx| {
-            if actor.done {
+        let diagnosis = tokio::task::spawn_blocking(move || diagnose::examine(&sources));
+        let diagnosis = tokio::time::timeout(DIAGNOSIS_TIMEOUT, diagnosis);
+        ctx.spawn(diagnosis.into_actor(self).map(move |result, actor, ctx| {
+            if actor.is_done {
                 return;
             }
 
-            let traces = found.ok().and_then(Result::ok).unwrap_or_default();
-            let input = actor.look_for_container(input, traces.words());
-            let (input, said) = traces.judge(input);
-            (actor.said, actor.failed_step) = (said, traces.failed_step);
-            if !matches!(input, Input::NoRoom { .. }) {
+            let findings = result.ok().and_then(Result::ok).unwrap_or_default();
+            let input = actor.detect_container_failure(input, findings.stderr_tail());
+            let (input, failure_line) = findings.apply_to(input);
+            (actor.failure_line, actor.failed_step) = (failure_line, findings.failed_step);
+            if !matches!(input, AttemptEvent::NoRoom { .. }) {
                 return actor.step(input, ctx);
             }
 
@@ -338,11 +360,11 @@ impl AttemptActor {
     }
 
     /// Passes one input to the state machine and carries out the resulting effects.
-    fn step(&mut self, input: Input, ctx: &mut Context<Self>) {
+    fn step(&mut self, input: AttemptEvent, ctx: &mut Context<Self>) {
         let now_ms = self.host.clock.now().ms;
-        let stepped = guarded(|| {
-            let effects = self.machine.on(now_ms, input);
-            self.carry_out(effects, ctx);
+        let stepped = catch_panic(|| {
+            let effects = self.state_machine.on(now_ms, input);
+            self.execute_effects(effects, ctx);
         });
         if let Err(fault) = stepped {
             self.crash(&fault, ctx);
@@ -355,52 +377,54 @@ impl AttemptActor {
             fault,
             "an attempt's actor failed; ending the attempt as lost"
         );
-        self.host.ask_keeper(Request::End { key: self.key(), grace_ms: 0 });
+        self.host.send_to_keeper(KeeperRequest::End { key: self.key(), grace_ms: 0 });
         let outcome =
             AttemptOutcome::Lost { reason: format!("fault of the node software: {fault}") };
         self.finish(outcome, 0, ctx);
     }
 
-    fn carry_out(&mut self, effects: Effects, ctx: &mut Context<Self>) {
-        let mut queue: VecDeque<Effect> = effects.into_iter().collect();
+    fn execute_effects(&mut self, effects: AttemptEffects, ctx: &mut Context<Self>) {
+        let mut queue: VecDeque<AttemptEffect> = effects.into_iter().collect();
         while let Some(effect) = queue.pop_front() {
             match effect {
-                Effect::Prepare => self.prepare_directories(ctx),
-                Effect::Fetch => self.fetch_files(ctx),
-                Effect::Upload(indices) => self.upload_files(&indices, ctx),
-                Effect::CancelTransfer => {
+                AttemptEffect::Prepare => self.prepare_directories(ctx),
+                AttemptEffect::Fetch => self.fetch_files(ctx),
+                AttemptEffect::Upload(indices) => self.upload_files(&indices, ctx),
+                AttemptEffect::CancelTransfer => {
                     if let Some(transfer) = self.transfer.take() {
                         ctx.cancel_future(transfer);
                     }
                 }
-                Effect::Launch => self.launch(ctx),
-                Effect::EndProcess { grace_ms } => {
-                    self.host.ask_keeper(Request::End { key: self.key(), grace_ms });
+                AttemptEffect::Launch => self.launch(ctx),
+                AttemptEffect::EndProcess { grace_ms } => {
+                    self.host.send_to_keeper(KeeperRequest::End { key: self.key(), grace_ms });
                 }
-                Effect::Warn => {
+                AttemptEffect::Warn => {
                     if let Some(warning) = self.warning()
                         && let Some(signal) = signal_number(&warning.signal)
                     {
                         let signal = if warning.shell_only { -signal } else { signal };
-                        self.host.ask_keeper(Request::Signal { key: self.key(), signal });
+                        self.host.send_to_keeper(KeeperRequest::Signal { key: self.key(), signal });
                     }
                 }
-                Effect::Coordinated => {
+                AttemptEffect::Coordinated => {
                     if let AttemptName::Task(attempt) = self.name {
-                        self.parent.progress.do_send(Progress::Coordinated(attempt));
+                        self.parent.progress.do_send(AttemptProgress::Coordinated(attempt));
                     }
                 }
-                Effect::Finish { outcome, survivors } => self.finish(outcome, survivors, ctx),
+                AttemptEffect::Finish { outcome, survivors } => {
+                    self.finish(outcome, survivors, ctx)
+                }
             }
         }
 
-        self.arm(ctx);
+        self.schedule_tick(ctx);
     }
 
     fn upload_files(&mut self, indices: &[usize], ctx: &mut Context<Self>) {
         let host = Arc::clone(&self.host);
         let files = self.output_files(indices);
-        let place = UploadContext {
+        let context = UploadContext {
             node_root: self.node.layout.root.clone(),
             directories: self.directories.clone(),
             environment: self.environment(),
@@ -409,40 +433,40 @@ impl AttemptActor {
             folder: self
                 .process()
                 .and_then(|process| process.folder.clone())
-                .map(|folder| self.as_written(folder).into()),
+                .map(|folder| self.written_path(folder).into()),
             groups: self.supplementary_groups(),
         };
 
         let retries = self.upload_retries();
         let work = async move {
             let files: Vec<&OutputFile> = files.iter().collect();
-            Ok(upload::upload_all(&*host.sink, &files, &place, retries).await)
+            Ok(upload::upload_all(&*host.sink, &files, &context, retries).await)
         };
-        self.transfer = Some(self.spawn_step(work, Input::Uploaded, ctx));
+        self.transfer = Some(self.spawn_step(work, AttemptEvent::Uploaded, ctx));
     }
 
-    fn part(&self) -> Part {
+    fn role(&self) -> AttemptRole {
         match &self.subject {
             AttemptSubject::Task(work) => work.launch.part,
-            AttemptSubject::Start { .. } => Part::Whole,
+            AttemptSubject::Start { .. } => AttemptRole::Whole,
         }
     }
 
     /// The user's files to which the attempt's output is redirected, if any.
     fn output_to(&self) -> Option<OutputTo> {
-        let to = match &self.subject {
+        let output = match &self.subject {
             AttemptSubject::Task(work)
-                if !matches!(work.launch.part, Part::Coordination { .. }) =>
+                if !matches!(work.launch.part, AttemptRole::Coordination { .. }) =>
             {
                 work.launch.spec.output_to()
             }
             _ => None,
         };
-        to.map(|to| to.on(&self.host.name))
+        output.map(|output| output.on(&self.host.name))
     }
 
     /// The task's process settings (folder, script, limits), if it has any.
-    fn process(&self) -> Option<&Process> {
+    fn process(&self) -> Option<&ProcessSettings> {
         match &self.subject {
             AttemptSubject::Task(work) => work.launch.spec.process.as_deref(),
             AttemptSubject::Start { .. } => None,
@@ -461,7 +485,7 @@ impl AttemptActor {
 
     fn warning(&self) -> Option<WarnBefore> {
         match &self.subject {
-            AttemptSubject::Task(work) => warning(work),
+            AttemptSubject::Task(work) => warning_signal(work),
             AttemptSubject::Start { .. } => None,
         }
     }
@@ -480,21 +504,23 @@ impl AttemptActor {
     /// The credentials of the attempt's process; `None` if it runs as the worker's user. A
     /// container runtime always runs as the worker's user, and the image decides the user of the
     /// command.
-    fn credentials(&self) -> Option<Credentials> {
+    fn credentials(&self) -> Option<UnixCredentials> {
         let user = self.user.as_ref().ok()?.as_ref()?;
         (!self.is_in_container()).then_some(user.credentials)
     }
 
     /// The owner of the attempt's directory; `None` if it is the worker's user.
-    fn owner(&self) -> Option<Owner> {
+    fn owner(&self) -> Option<TreeOwnership> {
         // A job's tasks must be able to read the files that its preparation task wrote.
-        let is_open = !matches!(&self.subject, AttemptSubject::Task(work) if !work.is_chore());
+        let is_shared_with_job =
+            !matches!(&self.subject, AttemptSubject::Task(work) if !work.is_chore());
         match self.credentials() {
-            Some(credentials) => {
-                Some(Owner::of_process(credentials, is_open.then(|| self.job_group())))
-            }
+            Some(credentials) => Some(TreeOwnership::of_process(
+                credentials,
+                is_shared_with_job.then(|| self.job_group()),
+            )),
             None if self.host.task_users == TaskUsers::Worker => None,
-            None => Some(Owner::of_container(self.job_group())),
+            None => Some(TreeOwnership::of_container(self.job_group())),
         }
     }
 
@@ -505,7 +531,7 @@ impl AttemptActor {
             AttemptSubject::Task(_) => {
                 self.host.task_users.group_of_job(self.subject.job_owner(), &self.node.grant)
             }
-            AttemptSubject::Start { .. } => group_of(&self.node.grant),
+            AttemptSubject::Start { .. } => pool_group_id(&self.node.grant),
         }
     }
 
@@ -515,16 +541,16 @@ impl AttemptActor {
         let is_private = |file: &&ResourceFile| {
             matches!(file.source, ResourceSource::Package { .. }) && !file.file_path.is_empty()
         };
-        let folder = inside(&self.resource_files().iter().find(is_private)?.file_path)?;
+        let folder = safe_relative_path(&self.resource_files().iter().find(is_private)?.file_path)?;
         (self.host.task_users != TaskUsers::Worker)
             .then(|| (self.node.layout.root.join(folder), self.job_group()))
     }
 
-    fn reader(&self) -> Reader {
+    fn reader(&self) -> ReadPermissions {
         match self.credentials() {
-            Some(credentials) => Reader::Task(credentials),
-            None if self.host.task_users == TaskUsers::Worker => Reader::Worker,
-            None => Reader::Container,
+            Some(credentials) => ReadPermissions::Task(credentials),
+            None if self.host.task_users == TaskUsers::Worker => ReadPermissions::Worker,
+            None => ReadPermissions::Container,
         }
     }
 
@@ -549,37 +575,36 @@ impl AttemptActor {
     fn spawn_step<T: 'static>(
         &self,
         work: impl Future<Output = Result<T, String>> + 'static,
-        input: impl FnOnce(T) -> Input + 'static,
+        input: impl FnOnce(T) -> AttemptEvent + 'static,
         ctx: &mut Context<Self>,
     ) -> SpawnHandle {
         let caught = AssertUnwindSafe(work).catch_unwind();
         ctx.spawn(caught.into_actor(self).map(move |result, actor, ctx| {
             actor.transfer = None;
             match result {
-                Ok(Ok(value)) => actor.hear(input(value), ctx),
+                Ok(Ok(value)) => actor.on_input(input(value), ctx),
                 Ok(Err(fault)) => actor.crash(&fault, ctx),
                 Err(_) => actor.crash("a transfer panicked", ctx),
             }
         }))
     }
 
-    fn arm(&mut self, ctx: &mut Context<Self>) {
+    fn schedule_tick(&mut self, ctx: &mut Context<Self>) {
         if let Some(tick) = self.tick.take() {
             ctx.cancel_future(tick);
         }
 
-        let Some(at) = self.machine.next_tick_ms() else { return };
-        let wait_ms = at.saturating_sub(self.host.clock.now().ms);
-        self.tick =
-            Some(ctx.run_later(Duration::from_millis(wait_ms), |actor, ctx| {
-                actor.step(Input::Tick, ctx)
-            }));
+        let Some(at_ms) = self.state_machine.next_tick_ms() else { return };
+        let wait_ms = at_ms.saturating_sub(self.host.clock.now().ms);
+        self.tick = Some(ctx.run_later(Duration::from_millis(wait_ms), |actor, ctx| {
+            actor.step(AttemptEvent::Tick, ctx)
+        }));
     }
 }
 
-fn plan(host: &HostContext, subject: &AttemptSubject) -> Plan {
+fn attempt_settings(host: &HostContext, subject: &AttemptSubject) -> AttemptSettings {
     match subject {
-        AttemptSubject::Task(work) => Plan {
+        AttemptSubject::Task(work) => AttemptSettings {
             has_resource_files: !work.launch.spec.resource_files.is_empty()
                 || subject.assignment().is_some_and(|task| task.mounted.is_some())
                 || subject.file_sums().is_some(),
@@ -587,8 +612,8 @@ fn plan(host: &HostContext, subject: &AttemptSubject) -> Plan {
             wall_clock_ms: work.launch.wall_clock_ms,
             last_try: work.launch.last_try,
             has_more_memory_to_come: work.launch.grant.has_more_to_come,
-            grace_ms: if subject.is_of_slurm() { host.slurm_grace_ms } else { host.grace_ms },
-            warn_before_ms: warning(work).map(|warning| u64::from(warning.seconds) * 1_000),
+            grace_ms: if subject.is_slurm_job() { host.slurm_grace_ms } else { host.grace_ms },
+            warn_before_ms: warning_signal(work).map(|warning| u64::from(warning.seconds) * 1_000),
             warns_of_requeue: work
                 .launch
                 .spec
@@ -596,9 +621,9 @@ fn plan(host: &HostContext, subject: &AttemptSubject) -> Plan {
                 .as_ref()
                 .is_some_and(|process| process.warns_of_requeue),
             outlives_lease: work.launch.spec.outlives_lease(),
-            is_subtask: matches!(work.launch.part, Part::Coordination { .. }),
+            is_subtask: matches!(work.launch.part, AttemptRole::Coordination { .. }),
         },
-        AttemptSubject::Start { task, .. } => Plan {
+        AttemptSubject::Start { task, .. } => AttemptSettings {
             has_resource_files: !task.resource_files.is_empty(),
             uploads: Vec::new(),
             wall_clock_ms: None,
@@ -615,33 +640,33 @@ fn plan(host: &HostContext, subject: &AttemptSubject) -> Plan {
 
 /// Returns the warning signal to send before the task's time limit, if configured. Coordination
 /// commands get none.
-fn warning(work: &Work) -> Option<WarnBefore> {
-    let is_own_command = !matches!(work.launch.part, Part::Coordination { .. });
+fn warning_signal(work: &AssignedAttempt) -> Option<WarnBefore> {
+    let is_own_command = !matches!(work.launch.part, AttemptRole::Coordination { .. });
     WarnBefore::of(&work.launch.spec.others).filter(|_| is_own_command)
 }
 
 /// The outcome of an attempt whose job or task id cannot be a directory name.
-pub fn unnameable() -> AttemptOutcome {
-    let why = "the job's or task's id cannot be the name of a directory";
-    AttemptOutcome::NotStarted(FailureInfo::server("ResourceDirectoryCreateFailed", why).into())
+pub fn invalid_id_outcome() -> AttemptOutcome {
+    let reason = "the job's or task's id cannot be the name of a directory";
+    AttemptOutcome::NotStarted(FailureInfo::server("ResourceDirectoryCreateFailed", reason).into())
 }
 
 impl Actor for AttemptActor {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        let first = std::mem::take(&mut self.first);
-        if self.seat.as_ref().is_some_and(|seat| seat.lacks_gpus) {
+        let initial_effects = std::mem::take(&mut self.initial_effects);
+        if self.reservation.as_ref().is_some_and(|reservation| reservation.lacks_gpus) {
             // Report the attempt as lost: the leader assigned the task before it learnt that a GPU
             // had failed.
             let reason = "a GPU of its machine, or the driver, has failed".to_owned();
             return self.finish(AttemptOutcome::Lost { reason }, 0, ctx);
         }
 
-        if first.is_empty() {
+        if initial_effects.is_empty() {
             // Resume polling: an adopted attempt may have written its marker file before the worker
             // restarted.
-            self.watch_mark(ctx);
+            self.watch_marker(ctx);
             self.watch_container(ctx);
             self.watch_terminal();
             self.watch_idleness(ctx);
@@ -655,26 +680,26 @@ impl Actor for AttemptActor {
 
         match self.subject.identity() {
             UserIdentity::Person(person)
-                if !person.is_root() && self.user.is_ok() && !first.is_empty() =>
+                if !person.is_root() && self.user.is_ok() && !initial_effects.is_empty() =>
             {
                 let host = Arc::clone(&self.host);
                 let person = person.clone();
-                let found = async move { host.people.here(&person).await };
-                ctx.spawn(found.into_actor(self).map(move |found, actor, ctx| {
-                    actor.user = found.and_then(|person| {
-                        let who =
+                let lookup = async move { host.people.resolve(&person).await };
+                ctx.spawn(lookup.into_actor(self).map(move |lookup, actor, ctx| {
+                    actor.user = lookup.and_then(|person| {
+                        let identity =
                             (&UserIdentity::Person(Box::new(person)), actor.subject.job_owner());
                         actor.host.task_users.in_job(
                             actor.host.serves_root,
-                            who,
+                            identity,
                             &actor.node.grant,
                             None,
                         )
                     });
-                    actor.begin(first, ctx);
+                    actor.begin(initial_effects, ctx);
                 }));
             }
-            _ => self.begin(first, ctx),
+            _ => self.begin(initial_effects, ctx),
         }
     }
 }
@@ -683,8 +708,8 @@ impl Handler<AttemptInput> for AttemptActor {
     type Result = ();
 
     fn handle(&mut self, AttemptInput(input): AttemptInput, ctx: &mut Self::Context) {
-        if !self.done {
-            self.hear(input, ctx);
+        if !self.is_done {
+            self.on_input(input, ctx);
         }
     }
 }

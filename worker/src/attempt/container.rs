@@ -6,21 +6,23 @@
 //! ends them all. The file to which the runtime writes the container's id shows whether a container
 //! was created at all.
 
-mod authorities;
+mod ca_bundle;
 mod gpus;
 mod options;
 pub mod orphans;
 
+use super::command_line::split_words;
 use super::environment::DEFAULT_PATH;
-use super::login::{LOGIN_FILE, docker_settings, log_in, make_place, write_private};
-use super::words::words;
+use super::registry_auth::{
+    AUTH_FILE, docker_config_dir, prepare_private_path, write_auth_file, write_private,
+};
 use crate::disk::layout::{NodeLayout, TaskLayout};
 use crate::users::TaskUsers;
-pub use authorities::Authorities;
+pub use ca_bundle::CaBundlePaths;
 pub use gpus::GpuAccess;
 use lote_keeper::MARKER;
 use lote_types::model::{Container, FailureInfo, Mount, MountSource, NO_RUNTIME};
-use options::{Here, confine, take};
+use options::{HostTraits, confine, take_options};
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read};
@@ -34,7 +36,7 @@ const RUNTIMES: [&str; 2] = ["podman", "docker"];
 /// The exit code of a runtime that could not create the container.
 const RUNTIME_FAILED: i32 = 125;
 /// The worker's environment variables that tell a runtime where its images and settings are.
-const OF_THE_RUNTIME: [&str; 9] = [
+const RUNTIME_VARIABLES: [&str; 9] = [
     "HOME",
     "XDG_RUNTIME_DIR",
     "CONTAINERS_CONF",
@@ -45,18 +47,18 @@ const OF_THE_RUNTIME: [&str; 9] = [
     "DOCKER_TLS_VERIFY",
     "DOCKER_CERT_PATH",
 ];
-const NO_RUNTIME_HERE: &str = "the node's host has neither podman nor docker";
+const NO_RUNTIME_MESSAGE: &str = "the node's host has neither podman nor docker";
 /// The environment variable that names the directory shared by a task's nodes.
 const SHARED_VARIABLE: &str = "AZ_BATCH_TASK_SHARED_DIR";
 /// The path, inside every container of a task, of the directory shared by the task's nodes.
-const SHARED: &str = "/mnt/batch/task-shared";
+const SHARED_MOUNT_POINT: &str = "/mnt/batch/task-shared";
 /// Environment variables that point to directories of the job's other tasks; those directories are
 /// mounted too.
-const OF_THE_JOB: [&str; 2] = [SHARED_VARIABLE, "AZ_BATCH_JOB_PREP_DIR"];
+const JOB_DIRECTORY_VARIABLES: [&str; 2] = [SHARED_VARIABLE, "AZ_BATCH_JOB_PREP_DIR"];
 /// The default mounts of an untrusted container. Each node directory is mounted separately;
 /// otherwise root in the container could replace a directory with a symlink, and the worker would
 /// follow it.
-const UNLISTED: [Mount; 6] = [
+const DEFAULT_MOUNTS: [Mount; 6] = [
     Mount { source: MountSource::Task, read_only: false },
     Mount { source: MountSource::Shared, read_only: false },
     Mount { source: MountSource::Startup, read_only: true },
@@ -67,13 +69,13 @@ const UNLISTED: [Mount; 6] = [
 /// A script that runs the coordination command, creates the marker file `$0`, and then sleeps to
 /// keep the container alive. It sleeps because a container's first process cannot suspend itself,
 /// as the shell in `coordination` does.
-const STAY: &str = r#"trap 'exit 143' TERM; "$@" || exit; : > "$0" || exit; while :; do sleep 86400 & wait $!; done"#;
+const KEEP_ALIVE_SCRIPT: &str = r#"trap 'exit 143' TERM; "$@" || exit; : > "$0" || exit; while :; do sleep 86400 & wait $!; done"#;
 /// The maximum number of bytes to read from a container's id file.
-const ID_MAX: u64 = 1_000;
+const ID_BYTES_MAX: u64 = 1_000;
 
 /// Returns the path of this machine's container runtime, if one is installed.
 pub fn runtime() -> Option<&'static Path> {
-    static FOUND: OnceLock<Option<PathBuf>> = OnceLock::new();
+    static RUNTIME: OnceLock<Option<PathBuf>> = OnceLock::new();
     let find = || {
         let path = std::env::var_os("PATH")?;
         let folders: Vec<PathBuf> = std::env::split_paths(&path).collect();
@@ -81,7 +83,7 @@ pub fn runtime() -> Option<&'static Path> {
             RUNTIMES.iter().flat_map(|name| folders.iter().map(move |folder| folder.join(name)));
         candidates.into_iter().find(|path| path.is_file())
     };
-    FOUND.get_or_init(find).as_deref()
+    RUNTIME.get_or_init(find).as_deref()
 }
 
 /// Returns the container runtime's name, which the host reports as a label.
@@ -94,12 +96,12 @@ pub fn runtime_name() -> String {
 pub fn check() -> Result<(), FailureInfo> {
     runtime()
         .map(drop)
-        .ok_or_else(|| FailureInfo::user("ContainerInvalidSettings", NO_RUNTIME_HERE))
+        .ok_or_else(|| FailureInfo::user("ContainerInvalidSettings", NO_RUNTIME_MESSAGE))
 }
 
 /// The role of a command that runs in a container: a whole task, or one phase of a multi-node task.
 #[derive(Debug, Clone, Copy)]
-pub enum Role<'a> {
+pub enum ContainerRole<'a> {
     /// The whole task; the container ends with the command.
     Alone,
     /// The coordination command of a multi-node task. It creates this marker file on success, and
@@ -124,16 +126,16 @@ pub struct ContainerPaths<'a> {
     /// See [`orphans::note_boot`].
     pub boot: &'a str,
     /// The locations of the trusted CA lists; `None` if the cluster has no certificate to verify.
-    pub authorities: Option<Authorities<'a>>,
+    pub authorities: Option<CaBundlePaths<'a>>,
 }
 
 impl ContainerPaths<'_> {
     /// Whether `path` is a sibling of this task's directory: a task directory of the same job,
     /// which no symlink can redirect.
-    fn is_of_job(&self, path: &Path) -> bool {
-        let own = &self.directories.directory;
-        let is_task = own.starts_with(self.node.root.join("workitems"));
-        is_task && path.parent() == own.parent() && path.file_name().is_some()
+    fn belongs_to_job(&self, path: &Path) -> bool {
+        let task_dir = &self.directories.directory;
+        let is_task = task_dir.starts_with(self.node.root.join("workitems"));
+        is_task && path.parent() == task_dir.parent() && path.file_name().is_some()
     }
 }
 
@@ -150,22 +152,30 @@ pub struct ResourceLimits {
 }
 
 impl ResourceLimits {
-    /// Returns the runtime options that enforce these limits, and removes conflicting user options
-    /// from `own`.
-    fn options(&self, here: Here, own: &mut Vec<String>) -> Result<Vec<String>, String> {
-        let gpus = self.gpus.as_ref().map(|gpus| gpus.replace(own, here.is_podman)).transpose()?;
-        take(own, &["--memory", "-m"], |_| self.memory_mib > 0);
-        take(own, &["--cpuset-cpus"], |_| !self.cores.is_empty());
+    /// Returns the runtime options that enforce these limits, and removes conflicting options from
+    /// `user_options`.
+    fn options(
+        &self,
+        host: HostTraits,
+        user_options: &mut Vec<String>,
+    ) -> Result<Vec<String>, String> {
+        let gpus = self
+            .gpus
+            .as_ref()
+            .map(|gpus| gpus.replace(user_options, host.is_podman))
+            .transpose()?;
+        take_options(user_options, &["--memory", "-m"], |_| self.memory_mib > 0);
+        take_options(user_options, &["--cpuset-cpus"], |_| !self.cores.is_empty());
 
-        let of_gpus = self.gpus.iter().flat_map(|gpus| &gpus.groups);
+        let gpu_groups = self.gpus.iter().flat_map(|gpus| &gpus.groups);
         let groups =
-            self.job_group.iter().chain(of_gpus).map(|group| format!("--group-add={group}"));
+            self.job_group.iter().chain(gpu_groups).map(|group| format!("--group-add={group}"));
 
         let cores: Vec<String> = self.cores.iter().map(u32::to_string).collect();
         let memory = (self.memory_mib > 0).then(|| format!("--memory={}m", self.memory_mib));
         // Without this option the container inherits the cores of the process that starts it,
         // unless the runtime overrides them.
-        let cores = (here.has_cores && !cores.is_empty())
+        let cores = (host.has_cores && !cores.is_empty())
             .then(|| format!("--cpuset-cpus={}", cores.join(",")));
 
         Ok(memory
@@ -179,7 +189,7 @@ impl ResourceLimits {
 
 /// The privileges that a container may have on the host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Trust {
+pub enum ContainerTrust {
     /// The container may use everything that the runtime allows the worker's user.
     Full,
     /// As `Full`, and the container also joins this Unix group, which has access to the task's
@@ -190,12 +200,12 @@ pub enum Trust {
     OnlyMember(u32),
 }
 
-impl Trust {
-    pub fn new(users: TaskUsers, group: u32) -> Trust {
+impl ContainerTrust {
+    pub fn new(users: TaskUsers, group: u32) -> ContainerTrust {
         match users {
-            TaskUsers::Worker => Trust::Full,
-            TaskUsers::Machine => Trust::Member(group),
-            TaskUsers::Own | TaskUsers::People => Trust::OnlyMember(group),
+            TaskUsers::Worker => ContainerTrust::Full,
+            TaskUsers::Machine => ContainerTrust::Member(group),
+            TaskUsers::Own | TaskUsers::People => ContainerTrust::OnlyMember(group),
         }
     }
 
@@ -203,35 +213,36 @@ impl Trust {
     /// task's file for a host device.
     pub fn directory(self, working: PathBuf) -> PathBuf {
         match self {
-            Trust::Full | Trust::Member(_) => working,
-            Trust::OnlyMember(_) => PathBuf::from("/"),
+            ContainerTrust::Full | ContainerTrust::Member(_) => working,
+            ContainerTrust::OnlyMember(_) => PathBuf::from("/"),
         }
     }
 }
 
-const LABEL: &str = "lote.attempt";
+const ATTEMPT_LABEL: &str = "lote.attempt";
 /// A script that removes all containers with a label; `$0` is the runtime, `$1` the label.
-const REMOVE: &str = r#"ids=$("$0" ps --all --quiet --filter "label=$1") && [ -z "$ids" ] || exec "$0" rm --force $ids"#;
+const REMOVE_SCRIPT: &str = r#"ids=$("$0" ps --all --quiet --filter "label=$1") && [ -z "$ids" ] || exec "$0" rm --force $ids"#;
 /// Returns the command and environment that remove the containers with `label`, for when the
 /// runtime was killed before cleaning up. Docker's containers would keep running, as children of
 /// its daemon; podman's would stay listed for ever.
 pub fn remove(label: &str) -> (Vec<String>, Vec<(String, String)>) {
-    remove_labelled(LABEL, label)
+    remove_labelled(ATTEMPT_LABEL, label)
 }
 
 fn remove_labelled(name: &str, value: &str) -> (Vec<String>, Vec<(String, String)>) {
     let Some(runtime) = runtime() else { return Default::default() };
-    let script = ["timeout", "30", "/bin/sh", "-c", REMOVE].map(str::to_owned);
-    let command = script.into_iter().chain([text(runtime), format!("{name}={value}")]).collect();
-    (command, of_the_runtime().into_iter().collect())
+    let script = ["timeout", "30", "/bin/sh", "-c", REMOVE_SCRIPT].map(str::to_owned);
+    let command =
+        script.into_iter().chain([path_to_string(runtime), format!("{name}={value}")]).collect();
+    (command, runtime_environment().into_iter().collect())
 }
 
 /// The environment that a runtime needs from the worker.
-fn of_the_runtime() -> BTreeMap<String, String> {
-    let of_us = OF_THE_RUNTIME
+fn runtime_environment() -> BTreeMap<String, String> {
+    let inherited = RUNTIME_VARIABLES
         .iter()
         .filter_map(|name| Some(((*name).to_owned(), std::env::var(name).ok()?)));
-    of_us.chain([("PATH".to_owned(), DEFAULT_PATH.to_owned())]).collect()
+    inherited.chain([("PATH".to_owned(), DEFAULT_PATH.to_owned())]).collect()
 }
 
 /// The command that runs `arguments` in the container, and the environment for the runtime itself.
@@ -239,94 +250,107 @@ pub fn command(
     container: &Container,
     arguments: Vec<String>,
     mut environment: BTreeMap<String, String>,
-    role: Role,
-    places: ContainerPaths,
-    (trust, held): (Trust, &ResourceLimits),
+    role: ContainerRole,
+    paths: ContainerPaths,
+    (trust, limits): (ContainerTrust, &ResourceLimits),
 ) -> Result<(Vec<String>, BTreeMap<String, String>), String> {
-    let runtime = runtime().ok_or(NO_RUNTIME_HERE)?;
+    let runtime = runtime().ok_or(NO_RUNTIME_MESSAGE)?;
 
     // The leader normally sets these variables, but a user could too: keep them only if they point
     // to this job's directories.
     environment.retain(|name, value| {
-        !OF_THE_JOB.contains(&name.as_str()) || places.is_of_job(Path::new(value))
+        !JOB_DIRECTORY_VARIABLES.contains(&name.as_str()) || paths.belongs_to_job(Path::new(value))
     });
 
-    let mut volumes = volumes(container.mounts.as_deref(), trust, &mut environment, places.node);
+    let mut volumes =
+        volume_options(container.mounts.as_deref(), trust, &mut environment, paths.node);
     if let Some(shared) = environment.get_mut(SHARED_VARIABLE) {
-        volumes.extend(["--volume".to_owned(), format!("{shared}:{SHARED}")]);
-        SHARED.clone_into(shared);
+        volumes.extend(["--volume".to_owned(), format!("{shared}:{SHARED_MOUNT_POINT}")]);
+        SHARED_MOUNT_POINT.clone_into(shared);
     }
 
-    let (variables, environment) = hand_in(environment, places.private, trust)?;
-    let mut command = vec![text(runtime)];
+    let (variables, environment) = pass_variables(environment, paths.private, trust)?;
+    let mut command = vec![path_to_string(runtime)];
     match role {
-        Role::Follows => {
-            let id = id(places.id).ok_or("the container of the coordination command is gone")?;
+        ContainerRole::Follows => {
+            let id = id(paths.id).ok_or("the container of the coordination command is gone")?;
             command.push("exec".to_owned());
             command.extend(variables);
             command.push(id);
             command.extend(arguments);
         }
-        Role::Alone | Role::Coordinates(_) => {
-            let login = log_in(&container.registries, places.private, docker_settings().as_deref());
+        ContainerRole::Alone | ContainerRole::Coordinates(_) => {
+            let login = write_auth_file(
+                &container.registries,
+                paths.private,
+                docker_config_dir().as_deref(),
+            );
             let login = login
                 .map_err(|error| format!("the login for the registry cannot be kept: {error}"))?;
 
-            let here = Here::look(runtime);
-            let mut access = authorities::Access::default();
+            let host = HostTraits::detect(runtime);
+            let mut access = ca_bundle::RegistryAccess::default();
             match login {
-                Some(directory) if here.is_podman => {
-                    access.login = format!("--authfile={}", text(&directory.join(LOGIN_FILE)));
+                Some(directory) if host.is_podman => {
+                    access.login =
+                        format!("--authfile={}", path_to_string(&directory.join(AUTH_FILE)));
                 }
-                Some(directory) => access.config = format!("--config={}", text(directory)),
+                Some(directory) => {
+                    access.config = format!("--config={}", path_to_string(directory))
+                }
                 None => {}
             }
 
             command.extend(Some(access.config.clone()).filter(|option| !option.is_empty()));
             command.extend(["run", "--rm", "--label"].map(str::to_owned));
-            let label = format!("{LABEL}={}", places.label);
+            let label = format!("{ATTEMPT_LABEL}={}", paths.label);
             command.push(label.clone());
-            command.push(format!("--label={}={}", orphans::BOOT_LABEL, places.boot));
+            command.push(format!("--label={}={}", orphans::BOOT_LABEL, paths.boot));
 
             // Remove any old id file, because runtimes refuse to overwrite it.
-            make_place(places.id)
+            prepare_private_path(paths.id)
                 .map_err(|error| format!("the container's id cannot be kept: {error}"))?;
-            command.extend(["--cidfile".to_owned(), text(places.id)]);
+            command.extend(["--cidfile".to_owned(), path_to_string(paths.id)]);
             command.extend(Some(access.login.clone()).filter(|option| !option.is_empty()));
 
-            if places.authorities.is_some() {
-                command.extend(authorities::options(places.private));
+            if paths.authorities.is_some() {
+                command.extend(ca_bundle::options(paths.private));
             }
             command.extend(volumes);
             if !container.settings.in_image_directory {
-                command.extend(["--workdir".to_owned(), text(&places.directories.working())]);
+                command
+                    .extend(["--workdir".to_owned(), path_to_string(&paths.directories.working())]);
             }
             command.extend(variables);
 
-            let mut options = words(&container.settings.run_options)
+            let mut options = split_words(&container.settings.run_options)
                 .ok_or("containerRunOptions has a quote that is not closed")?;
-            command.extend(held.options(here, &mut options)?);
-            command.extend(confine(options.clone(), trust, here)?);
+            command.extend(limits.options(host, &mut options)?);
+            command.extend(confine(options.clone(), trust, host)?);
 
             // `--` goes before the image, so that a final user option without a value cannot
             // consume the image name.
             let image = container.settings.image.clone();
-            if let Role::Coordinates(mark) = role {
-                let mounted = mark.parent().map(text).unwrap_or_default();
+            if let ContainerRole::Coordinates(marker) = role {
+                let mounted = marker.parent().map(path_to_string).unwrap_or_default();
                 command.extend(["--volume".to_owned(), format!("{mounted}:{mounted}")]);
                 command.extend(["--entrypoint", "/bin/sh", "--", &image].map(str::to_owned));
-                command.extend(["-c".to_owned(), STAY.to_owned(), text(mark)]);
+                command.extend([
+                    "-c".to_owned(),
+                    KEEP_ALIVE_SCRIPT.to_owned(),
+                    path_to_string(marker),
+                ]);
             } else {
                 command.extend(["--".to_owned(), image.clone()]);
             }
             command.extend(arguments);
 
-            if let Some(authorities) = places.authorities {
-                make_place(&places.private.join(authorities::LIST)).map_err(|error| {
-                    format!("the container's authorities cannot be kept: {error}")
-                })?;
-                let of_attempt = (places.private, label.as_str(), image.as_str());
-                command = authorities::before(command, authorities, of_attempt, access, &options);
+            if let Some(authorities) = paths.authorities {
+                prepare_private_path(&paths.private.join(ca_bundle::BUNDLE_FILE)).map_err(
+                    |error| format!("the container's authorities cannot be kept: {error}"),
+                )?;
+                let attempt = (paths.private, label.as_str(), image.as_str());
+                command = ca_bundle::wrap_command(command, authorities, attempt, access, &options);
             }
         }
     }
@@ -337,18 +361,19 @@ pub fn command(
 /// Returns the options that pass these variables to a container, and the runtime's environment. The
 /// values go through that environment, so that no process list shows them. Variables that could
 /// affect the runtime itself go through a file instead.
-fn hand_in(
+fn pass_variables(
     variables: BTreeMap<String, String>,
-    private: &Path,
-    trust: Trust,
+    private_dir: &Path,
+    trust: ContainerTrust,
 ) -> Result<(Vec<String>, BTreeMap<String, String>), String> {
-    let mut environment = of_the_runtime();
+    let mut environment = runtime_environment();
     let mut options = vec!["--env".to_owned(), MARKER.to_owned()];
-    let mut file = String::new();
+    let mut env_file = String::new();
 
     for (name, value) in variables {
-        let is_trusted = !matches!(trust, Trust::OnlyMember(_)) || name.starts_with("AZ_BATCH_");
-        if is_trusted && name != "PATH" && !OF_THE_RUNTIME.contains(&name.as_str()) {
+        let is_trusted =
+            !matches!(trust, ContainerTrust::OnlyMember(_)) || name.starts_with("AZ_BATCH_");
+        if is_trusted && name != "PATH" && !RUNTIME_VARIABLES.contains(&name.as_str()) {
             options.extend(["--env".to_owned(), name.clone()]);
             environment.insert(name, value);
         } else if value.contains('\n') {
@@ -357,29 +382,29 @@ fn hand_in(
                  file"
             ));
         } else {
-            file.push_str(&format!("{name}={value}\n"));
+            env_file.push_str(&format!("{name}={value}\n"));
         }
     }
 
-    if !file.is_empty() {
-        let path = private.join("variables");
-        write_private(&path, &file)
+    if !env_file.is_empty() {
+        let path = private_dir.join("variables");
+        write_private(&path, &env_file)
             .map_err(|error| format!("the variables cannot be handed in: {error}"))?;
-        options.extend(["--env-file".to_owned(), text(&path)]);
+        options.extend(["--env-file".to_owned(), path_to_string(&path)]);
     }
 
     Ok((options, environment))
 }
 
-fn text(path: &Path) -> String {
+fn path_to_string(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
 
 /// Returns the options that mount the listed node directories at the same paths. Removes the
 /// variables that name any other directory.
-fn volumes(
+fn volume_options(
     mounts: Option<&[Mount]>,
-    trust: Trust,
+    trust: ContainerTrust,
     environment: &mut BTreeMap<String, String>,
     node: &NodeLayout,
 ) -> Vec<String> {
@@ -388,19 +413,19 @@ fn volumes(
             environment.remove("AZ_BATCH_NODE_ROOT_DIR");
             mounts
         }
-        (None, Trust::OnlyMember(_)) => &UNLISTED,
-        (None, Trust::Full | Trust::Member(_)) => {
-            let root = text(&node.root);
+        (None, ContainerTrust::OnlyMember(_)) => &DEFAULT_MOUNTS,
+        (None, ContainerTrust::Full | ContainerTrust::Member(_)) => {
+            let root = path_to_string(&node.root);
             return vec!["--volume".to_owned(), format!("{root}:{root}")];
         }
     };
 
     let mut volumes = Vec::new();
-    let is_own_mounted = mounts.iter().any(|mount| mount.source == MountSource::Task);
-    let own = environment.get("AZ_BATCH_TASK_DIR").filter(|_| is_own_mounted).cloned();
+    let is_task_dir_mounted = mounts.iter().any(|mount| mount.source == MountSource::Task);
+    let task_dir = environment.get("AZ_BATCH_TASK_DIR").filter(|_| is_task_dir_mounted).cloned();
 
     for source in MountSource::ALL {
-        let (names, place) = match source {
+        let (names, directory) = match source {
             MountSource::Shared => (&["AZ_BATCH_NODE_SHARED_DIR"][..], None),
             MountSource::Startup => {
                 (&["AZ_BATCH_NODE_STARTUP_DIR", "AZ_BATCH_NODE_STARTUP_WORKING_DIR"][..], None)
@@ -413,25 +438,27 @@ fn volumes(
             MountSource::JobPrep => {
                 (&["AZ_BATCH_JOB_PREP_DIR", "AZ_BATCH_JOB_PREP_WORKING_DIR"][..], None)
             }
-            MountSource::Applications => (&[][..], Some(text(&node.root.join("applications")))),
+            MountSource::Applications => {
+                (&[][..], Some(path_to_string(&node.root.join("applications"))))
+            }
         };
 
-        let place = place.or_else(|| environment.get(*names.first()?).cloned());
-        match (mounts.iter().find(|mount| mount.source == source), place) {
+        let directory = directory.or_else(|| environment.get(*names.first()?).cloned());
+        match (mounts.iter().find(|mount| mount.source == source), directory) {
             // For a start task or preparation task, this directory is already mounted as its task
             // directory.
-            (Some(_), Some(place))
-                if source != MountSource::Task && own.as_ref() == Some(&place) => {}
-            (Some(mount), Some(place)) => {
+            (Some(_), Some(directory))
+                if source != MountSource::Task && task_dir.as_ref() == Some(&directory) => {}
+            (Some(mount), Some(directory)) => {
                 let rights = if mount.read_only { ":ro" } else { "" };
-                volumes.extend(["--volume".to_owned(), format!("{place}:{place}{rights}")]);
+                volumes.extend(["--volume".to_owned(), format!("{directory}:{directory}{rights}")]);
             }
             // A job without a preparation task has no preparation directory.
             (Some(_), None) => {}
             (None, _) => environment.retain(|name, _| {
-                let of_packages = source == MountSource::Applications
+                let is_package_variable = source == MountSource::Applications
                     && name.starts_with("AZ_BATCH_APP_PACKAGE_");
-                !of_packages && !names.contains(&name.as_str())
+                !is_package_variable && !names.contains(&name.as_str())
             }),
         }
     }
@@ -439,23 +466,23 @@ fn volumes(
     volumes
 }
 
-/// Returns the failure if the runtime ended before it created a container. `said` is the end of its
-/// stderr; `id` is as in [`ContainerPaths`].
-pub fn failure(exit_code: i32, said: &str, id: &Path) -> Option<FailureInfo> {
-    if exit_code != RUNTIME_FAILED || id.exists() {
+/// Returns the failure if the runtime ended before it created a container. `id_path` is the
+/// container's id file; see [`ContainerPaths`].
+pub fn failure(exit_code: i32, stderr_tail: &str, id_path: &Path) -> Option<FailureInfo> {
+    if exit_code != RUNTIME_FAILED || id_path.exists() {
         return None;
     }
 
     // Newer runtimes remove the id file with the container, so only an error message shows that
     // such a runtime failed.
-    let is_theirs = |line: &str| line.starts_with("Error: ") || line.starts_with("docker: ");
-    if !said.lines().any(is_theirs) {
+    let is_runtime_error = |line: &str| line.starts_with("Error: ") || line.starts_with("docker: ");
+    if !stderr_tail.lines().any(is_runtime_error) {
         return None;
     }
 
-    let mut message = format!("the container could not be made: {}", said.trim());
-    let says = |words: &[&str]| words.iter().any(|word| said.contains(word));
-    let lacks_gpus = says(&["nvidia.com/gpu"]);
+    let mut message = format!("the container could not be made: {}", stderr_tail.trim());
+    let mentions_any = |phrases: &[&str]| phrases.iter().any(|phrase| stderr_tail.contains(phrase));
+    let lacks_gpus = mentions_any(&["nvidia.com/gpu"]);
     if lacks_gpus {
         message += ". Podman knows its host's GPUs after `nvidia-ctk cdi generate \
                     --output=/etc/cdi/nvidia.yaml` there, from version 4.1 on";
@@ -463,7 +490,7 @@ pub fn failure(exit_code: i32, said: &str, id: &Path) -> Option<FailureInfo> {
 
     Some(
         if lacks_gpus
-            || says(&[
+            || mentions_any(&[
                 "unknown flag",
                 "unknown shorthand flag",
                 "invalid argument",
@@ -471,7 +498,8 @@ pub fn failure(exit_code: i32, said: &str, id: &Path) -> Option<FailureInfo> {
             ])
         {
             FailureInfo::user("ContainerInvalidSettings", message)
-        } else if says(&["Cannot connect to the Docker daemon", "no space left on device"]) {
+        } else if mentions_any(&["Cannot connect to the Docker daemon", "no space left on device"])
+        {
             FailureInfo::server("ContainerMiscError", message)
         } else {
             FailureInfo::user("ContainerInvalidImage", message)
@@ -482,19 +510,19 @@ pub fn failure(exit_code: i32, said: &str, id: &Path) -> Option<FailureInfo> {
 /// Reads the container's id from its id file (see [`ContainerPaths`]); `None` until the runtime has
 /// written it.
 pub fn id(path: &Path) -> Option<String> {
-    let written = read(path, ID_MAX).ok()?;
+    let written = read_untrusted(path, ID_BYTES_MAX).ok()?;
     Some(written.trim().to_owned()).filter(|id| !id.is_empty())
 }
 
-/// Reads the first `most` bytes of a file that another user may have created. Refuses symlinks, and
-/// pipes (which would block).
-fn read(path: &Path, most: u64) -> io::Result<String> {
+/// Reads the first `limit` bytes of a file that another user may have created. Refuses symlinks,
+/// and pipes (which would block).
+fn read_untrusted(path: &Path, limit: u64) -> io::Result<String> {
     let mut text = Vec::new();
-    open(path)?.take(most).read_to_end(&mut text)?;
+    open_regular_file(path)?.take(limit).read_to_end(&mut text)?;
     Ok(String::from_utf8_lossy(&text).into_owned())
 }
 
-fn open(path: &Path) -> io::Result<File> {
+fn open_regular_file(path: &Path) -> io::Result<File> {
     let file = OpenOptions::new()
         .read(true)
         .custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK)
@@ -521,7 +549,10 @@ mod tests {
             all.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         let check = |mounts: Option<&[Mount]>, options: &str, names: &str| {
             let mut left = all.clone();
-            assert_eq!(volumes(mounts, Trust::Full, &mut left, &node).join(" "), options);
+            assert_eq!(
+                volume_options(mounts, ContainerTrust::Full, &mut left, &node).join(" "),
+                options
+            );
             let left: Vec<&str> =
                 left.keys().filter_map(|name| name.strip_prefix("AZ_BATCH_")).collect();
             assert_eq!(left.join(" "), names);
@@ -530,17 +561,17 @@ mod tests {
         let names = "APP_PACKAGE_a JOB_ID NODE_ROOT_DIR NODE_SHARED_DIR TASK_DIR TASK_WORKING_DIR";
         check(None, "--volume /r:/r", names);
         check(Some(&[]), "", "JOB_ID");
-        let only = Trust::OnlyMember(7);
-        let confined = volumes(None, only, &mut all.clone(), &node).join(" ");
+        let only = ContainerTrust::OnlyMember(7);
+        let confined = volume_options(None, only, &mut all.clone(), &node).join(" ");
         let expected = "--volume /r/shared:/r/shared --volume /r/t:/r/t --volume \
                         /r/applications:/r/applications:ro";
         assert_eq!(confined, expected);
         let mut of_start = all.clone();
         of_start.insert("AZ_BATCH_NODE_STARTUP_DIR".to_owned(), "/r/t".to_owned());
-        assert_eq!(volumes(None, only, &mut of_start.clone(), &node).join(" "), expected);
+        assert_eq!(volume_options(None, only, &mut of_start.clone(), &node).join(" "), expected);
         let startup = [mount(MountSource::Startup, true)];
         assert_eq!(
-            volumes(Some(&startup), only, &mut of_start, &node).join(" "),
+            volume_options(Some(&startup), only, &mut of_start, &node).join(" "),
             "--volume /r/t:/r/t:ro"
         );
         let some = [mount(MountSource::Applications, true), mount(MountSource::JobPrep, false)];
@@ -556,22 +587,22 @@ mod tests {
         let all =
             || all.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         let file = folder.path().join("variables");
-        let only = Trust::OnlyMember(7);
+        let only = ContainerTrust::OnlyMember(7);
         for (trust, in_file) in
-            [(only, "LD_PRELOAD=/evil.so\nPATH=/mine\n"), (Trust::Full, "PATH=/mine\n")]
+            [(only, "LD_PRELOAD=/evil.so\nPATH=/mine\n"), (ContainerTrust::Full, "PATH=/mine\n")]
         {
-            let (options, environment) = hand_in(all(), folder.path(), trust).unwrap();
+            let (options, environment) = pass_variables(all(), folder.path(), trust).unwrap();
             assert_eq!(std::fs::read_to_string(&file).unwrap(), in_file);
-            assert!(options.ends_with(&["--env-file".to_owned(), text(&file)]));
-            assert_eq!(environment.contains_key("LD_PRELOAD"), trust == Trust::Full);
+            assert!(options.ends_with(&["--env-file".to_owned(), path_to_string(&file)]));
+            assert_eq!(environment.contains_key("LD_PRELOAD"), trust == ContainerTrust::Full);
             assert_eq!(
                 (&*environment["PATH"], &*environment["AZ_BATCH_JOB_ID"]),
                 (DEFAULT_PATH, "j")
             );
         }
         let lines = BTreeMap::from([("KEY".to_owned(), "a\nb".to_owned())]);
-        assert!(hand_in(lines.clone(), folder.path(), only).is_err());
-        assert!(hand_in(lines, folder.path(), Trust::Full).is_ok());
+        assert!(pass_variables(lines.clone(), folder.path(), only).is_err());
+        assert!(pass_variables(lines, folder.path(), ContainerTrust::Full).is_ok());
     }
 
     #[test]

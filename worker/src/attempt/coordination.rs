@@ -19,31 +19,31 @@ const SCRIPT: &str =
     r#""$@" || exit; set -C; : > "$0" || exit; trap '' HUP; while :; do kill -STOP $$; done"#;
 
 /// Wraps the command in the shell script.
-pub fn wrap(command: Vec<String>, mark: String) -> Vec<String> {
+pub fn wrap(command: Vec<String>, marker: String) -> Vec<String> {
     let shell = ["/bin/sh", "-c", SCRIPT].map(str::to_owned);
-    shell.into_iter().chain([mark]).chain(command).collect()
+    shell.into_iter().chain([marker]).chain(command).collect()
 }
 
 /// The path of an attempt's marker file.
-pub fn mark(node: &NodeLayout, attempt: AttemptRef) -> PathBuf {
+pub fn marker_path(node: &NodeLayout, attempt: AttemptRef) -> PathBuf {
     node.root.join("volatile").join(format!("coordinated-{attempt}"))
 }
 
 /// Whether the marker file exists, and belongs to `user` if that is known. All tasks of the node
 /// can create files there, so another user's file is removed to make way.
-pub fn is_marked(mark: &Path, user: Option<u32>) -> bool {
-    let Ok(found) = mark.symlink_metadata() else { return false };
-    let is_own = user.is_none_or(|user| found.uid() == user);
+pub fn is_marked(marker: &Path, user: Option<u32>) -> bool {
+    let Ok(metadata) = marker.symlink_metadata() else { return false };
+    let is_own = user.is_none_or(|user| metadata.uid() == user);
     if !is_own {
-        let _ = std::fs::remove_file(mark);
+        let _ = std::fs::remove_file(marker);
     }
     is_own
 }
 
 /// The command's stdout and stderr files. On the primary node, the usual files are reserved for the
 /// task's own command.
-pub fn streams(directories: &TaskLayout, number: u16) -> (PathBuf, PathBuf) {
-    match number {
+pub fn streams(directories: &TaskLayout, subtask_number: u16) -> (PathBuf, PathBuf) {
+    match subtask_number {
         0 => (
             directories.directory.join("coordination-stdout.txt"),
             directories.directory.join("coordination-stderr.txt"),
@@ -58,11 +58,11 @@ mod tests {
 
     #[test]
     fn another_users_marker_does_not_count_and_makes_way() {
-        let mark = tempfile::NamedTempFile::new().unwrap();
-        let owner = mark.as_file().metadata().unwrap().uid();
+        let marker = tempfile::NamedTempFile::new().unwrap();
+        let owner = marker.as_file().metadata().unwrap().uid();
 
-        assert!(is_marked(mark.path(), Some(owner)));
-        assert!(!is_marked(mark.path(), Some(owner + 1)));
-        assert!(!mark.path().exists());
+        assert!(is_marked(marker.path(), Some(owner)));
+        assert!(!is_marked(marker.path(), Some(owner + 1)));
+        assert!(!marker.path().exists());
     }
 }

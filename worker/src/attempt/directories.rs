@@ -3,7 +3,7 @@
 
 use super::fetch::local_failure;
 use crate::disk::layout::TaskLayout;
-use crate::users::rights::{self, Owner};
+use crate::users::permissions::{self, TreeOwnership};
 use lote_keeper::removal;
 use lote_types::model::FailureInfo;
 use std::fs::{self, DirBuilder, File};
@@ -12,37 +12,37 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, lchown};
 use std::path::Path;
 
-const MAKE_TRIES: u32 = 10;
+const CREATE_TRIES_MAX: u32 = 10;
 
 /// Makes the task directory and an empty `wd`. Whatever an earlier attempt, or an earlier task of
 /// the same name, left there is removed (`task-execution.md` §2).
 ///
 /// Only the worker can enter the directory until `release` hands it to the task's user.
 pub fn prepare(task: &TaskLayout) -> Result<(), FailureInfo> {
-    make(task).map_err(|error| failure(&error))
+    create(task).map_err(|error| creation_failure(&error))
 }
 
 /// Creates the folder for one user's private application packages.
 pub fn prepare_packages(folder: &Path, group: u32) -> Result<(), FailureInfo> {
-    rights::make_for_group(folder, group).map_err(|error| failure(&error))
+    permissions::create_group_dir(folder, group).map_err(|error| creation_failure(&error))
 }
 
 /// Hands the prepared directory to the task's user, or makes it readable for others if the task
 /// runs as the worker.
-pub fn release(task: &TaskLayout, owner: Option<Owner>) -> Result<(), FailureInfo> {
+pub fn release(task: &TaskLayout, owner: Option<TreeOwnership>) -> Result<(), FailureInfo> {
     let released = match owner {
-        Some(owner) => rights::give(&task.directory, owner),
+        Some(owner) => permissions::chown_tree(&task.directory, owner),
         None => fs::set_permissions(&task.directory, PermissionsExt::from_mode(0o755)),
     };
-    released.map_err(|error| failure(&error))
+    released.map_err(|error| creation_failure(&error))
 }
 
-fn failure(error: &io::Error) -> FailureInfo {
+fn creation_failure(error: &io::Error) -> FailureInfo {
     let message = format!("the task directory cannot be created: {error}");
     local_failure(error, "ResourceDirectoryCreateFailed", message)
 }
 
-fn make(task: &TaskLayout) -> io::Result<()> {
+fn create(task: &TaskLayout) -> io::Result<()> {
     for tries in 1.. {
         match DirBuilder::new().mode(0o700).create(&task.directory) {
             Ok(()) => break,
@@ -52,7 +52,7 @@ fn make(task: &TaskLayout) -> io::Result<()> {
             }
             // Recreate the job's directory and retry: removing the job's last task may just have
             // deleted it.
-            Err(error) if error.kind() == ErrorKind::NotFound && tries < MAKE_TRIES => {
+            Err(error) if error.kind() == ErrorKind::NotFound && tries < CREATE_TRIES_MAX => {
                 task.directory.parent().map_or(Ok(()), fs::create_dir_all)?;
             }
             Err(error) => return Err(error),
@@ -79,12 +79,12 @@ fn empty(directory: &Path) -> io::Result<()> {
         ));
     }
 
-    let us = rustix::process::geteuid().as_raw();
-    if metadata.uid() != us {
-        lchown(directory, Some(us), None)?;
+    let worker_uid = rustix::process::geteuid().as_raw();
+    if metadata.uid() != worker_uid {
+        lchown(directory, Some(worker_uid), None)?;
     }
     fs::set_permissions(directory, PermissionsExt::from_mode(0o700))?;
-    Ok(removal::empty(File::open(directory)?.as_fd(), true)?)
+    Ok(removal::ensure_empty(File::open(directory)?.as_fd(), true)?)
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bi
 
 /// The inputs from which the environment is built.
 #[derive(Debug, Clone, Copy)]
-pub struct Sources<'a> {
+pub struct EnvironmentSources<'a> {
     pub grant: &'a NodeGrant,
     pub node: &'a NodeLayout,
     pub directories: &'a TaskLayout,
@@ -32,9 +32,9 @@ pub struct Sources<'a> {
 }
 
 /// Builds the process's environment variables, sorted by name.
-pub fn environment(sources: &Sources<'_>) -> BTreeMap<String, String> {
+pub fn environment(sources: &EnvironmentSources<'_>) -> BTreeMap<String, String> {
     let text = |path: &Path| path.to_string_lossy().into_owned();
-    let working = text(&sources.directories.working());
+    let working_dir = text(&sources.directories.working());
     let root = &sources.node.root;
     let grant = sources.grant;
 
@@ -50,26 +50,27 @@ pub fn environment(sources: &Sources<'_>) -> BTreeMap<String, String> {
     service.insert("AZ_BATCH_NODE_STARTUP_WORKING_DIR", text(&root.join("startup/wd")));
     service.insert("AZ_BATCH_NODE_MOUNTS_DIR", text(&root.join("fsmounts")));
     service.insert("AZ_BATCH_TASK_DIR", text(&sources.directories.directory));
-    service.insert("AZ_BATCH_TASK_WORKING_DIR", working.clone());
+    service.insert("AZ_BATCH_TASK_WORKING_DIR", working_dir.clone());
     service.insert(
         "AZ_BATCH_TASK_RESERVED_EPHEMERAL_DISK_SPACE_BYTES",
         sources.reserved_disk_bytes.to_string(),
     );
 
-    let mut users: Vec<&EnvironmentSetting> = Vec::new();
+    let mut user_settings: Vec<&EnvironmentSetting> = Vec::new();
     if let Some((job_id, task_id, job_settings)) = sources.task {
         service.insert("AZ_BATCH_JOB_ID", job_id.to_owned());
         service.insert("AZ_BATCH_TASK_ID", task_id.to_owned());
-        users.extend(job_settings);
+        user_settings.extend(job_settings);
     }
-    users.extend(sources.settings);
+    user_settings.extend(sources.settings);
 
     // The leader sends some `AZ_BATCH_…` variables as environment settings whose values refer to
     // the variables above.
-    let of_service = |setting: &&&EnvironmentSetting| setting.name.starts_with("AZ_BATCH_");
-    let said: BTreeMap<&str, String> = users
+    let is_service_variable =
+        |setting: &&&EnvironmentSetting| setting.name.starts_with("AZ_BATCH_");
+    let from_leader: BTreeMap<&str, String> = user_settings
         .iter()
-        .filter(of_service)
+        .filter(is_service_variable)
         .map(|setting| {
             (
                 setting.name.as_str(),
@@ -81,38 +82,38 @@ pub fn environment(sources: &Sources<'_>) -> BTreeMap<String, String> {
     let defaults = sources.user.map(|user| {
         [
             ("PATH", DEFAULT_PATH),
-            ("HOME", working.as_str()),
+            ("HOME", working_dir.as_str()),
             ("LANG", "C.UTF-8"),
             ("USER", user),
             ("LOGNAME", user),
         ]
     });
     let defaults = defaults.into_iter().flatten();
-    let mut all: BTreeMap<String, String> =
+    let mut variables: BTreeMap<String, String> =
         defaults.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
 
-    for setting in users {
+    for setting in user_settings {
         let value = expand(&setting.value, |name| {
-            service.get(name).or_else(|| said.get(name)).map(String::as_str)
+            service.get(name).or_else(|| from_leader.get(name)).map(String::as_str)
         });
-        all.insert(setting.name.clone(), value);
+        variables.insert(setting.name.clone(), value);
     }
 
-    all.extend(service.into_iter().map(|(name, value)| (name.to_owned(), value)));
-    all
+    variables.extend(service.into_iter().map(|(name, value)| (name.to_owned(), value)));
+    variables
 }
 
 /// Replaces `$NAME` and `${NAME}` where `lookup` knows the name; everything else, other `$`
 /// included, stays.
 pub fn expand<'a>(text: &str, lookup: impl Fn(&str) -> Option<&'a str>) -> String {
-    let mut out = String::with_capacity(text.len());
+    let mut expanded = String::with_capacity(text.len());
     let mut rest = text;
 
-    while let Some(at) = rest.find('$') {
-        out.push_str(&rest[..at]);
-        let after = &rest[at + 1..];
+    while let Some(position) = rest.find('$') {
+        expanded.push_str(&rest[..position]);
+        let after = &rest[position + 1..];
         let braced = after.strip_prefix('{').and_then(|inner| inner.split_once('}'));
-        let (name, end) = match braced {
+        let (name, remainder) = match braced {
             Some((name, tail)) => (name, tail),
             None => {
                 let length = after
@@ -124,18 +125,18 @@ pub fn expand<'a>(text: &str, lookup: impl Fn(&str) -> Option<&'a str>) -> Strin
 
         match lookup(name) {
             Some(value) => {
-                out.push_str(value);
-                rest = end;
+                expanded.push_str(value);
+                rest = remainder;
             }
             None => {
-                out.push('$');
+                expanded.push('$');
                 rest = after;
             }
         }
     }
 
-    out.push_str(rest);
-    out
+    expanded.push_str(rest);
+    expanded
 }
 
 #[cfg(test)]
@@ -172,7 +173,7 @@ mod tests {
         let directories = if task { node.task("j", "t").unwrap() } else { node.startup() };
         let job = settings(job);
         let own = settings(own);
-        environment(&Sources {
+        environment(&EnvironmentSources {
             grant: &grant(),
             node: &node,
             directories: &directories,

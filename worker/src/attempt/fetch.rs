@@ -5,8 +5,8 @@
 //! wins, as it would if they were fetched one by one.
 
 use super::{mounts, packages};
-use crate::disk::layout::inside;
-use crate::transfer::{Error, FileToFetch, Retries, Source, retrying, shown};
+use crate::disk::layout::safe_relative_path;
+use crate::transfer::{DownloadSource, Error, FileToFetch, Retries, redact_url, retrying};
 use futures::{StreamExt, stream};
 use lote_types::model::{FailureInfo, ResourceFile, ResourceSource};
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,48 +14,52 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 /// The maximum number of concurrent downloads.
-const FETCHES_AT_ONCE: usize = 8;
+const CONCURRENT_FETCHES_MAX: usize = 8;
 
 /// One file to fetch.
-struct Item {
+struct PendingFetch {
     file: FileToFetch,
     mode: u32,
 }
 
-/// Fetches all files, or returns the first failure. Files go below `working`, application packages
-/// below the node's root.
+/// Fetches all files, or returns the first failure. Files go below `working_dir`, application
+/// packages below the node's root.
 pub async fn fetch_all(
-    source: &dyn Source,
+    source: &dyn DownloadSource,
     files: &[ResourceFile],
-    (working, root): (&Path, &Path),
+    (working_dir, root): (&Path, &Path),
     retries: Retries,
 ) -> Result<(), FailureInfo> {
-    let mut run: BTreeMap<PathBuf, Item> = BTreeMap::new();
+    let mut pending: BTreeMap<PathBuf, PendingFetch> = BTreeMap::new();
     for file in files {
-        let path = inside(&file.file_path).ok_or_else(|| outside(&file.file_path))?;
+        let path = safe_relative_path(&file.file_path)
+            .ok_or_else(|| outside_path_failure(&file.file_path))?;
         let (container, prefix) = match &file.source {
             ResourceSource::HttpUrl(url) => {
                 if path.as_os_str().is_empty() {
-                    return Err(outside(&file.file_path));
+                    return Err(outside_path_failure(&file.file_path));
                 }
-                run.insert(path, Item { file: FileToFetch::at(url), mode: file.file_mode });
+                pending.insert(
+                    path,
+                    PendingFetch { file: FileToFetch::at(url), mode: file.file_mode },
+                );
                 continue;
             }
             ResourceSource::ContainerUrl { url, prefix } => (url, prefix),
             ResourceSource::Package { application, version, url } => {
-                packages::deploy(source, &root.join(&path), (application, version), url, retries)
+                packages::install(source, &root.join(&path), (application, version), url, retries)
                     .await?;
                 continue;
             }
             ResourceSource::Mount { share } => {
                 if path.as_os_str().is_empty() {
-                    return Err(outside(&file.file_path));
+                    return Err(outside_path_failure(&file.file_path));
                 }
-                mounts::show(root, share, &path)?;
+                mounts::link_share(root, share, &path)?;
                 continue;
             }
-            ResourceSource::NoPackage { reference, why } => {
-                return Err(packages::failure(reference, why));
+            ResourceSource::NoPackage { reference, why: reason } => {
+                return Err(packages::failure(reference, reason));
             }
             ResourceSource::AutoStorage { container, .. } => {
                 let message = format!(
@@ -66,60 +70,60 @@ pub async fn fetch_all(
             }
         };
 
-        fetch_run(source, std::mem::take(&mut run), working, retries).await?;
-        fetch_container(source, (container, prefix), &path, file.file_mode, working, retries)
+        fetch_concurrently(source, std::mem::take(&mut pending), working_dir, retries).await?;
+        fetch_container(source, (container, prefix), &path, file.file_mode, working_dir, retries)
             .await?;
     }
 
-    fetch_run(source, run, working, retries).await
+    fetch_concurrently(source, pending, working_dir, retries).await
 }
 
 async fn fetch_container(
-    source: &dyn Source,
+    source: &dyn DownloadSource,
     (container, prefix): (&str, &str),
-    below: &Path,
+    subdirectory: &Path,
     mode: u32,
-    working: &Path,
+    working_dir: &Path,
     retries: Retries,
 ) -> Result<(), FailureInfo> {
     let mut marker: Option<String> = None;
-    let mut names = DirectoryMarkers::default();
+    let mut placeholders = DirectoryPlaceholders::default();
     loop {
         let page = retrying(retries, || source.list(container, prefix, marker.as_deref()))
             .await
             .map_err(|error| list_failure(&error, container))?;
 
-        let mut run = BTreeMap::new();
+        let mut pending = BTreeMap::new();
         for blob in page.blobs.into_iter().filter(|blob| blob.name.starts_with(prefix)) {
-            let path =
-                inside(blob.name.trim_start_matches('/')).ok_or_else(|| outside(&blob.name))?;
+            let path = safe_relative_path(blob.name.trim_start_matches('/'))
+                .ok_or_else(|| outside_path_failure(&blob.name))?;
             // An empty blob whose name ends in `/` represents a directory.
             if blob.name.ends_with('/') && blob.length == 0 {
-                make_directory(&working.join(below).join(path)).await?;
+                make_directory(&working_dir.join(subdirectory).join(path)).await?;
                 continue;
             }
 
-            names.add(&path, blob.length);
+            placeholders.add(&path, blob.length);
             let url = source
                 .blob_url(container, &blob.name)
                 .map_err(|error| list_failure(&error, container))?;
-            run.insert(
-                below.join(path),
-                Item { file: FileToFetch { url, content: blob.content }, mode },
+            pending.insert(
+                subdirectory.join(path),
+                PendingFetch { file: FileToFetch { url, content: blob.content }, mode },
             );
         }
 
-        for directory in names.directories() {
-            let directory = below.join(directory);
-            if run.remove(&directory).is_none() {
+        for directory in placeholders.take_directories() {
+            let directory = subdirectory.join(directory);
+            if pending.remove(&directory).is_none() {
                 // An earlier page of the listing may have created this directory's placeholder blob
                 // as a file; remove it.
-                let _ = tokio::fs::remove_file(working.join(&directory)).await;
+                let _ = tokio::fs::remove_file(working_dir.join(&directory)).await;
             }
-            make_directory(&working.join(directory)).await?;
+            make_directory(&working_dir.join(directory)).await?;
         }
 
-        fetch_run(source, run, working, retries).await?;
+        fetch_concurrently(source, pending, working_dir, retries).await?;
         match page.next {
             // Stop if the server repeats the marker, or this loop would never end.
             Some(next) if marker.as_ref() != Some(&next) => marker = Some(next),
@@ -131,43 +135,43 @@ async fn fetch_container(
 /// Detects directory placeholders in a blob listing: many tools create an empty blob with the name
 /// of each directory.
 #[derive(Debug, Default)]
-struct DirectoryMarkers {
+struct DirectoryPlaceholders {
     empty: BTreeSet<PathBuf>,
     directories: BTreeSet<PathBuf>,
 }
 
-impl DirectoryMarkers {
+impl DirectoryPlaceholders {
     fn add(&mut self, path: &Path, length: u64) {
-        let above = path.ancestors().skip(1).filter_map(|above| self.empty.take(above));
-        self.directories.extend(above);
+        let ancestor = path.ancestors().skip(1).filter_map(|ancestor| self.empty.take(ancestor));
+        self.directories.extend(ancestor);
         if length == 0 {
             self.empty.insert(path.to_owned());
         }
     }
 
     /// Returns the directories found since the last call.
-    fn directories(&mut self) -> BTreeSet<PathBuf> {
+    fn take_directories(&mut self) -> BTreeSet<PathBuf> {
         std::mem::take(&mut self.directories)
     }
 }
 
-async fn fetch_run(
-    source: &dyn Source,
-    run: BTreeMap<PathBuf, Item>,
-    working: &Path,
+async fn fetch_concurrently(
+    source: &dyn DownloadSource,
+    pending: BTreeMap<PathBuf, PendingFetch>,
+    working_dir: &Path,
     retries: Retries,
 ) -> Result<(), FailureInfo> {
-    let (places, files): (Vec<_>, Vec<_>) =
-        run.into_iter().map(|(path, item)| ((path, item.mode), item.file)).unzip();
+    let (targets, files): (Vec<_>, Vec<_>) =
+        pending.into_iter().map(|(path, item)| ((path, item.mode), item.file)).unzip();
     let files = source.gather(files).await;
 
-    let parents: BTreeSet<&Path> = places.iter().filter_map(|(path, _)| path.parent()).collect();
+    let parents: BTreeSet<&Path> = targets.iter().filter_map(|(path, _)| path.parent()).collect();
     for parent in parents {
-        make_directory(&working.join(parent)).await?;
+        make_directory(&working_dir.join(parent)).await?;
     }
 
-    let fetches = places.into_iter().zip(files).map(|((path, mode), file)| async move {
-        let target = working.join(&path);
+    let fetches = targets.into_iter().zip(files).map(|((path, mode), file)| async move {
+        let target = working_dir.join(&path);
         let fetched = retrying(retries, || source.fetch(&file, &target, mode)).await;
         if fetched.is_err() {
             // Delete the partial file: it is useless, and may have filled the disk.
@@ -176,7 +180,7 @@ async fn fetch_run(
         fetched.map(drop).map_err(|error| fetch_failure(&error, &file.url, &path))
     });
 
-    let mut fetches = stream::iter(fetches).buffer_unordered(FETCHES_AT_ONCE);
+    let mut fetches = stream::iter(fetches).buffer_unordered(CONCURRENT_FETCHES_MAX);
     while let Some(result) = fetches.next().await {
         result?;
     }
@@ -207,7 +211,7 @@ pub fn local_failure(error: &io::Error, code: &str, message: String) -> FailureI
     }
 }
 
-fn outside(path: &str) -> FailureInfo {
+fn outside_path_failure(path: &str) -> FailureInfo {
     let message = format!("`{path}` is no path inside the task's working directory");
     FailureInfo::server("ResourceFileCreateFailed", message).with("FilePath", path)
 }
@@ -235,7 +239,9 @@ fn fetch_failure(error: &Error, url: &str, path: &Path) -> FailureInfo {
         | Error::Broken(_)
         | Error::Refused(_) => FailureInfo::server("BlobDownloadMiscError", message),
     };
-    with_status(failure, error).with("FilePath", path.to_string_lossy()).with("Url", shown(url))
+    with_status(failure, error)
+        .with("FilePath", path.to_string_lossy())
+        .with("Url", redact_url(url))
 }
 
 fn list_failure(error: &Error, container: &str) -> FailureInfo {
@@ -246,7 +252,7 @@ fn list_failure(error: &Error, container: &str) -> FailureInfo {
         Error::TimedOut => FailureInfo::server("ResourceContainerListTimedOut", message),
         _ => FailureInfo::server("ResourceContainerListMiscError", message),
     };
-    with_status(failure, error).with("Url", shown(container))
+    with_status(failure, error).with("Url", redact_url(container))
 }
 
 #[cfg(test)]
@@ -255,10 +261,10 @@ mod tests {
 
     #[test]
     fn blobs_that_stand_for_directories_are_known_by_what_is_below_them() {
-        let mut names = DirectoryMarkers::default();
+        let mut names = DirectoryPlaceholders::default();
         let mut add = |path: &str, length| {
             names.add(Path::new(path), length);
-            names.directories()
+            names.take_directories()
         };
         assert_eq!(add("run", 0), BTreeSet::new());
         assert_eq!(add("run-1", 0), BTreeSet::new());

@@ -1,14 +1,14 @@
 //! Decides from samples whether an attempt leaves its GPUs idle. Pure. Whatever cannot be measured
 //! counts as busy.
 
-use crate::machine::clock::Now;
+use crate::machine::clock::HostTime;
 use lote_types::model::IdleSpan;
 use lote_types::protocol::host::TaskLaunch;
 
 /// A task that uses more of a core is preparing data, not idling.
 const BUSY_PERCENT: u64 = 50;
 
-/// One look at an attempt.
+/// One sample of an attempt's activity.
 #[derive(Debug, Clone, Copy)]
 pub struct Activity {
     /// How long neither a GPU nor the terminal has been used.
@@ -21,26 +21,26 @@ pub struct Activity {
 #[derive(Debug)]
 pub struct IdleWatch {
     allowed_ms: u64,
-    /// The last look that found the attempt busy.
-    busy: Now,
-    /// The time of the last look, and the processor time until then.
-    last_look: (u64, u64),
+    /// The time of the last sample that found the attempt busy.
+    last_busy: HostTime,
+    /// The time of the last sample, and the processor time until then.
+    last_sample: (u64, u64),
     /// Set once half of the allowed time is over.
     idle: Option<IdleSpan>,
 }
 
 impl IdleWatch {
     /// Returns `None` if the attempt has no GPUs, or its pool takes none back.
-    pub fn of(launch: &TaskLaunch, now: Now) -> Option<IdleWatch> {
+    pub fn for_launch(launch: &TaskLaunch, now: HostTime) -> Option<IdleWatch> {
         let seconds = launch.spec.assignment.as_ref()?.reclaim_idle_s?;
         (launch.grant.resources.gpus > 0).then(|| IdleWatch::new(u64::from(seconds) * 1_000, now))
     }
 
-    fn new(allowed_ms: u64, now: Now) -> IdleWatch {
-        IdleWatch { allowed_ms, busy: now, last_look: (now.ms, 0), idle: None }
+    fn new(allowed_ms: u64, now: HostTime) -> IdleWatch {
+        IdleWatch { allowed_ms, last_busy: now, last_sample: (now.ms, 0), idle: None }
     }
 
-    pub fn look_every_ms(&self) -> u64 {
+    pub fn sample_interval_ms(&self) -> u64 {
         (self.allowed_ms / 20).clamp(1_000, 60_000)
     }
 
@@ -48,25 +48,25 @@ impl IdleWatch {
         self.idle
     }
 
-    /// Notes a look. `activity` is `None` if the measurement has failed.
-    pub fn note(&mut self, now: Now, activity: Option<Activity>) {
-        let (looked_ms, cpu_before_ms) = self.last_look;
-        self.last_look = (now.ms, activity.map_or(0, |activity| activity.cpu_ms));
+    /// Records a sample. `activity` is `None` if the measurement has failed.
+    pub fn note(&mut self, now: HostTime, activity: Option<Activity>) {
+        let (sampled_ms, cpu_before_ms) = self.last_sample;
+        self.last_sample = (now.ms, activity.map_or(0, |activity| activity.cpu_ms));
 
-        let quiet_ms = now.ms.saturating_sub(self.busy.ms);
+        let quiet_ms = now.ms.saturating_sub(self.last_busy.ms);
         let is_busy = activity.is_none_or(|Activity { unused_ms, cpu_percent, cpu_ms }| {
             let mean_percent = cpu_ms.saturating_sub(cpu_before_ms) * 100
-                / now.ms.saturating_sub(looked_ms).max(1);
+                / now.ms.saturating_sub(sampled_ms).max(1);
             unused_ms < quiet_ms || mean_percent.max(cpu_percent.into()) > BUSY_PERCENT
         });
 
         if is_busy {
-            self.busy = now;
+            self.last_busy = now;
             self.idle = None;
         } else if quiet_ms >= self.allowed_ms / 2 {
-            // The second half counts from the warning, however late this look is.
+            // The second half counts from the warning, however late this sample is.
             self.idle.get_or_insert(IdleSpan {
-                since: self.busy.time,
+                since: self.last_busy.time,
                 until: now.time.plus_ms(self.allowed_ms / 2),
             });
         }
@@ -80,8 +80,8 @@ mod tests {
 
     const QUIET: Activity = Activity { unused_ms: u64::MAX, cpu_percent: 50, cpu_ms: 0 };
 
-    fn at(ms: u64) -> Now {
-        Now { ms, time: Timestamp(ms) }
+    fn at(ms: u64) -> HostTime {
+        HostTime { ms, time: Timestamp(ms) }
     }
 
     #[test]

@@ -12,13 +12,13 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 /// The start task's failure code if its node lacks a share.
-pub const FAILURE: &str = "MountConfigurationError";
-const MOUNTS: &str = "/proc/self/mountinfo";
+pub const FAILURE_CODE: &str = "MountConfigurationError";
+const MOUNT_TABLE: &str = "/proc/self/mountinfo";
 
 /// Creates a symlink to the share at `path` below the node's root.
-pub fn show(root: &Path, share: &str, path: &Path) -> Result<(), FailureInfo> {
+pub fn link_share(root: &Path, share: &str, path: &Path) -> Result<(), FailureInfo> {
     let failed = |message: String| {
-        FailureInfo::user(FAILURE, message)
+        FailureInfo::user(FAILURE_CODE, message)
             .with("Source", share)
             .with("Path", path.display().to_string())
     };
@@ -30,45 +30,47 @@ pub fn show(root: &Path, share: &str, path: &Path) -> Result<(), FailureInfo> {
         )));
     }
 
-    let table = fs::read_to_string(MOUNTS).map_err(|error| failed(format!("{MOUNTS}: {error}")))?;
-    let there = find(&table, share).ok_or_else(|| {
+    let table = fs::read_to_string(MOUNT_TABLE)
+        .map_err(|error| failed(format!("{MOUNT_TABLE}: {error}")))?;
+    let mount_point = find_mount_point(&table, share).ok_or_else(|| {
         failed(format!(
             "this machine has not mounted `{share}`; mount it there, then reboot the node"
         ))
     })?;
 
     let link = root.join("fsmounts").join(path);
-    let place = || {
+    let create_link = || {
         fs::create_dir_all(link.parent().unwrap_or(root))?;
         match fs::remove_file(&link) {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        symlink(&there, &link)
+        symlink(&mount_point, &link)
     };
-    place().map_err(|error| failed(format!("{}: {error}", link.display())))
+    create_link().map_err(|error| failed(format!("{}: {error}", link.display())))
 }
 
 /// Finds a share's mount point in the kernel's mount table. The latest mount wins.
-fn find(table: &str, share: &str) -> Option<PathBuf> {
-    let wanted = plain(share);
+fn find_mount_point(table: &str, share: &str) -> Option<PathBuf> {
+    let share_name = normalize_share(share);
 
-    let place = |line: &str| {
-        let (mount, of_system) = line.split_once(" - ")?;
-        let source = of_system.split(' ').nth(1)?;
+    let parse_line = |line: &str| {
+        let (mount, file_system) = line.split_once(" - ")?;
+        let source = file_system.split(' ').nth(1)?;
         let mut fields = mount.split(' ').skip(3);
         // A mount of only a subdirectory of the share does not match.
-        let part = fields.next()?;
-        let at = fields.next()?;
-        (part == "/" && plain(&unescaped(source)) == wanted).then(|| PathBuf::from(unescaped(at)))
+        let mount_root = fields.next()?;
+        let mount_point = fields.next()?;
+        (mount_root == "/" && normalize_share(&unescape(source)) == share_name)
+            .then(|| PathBuf::from(unescape(mount_point)))
     };
 
-    table.lines().rev().find_map(place)
+    table.lines().rev().find_map(parse_line)
 }
 
 /// Normalises a share's name, so that `\\server\share`, `//server/share/` and
 /// `https://server/share` compare equal.
-fn plain(share: &str) -> String {
+fn normalize_share(share: &str) -> String {
     let text = share.replace('\\', "/");
     let text = text.strip_prefix("https:").or(text.strip_prefix("http:")).unwrap_or(&text);
     let (text, is_windows) = match text.strip_prefix("//") {
@@ -76,19 +78,19 @@ fn plain(share: &str) -> String {
         None => (text, false),
     };
 
-    let kept =
+    let trimmed =
         if text.len() > 1 && !text.ends_with(":/") { text.trim_end_matches('/') } else { text };
     // Host names and Windows share names are case-insensitive.
-    match (is_windows, kept.split_once(':')) {
-        (true, _) => format!("//{}", kept.to_lowercase()),
+    match (is_windows, trimmed.split_once(':')) {
+        (true, _) => format!("//{}", trimmed.to_lowercase()),
         (false, Some((server, export))) => format!("{}:{export}", server.to_lowercase()),
-        (false, None) => kept.to_owned(),
+        (false, None) => trimmed.to_owned(),
     }
 }
 
 /// Decodes the octal escapes in the kernel's mount table, such as `\040` for a space.
-fn unescaped(text: &str) -> String {
-    let mut out = Vec::with_capacity(text.len());
+fn unescape(text: &str) -> String {
+    let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
     while let Some((first, after)) = rest.split_first() {
         let octal = after
@@ -97,17 +99,17 @@ fn unescaped(text: &str) -> String {
             .and_then(|digits| std::str::from_utf8(digits).ok());
         match octal.and_then(|digits| u8::from_str_radix(digits, 8).ok()) {
             Some(byte) => {
-                out.push(byte);
+                bytes.push(byte);
                 rest = &after[3..];
             }
             None => {
-                out.push(*first);
+                bytes.push(*first);
                 rest = after;
             }
         }
     }
 
-    String::from_utf8_lossy(&out).into_owned()
+    String::from_utf8_lossy(&bytes).into_owned()
 }
 
 #[cfg(test)]
@@ -120,7 +122,8 @@ mod tests {
                      /mnt/the\\040scene rw shared:7 - nfs4 nas:/scene rw\n38 25 0:33 /part \
                      /mnt/part rw - nfs4 nas:/other rw\n39 25 0:34 / /mnt/win rw - cifs \
                      //Server/Share rw\n";
-        let place = |share: &str| find(table, share).map(|path| path.display().to_string());
+        let place =
+            |share: &str| find_mount_point(table, share).map(|path| path.display().to_string());
         for share in ["nas:/scene", "NAS:/scene/"] {
             assert_eq!(place(share).as_deref(), Some("/mnt/the scene"), "{share}");
         }

@@ -1,10 +1,10 @@
 //! The notices that users of Slurm expect at the end of a job: a line in its output, and a mail.
 //! Pure.
 
+use lote_types::format::duration;
 use lote_types::model::{AttemptOutcome, Timestamp};
 use lote_types::protocol::host::KillReason;
-use lote_types::spec::slurm::mail::Event;
-use lote_types::words::duration;
+use lote_types::spec::slurm::mail::MailEvent;
 
 /// The end of one run of a job.
 #[derive(Debug)]
@@ -22,7 +22,7 @@ pub struct RunEnd<'a> {
 impl RunEnd<'_> {
     /// Returns the line to append to the job's output. Keep its upper-case words and `oom_kill`:
     /// programs search for them.
-    pub fn line(&self) -> Option<String> {
+    pub fn output_line(&self) -> Option<String> {
         let RunEnd { job, host, at, .. } = self;
         let cancelled = format!("*** JOB {job} ON {host} CANCELLED AT {at}");
         let text = match (self.outcome, self.killed) {
@@ -55,11 +55,11 @@ impl RunEnd<'_> {
 
     /// Returns the `--mail-type` events that this outcome triggers, and the text for the mail's
     /// subject.
-    pub fn mail(&self) -> (&'static [Event], String) {
-        const FAILURE: &[Event] = &[Event::End, Event::Fail];
-        let (events, state): (&[Event], String) = match (self.outcome, self.killed) {
+    pub fn mail_events(&self) -> (&'static [MailEvent], String) {
+        const FAILURE: &[MailEvent] = &[MailEvent::End, MailEvent::Fail];
+        let (events, state): (&[MailEvent], String) = match (self.outcome, self.killed) {
             (AttemptOutcome::Exited { exit_code: 0, .. }, _) => {
-                (&[Event::End], "Ended, COMPLETED".into())
+                (&[MailEvent::End], "Ended, COMPLETED".into())
             }
             (AttemptOutcome::Exited { exit_code, .. }, _) => {
                 (FAILURE, format!("Failed, ExitCode {exit_code}"))
@@ -68,13 +68,13 @@ impl RunEnd<'_> {
                 (FAILURE, "Failed to start".into())
             }
             (AttemptOutcome::WallClock { .. }, _) => {
-                (&[Event::End, Event::Fail, Event::TimeLimit], "Failed, TIMEOUT".into())
+                (&[MailEvent::End, MailEvent::Fail, MailEvent::TimeLimit], "Failed, TIMEOUT".into())
             }
             (AttemptOutcome::OverMemory { .. }, _) => (FAILURE, "Failed, OUT_OF_MEMORY".into()),
             (_, Some(KillReason::Ended)) => (FAILURE, "Ended, CANCELLED".into()),
             (_, Some(KillReason::Idle)) => (FAILURE, "Ended, PREEMPTED".into()),
-            (_, Some(KillReason::Requeued)) => (&[Event::Requeue], "Requeued".into()),
-            _ => (&[Event::Requeue, Event::Fail], "Interrupted".into()),
+            (_, Some(KillReason::Requeued)) => (&[MailEvent::Requeue], "Requeued".into()),
+            _ => (&[MailEvent::Requeue, MailEvent::Fail], "Interrupted".into()),
         };
 
         (events, format!("{state}, Run time {}", duration(self.run_ms)))

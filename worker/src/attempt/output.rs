@@ -5,8 +5,8 @@
 //! so that it can report why they cannot be opened. Then a wrapper shell opens them, because the
 //! keeper creates files only in the task's directory.
 
-use crate::users::User;
-use crate::users::output_files::{as_user, open_plainly};
+use crate::users::TaskUser;
+use crate::users::output_files::{as_user, open_user_path};
 use lote_types::model::{FailureInfo, OutputTo};
 use rustix::fs::OFlags;
 use rustix::io::Errno;
@@ -16,12 +16,12 @@ use std::time::Duration;
 
 /// The timeout for opening output files. Without it, an unreachable file server would make the task
 /// impossible to end.
-const OPEN_WITHIN: Duration = Duration::from_secs(60);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Refuses output redirection if the task's user exists only for a pool, because such a user has no
 /// files outside the node.
-pub fn check_user(user: Option<&User>) -> Result<(), FailureInfo> {
-    if user.is_some_and(User::is_of_pool) {
+pub fn check_user(user: Option<&TaskUser>) -> Result<(), FailureInfo> {
+    if user.is_some_and(TaskUser::is_of_pool) {
         return Err(FailureInfo::user(
             "CommandLaunchFailed",
             "the output of a task goes to files of a user only if the task runs as that user: \
@@ -32,34 +32,34 @@ pub fn check_user(user: Option<&User>) -> Result<(), FailureInfo> {
 }
 
 /// Makes the files, and empties them unless the output is to be appended.
-pub async fn prepare(to: OutputTo, user: Option<User>) -> Result<(), FailureInfo> {
+pub async fn prepare(output_to: OutputTo, user: Option<TaskUser>) -> Result<(), FailureInfo> {
     check_user(user.as_ref())?;
 
-    let paths: Vec<String> = to.paths().map(str::to_owned).collect();
+    let paths: Vec<String> = output_to.paths().map(str::to_owned).collect();
     let opened = tokio::task::spawn_blocking(move || {
         paths.iter().find_map(|path| {
-            let error = as_user(user.as_ref(), || open(path, to.append)).err()?;
+            let error = as_user(user.as_ref(), || open(path, output_to.append)).err()?;
             Some(format!("the output cannot go to `{path}`, whose folder has to be there: {error}"))
         })
     });
 
-    let why = match tokio::time::timeout(OPEN_WITHIN, opened).await {
+    let reason = match tokio::time::timeout(OPEN_TIMEOUT, opened).await {
         Ok(Ok(None)) => return Ok(()),
-        Ok(Ok(Some(why))) => why,
-        Ok(Err(fault)) => fault.to_string(),
+        Ok(Ok(Some(reason))) => reason,
+        Ok(Err(join_error)) => join_error.to_string(),
         Err(_) => "the files that the output is to go to cannot be reached".to_owned(),
     };
-    Err(FailureInfo::user("CommandLaunchFailed", why))
+    Err(FailureInfo::user("CommandLaunchFailed", reason))
 }
 
 fn open(path: &str, append: bool) -> io::Result<()> {
     let truncation = if append { OFlags::empty() } else { OFlags::TRUNC };
-    match open_plainly(path, OFlags::WRONLY | truncation) {
+    match open_user_path(path, OFlags::WRONLY | truncation) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => match File::create_new(path) {
             // Another task has just made the file, or a link names a file that the wrapper shell
             // will make.
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-            made => made.map(drop),
+            created => created.map(drop),
         },
         // A path like `/dev/stderr` has its meaning only in the wrapper shell.
         Err(error) if Errno::from_io_error(&error) == Some(Errno::LOOP) => Ok(()),
@@ -68,8 +68,8 @@ fn open(path: &str, append: bool) -> io::Result<()> {
 }
 
 /// Wraps the command in a shell that redirects its output to the files.
-pub fn wrap(to: &OutputTo, command: Vec<String>) -> Vec<String> {
-    let (script, paths) = match (&to.stdout, &to.stderr) {
+pub fn wrap(output_to: &OutputTo, command: Vec<String>) -> Vec<String> {
+    let (script, paths) = match (&output_to.stdout, &output_to.stderr) {
         (None, None) => return command,
         (Some(stdout), None) => (r#"exec "$@" >> "$0""#, vec![stdout]),
         (None, Some(stderr)) => (r#"exec "$@" 2>> "$0""#, vec![stderr]),
@@ -87,7 +87,7 @@ pub fn wrap(to: &OutputTo, command: Vec<String>) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::users::output_files::{append, read_end};
+    use crate::users::output_files::{append, read_tail};
     use std::fs;
     use std::process::Command;
 
@@ -102,9 +102,9 @@ mod tests {
         let a = path("a b");
         let b = path("$b");
         let command = ["sh", "-c", "echo out; echo \"$1\" >&2", "x", "an error"].map(str::to_owned);
-        let run = async |to: OutputTo| {
-            prepare(to.clone(), None).await.unwrap();
-            let words = wrap(&to, command.to_vec());
+        let run = async |output_to: OutputTo| {
+            prepare(output_to.clone(), None).await.unwrap();
+            let words = wrap(&output_to, command.to_vec());
             let ended = Command::new(&words[0]).args(&words[1..]).output().unwrap();
             let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
             let left = String::from_utf8([ended.stdout, ended.stderr].concat()).unwrap();
@@ -136,10 +136,10 @@ mod tests {
             format!("/proc/self/fd/{number}"),
             "/proc/self/environ".to_owned(),
         ] {
-            assert!(read_end(&path, None).is_err() && append(&path, None, "x").is_err(), "{path}");
+            assert!(read_tail(&path, None).is_err() && append(&path, None, "x").is_err(), "{path}");
             let _ = open(&path, false);
         }
-        assert_eq!(read_end(log.path().to_str().unwrap(), None).unwrap(), "the worker's");
+        assert_eq!(read_tail(log.path().to_str().unwrap(), None).unwrap(), "the worker's");
     }
 
     #[tokio::test]
@@ -152,8 +152,9 @@ mod tests {
             "{failure:?}"
         );
         if rustix::process::geteuid().is_root() {
-            let alice = lote_keeper::wire::Credentials { user: 1_001, group: 1_001, also: 1_001 };
-            let alice = User {
+            let alice =
+                lote_keeper::wire::UnixCredentials { user: 1_001, group: 1_001, also: 1_001 };
+            let alice = TaskUser {
                 name: "alice".to_owned(),
                 credentials: alice,
                 groups: vec![],

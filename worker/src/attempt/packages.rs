@@ -3,11 +3,11 @@
 //! A package is unpacked in a temporary directory and then renamed, so it is never seen incomplete.
 //! Attempts that need the same package at the same time wait for the first of them.
 
-use crate::disk::room;
-use crate::transfer::{FileToFetch, Retries, Source, retrying};
+use crate::disk::space;
+use crate::transfer::{DownloadSource, FileToFetch, Retries, retrying};
 use lote_keeper::removal::remove_tree;
+use lote_shared::keyed_lock::KeyedLock;
 use lote_shared::package_zip;
-use lote_shared::turns::Turns;
 use lote_types::model::{
     ApplicationId, FailureInfo, PackageReference, PackageVersion, package_directory,
 };
@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 pub use package_zip::{Error, check};
 
 /// Process-wide locks, one per package directory.
-static TURNS: Turns<PathBuf> = Turns::new();
+static INSTALL_LOCKS: KeyedLock<PathBuf> = KeyedLock::new();
 
 /// The failure for a package that could not be installed.
 pub fn failure(reference: &PackageReference, message: impl Into<String>) -> FailureInfo {
@@ -28,8 +28,8 @@ pub fn failure(reference: &PackageReference, message: impl Into<String>) -> Fail
 }
 
 /// Installs a package below the node's root, if it is not there yet.
-pub async fn deploy(
-    source: &dyn Source,
+pub async fn install(
+    source: &dyn DownloadSource,
     root: &Path,
     (application, version): (&ApplicationId, &PackageVersion),
     url: &str,
@@ -39,7 +39,7 @@ pub async fn deploy(
         PackageReference { application: application.clone(), version: Some(version.clone()) };
     let target = root.join(package_directory(application, version));
 
-    let _turn = TURNS.of(target.clone()).lock_owned().await;
+    let _lock = INSTALL_LOCKS.of(target.clone()).lock_owned().await;
     let failed =
         |error: String| failure(&reference, format!("the package could not be laid down: {error}"));
     if tokio::fs::try_exists(&target).await.map_err(|error| failed(error.to_string()))? {
@@ -67,8 +67,9 @@ pub async fn deploy(
                 Ok(fs::rename(&to, &target)?)
             };
 
-            let done = tokio::task::spawn_blocking(work).await;
-            done.unwrap_or_else(|error| Err(Error::Io(io::Error::other(error))))
+            let installed = tokio::task::spawn_blocking(work).await;
+            installed
+                .unwrap_or_else(|error| Err(Error::Io(io::Error::other(error))))
                 .map_err(|error| failed(error.to_string()))
         }
     };
@@ -83,11 +84,11 @@ pub async fn deploy(
 
 /// Removes the leftovers of installations that a worker's exit interrupted.
 pub fn clear_unfinished(root: &Path) {
-    let inside = |folder: &Path| {
+    let entries = |folder: &Path| {
         fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path())
     };
 
-    for path in inside(&root.join("applications")).flat_map(|application| inside(&application)) {
+    for path in entries(&root.join("applications")).flat_map(|application| entries(&application)) {
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         if name.starts_with('.') && (name.ends_with(".new") || name.ends_with(".zip")) {
             let _ = remove_tree(&path);
@@ -95,11 +96,11 @@ pub fn clear_unfinished(root: &Path) {
     }
 }
 
-/// Creates the directory `into` and unpacks the zip there.
-fn unpack(zip: &Path, into: &Path) -> Result<(), Error> {
-    remove_tree(into)?;
-    fs::create_dir_all(into)?;
-    package_zip::unpack(zip, into, |file, bytes| room::ask(file, bytes).map(drop))
+/// Creates the directory `destination` and unpacks the zip there.
+fn unpack(zip: &Path, destination: &Path) -> Result<(), Error> {
+    remove_tree(destination)?;
+    fs::create_dir_all(destination)?;
+    package_zip::unpack(zip, destination, |file, bytes| space::ensure_free(file, bytes).map(drop))
 }
 
 #[cfg(test)]

@@ -1,11 +1,11 @@
-//! Turns a task's [`Process`] into the arguments and the [`UserSetup`] that the keeper starts it
-//! with. Pure.
+//! Turns a task's [`ProcessSettings`] into the arguments and the [`UserSetup`] that the keeper
+//! starts it with. Pure.
 
 use lote_keeper::process::{ProcessSpec, UserSetup};
 use lote_types::model::OutputTo;
-use lote_types::spec::process::{Process, Start};
-use lote_types::spec::slurm::variables::Here;
-use lote_types::spec::slurm::{Order, variables};
+use lote_types::spec::process::{ProcessSettings, ProgramKind};
+use lote_types::spec::slurm::variables::JobHostInfo;
+use lote_types::spec::slurm::{SlurmJobOptions, variables};
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -26,42 +26,42 @@ pub struct LocalValues<'a> {
 /// Returns the options of an `sbatch` job if it can skip the `lote slurm inside` wrapper, which
 /// takes longer than a short job. The wrapper is needed to find a job's other machines, to ignore a
 /// signal, and to open `--input`.
-fn direct_order(process: &Process) -> Option<&Order> {
-    process.slurm.as_deref().filter(|order| {
-        order.nodes <= 1 && order.steps_signal.is_none() && order.rare().stdin.is_none()
+fn direct_slurm_options(process: &ProcessSettings) -> Option<&SlurmJobOptions> {
+    process.slurm.as_deref().filter(|options| {
+        options.nodes <= 1 && options.steps_signal.is_none() && options.rare().stdin.is_none()
     })
 }
 
 /// Sets Slurm's variables for a job that skips `lote slurm inside`. The new process adds its own
 /// process id.
 pub fn add_slurm_variables(
-    process: &Process,
+    process: &ProcessSettings,
     now_s: u64,
     environment: &mut BTreeMap<String, String>,
 ) {
-    let Some(order) = direct_order(process) else { return };
+    let Some(options) = direct_slurm_options(process) else { return };
 
-    let here = Here { now_s, ..Here::read(|name| environment.get(name).cloned()) };
+    let machine = JobHostInfo { now_s, ..JobHostInfo::read(|name| environment.get(name).cloned()) };
     // Remove inherited job variables: the submitter may have been inside another job.
-    environment.retain(|name, _| !variables::is_of_a_job(name));
-    let own = variables::of_job(order, &here)
+    environment.retain(|name, _| !variables::is_job_variable(name));
+    let job_variables = variables::job_variables(options, &machine)
         .into_iter()
         .filter(|(name, _)| *name != variables::PROCESS_ID);
-    environment.extend(own.map(|(name, value)| (name.to_owned(), value)));
+    environment.extend(job_variables.map(|(name, value)| (name.to_owned(), value)));
 }
 
 /// Adds the setup to a spec whose arguments are the task's command line. The name of a script gives
 /// way to its interpreter and path.
-pub fn add_setup(process: &Process, local: LocalValues<'_>, spec: &mut ProcessSpec) {
+pub fn add_setup(process: &ProcessSettings, local: LocalValues<'_>, spec: &mut ProcessSpec) {
     let file =
         process.start.file().map(|name| local.working.join(name).to_string_lossy().into_owned());
-    let is_direct = direct_order(process).is_some();
+    let is_direct = direct_slurm_options(process).is_some();
 
     let interpreter = match process.start {
         _ if is_direct => vec![],
         _ if process.slurm.is_some() => vec![local.program, "slurm", "inside"],
-        Start::ShellScript => vec!["bash"],
-        Start::Command | Start::CommandWithInput | Start::Script => vec![],
+        ProgramKind::ShellScript => vec!["bash"],
+        ProgramKind::Command | ProgramKind::CommandWithInput | ProgramKind::Script => vec![],
     };
     if let Some(script) = &file
         && process.start.is_script()
@@ -76,17 +76,17 @@ pub fn add_setup(process: &Process, local: LocalValues<'_>, spec: &mut ProcessSp
         umask: process.umask,
         folder: process.folder.clone(),
         folder_inode: process.same_folder.as_ref().map(|same| same.inode),
-        input: if process.start == Start::CommandWithInput { file } else { None },
+        input: if process.start == ProgramKind::CommandWithInput { file } else { None },
         output: local.output,
         earlier_output_suffix: local.earlier_output_suffix,
         failure_mark: Some(
-            local.working.join(super::traces::SETUP_MARK).to_string_lossy().into_owned(),
+            local.working.join(super::diagnose::SETUP_MARKER_FILE).to_string_lossy().into_owned(),
         ),
         checks_tmpdir: process.checks_tmpdir,
         other_tmpdir: is_direct.then(|| variables::TMPDIR.to_owned()),
         id_variable: is_direct.then(|| variables::PROCESS_ID.to_owned()),
         limits: process.limits.clone(),
-        falls_back_to_sh: process.start == Start::ShellScript,
+        falls_back_to_sh: process.start == ProgramKind::ShellScript,
     };
     spec.setup = Some(Box::new(setup));
 }

@@ -5,7 +5,7 @@
 //! a list, and the list has the hash of each file, in the format of `sha256sum`. The submitter
 //! wrote that list, so the check must run with the submitter's rights.
 
-use crate::disk::beneath::open_beneath;
+use crate::disk::safe_open::open_beneath;
 use lote_types::spec::process::{FileSums, SUMS_FILE};
 use rustix::fs::{AtFlags, Mode, OFlags};
 use sha2::{Digest, Sha256};
@@ -20,11 +20,11 @@ use walkdir::WalkDir;
 const LINE_BYTES_MAX: u64 = 8 * 1_024;
 const READ_BYTES: usize = 64 * 1_024;
 
-/// Checks that `working` has the listed files, unchanged, and no others. Then removes the list, so
-/// that the command sees only its own files. Blocking.
-pub fn verify(working: &Path, sums: &FileSums, cancel: &CancellationToken) -> io::Result<()> {
+/// Checks that `working_dir` has the listed files, unchanged, and no others. Then removes the list,
+/// so that the command sees only its own files. Blocking.
+pub fn verify(working_dir: &Path, sums: &FileSums, cancel: &CancellationToken) -> io::Result<()> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let folder = rustix::fs::open(working, flags, Mode::empty())?;
+    let folder = rustix::fs::open(working_dir, flags, Mode::empty())?;
     let open = |name: &str, hash: &str| {
         open_verified(&folder, name, hash, cancel)
             .map_err(|error| io::Error::other(format!("{name}: {error}")))
@@ -46,10 +46,10 @@ pub fn verify(working: &Path, sums: &FileSums, cancel: &CancellationToken) -> io
     }
 
     rustix::fs::unlinkat(&folder, SUMS_FILE, AtFlags::empty())?;
-    let found = count_files(working)?;
-    if found != u64::from(sums.count) {
+    let count = count_files(working_dir)?;
+    if count != u64::from(sums.count) {
         return Err(io::Error::other(format!(
-            "the number of files is {found} instead of {}",
+            "the number of files is {count} instead of {}",
             sums.count
         )));
     }
@@ -94,7 +94,7 @@ fn count_files(folder: &Path) -> io::Result<u64> {
 
 /// The command that runs in place of a task whose files failed the check. So the task fails as
 /// after any other step of its setup: with exit code 126, and the reason in its stderr or terminal.
-pub fn refusal(reason: &str) -> Vec<String> {
+pub fn failing_command(reason: &str) -> Vec<String> {
     let script = r#"printf 'lote: files were changed on their way: %s\n' "$0" >&2; exit 126"#;
     ["/bin/sh", "-c", script, reason].map(str::to_owned).into()
 }

@@ -7,12 +7,12 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
-const FOLDER: &str = "slurm-commands";
+const LINKS_FOLDER: &str = "slurm-commands";
 
 /// Appends the worker's links to a job's `PATH`. They come last, so that the user's own wrappers
 /// win.
 pub fn add_to_path(path: &mut String, data_dir: &Path, program: &Path) {
-    match provide(data_dir, program) {
+    match ensure_links(data_dir, program) {
         // A job that resubmits itself passes its `PATH` on.
         Ok(links) if std::env::split_paths(path.as_str()).any(|folder| folder == links) => {}
         Ok(links) => *path = format!("{path}:{}", links.display()),
@@ -24,10 +24,10 @@ pub fn add_to_path(path: &mut String, data_dir: &Path, program: &Path) {
 
 /// Makes the links that are missing or lead to the program of an earlier worker. Returns their
 /// folder.
-fn provide(data_dir: &Path, program: &Path) -> io::Result<PathBuf> {
-    let folder = data_dir.join(FOLDER);
-    let [.., made_last] = COMMANDS;
-    if fs::read_link(folder.join(made_last)).is_ok_and(|target| target == program) {
+fn ensure_links(data_dir: &Path, program: &Path) -> io::Result<PathBuf> {
+    let folder = data_dir.join(LINKS_FOLDER);
+    let [.., last_command] = COMMANDS;
+    if fs::read_link(folder.join(last_command)).is_ok_and(|target| target == program) {
         return Ok(folder);
     }
 
@@ -44,7 +44,7 @@ fn provide(data_dir: &Path, program: &Path) -> io::Result<PathBuf> {
 
         match symlink(program, &link) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
-            made => made?,
+            created => created?,
         }
     }
     Ok(folder)
@@ -57,7 +57,7 @@ mod tests {
     #[test]
     fn the_links_follow_an_upgrade_and_are_on_the_path_once() {
         let data_dir = tempfile::tempdir().unwrap();
-        let links = data_dir.path().join(FOLDER);
+        let links = data_dir.path().join(LINKS_FOLDER);
         let mut path = "/bin".to_owned();
 
         for program in ["/old/lote", "/new/lote"].map(Path::new) {

@@ -2,16 +2,16 @@
 //! handed to the task's user. Blocking.
 
 use super::fetch::local_failure;
-use lote_shared::folders::archive;
-use lote_shared::folders::index::{Content, as_path, invalid};
+use lote_shared::snapshots::archive;
+use lote_shared::snapshots::index::{EntryContent, as_path, invalid};
 use lote_types::model::FailureInfo;
 use lote_types::spec::process::TREE_FILE;
 use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
-pub fn tree(working: &Path) -> Result<(), FailureInfo> {
-    unpack(working).map_err(|error| {
+pub fn unpack_archive(working_dir: &Path) -> Result<(), FailureInfo> {
+    extract(working_dir).map_err(|error| {
         local_failure(
             &error,
             "ResourceFileWriteFailed",
@@ -20,23 +20,23 @@ pub fn tree(working: &Path) -> Result<(), FailureInfo> {
     })
 }
 
-fn unpack(working: &Path) -> io::Result<()> {
-    let mut tree = match File::open(working.join(TREE_FILE)) {
+fn extract(working_dir: &Path) -> io::Result<()> {
+    let mut archive_file = match File::open(working_dir.join(TREE_FILE)) {
         // Nothing to unpack: the archive is missing if a retry has replaced all of its files.
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         opened => opened?,
     };
-    fs::remove_file(working.join(TREE_FILE))?;
+    fs::remove_file(working_dir.join(TREE_FILE))?;
 
-    let (index, _) = archive::open(&mut tree)?;
+    let (index, _) = archive::open(&mut archive_file)?;
     for item @ (entry, _) in index.with_offsets() {
-        let path = working.join(as_path(&entry.path));
+        let path = working_dir.join(as_path(&entry.path));
         match entry.content {
-            Some(Content::Folder) => fs::create_dir_all(path)?,
-            Some(Content::File { .. }) if path.exists() => {}
-            Some(Content::File { .. }) => {
+            Some(EntryContent::Folder) => fs::create_dir_all(path)?,
+            Some(EntryContent::File { .. }) if path.exists() => {}
+            Some(EntryContent::File { .. }) => {
                 let mut file = File::create_new(path)?;
-                archive::extract(&mut tree, item, &mut file)?;
+                archive::extract(&mut archive_file, item, &mut file)?;
                 entry.stamp(&file)?;
             }
             _ => return Err(invalid("the tree may have only files and folders")),

@@ -2,15 +2,15 @@
 //! their blobs, sends them, and records the results in the task's upload logs.
 
 use super::environment::expand;
-use super::pattern::{Match, Obstacle, Pattern, lies_in};
-use super::reason::both_ends;
-use crate::disk::beneath::open_without_magic;
+use super::failure_line::truncate_middle;
+use super::pattern::{FileMatch, FilePattern, SearchProblem, is_within};
 use crate::disk::layout::TaskLayout;
-use crate::files::open_below;
-use crate::transfer::{Error, Retries, Sink, retrying, shown};
-use crate::users::rights::acting_in;
+use crate::disk::safe_open::open_without_magic;
+use crate::node_files::open_below;
+use crate::transfer::{Error, Retries, UploadSink, redact_url, retrying};
+use crate::users::permissions::acting_with_groups;
 use futures::stream::{self, StreamExt};
-use lote_keeper::wire::Credentials;
+use lote_keeper::wire::UnixCredentials;
 use lote_types::model::{FailureInfo, OutputFile, Producer};
 use rustix::fs::OFlags;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,9 +20,9 @@ use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
 /// The maximum number of concurrent uploads per task.
-const UPLOADS_AT_ONCE: usize = 8;
+const CONCURRENT_UPLOADS_MAX: usize = 8;
 /// The maximum number of characters of a path in a message.
-const PATH_SHOWN: usize = 400;
+const SHOWN_PATH_LENGTH_MAX: usize = 400;
 
 /// The context in which output patterns are resolved.
 #[derive(Debug, Clone)]
@@ -32,7 +32,7 @@ pub struct UploadContext {
     pub environment: BTreeMap<String, String>,
     /// The attempt that produced the files.
     pub producer: Option<Producer>,
-    pub reader: Reader,
+    pub reader: ReadPermissions,
     /// The supplementary groups of the task's user.
     pub groups: Vec<u32>,
     /// The folder in which the task ran, if that is not its working directory. Relative patterns
@@ -42,11 +42,11 @@ pub struct UploadContext {
 
 /// The permissions with which files are searched and read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reader {
+pub enum ReadPermissions {
     /// The worker's permissions, because the task ran as the worker.
     Worker,
     /// The permissions of the task's user.
-    Task(Credentials),
+    Task(UnixCredentials),
     /// The worker's permissions. They exceed the container's, so reading is confined to directories
     /// that the task may write.
     Container,
@@ -55,23 +55,25 @@ pub enum Reader {
 impl UploadContext {
     /// Returns the task-writable directory that contains `path`, to which reading is confined;
     /// `None` if there is no such directory.
-    fn of_container(&self, path: &Path) -> Option<PathBuf> {
-        let own = [self.directories.directory.clone(), self.node_root.join("shared")];
-        own.into_iter().find(|root| lies_in(path, root))
+    fn writable_root(&self, path: &Path) -> Option<PathBuf> {
+        let writable = [self.directories.directory.clone(), self.node_root.join("shared")];
+        writable.into_iter().find(|root| is_within(path, root))
     }
 
     /// Runs `work` with the task's file permissions.
     fn as_task<T>(&self, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         match self.reader {
-            Reader::Task(credentials) => acting_in(credentials, &self.groups, work)?,
-            Reader::Worker | Reader::Container => work(),
+            ReadPermissions::Task(credentials) => {
+                acting_with_groups(credentials, &self.groups, work)?
+            }
+            ReadPermissions::Worker | ReadPermissions::Container => work(),
         }
     }
 }
 
 /// A file and the blob it becomes.
 #[derive(Debug, PartialEq, Eq)]
-struct Item {
+struct PlannedUpload {
     file: PathBuf,
     blob: String,
 }
@@ -80,54 +82,55 @@ struct Item {
 /// tried. If several files map to one blob, the last wins; a file that ends up in no blob is a
 /// failure.
 pub async fn upload_all(
-    sink: &dyn Sink,
+    sink: &dyn UploadSink,
     files: &[&OutputFile],
-    place: &UploadContext,
+    context: &UploadContext,
     retries: Retries,
 ) -> Option<FailureInfo> {
-    let logging = place.clone();
-    let logs = tokio::task::spawn_blocking(move || Logs::open(&logging)).await;
+    let log_context = context.clone();
+    let logs = tokio::task::spawn_blocking(move || UploadLogFiles::open(&log_context)).await;
     let mut logs = logs.unwrap_or_default();
 
-    let mut first = None;
-    let mut uploaded = Uploaded::default();
+    let mut first_failure = None;
+    let mut uploaded = UploadedBlobs::default();
     for file in files {
-        let looked = file.pattern.clone();
+        let pattern = file.pattern.clone();
         let container = &file.destination.url;
-        let wanted = (*file).clone();
-        let place_ = place.clone();
-        let found =
-            tokio::task::spawn_blocking(move || place_.as_task(|| Ok(find(&wanted, &place_))))
-                .await;
+        let output_file = (*file).clone();
+        let search_context = context.clone();
+        let found = tokio::task::spawn_blocking(move || {
+            search_context.as_task(|| Ok(find_matches(&output_file, &search_context)))
+        })
+        .await;
         let OutputMatches { items, obstacles } = match found.map_err(io::Error::other).flatten() {
-            Ok(wanted) => wanted,
+            Ok(output_file) => output_file,
             Err(error) => {
                 let why = format!("nobody could look for it: {error}");
-                let obstacle = Obstacle { path: PathBuf::from(&looked), why };
+                let obstacle = SearchProblem { path: PathBuf::from(&pattern), why };
                 OutputMatches { items: Vec::new(), obstacles: vec![obstacle] }
             }
         };
 
         if items.is_empty() && obstacles.is_empty() {
-            logs.out(&format!("no file matches `{looked}`"));
+            logs.log_output(&format!("no file matches `{pattern}`"));
         }
         for obstacle in obstacles {
-            let what =
+            let message =
                 format!("`{}` was not uploaded: {}", shortened(&obstacle.path), obstacle.why);
-            logs.err(&what);
-            first.get_or_insert_with(|| {
-                missing(&obstacle.path, &what).with("FilePattern", looked.as_str())
+            logs.log_error(&message);
+            first_failure.get_or_insert_with(|| {
+                missing_file_failure(&obstacle.path, &message).with("FilePattern", pattern.as_str())
             });
         }
 
-        let uploads = uploaded.last_of_each(items).into_iter().map(|item| async move {
-            let result = match open(&item.file, place).await {
+        let uploads = uploaded.keep_last_per_blob(items).into_iter().map(|item| async move {
+            let result = match open(&item.file, context).await {
                 Err(error) => Err(Error::Read(error)),
                 Ok(opened) => {
                     let path = PathBuf::from(format!("/proc/self/fd/{}", opened.as_raw_fd()));
                     let headers = &file.destination.headers;
                     retrying(retries, || {
-                        sink.upload(container, &item.blob, &path, headers, place.producer)
+                        sink.upload(container, &item.blob, &path, headers, context.producer)
                     })
                     .await
                 }
@@ -135,60 +138,65 @@ pub async fn upload_all(
             (item, result)
         });
 
-        let mut uploads = stream::iter(uploads).buffered(UPLOADS_AT_ONCE);
+        let mut uploads = stream::iter(uploads).buffered(CONCURRENT_UPLOADS_MAX);
         while let Some((item, result)) = uploads.next().await {
-            let what = format!("`{}` to `{}/{}`", item.file.display(), shown(container), item.blob);
+            let message =
+                format!("`{}` to `{}/{}`", item.file.display(), redact_url(container), item.blob);
             match result {
                 Ok(length) => {
-                    logs.out(&format!("uploaded {what}, {length} bytes"));
-                    if let Some(before) = uploaded.add(container, &item) {
-                        logs.err(&format!("{what} has replaced `{}`", before.display()));
+                    logs.log_output(&format!("uploaded {message}, {length} bytes"));
+                    if let Some(overwritten) = uploaded.add(container, &item) {
+                        logs.log_error(&format!(
+                            "{message} has replaced `{}`",
+                            overwritten.display()
+                        ));
                     }
                 }
                 Err(error) => {
-                    logs.err(&format!("could not upload {what}: {error}"));
-                    first.get_or_insert_with(|| failure(&error, container, &item.file));
+                    logs.log_error(&format!("could not upload {message}: {error}"));
+                    first_failure
+                        .get_or_insert_with(|| upload_failure(&error, container, &item.file));
                 }
             }
         }
     }
 
-    for Item { file, blob } in uploaded.lost() {
-        let what = format!(
+    for PlannedUpload { file, blob } in uploaded.lost() {
+        let message = format!(
             "another file has replaced `{}` as the blob `{blob}`; give each a `path` of its own",
             shortened(&file)
         );
-        logs.err(&what);
-        first.get_or_insert_with(|| missing(&file, &what));
+        logs.log_error(&message);
+        first_failure.get_or_insert_with(|| missing_file_failure(&file, &message));
     }
 
-    first
+    first_failure
 }
 
-fn missing(file: &Path, what: &str) -> FailureInfo {
+fn missing_file_failure(file: &Path, message: &str) -> FailureInfo {
     let failure =
-        FailureInfo::user("FileUploadMiscError", format!("an output file is missing: {what}"));
+        FailureInfo::user("FileUploadMiscError", format!("an output file is missing: {message}"));
     failure.with("FilePath", shortened(file))
 }
 
 fn shortened(path: &Path) -> String {
-    both_ends(&path.to_string_lossy(), PATH_SHOWN)
+    truncate_middle(&path.to_string_lossy(), SHOWN_PATH_LENGTH_MAX)
 }
 
 /// Opens a file with the task's permissions. Later changes to the path do not affect the open file.
-async fn open(path: &Path, place: &UploadContext) -> io::Result<File> {
+async fn open(path: &Path, context: &UploadContext) -> io::Result<File> {
     let path = path.to_owned();
-    let place = place.clone();
-    let open = move || match place.reader {
-        Reader::Container => match place.of_container(&path) {
+    let context = context.clone();
+    let open = move || match context.reader {
+        ReadPermissions::Container => match context.writable_root(&path) {
             Some(root) => open_below(&root, &path),
             None => Err(io::ErrorKind::PermissionDenied.into()),
         },
         // Refuse the magic links in /proc, which would expose the worker's open files whatever the
         // thread's user is.
-        Reader::Worker | Reader::Task(_) => {
+        ReadPermissions::Worker | ReadPermissions::Task(_) => {
             let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY;
-            let file = place.as_task(|| Ok(File::from(open_without_magic(&path, flags)?)))?;
+            let file = context.as_task(|| Ok(File::from(open_without_magic(&path, flags)?)))?;
             // Accept only a regular file: the task may have replaced it with a pipe, which would
             // block the read.
             if file.metadata()?.is_file() {
@@ -200,101 +208,116 @@ async fn open(path: &Path, place: &UploadContext) -> io::Result<File> {
     };
 
     let opened = tokio::task::spawn_blocking(open).await;
-    opened.unwrap_or_else(|fault| Err(io::Error::other(fault)))
+    opened.unwrap_or_else(|join_error| Err(io::Error::other(join_error)))
 }
 
 /// The current matches of one output pattern.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct OutputMatches {
-    items: Vec<Item>,
+    items: Vec<PlannedUpload>,
     /// Paths that match, or may match, but cannot be uploaded.
-    obstacles: Vec<Obstacle>,
+    obstacles: Vec<SearchProblem>,
 }
 
 /// The source file of each blob, by container and name, and the files whose blobs were overwritten.
 #[derive(Debug, Default)]
-struct Uploaded {
+struct UploadedBlobs {
     blobs: BTreeMap<(String, String), PathBuf>,
-    replaced: Vec<Item>,
+    replaced: Vec<PlannedUpload>,
 }
 
-impl Uploaded {
+impl UploadedBlobs {
     /// Keeps only the last file for each blob.
-    fn last_of_each(&mut self, items: Vec<Item>) -> Vec<Item> {
+    fn keep_last_per_blob(&mut self, items: Vec<PlannedUpload>) -> Vec<PlannedUpload> {
         let mut last = BTreeMap::new();
-        for Item { file, blob } in items {
+        for PlannedUpload { file, blob } in items {
             if let Some(file) = last.insert(blob.clone(), file) {
-                self.replaced.push(Item { file, blob });
+                self.replaced.push(PlannedUpload { file, blob });
             }
         }
-        last.into_iter().map(|(blob, file)| Item { file, blob }).collect()
+        last.into_iter().map(|(blob, file)| PlannedUpload { file, blob }).collect()
     }
 
     /// Records an upload, and returns the file whose blob it overwrote.
-    fn add(&mut self, container: &str, Item { file, blob }: &Item) -> Option<PathBuf> {
-        let place = (shown(container).to_string(), blob.clone());
-        let before = self.blobs.insert(place, file.clone()).filter(|before| before != file)?;
-        self.replaced.push(Item { file: before.clone(), blob: blob.clone() });
-        Some(before)
+    fn add(
+        &mut self,
+        container: &str,
+        PlannedUpload { file, blob }: &PlannedUpload,
+    ) -> Option<PathBuf> {
+        let key = (redact_url(container).to_string(), blob.clone());
+        let overwritten =
+            self.blobs.insert(key, file.clone()).filter(|overwritten| overwritten != file)?;
+        self.replaced.push(PlannedUpload { file: overwritten.clone(), blob: blob.clone() });
+        Some(overwritten)
     }
 
     /// Returns the files whose blobs were all overwritten by other files.
-    fn lost(self) -> impl Iterator<Item = Item> {
-        let kept: BTreeSet<PathBuf> = self.blobs.into_values().collect();
-        self.replaced.into_iter().filter(move |item| !kept.contains(&item.file))
+    fn lost(self) -> impl Iterator<Item = PlannedUpload> {
+        let surviving: BTreeSet<PathBuf> = self.blobs.into_values().collect();
+        self.replaced.into_iter().filter(move |item| !surviving.contains(&item.file))
     }
 }
 
-fn find(file: &OutputFile, place: &UploadContext) -> OutputMatches {
-    let text = expand(&file.pattern, |name| place.environment.get(name).map(String::as_str));
-    let pattern =
-        Pattern::parse(&text, &place.folder.clone().unwrap_or_else(|| place.directories.working()));
+fn find_matches(file: &OutputFile, context: &UploadContext) -> OutputMatches {
+    let text = expand(&file.pattern, |name| context.environment.get(name).map(String::as_str));
+    let pattern = FilePattern::parse(
+        &text,
+        &context.folder.clone().unwrap_or_else(|| context.directories.working()),
+    );
 
     // Any file that the task could read may match, even through symlinks. A container sees a
     // different file system from the worker's, so a container's matches are confined to the
     // directories shared with the node. Files elsewhere are not even named in errors.
-    let shared = match place.reader {
-        Reader::Container => match place.of_container(&pattern.base) {
+    let shared_root = match context.reader {
+        ReadPermissions::Container => match context.writable_root(&pattern.base) {
             Some(root) => Some(root.canonicalize().unwrap_or(root)),
             None => return OutputMatches::default(),
         },
-        Reader::Worker | Reader::Task(_) => None,
+        ReadPermissions::Worker | ReadPermissions::Task(_) => None,
     };
 
-    let is_lost = |path: &Path| {
-        shared.is_some() && std::fs::read_link(path).is_ok_and(|target| target.is_absolute())
+    let is_absolute_container_link = |path: &Path| {
+        shared_root.is_some() && std::fs::read_link(path).is_ok_and(|target| target.is_absolute())
     };
-    let found = pattern.find(&is_lost);
-    let mut wanted = OutputMatches::default();
+    let found = pattern.find(&is_absolute_container_link);
+    let mut matches = OutputMatches::default();
 
     for found in found.matches {
         let is_shared =
             |root: &PathBuf| found.path.canonicalize().is_ok_and(|real| real.starts_with(root));
-        if shared.as_ref().is_none_or(is_shared) {
+        if shared_root.as_ref().is_none_or(is_shared) {
             let blob = blob_name(&file.destination.path, pattern.has_wildcard(), &found);
-            wanted.items.push(Item { file: found.path, blob });
+            matches.items.push(PlannedUpload { file: found.path, blob });
         } else {
             let why = "it is a link that leads out of the directories that the container shares \
                        with its node"
                 .to_owned();
-            wanted.obstacles.push(Obstacle { path: found.path, why });
+            matches.obstacles.push(SearchProblem { path: found.path, why });
         }
     }
 
     // Report unreadable paths only inside these folders. Elsewhere they are common, and are not the
     // task's output.
-    let own =
-        |path: &Path| place.folder.iter().chain([&place.node_root]).any(|own| lies_in(path, own));
-    let was_given_up = |obstacle: &Obstacle| obstacle.path == pattern.base;
-    wanted.obstacles.extend(
-        found.obstacles.into_iter().filter(|found| own(&found.path) || was_given_up(found)),
+    let is_task_path = |path: &Path| {
+        context
+            .folder
+            .iter()
+            .chain([&context.node_root])
+            .any(|is_task_path| is_within(path, is_task_path))
+    };
+    let is_pattern_base = |obstacle: &SearchProblem| obstacle.path == pattern.base;
+    matches.obstacles.extend(
+        found
+            .obstacles
+            .into_iter()
+            .filter(|found| is_task_path(&found.path) || is_pattern_base(found)),
     );
-    wanted
+    matches
 }
 
 /// Returns a matched file's blob name. `path` is a directory if it ends in a slash or the pattern
 /// has wildcards, else the name itself.
-fn blob_name(path: &str, wildcard: bool, found: &Match) -> String {
+fn blob_name(path: &str, wildcard: bool, found: &FileMatch) -> String {
     let is_directory = wildcard || path.ends_with('/');
     let path = path.trim_matches('/');
     match (path.is_empty(), is_directory) {
@@ -304,7 +327,7 @@ fn blob_name(path: &str, wildcard: bool, found: &Match) -> String {
     }
 }
 
-fn failure(error: &Error, container: &str, file: &Path) -> FailureInfo {
+fn upload_failure(error: &Error, container: &str, file: &Path) -> FailureInfo {
     let message = format!("an output file could not be uploaded: {error}");
     let failure = match error {
         Error::NotFound => FailureInfo::user("FileUploadContainerNotFound", message),
@@ -317,20 +340,20 @@ fn failure(error: &Error, container: &str, file: &Path) -> FailureInfo {
         Some(status) => failure.with("HttpStatus", status.to_string()),
         None => failure,
     };
-    failure.with("FilePath", file.to_string_lossy()).with("Url", shown(container))
+    failure.with("FilePath", file.to_string_lossy()).with("Url", redact_url(container))
 }
 
 /// The task's upload logs, `fileuploadout.txt` and `fileuploaderr.txt`. A failure to write them
 /// does not fail the task.
 #[derive(Default)]
-struct Logs {
+struct UploadLogFiles {
     out: Option<File>,
     err: Option<File>,
 }
 
-impl Logs {
-    fn open(place: &UploadContext) -> Logs {
-        let directory = &place.directories.directory;
+impl UploadLogFiles {
+    fn open(context: &UploadContext) -> UploadLogFiles {
+        let directory = &context.directories.directory;
         // Always create a new file; the task may have left a symlink at this path.
         let create = |name: &str| {
             let path = directory.join(name);
@@ -338,16 +361,16 @@ impl Logs {
                 let _ = std::fs::remove_file(&path);
                 File::create_new(&path)
             };
-            place.as_task(create).ok()
+            context.as_task(create).ok()
         };
-        Logs { out: create("fileuploadout.txt"), err: create("fileuploaderr.txt") }
+        UploadLogFiles { out: create("fileuploadout.txt"), err: create("fileuploaderr.txt") }
     }
 
-    fn out(&mut self, line: &str) {
+    fn log_output(&mut self, line: &str) {
         let _ = self.out.as_mut().map(|file| writeln!(file, "{line}"));
     }
 
-    fn err(&mut self, line: &str) {
+    fn log_error(&mut self, line: &str) {
         let _ = self.err.as_mut().map(|file| writeln!(file, "{line}"));
     }
 }
@@ -359,12 +382,12 @@ mod tests {
 
     #[test]
     fn a_file_is_lost_if_others_replaced_it_everywhere() {
-        let item = |file: &str, blob: &str| Item { file: file.into(), blob: blob.into() };
+        let item = |file: &str, blob: &str| PlannedUpload { file: file.into(), blob: blob.into() };
         let lost = |rounds: &[(&str, &[(&str, &str)])]| {
-            let mut uploaded = Uploaded::default();
+            let mut uploaded = UploadedBlobs::default();
             for (container, items) in rounds {
                 let items = items.iter().map(|(file, blob)| item(file, blob)).collect();
-                for item in uploaded.last_of_each(items) {
+                for item in uploaded.keep_last_per_blob(items) {
                     uploaded.add(container, &item);
                 }
             }
@@ -403,13 +426,13 @@ mod tests {
         std::os::unix::fs::symlink("/etc/passwd", task.join("wd/escape.txt")).unwrap();
         std::os::unix::fs::symlink("../stdout.txt", task.join("wd/inner.lnk")).unwrap();
         std::os::unix::fs::symlink("/of/the/container", task.join("wd/dir")).unwrap();
-        let place = UploadContext {
+        let context = UploadContext {
             node_root: root.path().to_owned(),
             directories: TaskLayout { directory: task.clone() },
             environment: [("AZ_BATCH_TASK_DIR".to_owned(), task.to_string_lossy().into_owned())]
                 .into(),
             producer: None,
-            reader: Reader::Worker,
+            reader: ReadPermissions::Worker,
             groups: Vec::new(),
             folder: None,
         };
@@ -423,7 +446,7 @@ mod tests {
                 },
                 condition: UploadCondition::TaskCompletion,
             };
-            let found = find(&file, &place);
+            let found = find_matches(&file, &context);
             let blobs: Vec<_> = found.items.iter().map(|item| item.blob.as_str()).collect();
             assert_eq!(
                 (blobs.as_slice(), found.obstacles.as_slice()),
@@ -443,7 +466,7 @@ mod tests {
         // Following the symlink is safe: the task could have copied the target itself.
         check("e*.txt", "", &["escape.txt"]);
         check("out.txt", "logs/", &["logs/out.txt"]);
-        let of_container = UploadContext { reader: Reader::Container, ..place.clone() };
+        let of_container = UploadContext { reader: ReadPermissions::Container, ..context.clone() };
         for (pattern, obstacles) in
             [("e*.txt", 1), ("d*/x", 1), ("/etc/pass*", 0), ("../../other/*", 0)]
         {
@@ -456,7 +479,7 @@ mod tests {
                 },
                 condition: UploadCondition::TaskCompletion,
             };
-            let found = find(&file, &of_container);
+            let found = find_matches(&file, &of_container);
             assert_eq!((found.items.len(), found.obstacles.len()), (0, obstacles), "{pattern}");
         }
     }

@@ -2,7 +2,7 @@
 
 use lote_keeper::versions::KeeperFeatures;
 use lote_types::protocol::codec;
-use lote_types::protocol::host::{Part, SharedJobData};
+use lote_types::protocol::host::{AttemptRole, SharedJobData};
 use lote_types::spec::TaskSpec;
 use lote_types::versions::host::TaskLaunch;
 use lote_types::versions::process::to_shell_line;
@@ -15,7 +15,7 @@ use std::borrow::Cow;
 pub enum SavedAttempt {
     Task { started_ms: u64, job: SharedJobData, launch: Box<TaskLaunch> },
     Start { started_ms: u64 },
-    Part { started_ms: u64, job: SharedJobData, launch: Box<TaskLaunch>, part: Part },
+    Part { started_ms: u64, job: SharedJobData, launch: Box<TaskLaunch>, part: AttemptRole },
 }
 
 const SAVED_VERSION: u8 = 1;

@@ -6,7 +6,7 @@
 //! <data dir>/nodes/<node id>/root    AZ_BATCH_NODE_ROOT_DIR: applications fsmounts shared startup volatile workitems
 //! ```
 //!
-//! For ownership and permissions, see [`crate::users::rights`].
+//! For ownership and permissions, see [`crate::users::permissions`].
 
 use lote_types::model::{JobId, TaskId, task_directory};
 use std::fs;
@@ -14,7 +14,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-pub use lote_shared::file_names::inside;
+pub use lote_shared::file_names::safe_relative_path;
 
 /// Directories every node root has.
 pub const NODE_DIRECTORIES: [&str; 6] =
@@ -65,11 +65,11 @@ impl NodeLayout {
 pub fn task_path(job_id: &str, task_id: &str) -> Option<String> {
     let job = JobId::new(job_id).ok()?;
     let task = TaskId::new(task_id).ok()?;
-    let named = match job.as_str().split_once(':') {
+    let is_valid = match job.as_str().split_once(':') {
         Some((schedule, run)) => !schedule.is_empty() && !run.is_empty() && !run.contains(':'),
         None => true,
     };
-    named.then(|| task_directory(&job, &task))
+    is_valid.then(|| task_directory(&job, &task))
 }
 
 /// The path of a job's directory below its node's root. It contains the task directories.
@@ -78,26 +78,26 @@ pub fn job_path(job_id: &str) -> Option<String> {
 }
 
 /// The directory, beside the node's root, that holds task directories until they are deleted.
-pub fn removed(root: &Path) -> PathBuf {
+pub fn removed_directory(root: &Path) -> PathBuf {
     root.with_file_name("removed")
 }
 
 /// Moves a task's directory aside, and removes the job's and schedule's directories if they are
 /// then empty. Returns the path left to delete.
 pub fn set_aside(directory: &Path, aside: &Path) -> Option<PathBuf> {
-    static NUMBER: AtomicU64 = AtomicU64::new(0);
-    let place = aside.join(NUMBER.fetch_add(1, Ordering::Relaxed).to_string());
-    let moved = fs::rename(directory, &place).or_else(|_| {
+    static NEXT_NUMBER: AtomicU64 = AtomicU64::new(0);
+    let destination = aside.join(NEXT_NUMBER.fetch_add(1, Ordering::Relaxed).to_string());
+    let moved = fs::rename(directory, &destination).or_else(|_| {
         // Do not create the parents: that would recreate the directory of a deleted node.
         fs::create_dir(aside).or_else(|error| match error.kind() {
             ErrorKind::AlreadyExists => Ok(()),
             _ => Err(error),
         })?;
-        fs::rename(directory, &place)
+        fs::rename(directory, &destination)
     });
 
-    let left = match moved {
-        Ok(()) => Some(place),
+    let to_delete = match moved {
+        Ok(()) => Some(destination),
         Err(error) if error.kind() == ErrorKind::NotFound => None,
         // Delete the directory in place: moving another user's directory needs write permission on
         // it.
@@ -109,7 +109,7 @@ pub fn set_aside(directory: &Path, aside: &Path) -> Option<PathBuf> {
             break;
         }
     }
-    left
+    to_delete
 }
 
 #[cfg(test)]
@@ -136,10 +136,10 @@ mod tests {
             ("a/", Some("a")),
             ("..a", Some("..a")),
         ] {
-            assert_eq!(inside(path), clean.map(PathBuf::from), "{path}");
+            assert_eq!(safe_relative_path(path), clean.map(PathBuf::from), "{path}");
         }
         for path in ["/a", "../a", "a/../../b", "a/..", "a\0b"] {
-            assert_eq!(inside(path), None, "{path}");
+            assert_eq!(safe_relative_path(path), None, "{path}");
         }
     }
 }

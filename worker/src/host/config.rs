@@ -1,10 +1,10 @@
 //! Construction and validation of a worker's configuration.
 
-use crate::machine::Machine;
+use crate::machine::MachineResources;
 use crate::machine::address::AnnouncedAddress;
 use crate::session::Coordinator;
 use crate::transfer::Retries;
-use crate::transfer::http::Limits;
+use crate::transfer::http::HttpLimits;
 use crate::users::TaskUsers;
 use crate::{Error, WorkerConfig};
 use lote_keeper::client;
@@ -31,12 +31,12 @@ impl WorkerConfig {
             step_ports: PortRange::default(),
             listen: Vec::new(),
             identity: None,
-            machine: lote_shared::machine::hash(),
-            shares: Machine::this(None),
+            machine: lote_shared::machine_id::hash(),
+            shares: MachineResources::detect(None),
             discover: false,
             grace: Duration::from_secs(5),
             slurm_grace_ms: lote_types::spec::slurm::GRACE_MS,
-            transfers: Limits::default(),
+            transfers: HttpLimits::default(),
             rates: crate::transfer::swarm::Rates::default(),
             retries: Retries::default(),
             user: user_name(),
@@ -55,12 +55,13 @@ impl WorkerConfig {
         self.grace.max(Duration::from_millis(self.slurm_grace_ms))
     }
 
-    pub(super) fn keeper(&self) -> client::KeeperConfig {
+    pub(super) fn keeper_config(&self) -> client::KeeperConfig {
         client::KeeperConfig {
             directory: self.data_dir.join("keeper"),
             command: self.keeper_command.clone(),
             environment: Vec::from_iter(
-                open_files::before().map(|limit| (open_files::VARIABLE, limit)),
+                open_files::original_limit()
+                    .map(|limit| (open_files::ORIGINAL_LIMIT_VARIABLE, limit)),
             ),
             wants_scope: self.task_users.is_some_and(|users| users != TaskUsers::Worker),
             longest_grace: self.longest_grace(),
@@ -82,10 +83,10 @@ impl WorkerConfig {
 fn user_name() -> String {
     let id = rustix::process::getuid().as_raw();
     let users = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
-    let by_id = users.lines().find_map(|line| {
+    let name_by_id = users.lines().find_map(|line| {
         let mut fields = line.split(':');
         let name = fields.next()?;
         (fields.nth(1)?.parse() == Ok(id)).then(|| name.to_owned())
     });
-    by_id.unwrap_or_else(|| id.to_string())
+    name_by_id.unwrap_or_else(|| id.to_string())
 }

@@ -1,20 +1,20 @@
 //! The channels that the host loop listens to.
 
 use crate::node::actor::NodeExit;
-use crate::session::FromSession;
-use lote_keeper::wire::Event;
+use crate::session::SessionEvent;
+use lote_keeper::wire::KeeperEvent;
 use tokio::sync::mpsc;
 
 pub enum HostInput {
-    Keeper(Vec<Event>),
+    Keeper(Vec<KeeperEvent>),
     /// `None` if the session's task has ended.
-    Session(Option<FromSession>),
+    Session(Option<SessionEvent>),
     Node(NodeExit),
 }
 
 pub struct HostInputs {
-    pub events: mpsc::Receiver<Vec<Event>>,
-    pub session: mpsc::Receiver<FromSession>,
+    pub events: mpsc::Receiver<Vec<KeeperEvent>>,
+    pub session: mpsc::Receiver<SessionEvent>,
     pub signals: mpsc::UnboundedReceiver<NodeExit>,
     /// Whether the connection to the keeper has closed. Its last input is an empty batch.
     pub is_keeper_gone: bool,

@@ -1,33 +1,33 @@
 //! Tells the leader how much of this machine is in use.
 
 use crate::machine::memory_mib;
-use crate::session::outgoing::Outgoing;
-use lote_types::model::{MachineLoad, Part};
+use crate::session::outbox::HostOutbox;
+use lote_types::model::{MachineLoad, SpaceUsage};
 use lote_types::protocol::host::HostMessage;
 use std::path::PathBuf;
 use std::time::Duration;
 
 /// The interval between two load reports.
-const EVERY: Duration = Duration::from_secs(60);
+const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 /// The polling interval: a new leader gets a load report within this time.
-const LOOK: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const MIB: u64 = 1024 * 1024;
 
 /// Busy and total CPU time since the machine started, in kernel ticks.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct CpuTicks {
     busy: u64,
-    all: u64,
+    total: u64,
 }
 
 impl CpuTicks {
     fn now() -> std::io::Result<CpuTicks> {
-        Ok(CpuTicks::read(&std::fs::read_to_string("/proc/stat")?))
+        Ok(CpuTicks::parse(&std::fs::read_to_string("/proc/stat")?))
     }
 
     /// Parses the first line of `/proc/stat`: user, nice, system, idle, iowait, irq, softirq and
     /// steal. User time includes guest time.
-    fn read(text: &str) -> CpuTicks {
+    fn parse(text: &str) -> CpuTicks {
         let line = text.lines().next().and_then(|line| line.strip_prefix("cpu "));
         let numbers = line
             .unwrap_or_default()
@@ -35,15 +35,15 @@ impl CpuTicks {
             .take(8)
             .map_while(|number| number.parse().ok());
         let numbers: Vec<u64> = numbers.collect();
-        let all: u64 = numbers.iter().sum();
+        let total: u64 = numbers.iter().sum();
         let idle: u64 = numbers.iter().skip(3).take(2).sum();
-        CpuTicks { busy: all.saturating_sub(idle), all }
+        CpuTicks { busy: total.saturating_sub(idle), total }
     }
 
     fn percent_since(self, before: CpuTicks) -> u32 {
         let busy = self.busy.saturating_sub(before.busy);
-        let all = self.all.saturating_sub(before.all);
-        u32::try_from((busy * 100).checked_div(all).unwrap_or(0).min(100)).unwrap_or(100)
+        let total = self.total.saturating_sub(before.total);
+        u32::try_from((busy * 100).checked_div(total).unwrap_or(0).min(100)).unwrap_or(100)
     }
 }
 
@@ -55,21 +55,21 @@ fn available_mib(text: &str) -> Option<u64> {
 
 #[derive(Debug, Clone)]
 pub struct LoadReporter {
-    pub outgoing: Outgoing,
+    pub outgoing: HostOutbox,
     pub data_dir: PathBuf,
 }
 
 impl LoadReporter {
-    fn load(&self, cpu_percent: u32) -> std::io::Result<MachineLoad> {
+    fn measure(&self, cpu_percent: u32) -> std::io::Result<MachineLoad> {
         let all_mib = memory_mib();
         let text = std::fs::read_to_string("/proc/meminfo")?;
         let available = available_mib(&text)
             .ok_or_else(|| std::io::Error::other("/proc/meminfo has no MemAvailable"))?;
-        let memory = Part { used_mib: all_mib.saturating_sub(available), all_mib };
+        let memory = SpaceUsage { used_mib: all_mib.saturating_sub(available), all_mib };
 
         let disk = rustix::fs::statvfs(&self.data_dir)?;
         let mib = |blocks: u64| blocks.saturating_mul(disk.f_frsize) / MIB;
-        let disk = Part {
+        let disk = SpaceUsage {
             used_mib: mib(disk.f_blocks.saturating_sub(disk.f_bavail)),
             all_mib: mib(disk.f_blocks),
         };
@@ -79,25 +79,28 @@ impl LoadReporter {
 
     /// Sends a load report to the leader periodically, until the future is dropped.
     pub async fn run(self) {
-        let mut since = CpuTicks::now().unwrap_or_default();
-        let mut told = None;
+        let mut last_ticks = CpuTicks::now().unwrap_or_default();
+        let mut last_report = None;
         loop {
-            tokio::time::sleep(LOOK).await;
-            let is_heard = self.outgoing.has_current_leader();
-            if !is_heard || told.is_some_and(|at: tokio::time::Instant| at.elapsed() < EVERY) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let has_leader = self.outgoing.has_current_leader();
+            if !has_leader
+                || last_report
+                    .is_some_and(|at: tokio::time::Instant| at.elapsed() < REPORT_INTERVAL)
+            {
                 // Without a leader, reset the interval, so that the next leader gets a report at
                 // once.
-                told = told.filter(|_| is_heard);
+                last_report = last_report.filter(|_| has_leader);
                 continue;
             }
 
-            let cpu_percent =
-                CpuTicks::now().map(|now| now.percent_since(std::mem::replace(&mut since, now)));
-            match cpu_percent.and_then(|percent| self.load(percent)) {
+            let cpu_percent = CpuTicks::now()
+                .map(|now| now.percent_since(std::mem::replace(&mut last_ticks, now)));
+            match cpu_percent.and_then(|percent| self.measure(percent)) {
                 Ok(load) => self.outgoing.push(HostMessage::Load(load)),
                 Err(error) => tracing::warn!(%error, "could not measure this machine's load"),
             }
-            told = Some(tokio::time::Instant::now());
+            last_report = Some(tokio::time::Instant::now());
         }
     }
 }
@@ -108,18 +111,18 @@ mod tests {
 
     #[test]
     fn what_the_kernel_says_is_read() {
-        let before = CpuTicks::read("cpu  100 0 100 700 100 0 0 0 50 0\ncpu0 1 1 1 1\n");
-        assert_eq!(before, CpuTicks { busy: 200, all: 1_000 });
-        let after = CpuTicks::read("cpu  150 0 125 725 100 0 0 0 50 0\n");
+        let before = CpuTicks::parse("cpu  100 0 100 700 100 0 0 0 50 0\ncpu0 1 1 1 1\n");
+        assert_eq!(before, CpuTicks { busy: 200, total: 1_000 });
+        let after = CpuTicks::parse("cpu  150 0 125 725 100 0 0 0 50 0\n");
         assert_eq!((after.percent_since(before), before.percent_since(before)), (75, 0));
-        assert_eq!(CpuTicks::read(""), CpuTicks::default());
+        assert_eq!(CpuTicks::parse(""), CpuTicks::default());
         assert_eq!(available_mib("MemTotal: 9 kB\nMemAvailable:    2097152 kB\n"), Some(2_048));
     }
 
     #[test]
     fn this_machine_has_a_load() {
-        let watch = LoadReporter { outgoing: Outgoing::new(), data_dir: "/".into() };
-        let load = watch.load(7).unwrap();
+        let watch = LoadReporter { outgoing: HostOutbox::new(), data_dir: "/".into() };
+        let load = watch.measure(7).unwrap();
         assert!(
             load.memory.used_mib > 0 && load.memory.used_mib <= load.memory.all_mib,
             "{load:?}"

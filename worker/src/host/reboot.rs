@@ -5,7 +5,7 @@ use crate::context::HostContext;
 use lote_keeper::scope::is_machine_stopping;
 use lote_shared::hook;
 use lote_types::model::{
-    BootReport, KernelBootId, MachineBoot, REBOOT_WITHIN_MS, RebootOrder, Timestamp,
+    BootReport, KernelBootId, MachineBoot, REBOOT_TIMEOUT_MS, RebootOrder, Timestamp,
 };
 use lote_types::protocol::host::HostMessage;
 use std::path::Path;
@@ -14,10 +14,10 @@ use std::time::Duration;
 use std::{fs, io};
 
 /// The report is repeated, because a cluster below version 12 drops it.
-const REPORT_EVERY: Duration = Duration::from_secs(60);
+const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 /// Names the last order that this worker obeyed, so that a restart of the worker does not repeat
 /// the command.
-const OBEYED_FILE: &str = "last-reboot-order";
+const LAST_ORDER_FILE: &str = "last-reboot-order";
 
 #[derive(Clone)]
 pub(super) struct Rebooter {
@@ -40,7 +40,7 @@ impl Rebooter {
 
     async fn keep_reporting(self) {
         loop {
-            tokio::time::sleep(REPORT_EVERY).await;
+            tokio::time::sleep(REPORT_INTERVAL).await;
             self.report();
         }
     }
@@ -49,7 +49,7 @@ impl Rebooter {
         self.host.outgoing.push(HostMessage::Boot(BootReport::Running(self.boot.clone())));
     }
 
-    pub async fn obey(self, order: RebootOrder) {
+    pub async fn handle_order(self, order: RebootOrder) {
         if order.boot == self.boot.id
             && let Err(reason) = self.run_command(order).await
         {
@@ -60,24 +60,24 @@ impl Rebooter {
 
     async fn run_command(&self, order: RebootOrder) -> Result<(), String> {
         let command = self.command.as_ref().ok_or("its worker no longer has a reboot command")?;
-        let is_new = record(&self.host.data_dir.join(OBEYED_FILE), order)
+        let is_new = record_order(&self.host.data_dir.join(LAST_ORDER_FILE), order)
             .map_err(|error| format!("its worker could not record the order to reboot: {error}"))?;
         if !is_new {
             return Ok(());
         }
 
         tracing::warn!("rebooting this machine, as an operator has asked");
-        let limit = Duration::from_millis(REBOOT_WITHIN_MS);
-        let Err(how) = hook::run(command, &[], limit).await else { return Ok(()) };
+        let limit = Duration::from_millis(REBOOT_TIMEOUT_MS);
+        let Err(failure) = hook::run(command, &[], limit).await else { return Ok(()) };
 
         // The shutdown may have ended the command that began it.
         let is_stopping = tokio::task::spawn_blocking(is_machine_stopping).await.unwrap_or(false);
-        if is_stopping { Ok(()) } else { Err(format!("its reboot command {how}")) }
+        if is_stopping { Ok(()) } else { Err(format!("its reboot command {failure}")) }
     }
 }
 
 fn read_boot(has_reboot_command: bool) -> io::Result<MachineBoot> {
-    let digits = lote_shared::machine::kernel().replace('-', "");
+    let digits = lote_shared::machine_id::kernel().replace('-', "");
     let id = u128::from_str_radix(&digits, 16).map_err(io::Error::other)?;
     let release = fs::read_to_string("/proc/sys/kernel/osrelease")?;
 
@@ -95,7 +95,7 @@ fn read_boot(has_reboot_command: bool) -> io::Result<MachineBoot> {
 
 /// Records the order, and returns whether it is new. The file needs no sync, because the order ends
 /// with the boot.
-fn record(path: &Path, order: RebootOrder) -> io::Result<bool> {
+fn record_order(path: &Path, order: RebootOrder) -> io::Result<bool> {
     let text = order.issued.0.to_string();
     match fs::read(path) {
         Ok(last) if last == text.as_bytes() => Ok(false),

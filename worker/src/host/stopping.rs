@@ -4,13 +4,13 @@
 //! Each time the host keeps its session for a while, so that the attempts can store their results
 //! and report why they ended.
 
-use super::{Control, GenerationEnd, Host};
+use super::{Control, GenerationEnd, HostLoop};
 use crate::attempt::container::orphans;
 use crate::context::signal;
 use crate::node::actor::ToNode;
 use lote_keeper::client;
 use lote_keeper::client::{KeeperConnection, KeeperLink};
-use lote_keeper::wire::{Event, Request};
+use lote_keeper::wire::{KeeperEvent, KeeperRequest};
 use lote_types::model::BootId;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -18,20 +18,20 @@ use tokio::time::Instant;
 
 /// How long a stopping worker waits, after the tasks' grace period, for the leader to acknowledge
 /// the last reports.
-const FAREWELL: Duration = Duration::from_secs(3);
+const FINAL_ACK_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long attempts get to store their results and report, after a shutdown or the keeper's death
 /// has ended their processes.
-const REPORT_WITHIN: Duration = Duration::from_secs(30);
-const QUIET_LOOK: Duration = Duration::from_millis(10);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
+const QUIET_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-impl Host {
+impl HostLoop {
     pub(super) async fn stop(
         mut self,
         grace: Duration,
         done: oneshot::Sender<()>,
     ) -> GenerationEnd {
-        self.tell_nodes(|| ToNode::HostStopping { grace_ms: milliseconds(grace) });
-        self.wind_down(grace + FAREWELL).await;
+        self.notify_nodes(|| ToNode::HostStopping { grace_ms: milliseconds(grace) });
+        self.wind_down(grace + FINAL_ACK_TIMEOUT).await;
         stop_keeper(&self.context.keeper, &mut self.inputs.events, grace).await;
         let _ = done.send(());
         GenerationEnd::Stopped
@@ -39,12 +39,12 @@ impl Host {
 
     pub(super) fn begin_shutdown(&mut self) {
         self.is_shutting_down = true;
-        self.tell_nodes(|| ToNode::ShutDown);
+        self.notify_nodes(|| ToNode::ShutDown);
     }
 
     pub(super) async fn finish_shutdown(mut self) -> GenerationEnd {
         tracing::info!("the machine shuts down; ending its tasks");
-        self.wind_down(self.config.longest_grace() + REPORT_WITHIN).await;
+        self.wind_down(self.config.longest_grace() + REPORT_TIMEOUT).await;
         stop_keeper(&self.context.keeper, &mut self.inputs.events, self.config.grace).await;
         GenerationEnd::ShutDown
     }
@@ -53,17 +53,17 @@ impl Host {
     /// boot id for a restart of the machine.
     pub(super) async fn on_keeper_lost(mut self) -> GenerationEnd {
         // A new keeper answers only after it has killed the processes of the dead one.
-        if let Ok(keeper) = client::connect(&self.config.keeper()).await
+        if let Ok(keeper) = client::connect(&self.config.keeper_config()).await
             && keeper.boot != self.context.boot.0
         {
             orphans::remove(self.config.data_dir.clone(), BootId(keeper.boot)).await;
-            self.tell_nodes(|| ToNode::KeeperLost);
-            self.wind_down(REPORT_WITHIN).await;
+            self.notify_nodes(|| ToNode::KeeperLost);
+            self.wind_down(REPORT_TIMEOUT).await;
         }
         GenerationEnd::Failed("the connection to the keeper was lost".to_owned())
     }
 
-    fn tell_nodes(&self, message: impl Fn() -> ToNode) {
+    fn notify_nodes(&self, message: impl Fn() -> ToNode) {
         for node in self.nodes.values() {
             signal(&node.actor, message());
         }
@@ -71,16 +71,16 @@ impl Host {
 
     /// Runs the host until the leader has acknowledged the end of every attempt, or the time is up.
     async fn wind_down(&mut self, limit: Duration) {
-        let mut until = Instant::now() + limit;
-        let mut look = tokio::time::interval(QUIET_LOOK);
-        while Instant::now() < until {
+        let mut deadline = Instant::now() + limit;
+        let mut poll = tokio::time::interval(QUIET_POLL_INTERVAL);
+        while Instant::now() < deadline {
             tokio::select! {
                 input = self.inputs.next() => {
                     if let Err(fault) = self.on_input(input).await {
                         return tracing::error!(fault, "the worker failed while its tasks were ending");
                     }
                 }
-                _ = look.tick() => {
+                _ = poll.tick() => {
                     if self.is_quiet().await {
                         return;
                     }
@@ -88,7 +88,7 @@ impl Host {
             }
 
             if self.inputs.is_keeper_gone {
-                until = until.min(Instant::now() + REPORT_WITHIN);
+                deadline = deadline.min(Instant::now() + REPORT_TIMEOUT);
             }
         }
     }
@@ -96,7 +96,7 @@ impl Host {
 
 /// Handles a stop request that arrives while connecting to the keeper: finishes connecting, then
 /// stops the keeper.
-pub(super) async fn given_up(
+pub(super) async fn stop_while_connecting(
     control: Option<Control>,
     keeper: impl Future<Output = Result<KeeperConnection, client::Error>>,
 ) -> GenerationEnd {
@@ -114,14 +114,14 @@ pub(super) async fn given_up(
 /// Stops the keeper and all processes that it still runs, and waits for it to exit.
 pub(super) async fn stop_keeper(
     link: &KeeperLink,
-    events: &mut mpsc::Receiver<Vec<Event>>,
+    events: &mut mpsc::Receiver<Vec<KeeperEvent>>,
     grace: Duration,
 ) {
     // The keeper may have exited already.
-    let _ = link.send(Request::Shutdown { grace_ms: milliseconds(grace) });
+    let _ = link.send(KeeperRequest::Shutdown { grace_ms: milliseconds(grace) });
 
     let gone = async { while events.recv().await.is_some() {} };
-    if tokio::time::timeout(grace + FAREWELL, gone).await.is_err() {
+    if tokio::time::timeout(grace + FINAL_ACK_TIMEOUT, gone).await.is_err() {
         tracing::error!(
             "the task supervisor (keeper) did not exit in time; tasks may still be running"
         );

@@ -17,7 +17,7 @@ const DRIFT_MS: u64 = 2;
 
 /// The current time on the host's two clocks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Now {
+pub struct HostTime {
     /// Boot clock, for durations.
     pub ms: u64,
     /// Cluster time, for reports.
@@ -25,49 +25,53 @@ pub struct Now {
 }
 
 #[derive(Debug, Clone)]
-pub struct Clock {
+pub struct HostClock {
     /// Cluster time at boot, in milliseconds.
     epoch_ms: Arc<AtomicU64>,
     latest_ms: Arc<AtomicU64>,
-    has_heard: Arc<AtomicBool>,
+    is_synced: Arc<AtomicBool>,
 }
 
-impl Clock {
+impl HostClock {
     #[expect(clippy::disallowed_methods, reason = "this module is the door")]
-    pub fn new() -> Clock {
+    pub fn new() -> HostClock {
         let today =
             SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis());
         let today_ms = u64::try_from(today).unwrap_or(0);
         let epoch_ms = today_ms.saturating_sub(boottime_ms());
-        Clock {
+        HostClock {
             epoch_ms: Arc::new(AtomicU64::new(epoch_ms)),
             latest_ms: Arc::default(),
-            has_heard: Arc::default(),
+            is_synced: Arc::default(),
         }
     }
 
-    pub fn now(&self) -> Now {
+    pub fn now(&self) -> HostTime {
         let ms = boottime_ms();
         let time_ms = self.epoch_ms.load(Ordering::Relaxed).saturating_add(ms);
         let latest_ms = self.latest_ms.fetch_max(time_ms, Ordering::Relaxed);
-        Now { ms, time: Timestamp(time_ms.max(latest_ms)) }
+        HostTime { ms, time: Timestamp(time_ms.max(latest_ms)) }
     }
 
     /// Syncs the clock to the leader's time. A delayed frame hardly moves the clock, or running
     /// tasks would seem shorter by the delay.
-    pub fn heard(&self, time: Timestamp) {
-        let known = self.epoch_ms.load(Ordering::Relaxed);
-        let heard = time.0.saturating_sub(boottime_ms());
-        let is_delayed = self.has_heard.swap(true, Ordering::Relaxed)
-            && known.saturating_sub(heard) <= DELAY_MAX_MS;
-        let epoch_ms = if is_delayed { heard.max(known.saturating_sub(DRIFT_MS)) } else { heard };
+    pub fn sync_to_leader(&self, time: Timestamp) {
+        let current_epoch_ms = self.epoch_ms.load(Ordering::Relaxed);
+        let leader_epoch_ms = time.0.saturating_sub(boottime_ms());
+        let is_delayed = self.is_synced.swap(true, Ordering::Relaxed)
+            && current_epoch_ms.saturating_sub(leader_epoch_ms) <= DELAY_MAX_MS;
+        let epoch_ms = if is_delayed {
+            leader_epoch_ms.max(current_epoch_ms.saturating_sub(DRIFT_MS))
+        } else {
+            leader_epoch_ms
+        };
         self.epoch_ms.store(epoch_ms, Ordering::Relaxed);
     }
 }
 
-impl Default for Clock {
+impl Default for HostClock {
     fn default() -> Self {
-        Clock::new()
+        HostClock::new()
     }
 }
 
@@ -77,27 +81,27 @@ mod tests {
 
     #[test]
     fn cluster_time_follows_the_leader_and_never_runs_backwards() {
-        let clock = Clock::new();
+        let clock = HostClock::new();
         let before = clock.now().time;
-        clock.heard(before.plus_ms(3_600_000));
+        clock.sync_to_leader(before.plus_ms(3_600_000));
         let ahead = clock.now().time;
         assert!(ahead >= before.plus_ms(3_600_000));
-        clock.heard(before);
+        clock.sync_to_leader(before);
         assert!(clock.now().time >= ahead);
     }
 
     #[test]
     fn a_delayed_frame_does_not_set_the_clock_back() {
-        let clock = Clock::new();
+        let clock = HostClock::new();
         let epoch_ms = || clock.epoch_ms.load(Ordering::Relaxed);
         let leaders_time = |behind_ms: u64| Timestamp(epoch_ms() + boottime_ms() - behind_ms);
         let own = epoch_ms();
-        clock.heard(leaders_time(300));
+        clock.sync_to_leader(leaders_time(300));
         let first = epoch_ms();
         assert!(first <= own - 300, "the first frame counts in full");
-        clock.heard(leaders_time(100));
+        clock.sync_to_leader(leaders_time(100));
         assert_eq!(epoch_ms(), first - DRIFT_MS);
-        clock.heard(leaders_time(5_000));
+        clock.sync_to_leader(leaders_time(5_000));
         assert!(epoch_ms() <= first - 5_000, "another leader has another clock");
     }
 }

@@ -8,28 +8,33 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 /// A socket, and a physical core in it.
-type Place = (i64, i64);
+type CoreLocation = (i64, i64);
 
 #[derive(Debug, Default)]
 pub(super) struct Cores {
     /// For each core: its socket and physical core, and how many tasks have reserved it.
-    all: BTreeMap<u32, (Place, u32)>,
+    by_number: BTreeMap<u32, (CoreLocation, u32)>,
 }
 
 impl Cores {
-    pub fn here() -> Cores {
+    pub fn detect() -> Cores {
         let read = |core: u32, name: &str| {
             std::fs::read_to_string(format!("/sys/devices/system/cpu/cpu{core}/topology/{name}"))
                 .ok()
         };
         // Ids of physical cores repeat on some processors, so a physical core is named by its first
         // thread.
-        let first = |text: String| text.split([',', '-', '\n']).next()?.parse().ok();
-        let place = |core| {
-            let socket = read(core, "physical_package_id").and_then(first).unwrap_or(0);
-            (socket, read(core, "thread_siblings_list").and_then(first).unwrap_or(i64::from(core)))
+        let first_number = |text: String| text.split([',', '-', '\n']).next()?.parse().ok();
+        let location = |core| {
+            let socket = read(core, "physical_package_id").and_then(first_number).unwrap_or(0);
+            (
+                socket,
+                read(core, "thread_siblings_list")
+                    .and_then(first_number)
+                    .unwrap_or(i64::from(core)),
+            )
         };
-        Cores { all: allowed().into_iter().map(|core| (core, (place(core), 0))).collect() }
+        Cores { by_number: allowed().into_iter().map(|core| (core, (location(core), 0))).collect() }
     }
 
     pub fn choose(&self, count: u32) -> Vec<u32> {
@@ -37,39 +42,56 @@ impl Cores {
             return Vec::new();
         }
 
-        let mut of_physical: BTreeMap<Place, u32> = BTreeMap::new();
-        self.all.values().for_each(|(place, uses)| *of_physical.entry(*place).or_default() += uses);
-        let mut room: BTreeMap<i64, u32> = BTreeMap::new();
-        for (place, _) in self.all.values() {
-            *room.entry(place.0).or_default() += u32::from(of_physical[place] == 0);
+        let mut uses_per_physical: BTreeMap<CoreLocation, u32> = BTreeMap::new();
+        self.by_number
+            .values()
+            .for_each(|(location, uses)| *uses_per_physical.entry(*location).or_default() += uses);
+        let mut free_per_socket: BTreeMap<i64, u32> = BTreeMap::new();
+        for (location, _) in self.by_number.values() {
+            *free_per_socket.entry(location.0).or_default() +=
+                u32::from(uses_per_physical[location] == 0);
         }
 
-        let fullest_that_fits =
-            room.iter().filter(|(_, room)| **room >= count).min_by_key(|(_, room)| **room);
-        let best = fullest_that_fits.map(|(socket, _)| *socket);
+        let fullest_that_fits = free_per_socket
+            .iter()
+            .filter(|(_, free_per_socket)| **free_per_socket >= count)
+            .min_by_key(|(_, free_per_socket)| **free_per_socket);
+        let best_socket = fullest_that_fits.map(|(socket, _)| *socket);
 
-        let mut cores: Vec<u32> = self.all.keys().copied().collect();
+        let mut cores: Vec<u32> = self.by_number.keys().copied().collect();
         cores.sort_by_cached_key(|core| {
-            let (place, uses) = self.all[core];
-            (uses, of_physical[&place], best != Some(place.0), Reverse(room[&place.0]), place)
+            let (location, uses) = self.by_number[core];
+            (
+                uses,
+                uses_per_physical[&location],
+                best_socket != Some(location.0),
+                Reverse(free_per_socket[&location.0]),
+                location,
+            )
         });
         cores.truncate(count as usize);
         cores.sort_unstable();
         cores
     }
 
-    pub fn count(&mut self, cores: &[u32], by: i32) {
+    pub fn add_uses(&mut self, cores: &[u32], delta: i32) {
         for core in cores {
-            self.all.entry(*core).and_modify(|(_, uses)| *uses = uses.saturating_add_signed(by));
+            self.by_number
+                .entry(*core)
+                .and_modify(|(_, uses)| *uses = uses.saturating_add_signed(delta));
         }
     }
 
     /// The cores that no task has reserved. Empty stands for all, so tasks still run while every
     /// core is reserved.
     pub fn shared(&self) -> Vec<u32> {
-        let free: Vec<u32> =
-            self.all.iter().filter(|(_, (_, uses))| *uses == 0).map(|(core, _)| *core).collect();
-        if free.len() == self.all.len() { Vec::new() } else { free }
+        let free: Vec<u32> = self
+            .by_number
+            .iter()
+            .filter(|(_, (_, uses))| *uses == 0)
+            .map(|(core, _)| *core)
+            .collect();
+        if free.len() == self.by_number.len() { Vec::new() } else { free }
     }
 }
 
@@ -81,10 +103,10 @@ mod tests {
     /// siblings of 0 to 7.
     fn taken(counts: &[u32]) -> (Vec<Vec<u32>>, Cores) {
         let all = (0..16).map(|core| (core, ((i64::from(core % 2), i64::from(core % 8)), 0)));
-        let mut cores = Cores { all: all.collect() };
+        let mut cores = Cores { by_number: all.collect() };
         let take = |count: &u32| {
             let chosen = cores.choose(*count);
-            cores.count(&chosen, 1);
+            cores.add_uses(&chosen, 1);
             chosen
         };
         (counts.iter().map(take).collect(), cores)

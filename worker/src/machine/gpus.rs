@@ -1,10 +1,10 @@
 //! Allocates GPUs to tasks, names them inside each task, and detects their faults. The caller
 //! passes in the driver's readings.
 
-use super::Holder;
-use super::offer::{self, GpuChoice};
-use lote_gpus::{AMD_GPUS, Card, GpuLook, Reading, amd};
-use lote_types::model::{FaultSubject, GpuTrouble, GpuUse, MachineFault, NodeKey};
+use super::ReservationHolder;
+use super::gpu_choice::{self, GpuChoice};
+use lote_gpus::{AMD_GPUS, Card, GpuProbe, GpuReading, amd};
+use lote_types::model::{FaultSubject, GpuProblem, GpuUsage, MachineFault, NodeKey};
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -14,8 +14,8 @@ pub(crate) const VISIBLE_GPUS: &str = "CUDA_VISIBLE_DEVICES";
 const HIP_GPUS: &str = "HIP_VISIBLE_DEVICES";
 /// The variable that makes CUDA number GPUs in bus order, as the worker and `nvidia-smi` do. By
 /// default CUDA puts the fastest first.
-const ORDER_OF_GPUS: &str = "CUDA_DEVICE_ORDER";
-const BY_PLACE: &str = "PCI_BUS_ID";
+const DEVICE_ORDER_VARIABLE: &str = "CUDA_DEVICE_ORDER";
+const BUS_ORDER: &str = "PCI_BUS_ID";
 const IDLE_AFTER_MS: u64 = 3_600_000;
 /// An older reading says nothing about the load now.
 const READING_VALID_MS: u64 = 30_000;
@@ -28,8 +28,8 @@ struct Gpu {
     /// `--gpus`.
     card: Option<Card>,
     /// The tasks that hold the GPU: briefly two, if a task starts while its predecessor ends.
-    holders: Vec<Holder>,
-    reading: Reading,
+    holders: Vec<ReservationHolder>,
+    reading: GpuReading,
     /// When the GPU was last reserved or seen busy.
     busy_ms: u64,
     /// When the GPU was last sampled.
@@ -43,7 +43,7 @@ impl Gpu {
         self.card.as_ref()?.device
     }
 
-    fn note(&mut self, reading: Reading, now_ms: u64) {
+    fn record_reading(&mut self, reading: GpuReading, now_ms: u64) {
         self.read_ms = self.read_ms.max(now_ms);
         // Treat an unknown load as busy.
         if reading.load_percent != Some(0) {
@@ -61,52 +61,58 @@ impl Gpu {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Gpus {
+pub(crate) struct GpuAllocator {
     offered: Vec<Gpu>,
     /// All of the machine's GPUs, including any that the worker does not offer.
     cards: Vec<Card>,
     is_amd: bool,
     choice: GpuChoice,
     model: Option<String>,
-    /// The fault of the last look.
+    /// The fault of the last probe.
     fault: Option<MachineFault>,
-    /// The GPUs of adopted tasks that no look has shown yet.
-    awaited: Vec<(String, Holder)>,
+    /// The GPUs of adopted tasks that no probe has shown yet.
+    awaited: Vec<(String, ReservationHolder)>,
 }
 
-impl Gpus {
-    /// The GPUs that the operator has stated, before any look.
-    pub(super) fn new(choice: GpuChoice) -> Gpus {
-        let mut gpus = Gpus { choice, ..Gpus::default() };
-        gpus.update(GpuLook::default(), 0);
+impl GpuAllocator {
+    /// The GPUs that the operator has stated, before any probe.
+    pub(super) fn new(choice: GpuChoice) -> GpuAllocator {
+        let mut gpus = GpuAllocator { choice, ..GpuAllocator::default() };
+        gpus.update(GpuProbe::default(), 0);
         gpus
     }
 
-    pub(super) fn update(&mut self, look: GpuLook, now_ms: u64) {
-        self.fault = look.fault;
-        self.model = look.model.or(self.model.take());
+    pub(super) fn update(&mut self, probe: GpuProbe, now_ms: u64) {
+        self.fault = probe.fault;
+        self.model = probe.model.or(self.model.take());
         if self.has_failed() && !self.offered.is_empty() {
-            return self.offered.iter_mut().for_each(|gpu| gpu.note(Reading::default(), now_ms));
+            return self
+                .offered
+                .iter_mut()
+                .for_each(|gpu| gpu.record_reading(GpuReading::default(), now_ms));
         }
 
-        if !look.cards.is_empty() && look.is_amd != self.is_amd {
-            self.is_amd = look.is_amd;
+        if !probe.cards.is_empty() && probe.is_amd != self.is_amd {
+            self.is_amd = probe.is_amd;
             self.cards.clear();
         }
-        let readings = offer::merge(&mut self.cards, look.cards);
+        let readings = gpu_choice::merge(&mut self.cards, probe.cards);
 
         let mut earlier = std::mem::take(&mut self.offered);
         for name in self.choice.names(&self.cards, self.is_amd) {
             let known = earlier.extract_if(.., |gpu| gpu.name == name).next();
             let mut gpu = known.unwrap_or(Gpu { name, ..Gpu::default() });
-            let place = offer::place_of(&gpu.name, &self.cards);
-            gpu.card = place.map(|place| self.cards[place].clone());
-            gpu.note(place.map(|place| readings[place].clone()).unwrap_or_default(), now_ms);
+            let index = gpu_choice::find_card(&gpu.name, &self.cards);
+            gpu.card = index.map(|index| self.cards[index].clone());
+            gpu.record_reading(
+                index.map(|index| readings[index].clone()).unwrap_or_default(),
+                now_ms,
+            );
             self.offered.push(gpu);
         }
 
         for (name, holder) in std::mem::take(&mut self.awaited) {
-            self.take(&[name], holder, now_ms);
+            self.reserve(&[name], holder, now_ms);
         }
     }
 
@@ -136,10 +142,10 @@ impl Gpus {
     /// Fails if the worker's own list of visible GPUs is shorter than `--gpus`.
     pub(super) fn check_count(&self) -> Result<(), String> {
         let variable = if self.is_amd { AMD_GPUS } else { VISIBLE_GPUS };
-        let named = self.offered.len();
+        let listed = self.offered.len();
         match self.choice.count {
-            Some(count) if count as usize > named => Err(format!(
-                "--gpus {count}: {variable} names only {named}; unset it, or offer fewer"
+            Some(count) if count as usize > listed => Err(format!(
+                "--gpus {count}: {variable} names only {listed}; unset it, or offer fewer"
             )),
             _ => Ok(()),
         }
@@ -157,7 +163,7 @@ impl Gpus {
         self.offered.iter().filter(|gpu| names.contains(&gpu.name))
     }
 
-    fn held_by(&self, holder: Holder) -> impl Iterator<Item = &Gpu> {
+    fn held_by(&self, holder: ReservationHolder) -> impl Iterator<Item = &Gpu> {
         self.offered.iter().filter(move |gpu| gpu.holders.contains(&holder))
     }
 
@@ -181,11 +187,11 @@ impl Gpus {
             (gpu.holders.len(), gpu.reading.has_foreign_process, gpu.reading.has_processes)
         });
         gpus.truncate(count as usize);
-        gpus.sort_by_key(|(place, _)| *place);
+        gpus.sort_by_key(|(index, _)| *index);
         Some(gpus.into_iter().map(|(_, gpu)| gpu.name.clone()).collect())
     }
 
-    pub(super) fn take(&mut self, names: &[String], holder: Holder, now_ms: u64) {
+    pub(super) fn reserve(&mut self, names: &[String], holder: ReservationHolder, now_ms: u64) {
         for gpu in self.offered.iter_mut().filter(|gpu| names.contains(&gpu.name)) {
             gpu.holders.push(holder);
             (gpu.busy_ms, gpu.loads) = (now_ms, (0, 0));
@@ -195,11 +201,11 @@ impl Gpus {
         self.awaited.extend(unknown.map(|name| (name.clone(), holder)));
     }
 
-    pub(super) fn give_back(&mut self, names: &[String], holder: Holder) {
-        self.awaited.retain(|(_, known)| *known != holder);
+    pub(super) fn release(&mut self, names: &[String], holder: ReservationHolder) {
+        self.awaited.retain(|(_, other)| *other != holder);
         for gpu in self.offered.iter_mut().filter(|gpu| names.contains(&gpu.name)) {
-            if let Some(place) = gpu.holders.iter().position(|known| *known == holder) {
-                gpu.holders.remove(place);
+            if let Some(index) = gpu.holders.iter().position(|other| *other == holder) {
+                gpu.holders.remove(index);
             }
         }
     }
@@ -211,7 +217,7 @@ impl Gpus {
             return Vec::new();
         }
 
-        let from_zero = numbers(names.len()).join(",");
+        let from_zero = indices_as_text(names.len()).join(",");
         let list =
             if is_renumbered { from_zero.clone() } else { self.driver_names(names).join(",") };
         if self.is_amd {
@@ -224,8 +230,8 @@ impl Gpus {
             ];
         }
 
-        let order = std::env::var(ORDER_OF_GPUS).unwrap_or_else(|_| BY_PLACE.to_owned());
-        vec![(VISIBLE_GPUS, list), (ORDER_OF_GPUS, order)]
+        let order = std::env::var(DEVICE_ORDER_VARIABLE).unwrap_or_else(|_| BUS_ORDER.to_owned());
+        vec![(VISIBLE_GPUS, list), (DEVICE_ORDER_VARIABLE, order)]
     }
 
     /// The driver's names for these GPUs. They differ from the worker's names once a card is gone.
@@ -277,10 +283,10 @@ impl Gpus {
             .collect()
     }
 
-    pub fn use_of(&self, holder: Holder) -> Vec<GpuUse> {
+    pub fn usage(&self, holder: ReservationHolder) -> Vec<GpuUsage> {
         let used = |gpu: &Gpu| {
-            let Reading { load_percent, used_mib, all_mib, .. } = gpu.reading;
-            GpuUse {
+            let GpuReading { load_percent, used_mib, all_mib, .. } = gpu.reading;
+            GpuUsage {
                 name: gpu.name.clone(),
                 load_percent,
                 used_mib,
@@ -292,7 +298,7 @@ impl Gpus {
     }
 
     /// How long a task has used none of its GPUs; 0 if the load of one is unknown.
-    pub(super) fn unused_ms(&self, holder: Holder, now_ms: u64) -> u64 {
+    pub(super) fn unused_ms(&self, holder: ReservationHolder, now_ms: u64) -> u64 {
         let unused_ms = |gpu: &Gpu| {
             let is_idle = gpu.reading.load_percent == Some(0)
                 && now_ms.saturating_sub(gpu.read_ms) < READING_VALID_MS;
@@ -301,7 +307,7 @@ impl Gpus {
         self.held_by(holder).map(unused_ms).min().unwrap_or(0)
     }
 
-    pub fn mean_load_of(&self, holder: Holder) -> Option<u64> {
+    pub fn mean_load(&self, holder: ReservationHolder) -> Option<u64> {
         let (sum, count) = self
             .held_by(holder)
             .fold((0, 0), |(sum, count), gpu| (sum + gpu.loads.0, count + gpu.loads.1));
@@ -310,20 +316,20 @@ impl Gpus {
 
     /// Returns the GPUs' problems. Reports idle GPUs only for this worker's nodes, because several
     /// workers can share a machine.
-    pub fn troubles(&self, is_own: impl Fn(NodeKey) -> bool) -> Vec<(String, GpuTrouble)> {
-        let trouble = |gpu: &Gpu| match gpu.holders.last() {
-            _ if gpu.reading.is_lost => Some(GpuTrouble::Lost),
-            _ if gpu.reading.has_foreign_process => Some(GpuTrouble::Foreign),
+    pub fn problems(&self, is_own: impl Fn(NodeKey) -> bool) -> Vec<(String, GpuProblem)> {
+        let problem = |gpu: &Gpu| match gpu.holders.last() {
+            _ if gpu.reading.is_lost => Some(GpuProblem::Lost),
+            _ if gpu.reading.has_foreign_process => Some(GpuProblem::Foreign),
             Some((node, task)) if is_own(*node) && gpu.idle_ms().is_some() => {
-                Some(GpuTrouble::Idle(*task))
+                Some(GpuProblem::Idle(*task))
             }
             _ => None,
         };
-        self.offered.iter().filter_map(|gpu| Some((gpu.name.clone(), trouble(gpu)?))).collect()
+        self.offered.iter().filter_map(|gpu| Some((gpu.name.clone(), problem(gpu)?))).collect()
     }
 }
 
-fn numbers(count: usize) -> Vec<String> {
+fn indices_as_text(count: usize) -> Vec<String> {
     (0..count).map(|number| number.to_string()).collect()
 }
 
@@ -332,41 +338,43 @@ mod tests {
     use super::*;
     use lote_types::model::TaskKey;
 
-    const HOLDER: Holder = (NodeKey(1), TaskKey(7));
+    const HOLDER: ReservationHolder = (NodeKey(1), TaskKey(7));
 
     /// The device files are numbered in the reverse order of the GPUs.
-    fn look_at(cards: &[u32]) -> GpuLook {
+    fn look_at(cards: &[u32]) -> GpuProbe {
         let card = |(index, number): (u32, &u32)| {
             let uuid = Some(format!("GPU-{number}abc"));
             (
                 Card { index, uuid, device: Some((195, 2 - number)), ..Card::default() },
-                Reading::default(),
+                GpuReading::default(),
             )
         };
-        GpuLook { cards: (0..).zip(cards).map(card).collect(), ..GpuLook::default() }
+        GpuProbe { cards: (0..).zip(cards).map(card).collect(), ..GpuProbe::default() }
     }
 
-    fn three(is_amd: bool, named: Option<&str>) -> Gpus {
-        let mut gpus =
-            Gpus::new(GpuChoice { of_nvidia: named.map(str::to_owned), ..GpuChoice::default() });
-        gpus.update(GpuLook { is_amd, ..look_at(&[0, 1, 2]) }, 0);
+    fn three(is_amd: bool, named: Option<&str>) -> GpuAllocator {
+        let mut gpus = GpuAllocator::new(GpuChoice {
+            nvidia_list: named.map(str::to_owned),
+            ..GpuChoice::default()
+        });
+        gpus.update(GpuProbe { is_amd, ..look_at(&[0, 1, 2]) }, 0);
         gpus
     }
 
     #[test]
     fn a_task_keeps_its_gpu_while_the_driver_and_cards_come_and_go() {
-        let mut gpus = Gpus::new(GpuChoice::default());
-        gpus.take(&["1".to_owned()], HOLDER, 0);
+        let mut gpus = GpuAllocator::new(GpuChoice::default());
+        gpus.reserve(&["1".to_owned()], HOLDER, 0);
         gpus.update(look_at(&[0, 1, 2]), 0);
         assert_eq!(gpus.free(), ["0", "2"]);
 
-        gpus.update(lote_gpus::reader::failed_look(&std::io::ErrorKind::TimedOut.into()), 0);
+        gpus.update(lote_gpus::reader::failed_probe(&std::io::ErrorKind::TimedOut.into()), 0);
         assert_eq!((gpus.usable(), gpus.choose(1), gpus.choose(0)), (0, None, Some(Vec::new())));
 
         gpus.update(look_at(&[1, 2]), 0);
         assert_eq!(gpus.free(), ["2"]);
         assert_eq!(gpus.variables(&gpus.free(), false)[0].1, "1");
-        assert_eq!(gpus.troubles(|_| true), [("0".to_owned(), GpuTrouble::Lost)]);
+        assert_eq!(gpus.problems(|_| true), [("0".to_owned(), GpuProblem::Lost)]);
     }
 
     #[test]
@@ -410,12 +418,13 @@ mod tests {
     #[test]
     fn a_lost_gpu_is_never_handed_out_and_an_occupied_one_last() {
         let mut gpus = three(false, None);
-        gpus.offered[0].note(Reading { is_lost: true, ..Reading::default() }, 0);
-        gpus.offered[1].note(Reading { has_foreign_process: true, ..Reading::default() }, 0);
+        gpus.offered[0].record_reading(GpuReading { is_lost: true, ..GpuReading::default() }, 0);
+        gpus.offered[1]
+            .record_reading(GpuReading { has_foreign_process: true, ..GpuReading::default() }, 0);
         for expected in ["2", "1"] {
             let chosen = gpus.choose(1).unwrap();
             assert_eq!(chosen, [expected]);
-            gpus.take(&chosen, HOLDER, 0);
+            gpus.reserve(&chosen, HOLDER, 0);
         }
         assert_eq!((gpus.choose(1), gpus.choose(0), gpus.usable()), (None, Some(Vec::new()), 2));
     }
@@ -423,16 +432,18 @@ mod tests {
     #[test]
     fn a_gpu_is_idle_an_hour_after_its_last_work() {
         let mut gpus = three(false, None);
-        gpus.take(&["0".to_owned()], HOLDER, 0);
+        gpus.reserve(&["0".to_owned()], HOLDER, 0);
         for (minute, load, is_idle) in
             [(59, 0, false), (60, 0, true), (61, 100, false), (120, 0, false), (121, 0, true)]
         {
-            gpus.offered[0]
-                .note(Reading { load_percent: Some(load), ..Reading::default() }, minute * 60_000);
+            gpus.offered[0].record_reading(
+                GpuReading { load_percent: Some(load), ..GpuReading::default() },
+                minute * 60_000,
+            );
             let expected =
-                Vec::from_iter(is_idle.then(|| ("0".to_owned(), GpuTrouble::Idle(HOLDER.1))));
-            assert_eq!(gpus.troubles(|_| true), expected, "{minute}");
+                Vec::from_iter(is_idle.then(|| ("0".to_owned(), GpuProblem::Idle(HOLDER.1))));
+            assert_eq!(gpus.problems(|_| true), expected, "{minute}");
         }
-        assert_eq!(gpus.mean_load_of(HOLDER), Some(20));
+        assert_eq!(gpus.mean_load(HOLDER), Some(20));
     }
 }

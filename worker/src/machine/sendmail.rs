@@ -1,6 +1,6 @@
 //! Hands a job's mail to the machine's `sendmail`.
 
-use crate::users::User;
+use crate::users::TaskUser;
 use lote_types::spec::slurm::mail::Mail;
 use std::io;
 use std::path::PathBuf;
@@ -11,17 +11,17 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 use tokio::sync::Semaphore;
 
-const SEND_WITHIN: Duration = Duration::from_secs(60);
+const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 const SYSTEM_PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
 /// Limits the number of mails that are sent concurrently.
-static SENDING: Semaphore = Semaphore::const_new(4);
+static SEND_PERMITS: Semaphore = Semaphore::const_new(4);
 /// Limits the number of mails that are queued or being sent.
-static WAITING: Semaphore = Semaphore::const_new(10_000);
+static QUEUE_PERMITS: Semaphore = Semaphore::const_new(10_000);
 
 /// Finds `sendmail` on the worker's `PATH`, never on a job's `PATH`.
 pub fn find() -> Option<PathBuf> {
-    let own = std::env::var_os("PATH").unwrap_or_default();
-    let folders = std::env::split_paths(&own).chain(std::env::split_paths(SYSTEM_PATH));
+    let worker_path = std::env::var_os("PATH").unwrap_or_default();
+    let folders = std::env::split_paths(&worker_path).chain(std::env::split_paths(SYSTEM_PATH));
     folders
         .filter(|folder| folder.is_absolute())
         .map(|folder| folder.join("sendmail"))
@@ -29,18 +29,19 @@ pub fn find() -> Option<PathBuf> {
 }
 
 /// Sends the mail as `user`, or else as the worker. A failure is only logged.
-pub async fn send(mail: Mail, user: Option<User>, subject: String, body: String) {
-    static MISSING: Once = Once::new();
+pub async fn send(mail: Mail, user: Option<TaskUser>, subject: String, body: String) {
+    static MISSING_WARNING: Once = Once::new();
     let Some(program) = find() else {
-        return MISSING
+        return MISSING_WARNING
             .call_once(|| tracing::warn!("a job asks for mail, and this machine has no sendmail"));
     };
 
     let sent = async {
         mail.check().map_err(io::Error::other)?;
-        let _waiting =
-            WAITING.try_acquire().map_err(|_| io::Error::other("too many mails are waiting"))?;
-        let _sending = SENDING.acquire().await;
+        let _waiting = QUEUE_PERMITS
+            .try_acquire()
+            .map_err(|_| io::Error::other("too many mails are waiting"))?;
+        let _sending = SEND_PERMITS.acquire().await;
 
         let mut command = Command::new(program);
         command
@@ -49,11 +50,11 @@ pub async fn send(mail: Mail, user: Option<User>, subject: String, body: String)
             .current_dir("/")
             .env_clear()
             .env("PATH", SYSTEM_PATH);
-        if let Some(User { credentials, .. }) = user {
+        if let Some(TaskUser { credentials, .. }) = user {
             command.uid(credentials.user).gid(credentials.group);
         }
 
-        tokio::time::timeout(SEND_WITHIN, run(command, &mail.message(&subject, &body))).await?
+        tokio::time::timeout(SEND_TIMEOUT, run(command, &mail.message(&subject, &body))).await?
     };
 
     if let Err(error) = sent.await {

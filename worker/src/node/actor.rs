@@ -5,28 +5,28 @@
 //! them from the disk and the keeper. Running task processes are not affected.
 
 use super::journal::NodeJournal;
-use super::machine::{Effect, NodeMachine};
 use super::retention::DirectoryName;
+use super::state_machine::{NodeEffect, NodeMachine};
 use crate::attempt::actor::{
-    AttemptActor, AttemptInput, AttemptName, AttemptRecipients, AttemptSubject, ConfirmIdle, Done,
-    Progress, key, unnameable,
+    AttemptActor, AttemptDone, AttemptInput, AttemptName, AttemptProgress, AttemptRecipients,
+    AttemptSubject, ConfirmIdle, invalid_id_outcome, key,
 };
-use crate::attempt::machine::{Input, ProcessEnd};
-use crate::attempt::work::Work;
-use crate::context::{HostContext, NodeContext, guarded, signal};
-use crate::disk::layout::{NODE_DIRECTORIES, NodeLayout, removed, set_aside, task_path};
-use crate::disk::room::Disk;
-use crate::files::log::NodeLog;
-use crate::files::{Packs, Roots, Served, kept_logs};
-use crate::machine::clock::Now;
-use crate::users::{TaskUsers, group_of, rights};
+use crate::attempt::assigned::AssignedAttempt;
+use crate::attempt::state_machine::{AttemptEvent, ProcessEnd};
+use crate::context::{HostContext, NodeContext, catch_panic, signal};
+use crate::disk::layout::{NODE_DIRECTORIES, NodeLayout, removed_directory, set_aside, task_path};
+use crate::disk::space::DiskStatus;
+use crate::machine::clock::HostTime;
+use crate::node_files::node_log::NodeLog;
+use crate::node_files::{Packs, ServedNode, ServedNodes, kept_logs};
+use crate::users::{TaskUsers, permissions, pool_group_id};
 use actix::{
     Actor, ActorContext, ActorFutureExt, Addr, AsyncContext, Context, Handler, Message,
     SpawnHandle, WrapFuture,
 };
 use lote_keeper::removal::remove_tree;
-use lote_keeper::wire::Request;
-use lote_types::model::{AttemptOutcome, AttemptRef, NodeError, NodeKey, Others, Usage};
+use lote_keeper::wire::KeeperRequest;
+use lote_types::model::{AttemptOutcome, AttemptRef, ExtraProperties, NodeError, NodeKey, Usage};
 use lote_types::protocol::host::{KillReason, LeaderMessage, NodeGrant};
 use smol_str::SmolStr;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -38,9 +38,9 @@ use tokio::sync::mpsc;
 use tokio_util::task::TaskTracker;
 
 /// The maximum number of tries to remove a node's directory; a process may still be writing to it.
-const WIPE_TRIES: u32 = 25;
+const WIPE_TRIES_MAX: u32 = 25;
 /// The interval between checks of the free disk space (`files-and-storage.md` §11).
-const LOOK_AT_DISK: Duration = Duration::from_secs(15);
+const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(15);
 const WIPE_PAUSE: Duration = Duration::from_millis(200);
 /// The longest interval between two timer ticks, even on an idle node.
 const TICK_MAX_MS: u64 = 60_000;
@@ -82,7 +82,7 @@ pub enum ToNode {
     /// Additional properties of an attempt's result, as raw JSON.
     Result {
         attempt: AttemptRef,
-        members: Others,
+        members: ExtraProperties,
     },
 }
 
@@ -101,7 +101,7 @@ pub struct IsQuiet;
 #[derive(Debug)]
 pub struct Adopted {
     pub subject: AttemptSubject,
-    pub started: Now,
+    pub started: HostTime,
     /// How the process ended, if it has.
     pub end: Option<ProcessEnd>,
 }
@@ -112,14 +112,14 @@ pub struct NodeActor {
     context: Arc<NodeContext>,
     journal: Option<NodeJournal>,
     attempts: BTreeMap<AttemptRef, Addr<AttemptActor>>,
-    start: Option<(u32, Addr<AttemptActor>)>,
+    start_task_actor: Option<(u32, Addr<AttemptActor>)>,
     signals: mpsc::UnboundedSender<NodeExit>,
-    roots: Roots,
+    roots: ServedNodes,
     packs: Arc<Packs>,
     /// The removals of task directories that run in the background.
     removals: TaskTracker,
     log: NodeLog,
-    first: Vec<Effect>,
+    initial_effects: Vec<NodeEffect>,
     adopted: Vec<Adopted>,
     tick: Option<(u64, SpawnHandle)>,
     /// The grace period that a stopping worker has set for all attempts.
@@ -127,16 +127,17 @@ pub struct NodeActor {
 }
 
 impl NodeActor {
-    /// Creates the actor. `made` is the node's state machine and its initial effects.
+    /// Creates the actor. `machine_and_effects` is the node's state machine and its initial
+    /// effects.
     pub fn new(
         host: Arc<HostContext>,
-        made: (NodeMachine, Vec<Effect>),
+        machine_and_effects: (NodeMachine, Vec<NodeEffect>),
         journal: Option<NodeJournal>,
         adopted: Vec<Adopted>,
         signals: mpsc::UnboundedSender<NodeExit>,
-        roots: Roots,
+        roots: ServedNodes,
     ) -> NodeActor {
-        let (machine, first) = made;
+        let (machine, initial_effects) = machine_and_effects;
         let grant = machine.grant_of().clone();
         let layout = NodeLayout::new(host.node_directory(&grant.node_id).join("root"));
 
@@ -149,11 +150,11 @@ impl NodeActor {
             context: Arc::new(NodeContext { grant, layout }),
             journal,
             attempts: BTreeMap::new(),
-            start: None,
+            start_task_actor: None,
             signals,
             roots,
             log: NodeLog::default(),
-            first,
+            initial_effects,
             adopted,
             tick: None,
         }
@@ -166,14 +167,14 @@ impl NodeActor {
     fn step(
         &mut self,
         ctx: &mut Context<Self>,
-        step: impl FnOnce(&mut NodeMachine, Now) -> Vec<Effect>,
+        step: impl FnOnce(&mut NodeMachine, HostTime) -> Vec<NodeEffect>,
     ) {
         let now = self.host.clock.now();
-        let stepped = guarded(|| {
+        let result = catch_panic(|| {
             let effects = step(&mut self.machine, now);
-            self.carry_out(effects, ctx);
+            self.apply_effects(effects, ctx);
         });
-        if let Err(fault) = stepped {
+        if let Err(fault) = result {
             self.crash(fault, ctx);
         }
     }
@@ -183,63 +184,67 @@ impl NodeActor {
         ctx.stop();
     }
 
-    fn carry_out(&mut self, effects: Vec<Effect>, ctx: &mut Context<Self>) {
-        let mut queue: VecDeque<Effect> = effects.into();
+    fn apply_effects(&mut self, effects: Vec<NodeEffect>, ctx: &mut Context<Self>) {
+        let mut queue: VecDeque<NodeEffect> = effects.into();
         while let Some(effect) = queue.pop_front() {
             match effect {
-                Effect::Tell(message) => {
-                    self.log.tells(self.host.clock.now().time, &message);
+                NodeEffect::Tell(message) => {
+                    self.log.record_message(self.host.clock.now().time, &message);
                     self.host.outgoing.push(message);
                 }
-                Effect::Start(work) => self.start_task(work, ctx),
-                Effect::RunStartTask { run } => self.run_start_task(run, ctx),
-                Effect::EndStartTask { grace_ms } => self
+                NodeEffect::Start(work) => self.start_task(work, ctx),
+                NodeEffect::RunStartTask { run } => self.run_start_task(run, ctx),
+                NodeEffect::EndStartTask { grace_ms } => self
                     .end_start_task(grace_ms.or(self.stop_grace_ms).unwrap_or(self.host.grace_ms)),
-                Effect::Regrant(grant) => self.set_grant(*grant),
-                Effect::Kill { attempt, reason } => self.feed(attempt, Input::Kill(reason)),
-                Effect::ConfirmIdle { attempt, question } => {
+                NodeEffect::Regrant(grant) => self.set_grant(*grant),
+                NodeEffect::Kill { attempt, reason } => {
+                    self.send_to_attempt(attempt, AttemptEvent::Kill(reason))
+                }
+                NodeEffect::ConfirmIdle { attempt, question } => {
                     if let Some(actor) = self.attempts.get(&attempt) {
                         signal(actor, ConfirmIdle(question));
                     }
                 }
-                Effect::LastTry { attempt, last_try } => {
-                    self.feed(attempt, Input::LastTry(last_try))
+                NodeEffect::LastTry { attempt, last_try } => {
+                    self.send_to_attempt(attempt, AttemptEvent::LastTry(last_try))
                 }
-                Effect::WallClock { attempt, wall_clock_ms } => {
-                    self.feed(attempt, Input::WallClock { wall_clock_ms });
+                NodeEffect::WallClock { attempt, wall_clock_ms } => {
+                    self.send_to_attempt(attempt, AttemptEvent::WallClock { wall_clock_ms });
                 }
-                Effect::HostStopping { attempt } => {
+                NodeEffect::HostStopping { attempt } => {
                     let stopping =
-                        self.stop_grace_ms.map(|grace_ms| Input::HostStopping { grace_ms });
-                    self.feed(attempt, stopping.unwrap_or(Input::ShutDown));
+                        self.stop_grace_ms.map(|grace_ms| AttemptEvent::HostStopping { grace_ms });
+                    self.send_to_attempt(attempt, stopping.unwrap_or(AttemptEvent::ShutDown));
                 }
-                Effect::Forget(attempts) => {
+                NodeEffect::Forget(attempts) => {
                     for attempt in attempts {
                         self.forget(AttemptName::Task(attempt));
                     }
                 }
-                Effect::Remember(notes) => {
+                NodeEffect::Remember(notes) => {
                     if let Some(journal) = &mut self.journal
                         && let Err(error) = journal.append(notes)
                     {
                         tracing::warn!(node = %self.context.grant.node_id, %error, "could not write the journal of a node");
                     }
                 }
-                Effect::MakeDirectories => self.make_directories(ctx),
-                Effect::RemoveDirectories(places) => self.remove_directories(places),
-                Effect::Pack { jobs, of_slurm } => self.pack(jobs, of_slurm),
-                Effect::Wipe => self.wipe(ctx),
-                Effect::Gone => {
+                NodeEffect::MakeDirectories => self.make_directories(ctx),
+                NodeEffect::RemoveDirectories(directory_names) => {
+                    self.remove_directories(directory_names)
+                }
+                NodeEffect::Pack { jobs, of_slurm } => self.pack(jobs, of_slurm),
+                NodeEffect::Wipe => self.wipe(ctx),
+                NodeEffect::Gone => {
                     let _ = self.signals.send(NodeExit::Gone(self.node()));
                     ctx.stop();
                 }
             }
         }
 
-        self.arm(ctx);
+        self.schedule_tick(ctx);
     }
 
-    fn feed(&self, attempt: AttemptRef, input: Input) {
+    fn send_to_attempt(&self, attempt: AttemptRef, input: AttemptEvent) {
         if let Some(actor) = self.attempts.get(&attempt) {
             signal(actor, AttemptInput(input));
         }
@@ -247,18 +252,23 @@ impl NodeActor {
 
     /// Tells the keeper that it may discard this attempt's exit record.
     fn forget(&self, name: AttemptName) {
-        self.host.ask_keeper(Request::Acknowledge { key: key(self.node(), name) });
+        self.host.send_to_keeper(KeeperRequest::Acknowledge { key: key(self.node(), name) });
     }
 
-    fn start_task(&mut self, work: Arc<Work>, ctx: &mut Context<Self>) {
+    fn start_task(&mut self, work: Arc<AssignedAttempt>, ctx: &mut Context<Self>) {
         self.packs.stop(&work.job.job_id);
 
         let attempt = work.launch.attempt;
-        let parent = AttemptRecipients::of(&ctx.address());
+        let parent = AttemptRecipients::from_address(&ctx.address());
         let host = Arc::clone(&self.host);
         let context = Arc::clone(&self.context);
         let now = self.host.clock.now();
-        self.log.begins(now.time, attempt, &work.job.job_id, &work.launch.spec.id.to_string());
+        self.log.record_start(
+            now.time,
+            attempt,
+            &work.job.job_id,
+            &work.launch.spec.id.to_string(),
+        );
 
         match AttemptActor::new(host, context, AttemptSubject::Task(work), now, parent) {
             Some(actor) => {
@@ -269,8 +279,8 @@ impl NodeActor {
             }
             None => {
                 let name = AttemptName::Task(attempt);
-                let outcome = unnameable();
-                ctx.notify(Done {
+                let outcome = invalid_id_outcome();
+                ctx.notify(AttemptDone {
                     result: None,
                     name,
                     outcome,
@@ -284,21 +294,21 @@ impl NodeActor {
     fn run_start_task(&mut self, run: u32, ctx: &mut Context<Self>) {
         let Some(task) = self.context.grant.start_task.clone() else { return };
         let subject = AttemptSubject::Start { task: Box::new(task), run };
-        let parent = AttemptRecipients::of(&ctx.address());
+        let parent = AttemptRecipients::from_address(&ctx.address());
         let host = Arc::clone(&self.host);
         let context = Arc::clone(&self.context);
         let actor = AttemptActor::new(host, context, subject, self.host.clock.now(), parent);
-        self.start = actor.map(|actor| (run, actor.start()));
+        self.start_task_actor = actor.map(|actor| (run, actor.start()));
     }
 
     /// Ends the running start task, and any background processes that an earlier run of it left.
     fn end_start_task(&mut self, grace_ms: u64) {
-        if let Some((_, actor)) = &self.start {
-            signal(actor, AttemptInput(Input::Kill(KillReason::Requeued)));
+        if let Some((_, actor)) = &self.start_task_actor {
+            signal(actor, AttemptInput(AttemptEvent::Kill(KillReason::Requeued)));
         }
         if let Some(run) = self.machine.start_run() {
             let key = key(self.node(), AttemptName::Start(run));
-            self.host.ask_keeper(Request::End { key, grace_ms });
+            self.host.send_to_keeper(KeeperRequest::End { key, grace_ms });
         }
     }
 
@@ -306,10 +316,13 @@ impl NodeActor {
         let root = self.context.layout.root.clone();
         let adopted = std::mem::take(&mut self.adopted);
         let group =
-            (self.host.task_users != TaskUsers::Worker).then(|| group_of(&self.context.grant));
+            (self.host.task_users != TaskUsers::Worker).then(|| pool_group_id(&self.context.grant));
         let has_people = self.host.task_users == TaskUsers::People;
-        let work = tokio::task::spawn_blocking(move || make(&root, group, has_people));
-        let work = async move { work.await.unwrap_or_else(|fault| Err(io::Error::other(fault))) };
+        let work =
+            tokio::task::spawn_blocking(move || create_node_directories(&root, group, has_people));
+        let work = async move {
+            work.await.unwrap_or_else(|join_error| Err(io::Error::other(join_error)))
+        };
 
         self.adopt(adopted, ctx);
         ctx.spawn(work.into_actor(self).map(|result, actor, ctx| {
@@ -318,7 +331,7 @@ impl NodeActor {
                 let packs = Arc::clone(&actor.packs);
                 actor.roots.insert(
                     actor.node(),
-                    Served {
+                    ServedNode {
                         root,
                         packs,
                         log: actor.log.clone(),
@@ -335,7 +348,7 @@ impl NodeActor {
             // The node serves its files from now on, but starts nothing before the first health
             // check.
             let hooks = Arc::clone(&actor.host.hooks);
-            let checked = async move { hooks.started().await };
+            let checked = async move { hooks.wait_until_started().await };
             ctx.spawn(checked.into_actor(actor).map(|(), actor, ctx| {
                 actor.step(ctx, |machine, now| machine.on_directories(now, result));
             }));
@@ -344,7 +357,7 @@ impl NodeActor {
 
     fn adopt(&mut self, adopted: Vec<Adopted>, ctx: &mut Context<Self>) {
         for Adopted { subject, started, end } in adopted {
-            let parent = AttemptRecipients::of(&ctx.address());
+            let parent = AttemptRecipients::from_address(&ctx.address());
             let host = Arc::clone(&self.host);
             let context = Arc::clone(&self.context);
             let Some(actor) = AttemptActor::adopt(host, context, subject.clone(), started, parent)
@@ -354,7 +367,7 @@ impl NodeActor {
 
             let actor = actor.start();
             if let Some(end) = end {
-                signal(&actor, AttemptInput(Input::Process(end)));
+                signal(&actor, AttemptInput(AttemptEvent::Process(end)));
             }
 
             match subject {
@@ -362,7 +375,7 @@ impl NodeActor {
                     self.machine.on_adopted(&work, started);
                     self.attempts.insert(work.launch.attempt, actor);
                 }
-                AttemptSubject::Start { run, .. } => self.start = Some((run, actor)),
+                AttemptSubject::Start { run, .. } => self.start_task_actor = Some((run, actor)),
             }
         }
     }
@@ -370,15 +383,16 @@ impl NodeActor {
     /// Removes task directories in the background. They are moved aside first, because a task of
     /// the same name may start at once. Anything that cannot be removed stays until the node is
     /// wiped.
-    fn remove_directories(&self, places: Vec<DirectoryName>) {
+    fn remove_directories(&self, directory_names: Vec<DirectoryName>) {
         let root = &self.context.layout.root;
-        let aside = removed(root);
-        let tasks = places.iter().filter_map(|place| task_path(&place.job_id, &place.task_id));
+        let aside = removed_directory(root);
+        let tasks =
+            directory_names.iter().filter_map(|name| task_path(&name.job_id, &name.task_id));
         let directories: Vec<(Option<PathBuf>, String)> =
             tasks.map(|task| (set_aside(&root.join(&task), &aside), task)).collect();
 
         let packs = Arc::clone(&self.packs);
-        let kept = self.host.kept_logs.clone();
+        let kept_logs_dir = self.host.kept_logs.clone();
         let node = self.context.grant.node_id.clone();
         self.removals.spawn_blocking(move || {
             for (directory, task) in directories {
@@ -387,7 +401,7 @@ impl NodeActor {
                 }
 
                 let Some(directory) = directory else { continue };
-                if let Some(folder) = &kept {
+                if let Some(folder) = &kept_logs_dir {
                     kept_logs::keep(&directory, Path::new(&task), &node, folder);
                 }
                 if let Err(error) = remove_tree(&directory) {
@@ -425,7 +439,7 @@ impl NodeActor {
         self.journal = None;
 
         let directory = self.host.node_directory(&self.context.grant.node_id);
-        let kept = self.host.kept_logs.clone();
+        let kept_logs_dir = self.host.kept_logs.clone();
         let context = Arc::clone(&self.context);
         let removals = self.removals.clone();
         let work = async move {
@@ -433,7 +447,7 @@ impl NodeActor {
             removals.close();
             removals.wait().await;
 
-            if let Some(folder) = kept {
+            if let Some(folder) = kept_logs_dir {
                 let keep = move || {
                     kept_logs::keep_node(&context.layout.root, &context.grant.node_id, &folder);
                 };
@@ -445,7 +459,7 @@ impl NodeActor {
                 let removed = tokio::task::spawn_blocking(move || remove_tree(&path)).await;
                 match removed {
                     Ok(Ok(())) => return,
-                    _ if tries >= WIPE_TRIES => {
+                    _ if tries >= WIPE_TRIES_MAX => {
                         tracing::error!(directory = %directory.display(), "could not remove a node's directory; remove it by hand");
                         return;
                     }
@@ -462,63 +476,65 @@ impl NodeActor {
 
     /// Checks the free space on the node's disk. One task can fill the disk between two periodic
     /// checks, so this also runs before any step that may start another task.
-    fn look_at_disk(&mut self, ctx: &mut Context<Self>) {
+    fn check_disk(&mut self, ctx: &mut Context<Self>) {
         // A disk that cannot be measured does not count as full.
-        if let Ok(disk) = Disk::of(&self.context.layout.root, self.host.reserved_disk_bytes) {
+        if let Ok(disk) =
+            DiskStatus::measure(&self.context.layout.root, self.host.reserved_disk_bytes)
+        {
             self.step(ctx, |machine, now| machine.on_disk(now, disk.is_low()));
         }
     }
 
     /// Sets the node's single timer. An earlier timer is kept: firing early costs less than
     /// resetting it for every task.
-    fn arm(&mut self, ctx: &mut Context<Self>) {
+    fn schedule_tick(&mut self, ctx: &mut Context<Self>) {
         let now = self.host.clock.now();
-        let at = self.machine.next_time_ms(now).unwrap_or(u64::MAX).min(now.ms + TICK_MAX_MS);
-        if let Some((armed, handle)) = self.tick.take() {
-            if armed <= at {
-                self.tick = Some((armed, handle));
+        let due_ms = self.machine.next_time_ms(now).unwrap_or(u64::MAX).min(now.ms + TICK_MAX_MS);
+        if let Some((scheduled_ms, handle)) = self.tick.take() {
+            if scheduled_ms <= due_ms {
+                self.tick = Some((scheduled_ms, handle));
                 return;
             }
             ctx.cancel_future(handle);
         }
 
-        let wait = Duration::from_millis(at.saturating_sub(now.ms));
+        let wait = Duration::from_millis(due_ms.saturating_sub(now.ms));
         let handle = ctx.run_later(wait, |actor, ctx| {
             actor.tick = None;
             actor.step(ctx, NodeMachine::on_time);
         });
-        self.tick = Some((at, handle));
+        self.tick = Some((due_ms, handle));
     }
 
     fn on_grant(&mut self, grant: NodeGrant) {
         let awaited = self.machine.awaits_grant();
         let start_task =
             if awaited { grant.start_task } else { self.context.grant.start_task.clone() };
-        let kept = NodeGrant { start_task, ..grant };
-        if kept != self.context.grant || awaited {
-            self.set_grant(kept);
+        let updated = NodeGrant { start_task, ..grant };
+        if updated != self.context.grant || awaited {
+            self.set_grant(updated);
         }
     }
 
-    fn set_grant(&mut self, kept: NodeGrant) {
+    fn set_grant(&mut self, grant: NodeGrant) {
         if let Some(journal) = &mut self.journal
-            && let Err(error) = journal.set_grant(&kept)
+            && let Err(error) = journal.set_grant(&grant)
         {
-            tracing::warn!(node = %kept.node_id, %error, "could not write the journal of a node");
+            tracing::warn!(node = %grant.node_id, %error, "could not write the journal of a node");
         }
-        self.context = Arc::new(NodeContext { grant: kept, layout: self.context.layout.clone() });
+        self.context = Arc::new(NodeContext { grant: grant, layout: self.context.layout.clone() });
     }
 }
 
 /// Creates the node's directories. `group` is the group of the task users, unless tasks run as the
 /// worker's user.
-fn make(root: &Path, group: Option<u32>, has_people: bool) -> io::Result<()> {
+fn create_node_directories(root: &Path, group: Option<u32>, has_people: bool) -> io::Result<()> {
     // Delete the directories that an earlier worker set aside for removal.
-    let _ = remove_tree(&removed(root));
+    let _ = remove_tree(&removed_directory(root));
     for name in NODE_DIRECTORIES {
         std::fs::create_dir_all(root.join(name))?;
     }
-    group.map_or(Ok(()), |group| rights::open_node(root, group, has_people))
+    group.map_or(Ok(()), |group| permissions::set_node_permissions(root, group, has_people))
 }
 
 /// Stops packing task directories, because a restarted node would not know that packing is in
@@ -536,9 +552,9 @@ impl Actor for NodeActor {
         // An attempt's actor stops after its last report and cannot retry, so the mailbox must
         // never be full.
         ctx.set_mailbox_capacity(4_096);
-        let first = std::mem::take(&mut self.first);
-        self.step(ctx, |_, _| first);
-        ctx.run_interval(LOOK_AT_DISK, Self::look_at_disk);
+        let initial_effects = std::mem::take(&mut self.initial_effects);
+        self.step(ctx, |_, _| initial_effects);
+        ctx.run_interval(DISK_CHECK_INTERVAL, Self::check_disk);
     }
 }
 
@@ -549,44 +565,49 @@ impl Handler<ToNode> for NodeActor {
         match message {
             ToNode::Leader(message) => {
                 match &message {
-                    LeaderMessage::Run(_) => self.look_at_disk(ctx),
+                    LeaderMessage::Run(_) => self.check_disk(ctx),
                     LeaderMessage::Grant(grant) => self.on_grant(NodeGrant::clone(grant)),
                     _ => {}
                 }
                 self.step(ctx, |machine, now| machine.on_leader(now, message));
             }
             ToNode::Acknowledged(attempts) => {
-                self.step(ctx, |m, now| m.on_acknowledged(now, &attempts))
+                self.step(ctx, |machine, now| machine.on_acknowledged(now, &attempts))
             }
             ToNode::Session { keep, restarted } => {
-                self.step(ctx, |m, now| m.on_session(now, &keep, restarted));
+                self.step(ctx, |machine, now| machine.on_session(now, &keep, restarted));
             }
             ToNode::Process { name: AttemptName::Task(attempt), end } => {
                 match self.attempts.get(&attempt) {
-                    Some(actor) => signal(actor, AttemptInput(Input::Process(end))),
+                    Some(actor) => signal(actor, AttemptInput(AttemptEvent::Process(end))),
                     // The attempt's actor has crashed, and the leader may already know; discard the
                     // exit.
                     None => self.forget(AttemptName::Task(attempt)),
                 }
             }
-            ToNode::Process { name: AttemptName::Start(run), end } => match &self.start {
-                Some((current, actor)) if *current == run => {
-                    signal(actor, AttemptInput(Input::Process(end)))
+            ToNode::Process { name: AttemptName::Start(run), end } => {
+                match &self.start_task_actor {
+                    Some((current, actor)) if *current == run => {
+                        signal(actor, AttemptInput(AttemptEvent::Process(end)))
+                    }
+                    _ => self.forget(AttemptName::Start(run)),
                 }
-                _ => self.forget(AttemptName::Start(run)),
-            },
-            ToNode::Used { attempt, usage, peak_mib } => {
-                self.step(ctx, |m, now| m.on_used(now, attempt, usage, peak_mib));
             }
-            ToNode::Result { attempt, members } => {
-                self.step(ctx, |m, now| m.on_result(now, attempt, members));
+            ToNode::Used { attempt, usage, peak_mib } => {
+                self.step(ctx, |machine, now| machine.on_used(now, attempt, usage, peak_mib));
+            }
+            ToNode::Result { attempt, members: properties } => {
+                self.step(ctx, |machine, now| machine.on_result(now, attempt, properties));
             }
             ToNode::ShutDown => self.step(ctx, NodeMachine::on_shutdown),
             ToNode::KeeperLost => {
                 self.step(ctx, NodeMachine::on_shutdown);
-                for actor in self.attempts.values().chain(self.start.iter().map(|(_, actor)| actor))
+                for actor in self
+                    .attempts
+                    .values()
+                    .chain(self.start_task_actor.iter().map(|(_, actor)| actor))
                 {
-                    signal(actor, AttemptInput(Input::Process(ProcessEnd::KeeperLost)));
+                    signal(actor, AttemptInput(AttemptEvent::Process(ProcessEnd::KeeperLost)));
                 }
             }
             ToNode::HostStopping { grace_ms } => {
@@ -597,52 +618,55 @@ impl Handler<ToNode> for NodeActor {
     }
 }
 
-impl Handler<Progress> for NodeActor {
+impl Handler<AttemptProgress> for NodeActor {
     type Result = ();
 
-    fn handle(&mut self, progress: Progress, ctx: &mut Self::Context) {
+    fn handle(&mut self, progress: AttemptProgress, ctx: &mut Self::Context) {
         match progress {
-            Progress::Began(attempt, started) => {
-                self.step(ctx, |m, now| m.on_began(now, attempt, started))
+            AttemptProgress::Began(attempt, started) => {
+                self.step(ctx, |machine, now| machine.on_began(now, attempt, started))
             }
-            Progress::Coordinated(attempt) => {
-                self.step(ctx, |m, now| m.on_coordinated(now, attempt))
+            AttemptProgress::Coordinated(attempt) => {
+                self.step(ctx, |machine, now| machine.on_coordinated(now, attempt))
             }
-            Progress::Contained(attempt, id) => {
-                self.step(ctx, |m, now| m.on_contained(now, attempt, id))
+            AttemptProgress::Contained(attempt, id) => {
+                self.step(ctx, |machine, now| machine.on_contained(now, attempt, id))
             }
         }
     }
 }
 
-impl Handler<Done> for NodeActor {
+impl Handler<AttemptDone> for NodeActor {
     type Result = ();
 
-    fn handle(&mut self, done: Done, ctx: &mut Self::Context) {
+    fn handle(&mut self, done: AttemptDone, ctx: &mut Self::Context) {
         match done.name {
             AttemptName::Task(attempt) => {
                 self.attempts.remove(&attempt);
-                self.log.ended(self.host.clock.now().time, attempt, &done.outcome);
-                self.look_at_disk(ctx);
+                self.log.record_end(self.host.clock.now().time, attempt, &done.outcome);
+                self.check_disk(ctx);
 
-                if let Some(members) = done.result {
-                    self.step(ctx, |m, now| m.on_last_result(now, attempt, &members));
+                if let Some(properties) = done.result {
+                    self.step(ctx, |machine, now| {
+                        machine.on_last_result(now, attempt, &properties)
+                    });
                 }
-                done.said.into_iter().for_each(|line| self.machine.on_said(attempt, line));
-                self.step(ctx, |m, now| {
-                    m.on_attempt_ended(now, attempt, done.outcome, done.survivors)
+                done.said.into_iter().for_each(|line| self.machine.on_failure_line(attempt, line));
+                self.step(ctx, |machine, now| {
+                    machine.on_attempt_ended(now, attempt, done.outcome, done.survivors)
                 });
             }
             AttemptName::Start(run) => {
-                self.start = None;
+                self.start_task_actor = None;
                 self.forget(AttemptName::Start(run));
 
                 if !matches!(done.outcome, AttemptOutcome::Exited { exit_code: 0, .. }) {
                     // If the start task failed, end the background processes that it left.
                     let key = key(self.node(), AttemptName::Start(run));
-                    self.host.ask_keeper(Request::End { key, grace_ms: self.host.grace_ms });
+                    self.host
+                        .send_to_keeper(KeeperRequest::End { key, grace_ms: self.host.grace_ms });
                 }
-                self.step(ctx, |m, now| m.on_start_task_ended(now, done.outcome));
+                self.step(ctx, |machine, now| machine.on_start_task_ended(now, done.outcome));
             }
         }
     }

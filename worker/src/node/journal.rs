@@ -5,8 +5,8 @@
 //! host at that time; [`Note`] records follow. Opening the file compacts it to the records that
 //! still apply.
 
-use super::machine::Note;
 use super::retention::DirectoryName;
+use super::state_machine::JournalRecord;
 use lote_keeper::journal::Journal;
 use lote_types::model::BootId;
 use lote_types::protocol::host::NodeGrant;
@@ -16,25 +16,24 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-const FILE: &str = "state";
+const JOURNAL_FILE: &str = "state";
 /// An open journal is also compacted once it exceeds this size and has doubled since the last
 /// compaction.
 const COMPACT_ABOVE_BYTES: u64 = 4 * 1024 * 1024;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-enum Record {
-    /// The node's configuration from the leader (grant), in the format of the older releases,
-    /// because the worker may be downgraded.
+enum JournalEntry {
+    /// The node's grant, in the format of the older releases, because the worker may be downgraded.
     Node {
         boot: BootId,
         grant: released::NodeGrant,
     },
-    Note(Note),
+    Note(JournalRecord),
 }
 
 /// The limit on records buffered while the disk is full. Above it, only the latest record about
 /// each subject is kept.
-const WAITING_MAX: usize = 4_096;
+const UNWRITTEN_MAX: usize = 4_096;
 
 /// A node as read from its journal.
 #[derive(Debug)]
@@ -42,13 +41,13 @@ pub struct SavedNode {
     pub grant: NodeGrant,
     /// The journal's records. Start task records are included only if the machine has not rebooted
     /// since.
-    pub notes: Vec<Note>,
+    pub notes: Vec<JournalRecord>,
     pub same_boot: bool,
 }
 
 #[derive(Debug)]
 pub struct NodeJournal {
-    journal: Journal<Record>,
+    journal: Journal<JournalEntry>,
     directory: PathBuf,
     /// The boot id stored in the file, which identifies the boot during which the latest
     /// `NodeGrant` arrived.
@@ -57,36 +56,38 @@ pub struct NodeJournal {
     grant: NodeGrant,
     compacted_bytes: u64,
     /// Records that could not be written yet.
-    waiting: Vec<Note>,
+    unwritten: Vec<JournalRecord>,
 }
 
 impl NodeJournal {
     /// Creates the journal of a new node.
     pub fn create(directory: &Path, boot: BootId, grant: &NodeGrant) -> io::Result<NodeJournal> {
         std::fs::create_dir_all(directory)?;
-        write(directory, boot, boot, grant, Vec::new())
+        rewrite(directory, boot, boot, grant, Vec::new())
     }
 
     /// Opens the journal of an existing node; `None` if the directory holds none.
     pub fn open(directory: &Path, boot: BootId) -> io::Result<Option<(NodeJournal, SavedNode)>> {
-        let path = directory.join(FILE);
+        let path = directory.join(JOURNAL_FILE);
         if !path.exists() {
             return Ok(None);
         }
 
-        let (journal, records) = Journal::<Record>::open(&path)?;
+        let (journal, records) = Journal::<JournalEntry>::open(&path)?;
         let mut records = records.into_iter();
-        let Some(Record::Node { boot: written, grant }) = records.next() else { return Ok(None) };
+        let Some(JournalEntry::Node { boot: saved_boot, grant }) = records.next() else {
+            return Ok(None);
+        };
         let grant = NodeGrant::from(grant);
 
-        let same_boot = written == boot;
-        let notes = condense(records.filter_map(|record| match record {
-            Record::Note(Note::StartTask { .. }) if !same_boot => None,
-            Record::Note(note) => Some(note),
-            Record::Node { .. } => None,
+        let same_boot = saved_boot == boot;
+        let notes = compact(records.filter_map(|record| match record {
+            JournalEntry::Note(JournalRecord::StartTask { .. }) if !same_boot => None,
+            JournalEntry::Note(note) => Some(note),
+            JournalEntry::Node { .. } => None,
         }));
 
-        let node_journal = write(directory, written, boot, &grant, notes.clone()).unwrap_or_else(|error| {
+        let node_journal = rewrite(directory, saved_boot, boot, &grant, notes.clone()).unwrap_or_else(|error| {
             // On a full disk the node keeps using the old file: without a journal, the node's ended
             // tasks would run again.
             tracing::warn!(path = %path.display(), %error, "could not rewrite the journal of the node; it keeps the old file");
@@ -94,8 +95,8 @@ impl NodeJournal {
             let directory = directory.to_owned();
             let grant = grant.clone();
             let this_boot = boot;
-            let boot = written;
-            NodeJournal { journal, directory, boot, this_boot, grant, compacted_bytes, waiting: Vec::new() }
+            let boot = saved_boot;
+            NodeJournal { journal, directory, boot, this_boot, grant, compacted_bytes, unwritten: Vec::new() }
         });
 
         Ok(Some((node_journal, SavedNode { grant, notes, same_boot })))
@@ -103,15 +104,16 @@ impl NodeJournal {
 
     /// Appends records to the journal. Records that cannot be written are buffered and retried on
     /// the next call.
-    pub fn append(&mut self, notes: Vec<Note>) -> io::Result<()> {
-        self.waiting.extend(notes);
-        if self.waiting.len() > WAITING_MAX {
-            self.waiting = condense(std::mem::take(&mut self.waiting).into_iter());
+    pub fn append(&mut self, notes: Vec<JournalRecord>) -> io::Result<()> {
+        self.unwritten.extend(notes);
+        if self.unwritten.len() > UNWRITTEN_MAX {
+            self.unwritten = compact(std::mem::take(&mut self.unwritten).into_iter());
         }
 
-        let records: Vec<Record> = self.waiting.iter().cloned().map(Record::Note).collect();
+        let records: Vec<JournalEntry> =
+            self.unwritten.iter().cloned().map(JournalEntry::Note).collect();
         self.journal.append(&records)?;
-        self.waiting.clear();
+        self.unwritten.clear();
 
         if self.journal.length() > COMPACT_ABOVE_BYTES.max(2 * self.compacted_bytes)
             && let Some((node_journal, _)) =
@@ -122,17 +124,17 @@ impl NodeJournal {
         Ok(())
     }
 
-    /// Rewrites the journal if the node's configuration (grant) has changed, or if it is the first
-    /// grant in this boot.
+    /// Rewrites the journal if the node's grant has changed, or if it is the first grant in this
+    /// boot.
     pub fn set_grant(&mut self, grant: &NodeGrant) -> io::Result<()> {
         if *grant != self.grant || self.boot != self.this_boot {
-            let (_, records) = Journal::<Record>::open(&self.directory.join(FILE))?;
+            let (_, records) = Journal::<JournalEntry>::open(&self.directory.join(JOURNAL_FILE))?;
             let notes = records.into_iter().filter_map(|record| match record {
-                Record::Note(note) => Some(note),
-                Record::Node { .. } => None,
+                JournalEntry::Note(note) => Some(note),
+                JournalEntry::Node { .. } => None,
             });
-            let notes = condense(notes.chain(self.waiting.iter().cloned()));
-            *self = write(&self.directory.clone(), self.this_boot, self.this_boot, grant, notes)?;
+            let notes = compact(notes.chain(self.unwritten.iter().cloned()));
+            *self = rewrite(&self.directory.clone(), self.this_boot, self.this_boot, grant, notes)?;
         }
         Ok(())
     }
@@ -140,40 +142,40 @@ impl NodeJournal {
 
 /// Compacts journal records: keeps only the latest one for the start task and for each directory
 /// that still exists.
-fn condense(notes: impl Iterator<Item = Note>) -> Vec<Note> {
+fn compact(notes: impl Iterator<Item = JournalRecord>) -> Vec<JournalRecord> {
     let mut start = None;
-    let mut kept: BTreeMap<DirectoryName, Note> = BTreeMap::new();
+    let mut retained: BTreeMap<DirectoryName, JournalRecord> = BTreeMap::new();
     for note in notes {
         match note {
-            Note::StartTask { .. } => start = Some(note),
-            Note::Kept(ref place, _) => {
-                kept.insert(place.clone(), note);
+            JournalRecord::StartTask { .. } => start = Some(note),
+            JournalRecord::Kept(ref directory, _) => {
+                retained.insert(directory.clone(), note);
             }
-            Note::Removed(place) => {
-                kept.remove(&place);
+            JournalRecord::Removed(directory) => {
+                retained.remove(&directory);
             }
         }
     }
-    start.into_iter().chain(kept.into_values()).collect()
+    start.into_iter().chain(retained.into_values()).collect()
 }
 
 /// Writes a new journal beside the old file, then renames it over the old file.
-fn write(
+fn rewrite(
     directory: &Path,
     boot: BootId,
     this_boot: BootId,
     grant: &NodeGrant,
-    notes: Vec<Note>,
+    notes: Vec<JournalRecord>,
 ) -> io::Result<NodeJournal> {
     let temporary = directory.join("state.new");
     let _ = std::fs::remove_file(&temporary);
     let (mut journal, _) = Journal::open(&temporary)?;
 
-    let first = Record::Node { boot, grant: grant.clone().into() };
-    let records: Vec<Record> =
-        std::iter::once(first).chain(notes.into_iter().map(Record::Note)).collect();
+    let first = JournalEntry::Node { boot, grant: grant.clone().into() };
+    let records: Vec<JournalEntry> =
+        std::iter::once(first).chain(notes.into_iter().map(JournalEntry::Note)).collect();
     journal.append(&records)?;
-    std::fs::rename(&temporary, directory.join(FILE))?;
+    std::fs::rename(&temporary, directory.join(JOURNAL_FILE))?;
 
     let compacted_bytes = journal.length();
     let directory = directory.to_owned();
@@ -185,7 +187,7 @@ fn write(
         this_boot,
         grant,
         compacted_bytes,
-        waiting: Vec::new(),
+        unwritten: Vec::new(),
     })
 }
 
@@ -211,10 +213,10 @@ mod tests {
         }
     }
 
-    fn kept(task: u64) -> Note {
+    fn kept(task: u64) -> JournalRecord {
         let place =
             DirectoryName { job_id: "j".repeat(500).into(), task_id: format!("t{task}").into() };
-        Note::Kept(place, RetainedDirectory { task: TaskKey(task), expires: None })
+        JournalRecord::Kept(place, RetainedDirectory { task: TaskKey(task), expires: None })
     }
 
     #[test]

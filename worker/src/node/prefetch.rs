@@ -4,7 +4,7 @@
 //! while another node is free.
 
 /// A node prefetches enough tasks to stay busy for about this long.
-const AHEAD_MS: u64 = 50;
+const PREFETCH_WINDOW_MS: u64 = 50;
 /// The upper limit of the prefetch, in slots.
 const PREFETCH_MAX: u64 = 1_024;
 /// The smoothing divisor of the moving average of task durations: the newest task has a weight of
@@ -19,12 +19,12 @@ pub struct Prefetch {
 
 impl Prefetch {
     /// Records how long a task held its slots.
-    pub fn observe(&mut self, length_ms: u64) {
+    pub fn observe(&mut self, duration_ms: u64) {
         // A task shorter than one clock tick counts as half a tick.
-        let length_us = length_ms.saturating_mul(1_000).max(500);
+        let duration_us = duration_ms.saturating_mul(1_000).max(500);
         self.average_us = Some(match self.average_us {
-            None => length_us,
-            Some(average) => average - average / SMOOTHING + length_us / SMOOTHING,
+            None => duration_us,
+            Some(average) => average - average / SMOOTHING + duration_us / SMOOTHING,
         });
     }
 
@@ -33,8 +33,8 @@ impl Prefetch {
     /// longer and the average is stale.
     pub fn level(&self, slots: u32, ages_ms: impl Iterator<Item = u64>) -> u32 {
         let Some(average_us) = self.average_us else { return slots };
-        let ahead_us = u64::from(slots) * AHEAD_MS * 1_000;
-        if average_us > ahead_us {
+        let window_us = u64::from(slots) * PREFETCH_WINDOW_MS * 1_000;
+        if average_us > window_us {
             return slots;
         }
 
@@ -46,21 +46,21 @@ impl Prefetch {
             }
         }
 
-        let length_us = average_us.max(youngest_us.unwrap_or(0)).max(1);
-        let ahead = (ahead_us / length_us).min(PREFETCH_MAX);
-        slots.saturating_add(u32::try_from(ahead).unwrap_or(u32::MAX))
+        let duration_us = average_us.max(youngest_us.unwrap_or(0)).max(1);
+        let extra_slots = (window_us / duration_us).min(PREFETCH_MAX);
+        slots.saturating_add(u32::try_from(extra_slots).unwrap_or(u32::MAX))
     }
 }
 
 /// Decides whether the node reports a new level (the slots' worth of tasks that it wants) to the
 /// leader. It does so when prefetching starts or stops, or when the old and new levels differ by at
 /// least a quarter of the smaller one.
-pub fn worth_telling(told: u32, level: u32, slots: u32) -> bool {
-    if told == level {
+pub fn is_worth_reporting(reported: u32, level: u32, slots: u32) -> bool {
+    if reported == level {
         return false;
     }
-    let floor_crossed = (told <= slots) != (level <= slots);
-    floor_crossed || told.abs_diff(level) * 4 >= told.min(level)
+    let floor_crossed = (reported <= slots) != (level <= slots);
+    floor_crossed || reported.abs_diff(level) * 4 >= reported.min(level)
 }
 
 #[cfg(test)]
@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn the_level_follows_the_length_of_tasks() {
-        for (length_ms, slots, level) in [
+        for (duration_ms, slots, level) in [
             (1, 2, 102),
             (0, 2, 202),
             (5, 2, 22),
@@ -83,12 +83,12 @@ mod tests {
             let mut prefetch = Prefetch::default();
             assert_eq!(prefetch.level(slots, iter::empty()), slots, "nothing is known yet");
             for _ in 0..100 {
-                prefetch.observe(length_ms);
+                prefetch.observe(duration_ms);
             }
             assert_eq!(
                 prefetch.level(slots, iter::empty()),
                 level,
-                "{length_ms} ms, {slots} slots"
+                "{duration_ms} ms, {slots} slots"
             );
         }
     }
@@ -121,7 +121,7 @@ mod tests {
             (100, 2, true),
             (0, 2, true),
         ] {
-            assert_eq!(worth_telling(told, level, 2), tell, "{told} to {level}");
+            assert_eq!(is_worth_reporting(told, level, 2), tell, "{told} to {level}");
         }
     }
 }

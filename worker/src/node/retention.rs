@@ -2,7 +2,7 @@
 //! `files-and-storage.md` §6). Pure; its state survives a restart of the worker through
 //! `node::journal`.
 
-use lote_types::model::{TaskConstraints, TaskKey, Timestamp, beginning_of};
+use lote_types::model::{TaskConstraints, TaskKey, Timestamp, packed_prefix};
 use serde::{Deserialize, Serialize};
 use smol_str::SmolStr;
 use std::cmp::Ordering;
@@ -39,31 +39,33 @@ pub struct RetainedDirectory {
 }
 
 #[derive(Debug, Default)]
-pub struct Retention {
+pub struct DirectoryRetention {
     /// The retained directories. Each key starts with a prefix of the task's id, which decides most
     /// comparisons cheaply.
-    kept: BTreeMap<(u64, DirectoryName), RetainedDirectory>,
+    retained: BTreeMap<(u64, DirectoryName), RetainedDirectory>,
     expiring: BTreeSet<(Timestamp, DirectoryName)>,
 }
 
 /// Returns the map key of a directory.
-fn key(place: DirectoryName) -> (u64, DirectoryName) {
-    (beginning_of(&place.task_id), place)
+fn key(directory: DirectoryName) -> (u64, DirectoryName) {
+    (packed_prefix(&directory.task_id), directory)
 }
 
-impl Retention {
+impl DirectoryRetention {
     /// Starts retaining a directory whose task has ended.
-    pub fn keep(&mut self, place: DirectoryName, kept: RetainedDirectory) {
-        if let Some(expires) = kept.expires {
-            self.expiring.insert((expires, place.clone()));
+    pub fn keep(&mut self, directory: DirectoryName, retained: RetainedDirectory) {
+        if let Some(expires) = retained.expires {
+            self.expiring.insert((expires, directory.clone()));
         }
 
-        match self.kept.entry(key(place)) {
-            Entry::Vacant(entry) => drop(entry.insert(kept)),
+        match self.retained.entry(key(directory)) {
+            Entry::Vacant(entry) => drop(entry.insert(retained)),
             Entry::Occupied(mut entry) => {
-                let before =
-                    entry.insert(kept).expires.filter(|expires| Some(*expires) != kept.expires);
-                if let Some(expires) = before {
+                let old_expiry = entry
+                    .insert(retained)
+                    .expires
+                    .filter(|expires| Some(*expires) != retained.expires);
+                if let Some(expires) = old_expiry {
                     self.expiring.remove(&(expires, entry.key().1.clone()));
                 }
             }
@@ -71,62 +73,68 @@ impl Retention {
     }
 
     /// Stops tracking a directory that is in use again or was deleted.
-    pub fn forget(&mut self, place: &DirectoryName) -> Option<RetainedDirectory> {
-        let kept = self.kept.remove(&key(place.clone()))?;
-        if let Some(expires) = kept.expires {
-            self.expiring.remove(&(expires, place.clone()));
+    pub fn forget(&mut self, directory: &DirectoryName) -> Option<RetainedDirectory> {
+        let retained = self.retained.remove(&key(directory.clone()))?;
+        if let Some(expires) = retained.expires {
+            self.expiring.remove(&(expires, directory.clone()));
         }
-        Some(kept)
+        Some(retained)
     }
 
     /// Whether the directory may be removed for this task, because no other task is known to own
     /// it.
-    pub fn belongs_to(&self, place: &DirectoryName, task: TaskKey) -> bool {
-        self.kept.get(&key(place.clone())).is_none_or(|kept| kept.task == task)
+    pub fn belongs_to(&self, directory: &DirectoryName, task: TaskKey) -> bool {
+        self.retained.get(&key(directory.clone())).is_none_or(|retained| retained.task == task)
     }
 
-    /// Removes and returns at most `max` expired directories.
-    pub fn expired(&mut self, now: Timestamp, max: usize) -> Vec<DirectoryName> {
-        let mut found = Vec::new();
-        while found.len() < max {
+    /// Removes and returns at most `limit` expired directories.
+    pub fn expired(&mut self, now: Timestamp, limit: usize) -> Vec<DirectoryName> {
+        let mut expired = Vec::new();
+        while expired.len() < limit {
             match self.expiring.first() {
                 Some((expires, _)) if *expires <= now => {}
                 _ => break,
             }
 
-            let Some((_, place)) = self.expiring.pop_first() else { break };
-            self.kept.remove(&key(place.clone()));
-            found.push(place);
+            let Some((_, directory)) = self.expiring.pop_first() else { break };
+            self.retained.remove(&key(directory.clone()));
+            expired.push(directory);
         }
-        found
+        expired
     }
 
-    /// Removes and returns at most `max` directories with extended retention that have outlived the
-    /// default retention, oldest first.
-    pub fn give_up_kept(&mut self, now: Timestamp, max: usize) -> Vec<DirectoryName> {
-        let [kept_ms, default_ms] =
+    /// Removes and returns at most `limit` directories with extended retention that have outlived
+    /// the default retention, oldest first.
+    pub fn evict_extended(&mut self, now: Timestamp, limit: usize) -> Vec<DirectoryName> {
+        let [extended_ms, default_ms] =
             [TaskConstraints::KEPT_RETENTION, TaskConstraints::DEFAULT_RETENTION]
                 .map(|span| span.as_limit_ms().unwrap_or(0));
-        let ends = now.plus_ms(kept_ms / 2)..=now.plus_ms(kept_ms - default_ms);
+        let expiry_range = now.plus_ms(extended_ms / 2)..=now.plus_ms(extended_ms - default_ms);
 
-        let first = (*ends.start(), DirectoryName { job_id: "".into(), task_id: "".into() });
-        let old = self.expiring.range(first..).take_while(|(expires, _)| ends.contains(expires));
-        let found: Vec<DirectoryName> = old.take(max).map(|(_, place)| place.clone()).collect();
-        found.iter().for_each(|place| _ = self.forget(place));
-        found
+        let first =
+            (*expiry_range.start(), DirectoryName { job_id: "".into(), task_id: "".into() });
+        let candidates =
+            self.expiring.range(first..).take_while(|(expires, _)| expiry_range.contains(expires));
+        let evicted: Vec<DirectoryName> =
+            candidates.take(limit).map(|(_, directory)| directory.clone()).collect();
+        evicted.iter().for_each(|directory| _ = self.forget(directory));
+        evicted
     }
 
     pub fn is_empty(&self) -> bool {
-        self.kept.is_empty()
+        self.retained.is_empty()
     }
 
-    /// Iterates in order over the directories after `place`, with their tasks.
+    /// Iterates in order over the directories after `directory`, with their tasks.
     pub fn after(
         &self,
-        place: Option<&DirectoryName>,
+        directory: Option<&DirectoryName>,
     ) -> impl Iterator<Item = (&DirectoryName, TaskKey)> {
-        let from = place.map_or(Bound::Unbounded, |place| Bound::Excluded(key(place.clone())));
-        self.kept.range((from, Bound::Unbounded)).map(|((_, place), kept)| (place, kept.task))
+        let from =
+            directory.map_or(Bound::Unbounded, |directory| Bound::Excluded(key(directory.clone())));
+        self.retained
+            .range((from, Bound::Unbounded))
+            .map(|((_, directory), retained)| (directory, retained.task))
     }
 
     pub fn next_expiry(&self) -> Option<Timestamp> {

@@ -4,12 +4,12 @@
 //! (`--node-users`). The passwd database is the only record. Each user's comment field names its
 //! worker, node and expiry, so a restarted worker recognises its users and removes no others.
 
-use crate::machine::clock::Clock;
+use crate::machine::clock::HostClock;
 use crate::users::ids::is_pool_id;
-use crate::users::rights::acting_as;
-use lote_keeper::wire::Credentials;
+use crate::users::permissions::acting_as;
+use lote_keeper::wire::UnixCredentials;
 use lote_types::model::Timestamp;
-use lote_types::protocol::files::{Error, Login, LoginTerms};
+use lote_types::protocol::files::{Error, LoginChange, LoginCredentials};
 use parking_lot::Mutex;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -21,7 +21,7 @@ use std::sync::Arc;
 const NAME_MAX: usize = 32;
 const DAY_MS: u64 = 24 * 3_600_000;
 /// The groups whose members may become root on common Linux distributions.
-const ADMINISTRATORS: [&str; 2] = ["sudo", "wheel"];
+const ADMIN_GROUPS: [&str; 2] = ["sudo", "wheel"];
 
 /// The users of one worker's nodes.
 #[derive(Debug)]
@@ -29,10 +29,10 @@ pub struct Logins {
     /// Distinguishes this worker's users from the users of other workers on the same machine.
     worker: String,
     /// The folder that contains the directories of this worker's nodes.
-    nodes: PathBuf,
-    clock: Clock,
+    nodes_dir: PathBuf,
+    clock: HostClock,
     /// Serialises changes to the passwd database.
-    turn: Mutex<()>,
+    passwd_lock: Mutex<()>,
 }
 
 /// An entry of the passwd database.
@@ -43,44 +43,44 @@ struct PasswdEntry {
     group: u32,
     home: PathBuf,
     /// The user's node and expiry; `None` if this worker did not create the user.
-    ours: Option<(String, Timestamp)>,
+    node_and_expiry: Option<(String, Timestamp)>,
 }
 
 impl Logins {
-    pub fn new(worker: String, nodes: PathBuf) -> Arc<Logins> {
-        Arc::new(Logins { worker, nodes, clock: Clock::new(), turn: Mutex::new(()) })
+    pub fn new(worker: String, nodes_dir: PathBuf) -> Arc<Logins> {
+        Arc::new(Logins { worker, nodes_dir, clock: HostClock::new(), passwd_lock: Mutex::new(()) })
     }
 
     /// Carries out a login request for the node with this root.
-    pub async fn carry_out(self: &Arc<Self>, root: &Path, login: Login) -> Result<(), Error> {
+    pub async fn carry_out(self: &Arc<Self>, root: &Path, login: LoginChange) -> Result<(), Error> {
         let this = Arc::clone(self);
         let root = root.to_owned();
-        let done = tokio::task::spawn_blocking(move || {
-            let _turn = this.turn.lock();
-            this.change(&root, login)
+        let result = tokio::task::spawn_blocking(move || {
+            let _guard = this.passwd_lock.lock();
+            this.apply(&root, login)
         });
-        done.await.unwrap_or_else(|fault| Err(Error::Io(fault.to_string())))
+        result.await.unwrap_or_else(|error| Err(Error::Io(error.to_string())))
     }
 
     /// Removes expired users, and the users of deleted nodes.
     pub async fn remove_ended(self: &Arc<Self>) {
         let this = Arc::clone(self);
-        let done = tokio::task::spawn_blocking(move || {
-            let _turn = this.turn.lock();
+        let result = tokio::task::spawn_blocking(move || {
+            let _guard = this.passwd_lock.lock();
             let now = this.clock.now().time;
-            for known in this.list().unwrap_or_default() {
-                let Some((node, expires)) = &known.ours else { continue };
-                if (*expires <= now || is_of_before(&known, &this.nodes.join(node)))
-                    && let Err(error) = remove(&known)
+            for entry in this.passwd_entries().unwrap_or_default() {
+                let Some((node, expires)) = &entry.node_and_expiry else { continue };
+                if (*expires <= now || is_orphaned(&entry, &this.nodes_dir.join(node)))
+                    && let Err(error) = remove_user(&entry)
                 {
-                    tracing::warn!(user = known.name, %error, "could not remove a user of a node");
+                    tracing::warn!(user = entry.name, %error, "could not remove a user of a node");
                 }
             }
         });
-        let _ = done.await;
+        let _ = result.await;
     }
 
-    fn change(&self, root: &Path, login: Login) -> Result<(), Error> {
+    fn apply(&self, root: &Path, login: LoginChange) -> Result<(), Error> {
         let node = root
             .parent()
             .and_then(Path::file_name)
@@ -88,55 +88,63 @@ impl Logins {
             .to_string_lossy()
             .into_owned();
 
-        let io = |error: io::Error| Error::Refused(error.to_string());
+        let refused = |error: io::Error| Error::Refused(error.to_string());
         let find = |name: &str| {
-            self.list().map_err(io).map(|all| all.into_iter().find(|known| known.name == name))
+            self.passwd_entries()
+                .map_err(refused)
+                .map(|entries| entries.into_iter().find(|entry| entry.name == name))
         };
-        let own = |name: &str| {
-            let of_node =
-                |known: &PasswdEntry| known.ours.as_ref().is_some_and(|(of, _)| *of == node);
-            find(name)?.filter(of_node).ok_or(Error::LoginNotFound)
+        let find_own = |name: &str| {
+            let belongs_to_node = |entry: &PasswdEntry| {
+                entry.node_and_expiry.as_ref().is_some_and(|(entry_node, _)| *entry_node == node)
+            };
+            find(name)?.filter(belongs_to_node).ok_or(Error::LoginNotFound)
         };
 
         match login {
-            Login::Add { name, is_admin, terms } => {
+            LoginChange::Add { name, is_admin, terms } => {
                 check_name(&name)?;
                 match find(&name)? {
                     None => {}
-                    Some(known) if known.ours.as_ref().is_some_and(|(of, _)| *of == node) => {
+                    Some(entry)
+                        if entry
+                            .node_and_expiry
+                            .as_ref()
+                            .is_some_and(|(entry_node, _)| *entry_node == node) =>
+                    {
                         return Err(Error::LoginExists);
                     }
                     Some(_) => {
-                        let why = format!(
+                        let reason = format!(
                             "the node's machine has a user `{name}` of its own, or of another \
                              node; choose another name"
                         );
-                        return Err(Error::Refused(why));
+                        return Err(Error::Refused(reason));
                     }
                 }
 
-                let group = fs::metadata(root).map_err(io)?.gid();
-                self.add(&node, &name, group, is_admin, &terms).map_err(io)?;
+                let group = fs::metadata(root).map_err(refused)?.gid();
+                self.add(&node, &name, group, is_admin, &terms).map_err(refused)?;
 
-                let known = own(&name)?;
-                admit(&known, &terms).map_err(|error| {
+                let entry = find_own(&name)?;
+                set_credentials(&entry, &terms).map_err(|error| {
                     // Roll back a partly created user.
-                    let _ = remove(&known);
-                    io(error)
+                    let _ = remove_user(&entry);
+                    refused(error)
                 })
             }
-            Login::Change { name, terms } => {
-                let known = own(&name)?;
-                let ends = [
+            LoginChange::Change { name, terms } => {
+                let entry = find_own(&name)?;
+                let expiry_options = [
                     "--comment",
                     &self.comment(&node, terms.expires),
                     "--expiredate",
-                    &last_day(&terms),
+                    &expiry_date(&terms),
                 ];
-                run("usermod", &ends, &[&name], None).map_err(io)?;
-                admit(&known, &terms).map_err(io)
+                run("usermod", &expiry_options, &[&name], None).map_err(refused)?;
+                set_credentials(&entry, &terms).map_err(refused)
             }
-            Login::Remove { name } => remove(&own(&name)?).map_err(io),
+            LoginChange::Remove { name } => remove_user(&find_own(&name)?).map_err(refused),
         }
     }
 
@@ -146,25 +154,25 @@ impl Logins {
         name: &str,
         group: u32,
         is_admin: bool,
-        terms: &LoginTerms,
+        terms: &LoginCredentials,
     ) -> io::Result<()> {
         let comment = self.comment(node, terms.expires);
-        let until = last_day(terms);
+        let expires_on = expiry_date(terms);
         let mut options = vec!["--badname", "--no-log-init", "--create-home", "--shell", "/bin/sh"];
-        options.extend(["--comment", &comment, "--expiredate", &until, "--password", "*"]);
+        options.extend(["--comment", &comment, "--expiredate", &expires_on, "--password", "*"]);
 
         if is_admin {
             let groups = fs::read_to_string("/etc/group")?;
-            let is_there = |wanted: &&&str| {
-                groups.lines().any(|line| line.split(':').next() == Some(**wanted))
+            let exists = |candidate: &&&str| {
+                groups.lines().any(|line| line.split(':').next() == Some(**candidate))
             };
-            let administrators = ADMINISTRATORS.iter().find(is_there).ok_or_else(|| {
+            let admin_group = ADMIN_GROUPS.iter().find(exists).ok_or_else(|| {
                 io::Error::other(
                     "the node's machine has no group `sudo` or `wheel`, whose members are \
                      administrators",
                 )
             })?;
-            options.extend(["--groups", administrators]);
+            options.extend(["--groups", admin_group]);
         }
 
         // Register the pool's group, which gives access to the node's root. There is no such group
@@ -189,19 +197,19 @@ impl Logins {
         format!("lote {} {node} {}", self.worker, expires.0)
     }
 
-    fn list(&self) -> io::Result<Vec<PasswdEntry>> {
-        let list = Command::new("getent").arg("passwd").stderr(Stdio::null()).output()?;
-        let list = crate::users::here::entry_of(&list)?.unwrap_or_default();
-        Ok(list.lines().filter_map(|line| self.read(line)).collect())
+    fn passwd_entries(&self) -> io::Result<Vec<PasswdEntry>> {
+        let output = Command::new("getent").arg("passwd").stderr(Stdio::null()).output()?;
+        let output = crate::users::local_users::getent_entry(&output)?.unwrap_or_default();
+        Ok(output.lines().filter_map(|line| self.parse_entry(line)).collect())
     }
 
-    fn read(&self, line: &str) -> Option<PasswdEntry> {
+    fn parse_entry(&self, line: &str) -> Option<PasswdEntry> {
         let [name, _, user, group, comment, home, _] = line.split(':').collect::<Vec<_>>()[..]
         else {
             return None;
         };
 
-        let ours = match comment.split(' ').collect::<Vec<_>>()[..] {
+        let node_and_expiry = match comment.split(' ').collect::<Vec<_>>()[..] {
             ["lote", worker, node, expires] if worker == self.worker => {
                 Some((node.to_owned(), Timestamp(expires.parse().ok()?)))
             }
@@ -210,81 +218,83 @@ impl Logins {
 
         let user = user.parse().ok()?;
         let group = group.parse().ok()?;
-        Some(PasswdEntry { name: name.to_owned(), user, group, home: home.into(), ours })
+        Some(PasswdEntry { name: name.to_owned(), user, group, home: home.into(), node_and_expiry })
     }
 }
 
 /// Rejects names that could be read as an option, a path or another passwd field.
 fn check_name(name: &str) -> Result<(), Error> {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-');
-    let begins = name.starts_with(|first: char| first.is_ascii_alphabetic() || first == '_');
-    if begins && name.len() <= NAME_MAX && name.bytes().all(plain) {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-');
+    let has_valid_start =
+        name.starts_with(|first: char| first.is_ascii_alphabetic() || first == '_');
+    if has_valid_start && name.len() <= NAME_MAX && name.bytes().all(is_allowed) {
         return Ok(());
     }
 
-    let why = format!(
+    let reason = format!(
         "`{name}` cannot name a user: a letter or _, then up to {} letters, digits, - and _ can",
         NAME_MAX - 1
     );
-    Err(Error::Refused(why))
+    Err(Error::Refused(reason))
 }
 
 /// The expiry date for `useradd`. The date has no time of day, so it is only a fallback if no
 /// worker removes the user in time.
-fn last_day(terms: &LoginTerms) -> String {
-    let next = Timestamp(terms.expires.0.saturating_add(DAY_MS)).to_string();
-    next.split('T').next().unwrap_or_default().to_owned()
+fn expiry_date(terms: &LoginCredentials) -> String {
+    let next_day = Timestamp(terms.expires.0.saturating_add(DAY_MS)).to_string();
+    next_day.split('T').next().unwrap_or_default().to_owned()
 }
 
 /// Whether the user's node was deleted, or recreated under the same name after the user was added.
-fn is_of_before(known: &PasswdEntry, node: &Path) -> bool {
+fn is_orphaned(entry: &PasswdEntry, node: &Path) -> bool {
     let Ok(folder) = fs::metadata(node) else { return true };
-    let home = fs::metadata(&known.home).and_then(|home| home.created());
+    let home = fs::metadata(&entry.home).and_then(|home| home.created());
     // Return false if the file system records no creation times.
     matches!((folder.created(), home), (Ok(node), Ok(home)) if home < node)
 }
 
 /// Sets a user's login credentials, replacing any earlier ones.
-fn admit(known: &PasswdEntry, terms: &LoginTerms) -> io::Result<()> {
+fn set_credentials(entry: &PasswdEntry, terms: &LoginCredentials) -> io::Result<()> {
     if terms.password.as_ref().is_some_and(|password| password.contains('\n')) {
         return Err(io::Error::other("a password has no line breaks"));
     }
 
     match &terms.password {
-        Some(password) => run("chpasswd", &[], &[], Some(&format!("{}:{password}\n", known.name)))?,
-        None => run("usermod", &["--password", "*"], &[&known.name], None)?,
+        Some(password) => run("chpasswd", &[], &[], Some(&format!("{}:{password}\n", entry.name)))?,
+        None => run("usermod", &["--password", "*"], &[&entry.name], None)?,
     }
 
     // Write as the user, who may have created symlinks there.
-    let credentials = Credentials { user: known.user, group: known.group, also: known.group };
-    let folder = known.home.join(".ssh");
+    let credentials = UnixCredentials { user: entry.user, group: entry.group, also: entry.group };
+    let ssh_dir = entry.home.join(".ssh");
     acting_as(credentials, || {
-        let keys = folder.join("authorized_keys");
-        match fs::remove_file(&keys) {
+        let keys_file = ssh_dir.join("authorized_keys");
+        match fs::remove_file(&keys_file) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
 
         let Some(key) = &terms.ssh_key else { return Ok(()) };
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&keys)?;
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(&ssh_dir)?;
+        let mut file =
+            OpenOptions::new().write(true).create_new(true).mode(0o600).open(&keys_file)?;
         writeln!(file, "{}", key.trim())
     })?
 }
 
 /// Kills a user's processes, and deletes the user and their files.
-fn remove(known: &PasswdEntry) -> io::Result<()> {
+fn remove_user(account: &PasswdEntry) -> io::Result<()> {
     for entry in fs::read_dir("/proc")?.flatten() {
         let process = entry.file_name().to_str().and_then(|name| name.parse().ok());
         let process = process.and_then(rustix::process::Pid::from_raw);
-        if let Some(process) =
-            process.filter(|_| entry.metadata().is_ok_and(|it| it.uid() == known.user))
+        if let Some(process) = process
+            .filter(|_| entry.metadata().is_ok_and(|metadata| metadata.uid() == account.user))
         {
             let _ = rustix::process::kill_process(process, rustix::process::Signal::KILL);
         }
     }
 
-    run("userdel", &["--force", "--remove"], &[&known.name], None)
+    run("userdel", &["--force", "--remove"], &[&account.name], None)
 }
 
 /// Runs a user management program, such as `useradd`.
@@ -297,17 +307,17 @@ fn run(program: &str, options: &[&str], names: &[&str], input: Option<&str>) -> 
     command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
 
     let failed =
-        |why: String| io::Error::other(format!("`{program}` of the node's machine: {why}"));
+        |reason: String| io::Error::other(format!("`{program}` of the node's machine: {reason}"));
     let mut child = command.spawn().map_err(|error| failed(error.to_string()))?;
     if let (Some(mut stdin), Some(input)) = (child.stdin.take(), input) {
         stdin.write_all(input.as_bytes())?;
     }
 
-    let ended = child.wait_with_output()?;
-    if ended.status.success() {
+    let output = child.wait_with_output()?;
+    if output.status.success() {
         Ok(())
     } else {
-        Err(failed(String::from_utf8_lossy(&ended.stderr).trim().to_owned()))
+        Err(failed(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
     }
 }
 
@@ -319,13 +329,16 @@ mod tests {
     fn only_this_workers_users_are_ours() {
         let logins = Logins::new("w1".into(), "/nodes".into());
         let ours = |comment: &str| {
-            logins.read(&format!("ann:x:1001:70:{comment}:/home/ann:/bin/sh")).unwrap().ours
+            logins
+                .parse_entry(&format!("ann:x:1001:70:{comment}:/home/ann:/bin/sh"))
+                .unwrap()
+                .node_and_expiry
         };
         assert_eq!(ours("lote w1 tvm-1 99"), Some(("tvm-1".to_owned(), Timestamp(99))));
         for other in ["", "Ann,,,", "lote w2 tvm-1 99", "lote w1 tvm-1"] {
             assert_eq!(ours(other), None, "{other}");
         }
-        assert_eq!(logins.read("+::::::"), None);
+        assert_eq!(logins.parse_entry("+::::::"), None);
     }
 
     #[test]
@@ -335,17 +348,22 @@ mod tests {
         let node = folder.path().join("node");
         let born = |path: &Path| fs::metadata(path).and_then(|it| it.created());
         fs::create_dir(&home).unwrap();
-        let known =
-            PasswdEntry { name: "ann".into(), user: 1, group: 1, home: home.clone(), ours: None };
-        assert!(is_of_before(&known, &node), "it is gone");
+        let entry = PasswdEntry {
+            name: "ann".into(),
+            user: 1,
+            group: 1,
+            home: home.clone(),
+            node_and_expiry: None,
+        };
+        assert!(is_orphaned(&entry, &node), "it is gone");
         let Ok(before) = born(&home) else { return }; // Skip the test without creation times.
         fs::create_dir(&node).unwrap();
         while born(&node).unwrap() <= before {
             fs::remove_dir(&node).unwrap();
             fs::create_dir(&node).unwrap();
         }
-        assert!(is_of_before(&known, &node));
-        assert!(!is_of_before(&PasswdEntry { home: node, ..known }, &home));
+        assert!(is_orphaned(&entry, &node));
+        assert!(!is_orphaned(&PasswdEntry { home: node, ..entry }, &home));
     }
 
     #[test]

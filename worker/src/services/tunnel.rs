@@ -5,11 +5,13 @@
 //! ports as well.
 
 use crate::attempt::actor::{AttemptName, key};
-use crate::files::Roots;
-use crate::terminals::{Terminals, View};
-use lote_keeper::guests;
-use lote_shared::network::{Incoming, ReceiveHalf, SendHalf, Stream, StreamError};
-use lote_types::protocol::tunnel::{Answer, BLOCK_MAX, Frame, Request, To};
+use crate::node_files::ServedNodes;
+use crate::terminals::{TerminalView, Terminals};
+use lote_keeper::exec_in_task;
+use lote_shared::network::{IncomingStreams, PeerStream, PeerStreamError, ReceiveHalf, SendHalf};
+use lote_types::protocol::tunnel::{
+    BLOCK_MAX, TunnelFrame, TunnelRequest, TunnelResponse, TunnelTarget,
+};
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
@@ -18,13 +20,13 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
 
 /// Time limit for a coordinator to send its request after it opens a stream.
-const REQUEST_WITHIN: Duration = Duration::from_secs(10);
-const CONNECT_WITHIN: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The nodes and terminals that tunnels can reach.
 #[derive(Clone)]
 pub struct TunnelTargets {
-    pub roots: Roots,
+    pub roots: ServedNodes,
     pub terminals: Terminals,
     /// The directory of the keeper.
     pub keeper: std::path::PathBuf,
@@ -32,11 +34,11 @@ pub struct TunnelTargets {
 
 /// Accepts tunnel streams until the network shuts down. The network layer limits the number of
 /// streams.
-pub async fn serve(mut incoming: Incoming, reach: TunnelTargets) {
+pub async fn serve(mut incoming: IncomingStreams, targets: TunnelTargets) {
     while let Some((peer, stream)) = incoming.next().await {
-        let reach = reach.clone();
+        let targets = targets.clone();
         tokio::spawn(async move {
-            if let Err(error) = answer(stream, &reach).await {
+            if let Err(error) = serve_stream(stream, &targets).await {
                 tracing::debug!(%peer, %error, "a tunnel to a task failed; closing its stream");
             }
         });
@@ -44,62 +46,67 @@ pub async fn serve(mut incoming: Incoming, reach: TunnelTargets) {
 }
 
 enum TunnelEnd {
-    Terminal(View),
+    Terminal(TerminalView),
     Port(TcpStream),
     Guest(UnixStream),
 }
 
-async fn answer(mut stream: Stream, reach: &TunnelTargets) -> Result<(), StreamError> {
-    let request = timeout(REQUEST_WITHIN, stream.receive::<Request>()).await;
+async fn serve_stream(
+    mut stream: PeerStream,
+    targets: &TunnelTargets,
+) -> Result<(), PeerStreamError> {
+    let request = timeout(REQUEST_TIMEOUT, stream.receive::<TunnelRequest>()).await;
     let Ok(Some(request)) = request.unwrap_or(Ok(None)) else { return Ok(()) };
 
-    let opened = match reach.open(&request).await {
-        Ok(opened) => opened,
-        Err(why) => {
-            stream.send(&Answer::Refused(why)).await?;
+    let end = match targets.open(&request).await {
+        Ok(end) => end,
+        Err(reason) => {
+            stream.send(&TunnelResponse::Refused(reason)).await?;
             stream.close().await;
             return Ok(());
         }
     };
 
-    let from = if let TunnelEnd::Terminal(view) = &opened { view.from } else { 0 };
-    stream.send(&Answer::Open { from }).await?;
+    let from = if let TunnelEnd::Terminal(view) = &end { view.from } else { 0 };
+    stream.send(&TunnelResponse::Open { from }).await?;
 
     let (send, receive) = stream.split();
-    match opened {
-        TunnelEnd::Terminal(view) => show(view, send, receive).await,
+    match end {
+        TunnelEnd::Terminal(view) => relay_terminal(view, send, receive).await,
         TunnelEnd::Port(port) => {
             let _ = port.set_nodelay(true);
-            connect(port, send, receive).await
+            relay_socket(port, send, receive).await
         }
-        TunnelEnd::Guest(guest) => connect(guest, send, receive).await,
+        TunnelEnd::Guest(guest) => relay_socket(guest, send, receive).await,
     }
 }
 
 impl TunnelTargets {
-    async fn open(&self, request: &Request) -> Result<TunnelEnd, String> {
+    async fn open(&self, request: &TunnelRequest) -> Result<TunnelEnd, String> {
         if !self.roots.has(request.node) {
             return Err("the task's node is not on this machine".to_owned());
         }
 
         let key = key(request.node, AttemptName::Task(request.attempt));
         match request.to {
-            To::Guest => {
+            TunnelTarget::Guest => {
                 let keeper = self.keeper.clone();
-                let guest = tokio::task::spawn_blocking(move || guests::ask(&keeper, &key)).await;
-                let guest = guest.map_err(|fault| fault.to_string())??;
+                let guest =
+                    tokio::task::spawn_blocking(move || exec_in_task::request_guest(&keeper, &key))
+                        .await;
+                let guest = guest.map_err(|error| error.to_string())??;
                 let guest = guest.set_nonblocking(true).and_then(|()| UnixStream::from_std(guest));
                 guest.map(TunnelEnd::Guest).map_err(|error| error.to_string())
             }
-            To::Terminal { size, after } => {
-                self.terminals.look(&key, size, after).await.map(TunnelEnd::Terminal)
+            TunnelTarget::Terminal { size, after } => {
+                self.terminals.open_view(&key, size, after).await.map(TunnelEnd::Terminal)
             }
-            To::Port(port) => {
+            TunnelTarget::Port(port) => {
                 let addresses = [
                     SocketAddr::from((Ipv4Addr::LOCALHOST, port)),
                     SocketAddr::from((Ipv6Addr::LOCALHOST, port)),
                 ];
-                let connected = timeout(CONNECT_WITHIN, TcpStream::connect(&addresses[..])).await;
+                let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(&addresses[..])).await;
                 let connected = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
                 connected.map(TunnelEnd::Port).map_err(|error| {
                     format!("nothing answers at port {port} of the task's machine: {error}")
@@ -109,65 +116,65 @@ impl TunnelTargets {
     }
 }
 
-async fn show(
-    mut view: View,
+async fn relay_terminal(
+    mut view: TerminalView,
     mut send: SendHalf,
     mut receive: ReceiveHalf,
-) -> Result<(), StreamError> {
+) -> Result<(), PeerStreamError> {
     let keyboard = view.keyboard();
 
     let writes = async {
         while let Some(bytes) = view.next().await {
-            send.send(&Frame::Bytes(bytes)).await?;
+            send.send(&TunnelFrame::Bytes(bytes)).await?;
         }
         send.close().await;
         Ok(())
     };
 
     let reads = async {
-        while let Some(frame) = receive.receive::<Frame>().await? {
+        while let Some(frame) = receive.receive::<TunnelFrame>().await? {
             match frame {
-                Frame::Bytes(bytes) => keyboard.write(&bytes).await?,
-                Frame::Size(size) => keyboard.resize(size).await,
-                Frame::Seen(seen) => keyboard.see(seen),
-                Frame::End => {}
+                TunnelFrame::Bytes(bytes) => keyboard.write(&bytes).await?,
+                TunnelFrame::Size(size) => keyboard.resize(size).await,
+                TunnelFrame::Seen(seen) => keyboard.see(seen),
+                TunnelFrame::End => {}
             }
         }
         Ok(())
     };
 
-    tokio::select! { ended = writes => ended, left = reads => left }
+    tokio::select! { result = writes => result, result = reads => result }
 }
 
-async fn connect(
-    port: impl AsyncRead + AsyncWrite,
+async fn relay_socket(
+    socket: impl AsyncRead + AsyncWrite,
     mut send: SendHalf,
     mut receive: ReceiveHalf,
-) -> Result<(), StreamError> {
-    let (mut from_port, mut to_port) = tokio::io::split(port);
+) -> Result<(), PeerStreamError> {
+    let (mut reader, mut writer) = tokio::io::split(socket);
 
     let writes = async {
         loop {
             let mut block = Vec::with_capacity(BLOCK_MAX);
-            if from_port.read_buf(&mut block).await? == 0 {
+            if reader.read_buf(&mut block).await? == 0 {
                 break;
             }
-            send.send(&Frame::Bytes(block)).await?;
+            send.send(&TunnelFrame::Bytes(block)).await?;
         }
         send.close().await;
         Ok(())
     };
 
     let reads = async {
-        while let Some(frame) = receive.receive::<Frame>().await? {
+        while let Some(frame) = receive.receive::<TunnelFrame>().await? {
             match frame {
-                Frame::Bytes(bytes) => to_port.write_all(&bytes).await?,
-                Frame::Size(_) | Frame::Seen(_) => {}
-                Frame::End => to_port.shutdown().await?,
+                TunnelFrame::Bytes(bytes) => writer.write_all(&bytes).await?,
+                TunnelFrame::Size(_) | TunnelFrame::Seen(_) => {}
+                TunnelFrame::End => writer.shutdown().await?,
             }
         }
         Ok(())
     };
 
-    tokio::select! { ended = writes => ended, left = reads => left }
+    tokio::select! { result = writes => result, result = reads => result }
 }

@@ -7,7 +7,7 @@
 //! and configured peers are admitted.
 
 use crate::session::Coordinator;
-use lote_shared::network::{Multiaddr, Network, PeerId, Role};
+use lote_shared::network::{Multiaddr, Network, PeerId, PeerRole};
 use lote_shared::protocol::members::{self, Member, ParsedMember, member};
 use lote_types::protocol::codec;
 use parking_lot::Mutex;
@@ -17,64 +17,68 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-const FILE: &str = "coordinators";
+const FILE_NAME: &str = "coordinators";
 const VERSION: u8 = 1;
 /// The maximum size of the stored list, in bytes.
-const FILE_MAX: u64 = 1024 * 1024;
-const CHECK_BYTES: usize = 32;
+const FILE_BYTES_MAX: u64 = 1024 * 1024;
+const CHECKSUM_BYTES: usize = 32;
 /// The maximum number of coordinators to remember from the hints of non-leaders.
-const RUMOURS_MAX: usize = 32;
+const HINTS_MAX: usize = 32;
 
 #[derive(Debug)]
-struct State {
+struct MemberList {
     /// The addresses of each coordinator, in the order in which they were learnt.
     coordinators: BTreeMap<PeerId, Vec<Multiaddr>>,
     workers: Vec<ParsedMember>,
     /// The current content of the file.
-    written: Vec<Member>,
+    stored: Vec<Member>,
 }
 
 /// The list of coordinators that this host knows. Clones share the list.
 #[derive(Debug, Clone)]
-pub struct Coordinators {
+pub struct KnownCoordinators {
     directory: PathBuf,
     network: Network,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<MemberList>>,
 }
 
-impl Coordinators {
+impl KnownCoordinators {
     /// Loads the stored list and adds the configured coordinators.
-    pub fn open(directory: &Path, network: Network, given: &[Coordinator]) -> Coordinators {
-        let written = read(&directory.join(FILE)).unwrap_or_else(|error| {
+    pub fn open(
+        directory: &Path,
+        network: Network,
+        configured: &[Coordinator],
+    ) -> KnownCoordinators {
+        let stored = read_file(&directory.join(FILE_NAME)).unwrap_or_else(|error| {
             tracing::warn!(%error, "could not read the list of coordinators; using those given at the start");
             Vec::new()
         });
 
         let mut coordinators: BTreeMap<PeerId, Vec<Multiaddr>> = BTreeMap::new();
-        for known in
-            members::read(&written).into_iter().filter(|known| known.role == Role::Coordinator)
+        for entry in
+            members::read(&stored).into_iter().filter(|entry| entry.role == PeerRole::Coordinator)
         {
-            coordinators.insert(known.peer, known.addresses);
+            coordinators.insert(entry.peer, entry.addresses);
         }
 
-        for (peer, addresses) in given {
-            let known = coordinators.entry(*peer).or_default();
-            known.extend(
+        for (peer, addresses) in configured {
+            let entry = coordinators.entry(*peer).or_default();
+            entry.extend(
                 addresses
                     .iter()
-                    .filter(|address| !known.contains(address))
+                    .filter(|address| !entry.contains(address))
                     .cloned()
                     .collect::<Vec<_>>(),
             );
         }
 
-        let state = State { coordinators, workers: Vec::new(), written };
-        let this = Coordinators {
+        let state = MemberList { coordinators, workers: Vec::new(), stored };
+        let this = KnownCoordinators {
             directory: directory.to_owned(),
             network,
             state: Arc::new(Mutex::new(state)),
         };
-        this.admit(&this.state.lock());
+        this.update_allow_list(&this.state.lock());
         this
     }
 
@@ -84,27 +88,28 @@ impl Coordinators {
 
     /// Replaces the known members with the leader's list, on disk too. A list without the leader
     /// itself is incomplete, and only adds members.
-    pub fn told(&self, leader: PeerId, list: &[Member]) {
-        let (coordinators, workers): (Vec<ParsedMember>, Vec<ParsedMember>) =
-            members::read(list).into_iter().partition(|known| known.role == Role::Coordinator);
-        let is_whole = coordinators.iter().any(|known| known.peer == leader);
+    pub fn update_from_leader(&self, leader: PeerId, list: &[Member]) {
+        let (coordinators, workers): (Vec<ParsedMember>, Vec<ParsedMember>) = members::read(list)
+            .into_iter()
+            .partition(|member| member.role == PeerRole::Coordinator);
+        let is_complete = coordinators.iter().any(|member| member.peer == leader);
 
         let mut state = self.state.lock();
-        if is_whole {
+        if is_complete {
             state
                 .coordinators
-                .retain(|peer, _| coordinators.iter().any(|known| known.peer == *peer));
+                .retain(|peer, _| coordinators.iter().any(|member| member.peer == *peer));
         }
-        for known in coordinators {
-            learn(&mut state, known);
+        for member in coordinators {
+            set_addresses(&mut state, member);
         }
         state.workers = workers;
-        self.admit(&state);
+        self.update_allow_list(&state);
 
-        let new = to_members(&state);
-        if state.written != new {
-            match write(&self.directory, &new) {
-                Ok(()) => state.written = new,
+        let updated = to_members(&state);
+        if state.stored != updated {
+            match write_file(&self.directory, &updated) {
+                Ok(()) => state.stored = updated,
                 Err(error) => {
                     tracing::warn!(%error, "could not save the list of coordinators; a restart uses the older one")
                 }
@@ -114,29 +119,28 @@ impl Coordinators {
 
     /// Adds the coordinators that a non-leader has named. The host tries them, but does not store
     /// them on disk.
-    pub fn heard(&self, rumour: &[Member]) {
+    pub fn add_hints(&self, hints: &[Member]) {
         let mut state = self.state.lock();
-        for known in
-            members::read(rumour).into_iter().filter(|known| known.role == Role::Coordinator)
+        for member in
+            members::read(hints).into_iter().filter(|member| member.role == PeerRole::Coordinator)
         {
-            if state.coordinators.contains_key(&known.peer)
-                || state.coordinators.len() < RUMOURS_MAX
+            if state.coordinators.contains_key(&member.peer) || state.coordinators.len() < HINTS_MAX
             {
-                learn(&mut state, known);
+                set_addresses(&mut state, member);
             }
         }
 
-        self.admit(&state);
+        self.update_allow_list(&state);
     }
 
-    fn admit(&self, state: &State) {
-        let own = self.network.peer();
-        let workers = state.workers.iter().map(|known| (known.peer, Role::Worker));
-        let coordinators = state.coordinators.keys().map(|peer| (*peer, Role::Coordinator));
-        let all = workers.chain(coordinators).filter(|(peer, _)| *peer != own);
-        self.network.set_allowed(all.collect());
+    fn update_allow_list(&self, state: &MemberList) {
+        let own_peer = self.network.peer();
+        let workers = state.workers.iter().map(|member| (member.peer, PeerRole::Worker));
+        let coordinators = state.coordinators.keys().map(|peer| (*peer, PeerRole::Coordinator));
+        let allowed = workers.chain(coordinators).filter(|(peer, _)| *peer != own_peer);
+        self.network.set_allowed(allowed.collect());
 
-        let workers = state.workers.iter().map(|known| (&known.peer, &known.addresses));
+        let workers = state.workers.iter().map(|member| (&member.peer, &member.addresses));
         for (peer, addresses) in state.coordinators.iter().chain(workers) {
             // Add in reverse to keep the order, because the address book puts the newest address
             // first.
@@ -148,40 +152,41 @@ impl Coordinators {
 }
 
 /// Replaces a member's addresses, unless the new list is empty.
-fn learn(state: &mut State, known: ParsedMember) {
-    let addresses = state.coordinators.entry(known.peer).or_default();
-    if !known.addresses.is_empty() {
-        *addresses = known.addresses;
+fn set_addresses(state: &mut MemberList, member: ParsedMember) {
+    let addresses = state.coordinators.entry(member.peer).or_default();
+    if !member.addresses.is_empty() {
+        *addresses = member.addresses;
     }
 }
 
-fn to_members(state: &State) -> Vec<Member> {
-    let member =
-        |(peer, addresses): (&PeerId, &Vec<Multiaddr>)| member(*peer, Role::Coordinator, addresses);
+fn to_members(state: &MemberList) -> Vec<Member> {
+    let member = |(peer, addresses): (&PeerId, &Vec<Multiaddr>)| {
+        member(*peer, PeerRole::Coordinator, addresses)
+    };
     state.coordinators.iter().map(member).collect()
 }
 
-fn read(path: &Path) -> io::Result<Vec<Member>> {
+fn read_file(path: &Path) -> io::Result<Vec<Member>> {
     let bytes = match fs::metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(error),
-        Ok(metadata) if metadata.len() > FILE_MAX => {
+        Ok(metadata) if metadata.len() > FILE_BYTES_MAX => {
             return Err(io::Error::other(format!("`{}` is too long", path.display())));
         }
         Ok(_) => fs::read(path)?,
     };
 
     let damaged = || io::Error::other(format!("`{}` is damaged", path.display()));
-    let (check, body) = bytes.split_at_checked(CHECK_BYTES).ok_or_else(damaged)?;
-    if blake3::hash(body).as_bytes() != check {
+    let (checksum, body) = bytes.split_at_checked(CHECKSUM_BYTES).ok_or_else(damaged)?;
+    if blake3::hash(body).as_bytes() != checksum {
         return Err(damaged());
     }
 
-    codec::decode(VERSION, body, FILE_MAX).map_err(io::Error::other)
+    codec::decode(VERSION, body, FILE_BYTES_MAX).map_err(io::Error::other)
 }
 
 /// Writes a temporary file and renames it, so that the file is always complete.
-fn write(directory: &Path, list: &[Member]) -> io::Result<()> {
+fn write_file(directory: &Path, list: &[Member]) -> io::Result<()> {
     let body = codec::encode(VERSION, &list).map_err(io::Error::other)?;
 
     let temporary = directory.join("coordinators.new");
@@ -190,17 +195,17 @@ fn write(directory: &Path, list: &[Member]) -> io::Result<()> {
     file.write_all(&body)?;
     file.sync_all()?;
 
-    fs::rename(&temporary, directory.join(FILE))?;
+    fs::rename(&temporary, directory.join(FILE_NAME))?;
     File::open(directory)?.sync_all()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_shared::network::{Config, Identity};
+    use lote_shared::network::{NetworkConfig, PeerIdentity};
 
     async fn network() -> Network {
-        Network::start(Config::new(Identity::ephemeral(), vec![])).await.unwrap()
+        Network::start(NetworkConfig::new(PeerIdentity::ephemeral(), vec![])).await.unwrap()
     }
 
     fn address(port: u16) -> Multiaddr {
@@ -212,16 +217,16 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let [old, new, worker] = [(); 3].map(|()| PeerId::random());
         let given = [(old, vec![address(1)])];
-        let open = async || Coordinators::open(folder.path(), network().await, &given);
+        let open = async || KnownCoordinators::open(folder.path(), network().await, &given);
         let first = open().await;
         assert_eq!(first.peers(), [old]);
         let both = [
-            member(old, Role::Coordinator, &[address(1)]),
-            member(new, Role::Coordinator, &[address(2)]),
-            member(worker, Role::Worker, &[]),
+            member(old, PeerRole::Coordinator, &[address(1)]),
+            member(new, PeerRole::Coordinator, &[address(2)]),
+            member(worker, PeerRole::Worker, &[]),
         ];
-        first.told(old, &both);
-        first.told(new, &both[1..]);
+        first.update_from_leader(old, &both);
+        first.update_from_leader(new, &both[1..]);
         assert_eq!(first.peers(), [new], "who left is not admitted any more");
         // `old` is in the configuration, so it is back after a restart, until the leader's next
         // member list removes it.
@@ -229,7 +234,7 @@ mod tests {
         let mut both = [old, new];
         both.sort();
         assert_eq!(again.peers(), both);
-        again.told(new, &[member(new, Role::Coordinator, &[])]);
+        again.update_from_leader(new, &[member(new, PeerRole::Coordinator, &[])]);
         assert_eq!(again.state.lock().coordinators, BTreeMap::from([(new, vec![address(2)])]));
     }
 
@@ -237,31 +242,35 @@ mod tests {
     async fn rumours_are_tried_but_not_kept_and_bounded() {
         let folder = tempfile::tempdir().unwrap();
         let [given, rumoured] = [(); 2].map(|()| PeerId::random());
-        let open = async || Coordinators::open(folder.path(), network().await, &[(given, vec![])]);
+        let open =
+            async || KnownCoordinators::open(folder.path(), network().await, &[(given, vec![])]);
         let list = open().await;
-        list.heard(&[member(rumoured, Role::Coordinator, &[address(3)])]);
+        list.add_hints(&[member(rumoured, PeerRole::Coordinator, &[address(3)])]);
         assert!(list.peers().contains(&rumoured));
         let many: Vec<Member> =
-            (0..100).map(|_| member(PeerId::random(), Role::Coordinator, &[])).collect();
-        list.heard(&many);
-        assert_eq!(list.peers().len(), RUMOURS_MAX);
+            (0..100).map(|_| member(PeerId::random(), PeerRole::Coordinator, &[])).collect();
+        list.add_hints(&many);
+        assert_eq!(list.peers().len(), HINTS_MAX);
         assert_eq!(open().await.peers(), [given]);
         // A leader's list that lacks the leader removes no member.
-        list.told(given, &[]);
-        assert_eq!(list.peers().len(), RUMOURS_MAX);
+        list.update_from_leader(given, &[]);
+        assert_eq!(list.peers().len(), HINTS_MAX);
     }
 
     #[tokio::test]
     async fn a_damaged_file_is_as_none() {
         let folder = tempfile::tempdir().unwrap();
         let [given, told] = [(); 2].map(|()| PeerId::random());
-        let open = async || Coordinators::open(folder.path(), network().await, &[(given, vec![])]);
-        open().await.told(told, &[member(told, Role::Coordinator, &[address(4)])]);
+        let open =
+            async || KnownCoordinators::open(folder.path(), network().await, &[(given, vec![])]);
+        open()
+            .await
+            .update_from_leader(told, &[member(told, PeerRole::Coordinator, &[address(4)])]);
         assert_eq!(open().await.peers().len(), 2);
-        let path = folder.path().join(FILE);
+        let path = folder.path().join(FILE_NAME);
         let whole = fs::read(&path).unwrap();
         let mut flipped = whole.clone();
-        flipped[CHECK_BYTES + 7] ^= 1;
+        flipped[CHECKSUM_BYTES + 7] ^= 1;
         for damaged in [&flipped[..], &whole[..whole.len() - 1], &whole[..9], &[]] {
             fs::write(&path, damaged).unwrap();
             assert_eq!(open().await.peers(), [given]);

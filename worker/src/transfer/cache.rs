@@ -15,98 +15,102 @@ use tokio::sync::oneshot;
 
 /// How often to check whether the cache is idle and can copy in the chunks that exist only in
 /// tasks' files (borrowed chunks).
-const SETTLE_EVERY: Duration = Duration::from_secs(10);
+const SETTLE_INTERVAL: Duration = Duration::from_secs(10);
 /// The number of checks after which even a busy host copies chunks from tasks' files into the
 /// cache. Until then the cache holds those files open, so deleting them frees no space.
-const SETTLE_LOOKS_MAX: u32 = 30;
+const BUSY_CHECKS_MAX: u32 = 30;
 /// The niceness (lowest priority) of the thread that copies chunks from tasks' files into the
 /// cache.
 const SETTLE_NICE: i32 = 19;
 /// A safety margin for comparing file timestamps, which come from a coarse clock.
-const MARGIN: Duration = Duration::from_secs(1);
+const TIMESTAMP_MARGIN: Duration = Duration::from_secs(1);
 /// The upper bound of the default cache size, in bytes.
-const SIZE_MAX: u64 = 20 << 30;
+const DEFAULT_SIZE_MAX: u64 = 20 << 30;
 /// The lower bound of the default cache size, in bytes.
-const SIZE_MIN: u64 = 1 << 30;
+const DEFAULT_SIZE_MIN: u64 = 1 << 30;
 
 /// The assumed block size of the disk, in bytes.
-const BLOCK: u64 = 4096;
+const DISK_BLOCK_BYTES: u64 = 4096;
 /// The assumed disk overhead per file, in bytes.
-const FILE: u64 = 512;
+const FILE_OVERHEAD_BYTES: u64 = 512;
 
 /// The disk space that a chunk's file uses.
-fn taken(bytes: u64) -> u64 {
-    bytes.next_multiple_of(BLOCK).saturating_add(FILE)
+fn disk_usage(bytes: u64) -> u64 {
+    bytes.next_multiple_of(DISK_BLOCK_BYTES).saturating_add(FILE_OVERHEAD_BYTES)
 }
 
 /// The default cache size: a tenth of the disk, between 1 and 20 GiB.
 pub fn default_size(disk_bytes: u64) -> u64 {
-    (disk_bytes / 10).clamp(SIZE_MIN, SIZE_MAX)
+    (disk_bytes / 10).clamp(DEFAULT_SIZE_MIN, DEFAULT_SIZE_MAX)
 }
 
 /// A chunk in the cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Cached {
-    used: SystemTime,
+struct CachedChunk {
+    last_used: SystemTime,
     id: ChunkId,
     bytes: u64,
 }
 
 /// Chooses the chunks to evict to get a tenth below `bytes_max`, so that not every check has to
-/// evict. Chunks used at or after `before` stay.
-fn evictions(mut cached: Vec<Cached>, bytes_max: u64, before: SystemTime) -> Vec<ChunkId> {
+/// evict. Chunks used at or after `cutoff` stay.
+fn choose_evictions(
+    mut cached: Vec<CachedChunk>,
+    bytes_max: u64,
+    cutoff: SystemTime,
+) -> Vec<ChunkId> {
     let mut bytes = cached.iter().map(|chunk| chunk.bytes).fold(0, u64::saturating_add);
     if bytes <= bytes_max {
         return Vec::new();
     }
 
-    cached.sort_unstable_by_key(|chunk| (chunk.used, chunk.id));
-    let goal = bytes_max - bytes_max / 10;
-    let mut gone = Vec::new();
-    for chunk in cached.iter().take_while(|chunk| chunk.used < before) {
-        if bytes <= goal {
+    cached.sort_unstable_by_key(|chunk| (chunk.last_used, chunk.id));
+    let target_bytes = bytes_max - bytes_max / 10;
+    let mut evicted = Vec::new();
+    for chunk in cached.iter().take_while(|chunk| chunk.last_used < cutoff) {
+        if bytes <= target_bytes {
             break;
         }
         bytes = bytes.saturating_sub(chunk.bytes);
-        gone.push(chunk.id);
+        evicted.push(chunk.id);
     }
-    gone
+    evicted
 }
 
 /// Marks all chunks of a file as recently used. Returns whether all are cached. Blocking.
 pub fn touch(cache: &ChunkStore, manifest: &Manifest) -> bool {
     let mut group = cache.cache_group();
-    let mut all_here = true;
-    let walked = read::references(cache, manifest, &mut |id| all_here &= group.adopt(id).is_ok());
-    walked.is_ok() && all_here
+    let mut all_cached = true;
+    let walked = read::references(cache, manifest, &mut |id| all_cached &= group.adopt(id).is_ok());
+    walked.is_ok() && all_cached
 }
 
-pub(crate) async fn keep_settled(cache: &ChunkStore) {
-    let mut busy = 0;
+pub(crate) async fn settle_periodically(cache: &ChunkStore) {
+    let mut busy_checks = 0;
     loop {
-        tokio::time::sleep(SETTLE_EVERY).await;
-        let is_due = busy >= SETTLE_LOOKS_MAX;
+        tokio::time::sleep(SETTLE_INTERVAL).await;
+        let is_due = busy_checks >= BUSY_CHECKS_MAX;
         if !cache.borrows() || (cache.oldest_hold().is_some() && !is_due) {
-            busy += u32::from(cache.borrows());
+            busy_checks += u32::from(cache.borrows());
             continue;
         }
 
-        busy = 0;
+        busy_checks = 0;
         let cache = cache.clone();
-        let (done, end) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         // Use a new thread, because a thread cannot raise its priority again.
         let thread = std::thread::Builder::new().name("lote-settle".to_owned()).spawn(move || {
-            let own = Some(rustix::thread::gettid());
-            if let Err(error) = rustix::process::setpriority_process(own, SETTLE_NICE) {
+            let thread_id = Some(rustix::thread::gettid());
+            if let Err(error) = rustix::process::setpriority_process(thread_id, SETTLE_NICE) {
                 tracing::debug!(
                     %error,
                     "could not lower the priority of copying files into the cache; copying at normal priority"
                 );
             }
-            done.send(settle(&cache, is_due)).ok();
+            sender.send(settle(&cache, is_due)).ok();
         });
 
-        match (thread, end.await) {
+        match (thread, receiver.await) {
             (Ok(_), Ok(Ok(()))) => {}
             (Ok(_), Ok(Err(error))) => {
                 tracing::info!(%error, "could not add a file to the cache")
@@ -128,19 +132,23 @@ fn settle(cache: &ChunkStore, is_due: bool) -> Result<(), chunks::Error> {
     reason = "compared with the file system's times, which are this clock's"
 )]
 pub(crate) fn sweep(cache: &ChunkStore, bytes_max: u64) -> Result<(), chunks::Error> {
-    let age = cache.oldest_hold().unwrap_or(Duration::ZERO).saturating_add(MARGIN);
-    let Some(before) = SystemTime::now().checked_sub(age) else { return Ok(()) };
+    let age = cache.oldest_hold().unwrap_or(Duration::ZERO).saturating_add(TIMESTAMP_MARGIN);
+    let Some(cutoff) = SystemTime::now().checked_sub(age) else { return Ok(()) };
 
     let mut cached = Vec::new();
     for byte in 0..=255_u8 {
         cache.list(byte, |chunk| {
-            cached.push(Cached { used: chunk.written, id: chunk.id, bytes: taken(chunk.bytes) });
+            cached.push(CachedChunk {
+                last_used: chunk.written,
+                id: chunk.id,
+                bytes: disk_usage(chunk.bytes),
+            });
         })?;
     }
 
-    let gone = evictions(cached, bytes_max, before);
+    let evicted = choose_evictions(cached, bytes_max, cutoff);
     // A chunk that was touched since the listing stays.
-    gone.into_iter().try_for_each(|id| cache.remove_older(id, before).map(drop))
+    evicted.into_iter().try_for_each(|id| cache.remove_older(id, cutoff).map(drop))
 }
 
 #[cfg(test)]
@@ -151,16 +159,17 @@ mod tests {
     #[test]
     fn what_was_used_longest_ago_goes_first_and_nothing_young() {
         let at = |seconds| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
-        let chunk = |n: u8, used| Cached { used: at(used), id: ChunkId([n; 32]), bytes: 100 };
+        let chunk =
+            |n: u8, used| CachedChunk { last_used: at(used), id: ChunkId([n; 32]), bytes: 100 };
         let cached = vec![chunk(1, 30), chunk(2, 10), chunk(3, 20), chunk(4, 40)];
-        let gone = |max, before| -> Vec<u8> {
-            evictions(cached.clone(), max, at(before)).iter().map(|id| id.0[0]).collect()
+        let evicted = |max, cutoff| -> Vec<u8> {
+            choose_evictions(cached.clone(), max, at(cutoff)).iter().map(|id| id.0[0]).collect()
         };
-        assert!(gone(400, 100).is_empty());
-        assert_eq!(gone(399, 100), [2]);
-        assert_eq!(gone(210, 100), [2, 3, 1]);
-        assert_eq!(gone(0, 100), [2, 3, 1, 4]);
-        assert_eq!(gone(0, 30), [2, 3], "used since");
+        assert!(evicted(400, 100).is_empty());
+        assert_eq!(evicted(399, 100), [2]);
+        assert_eq!(evicted(210, 100), [2, 3, 1]);
+        assert_eq!(evicted(0, 100), [2, 3, 1, 4]);
+        assert_eq!(evicted(0, 30), [2, 3], "used since");
     }
 
     #[test]
@@ -170,9 +179,9 @@ mod tests {
         for n in 0..100_u8 {
             FileWriter::cached(&cache, ()).copy_from([n].as_slice()).unwrap();
         }
-        std::thread::sleep(MARGIN + Duration::from_millis(200));
+        std::thread::sleep(TIMESTAMP_MARGIN + Duration::from_millis(200));
         let mut left = 0;
-        sweep(&cache, 50 * BLOCK).unwrap();
+        sweep(&cache, 50 * DISK_BLOCK_BYTES).unwrap();
         cache.for_each(|_, _| left += 1).unwrap();
         assert!((30..50).contains(&left), "{left} files of a block each");
     }
@@ -187,15 +196,15 @@ mod tests {
         };
         let old = file(1);
         let needed = file(2);
-        std::thread::sleep(MARGIN + Duration::from_millis(200));
+        std::thread::sleep(TIMESTAMP_MARGIN + Duration::from_millis(200));
         let hold = cache.hold();
         assert!(touch(&cache, &needed));
-        std::thread::sleep(MARGIN + Duration::from_millis(200));
+        std::thread::sleep(TIMESTAMP_MARGIN + Duration::from_millis(200));
         sweep(&cache, 0).unwrap();
         assert!(!touch(&cache, &old));
         assert!(touch(&cache, &needed), "a hold that began before it was touched");
         drop(hold);
-        std::thread::sleep(MARGIN + Duration::from_millis(200));
+        std::thread::sleep(TIMESTAMP_MARGIN + Duration::from_millis(200));
         sweep(&cache, 0).unwrap();
         assert!(!touch(&cache, &needed));
     }

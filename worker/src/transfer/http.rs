@@ -1,12 +1,12 @@
-//! [`Source`] and [`Sink`] over HTTP(S): any URL by GET, containers by the Blob REST interface with
-//! a SAS.
+//! [`DownloadSource`] and [`UploadSink`] over HTTP(S): any URL by GET, containers by the Blob REST
+//! interface with a SAS.
 //!
 //! Works for host-style (`https://account.blob…/container?sas`) and path-style
 //! (`http://host/account/container?sas`) URLs, since it only appends to the path and the query.
 //! Requests carry no credentials other than the URL's.
 
-use super::{Error, FileToFetch, Listed, Page, Sink, Source};
-use crate::disk::room;
+use super::{ContainerListPage, DownloadSource, Error, FileToFetch, ListedBlob, UploadSink};
+use crate::disk::space;
 use base64::Engine;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -35,15 +35,15 @@ const REASON_BYTES: usize = 8 * 1024;
 const BLOCKS_MAX: u64 = 50_000;
 const BUFFER_BYTES: usize = 128 * 1024;
 /// The maximum number of concurrent block uploads per file.
-const BLOCKS_AT_ONCE: usize = 3;
+const CONCURRENT_BLOCKS_MAX: usize = 3;
 
 /// The characters to percent-encode in a URL path: all but the unreserved characters and `/`.
-const PATH: &AsciiSet =
+const PATH_ENCODE_SET: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
 
 /// Limits of time and size; the defaults are for production.
 #[derive(Debug, Clone, Copy)]
-pub struct Limits {
+pub struct HttpLimits {
     pub connect: Duration,
     /// The timeout for a server that sends nothing.
     pub idle: Duration,
@@ -52,9 +52,9 @@ pub struct Limits {
     pub block_bytes: u64,
 }
 
-impl Default for Limits {
+impl Default for HttpLimits {
     fn default() -> Self {
-        Limits {
+        HttpLimits {
             connect: Duration::from_secs(15),
             idle: Duration::from_secs(60),
             single_bytes: 16 * 1024 * 1024,
@@ -67,18 +67,18 @@ impl Default for Limits {
 #[derive(Debug, Clone)]
 pub struct HttpStore {
     client: Client,
-    limits: Limits,
+    limits: HttpLimits,
 }
 
 impl HttpStore {
-    pub fn new(limits: Limits) -> Result<HttpStore, Error> {
+    pub fn new(limits: HttpLimits) -> Result<HttpStore, Error> {
         // Fails only if a provider is already installed, which is fine.
         let _ = rustls::crypto::ring::default_provider().install_default();
 
         let redirects = redirect::Policy::custom(|attempt| {
-            let downgrade = attempt.previous().last().is_some_and(|url| url.scheme() == "https")
+            let is_downgrade = attempt.previous().last().is_some_and(|url| url.scheme() == "https")
                 && attempt.url().scheme() != "https";
-            if downgrade {
+            if is_downgrade {
                 attempt.error("a redirect from https to http is refused")
             } else if attempt.previous().len() > REDIRECTS_MAX {
                 attempt.error("more than 5 redirects")
@@ -93,51 +93,53 @@ impl HttpStore {
             .read_timeout(limits.idle)
             .user_agent(concat!("lote/", env!("CARGO_PKG_VERSION")))
             .build()
-            .map_err(failed)?;
+            .map_err(convert_error)?;
         Ok(HttpStore { client, limits })
     }
 
     async fn get(&self, url: Url) -> Result<Response, Error> {
         let request = self.client.get(url).header("x-ms-version", API_VERSION);
-        check(request.send().await.map_err(failed)?).await
+        check_status(request.send().await.map_err(convert_error)?).await
     }
 
     async fn fetch_file(&self, url: &str, target: &Path, mode: u32) -> Result<u64, Error> {
         // A plain download must work with any HTTP server, so it uses nothing specific to Blob
         // Storage.
         let mut response =
-            check(self.client.get(parse(url)?).send().await.map_err(failed)?).await?;
-        let announced = response.content_length();
-        let digest = response.headers().get("content-md5").and_then(|value| {
+            check_status(self.client.get(parse_url(url)?).send().await.map_err(convert_error)?)
+                .await?;
+        let expected_length = response.content_length();
+        let expected_md5 = response.headers().get("content-md5").and_then(|value| {
             base64::engine::general_purpose::STANDARD.decode(value.as_bytes()).ok()
         });
 
         let file = create(target, mode).await?;
         let mut file = BufWriter::with_capacity(BUFFER_BYTES, file);
-        let mut hash = digest.is_some().then(Md5::new);
+        let mut hash = expected_md5.is_some().then(Md5::new);
         let mut length = 0_u64;
-        room::ask(file.get_ref(), announced.unwrap_or(0)).map_err(Error::Write)?;
+        space::ensure_free(file.get_ref(), expected_length.unwrap_or(0)).map_err(Error::Write)?;
 
-        while let Some(chunk) = response.chunk().await.map_err(failed)? {
+        while let Some(chunk) = response.chunk().await.map_err(convert_error)? {
             if let Some(hash) = &mut hash {
                 hash.update(&chunk);
             }
-            if length / room::STRIDE != (length + chunk.len() as u64) / room::STRIDE {
-                room::ask(file.get_ref(), room::STRIDE).map_err(Error::Write)?;
+            if length / space::RECHECK_BYTES != (length + chunk.len() as u64) / space::RECHECK_BYTES
+            {
+                space::ensure_free(file.get_ref(), space::RECHECK_BYTES).map_err(Error::Write)?;
             }
             length += chunk.len() as u64;
             file.write_all(&chunk).await.map_err(Error::Write)?;
         }
         file.flush().await.map_err(Error::Write)?;
 
-        if announced.is_some_and(|announced| announced != length) {
+        if expected_length.is_some_and(|expected_length| expected_length != length) {
             return Err(Error::Broken(format!(
                 "{length} bytes came instead of {}",
-                announced.unwrap_or(0)
+                expected_length.unwrap_or(0)
             )));
         }
-        if let (Some(digest), Some(hash)) = (digest, hash)
-            && hash.finalize().as_slice() != digest
+        if let (Some(expected_md5), Some(hash)) = (expected_md5, hash)
+            && hash.finalize().as_slice() != expected_md5
         {
             return Err(Error::Broken(
                 "the content does not have the MD5 that was announced".into(),
@@ -151,8 +153,8 @@ impl HttpStore {
         container: &str,
         prefix: &str,
         marker: Option<&str>,
-    ) -> Result<Page, Error> {
-        let mut url = parse(container)?;
+    ) -> Result<ContainerListPage, Error> {
+        let mut url = parse_url(container)?;
         {
             let mut query = url.query_pairs_mut();
             query.append_pair("restype", "container").append_pair("comp", "list");
@@ -167,7 +169,7 @@ impl HttpStore {
 
         let mut response = self.get(url).await?;
         let mut body = Vec::new();
-        while let Some(chunk) = response.chunk().await.map_err(failed)? {
+        while let Some(chunk) = response.chunk().await.map_err(convert_error)? {
             if body.len() + chunk.len() > LIST_LIMIT_BYTES {
                 return Err(Error::Refused("the container's list is too long".into()));
             }
@@ -184,7 +186,7 @@ impl HttpStore {
         path: &Path,
         range: (u64, u64),
         headers: &[(String, String)],
-        block: bool,
+        is_block: bool,
     ) -> Result<(), Error> {
         let (start, length) = range;
         let mut file = File::open(path).await.map_err(Error::Read)?;
@@ -197,14 +199,14 @@ impl HttpStore {
             .header("x-ms-version", API_VERSION)
             .header("content-length", length)
             .body(reqwest::Body::wrap_stream(body));
-        if !block {
+        if !is_block {
             request = request.header("x-ms-blob-type", "BlockBlob");
             for (name, value) in headers {
                 request = request.header(name, value);
             }
         }
 
-        check(request.send().await.map_err(failed)?).await?;
+        check_status(request.send().await.map_err(convert_error)?).await?;
         Ok(())
     }
 
@@ -215,7 +217,7 @@ impl HttpStore {
         path: &Path,
         headers: &[(String, String)],
     ) -> Result<u64, Error> {
-        let url = parse(&self.blob_url(container, name)?)?;
+        let url = parse_url(&self.blob_url(container, name)?)?;
         let length = tokio::fs::metadata(path).await.map_err(Error::Read)?.len();
         if length <= self.limits.single_bytes {
             self.put(url, path, (0, length), headers, false).await?;
@@ -236,8 +238,8 @@ impl HttpStore {
             })
             .collect();
 
-        let blocks = blocks.into_iter().map(|(url, part)| self.put(url, path, part, &[], true));
-        stream::iter(blocks).buffer_unordered(BLOCKS_AT_ONCE).try_collect::<()>().await?;
+        let blocks = blocks.into_iter().map(|(url, range)| self.put(url, path, range, &[], true));
+        stream::iter(blocks).buffer_unordered(CONCURRENT_BLOCKS_MAX).try_collect::<()>().await?;
 
         let list: String = ids.iter().map(|id| format!("<Latest>{id}</Latest>")).collect();
         let mut commit = url;
@@ -249,12 +251,12 @@ impl HttpStore {
         let body =
             format!("<?xml version=\"1.0\" encoding=\"utf-8\"?><BlockList>{list}</BlockList>");
         let sent = request.header("content-type", "application/xml").body(body).send().await;
-        check(sent.map_err(failed)?).await?;
+        check_status(sent.map_err(convert_error)?).await?;
         Ok(length)
     }
 }
 
-impl Source for HttpStore {
+impl DownloadSource for HttpStore {
     fn fetch<'a>(
         &'a self,
         file: &'a FileToFetch,
@@ -270,17 +272,20 @@ impl Source for HttpStore {
         container: &'a str,
         prefix: &'a str,
         marker: Option<&'a str>,
-    ) -> BoxFuture<'a, Result<Page, Error>> {
+    ) -> BoxFuture<'a, Result<ContainerListPage, Error>> {
         Box::pin(self.list_page(container, prefix, marker))
     }
 
     fn blob_url(&self, container: &str, name: &str) -> Result<String, Error> {
-        parse(container)?;
+        parse_url(container)?;
 
         let bare = container.split('#').next().unwrap_or_default();
         let (address, query) = bare.split_once('?').unwrap_or((bare, ""));
-        let mut text =
-            format!("{}/{}", address.trim_end_matches('/'), utf8_percent_encode(name, PATH));
+        let mut text = format!(
+            "{}/{}",
+            address.trim_end_matches('/'),
+            utf8_percent_encode(name, PATH_ENCODE_SET)
+        );
         if !query.is_empty() {
             text.push('?');
             text.push_str(query);
@@ -289,7 +294,7 @@ impl Source for HttpStore {
     }
 }
 
-impl Sink for HttpStore {
+impl UploadSink for HttpStore {
     fn upload<'a>(
         &'a self,
         container: &'a str,
@@ -320,7 +325,7 @@ pub(super) async fn create(target: &Path, mode: u32) -> Result<File, Error> {
     Ok(file)
 }
 
-fn parse(url: &str) -> Result<Url, Error> {
+fn parse_url(url: &str) -> Result<Url, Error> {
     let url = Url::parse(url)
         .map_err(|error| Error::Refused(format!("the URL is malformed: {error}")))?;
     match url.scheme() {
@@ -329,13 +334,13 @@ fn parse(url: &str) -> Result<Url, Error> {
     }
 }
 
-async fn check(response: Response) -> Result<Response, Error> {
+async fn check_status(response: Response) -> Result<Response, Error> {
     let status = response.status();
     match status {
         _ if status.is_success() => Ok(response),
         StatusCode::NOT_FOUND => Err(Error::NotFound),
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
-            Err(Error::Denied(status.as_u16(), reason(response).await))
+            Err(Error::Denied(status.as_u16(), read_error_reason(response).await))
         }
         StatusCode::CONFLICT | StatusCode::PRECONDITION_FAILED => {
             Err(Error::Conflict(status.as_u16()))
@@ -345,7 +350,7 @@ async fn check(response: Response) -> Result<Response, Error> {
 }
 
 /// Reads the reason from an error response, most often an expired signature.
-async fn reason(mut response: Response) -> String {
+async fn read_error_reason(mut response: Response) -> String {
     let mut text = Vec::new();
     while let Ok(Some(part)) = response.chunk().await
         && text.len() < REASON_BYTES
@@ -355,17 +360,18 @@ async fn reason(mut response: Response) -> String {
     text.truncate(REASON_BYTES);
 
     let text = String::from_utf8_lossy(&text);
-    let inside = |element: &str| {
+    let element_text = |element: &str| {
         let (_, rest) = text.split_once(&format!("<{element}>"))?;
-        rest.split(['<', '\n']).next().map(str::trim).filter(|said| !said.is_empty())
+        rest.split(['<', '\n']).next().map(str::trim).filter(|reason| !reason.is_empty())
     };
-    let said =
-        inside("AuthenticationErrorDetail").or_else(|| inside("Message")).unwrap_or_default();
-    said.chars().take(200).collect()
+    let reason = element_text("AuthenticationErrorDetail")
+        .or_else(|| element_text("Message"))
+        .unwrap_or_default();
+    reason.chars().take(200).collect()
 }
 
 /// Converts a client error and strips its URL, which may contain a signature.
-fn failed(error: reqwest::Error) -> Error {
+fn convert_error(error: reqwest::Error) -> Error {
     let error = error.without_url();
     if error.is_timeout() {
         return Error::TimedOut;
@@ -386,14 +392,20 @@ fn failed(error: reqwest::Error) -> Error {
 }
 
 /// Parses a List Blobs response.
-fn parse_list(xml: &[u8]) -> Result<Page, Error> {
+fn parse_list(xml: &[u8]) -> Result<ContainerListPage, Error> {
     let broken =
-        |what: String| Error::Broken(format!("the container's list cannot be read: {what}"));
+        |reason: String| Error::Broken(format!("the container's list cannot be read: {reason}"));
     let text = std::str::from_utf8(xml).map_err(|error| broken(error.to_string()))?;
     let page = blob_list::read(text).map_err(|error| broken(error.to_string()))?;
-    let listed =
-        |blob: blob_list::Entry| Listed { name: blob.name, length: blob.length, content: None };
-    Ok(Page { blobs: page.entries.into_iter().map(listed).collect(), next: page.next })
+    let to_listed_blob = |blob: blob_list::ListingEntry| ListedBlob {
+        name: blob.name,
+        length: blob.length,
+        content: None,
+    };
+    Ok(ContainerListPage {
+        blobs: page.entries.into_iter().map(to_listed_blob).collect(),
+        next: page.next,
+    })
 }
 
 #[cfg(test)]
@@ -402,7 +414,7 @@ mod tests {
 
     #[test]
     fn blob_urls_are_made_in_both_styles() {
-        let store = HttpStore::new(Limits::default()).unwrap();
+        let store = HttpStore::new(HttpLimits::default()).unwrap();
         for (container, name, expected) in [
             (
                 "https://acc.blob.x/c?sv=1&sig=a%2Bb",

@@ -7,20 +7,21 @@
 //! Chunks already received are kept.
 
 use crate::transfer::Error;
-use crate::transfer::own::failed;
-use lote_shared::chunks::arriving::Arriving;
-use lote_shared::chunks::borrowed::Target;
-use lote_shared::chunks::fetch::{self, Get, bring};
-use lote_shared::chunks::swarm::{Leave, Puller, serve_pulls};
-use lote_shared::chunks::{ChunkId, ChunkStore, Manifest, Piece, Tree};
-use lote_shared::network::rate::Rate;
+use crate::transfer::cluster_store::convert_error;
+use lote_shared::chunks::borrowed::TargetFile;
+use lote_shared::chunks::fetch::{self, ChunkFetcher, fetch_file};
+use lote_shared::chunks::in_flight::InFlightChunks;
+use lote_shared::chunks::swarm::{ChunkPuller, SourceFailure, serve_pulls};
+use lote_shared::chunks::{ChunkId, ChunkLayout, ChunkSpan, ChunkStore, Manifest};
+use lote_shared::keyed_lock::KeyedLock;
+use lote_shared::network::rate_limit::RateLimiter;
 use lote_shared::network::{
-    Incoming, Multiaddr, Network, OpenError, Patient, PeerId, Protocol, Stream,
+    IdleTimeoutStream, IncomingStreams, Multiaddr, Network, OpenError, PeerId, PeerStream, Protocol,
 };
-use lote_shared::protocol::data::{self, StreamError};
-use lote_shared::turns::Turns;
+use lote_shared::protocol::data::{self, DataStreamError};
 use lote_types::protocol::swarm::{
-    ADDRESSES_MAX, LEAST, Request, Response, SOURCES_MAX, Source, Trouble,
+    ADDRESSES_MAX, SOURCES_MAX, SWARM_BYTES_MIN, SourceFault, SwarmRequest, SwarmResponse,
+    SwarmSource,
 };
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -34,18 +35,18 @@ const DOWNLOADS_MAX: usize = 8;
 /// The maximum number of peers that download from this host at once; each keeps a chunk in memory.
 const PULLS_MAX: usize = 32;
 /// The timeout for a silent source. A source that is itself waiting for data sends keep-alives.
-const SILENCE: Duration = Duration::from_millis(800);
+const SOURCE_IDLE_TIMEOUT: Duration = Duration::from_millis(800);
 /// The timeout for connecting to a source.
-const OPEN_WITHIN: Duration = Duration::from_secs(1);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of chunks to download between two checks whether a progress report to the coordinator
 /// is due.
-const PART: usize = 32;
+const PULL_BATCH_CHUNKS: usize = 32;
 /// The number of bytes between two progress reports.
-const TELL_EVERY: u64 = 4 * 1024 * 1024;
+const PROGRESS_INTERVAL_BYTES: u64 = 4 * 1024 * 1024;
 /// The maximum number of source failures in one download.
 const FAILURES_MAX: usize = 64;
 /// How long the coordinator has to name sources.
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The log target of the `debug` event that ends each download. Its fields are [`DownloadedBytes`].
 pub const DOWNLOAD_LOG_TARGET: &str = "lote_worker::downloads";
@@ -60,56 +61,62 @@ pub struct DownloadedBytes {
 /// This host's upload and download limits, in bytes per second.
 #[derive(Debug, Clone, Default)]
 pub struct Rates {
-    pub upload: Rate,
-    pub download: Rate,
+    pub upload: RateLimiter,
+    pub download: RateLimiter,
 }
 
 /// This host's side of peer-to-peer file transfers. Clones share their state.
 #[derive(Clone)]
-pub struct Swarm {
+pub struct HostSwarm {
     network: Network,
     cache: ChunkStore,
     /// The chunks in transit, which peers and file writers read as they arrive.
-    pub(crate) arriving: Arriving,
+    pub(crate) in_flight: InFlightChunks,
     rates: Rates,
     /// The timeout for a silent coordinator, whose disk may be busy.
-    idle: Duration,
-    room: Arc<Semaphore>,
-    room_of_bundles: Arc<Semaphore>,
-    downloads: Arc<Turns<ChunkId>>,
+    idle_timeout: Duration,
+    file_permits: Arc<Semaphore>,
+    bundle_permits: Arc<Semaphore>,
+    downloads: Arc<KeyedLock<ChunkId>>,
 }
 
 impl Rates {
     /// Takes the limits in Mbit/s; `None`: unlimited.
     pub fn of_mbit(upload: Option<u64>, download: Option<u64>) -> Rates {
-        let rate =
-            |mbit: Option<u64>| Rate::new(mbit.map(|mbit| mbit.saturating_mul(1_000_000) / 8));
+        let rate = |mbit: Option<u64>| {
+            RateLimiter::new(mbit.map(|mbit| mbit.saturating_mul(1_000_000) / 8))
+        };
         Rates { upload: rate(upload), download: rate(download) }
     }
 }
 
-impl Swarm {
-    pub fn new(network: Network, cache: ChunkStore, rates: Rates, idle: Duration) -> Swarm {
-        Swarm {
+impl HostSwarm {
+    pub fn new(
+        network: Network,
+        cache: ChunkStore,
+        rates: Rates,
+        idle_timeout: Duration,
+    ) -> HostSwarm {
+        HostSwarm {
             network,
             cache,
-            arriving: Arriving::default(),
+            in_flight: InFlightChunks::default(),
             rates,
-            idle,
-            room: Arc::new(Semaphore::new(DOWNLOADS_MAX)),
-            room_of_bundles: Arc::new(Semaphore::new(DOWNLOADS_MAX)),
+            idle_timeout,
+            file_permits: Arc::new(Semaphore::new(DOWNLOADS_MAX)),
+            bundle_permits: Arc::new(Semaphore::new(DOWNLOADS_MAX)),
             downloads: Arc::default(),
         }
     }
 
     /// Serves chunks to peers until the network shuts down.
-    pub async fn serve(self, mut incoming: Incoming) {
-        let room = Arc::new(Semaphore::new(PULLS_MAX));
+    pub async fn serve(self, mut incoming: IncomingStreams) {
+        let permits = Arc::new(Semaphore::new(PULLS_MAX));
         while let Some((peer, mut stream)) = incoming.next().await {
-            let Ok(place) = Arc::clone(&room).acquire_owned().await else { return };
+            let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
             let swarm = self.clone();
             tokio::spawn(async move {
-                match swarm.answer(&mut stream).await {
+                match swarm.serve_stream(&mut stream).await {
                     Ok(()) => stream.close().await,
                     Err(error) => tracing::debug!(
                         %peer,
@@ -117,48 +124,51 @@ impl Swarm {
                         "could not finish sending chunks of a file to another host"
                     ),
                 }
-                drop(place);
+                drop(permit);
             });
         }
     }
 
-    async fn answer(&self, stream: &mut Stream) -> Result<(), StreamError> {
-        let Some(first) = data::receive::<Request>(stream).await? else { return Ok(()) };
-        serve_pulls(stream, &self.cache, &self.arriving, &self.rates.upload, || true, first).await
+    async fn serve_stream(&self, stream: &mut PeerStream) -> Result<(), DataStreamError> {
+        let Some(first) = data::receive::<SwarmRequest>(stream).await? else { return Ok(()) };
+        serve_pulls(stream, &self.cache, &self.in_flight, &self.rates.upload, || true, first).await
     }
 
     /// Waits until no other download of this content runs and a download slot is free.
-    pub async fn turn(&self, content: ChunkId) -> Result<Turn<'_>, Error> {
-        self.turn_in(&self.room, content).await
+    pub async fn acquire_permit(&self, content: ChunkId) -> Result<DownloadPermit<'_>, Error> {
+        self.acquire_from(&self.file_permits, content).await
     }
 
-    /// Like [`Swarm::turn`], for a bundle of small files. Bundles have their own slots, so large
-    /// files do not delay them.
-    pub async fn turn_of(&self, bundle: &Bundle) -> Result<Turn<'_>, Error> {
-        self.turn_in(&self.room_of_bundles, bundle.id).await
+    /// Like [`Swarm::acquire_permit`], for a bundle of small files. Bundles have their own slots,
+    /// so large files do not delay them.
+    pub async fn acquire_bundle_permit(
+        &self,
+        bundle: &Bundle,
+    ) -> Result<DownloadPermit<'_>, Error> {
+        self.acquire_from(&self.bundle_permits, bundle.id).await
     }
 
-    async fn turn_in<'a>(
+    async fn acquire_from<'a>(
         &'a self,
-        room: &'a Semaphore,
+        permits: &'a Semaphore,
         content: ChunkId,
-    ) -> Result<Turn<'a>, Error> {
+    ) -> Result<DownloadPermit<'a>, Error> {
         let stopped = |_| Error::Broken("the worker stops".into());
-        let alone = self.downloads.of(content).lock_owned().await;
-        let room = room.acquire().await.map_err(stopped)?;
-        Ok(Turn { swarm: self, _alone: alone, _room: room })
+        let exclusive = self.downloads.of(content).lock_owned().await;
+        let permits = permits.acquire().await.map_err(stopped)?;
+        Ok(DownloadPermit { swarm: self, _exclusive: exclusive, _slot: permits })
     }
 
     /// Returns the addresses at which peers can reach this host. Loopback is included only if the
     /// host listens nowhere else.
-    fn reachable(&self) -> Vec<String> {
-        let (near, far): (Vec<String>, Vec<String>) = self
+    fn reachable_addresses(&self) -> Vec<String> {
+        let (loopback, external): (Vec<String>, Vec<String>) = self
             .network
             .addresses()
             .iter()
             .map(Multiaddr::to_string)
             .partition(|address| is_loopback(address));
-        let mut addresses = if far.is_empty() { near } else { far };
+        let mut addresses = if external.is_empty() { loopback } else { external };
         addresses.truncate(ADDRESSES_MAX);
         addresses
     }
@@ -181,16 +191,16 @@ impl Bundle {
         let mut chunks = Vec::new();
         let mut seen = BTreeSet::new();
 
-        for content in contents.filter(|content| (1..LEAST).contains(&content.length)) {
+        for content in contents.filter(|content| (1..SWARM_BYTES_MIN).contains(&content.length)) {
             // A file this small is a single chunk, unless it was composed from parts.
-            if content.tree == Tree::Chunk && seen.insert(content.root) {
+            if content.tree == ChunkLayout::Chunk && seen.insert(content.root) {
                 hash.update(&content.root.0);
                 chunks.push(content.root);
                 length += content.length;
             }
         }
 
-        (length >= LEAST).then(|| Bundle {
+        (length >= SWARM_BYTES_MIN).then(|| Bundle {
             id: ChunkId(*hash.finalize().as_bytes()),
             length,
             chunks,
@@ -203,67 +213,71 @@ impl Bundle {
 }
 
 /// The exclusive right to download one file or bundle.
-pub struct Turn<'a> {
-    swarm: &'a Swarm,
-    _alone: OwnedMutexGuard<()>,
-    _room: SemaphorePermit<'a>,
+pub struct DownloadPermit<'a> {
+    swarm: &'a HostSwarm,
+    _exclusive: OwnedMutexGuard<()>,
+    _slot: SemaphorePermit<'a>,
 }
 
-impl Turn<'_> {
+impl DownloadPermit<'_> {
     /// Downloads all of the content into the cache, or into a file from which the cache can read
     /// it. False: this coordinator does not support the swarm protocol, and nothing was done.
-    pub async fn bring(
+    pub async fn fetch(
         self,
         coordinator: PeerId,
         manifest: &Manifest,
-        target: Option<Arc<Target>>,
+        target: Option<Arc<TargetFile>>,
     ) -> Result<bool, Error> {
-        let bring = async |download: &mut Download| {
+        let fetch_chunks = async |download: &mut SwarmDownload| {
             download.target = target;
-            bring(&self.swarm.cache, manifest, download).await
+            fetch_file(&self.swarm.cache, manifest, download).await
         };
-        self.download(coordinator, (manifest.root, manifest.length), bring).await
+        self.download(coordinator, (manifest.root, manifest.length), fetch_chunks).await
     }
 
-    /// As [`Turn::bring`], for the contents of a bundle.
-    pub async fn bring_bundle(self, coordinator: PeerId, bundle: &Bundle) -> Result<bool, Error> {
-        let bring = async |download: &mut Download| download.get(&bundle.chunks).await;
-        self.download(coordinator, (bundle.id, bundle.length), bring).await
+    /// As [`DownloadPermit::fetch`], for the contents of a bundle.
+    pub async fn fetch_bundle(self, coordinator: PeerId, bundle: &Bundle) -> Result<bool, Error> {
+        let fetch_chunks = async |download: &mut SwarmDownload| download.get(&bundle.chunks).await;
+        self.download(coordinator, (bundle.id, bundle.length), fetch_chunks).await
     }
 
     async fn download(
         &self,
         coordinator: PeerId,
         (content, length): (ChunkId, u64),
-        bring: impl AsyncFnOnce(&mut Download) -> Result<(), fetch::Error>,
+        fetch_chunks: impl AsyncFnOnce(&mut SwarmDownload) -> Result<(), fetch::Error>,
     ) -> Result<bool, Error> {
         let swarm = self.swarm;
-        let opened =
-            tokio::time::timeout(OPEN_WITHIN * 3, swarm.network.open(coordinator, Protocol::Swarm))
-                .await;
+        let opened = tokio::time::timeout(
+            OPEN_TIMEOUT * 3,
+            swarm.network.open(coordinator, Protocol::Swarm),
+        )
+        .await;
         let stream = match opened.unwrap_or(Err(OpenError::Timeout)) {
             Ok(stream) => stream,
             Err(OpenError::NotServed) => return Ok(false),
             Err(error) => return Err(Error::Broken(format!("no plan of a coordinator: {error}"))),
         };
 
-        let expecting = swarm.arriving.transfer();
-        let mut download = Download {
+        let transfer = swarm.in_flight.transfer();
+        let mut download = SwarmDownload {
             swarm,
             coordinator,
-            plan: Some(Patient::new(stream, ANSWER_WITHIN.max(swarm.idle))),
+            planner: Some(IdleTimeoutStream::new(stream, RESPONSE_TIMEOUT.max(swarm.idle_timeout))),
             sources: VecDeque::new(),
             current: None,
             target: None,
             downloaded: DownloadedBytes::default(),
-            told: 0,
+            reported_bytes: 0,
             failures: 0,
         };
 
-        let addresses = swarm.reachable();
-        download.ask(&Request::Want { content, length, have: 0, addresses }).await?;
-        bring(&mut download).await.map_err(failed)?;
-        drop(expecting);
+        let addresses = swarm.reachable_addresses();
+        download
+            .request_sources(&SwarmRequest::Want { content, length, have: 0, addresses })
+            .await?;
+        fetch_chunks(&mut download).await.map_err(convert_error)?;
+        drop(transfer);
 
         let DownloadedBytes { from_workers, from_coordinator } = download.downloaded;
         tracing::debug!(
@@ -273,48 +287,48 @@ impl Turn<'_> {
             from_coordinator,
             "downloaded a file"
         );
-        download.done().await;
+        download.finish().await;
         Ok(true)
     }
 }
 
 /// The state of one download.
-struct Download<'a> {
-    swarm: &'a Swarm,
+struct SwarmDownload<'a> {
+    swarm: &'a HostSwarm,
     coordinator: PeerId,
     /// The stream to the coordinator. `None` once it breaks; the download then uses only the
     /// sources that it already knows.
-    plan: Option<Patient>,
+    planner: Option<IdleTimeoutStream>,
     /// The sources that have not been tried yet, best first.
-    sources: VecDeque<Source>,
-    current: Option<(Source, Puller<Patient>)>,
-    target: Option<Arc<Target>>,
+    sources: VecDeque<SwarmSource>,
+    current: Option<(SwarmSource, ChunkPuller<IdleTimeoutStream>)>,
+    target: Option<Arc<TargetFile>>,
     downloaded: DownloadedBytes,
     /// The progress last reported to the coordinator.
-    told: u64,
+    reported_bytes: u64,
     failures: usize,
 }
 
-impl Download<'_> {
+impl SwarmDownload<'_> {
     /// Asks the coordinator which peers to download from.
-    async fn ask(&mut self, request: &Request) -> Result<(), Error> {
+    async fn request_sources(&mut self, request: &SwarmRequest) -> Result<(), Error> {
         let lost = || Error::Broken("lost the stream to the distribution planner".into());
-        let plan = self.plan.as_mut().ok_or_else(lost)?;
+        let planner = self.planner.as_mut().ok_or_else(lost)?;
         let exchange = async {
-            data::send(plan, request).await?;
-            plan.flush().await?;
-            data::receive::<Response>(plan).await
+            data::send(planner, request).await?;
+            planner.flush().await?;
+            data::receive::<SwarmResponse>(planner).await
         };
 
         let error = match exchange.await {
-            Ok(Some(Response::Sources(sources))) => {
+            Ok(Some(SwarmResponse::Sources(sources))) => {
                 self.sources = sources.into_iter().take(SOURCES_MAX).collect();
                 return Ok(());
             }
             Ok(_) => Error::Broken("the coordinator does not say from whom to pull".into()),
             Err(error) => Error::Broken(format!("no plan of a coordinator: {error}")),
         };
-        self.plan = None;
+        self.planner = None;
         Err(error)
     }
 
@@ -326,84 +340,93 @@ impl Download<'_> {
                 return Ok(());
             }
 
-            if self.current.is_none() && !self.next_source().await? {
+            if self.current.is_none() && !self.open_next_source().await? {
                 return Err(fetch::Error::Protocol);
             }
             let Some((source, puller)) = &mut self.current else { continue };
 
             let swarm = self.swarm;
-            let have = match source {
-                Source::Host { .. } => &mut self.downloaded.from_workers,
-                Source::Coordinator => &mut self.downloaded.from_coordinator,
+            let received_bytes = match source {
+                SwarmSource::Host { .. } => &mut self.downloaded.from_workers,
+                SwarmSource::Coordinator => &mut self.downloaded.from_coordinator,
             };
             let pulled = puller
-                .pull(&swarm.cache, &swarm.arriving, &swarm.rates.download, ids, &mut |bytes| {
-                    *have += bytes
+                .pull(&swarm.cache, &swarm.in_flight, &swarm.rates.download, ids, &mut |bytes| {
+                    *received_bytes += bytes
                 })
                 .await;
             let why = match pulled {
                 Ok(()) => return Ok(()),
                 // The local disk failed, so another source would not help.
-                Err(Leave::Broken(fetch::Error::Store(error))) => return Err(error.into()),
+                Err(SourceFailure::Broken(fetch::Error::Store(error))) => return Err(error.into()),
                 Err(why) => why,
             };
 
             tracing::info!(?source, %why, "a source of a file failed; trying the next one");
             let source = source.clone();
-            let trouble = trouble(&why);
+            let fault = classify_failure(&why);
             self.current = None;
-            self.report(source, trouble).await?;
+            self.report_failure(source, fault).await?;
         }
     }
 
-    async fn report(&mut self, source: Source, why: Trouble) -> Result<(), fetch::Error> {
+    async fn report_failure(
+        &mut self,
+        source: SwarmSource,
+        why: SourceFault,
+    ) -> Result<(), fetch::Error> {
         self.failures += 1;
         if self.failures > FAILURES_MAX {
             return Err(fetch::Error::Protocol);
         }
 
         let source = match source {
-            Source::Host { peer, .. } => Some(peer),
-            Source::Coordinator => None,
+            SwarmSource::Host { peer, .. } => Some(peer),
+            SwarmSource::Coordinator => None,
         };
-        self.tell().await;
-        if let Err(error) = self.ask(&Request::Failed { source, why }).await {
+        self.report_progress().await;
+        if let Err(error) = self.request_sources(&SwarmRequest::Failed { source, why }).await {
             tracing::info!(%error, "could not get new sources for a file; keeping the current ones");
         }
         Ok(())
     }
 
     /// Opens the first source that can be reached; false if there is none.
-    async fn next_source(&mut self) -> Result<bool, fetch::Error> {
+    async fn open_next_source(&mut self) -> Result<bool, fetch::Error> {
         while let Some(source) = self.sources.pop_front() {
-            let (peer, silence) = match &source {
-                Source::Coordinator => (self.coordinator, self.swarm.idle),
-                Source::Host { peer, addresses } => {
+            let (peer, idle_timeout) = match &source {
+                SwarmSource::Coordinator => (self.coordinator, self.swarm.idle_timeout),
+                SwarmSource::Host { peer, addresses } => {
                     let Ok(peer) = peer.parse::<PeerId>() else { continue };
-                    let known = addresses
+                    let parsed = addresses
                         .iter()
                         .take(ADDRESSES_MAX)
                         .filter_map(|address| address.parse().ok());
-                    known.for_each(|address: Multiaddr| {
+                    parsed.for_each(|address: Multiaddr| {
                         self.swarm.network.add_address(peer, address)
                     });
-                    (peer, SILENCE)
+                    (peer, SOURCE_IDLE_TIMEOUT)
                 }
             };
 
             let open = self.swarm.network.open(peer, Protocol::Swarm);
-            let within = if source == Source::Coordinator { OPEN_WITHIN * 3 } else { OPEN_WITHIN };
-            match tokio::time::timeout(within, open).await.unwrap_or(Err(OpenError::Timeout)) {
+            let open_timeout =
+                if source == SwarmSource::Coordinator { OPEN_TIMEOUT * 3 } else { OPEN_TIMEOUT };
+            match tokio::time::timeout(open_timeout, open).await.unwrap_or(Err(OpenError::Timeout))
+            {
                 Ok(stream) => {
                     self.current = Some((
                         source,
-                        Puller::new(Patient::new(stream, silence), self.target.clone()),
+                        ChunkPuller::new(
+                            IdleTimeoutStream::new(stream, idle_timeout),
+                            self.target.clone(),
+                        ),
                     ));
                     return Ok(true);
                 }
                 Err(error) => {
                     tracing::info!(?source, %error, "could not reach a source of a file");
-                    self.report(source, Trouble::Dead).await?;
+                    self.report_failure(source, SourceFault::Dead).await?;
                 }
             }
         }
@@ -411,45 +434,47 @@ impl Download<'_> {
     }
 
     /// Reports progress to the coordinator, if enough has arrived since the last report.
-    async fn tell(&mut self) {
+    async fn report_progress(&mut self) {
         let have = self.downloaded.from_workers + self.downloaded.from_coordinator;
-        let Some(plan) = self.plan.as_mut().filter(|_| have >= self.told + TELL_EVERY) else {
+        let Some(planner) =
+            self.planner.as_mut().filter(|_| have >= self.reported_bytes + PROGRESS_INTERVAL_BYTES)
+        else {
             return;
         };
 
-        self.told = have;
-        let told = async {
-            data::send(plan, &Request::Progress { have }).await?;
-            Ok::<_, StreamError>(plan.flush().await?)
+        self.reported_bytes = have;
+        let sending = async {
+            data::send(planner, &SwarmRequest::Progress { have }).await?;
+            Ok::<_, DataStreamError>(planner.flush().await?)
         };
-        if let Err(error) = told.await {
+        if let Err(error) = sending.await {
             tracing::info!(%error, "lost the stream to the distribution planner");
-            self.plan = None;
+            self.planner = None;
         }
     }
 
-    async fn done(mut self) {
+    async fn finish(mut self) {
         if let Some((_, puller)) = self.current.take() {
             puller.end().await.into_inner().close().await;
         }
 
-        let Some(mut plan) = self.plan else { return };
-        if data::send(&mut plan, &Request::Done).await.is_ok() {
-            let _ = plan.flush().await;
-            plan.into_inner().close().await;
+        let Some(mut planner) = self.planner else { return };
+        if data::send(&mut planner, &SwarmRequest::Done).await.is_ok() {
+            let _ = planner.flush().await;
+            planner.into_inner().close().await;
         }
     }
 }
 
-impl Get for Download<'_> {
-    fn expect(&mut self, pieces: &[Piece]) {
+impl ChunkFetcher for SwarmDownload<'_> {
+    fn expect(&mut self, pieces: &[ChunkSpan]) {
         self.target.iter().for_each(|target| target.expect(pieces));
     }
 
     async fn get(&mut self, ids: &[ChunkId]) -> Result<(), fetch::Error> {
-        for part in ids.chunks(PART) {
-            self.pull(part).await?;
-            self.tell().await;
+        for batch in ids.chunks(PULL_BATCH_CHUNKS) {
+            self.pull(batch).await?;
+            self.report_progress().await;
         }
         Ok(())
     }
@@ -459,11 +484,11 @@ fn is_loopback(address: &str) -> bool {
     address.starts_with("/ip4/127.") || address.starts_with("/ip6/::1/")
 }
 
-fn trouble(why: &Leave) -> Trouble {
-    match why {
-        Leave::Broken(fetch::Error::WrongChunk { .. }) => Trouble::Lying,
-        Leave::Broken(_) => Trouble::Dead,
-        Leave::Slow => Trouble::Slow,
-        Leave::Missing => Trouble::Missing,
+fn classify_failure(failure: &SourceFailure) -> SourceFault {
+    match failure {
+        SourceFailure::Broken(fetch::Error::WrongChunk { .. }) => SourceFault::Lying,
+        SourceFailure::Broken(_) => SourceFault::Dead,
+        SourceFailure::Slow => SourceFault::Slow,
+        SourceFailure::Missing => SourceFault::Missing,
     }
 }

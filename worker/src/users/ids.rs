@@ -23,10 +23,10 @@ const FOLDER: &str = "task-ids";
 
 /// Set only where the usual ids do not exist. The workers of one process share it, as they share
 /// their user namespace.
-static CLAIMS: OnceLock<Mutex<Claims>> = OnceLock::new();
+static CLAIMS: OnceLock<Mutex<IdClaims>> = OnceLock::new();
 
 /// Chooses the range of ids for this process, and returns its first id.
-pub(super) fn open(data_dir: &Path) -> Result<u32, String> {
+pub(super) fn choose_range(data_dir: &Path) -> Result<u32, String> {
     if has_ids(USUAL_IDS) {
         return Ok(USUAL_IDS.start);
     }
@@ -35,7 +35,7 @@ pub(super) fn open(data_dir: &Path) -> Result<u32, String> {
     }
 
     let folder = data_dir.join(FOLDER);
-    let claims = Claims::read(&folder)
+    let claims = IdClaims::read(&folder)
         .map_err(|error| format!("`{}` cannot be read: {error}", folder.display()))?;
     CLAIMS.get_or_init(|| Mutex::new(claims));
     Ok(SMALL_IDS.start)
@@ -48,10 +48,10 @@ pub(super) fn are_scarce() -> bool {
 
 /// Whether a pool or a person has claimed this small id.
 pub(super) fn is_claimed(id: u32) -> bool {
-    CLAIMS.get().is_some_and(|claims| claims.lock().has(id))
+    CLAIMS.get().is_some_and(|claims| claims.lock().is_claimed(id))
 }
 
-/// Whether [`number`] may have returned this id.
+/// Whether [`id_for`] may have returned this id.
 pub fn is_pool_id(id: u32) -> bool {
     USUAL_IDS.contains(&id) || is_claimed(id)
 }
@@ -61,13 +61,13 @@ pub fn fault() -> Option<MachineFault> {
     CLAIMS.get()?.lock().fault.clone()
 }
 
-/// The id of the identity that these words name. Two identities of a host collide only by random
+/// The id of the identity that `parts` name. Two identities of a host collide only by random
 /// chance.
-pub(super) fn number(words: &[&str]) -> u32 {
+pub(super) fn id_for(parts: &[&str]) -> u32 {
     let mut hasher = blake3::Hasher::new();
-    for word in words {
-        hasher.update(&(word.len() as u64).to_le_bytes());
-        hasher.update(word.as_bytes());
+    for part in parts {
+        hasher.update(&(part.len() as u64).to_le_bytes());
+        hasher.update(part.as_bytes());
     }
     let [a, b, c, d, ..] = *hasher.finalize().as_bytes();
     let usual = POOL_IDS_FIRST + (u32::from_le_bytes([a, b, c, d]) & POOL_IDS_MASK);
@@ -77,30 +77,30 @@ pub(super) fn number(words: &[&str]) -> u32 {
     CLAIMS.get().and_then(|claims| claims.lock().small_id(usual)).unwrap_or(usual)
 }
 
-struct Claims {
+struct IdClaims {
     folder: PathBuf,
     /// The small id for each usual id.
     ids: BTreeMap<u32, u32>,
     fault: Option<MachineFault>,
 }
 
-impl Claims {
-    fn read(folder: &Path) -> io::Result<Claims> {
-        let id_in = |path: &Path| path.file_name()?.to_str()?.parse::<u32>().ok();
+impl IdClaims {
+    fn read(folder: &Path) -> io::Result<IdClaims> {
+        let parse_id = |path: &Path| path.file_name()?.to_str()?.parse::<u32>().ok();
 
         fs::create_dir_all(folder)?;
         let mut ids = BTreeMap::new();
         for entry in fs::read_dir(folder)? {
             let link = entry?.path();
-            let small = id_in(&link).filter(|id| SMALL_IDS.contains(id));
+            let small = parse_id(&link).filter(|id| SMALL_IDS.contains(id));
             let (usual, small) =
-                id_in(&fs::read_link(&link)?).zip(small).ok_or(io::ErrorKind::InvalidData)?;
+                parse_id(&fs::read_link(&link)?).zip(small).ok_or(io::ErrorKind::InvalidData)?;
             ids.insert(usual, small);
         }
-        Ok(Claims { folder: folder.to_owned(), ids, fault: None })
+        Ok(IdClaims { folder: folder.to_owned(), ids, fault: None })
     }
 
-    fn has(&self, small: u32) -> bool {
+    fn is_claimed(&self, small: u32) -> bool {
         self.ids.values().any(|id| *id == small)
     }
 
@@ -121,7 +121,7 @@ impl Claims {
         // The search starts at the hash, so that an identity has the same id on most machines.
         let start = SMALL_IDS.start + usual % (SMALL_IDS.end - SMALL_IDS.start);
         for small in (start..SMALL_IDS.end).chain(SMALL_IDS.start..start) {
-            if self.has(small) || is_listed("passwd", small)? || is_listed("group", small)? {
+            if self.is_claimed(small) || is_listed("passwd", small)? || is_listed("group", small)? {
                 continue;
             }
 
@@ -135,9 +135,9 @@ impl Claims {
 
 fn is_listed(database: &str, id: u32) -> io::Result<bool> {
     // The worker's actors wait for the answer, and a directory service may hang.
-    let answer =
+    let output =
         Command::new("timeout").args(["2", "getent", database, &id.to_string()]).output()?;
-    Ok(super::here::entry_of(&answer)?.is_some())
+    Ok(super::local_users::getent_entry(&output)?.is_some())
 }
 
 #[cfg(test)]
@@ -148,12 +148,12 @@ mod tests {
     fn colliding_hashes_get_different_ids_and_keep_them() {
         let folder = tempfile::tempdir().unwrap();
         let [one, other] = [POOL_IDS_FIRST, POOL_IDS_FIRST + 10_000];
-        let mut claims = Claims::read(folder.path()).unwrap();
+        let mut claims = IdClaims::read(folder.path()).unwrap();
         let first = claims.small_id(one).unwrap();
         let second = claims.small_id(other).unwrap();
         assert_ne!(first, second);
 
-        let mut claims = Claims::read(folder.path()).unwrap();
+        let mut claims = IdClaims::read(folder.path()).unwrap();
         assert_eq!([other, one].map(|usual| claims.small_id(usual)), [Some(second), Some(first)]);
 
         drop(folder);

@@ -19,13 +19,13 @@ pub fn has_ids(ids: Range<u32>) -> bool {
 
 fn covers(map: &str, ids: &Range<u32>) -> bool {
     // The lines of a map never overlap.
-    let shared = map.lines().filter_map(|line| {
+    let overlaps = map.lines().filter_map(|line| {
         let mut numbers = line.split_whitespace().map(str::parse::<u32>);
         let first = numbers.next()?.ok()?;
         let end = first.saturating_add(numbers.nth(1)?.ok()?);
         Some((first.max(ids.start)..end.min(ids.end)).len())
     });
-    shared.sum::<usize>() == ids.len()
+    overlaps.sum::<usize>() == ids.len()
 }
 
 #[cfg(test)]

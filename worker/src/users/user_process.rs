@@ -9,11 +9,11 @@ mod wire;
 
 pub use child::serve;
 
-use crate::users::User;
+use crate::users::TaskUser;
 use lote_keeper::sys::boottime_ms;
 use lote_shared::chunks::{CHUNK, Manifest};
 use lote_types::protocol::delivery::Delivery;
-use lote_types::protocol::results::DeliveryOrder;
+use lote_types::protocol::results::DeliveryRequest;
 use parking_lot::Mutex;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::fd::OwnedFd;
@@ -21,32 +21,32 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
-use wire::{ChildMessage, ChildRequest, Identity, TreeName};
+use wire::{ChildIdentity, ChildMessage, ChildRequest, TreeName};
 
 /// The hidden command of `lote` that calls [`serve`].
 pub const COMMAND: &str = "user-files";
 const IDLE_MS_MAX: u64 = 60_000;
 const IDLE_CHILDREN_MAX: usize = 32;
-const OUTPUT_WITHIN: Duration = Duration::from_secs(10);
+const OUTPUT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A child is silent while it hashes the user's files, which may be large.
-const DELIVERY_SILENCE_MAX: Duration = Duration::from_secs(3_600);
+const DELIVERY_IDLE_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// The children without work, each with the time of its last answer. The workers of one process
 /// share them.
-static IDLE: Mutex<Vec<(UserProcess, u64)>> = Mutex::new(Vec::new());
+static IDLE_CHILDREN: Mutex<Vec<(UserProcess, u64)>> = Mutex::new(Vec::new());
 
 /// Writes results into `folder`, and stops at the first failure. `open` returns a reader of one of
 /// the order's trees.
 pub fn deliver<R: Read + Seek>(
-    user: Option<&User>,
+    user: Option<&TaskUser>,
     folder: String,
-    order: &DeliveryOrder,
+    order: &DeliveryRequest,
     open: impl Fn(Manifest) -> R,
 ) -> io::Result<Vec<Result<Delivery, String>>> {
-    let mut process = UserProcess::take(user)?;
-    let mut message = process.ask(
+    let mut process = UserProcess::acquire(user)?;
+    let mut message = process.request(
         &ChildRequest::Deliver { folder, order: Box::new(order.clone()) },
-        DELIVERY_SILENCE_MAX,
+        DELIVERY_IDLE_TIMEOUT,
     )?;
 
     let mut current = None;
@@ -55,7 +55,7 @@ pub fn deliver<R: Read + Seek>(
             TreeName::Snapshot => order.snapshot.as_ref().map(|(_, content)| *content),
             TreeName::Result(number) => order.results.get(number).map(|(_, content)| *content),
         };
-        let content = content.ok_or_else(wire::out_of_turn)?;
+        let content = content.ok_or_else(wire::unexpected_message)?;
         current.take_if(|(name, _)| *name != tree);
         let (_, reader) = current.get_or_insert_with(|| (tree, open(content)));
 
@@ -63,48 +63,49 @@ pub fn deliver<R: Read + Seek>(
         message = wire::receive(&process.stream)?;
     }
 
-    let ChildMessage::Delivered(outcomes) = message else { return Err(wire::out_of_turn()) };
-    process.give_back();
+    let ChildMessage::Delivered(outcomes) = message else { return Err(wire::unexpected_message()) };
+    process.release();
     Ok(outcomes)
 }
 
 /// Reads the end of one of the user's output files.
-pub fn read_end(user: &User, path: &str) -> io::Result<String> {
-    ask_about_output(user, &ChildRequest::ReadEnd { path: path.to_owned() })
+pub fn read_tail(user: &TaskUser, path: &str) -> io::Result<String> {
+    request_output(user, &ChildRequest::ReadEnd { path: path.to_owned() })
 }
 
 /// Adds a line to one of the user's output files.
-pub fn append(user: &User, path: &str, line: &str) -> io::Result<()> {
-    ask_about_output(user, &ChildRequest::Append { path: path.to_owned(), line: line.to_owned() })
+pub fn append(user: &TaskUser, path: &str, line: &str) -> io::Result<()> {
+    request_output(user, &ChildRequest::Append { path: path.to_owned(), line: line.to_owned() })
         .map(drop)
 }
 
-fn ask_about_output(user: &User, request: &ChildRequest) -> io::Result<String> {
-    let mut process = UserProcess::take(Some(user))?;
-    let ChildMessage::Output(answer) = process.ask(request, OUTPUT_WITHIN)? else {
-        return Err(wire::out_of_turn());
+fn request_output(user: &TaskUser, request: &ChildRequest) -> io::Result<String> {
+    let mut process = UserProcess::acquire(Some(user))?;
+    let ChildMessage::Output(answer) = process.request(request, OUTPUT_TIMEOUT)? else {
+        return Err(wire::unexpected_message());
     };
-    process.give_back();
+    process.release();
     answer.map_err(io::Error::other)
 }
 
 /// Ends the children that have had no work for a while.
-pub fn end_idle() {
+pub fn stop_idle_children() {
     let is_old = |(_, since_ms): &mut (UserProcess, u64)| boottime_ms() > *since_ms + IDLE_MS_MAX;
-    let old: Vec<_> = IDLE.lock().extract_if(.., is_old).collect();
+    let old: Vec<_> = IDLE_CHILDREN.lock().extract_if(.., is_old).collect();
     drop(old);
 }
 
 struct UserProcess {
-    identity: Identity,
+    identity: ChildIdentity,
     child: Child,
     stream: UnixStream,
 }
 
 impl UserProcess {
-    fn take(user: Option<&User>) -> io::Result<UserProcess> {
+    fn acquire(user: Option<&TaskUser>) -> io::Result<UserProcess> {
         let identity = user.map(|user| (user.credentials, user.groups.clone()));
-        let idle = IDLE.lock().extract_if(.., |(process, _)| process.identity == identity).next();
+        let idle =
+            IDLE_CHILDREN.lock().extract_if(.., |(process, _)| process.identity == identity).next();
         // The user may have killed the child.
         if let Some((mut process, _)) = idle
             && matches!(process.child.try_wait(), Ok(None))
@@ -115,15 +116,15 @@ impl UserProcess {
     }
 
     /// The child gives up root itself, because the user may be unable to reach the program's file.
-    fn start(identity: Identity) -> io::Result<UserProcess> {
-        let (stream, theirs) = UnixStream::pair()?;
+    fn start(identity: ChildIdentity) -> io::Result<UserProcess> {
+        let (stream, child_end) = UnixStream::pair()?;
         // This link names the running build even after an upgrade has replaced its file.
         let child = Command::new("/proc/self/exe")
             .arg0("lote")
             .arg(COMMAND)
             .env_clear()
             .current_dir("/")
-            .stdin(OwnedFd::from(theirs))
+            .stdin(OwnedFd::from(child_end))
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()?;
@@ -133,9 +134,9 @@ impl UserProcess {
         Ok(process)
     }
 
-    fn ask(&mut self, request: &ChildRequest, silence_max: Duration) -> io::Result<ChildMessage> {
-        self.stream.set_read_timeout(Some(silence_max))?;
-        self.stream.set_write_timeout(Some(silence_max))?;
+    fn request(&mut self, request: &ChildRequest, timeout: Duration) -> io::Result<ChildMessage> {
+        self.stream.set_read_timeout(Some(timeout))?;
+        self.stream.set_write_timeout(Some(timeout))?;
         wire::send(&self.stream, request)?;
         wire::receive(&self.stream)
     }
@@ -153,8 +154,8 @@ impl UserProcess {
         self.stream.write_all(&block[..length.unwrap_or(0)])
     }
 
-    fn give_back(self) {
-        let mut idle = IDLE.lock();
+    fn release(self) {
+        let mut idle = IDLE_CHILDREN.lock();
         if idle.len() < IDLE_CHILDREN_MAX {
             idle.push((self, boottime_ms()));
         }

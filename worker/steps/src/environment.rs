@@ -4,8 +4,10 @@
 use super::wire::PartSpec;
 use lote_keeper::MARKER;
 use lote_types::model::PortRange;
-use lote_types::spec::process::Limit;
-use lote_types::spec::slurm::variables::{OF_SRUN, TMPDIR, is_of_a_job, is_of_a_rank};
+use lote_types::spec::process::ProcessLimit;
+use lote_types::spec::slurm::variables::{
+    SRUN_VARIABLE_PREFIX, TMPDIR, is_job_variable, is_rank_variable,
+};
 use rustix::fs::Mode;
 use rustix::process::{Rlimit, getrlimit, setrlimit, umask};
 use rustix::thread::{CpuSet, sched_setaffinity};
@@ -19,7 +21,7 @@ const HIP: &str = "HIP_VISIBLE_DEVICES";
 const GPUS: &str = "LOTE_GPUS";
 const CORES: &str = "LOTE_CORES";
 const CORE_COUNT: &str = "LOTE_CORE_COUNT";
-const OF_MACHINE: [&str; 12] = [
+const MACHINE_VARIABLES: [&str; 12] = [
     HIP,
     PortRange::VARIABLE,
     CUDA,
@@ -41,7 +43,7 @@ pub fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-fn list(name: &str) -> Vec<String> {
+fn split_variable(name: &str) -> Vec<String> {
     variable(name).iter().flat_map(|list| list.split(',')).map(str::to_owned).collect()
 }
 
@@ -50,12 +52,12 @@ pub fn own_resources() -> (u32, u32) {
     let visible = if std::env::var_os(CUDA).is_some() { CUDA } else { GPUS };
     (
         variable(CORE_COUNT).and_then(|count| count.parse().ok()).unwrap_or(0),
-        list(visible).len() as u32,
+        split_variable(visible).len() as u32,
     )
 }
 
-fn is_of_machine(name: &str) -> bool {
-    name.starts_with("AZ_BATCH_") || OF_MACHINE.contains(&name)
+fn is_machine_variable(name: &str) -> bool {
+    name.starts_with("AZ_BATCH_") || MACHINE_VARIABLES.contains(&name)
 }
 
 /// Builds a `Launch` message with these variables, this process's umask and limits, and no tasks
@@ -63,17 +65,19 @@ fn is_of_machine(name: &str) -> bool {
 pub fn capture(mut variables: Variables, folder: PathBuf) -> PartSpec {
     variables.retain(|name, _| {
         !name.to_str().is_some_and(|name| {
-            is_of_machine(name) || is_of_a_rank(name) || name.starts_with(OF_SRUN)
+            is_machine_variable(name)
+                || is_rank_variable(name)
+                || name.starts_with(SRUN_VARIABLE_PREFIX)
         })
     });
 
-    let own = umask(Mode::RWXG | Mode::RWXO);
-    umask(own);
-    let limits = Limit::ALL.map(|(limit, _)| (limit, passed_on(limit))).into();
+    let current_umask = umask(Mode::RWXG | Mode::RWXO);
+    umask(current_umask);
+    let limits = ProcessLimit::ALL.map(|(limit, _)| (limit, inherited_limit(limit))).into();
     PartSpec {
         environment: variables.into_iter().collect(),
         folder,
-        umask: own.bits(),
+        umask: current_umask.bits(),
         limits,
         ..PartSpec::default()
     }
@@ -81,106 +85,118 @@ pub fn capture(mut variables: Variables, folder: PathBuf) -> PartSpec {
 
 /// The value of a limit for a step; `None` is as high as each machine allows. Locked memory is
 /// passed on only if the job has lowered it.
-fn passed_on(limit: Limit) -> Option<u64> {
+fn inherited_limit(limit: ProcessLimit) -> Option<u64> {
     let Rlimit { current, maximum } = getrlimit(limit.resource());
-    if limit == Limit::Memlock && current == maximum { None } else { current }
+    if limit == ProcessLimit::Memlock && current == maximum { None } else { current }
 }
 
 /// The variables of this process that `--export` lets through.
 pub fn exported(exports: &[String]) -> Variables {
-    let passes = |name: &OsStr| {
+    let is_exported = |name: &OsStr| {
         name.as_encoded_bytes().starts_with(b"SLURM_")
             || exports.iter().any(|export| export == "ALL" || name == export.as_str())
     };
 
-    let set = exports
+    let assigned = exports
         .iter()
         .filter_map(|export| export.split_once('='))
         .map(|(name, value)| (name.into(), value.into()));
-    std::env::vars_os().filter(|(name, _)| passes(name)).chain(set).collect()
+    std::env::vars_os().filter(|(name, _)| is_exported(name)).chain(assigned).collect()
 }
 
 /// Applies the process settings of a `Launch` message to this thread, so that the tasks inherit
 /// them. Returns the tasks' variables.
-pub fn enter(launch: &PartSpec) -> Variables {
+pub fn apply(launch: &PartSpec) -> Variables {
     umask(Mode::from_bits_truncate(launch.umask));
 
-    for (limit, wanted) in &launch.limits {
+    for (limit, requested) in &launch.limits {
         // A login shell's few MiB of locked memory are too little for InfiniBand.
-        if *limit == Limit::Memlock && launch.is_from_outside {
+        if *limit == ProcessLimit::Memlock && launch.is_from_outside {
             continue;
         }
         let maximum = getrlimit(limit.resource()).maximum;
         // This cannot fail: the soft limit is at most the hard limit, which stays.
         let _ = setrlimit(
             limit.resource(),
-            Rlimit { current: wanted.iter().copied().chain(maximum).min(), maximum },
+            Rlimit { current: requested.iter().copied().chain(maximum).min(), maximum },
         );
     }
 
-    let is_own = |name: &OsStr| {
+    let is_local = |name: &OsStr| {
         name.to_str().is_some_and(|name| {
-            is_of_machine(name) || (launch.is_from_outside && is_of_a_job(name))
+            is_machine_variable(name) || (launch.is_from_outside && is_job_variable(name))
         })
     };
-    let sent = launch.environment.iter().filter(|(name, _)| !is_own(name)).cloned();
-    let mut all: Variables =
-        sent.chain(std::env::vars_os().filter(|(name, _)| is_own(name))).collect();
+    let sent = launch.environment.iter().filter(|(name, _)| !is_local(name)).cloned();
+    let mut variables: Variables =
+        sent.chain(std::env::vars_os().filter(|(name, _)| is_local(name))).collect();
 
     if let Some(folder) =
-        all.get_mut(OsStr::new("TMPDIR")).filter(|folder| !Path::new(folder).is_dir())
+        variables.get_mut(OsStr::new("TMPDIR")).filter(|folder| !Path::new(folder).is_dir())
     {
         *folder = TMPDIR.into();
     }
 
-    if let Some(cores) =
-        launch.cores.as_ref().map(|indexes| pick(CORES, indexes)).filter(|cores| !cores.is_empty())
+    if let Some(cores) = launch
+        .cores
+        .as_ref()
+        .map(|indexes| select_from_variable(CORES, indexes))
+        .filter(|cores| !cores.is_empty())
     {
-        let mut set = CpuSet::new();
+        let mut cpu_set = CpuSet::new();
         cores
             .split(',')
             .filter_map(|core| core.parse().ok())
             .filter(|core| *core < CpuSet::MAX_CPU)
-            .for_each(|core| set.set(core));
-        if let Err(error) = sched_setaffinity(None, &set) {
+            .for_each(|core| cpu_set.set(core));
+        if let Err(error) = sched_setaffinity(None, &cpu_set) {
             eprintln!(
                 "srun: warning: the step uses all of the job's cores, because it cannot be bound \
                  to {cores}: {error}"
             );
         }
-        all.insert(CORES.into(), cores.into());
+        variables.insert(CORES.into(), cores.into());
     }
 
-    all
+    variables
 }
 
-fn pick(name: &str, indexes: &[u32]) -> String {
-    let all = list(name);
+fn select_from_variable(name: &str, indexes: &[u32]) -> String {
+    let values = split_variable(name);
     indexes
         .iter()
-        .filter_map(|index| all.get(*index as usize).cloned())
+        .filter_map(|index| values.get(*index as usize).cloned())
         .collect::<Vec<_>>()
         .join(",")
 }
 
 /// The variables that restrict a task to these GPUs of the job; `None` means all GPUs.
-pub fn of_gpus(indexes: Option<&[u32]>) -> Vec<(&'static str, String)> {
+pub fn gpu_variables(indexes: Option<&[u32]>) -> Vec<(&'static str, String)> {
     let Some(indexes) = indexes else {
-        return variable(GPUS).map(|all| ("SLURM_STEP_GPUS", all)).into_iter().collect();
+        return variable(GPUS)
+            .map(|variables| ("SLURM_STEP_GPUS", variables))
+            .into_iter()
+            .collect();
     };
 
-    let mut all = vec![(GPUS, pick(GPUS, indexes)), ("SLURM_STEP_GPUS", pick(GPUS, indexes))];
+    let mut variables = vec![
+        (GPUS, select_from_variable(GPUS, indexes)),
+        ("SLURM_STEP_GPUS", select_from_variable(GPUS, indexes)),
+    ];
     if variable(ROCR).is_some() {
         // HIP applies the other two variables after AMD's variable has filtered the GPUs, so they
         // count from 0.
         let from_zero: Vec<String> = (0..indexes.len()).map(|index| index.to_string()).collect();
-        all.extend([
-            (ROCR, pick(ROCR, indexes)),
+        variables.extend([
+            (ROCR, select_from_variable(ROCR, indexes)),
             (HIP, from_zero.join(",")),
             (CUDA, from_zero.join(",")),
         ]);
     } else {
-        all.push((CUDA, pick(if variable(CUDA).is_some() { CUDA } else { GPUS }, indexes)));
+        variables.push((
+            CUDA,
+            select_from_variable(if variable(CUDA).is_some() { CUDA } else { GPUS }, indexes),
+        ));
     }
-    all
+    variables
 }

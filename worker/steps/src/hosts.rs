@@ -6,11 +6,11 @@
 
 mod agent;
 mod handshake;
-mod meeting;
 pub mod ports;
+mod rendezvous;
 
 pub use agent::connect;
-pub use meeting::members;
+pub use rendezvous::members;
 
 use crate::layout::JobNode;
 use anyhow::Context;
@@ -32,28 +32,30 @@ pub struct JobHost {
 }
 
 /// The name by which the cluster knows this machine.
-pub fn own_name() -> String {
-    let own = || {
+pub fn local_host_name() -> String {
+    let kernel_host_name = || {
         std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
     };
-    std::env::var("LOTE_HOST").unwrap_or_else(|_| own())
+    std::env::var("LOTE_HOST").unwrap_or_else(|_| kernel_host_name())
 }
 
 /// Runs the subcommand `name`; `None` if this module has no such command.
-pub fn main(name: &str, words: &[String]) -> Option<ExitCode> {
-    let done = match name {
+pub fn main(name: &str, arguments: &[String]) -> Option<ExitCode> {
+    let result = match name {
         GATHER => gather(),
         AGENT => inherited_listener().and_then(|listener| agent::serve(&listener)),
-        HOLD_MEETING => inherited_listener().and_then(|listener| meeting::hold(&listener)),
-        ATTEND_MEETING => {
-            words.concat().parse().context("the agent's port").and_then(meeting::attend)
+        HOLD_MEETING => {
+            inherited_listener().and_then(|listener| rendezvous::accept_hosts(&listener))
         }
-        crate::part::RESTARTED => crate::part::main_restarted(),
-        "part" => crate::part::main(words.first().map(String::as_str)),
+        ATTEND_MEETING => {
+            arguments.concat().parse().context("the agent's port").and_then(rendezvous::register)
+        }
+        crate::local_ranks::RESTARTED_COMMAND => crate::local_ranks::main_restarted(),
+        "part" => crate::local_ranks::main(arguments.first().map(String::as_str)),
         _ => return None,
     };
 
-    Some(match done {
+    Some(match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("lote: {error:#}");
@@ -64,25 +66,28 @@ pub fn main(name: &str, words: &[String]) -> Option<ExitCode> {
 
 fn gather() -> anyhow::Result<()> {
     // The background processes could not fail the task for a missing key.
-    handshake::key()?;
+    handshake::job_key()?;
 
     let listener = ports::listen()?;
     let port = listener.local_addr()?.port();
     start_in_background(&[AGENT], Some(listener))?;
 
-    if meeting::is_first_host()? {
-        start_in_background(&[HOLD_MEETING], Some(meeting::open(port)?))
+    if rendezvous::is_first_host()? {
+        start_in_background(&[HOLD_MEETING], Some(rendezvous::open(port)?))
     } else {
         start_in_background(&[ATTEND_MEETING, &port.to_string()], None)
     }
 }
 
 /// Starts a subcommand, with the listener as its standard input.
-fn start_in_background(words: &[&str], listener: Option<TcpListener>) -> anyhow::Result<()> {
+fn start_in_background(arguments: &[&str], listener: Option<TcpListener>) -> anyhow::Result<()> {
     let input = listener.map_or_else(Stdio::null, |listener| OwnedFd::from(listener).into());
     let mut command = Command::new(std::env::current_exe()?);
-    command.arg("slurm").args(words).stdin(input).stdout(Stdio::null());
-    command.spawn().map(drop).with_context(|| format!("starting `lote slurm {}`", words.join(" ")))
+    command.arg("slurm").args(arguments).stdin(input).stdout(Stdio::null());
+    command
+        .spawn()
+        .map(drop)
+        .with_context(|| format!("starting `lote slurm {}`", arguments.join(" ")))
 }
 
 fn inherited_listener() -> anyhow::Result<TcpListener> {

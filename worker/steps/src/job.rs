@@ -7,9 +7,9 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 /// The variable with the task's directory.
-pub const DIRECTORY: &str = "AZ_BATCH_TASK_DIR";
+pub const DIRECTORY_VARIABLE: &str = "AZ_BATCH_TASK_DIR";
 /// On the job's other machines, the variable with the address of the first machine's agent.
-pub const FIRST_AGENT: &str = "LOTE_STEP_FIRST_AGENT";
+pub const FIRST_AGENT_VARIABLE: &str = "LOTE_STEP_FIRST_AGENT";
 
 #[derive(Debug, Default)]
 pub struct EnclosingJob {
@@ -31,15 +31,15 @@ impl EnclosingJob {
     /// `sbatch` also call `srun`.
     pub fn find(user: String) -> anyhow::Result<Option<EnclosingJob>> {
         let id = variable("SLURM_JOB_ID").or_else(|| variable("AZ_BATCH_JOB_ID"));
-        let Some((directory, id)) = variable(DIRECTORY).map(PathBuf::from).zip(id) else {
+        let Some((directory, id)) = variable(DIRECTORY_VARIABLE).map(PathBuf::from).zip(id) else {
             return Ok(None);
         };
 
-        let of_machine =
+        let machine_cores =
             || std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32);
         let cores = variable("SLURM_CPUS_ON_NODE")
             .and_then(|cores| cores.parse().ok())
-            .unwrap_or_else(of_machine);
+            .unwrap_or_else(machine_cores);
 
         let members = hosts::members()?;
         // A node of an Azure size has no cores of its own, so assume this machine's core count.
@@ -48,7 +48,7 @@ impl EnclosingJob {
             .map(|first| first.node.cores)
             .filter(|cores| *cores > 0)
             .unwrap_or(cores);
-        let others = members.iter().skip(1).map(|member| match member.node.cores {
+        let other_nodes = members.iter().skip(1).map(|member| match member.node.cores {
             0 => JobNode { cores, ..member.node.clone() },
             _ => member.node.clone(),
         });
@@ -60,12 +60,12 @@ impl EnclosingJob {
             user,
             address: addresses.split(';').next().unwrap_or_default().to_owned(),
             nodes: [JobNode {
-                host: hosts::own_name(),
+                host: hosts::local_host_name(),
                 cores: first_cores,
                 gpus: own_resources().1,
             }]
             .into_iter()
-            .chain(others)
+            .chain(other_nodes)
             .collect(),
             agents: members.iter().map(|member| member.agent).collect(),
             directory,

@@ -1,10 +1,12 @@
 //! Connects `srun` with the parts of its step (one per machine), and carries out the decisions of
-//! the [`StepCourse`] state machine.
+//! the [`StepStateMachine`] state machine.
 
-use super::course::{Effect, Input, SignalSender, StepCourse};
 use super::mpi::{MpiExchange, MpiReply};
-use super::sys::Signals;
-use super::wire::{self, BLOCK_BYTES, FromPart, Outbox, PartSpec, StreamRoute, TaskEvent, ToPart};
+use super::state_machine::{SignalSender, StepEffect, StepInput, StepStateMachine};
+use super::sys::BlockedSignals;
+use super::wire::{
+    self, BLOCK_BYTES, FromPart, MessageSender, PartSpec, RankEvent, StreamRoute, ToPart,
+};
 use lote_shared::tty::{LocalTerminal, RawMode};
 use lote_types::model::TerminalSize;
 use lote_types::spec::slurm::steps::StepEnd;
@@ -29,24 +31,24 @@ pub struct ConnectedPart {
     pub launch: PartSpec,
 }
 
-pub struct Launcher {
-    pub course: StepCourse,
-    pub signals: Signals,
+pub struct StepLauncher {
+    pub course: StepStateMachine,
+    pub signals: BlockedSignals,
     pub signal_pipe: Option<File>,
     /// The files that receive the parts' standard output and error.
     pub outputs: [File; 2],
 }
 
-enum Event {
-    Course(Input),
+enum LauncherEvent {
+    Input(StepInput),
     Part(usize, FromPart),
     Resized,
 }
 
-impl Launcher {
+impl StepLauncher {
     /// Runs the step until all parts are done or lost.
-    pub fn run(self, connected: Vec<ConnectedPart>) -> io::Result<StepCourse> {
-        let Launcher { mut course, signals, signal_pipe, outputs } = self;
+    pub fn run(self, connected: Vec<ConnectedPart>) -> io::Result<StepStateMachine> {
+        let StepLauncher { course: mut state_machine, signals, signal_pipe, outputs } = self;
         let mut exchange =
             connected.first().and_then(|part| part.launch.world.as_ref()).map(MpiExchange::new);
 
@@ -54,36 +56,36 @@ impl Launcher {
             .iter()
             .flat_map(|part| &part.launch.tasks)
             .any(|task| task.terminal.is_some());
-        let raw = has_terminal.then(RawMode::enter).transpose().map_err(io::Error::other)?;
-        let line_end = if raw.is_some() { "\r\n" } else { "\n" };
+        let raw_mode = has_terminal.then(RawMode::enter).transpose().map_err(io::Error::other)?;
+        let line_end = if raw_mode.is_some() { "\r\n" } else { "\n" };
 
-        let (events, arrived) = sync_channel(EVENTS_MAX);
+        let (events, inbox) = sync_channel(EVENTS_MAX);
         let parts = start_parts(connected, outputs, &events)?;
         listen_for_signals(signals, signal_pipe, &events)?;
 
-        let begun = Instant::now();
-        let now_ms = || u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
-        let mut open = parts.len();
-        while open > 0 {
-            let wait = course
-                .next_tick_ms()
-                .map_or(Duration::MAX, |at| Duration::from_millis(at.saturating_sub(now_ms())));
-            let event = arrived.recv_timeout(wait).unwrap_or(Event::Course(Input::Tick));
-            if matches!(event, Event::Part(_, FromPart::Done)) {
-                open -= 1;
+        let started = Instant::now();
+        let now_ms = || u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let mut open_parts = parts.len();
+        while open_parts > 0 {
+            let wait = state_machine.next_tick_ms().map_or(Duration::MAX, |due_ms| {
+                Duration::from_millis(due_ms.saturating_sub(now_ms()))
+            });
+            let event = inbox.recv_timeout(wait).unwrap_or(LauncherEvent::Input(StepInput::Tick));
+            if matches!(event, LauncherEvent::Part(_, FromPart::Done)) {
+                open_parts -= 1;
             }
 
-            let input = route(event, &parts, exchange.as_mut()).unwrap_or(Input::Tick);
-            for effect in course.on(now_ms(), input) {
-                carry_out(effect, &parts, line_end);
+            let input = route(event, &parts, exchange.as_mut()).unwrap_or(StepInput::Tick);
+            for effect in state_machine.on(now_ms(), input) {
+                apply_effect(effect, &parts, line_end);
             }
         }
-        Ok(course)
+        Ok(state_machine)
     }
 }
 
 struct RunningPart {
-    outbox: Arc<Outbox<ToPart>>,
+    outbox: Arc<MessageSender<ToPart>>,
     is_local: bool,
 }
 
@@ -91,7 +93,7 @@ struct RunningPart {
 fn start_parts(
     connected: Vec<ConnectedPart>,
     outputs: [File; 2],
-    events: &SyncSender<Event>,
+    events: &SyncSender<LauncherEvent>,
 ) -> io::Result<Vec<RunningPart>> {
     let outputs = Arc::new(outputs.map(Mutex::new));
     let mut parts = Vec::new();
@@ -101,47 +103,60 @@ fn start_parts(
         connected.into_iter().enumerate()
     {
         let (outbox, messages) = wire::split(socket)?;
-        let (taken, is_taken) = sync_channel(1);
+        let (input_taken, input_acks) = sync_channel(1);
         if launch.tasks.iter().any(|task| task.input == StreamRoute::Launcher) {
-            readers.push((Arc::clone(&outbox), is_taken));
+            readers.push((Arc::clone(&outbox), input_acks));
         }
 
-        let listener =
-            Listener { index, host, events: events.clone(), taken, outputs: Arc::clone(&outputs) };
+        let listener = PartListener {
+            index,
+            host,
+            events: events.clone(),
+            input_taken,
+            outputs: Arc::clone(&outputs),
+        };
         thread::Builder::new().spawn(move || listener.run(messages))?;
         outbox.send(ToPart::Launch(Box::new(launch)));
         parts.push(RunningPart { outbox, is_local });
     }
 
-    thread::Builder::new().spawn(move || send_input(readers))?;
+    thread::Builder::new().spawn(move || forward_stdin(readers))?;
     Ok(parts)
 }
 
-/// Passes an event on to the parts or to MPI. Returns the input for the step's course, if the event
-/// has one.
-fn route(event: Event, parts: &[RunningPart], exchange: Option<&mut MpiExchange>) -> Option<Input> {
+/// Passes an event on to the parts or to MPI. Returns the input for the step's state machine, if
+/// the event has one.
+fn route(
+    event: LauncherEvent,
+    parts: &[RunningPart],
+    exchange: Option<&mut MpiExchange>,
+) -> Option<StepInput> {
     match event {
-        Event::Course(input) => Some(input),
-        Event::Resized => {
+        LauncherEvent::Input(input) => Some(input),
+        LauncherEvent::Resized => {
             let size = terminal_size()?;
             parts.iter().for_each(|part| part.outbox.send(ToPart::Resize(size)));
             None
         }
-        Event::Part(_, FromPart::Done) => None,
-        Event::Part(from, FromPart::Task(rank, TaskEvent::Ended(end))) if !parts[from].is_local => {
+        LauncherEvent::Part(_, FromPart::Done) => None,
+        LauncherEvent::Part(from, FromPart::Task(rank, RankEvent::Ended(end)))
+            if !parts[from].is_local =>
+        {
             let elsewhere_ms = (end.user_ms + end.kernel_ms, end.kernel_ms);
-            Some(Input::Task(rank, TaskEvent::Ended(StepEnd { elsewhere_ms, ..end })))
+            Some(StepInput::Task(rank, RankEvent::Ended(StepEnd { elsewhere_ms, ..end })))
         }
         // Ranks that use PMI join through the exchange.
-        Event::Part(_, FromPart::Task(rank, TaskEvent::Joined)) => Some(Input::JoinedByPmix(rank)),
-        Event::Part(_, FromPart::Task(rank, event)) => Some(Input::Task(rank, event)),
-        Event::Part(from, message) => {
+        LauncherEvent::Part(_, FromPart::Task(rank, RankEvent::Joined)) => {
+            Some(StepInput::JoinedByPmix(rank))
+        }
+        LauncherEvent::Part(_, FromPart::Task(rank, event)) => Some(StepInput::Task(rank, event)),
+        LauncherEvent::Part(from, message) => {
             let mut input = None;
             for reply in exchange?.on(from, message) {
                 match reply {
                     MpiReply::ToPart(part, message) => parts[part].outbox.send(message),
-                    MpiReply::NoPmix(host, lack) => input = Some(Input::NoPmix(host, lack)),
-                    MpiReply::Task(rank, event) => input = Some(Input::Task(rank, event)),
+                    MpiReply::NoPmix(host, lack) => input = Some(StepInput::NoPmix(host, lack)),
+                    MpiReply::Task(rank, event) => input = Some(StepInput::Task(rank, event)),
                 }
             }
             input
@@ -149,17 +164,17 @@ fn route(event: Event, parts: &[RunningPart], exchange: Option<&mut MpiExchange>
     }
 }
 
-fn carry_out(effect: Effect, parts: &[RunningPart], line_end: &str) {
+fn apply_effect(effect: StepEffect, parts: &[RunningPart], line_end: &str) {
     match effect {
-        Effect::Signal(signal) => {
+        StepEffect::Signal(signal) => {
             parts.iter().for_each(|part| part.outbox.send(ToPart::Signal(signal)))
         }
-        Effect::SignalOthers(signal) => {
+        StepEffect::SignalOthers(signal) => {
             let others = parts.iter().filter(|part| !part.is_local);
             others.for_each(|part| part.outbox.send(ToPart::Signal(signal)));
         }
         // Write the line in one call, because tasks write to the same file.
-        Effect::Say(text) => {
+        StepEffect::Say(text) => {
             _ = io::stderr().write_all(format!("srun: {text}{line_end}").as_bytes())
         }
     }
@@ -174,80 +189,84 @@ pub fn terminal_size() -> Option<TerminalSize> {
 
 /// Reads the messages from one machine of the step. The listener writes the tasks' output itself,
 /// so that a slow reader of that output delays no signal.
-struct Listener {
+struct PartListener {
     index: usize,
     host: String,
-    events: SyncSender<Event>,
-    taken: SyncSender<()>,
+    events: SyncSender<LauncherEvent>,
+    input_taken: SyncSender<()>,
     outputs: Arc<[Mutex<File>; 2]>,
 }
 
-impl Listener {
+impl PartListener {
     fn run(self, mut messages: impl Iterator<Item = FromPart>) {
-        let tell = |input| drop(self.events.send(Event::Course(input)));
+        let send = |input| drop(self.events.send(LauncherEvent::Input(input)));
         loop {
             match messages.next() {
                 None => {
-                    break tell(Input::Fault(format!(
+                    break send(StepInput::Fault(format!(
                         "{}: the connection to its tasks is lost",
                         self.host
                     )));
                 }
                 Some(FromPart::Done) => break,
-                Some(FromPart::InputTaken) => drop(self.taken.try_send(())),
+                Some(FromPart::InputTaken) => drop(self.input_taken.try_send(())),
                 Some(FromPart::Output { is_error, bytes }) => {
                     let written = self.outputs[usize::from(is_error)].lock().write_all(&bytes);
                     match written {
                         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
-                            tell(Input::Signal(libc::SIGTERM, SignalSender::Process))
+                            send(StepInput::Signal(libc::SIGTERM, SignalSender::Process))
                         }
                         Err(error) => {
-                            tell(Input::Fault(format!("the output cannot be written: {error}")))
+                            send(StepInput::Fault(format!("the output cannot be written: {error}")))
                         }
                         Ok(()) => {}
                     }
                 }
-                Some(message) => drop(self.events.send(Event::Part(self.index, message))),
+                Some(message) => drop(self.events.send(LauncherEvent::Part(self.index, message))),
             }
         }
-        let _ = self.events.send(Event::Part(self.index, FromPart::Done));
+        let _ = self.events.send(LauncherEvent::Part(self.index, FromPart::Done));
     }
 }
 
-fn send_input(mut readers: Vec<(Arc<Outbox<ToPart>>, Receiver<()>)>) {
+fn forward_stdin(mut readers: Vec<(Arc<MessageSender<ToPart>>, Receiver<()>)>) {
     let mut block = vec![0; BLOCK_BYTES];
     while !readers.is_empty() {
         let length = io::stdin().read(&mut block).unwrap_or(0);
         readers.iter().for_each(|(part, _)| part.send(ToPart::Input(block[..length].to_vec())));
-        readers.retain(|(_, is_taken)| length > 0 && is_taken.recv().is_ok());
+        readers.retain(|(_, input_acks)| length > 0 && input_acks.recv().is_ok());
     }
 }
 
 fn listen_for_signals(
-    signals: Signals,
+    signals: BlockedSignals,
     pipe: Option<File>,
-    events: &SyncSender<Event>,
+    events: &SyncSender<LauncherEvent>,
 ) -> io::Result<()> {
-    let of_processes = events.clone();
-    let keeper = keeper();
+    let process_events = events.clone();
+    let keeper_pid = find_keeper();
     thread::Builder::new().spawn(move || {
         let event = || match signals.next() {
-            received if received.signal == libc::SIGWINCH => Event::Resized,
-            received if Some(received.sender) == keeper => {
-                Event::Course(Input::Signal(received.signal, SignalSender::Keeper))
+            received if received.signal == libc::SIGWINCH => LauncherEvent::Resized,
+            received if Some(received.sender) == keeper_pid => {
+                LauncherEvent::Input(StepInput::Signal(received.signal, SignalSender::Keeper))
             }
-            received => Event::Course(Input::Signal(received.signal, SignalSender::Process)),
+            received => {
+                LauncherEvent::Input(StepInput::Signal(received.signal, SignalSender::Process))
+            }
         };
-        while of_processes.send(event()).is_ok() {}
+        while process_events.send(event()).is_ok() {}
     })?;
 
-    let of_cluster = events.clone();
+    let cluster_events = events.clone();
     thread::Builder::new().spawn(move || {
         for signal in
             pipe.into_iter().flat_map(|pipe| io::BufReader::new(pipe).bytes()).map_while(Result::ok)
         {
-            let _ =
-                of_cluster.send(Event::Course(Input::Signal(signal.into(), SignalSender::Cluster)));
+            let _ = cluster_events.send(LauncherEvent::Input(StepInput::Signal(
+                signal.into(),
+                SignalSender::Cluster,
+            )));
         }
     })?;
     Ok(())
@@ -255,16 +274,18 @@ fn listen_for_signals(
 
 /// The nearest ancestor process that runs `lote keeper`. It may be invisible from inside a
 /// container.
-fn keeper() -> Option<i32> {
+fn find_keeper() -> Option<i32> {
     let parent = |process: &i32| {
         let status = std::fs::read_to_string(format!("/proc/{process}/status")).ok()?;
         status.lines().find_map(|line| line.strip_prefix("PPid:"))?.trim().parse().ok()
     };
     let is_keeper = |process: &i32| {
-        let words = std::fs::read(format!("/proc/{process}/cmdline"));
+        let command_line = std::fs::read(format!("/proc/{process}/cmdline"));
         // With `hidepid` the `lote keeper` process is the first ancestor that belongs to another
         // user.
-        words.map_or(true, |words| words.split(|byte| *byte == 0).nth(1) == Some(b"keeper"))
+        command_line.map_or(true, |command_line| {
+            command_line.split(|byte| *byte == 0).nth(1) == Some(b"keeper")
+        })
     };
     std::iter::successors(Some(std::process::id().cast_signed()), parent)
         .skip(1)

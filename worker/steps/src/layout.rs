@@ -108,7 +108,7 @@ pub struct NodeClaim {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-struct Need {
+struct PartResources {
     cores: u32,
     gpus: u32,
 }
@@ -118,7 +118,7 @@ struct Need {
 pub struct StepShape {
     /// For each rank, the index of the part that runs it.
     pub parts: Vec<u32>,
-    needs: Vec<Need>,
+    needs: Vec<PartResources>,
     candidates: Vec<usize>,
     /// Whether the tasks request more cores than the job has, and therefore share the job's cores.
     pub lacks_cores: bool,
@@ -128,40 +128,44 @@ impl StepDemand {
     /// Divides the step's tasks into one part per node. Fails if the job could never run the step.
     pub fn shape(&self, nodes: &[JobNode]) -> Result<StepShape, String> {
         let mut candidates = self.candidates(nodes)?;
-        let parts = self.parts(nodes, &mut candidates)?;
-        let counts = counts(&parts);
+        let parts = self.assign_ranks(nodes, &mut candidates)?;
+        let counts = ranks_per_part(&parts);
         if let Some(count) = counts.iter().find(|count| **count > TASKS_PER_NODE_MAX) {
             return Err(format!(
                 "{count} tasks on one node; a step has at most {TASKS_PER_NODE_MAX}"
             ));
         }
 
-        let most_cores = candidates.iter().map(|node| nodes[*node].cores).max().unwrap_or(0);
+        let max_cores = candidates.iter().map(|node| nodes[*node].cores).max().unwrap_or(0);
         let need = |(part, tasks): (usize, &u32)| {
             let gpus = match self.gpus {
-                GpuDemand::Shared => self.tasks_per_gpu.map_or(0, |each| tasks.div_ceil(each)),
-                GpuDemand::Total(all) => spread(all, counts.len() as u32)[part],
-                GpuDemand::PerNode(each) => each,
-                GpuDemand::PerTask(each) => each.saturating_mul(*tasks),
+                GpuDemand::Shared => {
+                    self.tasks_per_gpu.map_or(0, |per_unit| tasks.div_ceil(per_unit))
+                }
+                GpuDemand::Total(total) => spread(total, counts.len() as u32)[part],
+                GpuDemand::PerNode(per_unit) => per_unit,
+                GpuDemand::PerTask(per_unit) => per_unit.saturating_mul(*tasks),
             };
 
-            let usual =
-                self.job_cores_per_task.filter(|each| each.saturating_mul(*tasks) <= most_cores);
-            let cores = self.cores_per_task.or(usual).unwrap_or(1).saturating_mul(*tasks);
+            let job_default = self
+                .job_cores_per_task
+                .filter(|per_unit| per_unit.saturating_mul(*tasks) <= max_cores);
+            let cores = self.cores_per_task.or(job_default).unwrap_or(1).saturating_mul(*tasks);
             let cores = cores.max(self.cores_per_gpu.unwrap_or(0).saturating_mul(gpus));
-            Need { cores: if self.overcommits || self.overlaps { 0 } else { cores }, gpus }
+            PartResources { cores: if self.overcommits || self.overlaps { 0 } else { cores }, gpus }
         };
 
-        let needs: Vec<Need> = counts.iter().enumerate().map(need).collect();
-        let lacks_cores = needs.iter().any(|need| need.cores > most_cores);
+        let needs: Vec<PartResources> = counts.iter().enumerate().map(need).collect();
+        let lacks_cores = needs.iter().any(|need| need.cores > max_cores);
         let shape = StepShape { parts, needs, candidates, lacks_cores };
 
         if shape.place(nodes, &[]).is_none() {
-            let wanted = shape.needs.iter().map(|need| need.gpus).max().unwrap_or(0);
-            let has = shape.candidates.iter().map(|node| nodes[*node].gpus).min().unwrap_or(0);
+            let requested = shape.needs.iter().map(|need| need.gpus).max().unwrap_or(0);
+            let available =
+                shape.candidates.iter().map(|node| nodes[*node].gpus).min().unwrap_or(0);
             return Err(format!(
-                "Invalid generic resource (gres) specification: {wanted} GPUs on a node where the \
-                 job has {has}"
+                "Invalid generic resource (gres) specification: {requested} GPUs on a node where the \
+                 job has {available}"
             ));
         }
         Ok(shape)
@@ -177,57 +181,63 @@ impl StepDemand {
             }
         }
 
-        let mut all = if named.is_empty() { (self.relative..nodes.len()).collect() } else { named };
-        all.retain(|node| !self.except.contains(&nodes[*node].host));
-        all.sort_unstable();
+        let mut candidates =
+            if named.is_empty() { (self.relative..nodes.len()).collect() } else { named };
+        candidates.retain(|node| !self.except.contains(&nodes[*node].host));
+        candidates.sort_unstable();
 
-        match self.nodes.map_or(1, |(least, _)| least as usize) {
-            least if least > all.len() => Err(format!(
-                "{NO_NODES}: {least} nodes are more than the job has for this step ({})",
-                all.len()
+        match self.nodes.map_or(1, |(minimum, _)| minimum as usize) {
+            minimum if minimum > candidates.len() => Err(format!(
+                "{NO_NODES}: {minimum} nodes are more than the job has for this step ({})",
+                candidates.len()
             )),
-            _ => Ok(all),
+            _ => Ok(candidates),
         }
     }
 
     /// Returns the part of each rank, and drops the candidates that are too small.
-    fn parts(&self, nodes: &[JobNode], candidates: &mut Vec<usize>) -> Result<Vec<u32>, String> {
+    fn assign_ranks(
+        &self,
+        nodes: &[JobNode],
+        candidates: &mut Vec<usize>,
+    ) -> Result<Vec<u32>, String> {
         let size = match self.distribution {
             Distribution::Arbitrary => return self.listed_parts(nodes, candidates),
             Distribution::Block => TASKS_MAX,
             Distribution::Plane(size) => size.get(),
         };
 
-        let filled = self.tasks.zip(self.tasks_per_node).map(|(tasks, each)| tasks.div_ceil(each));
+        let nodes_needed =
+            self.tasks.zip(self.tasks_per_node).map(|(tasks, each)| tasks.div_ceil(each));
         let mut width = self
             .nodes
-            .map(|(_, most)| most)
-            .or(filled)
+            .map(|(_, maximum)| maximum)
+            .or(nodes_needed)
             .unwrap_or(u32::MAX)
             .min(candidates.len() as u32);
         let gpus = match self.gpus {
-            GpuDemand::Total(all @ 1..) => {
-                width = width.min(all);
-                Some(all)
+            GpuDemand::Total(total @ 1..) => {
+                width = width.min(total);
+                Some(total)
             }
             GpuDemand::PerNode(each @ 1..) => Some(each.saturating_mul(width)),
             _ => None,
         };
 
-        let of_nodes = self.tasks_per_node.map(|each| each.saturating_mul(width));
-        let of_gpus = self.tasks_per_gpu.zip(gpus).map(|(each, gpus)| each.saturating_mul(gpus));
-        let tasks = self.tasks.or(of_nodes).or(of_gpus).or(self.job_tasks).unwrap_or(width);
+        let from_nodes = self.tasks_per_node.map(|each| each.saturating_mul(width));
+        let from_gpus = self.tasks_per_gpu.zip(gpus).map(|(each, gpus)| each.saturating_mul(gpus));
+        let tasks = self.tasks.or(from_nodes).or(from_gpus).or(self.job_tasks).unwrap_or(width);
         if tasks > TASKS_MAX {
             return Err(format!("{tasks} tasks; a step has at most {TASKS_MAX}"));
         }
 
-        let mut left = self.tasks_of_parts(nodes, candidates, tasks, width.min(tasks));
+        let mut remaining = self.tasks_per_part(nodes, candidates, tasks, width.min(tasks));
         let mut parts = Vec::new();
         while parts.len() < tasks as usize {
-            for (part, left) in (0..).zip(&mut left) {
-                let now = size.min(*left);
-                parts.extend(std::iter::repeat_n(part, now as usize));
-                *left -= now;
+            for (part, remaining) in (0..).zip(&mut remaining) {
+                let count = size.min(*remaining);
+                parts.extend(std::iter::repeat_n(part, count as usize));
+                *remaining -= count;
             }
         }
         Ok(parts)
@@ -235,34 +245,38 @@ impl StepDemand {
 
     /// Divides the tasks among `width` nodes: evenly if enough candidates have the cores for that,
     /// and else by the cores of the largest.
-    fn tasks_of_parts(
+    fn tasks_per_part(
         &self,
         nodes: &[JobNode],
         candidates: &mut Vec<usize>,
         tasks: u32,
         width: u32,
     ) -> Vec<u32> {
-        let room = |node: &usize| {
+        let capacity = |node: &usize| {
             nodes[*node].cores / self.cores_per_task.or(self.job_cores_per_task).unwrap_or(1)
         };
-        let is_large = |node: &usize| room(node) >= tasks.div_ceil(width);
-        if candidates.iter().filter(|node| is_large(node)).count() >= width as usize {
-            candidates.retain(is_large);
+        let is_large_enough = |node: &usize| capacity(node) >= tasks.div_ceil(width);
+        if candidates.iter().filter(|node| is_large_enough(node)).count() >= width as usize {
+            candidates.retain(is_large_enough);
             return spread(tasks, width);
         }
 
-        let are_equal = candidates.iter().map(room).min() == candidates.iter().map(room).max();
+        let are_equal =
+            candidates.iter().map(capacity).min() == candidates.iter().map(capacity).max();
         if are_equal || self.tasks_per_node.is_some() {
             return spread(tasks, width);
         }
 
-        candidates.sort_by_key(|node| Reverse(room(node)));
+        candidates.sort_by_key(|node| Reverse(capacity(node)));
         candidates.truncate(width as usize);
         if self.nodes.is_none() && self.hosts.is_empty() {
-            candidates.retain(|node| room(node) > 0);
+            candidates.retain(|node| capacity(node) > 0);
         }
         candidates.sort_unstable();
-        spread_within(tasks, &candidates.iter().map(|node| room(node).max(1)).collect::<Vec<_>>())
+        spread_within(
+            tasks,
+            &candidates.iter().map(|node| capacity(node).max(1)).collect::<Vec<_>>(),
+        )
     }
 
     fn listed_parts(&self, nodes: &[JobNode], candidates: &[usize]) -> Result<Vec<u32>, String> {
@@ -293,9 +307,17 @@ impl StepDemand {
             return self.gpus_of_part(claim);
         };
 
-        let all = self.gpus_of_part(claim).unwrap_or_else(|| (0..node.gpus).collect());
-        let each = all.len().min(gpus as usize);
-        Some(all.iter().cycle().skip(local / tasks as usize * each).take(each).copied().collect())
+        let available = self.gpus_of_part(claim).unwrap_or_else(|| (0..node.gpus).collect());
+        let per_group = available.len().min(gpus as usize);
+        Some(
+            available
+                .iter()
+                .cycle()
+                .skip(local / tasks as usize * per_group)
+                .take(per_group)
+                .copied()
+                .collect(),
+        )
     }
 }
 
@@ -304,7 +326,7 @@ fn index_of(nodes: &[JobNode], host: &str) -> Option<usize> {
 }
 
 /// The number of ranks in each part.
-pub fn counts(parts: &[u32]) -> Vec<u32> {
+pub fn ranks_per_part(parts: &[u32]) -> Vec<u32> {
     let mut counts = vec![0; parts.iter().max().map_or(0, |last| *last as usize + 1)];
     parts.iter().for_each(|part| counts[*part as usize] += 1);
     counts
@@ -313,12 +335,13 @@ pub fn counts(parts: &[u32]) -> Vec<u32> {
 impl StepShape {
     /// Claims resources for each part on the least busy nodes; `None` if other steps leave too few
     /// free.
-    pub fn place(&self, nodes: &[JobNode], taken: &[NodeClaim]) -> Option<Vec<NodeClaim>> {
-        let on = |node: usize| taken.iter().filter(move |claim| claim.node == node);
-        let claim = |node: usize, need: &Need| {
-            let free = |all: u32, count: u32, of: fn(&NodeClaim) -> &Vec<u32>| {
-                let free =
-                    (0..all).filter(|index| on(node).all(|claim| !of(claim).contains(index)));
+    pub fn place(&self, nodes: &[JobNode], claimed: &[NodeClaim]) -> Option<Vec<NodeClaim>> {
+        let claims_on = |node: usize| claimed.iter().filter(move |claim| claim.node == node);
+        let claim = |node: usize, need: &PartResources| {
+            let free = |total: u32, count: u32, indexes_in: fn(&NodeClaim) -> &Vec<u32>| {
+                let free = (0..total).filter(|index| {
+                    claims_on(node).all(|claim| !indexes_in(claim).contains(index))
+                });
                 Some(free.take(count as usize).collect::<Vec<u32>>())
                     .filter(|free| free.len() == count as usize)
             };
@@ -330,7 +353,7 @@ impl StepShape {
         let mut chosen = self.candidates.clone();
         chosen.sort_by_cached_key(|node| {
             let unfit = self.needs.first().and_then(|need| claim(*node, need)).is_none();
-            (unfit, on(*node).map(|claim| claim.cores.len().max(1)).sum::<usize>())
+            (unfit, claims_on(*node).map(|claim| claim.cores.len().max(1)).sum::<usize>())
         });
         chosen.truncate(self.needs.len());
         chosen.sort_unstable();
@@ -356,7 +379,7 @@ mod tests {
             let shape = demand.shape(&nodes).unwrap();
             let chosen = shape.place(&nodes, &[]).unwrap().into_iter().map(|claim| claim.node);
             assert_eq!(
-                chosen.zip(counts(&shape.parts)).collect::<Vec<_>>(),
+                chosen.zip(ranks_per_part(&shape.parts)).collect::<Vec<_>>(),
                 expected,
                 "{demand:?}"
             );

@@ -16,8 +16,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::Instant;
 
-const LOOK_EVERY: Duration = Duration::from_millis(20);
-const CLAIMS: &str = "claims";
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const CLAIMS_EXTENSION: &str = "claims";
 
 /// A running step's registration in the files that the job's steps share. It lasts until this value
 /// is dropped.
@@ -31,15 +31,15 @@ pub struct LedgerEntry {
 
 impl LedgerEntry {
     /// Waits for free resources, unless the step may overlap other steps. Returns `None` if
-    /// `patience` runs out.
-    pub fn take(
+    /// `timeout` runs out.
+    pub fn acquire(
         task_directory: &Path,
         (shape, nodes): (&StepShape, &[JobNode]),
         overlaps: bool,
-        patience: Option<Duration>,
+        timeout: Option<Duration>,
     ) -> io::Result<Option<LedgerEntry>> {
         let folder = task_directory.join(steps::FOLDER);
-        let begun = Instant::now();
+        let started = Instant::now();
         fs::create_dir_all(&folder)?;
 
         // A loop may start thousands of identical steps, so only one step polls for resources while
@@ -47,12 +47,13 @@ impl LedgerEntry {
         let mut hasher = DefaultHasher::new();
         shape.hash(&mut hasher);
         let queue = folder.join(format!("{:x}.queue", hasher.finish()));
-        let _turn = (!overlaps && patience.is_none()).then(|| locked(&queue)).transpose()?;
+        let _queue_lock =
+            (!overlaps && timeout.is_none()).then(|| open_locked(&queue)).transpose()?;
 
         loop {
-            let counter = locked(&folder.join("steps"))?;
-            let taken = if overlaps { Vec::new() } else { taken(&folder)? };
-            if let Some(claims) = shape.place(nodes, &taken) {
+            let counter = open_locked(&folder.join("steps"))?;
+            let claimed = if overlaps { Vec::new() } else { running_claims(&folder)? };
+            if let Some(claims) = shape.place(nodes, &claimed) {
                 let number: u64 = io::read_to_string(&counter)?.trim().parse().unwrap_or(0);
                 counter.write_all_at((number + 1).to_string().as_bytes(), 0)?;
 
@@ -64,8 +65,8 @@ impl LedgerEntry {
                 };
 
                 if !overlaps {
-                    let path = folder.join(format!("{number}.{CLAIMS}"));
-                    let mut file = locked(&path)?;
+                    let path = folder.join(format!("{number}.{CLAIMS_EXTENSION}"));
+                    let mut file = open_locked(&path)?;
                     file.write_all(&serde_json::to_vec(&entry.claims)?)?;
                     entry.lock = Some((path, file));
                 }
@@ -74,10 +75,10 @@ impl LedgerEntry {
             }
 
             drop(counter);
-            if patience.is_some_and(|patience| begun.elapsed() >= patience) {
+            if timeout.is_some_and(|timeout| started.elapsed() >= timeout) {
                 return Ok(None);
             }
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -107,31 +108,30 @@ impl Drop for LedgerEntry {
     }
 }
 
-fn locked(path: &Path) -> io::Result<File> {
+fn open_locked(path: &Path) -> io::Result<File> {
     let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
     file.lock()?;
     Ok(file)
 }
 
 /// The claims of all running steps.
-fn taken(folder: &Path) -> io::Result<Vec<NodeClaim>> {
-    let mut all = Vec::new();
+fn running_claims(folder: &Path) -> io::Result<Vec<NodeClaim>> {
+    let mut claims = Vec::new();
     for entry in fs::read_dir(folder)? {
         let path = entry?.path();
-        if path.extension().is_none_or(|end| end != CLAIMS) {
+        if path.extension().is_none_or(|extension| extension != CLAIMS_EXTENSION) {
             continue;
         }
 
         match File::open(&path) {
             Ok(file) if file.try_lock().is_ok() => drop(fs::remove_file(path)),
-            Ok(file) => {
-                all.extend(serde_json::from_reader::<_, Vec<NodeClaim>>(io::BufReader::new(file))?)
-            }
+            Ok(file) => claims
+                .extend(serde_json::from_reader::<_, Vec<NodeClaim>>(io::BufReader::new(file))?),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error),
         }
     }
-    Ok(all)
+    Ok(claims)
 }
 
 #[cfg(test)]
@@ -145,7 +145,7 @@ mod tests {
         let nodes = [JobNode { cores: 2, ..JobNode::default() }];
         let shape = StepDemand::default().shape(&nodes).unwrap();
         let take = |overlaps| {
-            LedgerEntry::take(folder.path(), (&shape, &nodes), overlaps, Some(Duration::ZERO))
+            LedgerEntry::acquire(folder.path(), (&shape, &nodes), overlaps, Some(Duration::ZERO))
                 .unwrap()
         };
         let _first = take(false).unwrap();

@@ -3,36 +3,36 @@
 //!
 //! ```text
 //! layout ─► ledger ─► plan ─► launcher ◄─ wire ─► part on each machine ─► tasks
-//! (where)   (waits)   (what)  course, mpi
+//! (where)   (waits)   (what)  state_machine, mpi
 //! ```
 
-pub mod course;
 pub mod environment;
 pub mod hosts;
 pub mod job;
 pub mod launcher;
 pub mod layout;
 mod ledger;
+pub mod local_ranks;
 pub mod mpi;
-pub mod part;
 mod plan;
 mod programs;
 pub mod request;
+pub mod state_machine;
 pub mod streams;
 pub mod sys;
 pub mod wire;
 
 use anyhow::{Context, anyhow};
-use course::StepCourse;
 use job::EnclosingJob;
-use launcher::{ConnectedPart, Launcher, terminal_size};
+use launcher::{ConnectedPart, StepLauncher, terminal_size};
 use ledger::LedgerEntry;
 use lote_shared::clock;
 use lote_types::spec::slurm::steps::{OverMemory, StepEnd, StepRecord};
 use plan::StepPlan;
 use request::StepRequest;
+use state_machine::StepStateMachine;
 use std::os::unix::net::UnixStream;
-use sys::Signals;
+use sys::BlockedSignals;
 
 /// Runs a step from the job's first machine, and returns its exit code. `multi_prog` is the text of
 /// the file of `--multi-prog`.
@@ -41,8 +41,8 @@ pub fn run(
     multi_prog: Option<&str>,
     job: &EnclosingJob,
 ) -> anyhow::Result<u8> {
-    let refused = |why: &str| anyhow!("Unable to create step for job {}: {why}", job.id);
-    let shape = request.demand.shape(&job.nodes).map_err(|why| refused(&why))?;
+    let refused = |reason: &str| anyhow!("Unable to create step for job {}: {reason}", job.id);
+    let shape = request.demand.shape(&job.nodes).map_err(|reason| refused(&reason))?;
     if shape.lacks_cores {
         eprintln!(
             "srun: warning: the step asks for more cores than job {} has, so its tasks share \
@@ -53,20 +53,20 @@ pub fn run(
 
     let mut folder = std::env::current_dir().context("getcwd failed")?;
     folder.extend(&request.folder);
-    let commands = programs::of_ranks(request, multi_prog, shape.parts.len(), &folder)?;
+    let commands = programs::rank_commands(request, multi_prog, shape.parts.len(), &folder)?;
 
-    let in_ledger = || format!("keeping the job's steps in {}", job.directory.display());
-    let entry = LedgerEntry::take(
+    let ledger_context = || format!("keeping the job's steps in {}", job.directory.display());
+    let entry = LedgerEntry::acquire(
         &job.directory,
         (&shape, &job.nodes),
         request.demand.overlaps,
         request.patience,
     );
     let entry = entry
-        .with_context(in_ledger)?
+        .with_context(ledger_context)?
         .ok_or_else(|| refused("Requested nodes are busy; --overlap shares them"))?;
 
-    let signals = Signals::hold();
+    let signals = BlockedSignals::hold();
     let plan = StepPlan {
         request,
         job,
@@ -81,16 +81,16 @@ pub fn run(
 
     let output = |is_error: bool| match plan.common_file(&request.outputs[usize::from(is_error)]) {
         Some(path) => streams::create(&path, !request.appends),
-        None => streams::own(is_error),
+        None => streams::duplicate_std_stream(is_error),
     };
-    let launcher = Launcher {
-        course: StepCourse::new(
+    let launcher = StepLauncher {
+        course: StepStateMachine::new(
             plan.id(),
             request.rules,
             shape.parts.iter().map(|part| plan.host(*part).to_owned()),
         ),
         signals,
-        signal_pipe: Some(entry.signal_pipe().with_context(in_ledger)?),
+        signal_pipe: Some(entry.signal_pipe().with_context(ledger_context)?),
         outputs: [output(false)?, output(true)?],
     };
 
@@ -98,16 +98,16 @@ pub fn run(
         .map(|part| connect(&plan, part))
         .collect::<Result<_, _>>()?;
     let record = plan.record();
-    entry.record(&record).with_context(in_ledger)?;
-    let course = launcher.run(parts).context("starting the step")?;
+    entry.record(&record).with_context(ledger_context)?;
+    let state_machine = launcher.run(parts).context("starting the step")?;
 
-    if let Some(excess) = course.over_memory
-        && let Ok(mark) = std::fs::File::create_new(job.directory.join(OverMemory::FILE))
+    if let Some(excess) = state_machine.over_memory
+        && let Ok(marker) = std::fs::File::create_new(job.directory.join(OverMemory::FILE))
     {
-        serde_json::to_writer(mark, &excess).with_context(in_ledger)?;
+        serde_json::to_writer(marker, &excess).with_context(ledger_context)?;
     }
 
-    let end = course.result();
+    let end = state_machine.result();
     if let Err(error) =
         entry.record(&StepRecord { end: Some(StepEnd { at: clock::wall().0, ..end }), ..record })
     {
@@ -124,7 +124,7 @@ fn connect(plan: &StepPlan<'_>, part: u32) -> anyhow::Result<ConnectedPart> {
     let socket = if node == 0 {
         let (ours, theirs) = UnixStream::pair()?;
         // The launcher reports a part that fails.
-        std::thread::Builder::new().spawn(move || part::serve(theirs.into()))?;
+        std::thread::Builder::new().spawn(move || local_ranks::serve(theirs.into()))?;
         ours.into()
     } else {
         hosts::connect(plan.job.agents[node], &launch)

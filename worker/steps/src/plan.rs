@@ -1,14 +1,14 @@
 //! Builds the `Launch` message for each machine of a step, once the step's nodes are chosen. Pure.
 
-use super::job::{EnclosingJob, FIRST_AGENT};
-use super::layout::{NodeClaim, counts};
+use super::job::{EnclosingJob, FIRST_AGENT_VARIABLE};
+use super::layout::{NodeClaim, ranks_per_part};
 use super::mpi::MpiWorld;
 use super::wire::{PartSpec, RankSpec, StreamRoute};
 use crate::request::{StepRequest, StreamTarget};
 use lote_types::model::TerminalSize;
+use lote_types::parse::{hostlist, patterns};
 use lote_types::spec::slurm::steps::StepRecord;
-use lote_types::spec::slurm::variables::per_node;
-use lote_types::typed::{hostlist, patterns};
+use lote_types::spec::slurm::variables::format_per_node;
 use std::path::PathBuf;
 
 const NAME_MAX: usize = 200;
@@ -49,7 +49,7 @@ impl StepPlan<'_> {
     }
 
     /// The numbers of cores and GPUs that a part may use.
-    fn size(&self, claim: &NodeClaim) -> (u32, u32) {
+    fn usable_resources(&self, claim: &NodeClaim) -> (u32, u32) {
         let node = &self.job.nodes[claim.node];
         let cores = self.cores(claim).map_or(node.cores, |cores| cores.len() as u32);
         (cores, self.request.demand.gpus_of_part(claim).map_or(node.gpus, |gpus| gpus.len() as u32))
@@ -63,8 +63,8 @@ impl StepPlan<'_> {
             hosts: hostlist::fold(&self.hosts()),
             nodes: self.claims.len() as u32,
             tasks: self.parts.len() as u32,
-            cpus: self.claims.iter().map(|claim| self.size(claim).0).sum(),
-            gpus: self.claims.iter().map(|claim| self.size(claim).1).sum(),
+            cpus: self.claims.iter().map(|claim| self.usable_resources(claim).0).sum(),
+            gpus: self.claims.iter().map(|claim| self.usable_resources(claim).1).sum(),
             started: self.now,
             end: None,
         }
@@ -78,7 +78,11 @@ impl StepPlan<'_> {
             MpiWorld { name, parts: self.parts.to_vec(), hosts: self.hosts(), own_part: part };
         let ranks: Vec<u32> = world.ranks_of(part).collect();
         let mut launch = PartSpec {
-            tasks: ranks.iter().enumerate().map(|(local, rank)| self.task(*rank, local)).collect(),
+            tasks: ranks
+                .iter()
+                .enumerate()
+                .map(|(local, rank)| self.rank_spec(*rank, local))
+                .collect(),
             cores: self.cores(claim),
             label_width: request.is_labelled.then(|| (self.parts.len() - 1).to_string().len()),
             world: request.offers_mpi.then_some(world),
@@ -93,7 +97,7 @@ impl StepPlan<'_> {
         launch
     }
 
-    fn task(&self, rank: u32, local: usize) -> RankSpec {
+    fn rank_spec(&self, rank: u32, local: usize) -> RankSpec {
         let request = self.request;
         let claim = &self.claims[self.parts[rank as usize] as usize];
         let (program, command) = self.commands[rank as usize].clone();
@@ -101,8 +105,9 @@ impl StepPlan<'_> {
         // Set explicit exports per task, because the part would otherwise overwrite them with its
         // machine's variables.
         let exports = request.exports.iter().filter_map(|export| export.split_once('='));
-        let own = [("SLURM_PROCID", rank.to_string()), ("SLURM_LOCALID", local.to_string())];
-        let variables = exports.map(|(name, value)| (name, value.to_owned())).chain(own);
+        let rank_variables =
+            [("SLURM_PROCID", rank.to_string()), ("SLURM_LOCALID", local.to_string())];
+        let variables = exports.map(|(name, value)| (name, value.to_owned())).chain(rank_variables);
         let task = RankSpec {
             rank,
             program: Some(program),
@@ -125,16 +130,16 @@ impl StepPlan<'_> {
                 let outputs = request
                     .outputs
                     .each_ref()
-                    .map(|stream| self.output(stream, rank, claim.node == 0));
-                RankSpec { input: self.input(rank, claim.node == 0), outputs, ..task }
+                    .map(|stream| self.output_route(stream, rank, claim.node == 0));
+                RankSpec { input: self.input_route(rank, claim.node == 0), outputs, ..task }
             }
         }
     }
 
-    fn input(&self, rank: u32, is_local: bool) -> StreamRoute {
+    fn input_route(&self, rank: u32, is_local: bool) -> StreamRoute {
         match &self.request.input {
             StreamTarget::File(pattern) => {
-                StreamRoute::File { path: self.path_of(pattern, rank), is_emptied: false }
+                StreamRoute::File { path: self.path_for_rank(pattern, rank), is_emptied: false }
             }
             stream if !stream.is_own_for(rank) => StreamRoute::Null,
             StreamTarget::All if self.parts.len() > 1 => StreamRoute::Launcher,
@@ -145,12 +150,12 @@ impl StepPlan<'_> {
         }
     }
 
-    fn output(&self, stream: &StreamTarget, rank: u32, is_local: bool) -> StreamRoute {
+    fn output_route(&self, stream: &StreamTarget, rank: u32, is_local: bool) -> StreamRoute {
         match (stream, self.common_file(stream)) {
             (_, Some(path)) if is_local => StreamRoute::File { path, is_emptied: false },
             (_, Some(_)) => StreamRoute::Launcher,
             (StreamTarget::File(pattern), None) => StreamRoute::File {
-                path: self.path_of(pattern, rank),
+                path: self.path_for_rank(pattern, rank),
                 is_emptied: !self.request.appends,
             },
             _ if !stream.is_own_for(rank) => StreamRoute::Null,
@@ -163,15 +168,16 @@ impl StepPlan<'_> {
     /// several is not safe on NFS.
     pub fn common_file(&self, stream: &StreamTarget) -> Option<PathBuf> {
         let StreamTarget::File(pattern) = stream else { return None };
-        Some(self.path(pattern, 0, 0, "a")).filter(|path| *path == self.path(pattern, 1, 1, "b"))
+        Some(self.expand_path(pattern, 0, 0, "a"))
+            .filter(|path| *path == self.expand_path(pattern, 1, 1, "b"))
     }
 
-    fn path_of(&self, pattern: &str, rank: u32) -> PathBuf {
+    fn path_for_rank(&self, pattern: &str, rank: u32) -> PathBuf {
         let part = self.parts[rank as usize];
-        self.path(pattern, rank, part, self.host(part))
+        self.expand_path(pattern, rank, part, self.host(part))
     }
 
-    fn path(&self, pattern: &str, rank: u32, part: u32, host: &str) -> PathBuf {
+    fn expand_path(&self, pattern: &str, rank: u32, part: u32, host: &str) -> PathBuf {
         let EnclosingJob { id, array, name, user, .. } = self.job;
         self.template.folder.join(patterns::fill(pattern, |letter| {
             Some(match letter {
@@ -197,10 +203,10 @@ impl StepPlan<'_> {
         let claim = &self.claims[part as usize];
         let tasks = self.parts.len().to_string();
         let nodes = self.claims.len().to_string();
-        let counts = per_node(&counts(self.parts));
-        let (cores, gpus) = self.size(claim);
+        let counts = format_per_node(&ranks_per_part(self.parts));
+        let (cores, gpus) = self.usable_resources(claim);
 
-        let mut all = vec![
+        let mut variables = vec![
             ("SLURMD_NODENAME", self.host(part).to_owned()),
             ("SLURM_CPUS_ON_NODE", cores.to_string()),
             ("SLURM_GTIDS", ranks.iter().map(u32::to_string).collect::<Vec<_>>().join(",")),
@@ -216,7 +222,7 @@ impl StepPlan<'_> {
         ];
 
         if !request.keeps_job_sizes {
-            all.extend([
+            variables.extend([
                 ("SLURM_NNODES", nodes),
                 ("SLURM_NPROCS", tasks.clone()),
                 ("SLURM_NTASKS", tasks),
@@ -224,18 +230,19 @@ impl StepPlan<'_> {
             ]);
         }
 
-        let mut add = |name, value: Option<String>| all.extend(value.map(|value| (name, value)));
+        let mut add =
+            |name, value: Option<String>| variables.extend(value.map(|value| (name, value)));
         add("SLURM_JOB_NAME", request.name.clone());
         add("SLURM_CPUS_PER_TASK", request.demand.cores_per_task.map(|cores| cores.to_string()));
         add("SLURM_NTASKS_PER_NODE", request.demand.tasks_per_node.map(|tasks| tasks.to_string()));
         add("SLURM_GPUS_ON_NODE", (job.nodes[claim.node].gpus > 0).then(|| gpus.to_string()));
         add(
-            FIRST_AGENT,
+            FIRST_AGENT_VARIABLE,
             job.agents
                 .first()
                 .filter(|_| claim.node > 0)
                 .map(|agent| format!("{}:{}", job.address, agent.port())),
         );
-        all
+        variables
     }
 }

@@ -3,43 +3,47 @@
 
 use crate::request::StepRequest;
 use anyhow::{Context, anyhow};
-use lote_types::typed::numbers::Range;
+use lote_types::parse::numbers::NumberRange;
 use std::path::{Path, PathBuf};
 
-pub fn of_ranks(
+pub fn rank_commands(
     request: &StepRequest,
     multi_prog: Option<&str>,
     tasks: usize,
     folder: &Path,
 ) -> anyhow::Result<Vec<(PathBuf, Vec<String>)>> {
-    let with_program = |words: Vec<String>| (find(&words[0], folder), words);
+    let with_program = |arguments: Vec<String>| (find_program(&arguments[0], folder), arguments);
     let Some(text) = multi_prog else {
         return Ok(vec![with_program(request.command.clone()); tasks]);
     };
 
     let file = &request.command[0];
-    let more = &request.command[1..];
-    let commands = read(text, tasks).with_context(|| format!("--multi-prog {file}"))?;
-    Ok(commands.into_iter().map(|words| with_program([&words, more].concat())).collect())
+    let extra_arguments = &request.command[1..];
+    let commands = parse_multi_prog(text, tasks).with_context(|| format!("--multi-prog {file}"))?;
+    Ok(commands
+        .into_iter()
+        .map(|arguments| with_program([&arguments, extra_arguments].concat()))
+        .collect())
 }
 
 /// Parses a `--multi-prog` file: each line has ranks or `*`, then a command. `%t` is the rank, and
 /// `%o` its offset in the line's ranks.
-fn read(text: &str, tasks: usize) -> anyhow::Result<Vec<Vec<String>>> {
+fn parse_multi_prog(text: &str, tasks: usize) -> anyhow::Result<Vec<Vec<String>>> {
     let mut commands = vec![None; tasks];
     for line in text.replace("\\\n", "").lines() {
-        let words = shell_words::split(line).with_context(|| format!("`{line}`"))?;
-        let Some((ranks, command)) = words.split_first() else { continue };
+        let fields = shell_words::split(line).with_context(|| format!("`{line}`"))?;
+        let Some((ranks, command)) = fields.split_first() else { continue };
         anyhow::ensure!(!command.is_empty(), "`{line}` names no program");
 
         let ranks: Vec<usize> = match ranks.as_str() {
             "*" => (0..tasks).filter(|rank| commands[*rank].is_none()).collect(),
             list => {
-                let ranges = list.split(',').map(str::parse).collect::<Result<Vec<Range>, _>>();
+                let ranges =
+                    list.split(',').map(str::parse).collect::<Result<Vec<NumberRange>, _>>();
                 let ranks = ranges
-                    .map_err(|why| anyhow!("`{line}`: {why}"))?
+                    .map_err(|reason| anyhow!("`{line}`: {reason}"))?
                     .into_iter()
-                    .flat_map(Range::numbers);
+                    .flat_map(NumberRange::numbers);
                 ranks.take(tasks + 1).map(|rank| rank as usize).collect()
             }
         };
@@ -48,8 +52,8 @@ fn read(text: &str, tasks: usize) -> anyhow::Result<Vec<Vec<String>>> {
             let fill = |word: &String| {
                 word.replace("%t", &rank.to_string()).replace("%o", &offset.to_string())
             };
-            let free = commands.get_mut(rank).filter(|command| command.is_none());
-            *free.with_context(|| {
+            let slot = commands.get_mut(rank).filter(|command| command.is_none());
+            *slot.with_context(|| {
                 format!("task {rank} is named twice, or is not among the step's {tasks} (--ntasks)")
             })? = Some(command.iter().map(fill).collect());
         }
@@ -63,19 +67,19 @@ fn read(text: &str, tasks: usize) -> anyhow::Result<Vec<Vec<String>>> {
 }
 
 /// Searches this process's `PATH` (the step may have no `PATH`), and then the step's folder.
-fn find(program: &str, folder: &Path) -> PathBuf {
+fn find_program(program: &str, folder: &Path) -> PathBuf {
     if program.contains('/') {
         return folder.join(program);
     }
 
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let mut found = std::env::split_paths(&path)
+    let mut candidates = std::env::split_paths(&path)
         .chain([PathBuf::new()])
-        .map(|place| folder.join(place).join(program));
+        .map(|directory| folder.join(directory).join(program));
     let can_run = |path: &PathBuf| {
         path.is_file() && rustix::fs::access(path, rustix::fs::Access::EXEC_OK).is_ok()
     };
-    found.find(can_run).unwrap_or_else(|| program.into())
+    candidates.find(can_run).unwrap_or_else(|| program.into())
 }
 
 #[cfg(test)]
@@ -84,18 +88,18 @@ mod tests {
 
     #[test]
     fn each_rank_has_one_line() {
-        let commands = read("# ranks\n1,3 a %t:%o\n\n* b 'x y'\n", 4).unwrap();
+        let commands = parse_multi_prog("# ranks\n1,3 a %t:%o\n\n* b 'x y'\n", 4).unwrap();
         assert_eq!(
-            commands.iter().map(|words| words.join("|")).collect::<Vec<_>>(),
+            commands.iter().map(|arguments| arguments.join("|")).collect::<Vec<_>>(),
             ["b|x y", "a|1:0", "b|x y", "a|3:1"]
         );
-        for (text, why) in [
+        for (text, reason) in [
             ("0 a", "no line is for task 1"),
             ("0-2 a", "task 2"),
             ("0-1 a\n1 b", "task 1"),
             ("*", "no program"),
         ] {
-            assert!(read(text, 2).unwrap_err().to_string().contains(why), "{text}");
+            assert!(parse_multi_prog(text, 2).unwrap_err().to_string().contains(reason), "{text}");
         }
     }
 }

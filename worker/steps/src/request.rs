@@ -1,7 +1,7 @@
 //! The step that `srun` asks for.
 
-use super::course::EndingRules;
 use super::layout::StepDemand;
+use super::state_machine::EndingRules;
 use std::time::Duration;
 
 /// Where a stream of the tasks goes, or comes from.

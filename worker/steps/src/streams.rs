@@ -1,6 +1,6 @@
 //! Carries the input and output of the tasks on one machine.
 
-use super::wire::{BLOCK_BYTES, FromPart, Outbox};
+use super::wire::{BLOCK_BYTES, FromPart, MessageSender};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -12,7 +12,7 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread;
 
 /// How long a partial line is held back, so that the lines of several tasks do not mix.
-const LINE_WITHIN: Timespec = Timespec { tv_sec: 0, tv_nsec: 200_000_000 };
+const PARTIAL_LINE_TIMEOUT: Timespec = Timespec { tv_sec: 0, tv_nsec: 200_000_000 };
 /// How many pieces of input one rank may read ahead of the other ranks. Often only rank 0 reads.
 const PIECES_AHEAD_MAX: usize = 256;
 /// Enough reads to empty a pipe. The limit exists because a daemon that a task left behind may
@@ -20,7 +20,7 @@ const PIECES_AHEAD_MAX: usize = 256;
 const READS_AFTER_END_MAX: u32 = 256;
 
 /// A copy of this process's standard output or error.
-pub fn own(is_error: bool) -> io::Result<File> {
+pub fn duplicate_std_stream(is_error: bool) -> io::Result<File> {
     Ok(if is_error {
         io::stderr().as_fd().try_clone_to_owned()?
     } else {
@@ -30,29 +30,29 @@ pub fn own(is_error: bool) -> io::Result<File> {
 }
 
 /// Opens an output file for appending, and makes its folder.
-pub fn create(path: &Path, is_emptied: bool) -> io::Result<File> {
+pub fn create(path: &Path, truncate: bool) -> io::Result<File> {
     let open = || {
         path.parent().map_or(Ok(()), fs::create_dir_all)?;
         let file = OpenOptions::new().append(true).create(true).open(path)?;
-        if is_emptied && file.metadata()?.is_file() {
+        if truncate && file.metadata()?.is_file() {
             file.set_len(0)?;
         }
         Ok(file)
     };
-    open().map_err(|error| named(path, &error))
+    open().map_err(|error| open_error(path, &error))
 }
 
-pub fn named(path: &Path, error: &io::Error) -> io::Error {
+pub fn open_error(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("Could not open file {}: {error}", path.display()))
 }
 
 /// Writes to a stream of the launcher.
-pub struct ToLauncher {
-    pub outbox: Arc<Outbox<FromPart>>,
+pub struct LauncherWriter {
+    pub outbox: Arc<MessageSender<FromPart>>,
     pub is_error: bool,
 }
 
-impl Write for ToLauncher {
+impl Write for LauncherWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.outbox.send(FromPart::Output { is_error: self.is_error, bytes: bytes.to_vec() });
         Ok(bytes.len())
@@ -75,34 +75,34 @@ pub enum Framing {
 /// Copies a task's output until end-of-file, or until the stream is idle after all tasks have
 /// ended.
 pub fn copy(
-    mut from: File,
-    mut to: impl Write,
+    mut source: File,
+    mut destination: impl Write,
     framing: &Framing,
     have_ended: &AtomicBool,
 ) -> io::Result<()> {
     let mut block = vec![0; BLOCK_BYTES];
-    let mut held = Vec::new();
+    let mut pending = Vec::new();
     let mut late_reads = 0;
 
     loop {
         late_reads += u32::from(have_ended.load(Ordering::SeqCst));
         let is_ready = rustix::io::retry_on_intr(|| {
-            poll(&mut [PollFd::new(&from, PollFlags::IN)], Some(&LINE_WITHIN))
+            poll(&mut [PollFd::new(&source, PollFlags::IN)], Some(&PARTIAL_LINE_TIMEOUT))
         })? > 0;
         // A terminal reports its end as a read error.
-        let length = if is_ready { from.read(&mut block).unwrap_or(0) } else { 0 };
-        held.extend_from_slice(&block[..length]);
+        let length = if is_ready { source.read(&mut block).unwrap_or(0) } else { 0 };
+        pending.extend_from_slice(&block[..length]);
 
-        let is_over =
+        let has_ended =
             (length == 0 && (is_ready || late_reads > 0)) || late_reads > READS_AFTER_END_MAX;
-        let end = match (framing, held.iter().rposition(|byte| *byte == b'\n')) {
-            _ if is_over => held.len(),
-            (Framing::AsItComes, _) => held.len(),
-            (Framing::Lines, _) if !is_ready => held.len(),
+        let end = match (framing, pending.iter().rposition(|byte| *byte == b'\n')) {
+            _ if has_ended => pending.len(),
+            (Framing::AsItComes, _) => pending.len(),
+            (Framing::Lines, _) if !is_ready => pending.len(),
             (_, Some(last)) => last + 1,
             (_, None) => {
-                if held.len() >= BLOCK_BYTES {
-                    held.len()
+                if pending.len() >= BLOCK_BYTES {
+                    pending.len()
                 } else {
                     0
                 }
@@ -110,12 +110,12 @@ pub fn copy(
         };
 
         match framing {
-            Framing::Labelled(label) => to.write_all(&labelled(label, &held[..end]))?,
-            _ => to.write_all(&held[..end])?,
+            Framing::Labelled(label) => destination.write_all(&labelled(label, &pending[..end]))?,
+            _ => destination.write_all(&pending[..end])?,
         }
-        held.drain(..end);
+        pending.drain(..end);
 
-        if is_over {
+        if has_ended {
             return Ok(());
         }
     }
@@ -131,9 +131,9 @@ fn labelled(label: &str, text: &[u8]) -> Vec<u8> {
 }
 
 /// Returns a queue whose data is copied to all `readers`. An empty piece closes their input.
-pub fn feed(
+pub fn fan_out_input(
     readers: Vec<File>,
-    launcher: Arc<Outbox<FromPart>>,
+    launcher: Arc<MessageSender<FromPart>>,
 ) -> io::Result<SyncSender<Vec<u8>>> {
     let mut queues = Vec::new();
     for mut reader in readers {

@@ -5,7 +5,7 @@
 
 use anyhow::Context;
 use lote_types::model::signal_number;
-use lote_types::spec::slurm::steps::{Exit, StepEnd};
+use lote_types::spec::slurm::steps::{StepEnd, StepExit};
 use rustix::process::Signal;
 use std::io;
 use std::mem::MaybeUninit;
@@ -32,9 +32,9 @@ pub struct ReceivedSignal {
     pub sender: i32,
 }
 
-/// Lets a task lead its own process group, inherit the descriptor `kept`, and die with the thread
-/// that starts it.
-pub fn prepare(command: &mut Command, has_terminal: bool, kept: Option<RawFd>) {
+/// Lets a task lead its own process group, inherit the descriptor `inherited_fd`, and die with the
+/// thread that starts it.
+pub fn prepare(command: &mut Command, has_terminal: bool, inherited_fd: Option<RawFd>) {
     // SAFETY: only system calls that are safe after a fork, on the child's own signal set and
     // descriptors.
     unsafe {
@@ -46,13 +46,13 @@ pub fn prepare(command: &mut Command, has_terminal: bool, kept: Option<RawFd>) {
                 rustix::process::setpgid(None, None)?;
             }
 
-            if let Some(kept) = kept {
-                libc::fcntl(kept, libc::F_SETFD, 0);
+            if let Some(inherited_fd) = inherited_fd {
+                libc::fcntl(inherited_fd, libc::F_SETFD, 0);
             }
 
-            let mut none = MaybeUninit::uninit();
-            libc::sigemptyset(none.as_mut_ptr());
-            libc::pthread_sigmask(libc::SIG_SETMASK, none.as_ptr(), std::ptr::null_mut());
+            let mut empty_set = MaybeUninit::uninit();
+            libc::sigemptyset(empty_set.as_mut_ptr());
+            libc::pthread_sigmask(libc::SIG_SETMASK, empty_set.as_ptr(), std::ptr::null_mut());
             Ok(rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?)
         });
     }
@@ -66,7 +66,7 @@ pub fn wait(child: &Child) -> StepEnd {
     let usage = unsafe {
         while libc::wait4(child.id().cast_signed(), &raw mut status, 0, usage.as_mut_ptr()) < 0 {
             if io::Error::last_os_error().kind() != io::ErrorKind::Interrupted {
-                return StepEnd { exit: Exit::of_code(1), ..StepEnd::default() };
+                return StepEnd { exit: StepExit::of_code(1), ..StepEnd::default() };
             }
         }
         usage.assume_init()
@@ -77,7 +77,10 @@ pub fn wait(child: &Child) -> StepEnd {
         time.tv_sec.unsigned_abs() * 1_000 + time.tv_usec.unsigned_abs() / 1_000
     };
     StepEnd {
-        exit: Exit { code: byte(libc::WEXITSTATUS(status)), signal: byte(libc::WTERMSIG(status)) },
+        exit: StepExit {
+            code: byte(libc::WEXITSTATUS(status)),
+            signal: byte(libc::WTERMSIG(status)),
+        },
         user_ms: ms(usage.ru_utime),
         kernel_ms: ms(usage.ru_stime),
         peak_kib: usage.ru_maxrss.unsigned_abs(),
@@ -87,17 +90,18 @@ pub fn wait(child: &Child) -> StepEnd {
 
 /// The signals that `srun` forwards or handles. Blocking `TTIN` makes a background `srun` get no
 /// input instead of being stopped.
-const HELD: &str = "HUP INT QUIT USR1 USR2 ALRM TERM CHLD URG XCPU VTALRM PROF IO PWR WINCH TTIN";
+const BLOCKED_SIGNALS: &str =
+    "HUP INT QUIT USR1 USR2 ALRM TERM CHLD URG XCPU VTALRM PROF IO PWR WINCH TTIN";
 
 /// Blocked signals, which stay pending until they are read.
 #[derive(Debug)]
-pub struct Signals(libc::sigset_t);
+pub struct BlockedSignals(libc::sigset_t);
 
-impl Signals {
+impl BlockedSignals {
     /// Blocks the signals. Call this before other threads are started.
-    pub fn hold() -> Signals {
+    pub fn hold() -> BlockedSignals {
         let mut set = MaybeUninit::uninit();
-        let signals = HELD.split(' ').filter_map(signal_number);
+        let signals = BLOCKED_SIGNALS.split(' ').filter_map(signal_number);
         // SAFETY: `sigemptyset` initialises the set; the other calls are on valid numbers and that
         // set.
         unsafe {
@@ -111,19 +115,19 @@ impl Signals {
             for signal in signals {
                 libc::signal(signal, libc::SIG_DFL);
             }
-            Signals(set.assume_init())
+            BlockedSignals(set.assume_init())
         }
     }
 
     pub fn next(&self) -> ReceivedSignal {
         loop {
-            let mut found = MaybeUninit::<libc::siginfo_t>::zeroed();
+            let mut info = MaybeUninit::<libc::siginfo_t>::zeroed();
             // SAFETY: the set and the output pointer are valid, and all zeroes are a valid
             // `siginfo_t`.
             unsafe {
-                let signal = libc::sigwaitinfo(&raw const self.0, found.as_mut_ptr());
+                let signal = libc::sigwaitinfo(&raw const self.0, info.as_mut_ptr());
                 if signal > 0 && signal != libc::SIGCHLD {
-                    return ReceivedSignal { signal, sender: found.assume_init().si_pid() };
+                    return ReceivedSignal { signal, sender: info.assume_init().si_pid() };
                 }
             }
         }

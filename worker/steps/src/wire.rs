@@ -3,7 +3,7 @@
 use super::mpi::MpiWorld;
 use lote_keeper::wire::{encode, read_frame, write_frame};
 use lote_types::model::TerminalSize;
-use lote_types::spec::process::Limit;
+use lote_types::spec::process::ProcessLimit;
 use lote_types::spec::slurm::steps::{OverMemory, StepEnd};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -30,7 +30,7 @@ pub struct PartSpec {
     pub is_from_outside: bool,
     pub folder: PathBuf,
     pub umask: u32,
-    pub limits: Vec<(Limit, Option<u64>)>,
+    pub limits: Vec<(ProcessLimit, Option<u64>)>,
     /// The cores to use, as indexes into the job's cores on this machine; `None` means all of them.
     pub cores: Option<Vec<u32>>,
     /// If set, each line of output begins with its task's rank, padded to this width.
@@ -88,7 +88,7 @@ pub enum ToPart {
         rank: u32,
         line: String,
     },
-    Fence(Fence),
+    Fence(PmixFence),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -102,14 +102,14 @@ pub enum FromPart {
         rank: u32,
         line: String,
     },
-    Fence(Fence),
-    Task(u32, TaskEvent),
+    Fence(PmixFence),
+    Task(u32, RankEvent),
     /// All tasks have ended, and their output is sent.
     Done,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub enum TaskEvent {
+pub enum RankEvent {
     /// The task has called `MPI_Init`.
     Joined,
     Finalized,
@@ -124,7 +124,7 @@ pub enum TaskEvent {
 /// A collective call of PMIx: the data of one machine on its way to the launcher, or that of all
 /// machines on its way back.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Fence {
+pub struct PmixFence {
     /// The participating ranks, sorted; empty means all ranks.
     pub ranks: Vec<u32>,
     pub data: Vec<u8>,
@@ -132,9 +132,9 @@ pub struct Fence {
 
 /// The writing half of a connection, which threads share.
 #[derive(Debug)]
-pub struct Outbox<T>(Mutex<File>, PhantomData<fn(T)>);
+pub struct MessageSender<T>(Mutex<File>, PhantomData<fn(T)>);
 
-impl<T: Serialize> Outbox<T> {
+impl<T: Serialize> MessageSender<T> {
     /// Sends a message. A failure closes the connection, so that the readers on both sides notice.
     pub fn send(&self, message: T) {
         let mut socket = self.0.lock();
@@ -150,8 +150,8 @@ impl<T: Serialize> Outbox<T> {
 /// Splits a socket into a sender and the incoming messages, which end when the connection closes.
 pub fn split<Out, In: DeserializeOwned>(
     socket: OwnedFd,
-) -> io::Result<(Arc<Outbox<Out>>, impl Iterator<Item = In>)> {
+) -> io::Result<(Arc<MessageSender<Out>>, impl Iterator<Item = In>)> {
     let mut reader = BufReader::new(File::from(socket.try_clone()?));
     let messages = std::iter::from_fn(move || read_frame::<In>(&mut reader).ok()?).flatten();
-    Ok((Arc::new(Outbox(Mutex::new(socket.into()), PhantomData)), messages))
+    Ok((Arc::new(MessageSender(Mutex::new(socket.into()), PhantomData)), messages))
 }

@@ -6,17 +6,22 @@
     reason = "this leader is a process of its own kind, with the machine's clock"
 )]
 
-use lote_shared::network::{Config, Identity, Incoming, Network, PeerId, Protocol, Role, Stream};
+use lote_shared::network::{
+    IncomingStreams, Network, NetworkConfig, PeerId, PeerIdentity, PeerRole, PeerStream, Protocol,
+};
 use lote_shared::protocol::members::{Member, member};
 use lote_types::model::{
     AccountId, Attempt, AttemptOutcome, AttemptRef, HostCapacity, HostKey, NodeKey, TaskId,
     TaskKey, Timestamp, UserIdentity,
 };
 use lote_types::protocol::host::{
-    Answer, AttemptReport, Frame, Greeting, Hello, HostMessage, LeaderMessage, LeaderRedirect,
-    Lease, NodeGrant, NodePhase, PROTOCOL, Part, SharedJobData, TaskChunk, TaskLaunch, Welcome,
+    AttemptReport, AttemptRole, Greeting, Hello, HelloResponse, HostMessage, LeaderMessage,
+    LeaderRedirect, LeaseRenewal, NodeGrant, NodePhase, PROTOCOL, SessionFrame, SharedJobData,
+    TaskChunk, TaskLaunch, Welcome,
 };
-use lote_types::protocol::session::{Limits, Resume, Resumed, Session, SessionId};
+use lote_types::protocol::session::{
+    ResumeOutcome, Session, SessionId, SessionLimits, SessionResume,
+};
 use lote_types::spec::{StartTask, TaskSpec};
 use lote_worker::users::TaskUsers;
 use lote_worker::{Worker, WorkerConfig};
@@ -67,13 +72,13 @@ pub fn launch(task: u64, command_line: &str) -> TaskLaunch {
         wall_clock_ms: None,
         retention_ms: Some(3_600_000),
         last_try: true,
-        part: Part::Whole,
+        part: AttemptRole::Whole,
         grant: Default::default(),
         spec: TaskSpec::new(TaskId::new(&format!("t{task}")).unwrap(), command_line.into()),
     }
 }
 
-pub async fn worker(directory: &Path, leader: &Leader, identity: &Identity) -> Worker {
+pub async fn worker(directory: &Path, leader: &Leader, identity: &PeerIdentity) -> Worker {
     worker_with(directory, leader, identity, keeper_command()).await
 }
 
@@ -88,7 +93,7 @@ pub fn keeper_command() -> Vec<OsString> {
 pub async fn worker_with(
     directory: &Path,
     leader: &Leader,
-    identity: &Identity,
+    identity: &PeerIdentity,
     keeper: Vec<OsString>,
 ) -> Worker {
     let capacity = HostCapacity { cores: 2, memory_mib: 1024, disk_mib: 1024, labels: vec![] };
@@ -111,8 +116,8 @@ pub async fn worker_with(
 
 pub struct Leader {
     pub network: Network,
-    incoming: Incoming,
-    stream: Option<Stream>,
+    incoming: IncomingStreams,
+    stream: Option<PeerStream>,
     session: Session<LeaderMessage>,
     sent: u64,
     pub lease_ms: u64,
@@ -140,16 +145,18 @@ fn now() -> Timestamp {
 
 impl Leader {
     pub async fn new(worker: PeerId) -> Leader {
-        let config =
-            Config::new(Identity::ephemeral(), vec!["/ip4/127.0.0.1/tcp/0".parse().unwrap()]);
+        let config = NetworkConfig::new(
+            PeerIdentity::ephemeral(),
+            vec!["/ip4/127.0.0.1/tcp/0".parse().unwrap()],
+        );
         let network = Network::start(config).await.unwrap();
-        network.set_allowed([(worker, Role::Worker)].into());
+        network.set_allowed([(worker, PeerRole::Worker)].into());
         let incoming = network.accept(Protocol::Session).unwrap();
         Leader {
             network,
             incoming,
             stream: None,
-            session: Session::new(Limits::default()),
+            session: Session::new(SessionLimits::default()),
             sent: 0,
             lease_ms: 10_000,
             renews: true,
@@ -171,7 +178,7 @@ impl Leader {
             .await
             .expect("no host came")
             .unwrap();
-        let offer: Resume = stream.receive().await.unwrap().unwrap();
+        let offer: SessionResume = stream.receive().await.unwrap().unwrap();
         let (answer, resumed) = self.session.on_offer(offer, SessionId(rand::random())).unwrap();
         stream.send(&Greeting::Leads(answer)).await.unwrap();
         let hello: Hello = stream.receive().await.unwrap().unwrap();
@@ -192,11 +199,11 @@ impl Leader {
             storage_endpoints,
             members,
         };
-        stream.send(&Answer::Welcome(Box::new(welcome))).await.unwrap();
+        stream.send(&HelloResponse::Welcome(Box::new(welcome))).await.unwrap();
         self.sent = self.session.outbox.acknowledged();
         self.stream = Some(stream);
         self.hello = Some(hello);
-        resumed != Resumed::Continued
+        resumed != ResumeOutcome::Continued
     }
 
     /// Accepts the host's next stream and redirects the host to `leader`.
@@ -205,7 +212,7 @@ impl Leader {
             .await
             .expect("no host came")
             .unwrap();
-        let _offer: Resume = stream.receive().await.unwrap().unwrap();
+        let _offer: SessionResume = stream.receive().await.unwrap().unwrap();
         let coordinators = leader.map(Leader::member).into_iter().collect();
         let leader = leader.map(|leader| leader.network.peer().to_string());
         stream
@@ -217,13 +224,13 @@ impl Leader {
 
     /// This leader's entry in a member list.
     pub fn member(&self) -> Member {
-        member(self.network.peer(), Role::Coordinator, &self.network.addresses())
+        member(self.network.peer(), PeerRole::Coordinator, &self.network.addresses())
     }
 
     /// Pings the host to check that it is alive.
     pub async fn probe(&mut self) {
         let stream = self.stream.as_mut().unwrap();
-        stream.send(&Frame::<LeaderMessage>::Ping { sent_ms: 0 }).await.unwrap();
+        stream.send(&SessionFrame::<LeaderMessage>::Ping { sent_ms: 0 }).await.unwrap();
     }
 
     /// Breaks the stream.
@@ -240,7 +247,7 @@ impl Leader {
         let Some(stream) = &mut self.stream else { return };
         while let Some(message) = self.session.outbox.get(self.sent + 1).cloned() {
             self.sent += 1;
-            stream.send(&Frame::Message { number: self.sent, message }).await.unwrap();
+            stream.send(&SessionFrame::Message { number: self.sent, message }).await.unwrap();
         }
     }
 
@@ -252,32 +259,32 @@ impl Leader {
     /// Reads one frame; false if the stream ended.
     pub async fn turn(&mut self) -> bool {
         let Some(stream) = &mut self.stream else { return false };
-        let frame = tokio::time::timeout(PATIENCE, stream.receive::<Frame<HostMessage>>());
+        let frame = tokio::time::timeout(PATIENCE, stream.receive::<SessionFrame<HostMessage>>());
         let Ok(Some(frame)) = frame.await.expect("the host is silent") else {
             self.stream = None;
             return false;
         };
         match frame {
-            Frame::Message { number, message } => {
+            SessionFrame::Message { number, message } => {
                 let new = self.session.inbox.accept(number).unwrap();
                 if self.acknowledges
                     && let Some(up_to) = self.session.inbox.durable(number).unwrap()
                 {
-                    stream.send(&Frame::<LeaderMessage>::Ack { up_to }).await.unwrap();
+                    stream.send(&SessionFrame::<LeaderMessage>::Ack { up_to }).await.unwrap();
                 }
-                if new == lote_types::protocol::session::Accept::New {
+                if new == lote_types::protocol::session::AcceptOutcome::New {
                     self.take(message);
                 }
             }
-            Frame::Ack { up_to } => self.session.outbox.ack(up_to).unwrap(),
-            Frame::Ping { sent_ms } => {
+            SessionFrame::Ack { up_to } => self.session.outbox.ack(up_to).unwrap(),
+            SessionFrame::Ping { sent_ms } => {
                 self.pings += 1;
                 if self.renews {
-                    let lease = Lease { sent_ms, lease_ms: self.lease_ms, now: now() };
-                    stream.send(&Frame::<LeaderMessage>::Lease(lease)).await.unwrap();
+                    let lease = LeaseRenewal { sent_ms, lease_ms: self.lease_ms, now: now() };
+                    stream.send(&SessionFrame::<LeaderMessage>::Lease(lease)).await.unwrap();
                 }
             }
-            Frame::Lease(_) => panic!("a host grants no lease"),
+            SessionFrame::Lease(_) => panic!("a host grants no lease"),
         }
         true
     }

@@ -7,9 +7,9 @@ mod fake_leader;
 use fake_leader::{
     Leader, NODE, attempt, grant, keeper_command, launch, start_task, worker, worker_with,
 };
-use lote_shared::network::{Identity, Protocol};
+use lote_shared::network::{PeerIdentity, Protocol};
 use lote_types::model::{AttemptOutcome, NodeKey, RestartCause};
-use lote_types::protocol::files::{Operation, Request, Response};
+use lote_types::protocol::files::{NodeFileOperation, NodeFileRequest, NodeFileResponse};
 use lote_types::protocol::host::{
     HostMessage, KillReason, LeaderMessage, NodePhase, TaskDirectory,
 };
@@ -23,7 +23,7 @@ fn exited(exit_code: i32) -> AttemptOutcome {
 
 struct Rig {
     directory: tempfile::TempDir,
-    identity: Identity,
+    identity: PeerIdentity,
     leader: Leader,
     worker: Option<lote_worker::Worker>,
 }
@@ -35,7 +35,7 @@ impl Rig {
 
     async fn with_grants(grants: Vec<lote_types::protocol::host::NodeGrant>, lease_ms: u64) -> Rig {
         let directory = tempfile::tempdir().unwrap();
-        let identity = Identity::ephemeral();
+        let identity = PeerIdentity::ephemeral();
         let mut leader = Leader::new(identity.peer()).await;
         leader.grants = grants;
         leader.lease_ms = lease_ms;
@@ -355,12 +355,12 @@ async fn files_are_read_while_they_grow_and_cleaned_when_told() {
     rig.leader.started(1).await;
     let peer = rig.identity.peer();
     let network = rig.leader.network.clone();
-    let ask = async |operation: Operation, node: NodeKey| {
+    let ask = async |operation: NodeFileOperation, node: NodeKey| {
         let mut stream = network.open(peer, Protocol::Files).await.unwrap();
-        stream.send(&Request { node, operation }).await.unwrap();
-        let response: Response = stream.receive().await.unwrap().unwrap();
+        stream.send(&NodeFileRequest { node, operation }).await.unwrap();
+        let response: NodeFileResponse = stream.receive().await.unwrap().unwrap();
         let mut content = String::new();
-        if let Response::Content { length, .. } = &response {
+        if let NodeFileResponse::Content { length, .. } = &response {
             let mut bytes = vec![0; *length as usize];
             stream.read_exact(&mut bytes).await.unwrap();
             content = String::from_utf8(bytes).unwrap();
@@ -369,13 +369,13 @@ async fn files_are_read_while_they_grow_and_cleaned_when_told() {
     };
     let path = "workitems/job/job-1/t1/stdout.txt".to_owned();
     eventually("there is output", || !rig.read(1, "stdout.txt").is_empty()).await;
-    let read = |start, end| Operation::Read { path: path.clone(), start, end };
+    let read = |start, end| NodeFileOperation::Read { path: path.clone(), start, end };
     assert_eq!(ask(read(0, None), NODE).await.1, "one\n");
     std::fs::write(rig.task(1).join("go"), "").unwrap();
     assert_eq!(rig.leader.outcome(1).await, exited(0));
     assert_eq!(ask(read(4, None), NODE).await.1, "two\n");
     let gone = ask(read(0, None), NodeKey(99)).await.0;
-    assert_eq!(gone, Response::Error(lote_types::protocol::files::Error::NodeUnavailable));
+    assert_eq!(gone, NodeFileResponse::Error(lote_types::protocol::files::Error::NodeUnavailable));
     let directory = |task| TaskDirectory {
         job_id: "job".into(),
         task_id: "t1".into(),
@@ -470,7 +470,7 @@ fn processes_of(directory: &std::path::Path) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_worker_that_is_stopped_while_its_keeper_starts_leaves_none() {
     let directory = tempfile::tempdir().unwrap();
-    let identity = Identity::ephemeral();
+    let identity = PeerIdentity::ephemeral();
     let leader = Leader::new(identity.peer()).await;
     let begun = directory.path().join("begun");
     // Delay the keeper's start, as on a loaded machine.
@@ -490,7 +490,7 @@ async fn a_worker_that_is_stopped_while_its_keeper_starts_leaves_none() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_worker_that_is_stopped_between_two_tries_ends_its_keeper() {
     let directory = tempfile::tempdir().unwrap();
-    let identity = Identity::ephemeral();
+    let identity = PeerIdentity::ephemeral();
     let leader = Leader::new(identity.peer()).await;
     let worker = worker(directory.path(), &leader, &identity).await;
     // Break the nodes' folder, so that the host fails each time after it connects to the keeper.

@@ -10,7 +10,9 @@ use lote_keeper::client::{KeeperConfig, KeeperConnection, connect};
 use lote_keeper::process::ProcessSpec;
 use lote_keeper::sys::boottime_ms;
 use lote_keeper::terminals;
-use lote_keeper::wire::{Cause, Credentials, Event, Exit, Request, SpawnError};
+use lote_keeper::wire::{
+    AttemptExit, ExitCause, KeeperEvent, KeeperRequest, SpawnError, UnixCredentials,
+};
 use lote_types::model::TerminalSize;
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
@@ -23,7 +25,7 @@ struct Bench {
     directory: tempfile::TempDir,
     connection: KeeperConnection,
     /// Events that were received but not yet consumed by the test.
-    seen: Vec<Event>,
+    seen: Vec<KeeperEvent>,
 }
 
 fn config(directory: &Path) -> KeeperConfig {
@@ -57,7 +59,7 @@ impl Bench {
         std::fs::read_to_string(self.path(name)).unwrap()
     }
 
-    fn send(&self, request: Request) {
+    fn send(&self, request: KeeperRequest) {
         self.connection.link.send(request).unwrap();
     }
 
@@ -70,7 +72,7 @@ impl Bench {
     }
 
     fn start(&self, spec: ProcessSpec) {
-        self.send(Request::Start(Box::new(spec)));
+        self.send(KeeperRequest::Start(Box::new(spec)));
     }
 
     fn request(&self, key: &str, arguments: &[&str], environment: &[(&str, &str)]) -> ProcessSpec {
@@ -95,7 +97,7 @@ impl Bench {
         self.spawn(key, &["sh", "-c", script]);
     }
 
-    async fn next(&mut self, wanted: impl Fn(&Event) -> bool) -> Event {
+    async fn next(&mut self, wanted: impl Fn(&KeeperEvent) -> bool) -> KeeperEvent {
         let started = Instant::now();
         loop {
             if let Some(found) = self.seen.iter().position(&wanted) {
@@ -109,24 +111,26 @@ impl Bench {
         }
     }
 
-    async fn exit(&mut self, key: &str) -> Exit {
-        let wanted = |event: &Event| match event {
-            Event::Exited(exit) => exit.key == key,
-            Event::NotSpawned { key: found, .. } => found == key,
+    async fn exit(&mut self, key: &str) -> AttemptExit {
+        let wanted = |event: &KeeperEvent| match event {
+            KeeperEvent::Exited(exit) => exit.key == key,
+            KeeperEvent::NotSpawned { key: found, .. } => found == key,
             _ => false,
         };
         match self.next(wanted).await {
-            Event::Exited(exit) => exit,
+            KeeperEvent::Exited(exit) => exit,
             other => panic!("{other:?}"),
         }
     }
 
     async fn failure(&mut self, key: &str) -> (SpawnError, String) {
         match self
-            .next(|event| matches!(event, Event::NotSpawned { key: found, .. } if found == key))
+            .next(
+                |event| matches!(event, KeeperEvent::NotSpawned { key: found, .. } if found == key),
+            )
             .await
         {
-            Event::NotSpawned { error, message, .. } => (error, message),
+            KeeperEvent::NotSpawned { error, message, .. } => (error, message),
             other => panic!("{other:?}"),
         }
     }
@@ -153,7 +157,7 @@ impl Bench {
     }
 
     async fn shut_down(mut self) {
-        self.send(Request::Shutdown { grace_ms: 100 });
+        self.send(KeeperRequest::Shutdown { grace_ms: 100 });
         while self.connection.events.recv().await.is_some() {}
     }
 }
@@ -191,7 +195,11 @@ async fn exit_codes_and_streams() {
     ] {
         bench.shell(key, script);
         let exit = bench.exit(key).await;
-        assert_eq!((exit.exit_code, exit.cause, exit.survivors), (code, Cause::Itself, 0), "{key}");
+        assert_eq!(
+            (exit.exit_code, exit.cause, exit.survivors),
+            (code, ExitCause::Itself, 0),
+            "{key}"
+        );
         assert!(exit.started_ms <= exit.ended_ms && exit.ended_ms <= boottime_ms());
     }
     assert_eq!(
@@ -276,9 +284,9 @@ async fn ending_leaves_no_process_of_the_tree() {
     bench.shell("tree", &format!("{DAEMONS} wait"));
     let daemons = bench.lines("daemons", 4).await;
     assert!(alive(bench.directory.path(), "tree").len() >= 4);
-    bench.send(Request::End { key: "tree".into(), grace_ms: 300 });
+    bench.send(KeeperRequest::End { key: "tree".into(), grace_ms: 300 });
     let exit = bench.exit("tree").await;
-    assert_eq!((exit.exit_code, exit.cause, exit.survivors), (143, Cause::Asked, 0));
+    assert_eq!((exit.exit_code, exit.cause, exit.survivors), (143, ExitCause::Asked, 0));
     assert_eq!(alive(bench.directory.path(), "tree"), Vec::<String>::new());
     assert!(!daemons.iter().any(|process| is_alive(process)), "{daemons:?}");
     bench.shut_down().await;
@@ -296,7 +304,7 @@ async fn leftovers_of_a_normal_exit_are_ended_and_neighbours_live() {
     let exit = bench.exit("main").await;
     assert_eq!(
         (exit.exit_code, exit.cause),
-        (3, Cause::Itself),
+        (3, ExitCause::Itself),
         "leftovers don't change the outcome"
     );
     assert_eq!(alive(bench.directory.path(), "main"), Vec::<String>::new());
@@ -305,7 +313,7 @@ async fn leftovers_of_a_normal_exit_are_ended_and_neighbours_live() {
     // other attempt.
     assert!(daemons.iter().filter(|process| is_alive(process)).count() <= 1);
     assert!(is_alive(&child));
-    bench.send(Request::End { key: "neighbour".into(), grace_ms: 1000 });
+    bench.send(KeeperRequest::End { key: "neighbour".into(), grace_ms: 1000 });
     bench.exit("neighbour").await;
     assert!(!is_alive(&child));
     assert!(
@@ -324,14 +332,14 @@ async fn services_of_a_start_task_stay_until_they_are_ended() {
     bench.shell("task", "setsid sleep 1000 & exit 2");
     assert_eq!(bench.exit("task").await.exit_code, 2);
     assert_eq!(alive(bench.directory.path(), "task"), Vec::<String>::new());
-    bench.send(Request::Deadline { at_ms: 1, lease_ms: 60_000 });
-    bench.send(Request::List);
-    let listing = bench.next(|event| matches!(event, Event::Listing { .. })).await;
-    let Event::Listing { running, exited } = listing else { panic!("{listing:?}") };
+    bench.send(KeeperRequest::Deadline { at_ms: 1, lease_ms: 60_000 });
+    bench.send(KeeperRequest::List);
+    let listing = bench.next(|event| matches!(event, KeeperEvent::Listing { .. })).await;
+    let KeeperEvent::Listing { running, exited } = listing else { panic!("{listing:?}") };
     assert_eq!((running.len(), exited.len()), (0, 2));
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert!(is_alive(&child));
-    bench.send(Request::End { key: "service".into(), grace_ms: 100 });
+    bench.send(KeeperRequest::End { key: "service".into(), grace_ms: 100 });
     gone(child.parse().unwrap()).await;
     bench.shut_down().await;
 }
@@ -341,12 +349,12 @@ async fn grace_lets_a_task_tidy_up() {
     let mut bench = Bench::new().await;
     bench.shell("polite", "trap 'echo bye; exit 9' TERM; echo ready; while :; do sleep 0.02; done");
     bench.lines("polite.out", 1).await;
-    bench.send(Request::End { key: "polite".into(), grace_ms: 20_000 });
+    bench.send(KeeperRequest::End { key: "polite".into(), grace_ms: 20_000 });
     assert_eq!(bench.exit("polite").await.exit_code, 9);
     assert_eq!(bench.read("polite.out"), "ready\nbye\n");
     bench.shell("stopped", "echo ready; kill -STOP $$; exit 4");
     bench.lines("stopped.out", 1).await;
-    bench.send(Request::End { key: "stopped".into(), grace_ms: 20_000 });
+    bench.send(KeeperRequest::End { key: "stopped".into(), grace_ms: 20_000 });
     assert_eq!(bench.exit("stopped").await.exit_code, 143, "a stopped process hears SIGTERM too");
     bench.shut_down().await;
 }
@@ -371,7 +379,7 @@ async fn a_new_client_finds_running_attempts_and_exits_again() {
         connection.exited.iter().map(|(e, c)| (e.key.as_str(), c.as_slice())).collect();
     assert_eq!(exited, [("short", &b"short"[..])]);
     let mut bench = Bench { directory, connection, seen: Vec::new() };
-    bench.send(Request::Acknowledge { key: "short".into() });
+    bench.send(KeeperRequest::Acknowledge { key: "short".into() });
     std::fs::write(bench.path("stop"), "").unwrap();
     assert_eq!(bench.exit("long").await.exit_code, 6);
 
@@ -440,7 +448,7 @@ async fn a_keeper_in_a_container_knows_whose_processes_are() {
     let connection = connect(&config).await.unwrap();
     let mut bench = Bench { directory, connection, seen: Vec::new() };
     std::fs::set_permissions(bench.path(""), PermissionsExt::from_mode(0o755)).unwrap();
-    let credentials = Some(Credentials { user: 1_000_001, group: 1_000_002, also: 1_000_003 });
+    let credentials = Some(UnixCredentials { user: 1_000_001, group: 1_000_002, also: 1_000_003 });
     let start = |bench: &Bench, key: &str, script: &str, memory_mib| {
         let spawn = bench.request(key, &["sh", "-c", script], &[("PATH", "/usr/bin:/bin")]);
         bench.start(ProcessSpec { credentials, memory_mib, ..spawn });
@@ -450,8 +458,8 @@ async fn a_keeper_in_a_container_knows_whose_processes_are() {
     start(&bench, "ended", daemon, None);
     let neighbour = bench.lines("neighbour.out", 1).await;
     let ended = bench.lines("ended.out", 1).await;
-    bench.send(Request::End { key: "ended".into(), grace_ms: 100 });
-    assert_eq!(bench.exit("ended").await.cause, Cause::Asked);
+    bench.send(KeeperRequest::End { key: "ended".into(), grace_ms: 100 });
+    assert_eq!(bench.exit("ended").await.cause, ExitCause::Asked);
     assert!(!is_alive(&ended[0]) && is_alive(&neighbour[0]));
 
     kill_keeper(bench.directory.path());
@@ -464,7 +472,7 @@ async fn a_keeper_in_a_container_knows_whose_processes_are() {
         r#"perl -e '$_ = "x"; $_ x= 100 << 20; for $n (1 .. 4) { fork or last } sleep 2; exit 7'"#;
     start(&bench, "forks", forks, Some(400));
     let exit = bench.exit("forks").await;
-    assert_eq!((exit.exit_code, exit.cause), (7, Cause::Itself));
+    assert_eq!((exit.exit_code, exit.cause), (7, ExitCause::Itself));
     bench.shut_down().await;
 }
 
@@ -478,7 +486,7 @@ async fn records_of_exits_go_although_one_is_held() {
         let key = format!("{number:0>100}");
         bench.spawn(&key, &["true"]);
         bench.exit(&key).await;
-        bench.send(Request::Acknowledge { key });
+        bench.send(KeeperRequest::Acknowledge { key });
     }
     let records = bench.path("keeper/exits").metadata().unwrap().len();
     assert!(records < 70_000, "{records} bytes");
@@ -512,15 +520,15 @@ async fn the_deadline_kills_without_a_worker() {
     let mut bench = Bench::new().await;
     bench.shell("fenced", "trap '' TERM; setsid sleep 1000 & while :; do sleep 0.05; done");
     let at_ms = boottime_ms() + 700;
-    bench.send(Request::Deadline { at_ms, lease_ms: 60_000 });
+    bench.send(KeeperRequest::Deadline { at_ms, lease_ms: 60_000 });
     // From here on the test only reads and sends nothing to the keeper, like a stopped worker.
     let exit = bench.exit("fenced").await;
-    assert_eq!((exit.cause, exit.exit_code), (Cause::Deadline, 137));
+    assert_eq!((exit.cause, exit.exit_code), (ExitCause::Deadline, 137));
     assert!(exit.ended_ms >= at_ms);
     assert_eq!(alive(bench.directory.path(), "fenced"), Vec::<String>::new());
     bench.spawn("late", &["true"]);
     assert_eq!(bench.failure("late").await, (SpawnError::Refused, "the lease has run out".into()));
-    bench.send(Request::Deadline { at_ms: boottime_ms() + 60_000, lease_ms: 60_000 });
+    bench.send(KeeperRequest::Deadline { at_ms: boottime_ms() + 60_000, lease_ms: 60_000 });
     bench.spawn("again", &["true"]);
     assert_eq!(bench.exit("again").await.exit_code, 0);
     bench.shut_down().await;
@@ -536,7 +544,7 @@ async fn the_keeper_ends_with_its_directory_or_when_abandoned() {
 
     let bench = Bench::new().await;
     let process = keeper_process(bench.directory.path());
-    bench.send(Request::Deadline { at_ms: boottime_ms() + 60_000, lease_ms: 50 });
+    bench.send(KeeperRequest::Deadline { at_ms: boottime_ms() + 60_000, lease_ms: 50 });
     bench.shell("short", "sleep 0.2");
     let Bench { directory, connection, .. } = bench;
     tokio::time::sleep(Duration::from_millis(50)).await;
@@ -560,12 +568,12 @@ async fn a_shutdown_is_announced_and_gives_each_task_its_own_grace() {
 
     let keeper = rustix::process::Pid::from_raw(keeper_process(bench.directory.path())).unwrap();
     rustix::process::kill_process(keeper, rustix::process::Signal::URG).unwrap();
-    assert_eq!(bench.next(|_| true).await, Event::ShuttingDown);
+    assert_eq!(bench.next(|_| true).await, KeeperEvent::ShuttingDown);
     assert_eq!(bench.exit("hasty").await.exit_code, 137);
 
     std::fs::write(bench.path("go"), "").unwrap();
     let exit = bench.exit("patient").await;
-    assert_eq!((exit.exit_code, exit.cause), (0, Cause::Asked));
+    assert_eq!((exit.exit_code, exit.cause), (0, ExitCause::Asked));
 }
 
 async fn gone(process: i32) {
@@ -584,17 +592,18 @@ async fn five_hundred_short_tasks_each_end_once() {
     }
     let mut ends = BTreeMap::new();
     while ends.len() < 500 {
-        let Event::Exited(exit) = bench.next(|event| matches!(event, Event::Exited(_))).await
+        let KeeperEvent::Exited(exit) =
+            bench.next(|event| matches!(event, KeeperEvent::Exited(_))).await
         else {
             continue;
         };
-        bench.send(Request::Acknowledge { key: exit.key.clone() });
+        bench.send(KeeperRequest::Acknowledge { key: exit.key.clone() });
         assert_eq!(exit.exit_code, 0);
         assert_eq!(ends.insert(exit.key, exit.ended_ms), None);
     }
-    bench.send(Request::List);
-    let listing = bench.next(|event| matches!(event, Event::Listing { .. })).await;
-    assert_eq!(listing, Event::Listing { running: vec![], exited: vec![] });
+    bench.send(KeeperRequest::List);
+    let listing = bench.next(|event| matches!(event, KeeperEvent::Listing { .. })).await;
+    assert_eq!(listing, KeeperEvent::Listing { running: vec![], exited: vec![] });
     bench.shut_down().await;
 }
 
@@ -657,7 +666,7 @@ async fn a_terminal_outlives_the_connection() {
     let spawn = bench.request("t", &["sh", "-c", script], &[("PATH", "/usr/bin:/bin")]);
     bench.start(ProcessSpec { terminal: Some(TerminalSize { rows: 11, columns: 77 }), ..spawn });
     let keeper = bench.directory.path().join("keeper");
-    let find = || terminals::find(&keeper, "t").unwrap();
+    let find = || terminals::request_terminal(&keeper, "t").unwrap();
     let started = Instant::now();
     while find().is_none() {
         assert!(started.elapsed() < PATIENCE, "there is no terminal");
@@ -675,7 +684,7 @@ async fn a_terminal_outlives_the_connection() {
     let said = String::from_utf8(said).unwrap();
     assert!(said.ends_with("30 99\r\ngot hello\r\n"), "{said}");
     assert!(find().is_some(), "until the exit is acknowledged");
-    bench.send(Request::Acknowledge { key: "t".into() });
+    bench.send(KeeperRequest::Acknowledge { key: "t".into() });
     while find().is_some() {
         assert!(started.elapsed() < PATIENCE, "the terminal stays");
         tokio::time::sleep(Duration::from_millis(5)).await;

@@ -12,7 +12,7 @@ async fn a_process_of_somebody_else_has_nothing_of_ours_and_says_why_it_cannot_s
     for path in [bench.path(""), bench.path("script")] {
         std::fs::set_permissions(path, PermissionsExt::from_mode(0o755)).unwrap();
     }
-    let credentials = Some(Credentials { user: 1_000_001, group: 1_000_002, also: 1_000_003 });
+    let credentials = Some(UnixCredentials { user: 1_000_001, group: 1_000_002, also: 1_000_003 });
     let looks =
         "id -u; id -G; grep SigBlk /proc/self/status; ls /proc/self/fd | wc -l; kill -PIPE $$";
     // Failing spawns alternate with successful ones, and all share the keeper's memory.
@@ -49,7 +49,7 @@ async fn setups_of_somebody_else_that_hang_delay_no_task_and_end_without_the_kee
     std::fs::set_permissions(bench.path(""), PermissionsExt::from_mode(0o755)).unwrap();
     rustix::fs::mkfifoat(rustix::fs::CWD, bench.path("pipe"), 0o600.into()).unwrap();
     std::fs::set_permissions(bench.path("pipe"), PermissionsExt::from_mode(0o666)).unwrap();
-    let credentials = Some(Credentials { user: 1_000_001, group: 1_000_002, also: 1_000_003 });
+    let credentials = Some(UnixCredentials { user: 1_000_001, group: 1_000_002, also: 1_000_003 });
     let keys = (0..12).map(|number| number.to_string());
     for key in keys.clone() {
         let setup = writing_to("pipe");
@@ -68,9 +68,9 @@ async fn setups_of_somebody_else_that_hang_delay_no_task_and_end_without_the_kee
     );
 
     // SIGQUIT dumps a core.
-    bench.send(Request::Signal { key: "0".into(), signal: 3 });
+    bench.send(KeeperRequest::Signal { key: "0".into(), signal: 3 });
     for key in keys {
-        bench.send(Request::End { key: key.clone(), grace_ms: 1_000 });
+        bench.send(KeeperRequest::End { key: key.clone(), grace_ms: 1_000 });
         assert!(matches!(bench.exit(&key).await.exit_code, 131 | 143));
     }
     bench.shut_down().await;

@@ -8,10 +8,10 @@ use lote_types::model::{
     UploadCondition,
 };
 use lote_worker::attempt::fetch::fetch_all;
-use lote_worker::attempt::upload::{Reader, UploadContext, upload_all};
+use lote_worker::attempt::upload::{ReadPermissions, UploadContext, upload_all};
 use lote_worker::disk::layout::TaskLayout;
 use lote_worker::transfer::Retries;
-use lote_worker::transfer::http::{HttpStore, Limits};
+use lote_worker::transfer::http::{HttpLimits, HttpStore};
 use server::{Answer, Seen, Server, ok, status};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -21,7 +21,7 @@ const RETRIES: Retries =
     Retries { count: 3, first_delay: Duration::from_millis(2), patience: Duration::ZERO };
 
 fn store() -> HttpStore {
-    let limits = Limits {
+    let limits = HttpLimits {
         connect: Duration::from_secs(2),
         idle: Duration::from_millis(300),
         single_bytes: 10_000,
@@ -280,7 +280,7 @@ impl Task {
             directories: TaskLayout { directory },
             environment,
             producer: None,
-            reader: Reader::Worker,
+            reader: ReadPermissions::Worker,
             groups: Vec::new(),
             folder: None,
         }

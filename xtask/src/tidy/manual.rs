@@ -1,12 +1,12 @@
 //! Checks the documentation: link targets exist, errors are quoted as the program prints them, and
 //! the wording is plain.
 
-use super::File;
+use super::SourceFile;
 use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
 
 /// Banned phrases, each with its replacement.
-const HABITS: [(&str, &str); 18] = [
+const BANNED_PHRASES: [(&str, &str); 18] = [
     ("whoever", "anyone who"),
     ("somebody", "the user, the client, or someone"),
     ("nobody", "no user, no client, or no one"),
@@ -28,10 +28,10 @@ const HABITS: [(&str, &str); 18] = [
 ];
 
 /// The page that explains errors, and the heading of its section on command-line errors.
-const ERRORS: (&str, &str) = ("docs/troubleshooting.md", "## Errors of `lote`");
+const ERRORS_SECTION: (&str, &str) = ("docs/troubleshooting.md", "## Errors of `lote`");
 
 /// The pages that are generated from the code.
-const GENERATED: [&str; 6] = [
+const GENERATED_PAGES: [&str; 6] = [
     "docs/reference/commands.md",
     "docs/reference/errors.md",
     "docs/reference/sizes.md",
@@ -40,27 +40,32 @@ const GENERATED: [&str; 6] = [
     "docs/development/planted-bugs.md",
 ];
 
-fn is_written(file: &&File) -> bool {
+fn is_handwritten(file: &&SourceFile) -> bool {
     let path = file.path.as_str();
     let is_page = path.starts_with("docs/") && path.ends_with(".md");
     (is_page
         || ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "deploy/README.md"].contains(&path))
-        && !GENERATED.contains(&path)
+        && !GENERATED_PAGES.contains(&path)
 }
 
-pub(super) fn plain_words(files: &[File]) -> Vec<String> {
+pub(super) fn check_wording(files: &[SourceFile]) -> Vec<String> {
     let mut complaints = Vec::new();
-    for file in files.iter().filter(is_written) {
+    for file in files.iter().filter(is_handwritten) {
         let text = file.text.to_lowercase();
         let lines = text.lines().enumerate();
         let words: Vec<(usize, &str)> = lines
             .flat_map(|(index, line)| line.split_whitespace().map(move |word| (index + 1, word)))
             .collect();
-        for (habit, instead) in HABITS {
-            let habit_words: Vec<&str> = habit.split(' ').collect();
-            for found in words.windows(habit_words.len()).filter(|found| are(found, &habit_words)) {
-                complaints
-                    .push(format!("{}:{}: `{habit}`: write `{instead}`", file.path, found[0].0));
+        for (phrase, replacement) in BANNED_PHRASES {
+            let phrase_words: Vec<&str> = phrase.split(' ').collect();
+            for found in words
+                .windows(phrase_words.len())
+                .filter(|found| matches_phrase(found, &phrase_words))
+            {
+                complaints.push(format!(
+                    "{}:{}: `{phrase}`: write `{replacement}`",
+                    file.path, found[0].0
+                ));
             }
         }
 
@@ -79,12 +84,13 @@ pub(super) fn plain_words(files: &[File]) -> Vec<String> {
 }
 
 /// Whether these words occur consecutively, with no punctuation between them.
-fn are(found: &[(usize, &str)], wanted: &[&str]) -> bool {
-    let is_mark = |c: char| !c.is_alphanumeric();
-    found.iter().zip(wanted).enumerate().all(|(at, ((_, word), wanted))| {
-        let word = if at == 0 { word.trim_start_matches(is_mark) } else { word };
-        let word = if at + 1 == found.len() { word.trim_end_matches(is_mark) } else { word };
-        word == *wanted
+fn matches_phrase(found: &[(usize, &str)], expected: &[&str]) -> bool {
+    let is_punctuation = |c: char| !c.is_alphanumeric();
+    found.iter().zip(expected).enumerate().all(|(index, ((_, word), expected))| {
+        let word = if index == 0 { word.trim_start_matches(is_punctuation) } else { word };
+        let word =
+            if index + 1 == found.len() { word.trim_end_matches(is_punctuation) } else { word };
+        word == *expected
     })
 }
 
@@ -101,24 +107,27 @@ fn clause_as_subject(line: &str) -> Option<&'static str> {
 }
 
 /// Every link between documents must point to an existing file and heading.
-pub(super) fn links(files: &[File]) -> Vec<String> {
+pub(super) fn check_links(files: &[SourceFile]) -> Vec<String> {
     let mut complaints = Vec::new();
     for file in files.iter().filter(|file| file.path.ends_with(".md")) {
         let folder = Path::new(&file.path).parent().unwrap_or(Path::new(""));
         for target in link_targets(&file.text).into_iter().filter(|target| !target.contains("://"))
         {
             let (path, heading) = target.split_once('#').unwrap_or((target, ""));
-            let path =
-                if path.is_empty() { PathBuf::from(&file.path) } else { plain(&folder.join(path)) };
+            let path = if path.is_empty() {
+                PathBuf::from(&file.path)
+            } else {
+                normalise(&folder.join(path))
+            };
             let page = files.iter().find(|page| Path::new(&page.path) == path);
 
-            let is_there = match page {
+            let exists = match page {
                 Some(page) => {
                     heading.is_empty() || !page.path.ends_with(".md") || has_heading(page, heading)
                 }
                 None => crate::workspace::root().join(&path).exists(),
             };
-            if !is_there {
+            if !exists {
                 complaints.push(format!("{}: the link to `{target}` leads nowhere", file.path));
             }
         }
@@ -127,16 +136,16 @@ pub(super) fn links(files: &[File]) -> Vec<String> {
 }
 
 /// Resolves `..`, so that the path can be compared with the paths of the source tree.
-fn plain(path: &Path) -> PathBuf {
-    path.components().fold(PathBuf::new(), |mut plain, part| {
+fn normalise(path: &Path) -> PathBuf {
+    path.components().fold(PathBuf::new(), |mut normalised, part| {
         match part {
             Component::ParentDir => {
-                plain.pop();
+                normalised.pop();
             }
             Component::CurDir => {}
-            part => plain.push(part),
+            part => normalised.push(part),
         }
-        plain
+        normalised
     })
 }
 
@@ -148,7 +157,7 @@ fn link_targets(text: &str) -> Vec<&str> {
 
 /// Whether the page has this anchor. As on GitHub, an anchor is the heading in lower case, with `-`
 /// for spaces and no punctuation.
-fn has_heading(page: &File, name: &str) -> bool {
+fn has_heading(page: &SourceFile, name: &str) -> bool {
     let is_kept = |c: &char| c.is_alphanumeric() || "-_ ".contains(*c);
     let headings = page.text.lines().filter(|line| line.starts_with('#'));
     let mut names = headings.map(|line| {
@@ -160,8 +169,8 @@ fn has_heading(page: &File, name: &str) -> bool {
 
 /// The manual must quote errors exactly as the program prints them, because people search for the
 /// text.
-pub(super) fn quoted_errors(files: &[File]) -> Vec<String> {
-    let (page, section) = ERRORS;
+pub(super) fn check_quoted_errors(files: &[SourceFile]) -> Vec<String> {
+    let (page, section) = ERRORS_SECTION;
     let Some(page) = files.iter().find(|file| file.path == page) else { return Vec::new() };
     let lines = page.text.lines().skip_while(|line| *line != section).skip(1);
     let rows = lines
@@ -174,7 +183,7 @@ pub(super) fn quoted_errors(files: &[File]) -> Vec<String> {
         .filter(|text| !text.starts_with("lote: command"));
     let mut missing: BTreeSet<&str> = quoted.collect();
 
-    for file in super::rust(files) {
+    for file in super::rust_files(files) {
         // Join string literals that continue on the next line after a backslash.
         let mut parts = file.text.split("\\\n");
         let first = parts.next().unwrap_or_default().to_owned();
@@ -188,8 +197,8 @@ pub(super) fn quoted_errors(files: &[File]) -> Vec<String> {
 mod tests {
     use super::*;
 
-    fn file(path: &str, text: &str) -> File {
-        File { path: path.to_owned(), text: text.to_owned() }
+    fn file(path: &str, text: &str) -> SourceFile {
+        SourceFile { path: path.to_owned(), text: text.to_owned() }
     }
 
     #[test]
@@ -213,7 +222,7 @@ mod tests {
             file("a/src/b.rs", "f(\"it is \\\n      full\")"),
         ];
         assert_eq!(
-            plain_words(&files),
+            check_wording(&files),
             [
                 "docs/a.md:3: `go on`: write `continue`",
                 "docs/a.md:4: `anew`: write `again`",
@@ -221,9 +230,9 @@ mod tests {
             ]
         );
         let nowhere = |target: &str| format!("tests/b.md: the link to `{target}` leads nowhere");
-        assert_eq!(links(&files), [nowhere("../docs/a.md#none"), nowhere("c.md")]);
+        assert_eq!(check_links(&files), [nowhere("../docs/a.md#none"), nowhere("c.md")]);
         assert_eq!(
-            quoted_errors(&files),
+            check_quoted_errors(&files),
             ["docs/troubleshooting.md: no error reads `it is empty`"]
         );
     }

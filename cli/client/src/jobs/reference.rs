@@ -1,47 +1,47 @@
 //! How a command line names a job: by its id, as `@17` by its number, or as `@last`. No id contains
 //! `@`.
 
-use crate::{Client, code_of, part};
+use crate::{Client, encode_segment, error_code};
 use anyhow::{Context, bail};
-use lote_api::filter::{JobFilter, TaskDetail};
+use lote_api::job_filter::{QueueFilter, TaskDetail};
 use lote_api::jobs::NewestJobs;
 use lote_types::model::{JobId, NOTIFY_METADATA};
 
 /// The latest job is looked for among this many, and then among the larger number.
-const LAST_AMONG: [usize; 2] = [20, lote_api::jobs::SHOWN_MAX];
+const LATEST_SEARCH_LIMITS: [usize; 2] = [20, lote_api::jobs::LISTED_JOBS_MAX];
 
 /// Returns the id for a command that only reads. A bare number that is no job's id counts as a
 /// job's number.
-pub async fn to_read(client: &Client, word: &str) -> anyhow::Result<String> {
-    if word.parse::<u64>().is_ok() {
-        return Ok(probably_meant(client, word).await.unwrap_or_else(|| word.to_owned()));
+pub async fn resolve_lenient(client: &Client, argument: &str) -> anyhow::Result<String> {
+    if argument.parse::<u64>().is_ok() {
+        return Ok(guess_reference(client, argument).await.unwrap_or_else(|| argument.to_owned()));
     }
-    exact(client, word).await
+    resolve_exact(client, argument).await
 }
 
 /// Returns the id for a command that changes something. A bare word stays an id, so that a script
 /// never hits another job by chance.
-pub async fn exact(client: &Client, word: &str) -> anyhow::Result<String> {
-    if let Some(reference) = word.strip_prefix('@') {
+pub async fn resolve_exact(client: &Client, argument: &str) -> anyhow::Result<String> {
+    if let Some(reference) = argument.strip_prefix('@') {
         let found = find(client, reference).await?;
         return found
-            .with_context(|| format!("there is no job {word}; `lote queue` shows the jobs"));
+            .with_context(|| format!("there is no job {argument}; `lote queue` shows the jobs"));
     }
 
-    if let Some(id) = probably_meant(client, word).await {
-        eprintln!("lote: `{word}` is read as an id; write `@{word}` for the job {id}");
+    if let Some(id) = guess_reference(client, argument).await {
+        eprintln!("lote: `{argument}` is read as an id; write `@{argument}` for the job {id}");
     }
-    Ok(word.to_owned())
+    Ok(argument.to_owned())
 }
 
-/// The job that `@word` would name, if no job has the id `word`. A failed request is left to the
-/// command's own request to report.
-async fn probably_meant(client: &Client, word: &str) -> Option<String> {
-    if word != "last" && word.parse::<u64>().is_err() {
+/// The job that `argument` would name with an `@` before it, if no job has that id. A failed
+/// request is left to the command's own request to report.
+async fn guess_reference(client: &Client, argument: &str) -> Option<String> {
+    if argument != "last" && argument.parse::<u64>().is_err() {
         return None;
     }
-    match client.get(&format!("/jobs/{}?$select=id", part(word))).await {
-        Err(error) if code_of(&error) == "JobNotFound" => find(client, word).await.ok()?,
+    match client.get(&format!("/jobs/{}?$select=id", encode_segment(argument))).await {
+        Err(error) if error_code(&error) == "JobNotFound" => find(client, argument).await.ok()?,
         _ => None,
     }
 }
@@ -49,14 +49,14 @@ async fn probably_meant(client: &Client, word: &str) -> Option<String> {
 /// Looks up the text after an `@`.
 pub async fn find(client: &Client, reference: &str) -> anyhow::Result<Option<String>> {
     if reference == "last" {
-        return own_latest(client).await;
+        return find_own_latest(client).await;
     }
     let Ok(number) = reference.parse() else {
         bail!("`@{reference}` names no job; write a number as in `@17`, or `@last`");
     };
 
     let query =
-        JobFilter { numbers: vec![number], ..JobFilter::default() }.with(TaskDetail::Counts);
+        QueueFilter { numbers: vec![number], ..QueueFilter::default() }.with(TaskDetail::Counts);
     // The number of one task of a Slurm array also finds the array, but must not stand for all of
     // it.
     Ok(client.jobs(query).await?.into_jobs().find(|job| job.number == number).map(|job| job.id))
@@ -64,10 +64,10 @@ pub async fn find(client: &Client, reference: &str) -> anyhow::Result<Option<Str
 
 /// The job that the caller submitted last. Retries, notifications and the jobs of schedules do not
 /// count.
-async fn own_latest(client: &Client) -> anyhow::Result<Option<String>> {
-    for most in LAST_AMONG {
+async fn find_own_latest(client: &Client) -> anyhow::Result<Option<String>> {
+    for limit in LATEST_SEARCH_LIMITS {
         let newest: NewestJobs =
-            client.fetch(&format!("/lote/inspect/jobs?mine=true&most={most}")).await?;
+            client.fetch(&format!("/lote/inspect/jobs?mine=true&most={limit}")).await?;
         for job in newest.jobs {
             let is_scheduled = JobId::new(&job.job).is_ok_and(|id| id.schedule().is_some());
             if !job.is_retry && !is_scheduled && !is_notification(client, &job.job).await? {
@@ -80,6 +80,6 @@ async fn own_latest(client: &Client) -> anyhow::Result<Option<String>> {
 
 /// Whether `--notify` made this job.
 pub async fn is_notification(client: &Client, job: &str) -> anyhow::Result<bool> {
-    let job = client.get(&format!("/jobs/{}", part(job))).await?;
+    let job = client.get(&format!("/jobs/{}", encode_segment(job))).await?;
     Ok(job["metadata"].as_array().into_iter().flatten().any(|item| item["name"] == NOTIFY_METADATA))
 }

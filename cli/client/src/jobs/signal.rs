@@ -1,13 +1,13 @@
 //! Sends a signal to running tasks.
 
-use crate::{Client, code_of, part};
+use crate::{Client, encode_segment, error_code};
 use futures::{StreamExt, stream};
-use lote_api::running::{self, Signalled, signal_path};
+use lote_api::running_tasks::{self, SignalResponse, signal_path};
 use lote_api::views::{JobView, TaskView};
 use lote_types::model::signal_number;
 use serde_json::json;
 
-const TASKS_AT_ONCE: usize = 16;
+const CONCURRENT_REQUESTS_MAX: usize = 16;
 
 pub fn parse(text: &str) -> Result<u8, String> {
     let number = signal_number(text).and_then(|number| number.try_into().ok());
@@ -20,17 +20,22 @@ pub fn parse(text: &str) -> Result<u8, String> {
 pub async fn send<'a>(
     client: &Client,
     tasks: impl Iterator<Item = (&'a JobView, &'a TaskView)>,
-    signal: running::Signal,
+    signal: running_tasks::SignalRequest,
 ) -> anyhow::Result<usize> {
-    let one = async |(job, task): (&JobView, &TaskView)| {
-        let path = signal_path(&part(task.retry.as_ref().unwrap_or(&job.id)), &part(&task.task));
+    let signal_task = async |(job, task): (&JobView, &TaskView)| {
+        let path = signal_path(
+            &encode_segment(task.retry.as_ref().unwrap_or(&job.id)),
+            &encode_segment(&task.task),
+        );
         match client.post(&path, &json!(signal)).await {
-            Err(error) if code_of(&error) == "TaskCompleted" => Ok(0),
-            answer => Ok(usize::from(serde_json::from_slice::<Signalled>(&answer?)?.is_sent)),
+            Err(error) if error_code(&error) == "TaskCompleted" => Ok(0),
+            response => {
+                Ok(usize::from(serde_json::from_slice::<SignalResponse>(&response?)?.is_sent))
+            }
         }
     };
 
     let results: Vec<anyhow::Result<usize>> =
-        stream::iter(tasks).map(one).buffered(TASKS_AT_ONCE).collect().await;
+        stream::iter(tasks).map(signal_task).buffered(CONCURRENT_REQUESTS_MAX).collect().await;
     results.into_iter().sum()
 }

@@ -1,8 +1,8 @@
 //! Changes the start conditions of a job: its hold, its begin time and its dependencies.
 
-use crate::{Client, code_of, part};
+use crate::{Client, encode_segment, error_code};
 use anyhow::{Context, bail};
-use lote_types::spec::{OtherJob, StartChange, StartConditions};
+use lote_types::spec::{DependencyTarget, StartChange, StartConditions};
 use serde_json::json;
 
 /// Makes the change; returns the conditions that the job had before.
@@ -11,28 +11,32 @@ pub async fn change(
     job: &str,
     change: &StartChange,
 ) -> anyhow::Result<StartConditions> {
-    match client.post(&format!("/lote/jobs/{}/start", part(job)), &json!(change)).await {
-        Err(error) if ["InvalidUri", "UnsupportedHttpVerb"].contains(&code_of(&error)) => {
+    match client.post(&format!("/lote/jobs/{}/start", encode_segment(job)), &json!(change)).await {
+        Err(error) if ["InvalidUri", "UnsupportedHttpVerb"].contains(&error_code(&error)) => {
             bail!(
                 "the coordinator is older than this `lote`; upgrade it, or use its own `lote` for \
                  the job {job}"
             )
         }
-        answer => serde_json::from_slice(&answer?).context("reading the job's start conditions"),
+        response => {
+            serde_json::from_slice(&response?).context("reading the job's start conditions")
+        }
     }
 }
 
 /// Describes the effect of `lote job release` on a job that had these start conditions.
-pub fn released(before: &StartConditions) -> String {
-    let other = before.unmet().next().map(|dependency| match &dependency.on {
-        OtherJob::Id(id) => format!("the job {id}"),
-        OtherJob::Number(_) | OtherJob::Singleton => "earlier jobs of its name".to_owned(),
+pub fn describe_release(before: &StartConditions) -> String {
+    let awaited_job = before.unmet().next().map(|dependency| match &dependency.on {
+        DependencyTarget::Id(id) => format!("the job {id}"),
+        DependencyTarget::Number(_) | DependencyTarget::Singleton => {
+            "earlier jobs of its name".to_owned()
+        }
     });
-    match other.or(before.not_before.map(|at| format!("its begin time, {at}"))) {
+    match awaited_job.or(before.not_before.map(|at| format!("its begin time, {at}"))) {
         None => "continues".to_owned(),
-        Some(what) if !before.has_hold() => format!("starts without waiting for {what}"),
-        Some(what) => {
-            format!("is released and still waits for {what}; a second release starts it now")
+        Some(condition) if !before.has_hold() => format!("starts without waiting for {condition}"),
+        Some(condition) => {
+            format!("is released and still waits for {condition}; a second release starts it now")
         }
     }
 }

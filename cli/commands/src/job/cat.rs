@@ -4,9 +4,9 @@ mod all;
 
 use anyhow::bail;
 use lote_client::jobs::{reference, runs};
-use lote_client::options::is_for_a_person;
-use lote_client::{Client, code_of, part};
-use lote_jobs::follow::task::{FollowedFile, follow, may_run};
+use lote_client::options::stdout_is_terminal;
+use lote_client::{Client, encode_segment, error_code};
+use lote_jobs::follow::task::{FollowedFile, ensure_can_run, stream_output};
 use lote_types::model::OutputTo;
 use serde_json::Value;
 use std::cell::RefCell;
@@ -14,7 +14,7 @@ use std::io::Write;
 use std::path::PathBuf;
 
 #[derive(Debug, Clone, clap::Args)]
-pub struct Cat {
+pub struct CatArguments {
     /// Id of the job, @NUMBER or @last
     job: String,
     /// Id of the task; tasks of a range have their number [default: 1]
@@ -43,20 +43,25 @@ pub struct Cat {
     data_dir: PathBuf,
 }
 
-pub async fn main(cat: &Cat) -> anyhow::Result<()> {
-    let client = Client::of(&cat.data_dir)?;
-    let cat = &Cat { job: reference::to_read(&client, &cat.job).await?, ..cat.clone() };
-    if cat.all || cat.tag {
-        return all::print(&client, cat).await;
+pub async fn main(arguments: &CatArguments) -> anyhow::Result<()> {
+    let client = Client::from_data_dir(&arguments.data_dir)?;
+    let arguments = &CatArguments {
+        job: reference::resolve_lenient(&client, &arguments.job).await?,
+        ..arguments.clone()
+    };
+    if arguments.all || arguments.tag {
+        return all::print(&client, arguments).await;
     }
 
-    let job = &cat.job;
-    let task = cat.task.as_deref().unwrap_or("1");
-    let run = runs::of_task(&client, job, task).await?;
-    let printed = Source { cat, run: &run, task }.print(&client, &mut std::io::stdout()).await;
+    let job = &arguments.job;
+    let task = arguments.task.as_deref().unwrap_or("1");
+    let run = runs::find_latest_run(&client, job, task).await?;
+    let printed = TaskOutputSource { arguments, run: &run, task }
+        .print(&client, &mut std::io::stdout())
+        .await;
 
-    if cat.task.is_none()
-        && let Ok(runs) = runs::of(&client, job).await
+    if arguments.task.is_none()
+        && let Ok(runs) = runs::fetch(&client, job).await
     {
         let count = runs.active + runs.running + runs.succeeded + runs.failed;
         if count > 1 {
@@ -71,27 +76,30 @@ pub async fn main(cat: &Cat) -> anyhow::Result<()> {
 }
 
 /// One task whose output is printed.
-struct Source<'a> {
-    cat: &'a Cat,
+struct TaskOutputSource<'a> {
+    arguments: &'a CatArguments,
     /// The id of the job or retry in which the task last ran.
     run: &'a str,
     task: &'a str,
 }
 
-impl Source<'_> {
+impl TaskOutputSource<'_> {
     fn task_path(&self) -> String {
-        format!("/jobs/{}/tasks/{}", part(self.run), part(self.task))
+        format!("/jobs/{}/tasks/{}", encode_segment(self.run), encode_segment(self.task))
     }
 
     /// The files to print. Errors come last, where a reader looks first.
     fn file_paths(&self) -> Vec<String> {
-        let names = match &self.cat.file {
+        let names = match &self.arguments.file {
             Some(file) => vec![file.as_str()],
-            None if self.cat.stderr => vec!["stderr.txt"],
-            None if self.cat.stdout || !is_for_a_person() => vec!["stdout.txt"],
+            None if self.arguments.stderr => vec!["stderr.txt"],
+            None if self.arguments.stdout || !stdout_is_terminal() => vec!["stdout.txt"],
             None => vec!["stdout.txt", "stderr.txt"],
         };
-        names.into_iter().map(|name| format!("{}/files/{}", self.task_path(), part(name))).collect()
+        names
+            .into_iter()
+            .map(|name| format!("{}/files/{}", self.task_path(), encode_segment(name)))
+            .collect()
     }
 
     /// Copies what the files hold now, and returns the number of bytes.
@@ -106,35 +114,35 @@ impl Source<'_> {
     }
 
     async fn print(&self, client: &Client, out: &mut impl Write) -> anyhow::Result<()> {
-        let Source { cat, run, task } = *self;
-        if cat.follow {
+        let TaskOutputSource { arguments, run, task } = *self;
+        if arguments.follow {
             let out = RefCell::new(out);
             let mut writers = [SharedWriter(&out), SharedWriter(&out)];
             let files = self.file_paths().into_iter().zip(&mut writers);
             let mut files: Vec<_> =
                 files.map(|(path, writer)| FollowedFile::new(path, writer)).collect();
 
-            let (ended, failed) = follow(client, run, task, &mut files).await?;
-            if cat.file.is_none() {
-                say_where(task, &ended);
+            let (completed_task, read_error) = stream_output(client, run, task, &mut files).await?;
+            if arguments.file.is_none() {
+                report_redirection(task, &completed_task);
             }
-            return failed.map_or(Ok(()), |error| {
+            return read_error.map_or(Ok(()), |error| {
                 Err(error.context("reading what the completed task wrote"))
             });
         }
 
         let written = self.copy(client, out).await;
-        if matches!(written, Ok(0)) && cat.file.is_none() {
-            say_where(task, &client.get(&self.task_path()).await?);
+        if matches!(written, Ok(0)) && arguments.file.is_none() {
+            report_redirection(task, &client.get(&self.task_path()).await?);
         }
 
-        if written.as_ref().is_err_and(|error| code_of(error) == "TaskFilesUnavailable")
+        if written.as_ref().is_err_and(|error| error_code(error) == "TaskFilesUnavailable")
             && client
                 .get(&self.task_path())
                 .await
                 .is_ok_and(|task| task["executionInfo"]["startTime"].is_null())
         {
-            may_run(client, run, task).await?;
+            ensure_can_run(client, run, task).await?;
             bail!(
                 "task {task} has not started yet: --follow waits for it, `lote inspect task {run} \
                  {task}` says why"
@@ -159,8 +167,8 @@ impl<W: Write> Write for SharedWriter<'_, W> {
 }
 
 /// Tells the user the files to which a task's output is redirected.
-fn say_where(id: &str, task: &Value) {
-    if let Ok(to) = serde_json::from_value::<OutputTo>(task[OutputTo::MEMBER].clone()) {
-        eprintln!("lote: task {id}: {}", to.said());
+fn report_redirection(id: &str, task: &Value) {
+    if let Ok(destination) = serde_json::from_value::<OutputTo>(task[OutputTo::MEMBER].clone()) {
+        eprintln!("lote: task {id}: {}", destination.describe());
     }
 }

@@ -5,16 +5,16 @@ use anyhow::{Context, ensure};
 use futures::{StreamExt, stream};
 use lote_api::inspect::JobDetails;
 use lote_api::jobs::{
-    JobStatusInputs, JobSummary, NewestJobs, QueuePosition, SHOWN_MAX, TaskCounts,
+    JobStatusInputs, JobSummary, LISTED_JOBS_MAX, NewestJobs, QueuePosition, ReportedTaskCounts,
 };
 use lote_api::states::NamedState;
 use lote_api::views::JobStatus;
-use lote_client::options::{ClientOptions, client, is_for_a_person};
-use lote_client::{Client, code_of, part};
+use lote_client::options::{ClientOptions, client, stdout_is_terminal};
+use lote_client::{Client, encode_segment, error_code};
 use lote_jobs::follow::progress::batch_counts;
-use lote_terminal::output::{self, Column, Output, cell, one_line, or_dash};
+use lote_terminal::output::{self, OutputFormat, TableColumn, cell, one_line, or_dash};
+use lote_types::format;
 use lote_types::model::{JobState, Timestamp};
-use lote_types::words;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::cmp::Reverse;
@@ -22,25 +22,25 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 /// Maximum number of concurrent requests of a command.
-pub const CALLS_AT_ONCE: usize = 4;
-const COLUMNS: [Column<'_>; 9] = [
-    Column::Name("JOB"),
-    Column::Words("STATE"),
-    Column::Words("POOL"),
-    Column::Number("WAITING"),
-    Column::Number("RUNNING"),
-    Column::Number("DONE"),
-    Column::Number("FAILED"),
-    Column::Number("AGE"),
-    Column::Number("TOOK"),
+pub const CONCURRENT_REQUESTS_MAX: usize = 4;
+const COLUMNS: [TableColumn<'_>; 9] = [
+    TableColumn::Name("JOB"),
+    TableColumn::Words("STATE"),
+    TableColumn::Words("POOL"),
+    TableColumn::Number("WAITING"),
+    TableColumn::Number("RUNNING"),
+    TableColumn::Number("DONE"),
+    TableColumn::Number("FAILED"),
+    TableColumn::Number("AGE"),
+    TableColumn::Number("TOOK"),
 ];
 
-const NO_PEOPLE: &str =
+const OWNERS_UNSUPPORTED: &str =
     "the coordinator is of an earlier build, which knows no owners of jobs; upgrade it";
 
 /// The options that select jobs.
 #[derive(Debug, Clone, Default, clap::Args)]
-pub struct Filter {
+pub struct JobListFilter {
     /// Only your own jobs; with a key of the account, the jobs that no person owns
     #[arg(long)]
     pub mine: bool,
@@ -60,27 +60,27 @@ pub struct Filter {
     pub with_overview: bool,
 }
 
-impl Filter {
-    pub fn of(standing: &[JobStatus]) -> Filter {
-        Filter { standing: standing.to_vec(), ..Filter::default() }
+impl JobListFilter {
+    pub fn of(statuses: &[JobStatus]) -> JobListFilter {
+        JobListFilter { standing: statuses.to_vec(), ..JobListFilter::default() }
     }
 
     /// Whether any condition is set.
-    fn is_something(&self) -> bool {
-        self.needs_people()
+    fn has_conditions(&self) -> bool {
+        self.needs_owners()
             || self.since.is_some()
             || self.name.is_some()
             || !self.standing.is_empty()
     }
 
     /// Whether the filter needs a coordinator that records the owners of jobs.
-    fn needs_people(&self) -> bool {
+    fn needs_owners(&self) -> bool {
         self.mine || self.owner.is_some()
     }
 
-    fn query(&self) -> String {
-        let standing: Vec<&str> = self.standing.iter().map(|one| one.as_str()).collect();
-        let mut query = format!("standing={}&mine={}", standing.join(","), self.mine);
+    fn query_string(&self) -> String {
+        let statuses: Vec<&str> = self.standing.iter().map(|status| status.as_str()).collect();
+        let mut query = format!("standing={}&mine={}", statuses.join(","), self.mine);
         if self.with_overview {
             query.push_str("&overview=true");
         }
@@ -94,18 +94,18 @@ impl Filter {
     }
 
     /// Applies the filter on the client, for answers from a coordinator of an earlier build.
-    fn passes(&self, job: &JobSummary) -> bool {
+    fn matches(&self, job: &JobSummary) -> bool {
         let name = self.name.as_deref().unwrap_or_default().to_lowercase();
         let created = job.created.as_deref().and_then(Timestamp::parse).unwrap_or_default();
         (self.standing.is_empty()
-            || self.standing.iter().any(|one| job.standing == Some((*one).into())))
+            || self.standing.iter().any(|status| job.standing == Some((*status).into())))
             && self.since.is_none_or(|Since(since)| created >= since)
             && job.job.to_lowercase().contains(&name)
     }
 }
 
 #[derive(Debug, clap::Args)]
-pub struct List {
+pub struct JobListArguments {
     /// Only jobs in these states: running, waiting, done, failed, cancelled, timeout, skipped,
     /// idle, held
     #[arg(long, value_delimiter = ',')]
@@ -114,27 +114,32 @@ pub struct List {
     #[arg(long, value_name = "COUNT")]
     limit: Option<usize>,
     #[command(flatten)]
-    filter: Filter,
+    filter: JobListFilter,
     #[command(flatten)]
     common: ClientOptions,
 }
 
-pub async fn main(list: &List) -> anyhow::Result<()> {
-    let client = client(&list.common)?;
-    let in_sight = output::rows_in_sight().filter(|_| list.common.output == Output::Text);
-    let most = list.limit.or(in_sight).unwrap_or(SHOWN_MAX);
-    let with_overview = list.common.output == Output::Text && is_for_a_person();
-    let filter = Filter { standing: list.state.clone(), with_overview, ..list.filter.clone() };
-    let (mut jobs, more) = newest(&client, &filter, most).await?;
+pub async fn main(arguments: &JobListArguments) -> anyhow::Result<()> {
+    let client = client(&arguments.common)?;
+    let visible_rows =
+        output::visible_rows().filter(|_| arguments.common.output == OutputFormat::Text);
+    let limit = arguments.limit.or(visible_rows).unwrap_or(LISTED_JOBS_MAX);
+    let with_overview = arguments.common.output == OutputFormat::Text && stdout_is_terminal();
+    let filter = JobListFilter {
+        standing: arguments.state.clone(),
+        with_overview,
+        ..arguments.filter.clone()
+    };
+    let (mut jobs, more) = fetch_newest(&client, &filter, limit).await?;
 
-    if list.common.output == Output::Json {
-        let is_part = filter.is_something() || list.limit.is_some();
-        if more > 0 && list.limit.is_none_or(|limit| limit > SHOWN_MAX) {
-            let what = if is_part { "are not shown" } else { "have no task counts" };
-            eprintln!("lote: {more} older ones {what}; `--state` shows those in one state");
+    if arguments.common.output == OutputFormat::Json {
+        let is_partial = filter.has_conditions() || arguments.limit.is_some();
+        if more > 0 && arguments.limit.is_none_or(|limit| limit > LISTED_JOBS_MAX) {
+            let consequence = if is_partial { "are not shown" } else { "have no task counts" };
+            eprintln!("lote: {more} older ones {consequence}; `--state` shows those in one state");
         }
-        let jobs = whole(&client, &jobs, is_part).await?;
-        return output::say(Output::Json, &json!({ "jobs": jobs }), "");
+        let jobs = fetch_batch_jobs(&client, &jobs, is_partial).await?;
+        return output::print_result(OutputFormat::Json, &json!({ "jobs": jobs }), "");
     }
 
     let listed = jobs.len() as u64;
@@ -143,93 +148,93 @@ pub async fn main(list: &List) -> anyhow::Result<()> {
     if jobs.is_empty() {
         println!("no jobs");
     } else if jobs.iter().any(|job| job.overview.is_some()) {
-        println!("{}", super::queue::table(&jobs));
+        println!("{}", super::terminal_table::table(&jobs));
     } else {
         println!("{}", table(&jobs));
     }
 
     if more > 0 {
-        let all = listed + more;
-        let next = if all <= SHOWN_MAX as u64 {
-            format!("`--limit {all}` shows all")
+        let total = listed + more;
+        let hint = if total <= LISTED_JOBS_MAX as u64 {
+            format!("`--limit {total}` shows all")
         } else {
             "`--state` shows those in one state".to_owned()
         };
-        eprintln!("lote: {more} older ones are not shown; {next}");
+        eprintln!("lote: {more} older ones are not shown; {hint}");
     }
     Ok(())
 }
 
 /// The status of the newest jobs, in the format of `/lote/inspect/jobs`, and the number of jobs
 /// left out.
-pub async fn newest(
+pub async fn fetch_newest(
     client: &Client,
-    only: &Filter,
-    most: usize,
+    filter: &JobListFilter,
+    limit: usize,
 ) -> anyhow::Result<(Vec<JobSummary>, u64)> {
-    let path = format!("/lote/inspect/jobs?most={most}&{}", only.query());
-    let found = match client.get(&path).await {
-        Err(error) if code_of(&error) == "InvalidUri" => {
-            return one_by_one(client, only, most).await;
+    let path = format!("/lote/inspect/jobs?most={limit}&{}", filter.query_string());
+    let response = match client.get(&path).await {
+        Err(error) if error_code(&error) == "InvalidUri" => {
+            return fetch_newest_one_by_one(client, filter, limit).await;
         }
-        found => found.context("listing jobs")?,
+        response => response.context("listing jobs")?,
     };
 
     let NewestJobs { mut jobs, more } =
-        NewestJobs::deserialize(&found).context("reading the job list")?;
+        NewestJobs::deserialize(&response).context("reading the job list")?;
 
     // A coordinator of an earlier build filters by state only.
-    if found["jobs"].get(0).is_some_and(|job| job.get("owner").is_none()) {
-        ensure!(!only.needs_people(), NO_PEOPLE);
-        jobs.retain(|job| only.passes(job));
+    if response["jobs"].get(0).is_some_and(|job| job.get("owner").is_none()) {
+        ensure!(!filter.needs_owners(), OWNERS_UNSUPPORTED);
+        jobs.retain(|job| filter.matches(job));
     }
     Ok((jobs, more))
 }
 
-/// Fallback of [`newest`] for a coordinator of an earlier build, which needs one request per job
-/// for the task counts.
-async fn one_by_one(
+/// Fallback of [`fetch_newest`] for a coordinator of an earlier build, which needs one request per
+/// job for the task counts.
+async fn fetch_newest_one_by_one(
     client: &Client,
-    only: &Filter,
-    most: usize,
+    filter: &JobListFilter,
+    limit: usize,
 ) -> anyhow::Result<(Vec<JobSummary>, u64)> {
-    ensure!(!only.needs_people(), NO_PEOPLE);
+    ensure!(!filter.needs_owners(), OWNERS_UNSUPPORTED);
 
     let mut jobs = client.list("/jobs", usize::MAX).await.context("listing jobs")?;
     jobs.sort_by_cached_key(|job| Reverse(job["creationTime"].as_str().and_then(Timestamp::parse)));
-    let all = jobs.len();
-    if !only.is_something() {
-        jobs.truncate(most);
+    let total = jobs.len();
+    if !filter.has_conditions() {
+        jobs.truncate(limit);
     }
 
-    let asked = stream::iter(&jobs).map(|job| async move {
-        let id = part(job["id"].as_str().unwrap_or_default());
+    let requests = stream::iter(&jobs).map(|job| async move {
+        let id = encode_segment(job["id"].as_str().unwrap_or_default());
         // A job that has been deleted since it was listed has no counts.
         let counts = client.get(&format!("/jobs/{id}/taskcounts")).await.unwrap_or_default();
-        let held = job["state"] == "disabled";
-        let details = if held {
+        let is_held = job["state"] == "disabled";
+        let details = if is_held {
             client.fetch::<JobDetails>(&format!("/lote/inspect/jobs/{id}")).await.ok()
         } else {
             None
         };
-        summary_of(job, &counts["taskCounts"], &details.unwrap_or_default().awaits)
+        summarize_job(job, &counts["taskCounts"], &details.unwrap_or_default().awaits)
     });
 
-    let mut shown: Vec<JobSummary> = asked.buffered(CALLS_AT_ONCE).collect().await;
-    shown.retain(|job| only.passes(job));
-    let found = if only.is_something() { shown.len() } else { all };
-    shown.truncate(most);
-    let more = found.saturating_sub(shown.len());
+    let mut shown: Vec<JobSummary> = requests.buffered(CONCURRENT_REQUESTS_MAX).collect().await;
+    shown.retain(|job| filter.matches(job));
+    let matching = if filter.has_conditions() { shown.len() } else { total };
+    shown.truncate(limit);
+    let more = matching.saturating_sub(shown.len());
     Ok((shown, more as u64))
 }
 
-fn summary_of(job: &Value, counts: &Value, awaits: &[String]) -> JobSummary {
+fn summarize_job(job: &Value, counts: &Value, awaits: &[String]) -> JobSummary {
     let info = &job["executionInfo"];
-    let counts = TaskCounts::deserialize(counts).ok();
-    let TaskCounts { active, running, failed, .. } = counts.unwrap_or_default();
+    let counts = ReportedTaskCounts::deserialize(counts).ok();
+    let ReportedTaskCounts { active, running, failed, .. } = counts.unwrap_or_default();
     let text = |value: &Value| value.as_str().map(str::to_owned);
 
-    let facts = JobStatusInputs {
+    let inputs = JobStatusInputs {
         state: job["state"].as_str().and_then(JobState::from_name).unwrap_or_default(),
         terminate_reason: info["terminateReason"].as_str().unwrap_or_default(),
         waits_for_jobs: !awaits.is_empty(),
@@ -240,7 +245,7 @@ fn summary_of(job: &Value, counts: &Value, awaits: &[String]) -> JobSummary {
     };
     JobSummary {
         job: cell(&job["id"]),
-        standing: Some(facts.standing().into()),
+        standing: Some(inputs.status().into()),
         waits_for: awaits.first().cloned(),
         pool: cell(&info["poolId"]),
         counts,
@@ -251,12 +256,16 @@ fn summary_of(job: &Value, counts: &Value, awaits: &[String]) -> JobSummary {
 }
 
 /// The jobs in the format and order of the Batch API, with their task counts added.
-async fn whole(client: &Client, shown: &[JobSummary], is_part: bool) -> anyhow::Result<Vec<Value>> {
+async fn fetch_batch_jobs(
+    client: &Client,
+    shown: &[JobSummary],
+    is_partial: bool,
+) -> anyhow::Result<Vec<Value>> {
     let mut jobs = client.list("/jobs", usize::MAX).await.context("listing jobs")?;
     let shown: BTreeMap<&str, &JobSummary> =
         shown.iter().map(|job| (job.job.as_str(), job)).collect();
     let find = |job: &Value| shown.get(job["id"].as_str()?).copied();
-    jobs.retain(|job| !is_part || find(job).is_some());
+    jobs.retain(|job| !is_partial || find(job).is_some());
 
     for job in &mut jobs {
         let Some(JobSummary { counts: Some(counts), number, owner, queue, results_wait, .. }) =
@@ -265,10 +274,10 @@ async fn whole(client: &Client, shown: &[JobSummary], is_part: bool) -> anyhow::
             continue;
         };
 
-        let place = queue.map(|queue| queue.place);
+        let position = queue.map(|queue| queue.place);
         let in_ms = queue.and_then(|queue| queue.in_ms);
         for (name, value) in
-            [("owner", json!(owner)), ("place", json!(place)), ("startsInMs", json!(in_ms))]
+            [("owner", json!(owner)), ("place", json!(position)), ("startsInMs", json!(in_ms))]
         {
             if !value.is_null() {
                 job[name] = value;
@@ -292,13 +301,13 @@ async fn whole(client: &Client, shown: &[JobSummary], is_part: bool) -> anyhow::
 pub fn table(jobs: &[JobSummary]) -> String {
     let mut columns = COLUMNS.to_vec();
     let mut rows: Vec<Vec<String>> = jobs.iter().map(row).collect();
-    let turns: Vec<_> = jobs.iter().map(|job| job.queue.map(turn)).collect();
+    let positions: Vec<_> = jobs.iter().map(|job| job.queue.map(format_queue_position)).collect();
     let owners = jobs.iter().map(|job| job.owner.as_deref().map(one_line)).collect();
 
-    for (at, heading, cells) in [(columns.len(), "QUEUE", turns), (1, "OWNER", owners)] {
+    for (index, heading, cells) in [(columns.len(), "QUEUE", positions), (1, "OWNER", owners)] {
         if cells.iter().any(Option::is_some) {
-            columns.insert(at, Column::Words(heading));
-            rows.iter_mut().zip(cells).for_each(|(row, text)| row.insert(at, or_dash(text)));
+            columns.insert(index, TableColumn::Words(heading));
+            rows.iter_mut().zip(cells).for_each(|(row, text)| row.insert(index, or_dash(text)));
         }
     }
 
@@ -307,17 +316,17 @@ pub fn table(jobs: &[JobSummary]) -> String {
 
 /// A waiting job's position in the queue, with the estimated wait for a slot if finished tasks
 /// allow an estimate.
-fn turn(QueuePosition { place, in_ms }: QueuePosition) -> String {
+fn format_queue_position(QueuePosition { place, in_ms }: QueuePosition) -> String {
     match in_ms {
-        Some(ms) => format!("{place}, in ~{}", words::age(ms)),
+        Some(ms) => format!("{place}, in ~{}", format::age(ms)),
         None => place.to_string(),
     }
 }
 
-pub(super) fn state_words(job: &JobSummary) -> String {
+pub(super) fn state_label(job: &JobSummary) -> String {
     match &job.waits_for {
         Some(other) => format!("waiting for {other}"),
-        None => one_line(&job.words()),
+        None => one_line(&job.status_text()),
     }
 }
 
@@ -329,7 +338,7 @@ fn row(job: &JobSummary) -> Vec<String> {
     let created = json!(job.created);
     vec![
         one_line(&job.job),
-        state_words(job),
+        state_label(job),
         one_line(&job.pool),
         or_dash(waiting),
         or_dash(job.counts.map(|counts| counts.running)),
@@ -350,11 +359,11 @@ mod tests {
         let job = |state: &str, reason: &str| json!({ "id": "j", "state": state, "executionInfo": { "poolId": "p", "terminateReason": reason } });
         let counts = json!({ "active": 5, "running": 0, "succeeded": 2, "failed": 0 });
         let state =
-            |job: &Value, awaits: &[String]| row(&summary_of(job, &counts, awaits))[1].clone();
+            |job: &Value, awaits: &[String]| row(&summarize_job(job, &counts, awaits))[1].clone();
         assert_eq!(state(&job("disabled", ""), &["align".to_owned()]), "waiting for align");
         assert_eq!(state(&job("disabled", ""), &[]), "held");
         assert_eq!(state(&job("active", ""), &[]), "waiting");
-        let mut cancelled = summary_of(&job("completed", "UserTerminate"), &counts, &[]);
+        let mut cancelled = summarize_job(&job("completed", "UserTerminate"), &counts, &[]);
         cancelled.ended = Some("2026-12-22T18:46:35Z".to_owned());
         assert_eq!(row(&cancelled)[1..7], ["cancelled", "p", "-", "0", "2", "0"]);
     }
@@ -381,12 +390,12 @@ mod tests {
 
     #[test]
     fn a_filter_is_one_query() {
-        let filter = Filter {
+        let filter = JobListFilter {
             owner: Some("a&b c".to_owned()),
-            ..Filter::of(&[JobStatus::Done, JobStatus::Failed])
+            ..JobListFilter::of(&[JobStatus::Done, JobStatus::Failed])
         };
-        assert_eq!(filter.query(), "standing=done,failed&mine=false&owner=a%26b c");
-        assert!(filter.needs_people() && !Filter::default().is_something());
+        assert_eq!(filter.query_string(), "standing=done,failed&mine=false&owner=a%26b c");
+        assert!(filter.needs_owners() && !JobListFilter::default().has_conditions());
     }
     #[tokio::test]
     async fn a_coordinator_of_an_earlier_build_is_asked_for_each_job() {
@@ -418,11 +427,15 @@ mod tests {
                 (jobs.iter().map(|job| job.job.as_str()).collect::<Vec<_>>().join(" "), more)
             };
             assert_eq!(
-                names(newest(&client, &Filter::default(), 2).await.unwrap()),
+                names(fetch_newest(&client, &JobListFilter::default(), 2).await.unwrap()),
                 ("b c".to_owned(), 1)
             );
             assert_eq!(
-                names(newest(&client, &Filter::of(&[JobStatus::Waiting]), 9).await.unwrap()),
+                names(
+                    fetch_newest(&client, &JobListFilter::of(&[JobStatus::Waiting]), 9)
+                        .await
+                        .unwrap()
+                ),
                 ("c a".to_owned(), 0)
             );
         };

@@ -4,33 +4,33 @@ use anyhow::{Context, bail};
 use lote_api::jobs::JobRetention;
 use lote_client::options::{ClientOptions, client};
 use lote_terminal::output::{self, one_line};
-use lote_types::typed::duration::Seconds;
-use lote_types::words;
+use lote_types::format;
+use lote_types::parse::duration::Seconds;
 use serde::Deserialize;
 use serde_json::json;
 
 /// A retention period.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Keep {
+enum RetentionPeriod {
     Always,
     For(u64),
 }
 
-fn read_keep(text: &str) -> Result<Keep, String> {
+fn parse_period(text: &str) -> Result<RetentionPeriod, String> {
     match text {
-        "always" => Ok(Keep::Always),
+        "always" => Ok(RetentionPeriod::Always),
         _ => text
             .parse()
-            .map(|Seconds(seconds)| Keep::For(seconds.saturating_mul(1_000)))
+            .map(|Seconds(seconds)| RetentionPeriod::For(seconds.saturating_mul(1_000)))
             .map_err(|_| format!("`{text}` is neither `always` nor a time like 30d or 12h")),
     }
 }
 
 #[derive(Debug, clap::Args)]
-pub struct Retention {
+pub struct RetentionArguments {
     /// How long, e.g. 30d, or `always` [default: show the current setting]
-    #[arg(value_name = "TIME", value_parser = read_keep)]
-    keep: Option<Keep>,
+    #[arg(value_name = "TIME", value_parser = parse_period)]
+    keep: Option<RetentionPeriod>,
     /// Confirm that older jobs are deleted now
     #[arg(long, requires = "keep")]
     yes: bool,
@@ -38,60 +38,60 @@ pub struct Retention {
     common: ClientOptions,
 }
 
-pub async fn main(retention: &Retention) -> anyhow::Result<()> {
-    let Retention { keep, yes, common } = retention;
+pub async fn main(arguments: &RetentionArguments) -> anyhow::Result<()> {
+    let RetentionArguments { keep, yes, common } = arguments;
     let client = client(common)?;
 
     let Some(keep) = keep else {
-        let found = client.get("/lote/retention").await?;
-        return output::say(
+        let response = client.get("/lote/retention").await?;
+        return output::print_result(
             common.output,
-            &found,
-            &said(JobRetention::deserialize(&found)?.keep_ms),
+            &response,
+            &describe_retention(JobRetention::deserialize(&response)?.keep_ms),
         );
     };
 
     let keep_ms = match keep {
-        Keep::Always => None,
-        Keep::For(ms) => Some(*ms),
+        RetentionPeriod::Always => None,
+        RetentionPeriod::For(ms) => Some(*ms),
     };
     if let Some(ms) = keep_ms.filter(|_| !yes) {
-        let found = client.get(&format!("/lote/retention?keepMs={ms}")).await?;
-        let gone = JobRetention::deserialize(found)?
+        let response = client.get(&format!("/lote/retention?keepMs={ms}")).await?;
+        let expired = JobRetention::deserialize(response)?
             .would_go
             .context("the coordinator did not name the jobs that would be deleted")?;
-        if gone.jobs != 0 {
+        if expired.jobs != 0 {
             bail!(
                 "{} job(s) ended more than {} ago and would be deleted now, with their tasks and \
                  files; the oldest: {}. `lote job set JOB --keep true` keeps one, `lote job \
                  retention {} --yes` deletes them",
-                gone.jobs,
-                words::duration(ms),
-                one_line(&gone.oldest.join(", ")),
-                typed(ms),
+                expired.jobs,
+                format::duration(ms),
+                one_line(&expired.oldest.join(", ")),
+                duration_argument(ms),
             );
         }
     }
 
-    let set = json!({ "keepMs": keep_ms });
-    client.post("/lote/retention", &set).await?;
-    output::say(common.output, &set, &said(keep_ms))
+    let setting = json!({ "keepMs": keep_ms });
+    client.post("/lote/retention", &setting).await?;
+    output::print_result(common.output, &setting, &describe_retention(keep_ms))
 }
 
 /// Formats a duration in the syntax of the command line.
-fn typed(ms: u64) -> String {
+fn duration_argument(ms: u64) -> String {
     let seconds = ms / 1_000;
     let units = [(86_400, "d"), (3_600, "h"), (60, "m"), (1, "s")];
     let fitting = units.into_iter().find(|(unit, _)| seconds.is_multiple_of(*unit));
     fitting.map_or_else(String::new, |(unit, name)| format!("{}{name}", seconds / unit))
 }
 
-fn said(keep_ms: Option<u64>) -> String {
+fn describe_retention(keep_ms: Option<u64>) -> String {
     match keep_ms {
         Some(ms) => {
             format!(
                 "jobs are deleted {} after their end, but for those with --keep",
-                words::duration(ms)
+                format::duration(ms)
             )
         }
         None => "jobs are kept until you delete them".to_owned(),
@@ -104,11 +104,11 @@ mod tests {
 
     #[test]
     fn a_time_can_be_typed_again() {
-        assert_eq!(read_keep("always"), Ok(Keep::Always));
+        assert_eq!(parse_period("always"), Ok(RetentionPeriod::Always));
         for text in ["30d", "36h", "90m", "61s"] {
-            let Ok(Keep::For(ms)) = read_keep(text) else { panic!("{text}") };
-            assert_eq!(typed(ms), text);
+            let Ok(RetentionPeriod::For(ms)) = parse_period(text) else { panic!("{text}") };
+            assert_eq!(duration_argument(ms), text);
         }
-        assert!(read_keep("30").unwrap_err().contains("like 30d"));
+        assert!(parse_period("30").unwrap_err().contains("like 30d"));
     }
 }

@@ -2,26 +2,26 @@
 //! files. The coordinator creates the retry; the CLI sends the changed files and a voucher (a local
 //! worker's confirmation of the caller's identity).
 
-use super::set::NewSize;
+use super::set::NewResourceOptions;
 use anyhow::ensure;
-use lote_api::retry::{Retried, Retry as Request, Which};
+use lote_api::retry::{RetryRequest, RetryResponse, RetrySelection};
 use lote_client::jobs::reference;
 use lote_client::jobs::retry::{plan, run};
 use lote_client::options::{ClientOptions, client};
-use lote_client::{Client, hints, part};
-use lote_jobs::files::sent::{Changes, Collected};
-use lote_jobs::{files, follow};
+use lote_client::{Client, encode_segment, hints};
+use lote_jobs::sent_files::origin_record::{CollectRecord, FileChanges};
+use lote_jobs::{follow, sent_files};
 use lote_terminal::output;
-use lote_types::typed::duration::Seconds;
-use lote_types::typed::numbers::Numbers;
+use lote_types::parse::duration::Seconds;
+use lote_types::parse::numbers::TaskNumbers;
 use serde_json::json;
 use std::process::ExitCode;
 
 /// Maximum number of tasks in `--tasks`.
-const CHOSEN_MAX: u64 = 10_000;
+const SELECTED_TASKS_MAX: u64 = 10_000;
 
 #[derive(Debug, clap::Args)]
-pub struct Retry {
+pub struct RetryArguments {
     /// Id of the job, @NUMBER or @last
     job: String,
     /// Make a job of its own with this id [default: the retry is a part of the job, and is also
@@ -38,7 +38,7 @@ pub struct Retry {
     #[arg(long, alias = "task-time-limit", value_name = "TIME")]
     time_limit: Option<Seconds>,
     #[command(flatten)]
-    size: NewSize,
+    resources: NewResourceOptions,
     /// Run the tasks as your user, although another user submitted them with --here
     #[arg(long)]
     as_me: bool,
@@ -49,28 +49,28 @@ pub struct Retry {
     common: ClientOptions,
 }
 
-pub async fn main(retry: &Retry) -> anyhow::Result<ExitCode> {
-    let client = client(&retry.common)?;
-    let name = &reference::exact(&client, &retry.job).await?;
-    let output = retry.common.output;
+pub async fn main(arguments: &RetryArguments) -> anyhow::Result<ExitCode> {
+    let client = client(&arguments.common)?;
+    let name = &reference::resolve_exact(&client, &arguments.job).await?;
+    let output = arguments.common.output;
 
-    let which = match (&retry.tasks, retry.group) {
-        (Some(wanted), _) => Which::Tasks(ids(wanted)?),
-        (None, Some(group)) => Which::Group(group),
-        (None, None) => Which::Failed,
+    let which = match (&arguments.tasks, arguments.group) {
+        (Some(selection), _) => RetrySelection::Tasks(parse_task_ids(selection)?),
+        (None, Some(group)) => RetrySelection::Group(group),
+        (None, None) => RetrySelection::Failed,
     };
-    let request = Request {
+    let request = RetryRequest {
         job: name.clone(),
         which,
-        id: retry.id.clone(),
-        as_me: retry.as_me,
-        needs: retry.size.with_time_limit(retry.time_limit),
-        ..Request::default()
+        id: arguments.id.clone(),
+        as_me: arguments.as_me,
+        needs: arguments.resources.with_time_limit(arguments.time_limit),
+        ..RetryRequest::default()
     };
 
     let plan = plan(&client, &request).await?;
     if plan.tasks == 0 {
-        output::say(
+        output::print_result(
             output,
             &json!({ "job": name, "tasks": 0 }),
             &format!("no task of {name} failed"),
@@ -78,27 +78,27 @@ pub async fn main(retry: &Retry) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
 
-    let Retried { job, tasks, waiting_again, .. } = if plan.parts.is_empty() {
-        with_new_files(&client, request, &plan).await?
+    let RetryResponse { job, tasks, waiting_again, .. } = if plan.parts.is_empty() {
+        retry_with_changed_files(&client, request, &plan).await?
     } else {
-        by_parts(&client, &request, &plan).await?
+        retry_each_submission(&client, &request, &plan).await?
     };
-    if let Some(collected) = Collected::of(&client, name) {
-        let command = collected.command(retry.id.as_ref().unwrap_or(name));
+    if let Some(collected) = CollectRecord::load(&client, name) {
+        let command = collected.command(arguments.id.as_ref().unwrap_or(name));
         eprintln!(
             "lote: a retry does not repeat --collect; when it has ended, `{command}` brings its \
              files"
         );
     }
 
-    if retry.wait {
+    if arguments.wait {
         return follow::progress::wait(&client, &job, output).await;
     }
 
-    let next =
+    let hint =
         hints::next_step(format!("`lote job wait {job}` follows it"), &format!("tasks/{job}"));
-    let text = format!("job {job}: {tasks} task(s) run again; {next}");
-    output::say(
+    let text = format!("job {job}: {tasks} task(s) run again; {hint}");
+    output::print_result(
         output,
         &json!({ "job": job, "tasks": tasks, "waitingAgain": waiting_again }),
         &text,
@@ -108,7 +108,11 @@ pub async fn main(retry: &Retry) -> anyhow::Result<ExitCode> {
 
 /// Retries a job that `--resume` has extended, one submission at a time, because each submission
 /// has its own files.
-async fn by_parts(client: &Client, request: &Request, plan: &Retried) -> anyhow::Result<Retried> {
+async fn retry_each_submission(
+    client: &Client,
+    request: &RetryRequest,
+    plan: &RetryResponse,
+) -> anyhow::Result<RetryResponse> {
     ensure!(
         request.id.is_none() || plan.parts.len() == 1,
         "--id makes one job, but these tasks come from several submissions ({}); leave it out, or \
@@ -116,36 +120,39 @@ async fn by_parts(client: &Client, request: &Request, plan: &Retried) -> anyhow:
         plan.parts.join(", ")
     );
 
-    let mut all = Retried { job: request.job.clone(), ..Retried::default() };
+    let mut combined = RetryResponse { job: request.job.clone(), ..RetryResponse::default() };
     for part in &plan.parts {
-        let one =
-            with_new_files(client, Request { part: Some(part.clone()), ..request.clone() }, plan)
-                .await?;
-        all.tasks += one.tasks;
-        all.waiting_again.extend(one.waiting_again);
+        let retried = retry_with_changed_files(
+            client,
+            RetryRequest { part: Some(part.clone()), ..request.clone() },
+            plan,
+        )
+        .await?;
+        combined.tasks += retried.tasks;
+        combined.waiting_again.extend(retried.waiting_again);
         match plan.parts.len() {
-            1 => all.job = one.job,
-            _ => eprintln!("lote: the tasks of {part} run again in {}", one.job),
+            1 => combined.job = retried.job,
+            _ => eprintln!("lote: the tasks of {part} run again in {}", retried.job),
         }
     }
-    Ok(all)
+    Ok(combined)
 }
 
 /// Sends the files that have changed, and runs the tasks again.
-async fn with_new_files(
+async fn retry_with_changed_files(
     client: &Client,
-    mut request: Request,
-    plan: &Retried,
-) -> anyhow::Result<Retried> {
+    mut request: RetryRequest,
+    plan: &RetryResponse,
+) -> anyhow::Result<RetryResponse> {
     let name = request.part.clone().unwrap_or_else(|| request.job.clone());
-    let old = client.get(&format!("/jobs/{}", part(&name))).await?;
-    let mut changes = match files::of_job(&old) {
-        Some(container) => Some(Changes::find(client, &name, container).await?),
+    let original = client.get(&format!("/jobs/{}", encode_segment(&name))).await?;
+    let mut changes = match sent_files::job_container(&original) {
+        Some(container) => Some(FileChanges::find(client, &name, container).await?),
         None => None,
     };
 
-    for told in changes.iter().flat_map(Changes::told) {
-        eprintln!("lote: {told}");
+    for message in changes.iter().flat_map(FileChanges::notes) {
+        eprintln!("lote: {message}");
     }
     if plan.has_text {
         eprintln!(
@@ -157,7 +164,7 @@ async fn with_new_files(
     if let Some(changes) = changes.as_mut().filter(|changes| !changes.is_empty()) {
         request.files = Some(changes.send(client).await?);
     }
-    request.snapshot = lote_jobs::folder::renew(client, &name).await?;
+    request.snapshot = lote_jobs::snapshot::retake_for_retry(client, &name).await?;
 
     let retried = run(client, &request, plan).await?;
     if let Some(changes) = &changes {
@@ -175,10 +182,13 @@ async fn with_new_files(
 }
 
 /// The ids of the tasks that `--tasks` names.
-fn ids(wanted: &str) -> anyhow::Result<Vec<String>> {
-    let Ok(numbers) = wanted.parse::<Numbers>() else {
-        return Ok(wanted.split(',').map(|id| id.trim().to_owned()).collect());
+fn parse_task_ids(selection: &str) -> anyhow::Result<Vec<String>> {
+    let Ok(numbers) = selection.parse::<TaskNumbers>() else {
+        return Ok(selection.split(',').map(|id| id.trim().to_owned()).collect());
     };
-    ensure!(numbers.count() <= CHOSEN_MAX, "--tasks: at most {CHOSEN_MAX} tasks at a time");
+    ensure!(
+        numbers.count() <= SELECTED_TASKS_MAX,
+        "--tasks: at most {SELECTED_TASKS_MAX} tasks at a time"
+    );
     Ok(numbers.texts(numbers.ranges()).collect())
 }

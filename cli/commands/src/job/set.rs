@@ -1,29 +1,29 @@
 //! `lote job set`: changes a job that has been submitted.
 
 use anyhow::{Context, ensure};
-use lote_api::needs::{GpuRequest, NeedsChange, TaskNeeds};
+use lote_api::change_resources::{GpuRequest, NeedsChange, TaskNeeds};
 use lote_api::pools::may_idle_path;
-use lote_api::retry::Runs;
-use lote_client::jobs::{change_needs, reference, runs};
+use lote_api::retry::JobRuns;
+use lote_client::jobs::{change_resources, reference, runs};
 use lote_client::options::{ClientOptions, client};
-use lote_client::{Client, code_of, part, personal};
+use lote_client::{Client, encode_segment, error_code, personal_queue};
 use lote_shared::clock;
 use lote_terminal::output;
+use lote_types::format;
 use lote_types::model::Timestamp;
-use lote_types::typed::Memory;
-use lote_types::typed::duration::Seconds;
-use lote_types::words;
+use lote_types::parse::MemorySize;
+use lote_types::parse::duration::Seconds;
 use serde_json::{Map, Value, json};
 
 #[derive(Debug, clap::Args)]
-pub struct Set {
+pub struct JobSetArguments {
     /// Id of the job, @NUMBER or @last
     job: String,
     /// Time limit of each waiting or running task, counted from its start, e.g. 10m, 1h, 2d
     #[arg(long, value_name = "TIME")]
     task_time_limit: Option<Seconds>,
     #[command(flatten)]
-    size: NewSize,
+    resources: NewResourceOptions,
     /// Priority, -1000 to 1000; higher runs first
     #[arg(long, allow_negative_numbers = true)]
     #[arg(value_parser = clap::value_parser!(i16).range(-1000..=1000))]
@@ -49,76 +49,76 @@ pub struct Set {
 
 // The resources that a waiting job or a retry can change.
 #[derive(Debug, clap::Args)]
-pub(super) struct NewSize {
+pub(super) struct NewResourceOptions {
     /// New number of cores for each task
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     cores: Option<u32>,
     /// New memory for each task, e.g. 4G or 500M
     #[arg(long, value_name = "SIZE")]
-    memory: Option<Memory>,
+    memory: Option<MemorySize>,
     /// New GPUs for each task, e.g. 0, 2, or a100:2 for a type
     #[arg(long, value_name = "[TYPE:]N")]
     gpus: Option<GpuRequest>,
 }
 
-impl NewSize {
+impl NewResourceOptions {
     pub fn with_time_limit(&self, limit: Option<Seconds>) -> TaskNeeds {
         TaskNeeds {
             time_limit_s: limit.map(|Seconds(seconds)| seconds),
             cores: self.cores,
-            memory_mib: self.memory.map(Memory::mib),
+            memory_mib: self.memory.map(MemorySize::mib),
             gpus: self.gpus.clone(),
         }
     }
 }
 
-impl Set {
+impl JobSetArguments {
     /// The changes that the Batch API takes.
     fn patch(&self) -> Map<String, Value> {
         let constraints = self
             .time_limit
             .map(|Seconds(limit)| json!({ "maxWallClockTime": format!("PT{limit}S") }));
-        let members = [
+        let properties = [
             ("priority", self.priority.map(Value::from)),
             ("maxParallelTasks", self.max_parallel.map(Value::from)),
             ("constraints", constraints),
             ("share", self.share.map(Value::from)),
             ("keep", self.keep.map(Value::from)),
         ];
-        members.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()
+        properties.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()
     }
 }
 
-pub async fn main(set: &Set) -> anyhow::Result<()> {
-    let patch = set.patch();
-    let needs = set.size.with_time_limit(set.task_time_limit);
+pub async fn main(arguments: &JobSetArguments) -> anyhow::Result<()> {
+    let patch = arguments.patch();
+    let needs = arguments.resources.with_time_limit(arguments.task_time_limit);
     ensure!(
-        !patch.is_empty() || !needs.is_empty() || set.may_idle.is_some(),
+        !patch.is_empty() || !needs.is_empty() || arguments.may_idle.is_some(),
         "nothing to change: give --priority, --max-parallel, --time-limit, --task-time-limit, \
          --cores, --memory, --gpus, --may-idle, --share or --keep"
     );
 
-    let client = client(&set.common)?;
-    let job = reference::exact(&client, &set.job).await?;
-    let runs = runs::of(&client, &job).await?;
-    if set.share == Some(true) && personal::exports_all(&set.common.data_dir)? {
-        personal::warn_of_variables("--share", "the other users of the cluster");
+    let client = client(&arguments.common)?;
+    let job = reference::resolve_exact(&client, &arguments.job).await?;
+    let runs = runs::fetch(&client, &job).await?;
+    if arguments.share == Some(true) && personal_queue::exports_all(&arguments.common.data_dir)? {
+        personal_queue::warn_about_exported_variables("--share", "the other users of the cluster");
     }
 
     let mut notes = Vec::new();
-    if let Some(limit) = set.time_limit {
+    if let Some(limit) = arguments.time_limit {
         notes.extend(check_deadline(&client, &job, &runs, limit).await?);
     }
 
     let mut changed = json!(patch);
-    if let Some(may_idle) = set.may_idle {
-        client.post(&may_idle_path(&part(&job)), &json!(may_idle)).await?;
+    if let Some(may_idle) = arguments.may_idle {
+        client.post(&may_idle_path(&encode_segment(&job)), &json!(may_idle)).await?;
         changed["mayIdle"] = may_idle.into();
     }
     if !needs.is_empty() {
         changed["needs"] = json!(needs);
         notes.extend(
-            change_needs(&client, &job, &NeedsChange { needs, ..NeedsChange::default() })
+            change_resources(&client, &job, &NeedsChange { needs, ..NeedsChange::default() })
                 .await?
                 .warnings,
         );
@@ -127,14 +127,14 @@ pub async fn main(set: &Set) -> anyhow::Result<()> {
         patch_runs(&client, &job, &runs, &patch).await?;
     }
 
-    output::say(set.common.output, &changed, &format!("job {job} is changed"))?;
+    output::print_result(arguments.common.output, &changed, &format!("job {job} is changed"))?;
     for note in notes {
         eprintln!("lote: {}", output::one_line(&note));
     }
     Ok(())
 }
 
-fn run_ids<'a>(job: &'a str, runs: &'a Runs) -> impl Iterator<Item = &'a str> {
+fn run_ids<'a>(job: &'a str, runs: &'a JobRuns) -> impl Iterator<Item = &'a str> {
     [job].into_iter().chain(runs.retries.iter().map(String::as_str))
 }
 
@@ -143,29 +143,29 @@ fn run_ids<'a>(job: &'a str, runs: &'a Runs) -> impl Iterator<Item = &'a str> {
 async fn check_deadline(
     client: &Client,
     job: &str,
-    runs: &Runs,
+    runs: &JobRuns,
     limit: Seconds,
 ) -> anyhow::Result<Option<String>> {
     const OTHER_OPTION: &str = "--task-time-limit sets the limit of each task";
 
     // The oldest open run ends first.
     for run in run_ids(job, runs) {
-        let found = client.get(&format!("/jobs/{}", part(run))).await?;
-        if found["state"] == "completed" {
+        let details = client.get(&format!("/jobs/{}", encode_segment(run))).await?;
+        if details["state"] == "completed" {
             continue;
         }
 
-        let created = found["creationTime"].as_str().and_then(Timestamp::parse);
+        let created = details["creationTime"].as_str().and_then(Timestamp::parse);
         let age_ms = clock::wall().since_ms(created.context("reading when the job was created")?);
         let left_ms = limit.0.saturating_mul(1_000).saturating_sub(age_ms);
         ensure!(
             left_ms > 0,
             "--time-limit counts from the job's creation, {} ago, so {limit} has already passed; \
              {OTHER_OPTION}",
-            words::duration(age_ms)
+            format::duration(age_ms)
         );
 
-        let left = words::duration(left_ms);
+        let left = format::duration(left_ms);
         return Ok(Some(format!(
             "the whole job ends in {left}, {limit} after its creation, even if it still waits; \
              {OTHER_OPTION}"
@@ -179,22 +179,22 @@ async fn check_deadline(
 async fn patch_runs(
     client: &Client,
     job: &str,
-    runs: &Runs,
+    runs: &JobRuns,
     patch: &Map<String, Value>,
 ) -> anyhow::Result<()> {
-    let mut lasting = patch.clone();
-    lasting.retain(|name, _| name == "share" || name == "keep");
+    let mut patch_for_ended = patch.clone();
+    patch_for_ended.retain(|name, _| name == "share" || name == "keep");
 
     for run in run_ids(job, runs) {
-        let path = format!("/jobs/{}", part(run));
+        let path = format!("/jobs/{}", encode_segment(run));
         match client.patch(&path, &json!(patch)).await {
             Err(error)
-                if code_of(&error) == "JobCompleted"
+                if error_code(&error) == "JobCompleted"
                     && !runs.retries.is_empty()
                     && run != runs.current =>
             {
-                if !lasting.is_empty() {
-                    client.patch(&path, &json!(lasting)).await?;
+                if !patch_for_ended.is_empty() {
+                    client.patch(&path, &json!(patch_for_ended)).await?;
                 }
             }
             changed => changed?,

@@ -1,8 +1,8 @@
 //! `lote job signal`: sends a signal to the running tasks of a job.
 
 use anyhow::{Context, ensure};
-use lote_api::filter::{JobFilter, TaskDetail};
-use lote_api::running;
+use lote_api::job_filter::{QueueFilter, TaskDetail};
+use lote_api::running_tasks;
 use lote_client::jobs::reference;
 use lote_client::jobs::signal::{parse, send};
 use lote_client::options::{ClientOptions, client};
@@ -11,7 +11,7 @@ use lote_types::model::{SignalTarget, TaskState};
 use serde_json::json;
 
 #[derive(Debug, clap::Args)]
-pub struct Signal {
+pub struct JobSignalArguments {
     /// Id of the job, @NUMBER or @last
     job: String,
     /// Name or number of the signal, e.g. USR1
@@ -27,36 +27,37 @@ pub struct Signal {
     common: ClientOptions,
 }
 
-pub async fn main(options: &Signal) -> anyhow::Result<()> {
-    let Signal { job: id, signal, task: named, common, .. } = options;
+pub async fn main(arguments: &JobSignalArguments) -> anyhow::Result<()> {
+    let JobSignalArguments { job: id, signal, task: selected, common, .. } = arguments;
     let client = client(common)?;
-    let id = &reference::exact(&client, id).await?;
+    let id = &reference::resolve_exact(&client, id).await?;
 
-    let query = JobFilter { ids: vec![id.clone()], ..JobFilter::default() }.with(TaskDetail::Open);
+    let query =
+        QueueFilter { ids: vec![id.clone()], ..QueueFilter::default() }.with(TaskDetail::Open);
     let job = client.jobs_once_started(query, |_, _| true).await?.into_jobs().next();
     let job =
         job.with_context(|| format!("there is no job `{id}`; `lote job list` shows the jobs"))?;
 
     let running = job.tasks.iter().filter(|task| task.state == TaskState::Running);
     let tasks: Vec<_> =
-        running.filter(|task| named.is_empty() || named.contains(&task.task)).collect();
-    for name in named {
+        running.filter(|task| selected.is_empty() || selected.contains(&task.task)).collect();
+    for name in selected {
         ensure!(
             tasks.iter().any(|task| task.task == *name),
             "task {name} of job {id} does not run"
         );
     }
 
-    let to = if options.main { SignalTarget::Main } else { SignalTarget::All };
+    let to = if arguments.main { SignalTarget::Main } else { SignalTarget::All };
     let count = send(
         &client,
         tasks.into_iter().map(|task| (&job, task)),
-        running::Signal { signal: *signal, to },
+        running_tasks::SignalRequest { signal: *signal, to },
     )
     .await?;
     ensure!(count > 0, "no task of job {id} runs; `lote job tasks {id}` shows their states");
 
-    output::say(
+    output::print_result(
         common.output,
         &json!({ "tasks": count }),
         &format!("{count} of the tasks of job {id} got the signal"),

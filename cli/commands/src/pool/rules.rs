@@ -1,70 +1,70 @@
 //! `lote pool set`: the scheduling rules of a pool.
 
-use lote_api::pools::{PATH, PoolView};
+use lote_api::pools::{PATH, PoolRulesView};
+use lote_client::encode_segment;
 use lote_client::options::{ClientOptions, client};
-use lote_client::part;
-use lote_terminal::output::say;
+use lote_terminal::output::print_result;
+use lote_types::format::duration;
 use lote_types::model::{IfCutOff, Mib, PoolRules};
+use lote_types::parse::MemorySize;
+use lote_types::parse::duration::Seconds;
 use lote_types::spec::PoolRulesPatch;
-use lote_types::typed::Memory;
-use lote_types::typed::duration::Seconds;
-use lote_types::words::duration;
 
 /// The value of a rule; `None` removes the rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Rule<T>(Option<T>);
+struct RuleValue<T>(Option<T>);
 
-fn time(text: &str) -> Result<Rule<u32>, String> {
+fn parse_time(text: &str) -> Result<RuleValue<u32>, String> {
     if text == "none" {
-        return Ok(Rule(None));
+        return Ok(RuleValue(None));
     }
     let Seconds(seconds) =
         text.parse().map_err(|error| format!("{error}; `none` removes the rule"))?;
     u32::try_from(seconds)
-        .map(|seconds| Rule(Some(seconds)))
+        .map(|seconds| RuleValue(Some(seconds)))
         .map_err(|_| format!("`{text}` is too long; `none` removes the rule"))
 }
 
-fn memory(text: &str) -> Result<Rule<u64>, String> {
+fn parse_memory(text: &str) -> Result<RuleValue<u64>, String> {
     match text {
-        "none" => Ok(Rule(None)),
-        _ => text.parse().map(|memory: Memory| Rule(Some(memory.mib()))),
+        "none" => Ok(RuleValue(None)),
+        _ => text.parse().map(|memory: MemorySize| RuleValue(Some(memory.mib()))),
     }
 }
 
-fn cores(text: &str) -> Result<Rule<u32>, String> {
+fn parse_cores(text: &str) -> Result<RuleValue<u32>, String> {
     if text == "none" {
-        return Ok(Rule(None));
+        return Ok(RuleValue(None));
     }
     let cores = text
         .parse()
         .map_err(|_| format!("`{text}` is no number of cores; `none` removes the rule"))?;
-    Ok(Rule(Some(cores)))
+    Ok(RuleValue(Some(cores)))
 }
 
-fn if_cut_off(text: &str) -> Result<Rule<IfCutOff>, String> {
-    Some(text).filter(|text| *text != "none").map(str::parse).transpose().map(Rule)
+fn parse_if_cut_off(text: &str) -> Result<RuleValue<IfCutOff>, String> {
+    Some(text).filter(|text| *text != "none").map(str::parse).transpose().map(RuleValue)
 }
 
 #[derive(Debug, clap::Args)]
-pub struct Set {
+pub struct PoolSetArguments {
     /// Id of the pool
     pool: String,
     /// Jobs that name no pool go to this one; `--default=false` takes that back
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     default: Option<bool>,
     /// Time limit of new tasks that name none, e.g. 4h, or `none`
-    #[arg(long, value_name = "TIME", value_parser = time)]
-    default_time: Option<Rule<u32>>,
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    default_time: Option<RuleValue<u32>>,
     /// Longest time limit of new tasks, e.g. 7d, or `none`
-    #[arg(long, value_name = "TIME", value_parser = time)]
-    max_time: Option<Rule<u32>>,
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    max_time: Option<RuleValue<u32>>,
     /// Memory for each core of new jobs that ask for no memory, e.g. 4G, or `none`
-    #[arg(long, value_name = "SIZE", value_parser = memory)]
-    memory_per_core: Option<Rule<u64>>,
+    #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
+    memory_per_core: Option<RuleValue<u64>>,
     /// Cores that tasks without GPUs must leave for each free GPU of a machine, or `none`
-    #[arg(long, value_name = "N", value_parser = cores)]
-    keep_cores_per_gpu: Option<Rule<u32>>,
+    #[arg(long, value_name = "N", value_parser = parse_cores)]
+    keep_cores_per_gpu: Option<RuleValue<u32>>,
     /// Let preemptible tasks exceed their owner's limits on cores, memory and GPUs; `--lend=false`
     /// takes that back
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
@@ -74,19 +74,19 @@ pub struct Set {
     preemptible_qos: Option<Vec<String>>,
     /// End a task whose GPUs have been idle this long, if that lets another job start, e.g. 2h, or
     /// `none`
-    #[arg(long, value_name = "TIME", value_parser = time)]
-    reclaim_idle: Option<Rule<u32>>,
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    reclaim_idle: Option<RuleValue<u32>>,
     /// Waiting time after which a job goes ahead of the fair-share order; `none` means one day
-    #[arg(long, value_name = "TIME", value_parser = time)]
-    overdue: Option<Rule<u32>>,
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    overdue: Option<RuleValue<u32>>,
     /// Whether tasks of new jobs `run` or `stop` while their worker reaches no coordinator. With
     /// `none`, tasks of people and of Slurm's commands run, and all others stop
-    #[arg(long, value_name = "run|stop|none", value_parser = if_cut_off)]
-    if_cut_off: Option<Rule<IfCutOff>>,
+    #[arg(long, value_name = "run|stop|none", value_parser = parse_if_cut_off)]
+    if_cut_off: Option<RuleValue<IfCutOff>>,
     /// How long to wait for a silent machine before its tasks with `--if-cut-off run` start
     /// elsewhere; `none` means five minutes
-    #[arg(long, value_name = "TIME", value_parser = time)]
-    wait_for_machine: Option<Rule<u32>>,
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    wait_for_machine: Option<RuleValue<u32>>,
     /// Give each task its own /tmp and /dev/shm, removed when it ends; needs workers that run as
     /// root
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
@@ -95,43 +95,46 @@ pub struct Set {
     common: ClientOptions,
 }
 
-pub async fn main(set: Set) -> anyhow::Result<()> {
+pub async fn main(arguments: PoolSetArguments) -> anyhow::Result<()> {
     let patch = PoolRulesPatch {
-        is_default: set.default,
-        private_tmp: set.private_tmp,
-        default_time_s: set.default_time.map(|rule| rule.0),
-        max_time_s: set.max_time.map(|rule| rule.0),
-        memory_per_core_mib: set.memory_per_core.map(|rule| rule.0),
-        keep_cores_per_gpu: set.keep_cores_per_gpu.map(|rule| rule.0),
-        lends: set.lend,
-        preemptible_qos: set
+        is_default: arguments.default,
+        private_tmp: arguments.private_tmp,
+        default_time_s: arguments.default_time.map(|rule| rule.0),
+        max_time_s: arguments.max_time.map(|rule| rule.0),
+        memory_per_core_mib: arguments.memory_per_core.map(|rule| rule.0),
+        keep_cores_per_gpu: arguments.keep_cores_per_gpu.map(|rule| rule.0),
+        lends: arguments.lend,
+        preemptible_qos: arguments
             .preemptible_qos
             .map(|names| if names == ["none"] { Vec::new() } else { names }),
-        reclaim_idle_s: set.reclaim_idle.map(|rule| rule.0),
-        overdue_s: set.overdue.map(|rule| rule.0),
-        if_cut_off: set.if_cut_off.map(|rule| rule.0),
-        wait_s: set.wait_for_machine.map(|rule| rule.0),
+        reclaim_idle_s: arguments.reclaim_idle.map(|rule| rule.0),
+        overdue_s: arguments.overdue.map(|rule| rule.0),
+        if_cut_off: arguments.if_cut_off.map(|rule| rule.0),
+        wait_s: arguments.wait_for_machine.map(|rule| rule.0),
     };
 
-    let client = client(&set.common)?;
-    let view: PoolView = if patch == PoolRulesPatch::default() {
-        let views: Vec<PoolView> = serde_json::from_value(client.get(PATH).await?)?;
-        let found = views.into_iter().find(|view| view.pool.eq_ignore_ascii_case(&set.pool));
+    let client = client(&arguments.common)?;
+    let view: PoolRulesView = if patch == PoolRulesPatch::default() {
+        let views: Vec<PoolRulesView> = serde_json::from_value(client.get(PATH).await?)?;
+        let found = views.into_iter().find(|view| view.pool.eq_ignore_ascii_case(&arguments.pool));
         found.ok_or_else(|| {
-            anyhow::anyhow!("there is no pool `{}`; `lote pool list` shows them", set.pool)
+            anyhow::anyhow!("there is no pool `{}`; `lote pool list` shows them", arguments.pool)
         })?
     } else {
         serde_json::from_slice(
             &client
-                .post(&format!("{PATH}/{}/rules", part(&set.pool)), &serde_json::to_value(patch)?)
+                .post(
+                    &format!("{PATH}/{}/rules", encode_segment(&arguments.pool)),
+                    &serde_json::to_value(patch)?,
+                )
                 .await?,
         )?
     };
 
-    say(set.common.output, &serde_json::to_value(&view)?, &text(&view))
+    print_result(arguments.common.output, &serde_json::to_value(&view)?, &render_rules(&view))
 }
 
-fn text(PoolView { pool, is_default, rules }: &PoolView) -> String {
+fn render_rules(PoolRulesView { pool, is_default, rules }: &PoolRulesView) -> String {
     let time = |seconds: Option<u32>| {
         seconds.map_or_else(|| "none".to_owned(), |seconds| duration(u64::from(seconds) * 1_000))
     };

@@ -1,77 +1,82 @@
 //! `lote storage cp`: uploads and downloads files and folders. It skips unchanged files and resumes
 //! interrupted transfers.
 
-use super::place::{Copy, Remote, decide};
+use super::location::{CopyDirection, RemotePath, decide_direction};
 use anyhow::{Context, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use indicatif::{BinaryBytes, ProgressBar, ProgressStyle};
-use lote_client::{Client, Listed, secrets};
-use lote_jobs::files::{replacing, sum};
+use lote_client::{BlobFingerprint, Client, secrets};
+use lote_jobs::sent_files::{fingerprint_file, keep_attributes};
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 use walkdir::WalkDir;
 
-const AT_ONCE: usize = 4;
+const CONCURRENT_TRANSFERS_MAX: usize = 4;
 /// Larger files are uploaded in blocks, so that an interrupted upload can resume.
-const WHOLE_MAX: u64 = 64 * 1024 * 1024;
+const SINGLE_UPLOAD_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// The name of an incomplete download has this suffix.
-const PART: &str = ".lote-part";
+const PARTIAL_SUFFIX: &str = ".lote-part";
 
 /// The totals of a copy.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub struct Done {
+pub struct CopyTotals {
     pub files: usize,
     pub bytes: u64,
     /// The number of files that were skipped as unchanged.
-    pub same: usize,
+    pub unchanged: usize,
 }
 
-impl std::fmt::Display for Done {
+impl std::fmt::Display for CopyTotals {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} file(s) copied, {}", self.files, BinaryBytes(self.bytes))?;
-        if self.same > 0 { write!(f, "; {} were the same already", self.same) } else { Ok(()) }
+        if self.unchanged > 0 {
+            write!(f, "; {} were the same already", self.unchanged)
+        } else {
+            Ok(())
+        }
     }
 }
 
-pub async fn copy(client: &Client, from: &str, to: &str) -> anyhow::Result<Done> {
-    let is_there = |remote: Remote| async move { Ok(!below(client, &remote).await?.is_empty()) };
-    match decide(from, to, is_there).await? {
-        Copy::Up(from, to) => up(client, &from, &to).await,
-        Copy::Down(from, to) => down(client, &from, &to).await,
-        Copy::Across(from, to) => across(client, &from, &to).await,
+pub async fn copy(client: &Client, from: &str, to: &str) -> anyhow::Result<CopyTotals> {
+    let exists_remotely =
+        |remote: RemotePath| async move { Ok(!list_remote(client, &remote).await?.is_empty()) };
+    match decide_direction(from, to, exists_remotely).await? {
+        CopyDirection::Upload(from, to) => upload(client, &from, &to).await,
+        CopyDirection::Download(from, to) => download(client, &from, &to).await,
+        CopyDirection::WithinCluster(from, to) => copy_remote(client, &from, &to).await,
     }
 }
 
 /// Lists one stored file, or a folder's files by relative name; empty if the path does not exist.
-pub async fn below(
+pub async fn list_remote(
     client: &Client,
-    place: &Remote,
-) -> anyhow::Result<BTreeMap<String, (u64, Option<Listed>)>> {
-    let name = place.name.trim_end_matches('/');
-    let blobs = client.blobs_from(&place.container, name).await?;
+    location: &RemotePath,
+) -> anyhow::Result<BTreeMap<String, (u64, Option<BlobFingerprint>)>> {
+    let name = location.name.trim_end_matches('/');
+    let blobs = client.blobs_from(&location.container, name).await?;
     let Some(blobs) = blobs else { return Ok(BTreeMap::new()) };
 
-    let of_folder = |(blob, facts): (String, _)| {
+    let relative_entry = |(blob, fingerprint): (String, _)| {
         let rest = if name.is_empty() {
             Some(blob.as_str())
         } else {
             blob.strip_prefix(name)?.strip_prefix('/')
         };
         // Blob names that end in a slash stand for empty folders.
-        Some((rest.filter(|rest| !rest.is_empty())?.to_owned(), facts))
+        Some((rest.filter(|rest| !rest.is_empty())?.to_owned(), fingerprint))
     };
 
-    if let Some(facts) = blobs.get(name).filter(|_| !place.name.ends_with('/')) {
-        return Ok([(String::new(), *facts)].into());
+    if let Some(fingerprint) = blobs.get(name).filter(|_| !location.name.ends_with('/')) {
+        return Ok([(String::new(), *fingerprint)].into());
     }
-    Ok(blobs.into_iter().filter_map(of_folder).collect())
+    Ok(blobs.into_iter().filter_map(relative_entry).collect())
 }
 
 /// The target name of a single file. As with `cp`, a file that is copied into a folder keeps its
 /// name.
-fn joined(target: &str, file: &str) -> String {
+fn target_name(target: &str, file: &str) -> String {
     match target.strip_suffix('/') {
         Some(folder) => format!("{folder}/{file}"),
         None if target.is_empty() => file.to_owned(),
@@ -79,7 +84,7 @@ fn joined(target: &str, file: &str) -> String {
     }
 }
 
-fn bar(bytes: u64) -> anyhow::Result<ProgressBar> {
+fn progress_bar(bytes: u64) -> anyhow::Result<ProgressBar> {
     let bar = ProgressBar::new(bytes);
     bar.set_style(ProgressStyle::with_template(
         "{bar:40} {binary_bytes} of {binary_total_bytes}, {eta} left",
@@ -88,12 +93,12 @@ fn bar(bytes: u64) -> anyhow::Result<ProgressBar> {
 }
 
 /// Lists a local folder's files by relative name, except cluster keys.
-fn local(folder: &Path) -> anyhow::Result<BTreeMap<String, PathBuf>> {
-    secrets::check_folder(folder, "copy the files that are needed one by one")?;
+fn list_local(folder: &Path) -> anyhow::Result<BTreeMap<String, PathBuf>> {
+    secrets::refuse_key_folder(folder, "copy the files that are needed one by one")?;
 
     let mut files = BTreeMap::new();
     let entries = WalkDir::new(folder).follow_links(true).min_depth(1).into_iter();
-    for entry in entries.filter_entry(|entry| !secrets::keeps_back(entry)) {
+    for entry in entries.filter_entry(|entry| !secrets::should_withhold(entry)) {
         let entry = entry.with_context(|| format!("reading {}", folder.display()))?;
         if entry.file_type().is_file() {
             let name = entry.path().strip_prefix(folder)?.to_str();
@@ -105,72 +110,78 @@ fn local(folder: &Path) -> anyhow::Result<BTreeMap<String, PathBuf>> {
     Ok(files)
 }
 
-async fn up(client: &Client, from: &Path, to: &Remote) -> anyhow::Result<Done> {
-    let found = fs::metadata(from).with_context(|| format!("reading {}", from.display()))?;
-    let files: Vec<(String, PathBuf)> = if found.is_dir() {
+async fn upload(client: &Client, from: &Path, to: &RemotePath) -> anyhow::Result<CopyTotals> {
+    let metadata = fs::metadata(from).with_context(|| format!("reading {}", from.display()))?;
+    let files: Vec<(String, PathBuf)> = if metadata.is_dir() {
         let prefix = to.name.trim_end_matches('/');
         let slash = if prefix.is_empty() { "" } else { "/" };
-        local(from)?
+        list_local(from)?
             .into_iter()
             .map(|(name, path)| (format!("{prefix}{slash}{name}"), path))
             .collect()
     } else {
-        let own = from
+        let file_name = from
             .file_name()
             .and_then(|name| name.to_str())
             .context("the file has no name in UTF-8")?;
-        vec![(joined(&to.name, own), from.to_owned())]
+        vec![(target_name(&to.name, file_name), from.to_owned())]
     };
 
     client.ensure_container(&to.container).await?;
-    let there = client.blobs_from(&to.container, "").await?.unwrap_or_default();
-    let summed = tokio::task::spawn_blocking(move || {
-        let sum = |(name, path): (String, PathBuf)| Ok((sum(&path)?, name, path));
-        files.into_iter().map(sum).collect::<anyhow::Result<Vec<(Listed, String, PathBuf)>>>()
+    let existing = client.blobs_from(&to.container, "").await?.unwrap_or_default();
+    let hashed = tokio::task::spawn_blocking(move || {
+        let hash_file =
+            |(name, path): (String, PathBuf)| Ok((fingerprint_file(&path)?, name, path));
+        files
+            .into_iter()
+            .map(hash_file)
+            .collect::<anyhow::Result<Vec<(BlobFingerprint, String, PathBuf)>>>()
     })
     .await??;
 
-    let all = summed.len();
-    let is_same = |facts: &Listed, name: &str| {
-        there.get(name).is_some_and(|(_, known)| *known == Some(*facts))
+    let total = hashed.len();
+    let is_unchanged = |fingerprint: &BlobFingerprint, name: &str| {
+        existing.get(name).is_some_and(|(_, known)| *known == Some(*fingerprint))
     };
-    let missing: Vec<_> =
-        summed.into_iter().filter(|(facts, name, _)| !is_same(facts, name)).collect();
-    let bytes = missing.iter().map(|(facts, ..)| facts.length).sum();
-    let done = Done { files: missing.len(), bytes, same: all - missing.len() };
+    let missing: Vec<_> = hashed
+        .into_iter()
+        .filter(|(fingerprint, name, _)| !is_unchanged(fingerprint, name))
+        .collect();
+    let bytes = missing.iter().map(|(fingerprint, ..)| fingerprint.length).sum();
+    let totals = CopyTotals { files: missing.len(), bytes, unchanged: total - missing.len() };
 
-    let bar = bar(bytes)?;
+    let bar = progress_bar(bytes)?;
     let container = &to.container;
-    let bar_ = &bar;
-    let sent = stream::iter(missing).map(|(facts, name, path)| async move {
-        if facts.length > WHOLE_MAX {
-            client.send_blocks(container, &name, &path, &facts, bar_).await
+    let shared_bar = &bar;
+    let uploads = stream::iter(missing).map(|(fingerprint, name, path)| async move {
+        if fingerprint.length > SINGLE_UPLOAD_BYTES_MAX {
+            client.send_blocks(container, &name, &path, &fingerprint, shared_bar).await
         } else {
-            client.send_file(container, &name, &path, facts.length, bar_).await
+            client.send_file(container, &name, &path, fingerprint.length, shared_bar).await
         }
         .with_context(|| format!("copying {}", path.display()))
     });
 
-    sent.buffer_unordered(AT_ONCE).try_collect::<Vec<()>>().await?;
+    uploads.buffer_unordered(CONCURRENT_TRANSFERS_MAX).try_collect::<Vec<()>>().await?;
     bar.finish_and_clear();
-    Ok(done)
+    Ok(totals)
 }
 
-async fn down(client: &Client, from: &Remote, to: &Path) -> anyhow::Result<Done> {
-    let found = below(client, from).await?;
-    ensure!(!found.is_empty(), "there is no `{from}` on the cluster");
+async fn download(client: &Client, from: &RemotePath, to: &Path) -> anyhow::Result<CopyTotals> {
+    let blobs = list_remote(client, from).await?;
+    ensure!(!blobs.is_empty(), "there is no `{from}` on the cluster");
 
-    let own = from.name.rsplit('/').next().unwrap_or_default().to_owned();
-    let is_file = found.contains_key("");
-    let is_into = to.is_dir() || to.as_os_str().as_encoded_bytes().ends_with(b"/");
+    let file_name = from.name.rsplit('/').next().unwrap_or_default().to_owned();
+    let is_file = blobs.contains_key("");
+    let is_into_folder = to.is_dir() || to.as_os_str().as_encoded_bytes().ends_with(b"/");
 
     let mut files = Vec::new();
-    for (name, (length, facts)) in found {
+    for (name, (length, fingerprint)) in blobs {
         let is_inside =
             Path::new(&name).components().all(|part| matches!(part, Component::Normal(_)));
         ensure!(is_inside, "`{name}` would not be below {}", to.display());
         let target = match is_file {
-            true if is_into => to.join(&own),
+            true if is_into_folder => to.join(&file_name),
             true => to.to_owned(),
             false => to.join(&name),
         };
@@ -180,118 +191,129 @@ async fn down(client: &Client, from: &Remote, to: &Path) -> anyhow::Result<Done>
         let target = if is_file { fs::canonicalize(&target).unwrap_or(target) } else { target };
         let slash =
             if is_file || from.name.is_empty() || from.name.ends_with('/') { "" } else { "/" };
-        files.push((format!("{}{slash}{name}", from.name), target, length, facts));
+        files.push((format!("{}{slash}{name}", from.name), target, length, fingerprint));
     }
 
-    let all = files.len();
-    let same = |path: &Path, facts: Option<Listed>| {
-        let has_length = fs::metadata(path)
-            .is_ok_and(|found| Some(found.len()) == facts.map(|facts| facts.length));
-        Ok::<_, anyhow::Error>(has_length && Some(sum(path)?) == facts)
+    let total = files.len();
+    let is_unchanged = |path: &Path, fingerprint: Option<BlobFingerprint>| {
+        let has_length = fs::metadata(path).is_ok_and(|blobs| {
+            Some(blobs.len()) == fingerprint.map(|fingerprint| fingerprint.length)
+        });
+        Ok::<_, anyhow::Error>(has_length && Some(fingerprint_file(path)?) == fingerprint)
     };
     let missing = tokio::task::spawn_blocking(move || {
-        let wanted = files.into_iter().map(|file| Ok((same(&file.1, file.3)?, file)));
-        let wanted = wanted.filter_map(|found: anyhow::Result<_>| {
-            found.map(|(same, file)| (!same).then_some(file)).transpose()
+        let compared = files.into_iter().map(|file| Ok((is_unchanged(&file.1, file.3)?, file)));
+        let compared = compared.filter_map(|blobs: anyhow::Result<_>| {
+            blobs.map(|(is_unchanged, file)| (!is_unchanged).then_some(file)).transpose()
         });
-        wanted.collect::<anyhow::Result<Vec<_>>>()
+        compared.collect::<anyhow::Result<Vec<_>>>()
     })
     .await??;
 
     let bytes = missing.iter().map(|(_, _, length, _)| length).sum();
-    let done = Done { files: missing.len(), bytes, same: all - missing.len() };
+    let totals = CopyTotals { files: missing.len(), bytes, unchanged: total - missing.len() };
 
-    let bar = bar(bytes)?;
+    let bar = progress_bar(bytes)?;
     let container = &from.container;
-    let bar_ = &bar;
-    let brought = stream::iter(missing).map(|(name, target, _, facts)| async move {
-        bring(client, (container, &name), &target, facts, bar_)
+    let shared_bar = &bar;
+    let downloads = stream::iter(missing).map(|(name, target, _, fingerprint)| async move {
+        download_file(client, (container, &name), &target, fingerprint, shared_bar)
             .await
             .with_context(|| format!("copying {container}/{name} to {}", target.display()))
     });
 
-    brought.buffer_unordered(AT_ONCE).try_collect::<Vec<()>>().await?;
+    downloads.buffer_unordered(CONCURRENT_TRANSFERS_MAX).try_collect::<Vec<()>>().await?;
     bar.finish_and_clear();
-    Ok(done)
+    Ok(totals)
 }
 
 /// Downloads a file and moves it into place when complete. Resumes a partial download if the
 /// cluster knows the file's checksum.
-async fn bring(
+async fn download_file(
     client: &Client,
     (container, name): (&str, &str),
     target: &Path,
-    facts: Option<Listed>,
+    fingerprint: Option<BlobFingerprint>,
     bar: &ProgressBar,
 ) -> anyhow::Result<()> {
-    let here = fs::metadata(target).ok();
+    let existing = fs::metadata(target).ok();
     ensure!(
-        here.as_ref().is_none_or(fs::Metadata::is_file),
+        existing.as_ref().is_none_or(fs::Metadata::is_file),
         "{} is there and is no file",
         target.display()
     );
 
-    let mut part = target.as_os_str().to_owned();
-    part.push(PART);
-    let part = PathBuf::from(part);
+    let mut partial = target.as_os_str().to_owned();
+    partial.push(PARTIAL_SUFFIX);
+    let partial = PathBuf::from(partial);
     fs::create_dir_all(target.parent().context("it is no file")?)?;
-    let mut have = fs::metadata(&part).map_or(0, |found| found.len());
-    if facts.is_none_or(|facts| have > facts.length) {
-        have = 0;
+    let mut offset = fs::metadata(&partial).map_or(0, |metadata| metadata.len());
+    if fingerprint.is_none_or(|fingerprint| offset > fingerprint.length) {
+        offset = 0;
     }
 
-    let file = fs::OpenOptions::new().create(true).write(true).truncate(false).open(&part)?;
-    if let Some(here) = &here {
+    let file = fs::OpenOptions::new().create(true).write(true).truncate(false).open(&partial)?;
+    if let Some(existing) = &existing {
         // Copy the old file's mode, so that a private file stays private. Keep it writable, so that
         // the download can resume.
-        file.set_permissions(fs::Permissions::from_mode(here.mode() & 0o777 | 0o600))?;
+        file.set_permissions(fs::Permissions::from_mode(existing.mode() & 0o777 | 0o600))?;
     }
 
-    file.set_len(have)?;
+    file.set_len(offset)?;
     let mut file = std::io::BufWriter::new(file);
-    std::io::Seek::seek(&mut file, std::io::SeekFrom::Start(have))?;
-    bar.inc(have);
-    client.get_blob_after(container, name, have, &mut file, bar).await?;
+    std::io::Seek::seek(&mut file, std::io::SeekFrom::Start(offset))?;
+    bar.inc(offset);
+    client.get_blob_after(container, name, offset, &mut file, bar).await?;
     std::io::Write::flush(&mut file)?;
     drop(file);
 
-    let whole = facts;
-    let part_ = part.clone();
-    let sum = tokio::task::spawn_blocking(move || sum(&part_)).await??;
-    if whole.is_some_and(|whole| whole != sum) {
-        fs::remove_file(&part)?;
+    let expected = fingerprint;
+    let partial_path = partial.clone();
+    let actual = tokio::task::spawn_blocking(move || fingerprint_file(&partial_path)).await??;
+    if expected.is_some_and(|expected| expected != actual) {
+        fs::remove_file(&partial)?;
         anyhow::bail!("it has changed on the cluster while it was copied; copy it again");
     }
 
-    if let Some(here) = here {
-        replacing::inherit(&fs::File::open(&part)?, &here)?;
+    if let Some(existing) = existing {
+        keep_attributes::inherit(&fs::File::open(&partial)?, &existing)?;
     }
-    fs::rename(&part, target)?;
+    fs::rename(&partial, target)?;
     Ok(())
 }
 
 /// Copies within the cluster, without transferring the content.
-async fn across(client: &Client, from: &Remote, to: &Remote) -> anyhow::Result<Done> {
-    let found = below(client, from).await?;
+async fn copy_remote(
+    client: &Client,
+    from: &RemotePath,
+    to: &RemotePath,
+) -> anyhow::Result<CopyTotals> {
+    let blobs = list_remote(client, from).await?;
     client.ensure_container(&to.container).await?;
-    let done =
-        Done { files: found.len(), bytes: found.values().map(|(length, _)| length).sum(), same: 0 };
+    let totals = CopyTotals {
+        files: blobs.len(),
+        bytes: blobs.values().map(|(length, _)| length).sum(),
+        unchanged: 0,
+    };
 
-    let copied = stream::iter(found.into_keys()).map(|name| async move {
-        let own = from.name.trim_end_matches('/');
+    let copies = stream::iter(blobs.into_keys()).map(|name| async move {
+        let source_name = from.name.trim_end_matches('/');
         let (source, target) = if name.is_empty() {
-            (own.to_owned(), joined(&to.name, own.rsplit('/').next().unwrap_or_default()))
+            (
+                source_name.to_owned(),
+                target_name(&to.name, source_name.rsplit('/').next().unwrap_or_default()),
+            )
         } else {
             let under = |folder: &str| {
                 if folder.is_empty() { name.clone() } else { format!("{folder}/{name}") }
             };
-            (under(own), under(to.name.trim_end_matches('/')))
+            (under(source_name), under(to.name.trim_end_matches('/')))
         };
         client.copy_blob((&from.container, &source), (&to.container, &target)).await
     });
 
-    copied.buffer_unordered(AT_ONCE).try_collect::<Vec<()>>().await?;
-    Ok(done)
+    copies.buffer_unordered(CONCURRENT_TRANSFERS_MAX).try_collect::<Vec<()>>().await?;
+    Ok(totals)
 }
 
 #[cfg(test)]
@@ -300,9 +322,9 @@ mod tests {
 
     #[test]
     fn a_file_keeps_its_name_in_a_folder() {
-        assert_eq!(joined("", "a.txt"), "a.txt");
-        assert_eq!(joined("in/", "a.txt"), "in/a.txt");
-        assert_eq!(joined("in", "a.txt"), "in");
+        assert_eq!(target_name("", "a.txt"), "a.txt");
+        assert_eq!(target_name("in/", "a.txt"), "in/a.txt");
+        assert_eq!(target_name("in", "a.txt"), "in");
     }
 
     #[test]
@@ -315,7 +337,7 @@ mod tests {
         for name in ["a", "lote.env", "team1/lote.env"] {
             fs::write(folder.path().join(name), "a").unwrap();
         }
-        assert_eq!(local(folder.path()).unwrap().into_keys().collect::<Vec<_>>(), ["a"]);
-        assert!(local(&folder.path().join(".lote")).is_err());
+        assert_eq!(list_local(folder.path()).unwrap().into_keys().collect::<Vec<_>>(), ["a"]);
+        assert!(list_local(&folder.path().join(".lote")).is_err());
     }
 }

@@ -8,14 +8,14 @@ use std::path::Path;
 const CONTENT: &str = "lote doctor\n";
 const OLD_FOLDER: &str = "lote-doctor-old";
 const NEW_FOLDER: &str = "lote-doctor-new";
-const MOVED: &str = "moved";
-const DELETED: &str = "lote-doctor-deleted";
-const CREATED: &str = "lote-doctor-created";
+const MOVED_FILE: &str = "moved";
+const DELETED_FILE: &str = "lote-doctor-deleted";
+const CREATED_FILE: &str = "lote-doctor-created";
 
 pub fn fill(folder: &Path) -> anyhow::Result<()> {
     fs::create_dir(folder.join(OLD_FOLDER))?;
-    fs::write(folder.join(OLD_FOLDER).join(MOVED), CONTENT)?;
-    Ok(fs::write(folder.join(DELETED), CONTENT)?)
+    fs::write(folder.join(OLD_FOLDER).join(MOVED_FILE), CONTENT)?;
+    Ok(fs::write(folder.join(DELETED_FILE), CONTENT)?)
 }
 
 pub fn change() -> anyhow::Result<()> {
@@ -30,16 +30,19 @@ pub fn change() -> anyhow::Result<()> {
         String::from_utf8_lossy(&moved.stderr).trim()
     );
 
-    fs::remove_file(DELETED).context("deleting a file")?;
-    fs::write(CREATED, CONTENT).context("creating a file")
+    fs::remove_file(DELETED_FILE).context("deleting a file")?;
+    fs::write(CREATED_FILE, CONTENT).context("creating a file")
 }
 
 pub fn verify(folder: &Path) -> anyhow::Result<()> {
-    let has =
+    let has_content =
         |path: &Path| fs::read(folder.join(path)).is_ok_and(|bytes| bytes == CONTENT.as_bytes());
-    ensure!(has(Path::new(CREATED)), "a new file did not come back");
-    ensure!(has(&Path::new(NEW_FOLDER).join(MOVED)), "a renamed folder did not come back");
+    ensure!(has_content(Path::new(CREATED_FILE)), "a new file did not come back");
+    ensure!(
+        has_content(&Path::new(NEW_FOLDER).join(MOVED_FILE)),
+        "a renamed folder did not come back"
+    );
     ensure!(!folder.join(OLD_FOLDER).try_exists()?, "a renamed folder also kept its old name");
-    ensure!(!folder.join(DELETED).try_exists()?, "a deleted file is still there");
+    ensure!(!folder.join(DELETED_FILE).try_exists()?, "a deleted file is still there");
     Ok(())
 }

@@ -7,14 +7,14 @@ pub use runtime::RuntimeError;
 
 use lote_gpus::reader::read_gpus;
 use lote_gpus::{AMD_GPUS, GPU_UUIDS, GPUS};
-use runtime::Runtime;
+use runtime::GpuRuntime;
 use serde::{Deserialize, Serialize};
 use std::fs::File;
 
 const AMD_DEVICE: &str = "/dev/kfd";
 
 #[derive(Debug, Serialize, Deserialize)]
-pub struct GpuFacts {
+pub struct GpuProbeResult {
     pub is_amd: bool,
     /// Whether a card is divided (MIG).
     pub is_partitioned: bool,
@@ -36,9 +36,9 @@ pub enum GpuTrial {
     DeviceClosed(String),
 }
 
-pub fn look() -> GpuFacts {
-    let reserved = listed_in(GPUS).len();
-    let uuids = listed_in(GPU_UUIDS);
+pub fn probe() -> GpuProbeResult {
+    let reserved = list_from_env(GPUS).len();
+    let uuids = list_from_env(GPU_UUIDS);
     let is_amd = std::env::var_os(AMD_GPUS).is_some();
 
     let mut cards = if reserved > 0 { read_gpus().cards } else { Vec::new() };
@@ -53,10 +53,10 @@ pub fn look() -> GpuFacts {
     } else {
         try_gpus(reserved, &uuids, is_amd, is_partitioned)
     };
-    GpuFacts { is_amd, is_partitioned, has_uuids: !uuids.is_empty(), trial }
+    GpuProbeResult { is_amd, is_partitioned, has_uuids: !uuids.is_empty(), trial }
 }
 
-fn listed_in(variable: &str) -> Vec<String> {
+fn list_from_env(variable: &str) -> Vec<String> {
     std::env::var(variable).unwrap_or_default().split_terminator(',').map(str::to_owned).collect()
 }
 
@@ -66,7 +66,7 @@ fn try_gpus(
     is_amd: bool,
     is_partitioned: bool,
 ) -> Result<GpuTrial, RuntimeError> {
-    // This look needs no HIP, which many machines have only inside PyTorch.
+    // This check needs no HIP, which many machines have only inside PyTorch.
     if is_amd
         && reserved > 0
         && let Err(error) = File::options().read(true).write(true).open(AMD_DEVICE)
@@ -74,7 +74,7 @@ fn try_gpus(
         return Ok(GpuTrial::DeviceClosed(format!("{AMD_DEVICE}: {error}")));
     }
 
-    let runtime = Runtime::load(is_amd)?;
+    let runtime = GpuRuntime::load(is_amd)?;
     let seen = runtime.devices()?;
     // CUDA may show a process only one part of the divided cards.
     let fewest = if is_partitioned { 1 } else { reserved };

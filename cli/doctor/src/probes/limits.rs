@@ -8,13 +8,13 @@ use std::time::Duration;
 pub const LIMIT_MIB: u64 = 48;
 pub const USED_MIB: usize = 96;
 /// The meter needs half a second on an idle machine.
-pub const HELD_FOR: Duration = Duration::from_secs(8);
+pub const HOLD_DURATION: Duration = Duration::from_secs(8);
 
 pub async fn exceed_memory() -> anyhow::Result<()> {
     let memory = std::hint::black_box(vec![1_u8; USED_MIB << 20]);
-    tokio::time::sleep(HELD_FOR).await;
+    tokio::time::sleep(HOLD_DURATION).await;
     drop(memory);
-    super::answer(&())
+    super::print_answer(&())
 }
 
 pub fn cgroup_obstacle() -> Option<String> {

@@ -1,12 +1,12 @@
 //! Loads `libpmix` as a step would, and reads the limit on locked memory.
 
-use lote_steps::mpi::library::{self, PmixLack};
+use lote_steps::mpi::library::{self, PmixUnavailable};
 use rustix::process::{Resource, getrlimit};
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, Serialize, Deserialize)]
-pub struct MpiFacts {
+pub struct MpiProbeResult {
     /// The path of the library; `None` if there is none. The error is that of a library that does
     /// not load.
     pub pmix: Result<Option<String>, String>,
@@ -23,15 +23,15 @@ fn mapped_library() -> Option<String> {
     Some(line[line.find('/')?..].to_owned())
 }
 
-pub fn look() -> MpiFacts {
+pub fn probe() -> MpiProbeResult {
     let variable = |name: &str| std::env::var_os(name).map(PathBuf::from);
     let pmix = match library::find(variable, &[]) {
         Ok(found) => Ok(Some(mapped_library().unwrap_or_else(|| found.path.display().to_string()))),
-        Err(PmixLack::Missing) => Ok(None),
-        Err(PmixLack::Broken(why)) => Err(why),
+        Err(PmixUnavailable::Missing) => Ok(None),
+        Err(PmixUnavailable::Broken(reason)) => Err(reason),
     };
 
-    MpiFacts {
+    MpiProbeResult {
         pmix,
         has_open_mpi: library::has_open_mpi(variable, &[]),
         has_infiniband: Path::new("/dev/infiniband").exists(),

@@ -4,7 +4,7 @@
 //! So a refused connection never means that the other task is late. A task listens until its job is
 //! deleted.
 
-use super::{answer, run_tool};
+use super::{print_answer, run_tool};
 use anyhow::Context;
 use futures::future::join_all;
 use lote_steps::hosts::ports;
@@ -18,10 +18,10 @@ use tokio::signal::unix::{SignalKind, signal};
 
 pub const START_SIGNAL: u8 = SignalKind::user_defined1().as_raw_value() as u8;
 /// Long enough for TCP to repeat a lost packet twice.
-const CONNECT_WITHIN: Duration = Duration::from_secs(4);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 
 #[derive(Debug, Serialize, Deserialize)]
-pub struct AddressFacts {
+pub struct AddressProbeResult {
     /// The addresses to which the machine resolves its own name.
     pub of_own_name: Result<Vec<IpAddr>, String>,
     /// The range of ports for steps, as text.
@@ -30,7 +30,7 @@ pub struct AddressFacts {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Meeting {
+pub struct ConnectionTest {
     pub own: Endpoint,
     pub all: Vec<Endpoint>,
 }
@@ -44,7 +44,7 @@ pub struct Endpoint {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Connection {
+pub enum ConnectionResult {
     Works,
     /// The address does not lead to the machine.
     WrongAddress(String),
@@ -52,8 +52,8 @@ pub enum Connection {
     Blocked(String),
 }
 
-pub async fn addresses() -> AddressFacts {
-    AddressFacts {
+pub async fn probe_addresses() -> AddressProbeResult {
+    AddressProbeResult {
         of_own_name: resolve_own_name().await.map_err(|error| format!("{error:#}")),
         // A range that cannot be read also fails the search for a port.
         ports: ports::range().unwrap_or_default().to_string(),
@@ -75,21 +75,25 @@ fn free_port() -> anyhow::Result<u16> {
 
 async fn resolve_own_name() -> anyhow::Result<Vec<IpAddr>> {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname")?;
-    let found = run_tool("getent", &["ahosts", name.trim()]).await?;
-    let lines = String::from_utf8_lossy(&found.stdout);
+    let output = run_tool("getent", &["ahosts", name.trim()]).await?;
+    let lines = String::from_utf8_lossy(&output.stdout);
     Ok(lines.lines().filter_map(|line| line.split([' ', '%']).next()?.parse().ok()).collect())
 }
 
-/// Answers twice: whether the task listens, and then with a [`Connection`] for each endpoint.
-pub async fn meet(Meeting { own, all }: Meeting) -> anyhow::Result<()> {
+/// Answers twice: whether the task listens, and then with a [`ConnectionResult`] for each endpoint.
+pub async fn run_connection_test(
+    ConnectionTest { own, all }: ConnectionTest,
+) -> anyhow::Result<()> {
     let mut start = signal(SignalKind::from_raw(START_SIGNAL.into()))?;
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, own.port)).await;
-    answer(&listener.as_ref().map(drop).map_err(|error| format!("port {}: {error}", own.port)))?;
+    print_answer(
+        &listener.as_ref().map(drop).map_err(|error| format!("port {}: {error}", own.port)),
+    )?;
     let Ok(listener) = listener else { return Ok(()) };
     let greeter = tokio::spawn(greet(listener, own.greeting));
 
     start.recv().await;
-    answer(&join_all(all.iter().map(connect)).await)?;
+    print_answer(&join_all(all.iter().map(connect)).await)?;
     Ok(greeter.await??)
 }
 
@@ -101,28 +105,31 @@ async fn greet(listener: TcpListener, greeting: String) -> io::Result<()> {
     }
 }
 
-async fn connect(to: &Endpoint) -> Connection {
-    let listen = async {
-        let mut addresses = tokio::net::lookup_host((to.address.as_str(), to.port)).await?;
+async fn connect(endpoint: &Endpoint) -> ConnectionResult {
+    let read_greeting = async {
+        let mut addresses =
+            tokio::net::lookup_host((endpoint.address.as_str(), endpoint.port)).await?;
         let address =
             addresses.find(SocketAddr::is_ipv4).ok_or(io::ErrorKind::NetworkUnreachable)?;
         let mut stream = TcpStream::connect(address).await?;
-        let mut heard = vec![0; to.greeting.len()];
-        stream.read_exact(&mut heard).await?;
-        io::Result::Ok(heard)
+        let mut received = vec![0; endpoint.greeting.len()];
+        stream.read_exact(&mut received).await?;
+        io::Result::Ok(received)
     };
 
-    match tokio::time::timeout(CONNECT_WITHIN, listen).await {
-        Ok(Ok(heard)) if heard == to.greeting.as_bytes() => Connection::Works,
-        Ok(Ok(_)) => Connection::WrongAddress("another machine answers".to_owned()),
+    match tokio::time::timeout(CONNECT_TIMEOUT, read_greeting).await {
+        Ok(Ok(received)) if received == endpoint.greeting.as_bytes() => ConnectionResult::Works,
+        Ok(Ok(_)) => ConnectionResult::WrongAddress("another machine answers".to_owned()),
         Ok(Err(error)) if error.kind() == io::ErrorKind::NetworkUnreachable => {
-            Connection::WrongAddress(error.kind().to_string())
+            ConnectionResult::WrongAddress(error.kind().to_string())
         }
         // The resolver's errors have no number.
         Ok(Err(error)) if error.raw_os_error().is_none() => {
-            Connection::WrongAddress(error.to_string())
+            ConnectionResult::WrongAddress(error.to_string())
         }
-        Ok(Err(error)) => Connection::Blocked(error.to_string()),
-        Err(_) => Connection::Blocked(format!("no answer in {} s", CONNECT_WITHIN.as_secs())),
+        Ok(Err(error)) => ConnectionResult::Blocked(error.to_string()),
+        Err(_) => {
+            ConnectionResult::Blocked(format!("no answer in {} s", CONNECT_TIMEOUT.as_secs()))
+        }
     }
 }

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 const PASSWD_BYTES_MAX: u64 = 200_000;
 
 #[derive(Debug, Serialize, Deserialize)]
-pub struct PeopleFacts {
+pub struct PeopleProbeResult {
     /// Whether the machine has a name for the task's user.
     pub is_known: Result<bool, String>,
     pub lookup_time: Duration,
@@ -20,13 +20,15 @@ pub struct PeopleFacts {
     pub local_ids: Result<BTreeMap<String, u32>, String>,
 }
 
-pub async fn look() -> PeopleFacts {
+pub async fn probe() -> PeopleProbeResult {
     let user = rustix::process::geteuid().as_raw().to_string();
-    let begun = Instant::now();
-    let found = run_tool("getent", &["passwd", &user]).await;
-    PeopleFacts {
-        lookup_time: begun.elapsed(),
-        is_known: found.map(|output| output.status.success()).map_err(|error| format!("{error:#}")),
+    let started = Instant::now();
+    let lookup = run_tool("getent", &["passwd", &user]).await;
+    PeopleProbeResult {
+        lookup_time: started.elapsed(),
+        is_known: lookup
+            .map(|output| output.status.success())
+            .map_err(|error| format!("{error:#}")),
         local_ids: local_ids().map_err(|error| format!("/etc/passwd cannot be read: {error}")),
     }
 }

@@ -1,11 +1,11 @@
 //! Looks at systemd's units, logind and the worker's mount.
 //!
-//! The system bus refuses a user without a name, such as a pool's user. So each look also works
+//! The system bus refuses a user without a name, such as a pool's user. So each probe also works
 //! from systemd's files.
 
 use super::run_tool;
 use anyhow::{Context, ensure};
-use lote_shared::machine::is_nosuid;
+use lote_shared::machine_id::is_nosuid;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 
@@ -14,14 +14,14 @@ const UNITS: [&str; 4] =
     ["lote-worker.service", COORDINATOR_UNIT, "lote-backup.timer", "lote-up.service"];
 
 #[derive(Debug, Serialize, Deserialize)]
-pub struct ServiceFacts {
-    pub units: Result<Vec<Unit>, String>,
+pub struct ServiceProbeResult {
+    pub units: Result<Vec<UnitStatus>, String>,
     pub removes_ipc: Result<bool, String>,
     pub is_nosuid: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Unit {
+pub struct UnitStatus {
     pub name: String,
     /// `None` for a timer, of which systemd keeps no file.
     pub is_running: Option<bool>,
@@ -29,8 +29,8 @@ pub struct Unit {
     pub is_enabled: Option<bool>,
 }
 
-pub async fn look() -> ServiceFacts {
-    ServiceFacts {
+pub async fn probe() -> ServiceProbeResult {
+    ServiceProbeResult {
         units: units().await.map_err(|error| format!("{error:#}")),
         removes_ipc: removes_ipc().await.map_err(|error| format!("{error:#}")),
         // The task's directory is in the worker's data folder.
@@ -43,7 +43,7 @@ fn check_booted() -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn units() -> anyhow::Result<Vec<Unit>> {
+async fn units() -> anyhow::Result<Vec<UnitStatus>> {
     check_booted()?;
 
     let listed =
@@ -60,7 +60,7 @@ async fn units() -> anyhow::Result<Vec<Unit>> {
         let state =
             listed.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next());
         let invocation = format!("/run/systemd/units/invocation:{name}");
-        Unit {
+        UnitStatus {
             name: name.to_owned(),
             is_running: name.ends_with(".service").then(|| Path::new(&invocation).is_symlink()),
             is_enabled: state.map(|state| state == "enabled"),
@@ -74,21 +74,21 @@ async fn removes_ipc() -> anyhow::Result<bool> {
         ["org.freedesktop.login1", "/org/freedesktop/login1", "org.freedesktop.login1.Manager"];
 
     check_booted()?;
-    let question = [&["get-property"][..], &LOGIND, &["RemoveIPC"]].concat();
-    if let Ok(answer) = run_tool("busctl", &question).await
-        && answer.status.success()
+    let arguments = [&["get-property"][..], &LOGIND, &["RemoveIPC"]].concat();
+    if let Ok(output) = run_tool("busctl", &arguments).await
+        && output.status.success()
     {
-        return Ok(answer.stdout.trim_ascii() == b"b true");
+        return Ok(output.stdout.trim_ascii() == b"b true");
     }
 
     let files = run_tool("systemd-analyze", &["cat-config", "systemd/logind.conf"]).await?;
-    configured_removal(&String::from_utf8_lossy(&files.stdout))
+    parse_remove_ipc(&String::from_utf8_lossy(&files.stdout))
         .context("neither logind nor its files give RemoveIPC")
 }
 
 /// The last setting wins. The default differs between distributions, and the main file has it in a
 /// comment.
-fn configured_removal(files: &str) -> Option<bool> {
+fn parse_remove_ipc(files: &str) -> Option<bool> {
     let settings = || files.lines().filter_map(|line| line.split_once('='));
     let set = settings().rfind(|(name, _)| name.trim() == "RemoveIPC");
     let (_, value) = set.or_else(|| settings().find(|(name, _)| *name == "#RemoveIPC"))?;
@@ -107,7 +107,7 @@ mod tests {
             ("RemoveIPC=yes\nRemoveIPC = Off\n#RemoveIPC=yes\n", Some(false)),
             ("[Login]\n", None),
         ] {
-            assert_eq!(configured_removal(files), expected, "{files}");
+            assert_eq!(parse_remove_ipc(files), expected, "{files}");
         }
     }
 }

@@ -6,17 +6,17 @@ use serde::{Deserialize, Serialize};
 use std::fs;
 
 #[derive(Debug, Serialize, Deserialize)]
-pub struct SystemFacts {
+pub struct SystemProbeResult {
     pub kernel: String,
     pub clock_ms: u64,
     /// What keeps this machine's kernel from enforcing limits.
     pub cgroup_obstacle: Option<String>,
 }
 
-pub fn look() -> SystemFacts {
+pub fn probe() -> SystemProbeResult {
     let kernel = fs::read_to_string("/proc/sys/kernel/osrelease")
         .unwrap_or_else(|error| format!("({error})"));
-    SystemFacts {
+    SystemProbeResult {
         kernel: kernel.trim().to_owned(),
         clock_ms: clock::wall().0,
         cgroup_obstacle: limits::cgroup_obstacle(),

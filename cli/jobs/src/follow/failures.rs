@@ -1,57 +1,61 @@
 //! Shows why tasks failed, with their last output. The cluster groups equal failures.
 
-use lote_api::jobs::{FailedTasks, FailureSummary, Failures};
+use lote_api::jobs::{FailedTasks, FailureGroupList, FailureSummary};
 use lote_client::jobs::reference;
-use lote_client::jobs::runs::Latest;
+use lote_client::jobs::runs::LatestRuns;
 use lote_client::options::{ClientOptions, client, plain_failure};
-use lote_client::{Client, code_of, part};
+use lote_client::{Client, encode_segment, error_code};
 use lote_terminal::output::{self, cell, one_line, table};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Maximum number of failed tasks that are listed individually.
-const LISTED_MAX: usize = 200;
+const LISTED_TASKS_MAX: usize = 200;
 /// Maximum number of groups whose task names are fetched.
-const NAMED_MAX: usize = 20;
+const NAMED_GROUPS_MAX: usize = 20;
 /// Poll interval for a task's last output, which arrives shortly after the task's end.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
-const LOOKS: u32 = 20;
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const POLLS_MAX: u32 = 20;
 
 /// The failure groups of a job, largest first. Cancelled tasks belong to no group, and clusters of
 /// earlier builds have no groups.
-pub async fn groups(client: &Client, job: &str) -> anyhow::Result<Vec<FailureSummary>> {
-    let path = format!("/lote/jobs/{}/failures", part(job));
-    for look in 1.. {
-        let found = match client.get(&path).await {
-            Err(error) if code_of(&error) == "JobNotFound" => return Err(error),
+pub async fn fetch_groups(client: &Client, job: &str) -> anyhow::Result<Vec<FailureSummary>> {
+    let path = format!("/lote/jobs/{}/failures", encode_segment(job));
+    for poll in 1.. {
+        let response = match client.get(&path).await {
+            Err(error) if error_code(&error) == "JobNotFound" => return Err(error),
             // An older cluster does not group failures.
             Err(_) => break,
-            Ok(found) => found,
+            Ok(response) => response,
         };
 
-        let Failures { failed, groups } = serde_json::from_value(found)?;
+        let FailureGroupList { failed, groups } = serde_json::from_value(response)?;
         let counted: u64 = groups.iter().map(|group| group.count).sum();
-        if look == LOOKS || counted >= failed {
-            return named(client, job, groups).await;
+        if poll == POLLS_MAX || counted >= failed {
+            return add_task_names(client, job, groups).await;
         }
 
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(Vec::new())
 }
 
 /// Adds the display names of the tasks that the groups list. A task from a list is named after its
 /// input.
-async fn named(
+async fn add_task_names(
     client: &Client,
     job: &str,
     mut groups: Vec<FailureSummary>,
 ) -> anyhow::Result<Vec<FailureSummary>> {
-    'groups: for group in groups.iter_mut().take(NAMED_MAX) {
+    'groups: for group in groups.iter_mut().take(NAMED_GROUPS_MAX) {
         let mut names = BTreeMap::new();
         for id in &group.tasks {
-            let path = format!("/jobs/{}/tasks/{}?$select=displayName", part(job), part(id));
+            let path = format!(
+                "/jobs/{}/tasks/{}?$select=displayName",
+                encode_segment(job),
+                encode_segment(id)
+            );
             // Stop at a task that is deleted or unnamed: if one task has no name, the job's other
             // tasks have none either.
             let task = client.get(&path).await.unwrap_or_default();
@@ -64,26 +68,27 @@ async fn named(
 }
 
 /// The ids of all tasks of a group.
-pub async fn tasks(client: &Client, job: &str, group: u32) -> anyhow::Result<Vec<String>> {
-    let mut all = Vec::new();
-    let mut after = 0;
+pub async fn fetch_task_ids(client: &Client, job: &str, group: u32) -> anyhow::Result<Vec<String>> {
+    let mut task_ids = Vec::new();
+    let mut cursor = 0;
     loop {
-        let path = format!("/lote/jobs/{}/failures/{group}?after={after}", part(job));
+        let path = format!("/lote/jobs/{}/failures/{group}?after={cursor}", encode_segment(job));
         let page: FailedTasks = serde_json::from_value(client.get(&path).await?)?;
-        all.extend(page.tasks);
+        task_ids.extend(page.tasks);
         match page.next {
-            Some(next) => after = next,
-            None => return Ok(all),
+            Some(next) => cursor = next,
+            None => return Ok(task_ids),
         }
     }
 }
 
-/// Formats an exit code with the signal that it stands for. `why` is the failure's error code.
-fn ended(code: Option<i32>, why: &str) -> String {
+/// Formats an exit code with the signal that it stands for. `failure_code` is the failure's error
+/// code.
+fn format_exit_code(code: Option<i32>, failure_code: &str) -> String {
     let signal = match code {
         None => return "-".to_owned(),
         // Do not name a signal that the cluster sent, because the failure already gives the reason.
-        Some(code) if why != "FailureExitCode" => return code.to_string(),
+        Some(code) if failure_code != "FailureExitCode" => return code.to_string(),
         Some(134) => "SIGABRT",
         Some(137) => "SIGKILL, often for want of memory",
         Some(139) => "SIGSEGV",
@@ -100,58 +105,63 @@ fn row(group: &FailureSummary) -> Vec<String> {
         None => id.clone(),
         Some(name) => format!("{id} ({name})"),
     };
-    let named: Vec<String> = group.tasks.iter().map(name).collect();
-    let tasks = named.join(",") + if group.count > named.len() as u64 { ",…" } else { "" };
+    let labels: Vec<String> = group.tasks.iter().map(name).collect();
+    let tasks = labels.join(",") + if group.count > labels.len() as u64 { ",…" } else { "" };
 
     vec![
         group.count.to_string(),
         group.group.to_string(),
         one_line(&tasks),
-        ended(group.exit_code, &group.code),
+        format_exit_code(group.exit_code, &group.code),
         plain_failure(&group.code, &group.said),
         one_line(&group.said),
     ]
 }
 
-pub fn text(groups: &[FailureSummary]) -> String {
+pub fn render_table(groups: &[FailureSummary]) -> String {
     table(&HEADINGS, &groups.iter().map(row).collect::<Vec<_>>())
 }
 
 /// The first failed tasks, each with its last output.
-pub async fn json(client: &Client, job: &str, groups: &[FailureSummary]) -> anyhow::Result<Value> {
-    let mut said: BTreeMap<String, &str> = BTreeMap::new();
+pub async fn failed_tasks_json(
+    client: &Client,
+    job: &str,
+    groups: &[FailureSummary],
+) -> anyhow::Result<Value> {
+    let mut failure_line: BTreeMap<String, &str> = BTreeMap::new();
     for group in groups {
-        said.extend(
-            tasks(client, job, group.group)
+        failure_line.extend(
+            fetch_task_ids(client, job, group.group)
                 .await?
                 .into_iter()
                 .map(|task| (task, group.said.as_str())),
         );
     }
 
-    let latest = Latest::of(client, job).await?;
-    let failed =
-        latest.tasks(client, "?$filter=executionInfo/result eq 'failure'", LISTED_MAX).await?;
+    let latest = LatestRuns::fetch(client, job).await?;
+    let failed = latest
+        .tasks(client, "?$filter=executionInfo/result eq 'failure'", LISTED_TASKS_MAX)
+        .await?;
 
-    let shown = failed.iter().map(|task| {
+    let rows = failed.iter().map(|task| {
         let info = &task["executionInfo"];
-        let said = said.get(&cell(&task["id"])).copied();
+        let failure_line = failure_line.get(&cell(&task["id"])).copied();
         json!({
             "task": task["id"], "exitCode": info["exitCode"], "why": info["failureInfo"]["code"],
-            "said": said.or(info["failureInfo"]["message"].as_str()),
+            "said": failure_line.or(info["failureInfo"]["message"].as_str()),
         })
     });
-    Ok(shown.collect())
+    Ok(rows.collect())
 }
 
 /// Runs `lote job failures`.
 pub async fn show(common: &ClientOptions, job: &str) -> anyhow::Result<()> {
     let client = client(common)?;
-    let job = &reference::to_read(&client, job).await?;
-    let groups = groups(&client, job).await?;
+    let job = &reference::resolve_lenient(&client, job).await?;
+    let groups = fetch_groups(&client, job).await?;
 
-    output::list(common.output, "groups", &groups, &HEADINGS, row)?;
-    if !groups.is_empty() && common.output == output::Output::Text {
+    output::print_list(common.output, "groups", &groups, &HEADINGS, row)?;
+    if !groups.is_empty() && common.output == output::OutputFormat::Text {
         println!("`lote job retry {job} --group N` runs those of one again");
     }
     Ok(())
@@ -165,7 +175,7 @@ mod tests {
     fn a_group_is_a_line() {
         let read = |group| serde_json::from_value::<FailureSummary>(group).unwrap();
         let group = json!({ "group": 2, "count": 9, "exitCode": 137, "code": "FailureExitCode", "said": "", "tasks": ["3", "7"] });
-        assert!(text(&[read(group)]).contains("3,7,…  137 (SIGKILL"));
+        assert!(render_table(&[read(group)]).contains("3,7,…  137 (SIGKILL"));
         let late =
             json!({ "exitCode": 137, "code": "TaskEnded", "said": "The maximum execution time" });
         assert_eq!(row(&read(late))[3], "137");

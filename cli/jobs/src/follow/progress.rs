@@ -1,17 +1,17 @@
 //! Waits for a job with a progress bar, and reports its outcome.
 
-use super::{failures, used};
-use crate::folder::pull;
+use super::{failures, usage_summary};
+use crate::snapshot::pull;
 use anyhow::{Context, bail, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
 use lote_api::inspect::JobDetails;
-use lote_api::jobs::{JobSummary, TaskCounts};
-use lote_api::retry::Runs;
+use lote_api::jobs::{JobSummary, ReportedTaskCounts};
+use lote_api::retry::JobRuns;
 use lote_api::states::Reported;
-use lote_client::jobs::{details, why_it_waits};
-use lote_client::options::show;
-use lote_client::{Client, code_of, hints, part, refused};
-use lote_terminal::output::Output;
+use lote_client::jobs::{details, waiting_reason};
+use lote_client::options::print_json_value;
+use lote_client::{Client, api_error, encode_segment, error_code, hints};
+use lote_terminal::output::OutputFormat;
 use lote_types::model::JobState;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -19,26 +19,26 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 /// The first poll interval is short, because most single tasks end quickly.
-const LOOK_FIRST: Duration = Duration::from_millis(20);
-const LOOK_EVERY: Duration = Duration::from_millis(300);
+const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(300);
 /// After this many polls without a running task, the command prints why the job waits.
-const SAY_WHY_AFTER: u32 = 10;
+const IDLE_POLLS_BEFORE_REASON: u32 = 10;
 /// The exit code that shells report after Ctrl-C.
-const INTERRUPTED: u8 = 130;
+const INTERRUPTED_EXIT_CODE: u8 = 130;
 
 /// The outcome of following a job.
-enum Followed {
+enum WaitOutcome {
     Succeeded,
     Failed,
     /// The user pressed Ctrl-C; the job keeps running.
-    Left,
+    Interrupted,
 }
 
-pub async fn wait(client: &Client, job: &str, output: Output) -> anyhow::Result<ExitCode> {
-    Ok(match watch(client, job, output).await? {
-        Followed::Succeeded => ExitCode::SUCCESS,
-        Followed::Failed => ExitCode::FAILURE,
-        Followed::Left => ExitCode::from(INTERRUPTED),
+pub async fn wait(client: &Client, job: &str, output: OutputFormat) -> anyhow::Result<ExitCode> {
+    Ok(match wait_and_report(client, job, output).await? {
+        WaitOutcome::Succeeded => ExitCode::SUCCESS,
+        WaitOutcome::Failed => ExitCode::FAILURE,
+        WaitOutcome::Interrupted => ExitCode::from(INTERRUPTED_EXIT_CODE),
     })
 }
 
@@ -46,7 +46,7 @@ pub async fn wait(client: &Client, job: &str, output: Output) -> anyhow::Result<
 pub async fn wait_for_all(
     client: &Client,
     jobs: &[String],
-    output: Output,
+    output: OutputFormat,
 ) -> anyhow::Result<ExitCode> {
     if let [job] = jobs {
         return wait(client, job, output).await;
@@ -54,12 +54,12 @@ pub async fn wait_for_all(
 
     let mut code = ExitCode::SUCCESS;
     for job in jobs {
-        match watch(client, job, output).await {
-            Ok(Followed::Succeeded) => {}
-            Ok(Followed::Failed) => code = ExitCode::FAILURE,
-            Ok(Followed::Left) => return Ok(ExitCode::from(INTERRUPTED)),
+        match wait_and_report(client, job, output).await {
+            Ok(WaitOutcome::Succeeded) => {}
+            Ok(WaitOutcome::Failed) => code = ExitCode::FAILURE,
+            Ok(WaitOutcome::Interrupted) => return Ok(ExitCode::from(INTERRUPTED_EXIT_CODE)),
             Err(error) => {
-                eprintln!("lote: job {job}: {}", refused::text(&error));
+                eprintln!("lote: job {job}: {}", api_error::format_error(&error));
                 code = ExitCode::FAILURE;
             }
         }
@@ -67,42 +67,51 @@ pub async fn wait_for_all(
     Ok(code)
 }
 
-async fn watch(client: &Client, job: &str, output: Output) -> anyhow::Result<Followed> {
+async fn wait_and_report(
+    client: &Client,
+    job: &str,
+    output: OutputFormat,
+) -> anyhow::Result<WaitOutcome> {
     let bar = ProgressBar::new(0);
     bar.set_style(ProgressStyle::with_template("{bar:40} {pos}/{len} tasks completed{msg}")?);
 
-    let ended = async {
-        let counts = follow(client, job, &bar).await;
+    let completion = async {
+        let counts = poll_until_complete(client, job, &bar).await;
         // Pull the results even if the job was cancelled; skip them only after a transient error.
-        if !counts.as_ref().is_err_and(lote_client::is_passing) {
-            pull::finish(client, job, false).await?;
+        if !counts.as_ref().is_err_and(lote_client::is_transient) {
+            pull::pull_and_report(client, job, false).await?;
         }
         counts
     };
     let counts = tokio::select! {
-        counts = ended => counts?,
+        counts = completion => counts?,
         _ = tokio::signal::ctrl_c() => {
             bar.finish_and_clear();
             eprintln!("lote: the job runs on; `lote job wait {job}` follows it, `lote job cancel {job}` ends it");
-            return Ok(Followed::Left);
+            return Ok(WaitOutcome::Interrupted);
         }
     };
 
     let failed = counts.failed;
-    let groups = if failed > 0 { failures::groups(client, job).await? } else { Vec::new() };
+    let groups = if failed > 0 { failures::fetch_groups(client, job).await? } else { Vec::new() };
     match output {
-        Output::Json => {
-            let failed =
-                if failed > 0 { failures::json(client, job, &groups).await? } else { json!([]) };
-            show(&json!({ "job": job, "taskCounts": batch_counts(counts), "failed": failed }))?
+        OutputFormat::Json => {
+            let failed = if failed > 0 {
+                failures::failed_tasks_json(client, job, &groups).await?
+            } else {
+                json!([])
+            };
+            print_json_value(
+                &json!({ "job": job, "taskCounts": batch_counts(counts), "failed": failed }),
+            )?
         }
-        Output::Text => {
+        OutputFormat::Text => {
             println!("job {job}: {} succeeded, {failed} failed", counts.succeeded);
-            used::tell(client, job).await;
+            usage_summary::print(client, job).await;
 
             if !groups.is_empty() {
-                println!("{}", failures::text(&groups));
-                let next = if groups
+                println!("{}", failures::render_table(&groups));
+                let hint = if groups
                     .iter()
                     .all(|group| group.code == lote_types::model::FailureInfo::SKIPPED)
                 {
@@ -116,90 +125,101 @@ async fn watch(client: &Client, job: &str, output: Output) -> anyhow::Result<Fol
                          again"
                     )
                 };
-                println!("{}", hints::next_step(next, &format!("tasks/{job}")));
+                println!("{}", hints::next_step(hint, &format!("tasks/{job}")));
             }
         }
     }
 
-    Ok(if failed > 0 { Followed::Failed } else { Followed::Succeeded })
+    Ok(if failed > 0 { WaitOutcome::Failed } else { WaitOutcome::Succeeded })
 }
 
 /// The progress of a job, including its retries.
-struct Progress {
+struct JobProgressReport {
     /// The id of the job, or of its current retry.
     run: String,
     state: Reported<JobState>,
     terminate_reason: Option<String>,
-    counts: TaskCounts,
+    counts: ReportedTaskCounts,
 }
 
-async fn progress(client: &Client, job: &str) -> anyhow::Result<Progress> {
-    match client.get_patiently(&format!("/lote/jobs/{}/runs", part(job))).await {
+async fn fetch_progress(client: &Client, job: &str) -> anyhow::Result<JobProgressReport> {
+    match client.get_patiently(&format!("/lote/jobs/{}/runs", encode_segment(job))).await {
         // Coordinators of earlier releases lack this route.
-        Err(error) if code_of(&error) == "InvalidUri" => {}
-        answer => {
-            let Runs {
-                current, state, terminate_reason, active, running, succeeded, failed, ..
-            } = serde_json::from_value(answer?)?;
-            let counts = TaskCounts { active, running, succeeded, failed };
-            return Ok(Progress { run: current, state, terminate_reason, counts });
+        Err(error) if error_code(&error) == "InvalidUri" => {}
+        response => {
+            let JobRuns {
+                current,
+                state,
+                terminate_reason,
+                active,
+                running,
+                succeeded,
+                failed,
+                ..
+            } = serde_json::from_value(response?)?;
+            let counts = ReportedTaskCounts { active, running, succeeded, failed };
+            return Ok(JobProgressReport { run: current, state, terminate_reason, counts });
         }
     }
 
     // Read the job before its tasks, because the job may end with its last task at any moment.
-    let found = client.get_patiently(&format!("/jobs/{}", part(job))).await?;
-    let counts = client.get_patiently(&format!("/jobs/{}/taskcounts", part(job))).await?;
+    let job_json = client.get_patiently(&format!("/jobs/{}", encode_segment(job))).await?;
+    let counts = client.get_patiently(&format!("/jobs/{}/taskcounts", encode_segment(job))).await?;
 
-    let counts = TaskCounts::deserialize(&counts["taskCounts"])?;
-    let terminate_reason = found["executionInfo"]["terminateReason"].as_str().map(str::to_owned);
-    Ok(Progress {
+    let counts = ReportedTaskCounts::deserialize(&counts["taskCounts"])?;
+    let terminate_reason = job_json["executionInfo"]["terminateReason"].as_str().map(str::to_owned);
+    Ok(JobProgressReport {
         run: job.to_owned(),
-        state: Reported::deserialize(&found["state"])?,
+        state: Reported::deserialize(&job_json["state"])?,
         terminate_reason,
         counts,
     })
 }
 
 /// Shows a job's progress until all of its tasks are completed, and returns their counts.
-async fn follow(client: &Client, job: &str, bar: &ProgressBar) -> anyhow::Result<TaskCounts> {
-    let mut still = 0;
-    let mut pause = LOOK_FIRST / 2;
-    let mut said = String::new();
+async fn poll_until_complete(
+    client: &Client,
+    job: &str,
+    bar: &ProgressBar,
+) -> anyhow::Result<ReportedTaskCounts> {
+    let mut idle_polls = 0;
+    let mut pause = FIRST_POLL_INTERVAL / 2;
+    let mut last_reason = String::new();
     loop {
-        let Progress { run, state, terminate_reason, counts } =
-            progress(client, job).await.context("looking how far it is")?;
+        let JobProgressReport { run, state, terminate_reason, counts } =
+            fetch_progress(client, job).await.context("looking how far it is")?;
         let completed = counts.succeeded + counts.failed;
-        let all = counts.active + counts.running + completed;
-        ensure!(all > 0, "the job `{job}` has no tasks");
+        let total = counts.active + counts.running + completed;
+        ensure!(total > 0, "the job `{job}` has no tasks");
 
-        bar.set_length(all);
+        bar.set_length(total);
         bar.set_message(match counts.failed {
             0 => format!(", {} running", counts.running),
             failed => format!(", {} running, {failed} failed", counts.running),
         });
 
-        if completed == all {
+        if completed == total {
             bar.finish_and_clear();
             // Deleting a job removes its waiting tasks first, so a job that is being deleted can
             // look complete.
-            let now = client.get(&format!("/jobs/{job}")).await;
+            let current = client.get(&format!("/jobs/{job}")).await;
             ensure!(
-                !now.is_ok_and(|now| now["state"] == "deleting"),
+                !current.is_ok_and(|current| current["state"] == "deleting"),
                 "the job `{job}` is being deleted"
             );
             return Ok(counts);
         }
 
-        if state == JobState::Disabled && !awaits(client, &run).await {
+        if state == JobState::Disabled && !starts_automatically(client, &run).await {
             // The job's dependency may have ended a moment ago, so the state is read again.
-            let now = client.get(&format!("/jobs/{run}")).await.unwrap_or_default();
-            if now["state"] != "disabled" {
+            let current = client.get(&format!("/jobs/{run}")).await.unwrap_or_default();
+            if current["state"] != "disabled" {
                 continue;
             }
 
             bar.finish_and_clear();
             bail!(
-                "the job `{job}` is held, {completed} of its {all} tasks are completed; `lote job \
+                "the job `{job}` is held, {completed} of its {total} tasks are completed; `lote job \
                  release {job}` lets it continue"
             );
         }
@@ -209,60 +229,61 @@ async fn follow(client: &Client, job: &str, bar: &ProgressBar) -> anyhow::Result
             Some(JobState::Completed | JobState::Terminating | JobState::Deleting)
         ) {
             bar.finish_and_clear();
-            let how = match terminate_reason.as_deref() {
-                Some("JobDependencyFailed") => why_skipped(client, &run).await,
+            let outcome = match terminate_reason.as_deref() {
+                Some("JobDependencyFailed") => skip_reason(client, &run).await,
                 Some("UserTerminate") => "was cancelled".to_owned(),
                 Some("MaxWallClockTimeExpiry") => "has reached its time limit".to_owned(),
                 Some(reason) => format!("is {state} ({reason})"),
                 None => format!("is {state}"),
             };
-            bail!("the job `{job}` {how}, {completed} of its {all} tasks are completed");
+            bail!("the job `{job}` {outcome}, {completed} of its {total} tasks are completed");
         }
 
         let has_moved = bar.position() != completed;
-        let stands_still = counts.running == 0 && !has_moved;
-        still = if stands_still { still + 1 } else { 0 };
+        let is_idle = counts.running == 0 && !has_moved;
+        idle_polls = if is_idle { idle_polls + 1 } else { 0 };
         bar.set_position(completed);
 
-        if still > 0
-            && still % SAY_WHY_AFTER == 0
-            && let Some(why) = why_it_waits(client, &run).await.filter(|why| *why != said)
+        if idle_polls > 0
+            && idle_polls % IDLE_POLLS_BEFORE_REASON == 0
+            && let Some(reason) =
+                waiting_reason(client, &run).await.filter(|reason| *reason != last_reason)
         {
-            bar.suspend(|| eprintln!("lote: nothing runs: {why}"));
-            said = why;
+            bar.suspend(|| eprintln!("lote: nothing runs: {reason}"));
+            last_reason = reason;
         }
 
         pause = if has_moved {
             // Poll again at the estimated end.
-            bar.eta().clamp(LOOK_FIRST, LOOK_EVERY)
+            bar.eta().clamp(FIRST_POLL_INTERVAL, POLL_INTERVAL_MAX)
         } else {
-            LOOK_EVERY.min(pause * 2)
+            POLL_INTERVAL_MAX.min(pause * 2)
         };
         tokio::time::sleep(pause).await;
     }
 }
 
 /// Names the ended jobs that a skipped job waited for, with their states.
-async fn why_skipped(client: &Client, job: &str) -> String {
-    let found = details(client, job).await.unwrap_or_default();
-    let named = |other: &JobSummary| format!("job `{}` ({})", other.job, other.word());
-    let ended: Vec<String> = found.skipped_by.iter().flatten().map(named).collect();
-    let others = if ended.is_empty() { "a job".to_owned() } else { ended.join(" and ") };
+async fn skip_reason(client: &Client, job: &str) -> String {
+    let job_details = details(client, job).await.unwrap_or_default();
+    let describe = |other: &JobSummary| format!("job `{}` ({})", other.job, other.status_name());
+    let ended: Vec<String> = job_details.skipped_by.iter().flatten().map(describe).collect();
+    let dependencies = if ended.is_empty() { "a job".to_owned() } else { ended.join(" and ") };
     // Scripts written for earlier releases match the end of this sentence.
-    format!("was skipped because {others} did not end as --after has it")
+    format!("was skipped because {dependencies} did not end as --after has it")
 }
 
 /// Whether a disabled job will start automatically, after its dependencies or at its begin time.
-async fn awaits(client: &Client, job: &str) -> bool {
-    let found = client.get_patiently(&format!("/lote/inspect/jobs/{job}")).await;
-    let Ok(Ok(found)) = found.map(JobDetails::deserialize) else { return false };
+async fn starts_automatically(client: &Client, job: &str) -> bool {
+    let job_details = client.get_patiently(&format!("/lote/inspect/jobs/{job}")).await;
+    let Ok(Ok(job_details)) = job_details.map(JobDetails::deserialize) else { return false };
     // Coordinators of earlier releases report only `awaits`.
-    found.start.map_or(!found.awaits.is_empty(), |start| !start.hold.is_whole())
+    job_details.start.map_or(!job_details.awaits.is_empty(), |start| !start.hold.is_whole())
 }
 
 /// Task counts in the format of the Batch API.
-pub fn batch_counts(counts: TaskCounts) -> Value {
-    let mut shown = json!(counts);
-    shown["completed"] = json!(counts.succeeded + counts.failed);
-    shown
+pub fn batch_counts(counts: ReportedTaskCounts) -> Value {
+    let mut value = json!(counts);
+    value["completed"] = json!(counts.succeeded + counts.failed);
+    value
 }

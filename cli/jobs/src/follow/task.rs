@@ -4,8 +4,8 @@ use anyhow::{bail, ensure};
 use futures::future::LocalBoxFuture;
 use lote_api::events::EventPage;
 use lote_api::inspect::TaskDetails;
-use lote_client::jobs::why_it_waits;
-use lote_client::{Client, code_of, is_passing, part};
+use lote_client::jobs::waiting_reason;
+use lote_client::{Client, encode_segment, error_code, is_transient};
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use std::io::Write;
@@ -13,20 +13,21 @@ use std::process::ExitCode;
 use std::time::Duration;
 use tokio::time::Instant;
 
-const LOOK_EVERY: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// How long a task may wait before the command prints the reason.
-const SAY_WHY_AFTER: Duration = Duration::from_secs(3);
+const REASON_DELAY: Duration = Duration::from_secs(3);
 /// Timeout of one long poll for events.
-const NEWS_WAIT_S: u32 = 20;
+const LONG_POLL_TIMEOUT_S: u32 = 20;
 /// How long a cancelled task may still write output.
-const LAST_WORDS: Duration = Duration::from_millis(lote_types::spec::slurm::GRACE_MS + 5_000);
+const CANCEL_GRACE_PERIOD: Duration =
+    Duration::from_millis(lote_types::spec::slurm::GRACE_MS + 5_000);
 /// Maximum number of tries for the final read of a completed task's output. The task's worker may
 /// be looking for a new leader.
 const LAST_READS_MAX: u32 = 100;
 
 /// Fails if the job has ended or is ending, so that the task will never start.
-pub async fn may_run(client: &Client, job: &str, task: &str) -> anyhow::Result<()> {
-    let job = client.get(&format!("/jobs/{}", part(job))).await;
+pub async fn ensure_can_run(client: &Client, job: &str, task: &str) -> anyhow::Result<()> {
+    let job = client.get(&format!("/jobs/{}", encode_segment(job))).await;
     let is_over = |job: Value| {
         ["terminating", "completed", "deleting"].iter().any(|state| job["state"] == *state)
     };
@@ -36,61 +37,63 @@ pub async fn may_run(client: &Client, job: &str, task: &str) -> anyhow::Result<(
 
 /// Whether the process of a cancelled task may still be running. Coordinators of release 430dd06 do
 /// not report this.
-async fn may_write(client: &Client, job: &str, task: &str) -> bool {
-    let path = format!("/lote/inspect/tasks/{}/{}", part(job), part(task));
-    let found = client.get_patiently(&path).await.map(serde_json::from_value);
-    matches!(found, Ok(Ok(TaskDetails { end_confirmed: Some(false), .. })))
+async fn may_still_run(client: &Client, job: &str, task: &str) -> bool {
+    let path = format!("/lote/inspect/tasks/{}/{}", encode_segment(job), encode_segment(task));
+    let details = client.get_patiently(&path).await.map(serde_json::from_value);
+    matches!(details, Ok(Ok(TaskDetails { end_confirmed: Some(false), .. })))
 }
 
 /// Waits until a task has started or ended, and prints why it waits. Returns the task.
-pub async fn started(client: &Client, job: &str, task: &str) -> anyhow::Result<Value> {
-    until(client, job, task, |state| ["running", "completed"].contains(&state)).await
+pub async fn wait_until_started(client: &Client, job: &str, task: &str) -> anyhow::Result<Value> {
+    wait_for_state(client, job, task, |state| ["running", "completed"].contains(&state)).await
 }
 
 /// Waits until a task has ended, and returns it.
-pub async fn ended(client: &Client, job: &str, task: &str) -> anyhow::Result<Value> {
-    until(client, job, task, |state| state == "completed").await
+pub async fn wait_until_ended(client: &Client, job: &str, task: &str) -> anyhow::Result<Value> {
+    wait_for_state(client, job, task, |state| state == "completed").await
 }
 
-async fn until(
+async fn wait_for_state(
     client: &Client,
     job: &str,
     task: &str,
     is_reached: impl Fn(&str) -> bool,
 ) -> anyhow::Result<Value> {
-    let path = format!("/jobs/{}/tasks/{}", part(job), part(task));
-    let mut news = TaskEvents::of(client, job);
-    let mut waiting = Waiting::default();
+    let path = format!("/jobs/{}/tasks/{}", encode_segment(job), encode_segment(task));
+    let mut events = TaskEventPoller::new(client, job);
+    let mut reporter = WaitReporter::default();
 
     loop {
-        let found = client.get_patiently(&path).await?;
-        if found["state"].as_str().is_some_and(&is_reached) {
-            return Ok(found);
+        let task_json = client.get_patiently(&path).await?;
+        if task_json["state"].as_str().is_some_and(&is_reached) {
+            return Ok(task_json);
         }
 
-        waiting.say_why(client, (job, task), &found).await?;
-        news.wait(LOOK_EVERY).await;
+        reporter.report_reason(client, (job, task), &task_json).await?;
+        events.wait(POLL_INTERVAL).await;
     }
 }
 
 /// Copies a task's stdout and stderr to ours until the task is completed. Returns the task.
-pub async fn print(client: &Client, job: &str, task: &str) -> anyhow::Result<Value> {
-    let file = |name: &str| format!("/jobs/{}/tasks/{}/files/{name}", part(job), part(task));
+pub async fn print_output(client: &Client, job: &str, task: &str) -> anyhow::Result<Value> {
+    let file_path = |name: &str| {
+        format!("/jobs/{}/tasks/{}/files/{name}", encode_segment(job), encode_segment(task))
+    };
     let mut stdout = std::io::stdout();
     let mut stderr = std::io::stderr();
     let mut streams = [
-        FollowedFile::new(file("stdout.txt"), &mut stdout),
-        FollowedFile::new(file("stderr.txt"), &mut stderr),
+        FollowedFile::new(file_path("stdout.txt"), &mut stdout),
+        FollowedFile::new(file_path("stderr.txt"), &mut stderr),
     ];
 
-    let (task, failed) = follow(client, job, task, &mut streams).await?;
-    match failed {
+    let (task, read_error) = stream_output(client, job, task, &mut streams).await?;
+    match read_error {
         // A task that never started has no files.
-        Some(error) if !["FileNotFound", "TaskFilesUnavailable"].contains(&code_of(&error)) => {
+        Some(error) if !["FileNotFound", "TaskFilesUnavailable"].contains(&error_code(&error)) => {
             Err(error)
         }
         Some(error)
-            if code_of(&error) == "TaskFilesUnavailable"
+            if error_code(&error) == "TaskFilesUnavailable"
                 && !task["executionInfo"]["exitCode"].is_null() =>
         {
             eprintln!("lote: the end of the output may be missing: {error}");
@@ -104,18 +107,18 @@ pub async fn print(client: &Client, job: &str, task: &str) -> anyhow::Result<Val
 pub struct FollowedFile<'a> {
     path: String,
     written: u64,
-    out: &'a mut dyn Write,
+    writer: &'a mut dyn Write,
 }
 
 impl FollowedFile<'_> {
-    pub fn new(path: String, out: &mut dyn Write) -> FollowedFile<'_> {
-        FollowedFile { path, written: 0, out }
+    pub fn new(path: String, writer: &mut dyn Write) -> FollowedFile<'_> {
+        FollowedFile { path, written: 0, writer }
     }
 
-    async fn go_on(&mut self, client: &Client) -> anyhow::Result<()> {
-        match client.get_after(&self.path, &mut self.written, &mut self.out).await {
+    async fn copy_new_output(&mut self, client: &Client) -> anyhow::Result<()> {
+        match client.get_after(&self.path, &mut self.written, &mut self.writer).await {
             // The file has not grown since the last read.
-            Err(error) if code_of(&error) == "InvalidRange" => Ok(()),
+            Err(error) if error_code(&error) == "InvalidRange" => Ok(()),
             result => result,
         }
     }
@@ -123,46 +126,47 @@ impl FollowedFile<'_> {
 
 /// Prints output until the task is completed. Returns the task, and the error if the last read
 /// failed.
-pub async fn follow(
+pub async fn stream_output(
     client: &Client,
     job: &str,
     task: &str,
     streams: &mut [FollowedFile<'_>],
 ) -> anyhow::Result<(Value, Option<anyhow::Error>)> {
-    let path = format!("/jobs/{}/tasks/{}", part(job), part(task));
-    let mut run = Value::Null;
+    let path = format!("/jobs/{}/tasks/{}", encode_segment(job), encode_segment(task));
+    let mut attempt_start = Value::Null;
     let mut last_reads = 0;
-    let mut news = TaskEvents::of(client, job);
-    let mut waiting = Waiting::default();
-    let mut ended: Option<Instant> = None;
+    let mut events = TaskEventPoller::new(client, job);
+    let mut reporter = WaitReporter::default();
+    let mut cancelled_at: Option<Instant> = None;
 
     loop {
         // Read the state before the files, so that the last read comes after the task's confirmed
         // end.
-        let found = client.get_patiently(&path).await?;
-        let mut is_completed = found["state"] == "completed";
-        if is_completed && found["executionInfo"]["failureInfo"]["code"] == "TaskEnded" {
-            let is_late = ended.get_or_insert_with(Instant::now).elapsed() >= LAST_WORDS;
-            is_completed = is_late || !may_write(client, job, task).await;
+        let task_json = client.get_patiently(&path).await?;
+        let mut is_completed = task_json["state"] == "completed";
+        if is_completed && task_json["executionInfo"]["failureInfo"]["code"] == "TaskEnded" {
+            let is_late =
+                cancelled_at.get_or_insert_with(Instant::now).elapsed() >= CANCEL_GRACE_PERIOD;
+            is_completed = is_late || !may_still_run(client, job, task).await;
         }
 
-        let started = &found["executionInfo"]["startTime"];
-        if *started != run {
+        let start_time = &task_json["executionInfo"]["startTime"];
+        if *start_time != attempt_start {
             // Each attempt starts with new files.
-            run = started.clone();
+            attempt_start = start_time.clone();
             streams.iter_mut().for_each(|stream| stream.written = 0);
         }
 
-        waiting.say_why(client, (job, task), &found).await?;
+        reporter.report_reason(client, (job, task), &task_json).await?;
 
-        let mut failed = None;
+        let mut read_error = None;
         // A waiting task may still have the files of its previous attempt, so they are not read.
-        if is_completed || ended.is_some() || found["state"] == "running" {
+        if is_completed || cancelled_at.is_some() || task_json["state"] == "running" {
             for stream in &mut *streams {
-                match stream.go_on(client).await {
+                match stream.copy_new_output(client).await {
                     // Writing the output locally failed.
                     Err(error) if error.is::<std::io::Error>() => return Err(error),
-                    Err(error) if is_completed => failed = Some(error),
+                    Err(error) if is_completed => read_error = Some(error),
                     // The task has not started, or its node is briefly unreachable.
                     Err(error) => tracing::debug!(%error, "could not read the task's output yet"),
                     Ok(()) => {}
@@ -172,23 +176,23 @@ pub async fn follow(
 
         if is_completed {
             last_reads += 1;
-            match &failed {
+            match &read_error {
                 Some(error)
                     if last_reads < LAST_READS_MAX
-                        && may_come_back(client, &found, error).await => {}
-                _ => return Ok((found, failed)),
+                        && may_become_readable(client, &task_json, error).await => {}
+                _ => return Ok((task_json, read_error)),
             }
         }
 
-        news.wait(LOOK_EVERY).await;
+        events.wait(POLL_INTERVAL).await;
     }
 }
 
 /// Whether the files of a completed task may be readable in a moment: the coordinator was lost, or
 /// the node exists but did not answer.
-async fn may_come_back(client: &Client, task: &Value, error: &anyhow::Error) -> bool {
-    if code_of(error) != "TaskFilesUnavailable" {
-        return is_passing(error) && code_of(error) != "InternalError";
+async fn may_become_readable(client: &Client, task: &Value, error: &anyhow::Error) -> bool {
+    if error_code(error) != "TaskFilesUnavailable" {
+        return is_transient(error) && error_code(error) != "InternalError";
     }
 
     let (Some(pool), Some(node)) =
@@ -197,40 +201,44 @@ async fn may_come_back(client: &Client, task: &Value, error: &anyhow::Error) -> 
         return false;
     };
 
-    let node = client.get_patiently(&format!("/pools/{}/nodes/{}", part(pool), part(node))).await;
+    let node = client
+        .get_patiently(&format!("/pools/{}/nodes/{}", encode_segment(pool), encode_segment(node)))
+        .await;
     node.is_ok_and(|node| node["state"] == "idle" || node["state"] == "running")
 }
 
 /// Tracks a waiting task in order to print why it waits.
-struct Waiting {
+struct WaitReporter {
     since: Instant,
-    said: String,
+    last_reason: String,
 }
 
-impl Default for Waiting {
-    fn default() -> Waiting {
-        Waiting { since: Instant::now(), said: String::new() }
+impl Default for WaitReporter {
+    fn default() -> WaitReporter {
+        WaitReporter { since: Instant::now(), last_reason: String::new() }
     }
 }
 
-impl Waiting {
+impl WaitReporter {
     /// Prints why the task waits, and fails if it will never run.
-    async fn say_why(
+    async fn report_reason(
         &mut self,
         client: &Client,
         (job, task): (&str, &str),
-        found: &Value,
+        task_json: &Value,
     ) -> anyhow::Result<()> {
-        if found["state"] == "active" && self.since.elapsed() < SAY_WHY_AFTER {
+        if task_json["state"] == "active" && self.since.elapsed() < REASON_DELAY {
             return Ok(());
         }
 
         self.since = Instant::now();
-        if found["state"] == "active" {
-            may_run(client, job, task).await?;
-            if let Some(why) = why_it_waits(client, job).await.filter(|why| *why != self.said) {
-                eprintln!("lote: it waits: {why}");
-                self.said = why;
+        if task_json["state"] == "active" {
+            ensure_can_run(client, job, task).await?;
+            if let Some(reason) =
+                waiting_reason(client, job).await.filter(|reason| *reason != self.last_reason)
+            {
+                eprintln!("lote: it waits: {reason}");
+                self.last_reason = reason;
             }
         }
         Ok(())
@@ -238,42 +246,45 @@ impl Waiting {
 }
 
 /// Waits for the events of a job's tasks. Older coordinators do not provide events.
-struct TaskEvents<'a> {
+struct TaskEventPoller<'a> {
     client: &'a Client,
     job: String,
-    after: Option<String>,
-    asked: Option<LocalBoxFuture<'a, anyhow::Result<EventPage<IgnoredAny>>>>,
+    cursor: Option<String>,
+    pending_request: Option<LocalBoxFuture<'a, anyhow::Result<EventPage<IgnoredAny>>>>,
 }
 
-impl<'a> TaskEvents<'a> {
-    fn of(client: &'a Client, job: &str) -> TaskEvents<'a> {
-        TaskEvents { client, job: job.to_owned(), after: None, asked: None }
+impl<'a> TaskEventPoller<'a> {
+    fn new(client: &'a Client, job: &str) -> TaskEventPoller<'a> {
+        TaskEventPoller { client, job: job.to_owned(), cursor: None, pending_request: None }
     }
 
-    /// Waits until a task starts or ends, for at most `most`.
-    async fn wait(&mut self, most: Duration) {
+    /// Waits until a task starts or ends, for at most `timeout`.
+    async fn wait(&mut self, timeout: Duration) {
         let client = self.client;
-        let after = &self.after;
-        let asked = self.asked.get_or_insert_with(|| {
+        let after = &self.cursor;
+        let request = self.pending_request.get_or_insert_with(|| {
             let after = after.as_ref().map_or_else(String::new, |after| format!("&after={after}"));
-            let path = format!("/lote/events?wait={NEWS_WAIT_S}&job={}{after}", self.job);
+            let path = format!("/lote/events?wait={LONG_POLL_TIMEOUT_S}&job={}{after}", self.job);
             Box::pin(async move { client.fetch(&path).await })
         });
 
-        let Ok(news) = tokio::time::timeout(most, asked).await else { return };
-        self.asked = None;
-        match news {
-            Ok(news) => self.after = news.next.or(self.after.take()),
-            Err(_) => tokio::time::sleep(most).await,
+        let Ok(events) = tokio::time::timeout(timeout, request).await else { return };
+        self.pending_request = None;
+        match events {
+            Ok(events) => self.cursor = events.next.or(self.cursor.take()),
+            Err(_) => tokio::time::sleep(timeout).await,
         }
     }
 }
 
 /// Cancels the job, if it was created.
-pub async fn end(client: &Client, job: &str) -> anyhow::Result<()> {
-    match client.post_repeatable(&format!("/jobs/{}/terminate", part(job)), &json!({})).await {
+pub async fn cancel_job(client: &Client, job: &str) -> anyhow::Result<()> {
+    match client
+        .post_repeatable(&format!("/jobs/{}/terminate", encode_segment(job)), &json!({}))
+        .await
+    {
         Err(error)
-            if !["JobNotFound", "JobCompleted", "JobTerminating"].contains(&code_of(&error)) =>
+            if !["JobNotFound", "JobCompleted", "JobTerminating"].contains(&error_code(&error)) =>
         {
             Err(error.context(format!("ending the job `{job}`, which may run on")))
         }
@@ -283,7 +294,7 @@ pub async fn end(client: &Client, job: &str) -> anyhow::Result<()> {
 
 /// The exit code of a completed task, or why it has none. Prints the reason of a failure that the
 /// code does not explain.
-pub fn code_of_task(task: &Value) -> anyhow::Result<ExitCode> {
+pub fn task_exit_code(task: &Value) -> anyhow::Result<ExitCode> {
     let info = &task["executionInfo"];
     let reason = info["failureInfo"]["message"].as_str();
     if let Some(code) = info["exitCode"].as_i64() {
@@ -292,8 +303,9 @@ pub fn code_of_task(task: &Value) -> anyhow::Result<ExitCode> {
         }
 
         // Report a failure if the command's output files could not be uploaded.
-        let lacks_files =
-            info["failureInfo"]["code"].as_str().is_some_and(|why| why.starts_with("FileUpload"));
+        let lacks_files = info["failureInfo"]["code"]
+            .as_str()
+            .is_some_and(|failure_code| failure_code.starts_with("FileUpload"));
         return Ok(ExitCode::from(u8::try_from(code).unwrap_or(1).max(lacks_files.into())));
     }
 

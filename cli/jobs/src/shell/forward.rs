@@ -1,14 +1,16 @@
 //! `lote forward`: forwards a local port to the machine of a running task.
 
 use crate::follow;
-use crate::shell::typed;
+use crate::shell::spawn_stdin_reader;
 use actix_http::ws::Message;
 use anyhow::Context;
 use bytes::{Bytes, BytesMut};
 use futures::{SinkExt, StreamExt};
 use lote_client::jobs::reference;
-use lote_client::socket::{Received, Receiver, Sender, next_of};
-use lote_client::{Client, part, refused};
+use lote_client::websocket::{
+    WebSocketMessage, WebSocketReceiver, WebSocketSender, wait_with_keep_alive,
+};
+use lote_client::{Client, api_error, encode_segment};
 use std::io;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -22,32 +24,32 @@ const BLOCK_BYTES: usize = 16 * 1024;
 
 /// A local port, and the port on the task's machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Ports {
-    here: u16,
-    there: u16,
+struct PortMapping {
+    local: u16,
+    remote: u16,
 }
 
-impl FromStr for Ports {
+impl FromStr for PortMapping {
     type Err = String;
 
-    fn from_str(text: &str) -> Result<Ports, String> {
-        let (here, there) = text.split_once(':').unwrap_or((text, text));
-        let port = |text: &str| {
+    fn from_str(text: &str) -> Result<PortMapping, String> {
+        let (local, remote) = text.split_once(':').unwrap_or((text, text));
+        let parse_port = |text: &str| {
             text.parse().map_err(|_| {
                 format!("`{text}` is no port; write `8888`, or `9000:8888` for another one here")
             })
         };
-        Ok(Ports { here: port(here)?, there: port(there)? })
+        Ok(PortMapping { local: parse_port(local)?, remote: parse_port(remote)? })
     }
 }
 
 #[derive(Debug, clap::Args)]
-pub struct Forward {
+pub struct ForwardArguments {
     /// Id of the job, @NUMBER or @last
     job: String,
     /// Port on the task's machine, or LOCAL:REMOTE, e.g. `9000:8888`
     #[arg(value_name = "[HERE:]PORT")]
-    ports: Ports,
+    ports: PortMapping,
     /// Id of the task
     #[arg(long, default_value = "1")]
     task: String,
@@ -59,29 +61,30 @@ pub struct Forward {
     data_dir: PathBuf,
 }
 
-pub async fn main(forward: &Forward) -> anyhow::Result<()> {
-    let Forward { job, ports: Ports { here, there }, task, .. } = forward;
-    let client = Client::of(&forward.data_dir)?;
-    let job = &reference::exact(&client, job).await?;
-    let path = format!("/lote/jobs/{}/tasks/{}/ports/{there}", part(job), part(task));
+pub async fn main(arguments: &ForwardArguments) -> anyhow::Result<()> {
+    let ForwardArguments { job, ports: PortMapping { local, remote }, task, .. } = arguments;
+    let client = Client::from_data_dir(&arguments.data_dir)?;
+    let job = &reference::resolve_exact(&client, job).await?;
+    let path =
+        format!("/lote/jobs/{}/tasks/{}/ports/{remote}", encode_segment(job), encode_segment(task));
 
-    if forward.stdio {
-        let mut typed = typed();
-        let typed = futures::stream::poll_fn(move |context| typed.poll_recv(context));
-        let read = StreamReader::new(typed.map(|piece| Ok::<Bytes, io::Error>(piece.into())));
-        return carry(client.socket(&path).await?, read, tokio::io::stdout()).await;
+    if arguments.stdio {
+        let mut input = spawn_stdin_reader();
+        let input = futures::stream::poll_fn(move |context| input.poll_recv(context));
+        let reader = StreamReader::new(input.map(|piece| Ok::<Bytes, io::Error>(piece.into())));
+        return relay(client.socket(&path).await?, reader, tokio::io::stdout()).await;
     }
 
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, *here)).await.with_context(|| {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, *local)).await.with_context(|| {
         format!(
-            "listening on port {here} of this machine; `lote forward {job} OTHER:{there}` takes \
+            "listening on port {local} of this machine; `lote forward {job} OTHER:{remote}` takes \
              another one"
         )
     })?;
 
-    follow::task::started(&client, job, task).await?;
+    follow::task::wait_until_started(&client, job, task).await?;
     let address = listener.local_addr()?;
-    println!("http://{address} is port {there} of the machine of task {task}; Ctrl-C ends it");
+    println!("http://{address} is port {remote} of the machine of task {task}; Ctrl-C ends it");
 
     loop {
         let (connection, _) = listener.accept().await?;
@@ -89,48 +92,48 @@ pub async fn main(forward: &Forward) -> anyhow::Result<()> {
         let path = path.clone();
         tokio::spawn(async move {
             let _ = connection.set_nodelay(true);
-            let (read, write) = connection.into_split();
+            let (reader, writer) = connection.into_split();
             if let Err(error) =
-                async { carry(client.socket(&path).await?, read, write).await }.await
+                async { relay(client.socket(&path).await?, reader, writer).await }.await
             {
-                eprintln!("lote: {}", refused::text(&error));
+                eprintln!("lote: {}", api_error::format_error(&error));
             }
         });
     }
 }
 
 /// Carries bytes in both directions until the task's side ends.
-pub async fn carry(
-    (mut sender, mut receiver): (Sender, Receiver),
-    mut read: impl AsyncRead + Unpin,
-    mut write: impl AsyncWrite + Unpin,
+pub async fn relay(
+    (mut sender, mut receiver): (WebSocketSender, WebSocketReceiver),
+    mut reader: impl AsyncRead + Unpin,
+    mut writer: impl AsyncWrite + Unpin,
 ) -> anyhow::Result<()> {
-    let sends = async {
+    let sending = async {
         loop {
             let mut block = BytesMut::with_capacity(BLOCK_BYTES);
-            let length = next_of(&mut sender, read.read_buf(&mut block)).await??;
+            let length = wait_with_keep_alive(&mut sender, reader.read_buf(&mut block)).await??;
             // An empty message marks the end of the input.
             sender.send(Message::Binary(block.freeze())).await?;
             if length == 0 {
-                return next_of(&mut sender, std::future::pending()).await;
+                return wait_with_keep_alive(&mut sender, std::future::pending()).await;
             }
         }
     };
 
-    let writes = async {
+    let writing = async {
         loop {
             match receiver.next().await? {
-                Received::Bytes(bytes) => write.write_all(&bytes).await?,
-                Received::Text(_) => {}
-                Received::End => break,
+                WebSocketMessage::Bytes(bytes) => writer.write_all(&bytes).await?,
+                WebSocketMessage::Text(_) => {}
+                WebSocketMessage::End => break,
             }
-            write.flush().await?;
+            writer.flush().await?;
         }
-        write.shutdown().await?;
+        writer.shutdown().await?;
         Ok(())
     };
 
-    tokio::select! { sent = sends => sent, written = writes => written }
+    tokio::select! { sent = sending => sent, written = writing => written }
 }
 
 #[cfg(test)]
@@ -139,11 +142,11 @@ mod tests {
 
     #[test]
     fn ports_may_differ() {
-        let read = |text: &str| text.parse::<Ports>();
-        assert_eq!(read("8888"), Ok(Ports { here: 8888, there: 8888 }));
-        assert_eq!(read("0:22"), Ok(Ports { here: 0, there: 22 }));
+        let reader = |text: &str| text.parse::<PortMapping>();
+        assert_eq!(reader("8888"), Ok(PortMapping { local: 8888, remote: 8888 }));
+        assert_eq!(reader("0:22"), Ok(PortMapping { local: 0, remote: 22 }));
         assert!(
-            read("http").unwrap_err().contains("`http` is no port") && read("1:70000").is_err()
+            reader("http").unwrap_err().contains("`http` is no port") && reader("1:70000").is_err()
         );
     }
 }

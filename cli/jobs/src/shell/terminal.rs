@@ -9,8 +9,8 @@ const PIECE_BYTES: usize = 4_096;
 
 /// Reads standard input on a detached thread, so that a blocked read does not delay the command's
 /// exit.
-pub fn typed() -> mpsc::Receiver<Vec<u8>> {
-    let (sender, typed) = mpsc::channel(PIECES_MAX);
+pub fn spawn_stdin_reader() -> mpsc::Receiver<Vec<u8>> {
+    let (sender, receiver) = mpsc::channel(PIECES_MAX);
     let read = move || {
         let mut piece = [0; PIECE_BYTES];
         while let Ok(length) = io::stdin().read(&mut piece) {
@@ -22,28 +22,28 @@ pub fn typed() -> mpsc::Receiver<Vec<u8>> {
 
     // If the thread cannot start, the receiver sees a closed standard input.
     let _ = std::thread::Builder::new().name("typed".to_owned()).spawn(read);
-    typed
+    receiver
 }
 
 /// Detects the escape sequence `~.` at the start of a line, as in `ssh`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Escape {
+pub enum EscapeDetector {
     #[default]
-    Begin,
-    Tilde,
-    Line,
+    LineStart,
+    AfterTilde,
+    MidLine,
 }
 
-impl Escape {
-    pub fn is_in(&mut self, bytes: &[u8]) -> bool {
+impl EscapeDetector {
+    pub fn detect(&mut self, bytes: &[u8]) -> bool {
         bytes.iter().any(|byte| {
-            let was = *self;
-            *self = match (was, byte) {
-                (_, b'\r' | b'\n') => Escape::Begin,
-                (Escape::Begin, b'~') => Escape::Tilde,
-                _ => Escape::Line,
+            let previous = *self;
+            *self = match (previous, byte) {
+                (_, b'\r' | b'\n') => EscapeDetector::LineStart,
+                (EscapeDetector::LineStart, b'~') => EscapeDetector::AfterTilde,
+                _ => EscapeDetector::MidLine,
             };
-            was == Escape::Tilde && *byte == b'.'
+            previous == EscapeDetector::AfterTilde && *byte == b'.'
         })
     }
 }
@@ -55,8 +55,8 @@ mod tests {
     #[test]
     fn only_a_line_that_begins_with_it_leaves() {
         let leaves = |pieces: &[&str]| {
-            let mut escape = Escape::default();
-            pieces.iter().any(|piece| escape.is_in(piece.as_bytes()))
+            let mut escape = EscapeDetector::default();
+            pieces.iter().any(|piece| escape.detect(piece.as_bytes()))
         };
         assert!(leaves(&["~."]) && leaves(&["ls\r", "~", "."]) && leaves(&["~~\r~."]));
         assert!(!leaves(&["ls ~.", "x~.", "~x.", "~\r."]));

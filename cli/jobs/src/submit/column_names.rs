@@ -2,18 +2,20 @@
 //! before any value is filled in. Pure.
 
 use anyhow::ensure;
-use lote_types::typed::lists::placeholders;
+use lote_types::parse::lists::placeholders;
 
 /// The endings that select a part of a path. The empty one is first, because a name may itself end
 /// in a dot.
 const MODIFIERS: [&str; 5] = ["", "/.", "//", "/", "."];
 
 /// The texts in braces, including the braces, with their positions. `${name}` belongs to a shell.
-pub fn braced(text: &str) -> impl Iterator<Item = (usize, &str)> {
-    text.match_indices('{').filter(|(at, _)| !text[..*at].ends_with('$')).filter_map(|(at, _)| {
-        let end = at + 1 + text[at + 1..].find(['{', '}'])?;
-        text[end..].starts_with('}').then(|| (at, &text[at..=end]))
-    })
+pub fn find_braced(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    text.match_indices('{').filter(|(position, _)| !text[..*position].ends_with('$')).filter_map(
+        |(position, _)| {
+            let end = position + 1 + text[position + 1..].find(['{', '}'])?;
+            text[end..].starts_with('}').then(|| (position, &text[position..=end]))
+        },
+    )
 }
 
 /// Whether a text in braces is a placeholder that needs no header.
@@ -31,26 +33,26 @@ pub fn looks_like_name(braced: &str) -> bool {
 
 /// The columns that a text in braces names, and its modifier. Case counts only if it tells columns
 /// apart.
-fn find(braced: &str, names: &[String]) -> Option<(Vec<usize>, &'static str)> {
+fn find_columns(braced: &str, names: &[String]) -> Option<(Vec<usize>, &'static str)> {
     if is_built_in(braced) {
         return None;
     }
 
     MODIFIERS.into_iter().find_map(|modifier| {
-        let wanted = braced.trim_matches(['{', '}']).strip_suffix(modifier)?;
+        let name = braced.trim_matches(['{', '}']).strip_suffix(modifier)?;
         let mut columns: Vec<usize> = (0..names.len())
-            .filter(|at| names[*at].trim().to_lowercase() == wanted.to_lowercase())
+            .filter(|column| names[*column].trim().to_lowercase() == name.to_lowercase())
             .collect();
 
-        if columns.iter().any(|at| names[*at] == wanted) {
-            columns.retain(|at| names[*at] == wanted);
+        if columns.iter().any(|column| names[*column] == name) {
+            columns.retain(|column| names[*column] == name);
         }
         (!columns.is_empty()).then_some((columns, modifier))
     })
 }
 
 pub fn count_known(template: &str, names: &[String]) -> usize {
-    braced(template).filter(|(_, text)| find(text, names).is_some()).count()
+    find_braced(template).filter(|(_, text)| find_columns(text, names).is_some()).count()
 }
 
 /// The placeholders that select one of `width` columns, each with its index, or with `None` if
@@ -61,8 +63,8 @@ pub fn used_columns<'a>(
     width: usize,
 ) -> anyhow::Result<Vec<(&'a str, Option<usize>)>> {
     let mut used = Vec::new();
-    for (_, text) in braced(template) {
-        if let Some((columns, _)) = find(text, names) {
+    for (_, text) in find_braced(template) {
+        if let Some((columns, _)) = find_columns(text, names) {
             ensure!(
                 columns.len() == 1,
                 "several columns are called `{text}`; use a number, such as `{{{}}}`",
@@ -82,13 +84,13 @@ pub fn used_columns<'a>(
 }
 
 /// Replaces each name by the number of its column.
-pub fn numbered(template: &str, names: &[String]) -> String {
+pub fn replace_names_with_numbers(template: &str, names: &[String]) -> String {
     let mut result = String::new();
     let mut copied = 0;
-    for (at, text) in braced(template) {
-        if let Some((columns, modifier)) = find(text, names) {
-            result += &format!("{}{{{}{modifier}}}", &template[copied..at], columns[0] + 1);
-            copied = at + text.len();
+    for (position, text) in find_braced(template) {
+        if let Some((columns, modifier)) = find_columns(text, names) {
+            result += &format!("{}{{{}{modifier}}}", &template[copied..position], columns[0] + 1);
+            copied = position + text.len();
         }
     }
     result + &template[copied..]

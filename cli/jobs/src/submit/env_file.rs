@@ -8,51 +8,54 @@ use anyhow::anyhow;
 use std::collections::BTreeMap;
 
 /// References to variables with this prefix stay unexpanded, because nodes set and expand them.
-const OF_NODES: &str = "AZ_BATCH_";
+const NODE_VARIABLE_PREFIX: &str = "AZ_BATCH_";
 
 /// Maximum size of the expanded variables: Linux's limit for a program's variables and arguments.
 /// Nested references could expand a short file beyond that.
 const BYTES_MAX: usize = 2 * 1024 * 1024;
 
-/// Parses the text of a `.env` file, whose lines end in `\n`. `here` looks up the variables that
+/// Parses the text of a `.env` file, whose lines end in `\n`. `lookup` looks up the variables that
 /// are already set.
-pub fn read(
+pub fn parse(
     text: &str,
-    here: impl Fn(&str) -> Option<String>,
+    lookup: impl Fn(&str) -> Option<String>,
 ) -> anyhow::Result<BTreeMap<String, String>> {
-    let mut found = BTreeMap::new();
+    let mut variables = BTreeMap::new();
     let mut rest = text.trim_start();
-    let mut left = BYTES_MAX;
+    let mut bytes_left = BYTES_MAX;
 
     while !rest.is_empty() {
-        let at = |why: String| {
+        let line_error = |reason: String| {
             let line = text[..text.len() - rest.len()].matches('\n').count() + 1;
-            anyhow!("line {line}: {why}")
+            anyhow!("line {line}: {reason}")
         };
 
-        let (pair, after) = entry(rest).map_err(at)?;
+        let (pair, after) = parse_entry(rest).map_err(line_error)?;
         if let Some((name, value)) = pair {
-            let known = |name: &str| found.get(name).cloned().or_else(|| here(name));
-            let value = expanded(&value, known, left).ok_or_else(|| {
-                at(format!("with {name} the variables have more than {} MiB", BYTES_MAX >> 20))
+            let resolve = |name: &str| variables.get(name).cloned().or_else(|| lookup(name));
+            let value = expand(&value, resolve, bytes_left).ok_or_else(|| {
+                line_error(format!(
+                    "with {name} the variables have more than {} MiB",
+                    BYTES_MAX >> 20
+                ))
             })?;
-            left -= value.len();
-            found.insert(name.to_owned(), value);
+            bytes_left -= value.len();
+            variables.insert(name.to_owned(), value);
         }
 
         rest = after.trim_start();
     }
-    Ok(found)
+    Ok(variables)
 }
 
 fn is_blank(c: char) -> bool {
     c.is_whitespace() && c != '\n'
 }
 
-type Pair<'a> = (&'a str, String);
+type NameAndValue<'a> = (&'a str, String);
 
 /// Parses the first entry. Returns its variable (`None` for a comment) and the remaining text.
-fn entry(text: &str) -> Result<(Option<Pair<'_>>, &str), String> {
+fn parse_entry(text: &str) -> Result<(Option<NameAndValue<'_>>, &str), String> {
     let exported = text.strip_prefix("export").filter(|rest| rest.starts_with(is_blank));
     let text = exported.map_or(text, |rest| rest.trim_start_matches(is_blank));
     let line = text.split('\n').next().unwrap_or_default();
@@ -71,31 +74,32 @@ fn entry(text: &str) -> Result<(Option<Pair<'_>>, &str), String> {
     let value = rest.trim_start_matches(is_blank);
     let (value, rest) = match value.chars().next() {
         Some('#') if value.len() < rest.len() => (String::new(), value),
-        Some(quote @ ('"' | '\'')) => quoted(value, quote)
+        Some(quote @ ('"' | '\'')) => parse_quoted(value, quote)
             .ok_or_else(|| format!("the value of {name} has no closing {quote}"))?,
         _ => {
             let (line, rest) = value.split_at(value.find('\n').unwrap_or(value.len()));
-            (without_remark(line).to_owned(), rest)
+            (strip_comment(line).to_owned(), rest)
         }
     };
 
     let rest = rest.trim_start_matches(is_blank);
-    let behind = rest.split('\n').next().unwrap_or_default();
-    if behind.is_empty() || behind.starts_with('#') {
-        Ok((Some((name, value)), &rest[behind.len()..]))
+    let trailing = rest.split('\n').next().unwrap_or_default();
+    if trailing.is_empty() || trailing.starts_with('#') {
+        Ok((Some((name, value)), &rest[trailing.len()..]))
     } else {
-        Err(format!("`{behind}` stands behind the closing quote of {name}"))
+        Err(format!("`{trailing}` stands behind the closing quote of {name}"))
     }
 }
 
 /// Strips a trailing comment, which must follow a blank.
-fn without_remark(line: &str) -> &str {
-    let remark = line.match_indices('#').find(|(at, _)| line[..*at].ends_with(char::is_whitespace));
-    line[..remark.map_or(line.len(), |(at, _)| at)].trim_end()
+fn strip_comment(line: &str) -> &str {
+    let comment =
+        line.match_indices('#').find(|(at, _)| line[..*at].ends_with(char::is_whitespace));
+    line[..comment.map_or(line.len(), |(at, _)| at)].trim_end()
 }
 
 /// Parses a value up to the next unescaped quote. Returns the value and the remaining text.
-fn quoted(text: &str, quote: char) -> Option<(String, &str)> {
+fn parse_quoted(text: &str, quote: char) -> Option<(String, &str)> {
     let mut value = String::new();
     let mut characters = text[quote.len_utf8()..].chars();
     loop {
@@ -121,35 +125,35 @@ fn quoted(text: &str, quote: char) -> Option<(String, &str)> {
 }
 
 /// Expands `${NAME}` and `${NAME:-DEFAULT}`; an unset variable is empty. Returns `None` if the
-/// result is longer than `most`.
-fn expanded(value: &str, known: impl Fn(&str) -> Option<String>, most: usize) -> Option<String> {
-    let mut out = String::new();
+/// result is longer than `limit`.
+fn expand(value: &str, lookup: impl Fn(&str) -> Option<String>, limit: usize) -> Option<String> {
+    let mut result = String::new();
     let mut rest = value;
     while let Some((piece, after)) = rest.split_once('}') {
-        match reference(piece) {
-            Some((before, name, default)) if !name.starts_with(OF_NODES) => {
-                out.push_str(before);
-                out.push_str(known(name).as_deref().unwrap_or(default));
+        match split_reference(piece) {
+            Some((before, name, default)) if !name.starts_with(NODE_VARIABLE_PREFIX) => {
+                result.push_str(before);
+                result.push_str(lookup(name).as_deref().unwrap_or(default));
             }
             _ => {
-                out.push_str(piece);
-                out.push('}');
+                result.push_str(piece);
+                result.push('}');
             }
         }
 
         rest = after;
-        if out.len() > most {
+        if result.len() > limit {
             return None;
         }
     }
 
-    out.push_str(rest);
-    (out.len() <= most).then_some(out)
+    result.push_str(rest);
+    (result.len() <= limit).then_some(result)
 }
 
 /// Splits a piece that ends in a reference into the preceding text, the variable's name and its
 /// default.
-fn reference(piece: &str) -> Option<(&str, &str, &str)> {
+fn split_reference(piece: &str) -> Option<(&str, &str, &str)> {
     let mut from = 0;
     loop {
         let at = from + piece[from..].find("${")?;
@@ -171,7 +175,7 @@ mod tests {
 
     fn value(text: &str) -> String {
         let here = |name: &str| (name == "HOME").then(|| "/home/ada".to_owned());
-        let found = read(text, here).unwrap_or_else(|error| panic!("{text:?}: {error}"));
+        let found = parse(text, here).unwrap_or_else(|error| panic!("{text:?}: {error}"));
         found.get("A").cloned().unwrap_or_else(|| panic!("{text:?}: {found:?}"))
     }
 
@@ -221,7 +225,7 @@ mod tests {
                 "line 19: with A the variables have more than 2 MiB",
             ),
         ] {
-            assert_eq!(read(text, |_| None).unwrap_err().to_string(), why);
+            assert_eq!(parse(text, |_| None).unwrap_err().to_string(), why);
         }
     }
 
@@ -237,7 +241,7 @@ mod tests {
         fn nothing_makes_it_panic(parts in proptest::collection::vec(proptest::sample::select(vec![
             "A", "=", " ", "\n", "'", "\"", "\\", "#", "${", "}", ":-", "export ", "é", "\u{a0}", "$",
         ]), 0..24)) {
-            let _ = read(&parts.concat(), |_| None);
+            let _ = parse(&parts.concat(), |_| None);
         }
     }
 }

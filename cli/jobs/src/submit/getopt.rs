@@ -3,7 +3,7 @@
 
 /// Whether an option takes a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Takes {
+pub enum ValueKind {
     Nothing,
     Value,
     /// An optional value, which must be in the same word: `--exclusive=user`.
@@ -12,7 +12,7 @@ pub enum Takes {
 
 /// Tells how Lote treats one of Slurm's options.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Does {
+pub enum OptionSupport {
     Works,
     /// The command ignores the option, which does not affect the result.
     Nothing,
@@ -28,62 +28,66 @@ pub enum Does {
 pub struct OptionSpec {
     pub name: &'static str,
     pub short: Option<char>,
-    pub takes: Takes,
-    pub does: Does,
+    pub takes: ValueKind,
+    pub does: OptionSupport,
     /// Explains the option's effect in Lote, or why it is not supported.
     pub note: &'static str,
 }
 
 /// `letter` is a space if the option has no short form.
-const fn known(
+const fn option_spec(
     name: &'static str,
     letter: char,
-    takes: Takes,
-    does: Does,
+    value_kind: ValueKind,
+    support: OptionSupport,
     note: &'static str,
 ) -> OptionSpec {
     let short = if letter == ' ' { None } else { Some(letter) };
-    OptionSpec { name, short, takes, does, note }
+    OptionSpec { name, short, takes: value_kind, does: support, note }
 }
 
 pub const fn works(
     name: &'static str,
     letter: char,
-    takes: Takes,
+    value_kind: ValueKind,
     note: &'static str,
 ) -> OptionSpec {
-    known(name, letter, takes, Does::Works, note)
+    option_spec(name, letter, value_kind, OptionSupport::Works, note)
 }
 
 pub const fn ignored(
     name: &'static str,
     letter: char,
-    takes: Takes,
+    value_kind: ValueKind,
     note: &'static str,
 ) -> OptionSpec {
-    known(name, letter, takes, Does::Nothing, note)
+    option_spec(name, letter, value_kind, OptionSupport::Nothing, note)
 }
 
 pub const fn warns(
     name: &'static str,
     letter: char,
-    takes: Takes,
+    value_kind: ValueKind,
     note: &'static str,
 ) -> OptionSpec {
-    known(name, letter, takes, Does::Warns, note)
+    option_spec(name, letter, value_kind, OptionSupport::Warns, note)
 }
 
 pub const fn refused(
     name: &'static str,
     letter: char,
-    takes: Takes,
+    value_kind: ValueKind,
     note: &'static str,
 ) -> OptionSpec {
-    known(name, letter, takes, Does::Refused, note)
+    option_spec(name, letter, value_kind, OptionSupport::Refused, note)
 }
 
-pub const fn same(name: &'static str, as_this: &'static str, takes: Takes) -> OptionSpec {
-    known(name, ' ', takes, Does::Same(as_this), "")
+pub const fn alias(
+    name: &'static str,
+    canonical: &'static str,
+    value_kind: ValueKind,
+) -> OptionSpec {
+    option_spec(name, ' ', value_kind, OptionSupport::Same(canonical), "")
 }
 
 /// One parsed item of a command line.
@@ -101,34 +105,38 @@ pub enum ParsedArgument {
     },
 }
 
-/// Parses a command line. With `stops`, option parsing ends at the first operand.
-pub fn read(table: &'static [OptionSpec], words: &[String], stops: bool) -> Vec<ParsedArgument> {
-    let mut parts = Vec::new();
+/// Parses a command line. With `stops_at_operand`, option parsing ends at the first operand.
+pub fn parse(
+    table: &'static [OptionSpec],
+    words: &[String],
+    stops_at_operand: bool,
+) -> Vec<ParsedArgument> {
+    let mut parsed = Vec::new();
     let mut words = words.iter();
     while let Some(word) = words.next() {
         if word == "--" {
-            parts.extend(words.map(|word| ParsedArgument::Operand(word.clone())));
-            return parts;
+            parsed.extend(words.map(|word| ParsedArgument::Operand(word.clone())));
+            return parsed;
         }
 
         if let Some(long) = word.strip_prefix("--") {
-            parts.push(of_long(table, word, long, &mut words));
+            parsed.push(parse_long_option(table, word, long, &mut words));
         } else if let Some(letters) = word.strip_prefix('-').filter(|letters| !letters.is_empty()) {
-            of_letters(table, word, letters, &mut words, &mut parts);
+            parse_short_options(table, word, letters, &mut words, &mut parsed);
         } else {
-            parts.push(ParsedArgument::Operand(word.clone()));
-            if stops {
-                parts.extend(words.map(|word| ParsedArgument::Operand(word.clone())));
-                return parts;
+            parsed.push(ParsedArgument::Operand(word.clone()));
+            if stops_at_operand {
+                parsed.extend(words.map(|word| ParsedArgument::Operand(word.clone())));
+                return parsed;
             }
         }
     }
-    parts
+    parsed
 }
 
 /// Names a character that only looks like a hyphen or a blank; empty if the word has none.
-pub fn pasted_letter(word: &str) -> String {
-    let named = word.chars().find_map(|letter| match letter {
+pub fn lookalike_hint(word: &str) -> String {
+    let lookalike = word.chars().find_map(|letter| match letter {
         '\u{2010}'..='\u{2015}' | '\u{2212}' => Some((letter, "a typographic dash", "hyphens")),
         '\u{a0}' | '\u{2000}'..='\u{200b}' | '\u{202f}' => {
             Some((letter, "a no-break or other special space", "a plain blank"))
@@ -136,92 +144,103 @@ pub fn pasted_letter(word: &str) -> String {
         _ => None,
     });
 
-    named.map_or_else(String::new, |(letter, name, instead)| {
-        format!("; it has {name} (U+{:04X}), so type {instead} there", u32::from(letter))
+    lookalike.map_or_else(String::new, |(letter, name, replacement)| {
+        format!("; it has {name} (U+{:04X}), so type {replacement} there", u32::from(letter))
     })
 }
 
 /// The option's canonical name.
-fn name(option: &OptionSpec) -> &'static str {
-    if let Does::Same(name) = option.does { name } else { option.name }
+fn canonical_name(option: &OptionSpec) -> &'static str {
+    if let OptionSupport::Same(name) = option.does { name } else { option.name }
 }
 
-fn of_long<'a>(
+fn parse_long_option<'a>(
     table: &'static [OptionSpec],
     word: &str,
     long: &str,
     words: &mut impl Iterator<Item = &'a String>,
 ) -> ParsedArgument {
-    let wrong = |why: String| ParsedArgument::Wrong { word: word.to_owned(), why };
-    let (begin, value) =
+    let invalid = |message: String| ParsedArgument::Wrong { word: word.to_owned(), why: message };
+    let (prefix, value) =
         long.split_once('=').map_or((long, None), |(name, value)| (name, Some(value)));
-    let found = match find(table, begin) {
-        Ok(found) => found,
-        Err(why) => return wrong(why),
+    let option = match find_by_prefix(table, prefix) {
+        Ok(option) => option,
+        Err(message) => return invalid(message),
     };
 
-    let value = match (found.takes, value) {
-        (Takes::Nothing, Some(_)) => {
-            return wrong(format!("option '--{}' doesn't allow an argument", found.name));
+    let value = match (option.takes, value) {
+        (ValueKind::Nothing, Some(_)) => {
+            return invalid(format!("option '--{}' doesn't allow an argument", option.name));
         }
-        (Takes::Value, None) => match words.next() {
+        (ValueKind::Value, None) => match words.next() {
             Some(next) => next.clone(),
-            None => return wrong(format!("option '--{}' requires an argument", found.name)),
+            None => return invalid(format!("option '--{}' requires an argument", option.name)),
         },
         (_, value) => value.unwrap_or_default().to_owned(),
     };
-    ParsedArgument::Option { name: name(found), value }
+    ParsedArgument::Option { name: canonical_name(option), value }
 }
 
-fn find(table: &'static [OptionSpec], begin: &str) -> Result<&'static OptionSpec, String> {
-    if let Some(exact) = table.iter().find(|option| option.name == begin) {
+fn find_by_prefix(
+    table: &'static [OptionSpec],
+    prefix: &str,
+) -> Result<&'static OptionSpec, String> {
+    if let Some(exact) = table.iter().find(|option| option.name == prefix) {
         return Ok(exact);
     }
 
     let candidates: Vec<&OptionSpec> =
-        table.iter().filter(|option| option.name.starts_with(begin)).collect();
+        table.iter().filter(|option| option.name.starts_with(prefix)).collect();
     match candidates.as_slice() {
-        [] => Err(format!("unrecognized option '--{begin}'{}", pasted_letter(begin))),
-        [first, others @ ..] if others.iter().all(|other| name(other) == name(first)) => Ok(first),
-        all => {
+        [] => Err(format!("unrecognized option '--{prefix}'{}", lookalike_hint(prefix))),
+        [first, others @ ..]
+            if others.iter().all(|other| canonical_name(other) == canonical_name(first)) =>
+        {
+            Ok(first)
+        }
+        ambiguous => {
             let names: Vec<String> =
-                all.iter().map(|option| format!("'--{}'", option.name)).collect();
-            Err(format!("option '--{begin}' is ambiguous; possibilities: {}", names.join(" ")))
+                ambiguous.iter().map(|option| format!("'--{}'", option.name)).collect();
+            Err(format!("option '--{prefix}' is ambiguous; possibilities: {}", names.join(" ")))
         }
     }
 }
 
-fn of_letters<'a>(
+fn parse_short_options<'a>(
     table: &'static [OptionSpec],
     word: &str,
     letters: &str,
     words: &mut impl Iterator<Item = &'a String>,
-    parts: &mut Vec<ParsedArgument>,
+    parsed: &mut Vec<ParsedArgument>,
 ) {
-    for (at, letter) in letters.char_indices() {
-        let wrong = |why: String| ParsedArgument::Wrong { word: word.to_owned(), why };
-        let Some(found) = table.iter().find(|option| option.short == Some(letter)) else {
-            parts.push(wrong(format!("invalid option -- '{letter}'")));
+    for (position, letter) in letters.char_indices() {
+        let invalid =
+            |message: String| ParsedArgument::Wrong { word: word.to_owned(), why: message };
+        let Some(option) = table.iter().find(|option| option.short == Some(letter)) else {
+            parsed.push(invalid(format!("invalid option -- '{letter}'")));
             return;
         };
 
-        let rest = &letters[at + letter.len_utf8()..];
-        let value = match found.takes {
-            Takes::Nothing => {
-                parts.push(ParsedArgument::Option { name: name(found), value: String::new() });
+        let rest = &letters[position + letter.len_utf8()..];
+        let value = match option.takes {
+            ValueKind::Nothing => {
+                parsed.push(ParsedArgument::Option {
+                    name: canonical_name(option),
+                    value: String::new(),
+                });
                 continue;
             }
-            Takes::Value if rest.is_empty() => match words.next() {
+            ValueKind::Value if rest.is_empty() => match words.next() {
                 Some(next) => next.clone(),
                 None => {
-                    parts.push(wrong(format!("option requires an argument -- '{letter}'")));
+                    parsed.push(invalid(format!("option requires an argument -- '{letter}'")));
                     return;
                 }
             },
             _ => rest.to_owned(),
         };
 
-        parts.push(ParsedArgument::Option { name: name(found), value });
+        parsed.push(ParsedArgument::Option { name: canonical_name(option), value });
         return;
     }
 }
@@ -231,20 +250,20 @@ mod tests {
     use super::*;
 
     const TABLE: &[OptionSpec] = &[
-        works("jobs", 'j', Takes::Value, ""),
-        works("noheader", 'h', Takes::Nothing, ""),
-        works("nodes", 'N', Takes::Value, ""),
-        works("exclusive", ' ', Takes::Maybe, ""),
-        works("ntasks-per-node", ' ', Takes::Value, ""),
-        same("tasks-per-node", "ntasks-per-node", Takes::Value),
+        works("jobs", 'j', ValueKind::Value, ""),
+        works("noheader", 'h', ValueKind::Nothing, ""),
+        works("nodes", 'N', ValueKind::Value, ""),
+        works("exclusive", ' ', ValueKind::Maybe, ""),
+        works("ntasks-per-node", ' ', ValueKind::Value, ""),
+        alias("tasks-per-node", "ntasks-per-node", ValueKind::Value),
     ];
 
     fn told(line: &str, stops: bool) -> String {
         let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
-        let told = read(TABLE, &words, stops).into_iter().map(|part| match part {
+        let told = parse(TABLE, &words, stops).into_iter().map(|part| match part {
             ParsedArgument::Option { name, value } => format!("{name}={value}"),
             ParsedArgument::Operand(word) => word,
-            ParsedArgument::Wrong { why, .. } => format!("<{why}>"),
+            ParsedArgument::Wrong { why: message, .. } => format!("<{message}>"),
         });
         told.collect::<Vec<_>>().join("|")
     }

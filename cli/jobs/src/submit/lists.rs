@@ -1,13 +1,13 @@
 //! The inputs of a list of tasks: the lines of `--each`, the rows of `--table`, or the arguments
 //! after `:::`, by the rules of GNU parallel.
 
-use super::input;
-use super::table::{self, Header, Sheet};
+use super::stdin;
+use super::table::{self, Header, InputTable};
 use anyhow::{Context, ensure};
-use lote_api::sizes::{LIST_FILE_BYTES_MAX, LIST_TASKS_MAX};
-use lote_client::text;
+use lote_api::size_limits::{LIST_FILE_BYTES_MAX, LIST_TASKS_MAX};
+use lote_client::text_encoding;
 use lote_terminal::output::one_line;
-pub use lote_types::typed::lists::List;
+pub use lote_types::parse::lists::SweepList;
 use std::ffi::OsStr;
 use std::path::Path;
 
@@ -17,19 +17,19 @@ const VALUES_MAX: usize = 20_000_000;
 const PARALLEL: &str = "parallel";
 /// The file name that means standard input.
 pub(super) const STDIN: &str = "-";
-const WORKBOOKS: [&str; 3] = ["xlsx", "ods", "numbers"];
+const WORKBOOK_EXTENSIONS: [&str; 3] = ["xlsx", "ods", "numbers"];
 
 /// The lines of a file; `-` is standard input. With a separator they have columns.
-pub fn of_lines(
+pub fn read_each_file(
     file: &Path,
     separator: Option<&str>,
     header: Header,
     command: &[String],
-) -> anyhow::Result<List> {
-    let text = text_of(file).context("--each")?;
+) -> anyhow::Result<SweepList> {
+    let text = read_text(file).context("--each")?;
     let option = format!("--each {}", file.display());
     let (list, warnings) =
-        table::read(&text, separator, header, command).context(option.clone())?;
+        table::parse(&text, separator, header, command).context(option.clone())?;
 
     for warning in warnings {
         eprintln!("lote: {option}: {}", one_line(&warning));
@@ -38,48 +38,49 @@ pub fn of_lines(
 }
 
 /// Reads the file of `--table`. `templates` are the texts that may name its columns.
-pub(super) fn of_table(
+pub(super) fn read_table_file(
     file: &Path,
     separator: Option<&str>,
     header: Option<Header>,
     templates: &[&str],
-) -> anyhow::Result<Sheet> {
+) -> anyhow::Result<InputTable> {
     let option = format!("--table {}", file.display());
-    let is_workbook =
-        |ending: &OsStr| WORKBOOKS.iter().any(|known| ending.eq_ignore_ascii_case(known));
+    let is_workbook = |extension: &OsStr| {
+        WORKBOOK_EXTENSIONS.iter().any(|known| extension.eq_ignore_ascii_case(known))
+    };
     ensure!(
         !file.extension().is_some_and(is_workbook),
         "{option}: this is a workbook; save its sheet as CSV"
     );
 
-    let text = text_of(file).context("--table")?;
-    let sheet = Sheet::read(&text, separator, header, templates).context(option.clone())?;
+    let text = read_text(file).context("--table")?;
+    let sheet = InputTable::parse(&text, separator, header, templates).context(option.clone())?;
     for warning in &sheet.warnings {
         eprintln!("lote: {option}: {}", one_line(warning));
     }
     Ok(sheet)
 }
 
-fn bytes_of(file: &Path) -> anyhow::Result<Vec<u8>> {
+fn read_bytes(file: &Path) -> anyhow::Result<Vec<u8>> {
     if file == Path::new(STDIN) {
-        input::read()
+        stdin::read()
     } else {
-        text::read_bytes(file, LIST_FILE_BYTES_MAX)
+        text_encoding::read_bytes(file, LIST_FILE_BYTES_MAX)
     }
 }
 
-fn name_of(file: &Path) -> String {
+fn display_name(file: &Path) -> String {
     if file == Path::new(STDIN) { "standard input".to_owned() } else { file.display().to_string() }
 }
 
-fn text_of(file: &Path) -> anyhow::Result<String> {
-    let bytes = bytes_of(file)?;
+fn read_text(file: &Path) -> anyhow::Result<String> {
+    let bytes = read_bytes(file)?;
     let hint = if bytes.ends_with(&[0]) { " (the output of `find -print0` needs -0)" } else { "" };
-    text::decoded(&bytes).with_context(|| format!("reading {}{hint}", name_of(file)))
+    text_encoding::decode(&bytes).with_context(|| format!("reading {}{hint}", display_name(file)))
 }
 
-fn lines(file: &Path) -> anyhow::Result<Vec<String>> {
-    let text = text_of(file)?;
+fn read_lines(file: &Path) -> anyhow::Result<Vec<String>> {
+    let text = read_text(file)?;
     let lines: Vec<String> =
         text.lines().filter(|line| !line.trim().is_empty()).map(str::to_owned).collect();
     ensure!(!lines.is_empty(), "{} has no lines", file.display());
@@ -87,12 +88,12 @@ fn lines(file: &Path) -> anyhow::Result<Vec<String>> {
 }
 
 /// The values of a file for `-0`. They stay exactly as they are.
-pub(super) fn null_terminated(file: &Path) -> anyhow::Result<Vec<String>> {
-    let bytes = bytes_of(file)?;
+pub(super) fn read_null_terminated(file: &Path) -> anyhow::Result<Vec<String>> {
+    let bytes = read_bytes(file)?;
     ensure!(
         bytes.contains(&0) || !bytes.ends_with(b"\n"),
         "-0: {} has lines and no NUL; use `find -print0`, or --each without -0",
-        name_of(file)
+        display_name(file)
     );
 
     let mut values = Vec::new();
@@ -102,11 +103,11 @@ pub(super) fn null_terminated(file: &Path) -> anyhow::Result<Vec<String>> {
         values.push(text.to_owned());
     }
 
-    ensure!(!values.is_empty(), "-0: {} has no values", name_of(file));
+    ensure!(!values.is_empty(), "-0: {} has no values", display_name(file));
     Ok(values)
 }
 
-pub(super) fn is_mark(word: &str) -> bool {
+pub(super) fn is_list_separator(word: &str) -> bool {
     [":::", ":::+", "::::", "::::+"].contains(&word)
 }
 
@@ -114,7 +115,7 @@ pub(super) fn is_mark(word: &str) -> bool {
 fn split_lists(words: &[String]) -> Option<(&[String], &[String])> {
     let is_parallel =
         |word: &String| Path::new(word).file_name().is_some_and(|name| name == PARALLEL);
-    let (command, lists) = words.split_at(words.iter().position(|word| is_mark(word))?);
+    let (command, lists) = words.split_at(words.iter().position(|word| is_list_separator(word))?);
     (!command.iter().any(is_parallel)).then_some((command, lists))
 }
 
@@ -125,27 +126,28 @@ pub(super) fn has_lists(command: &[String]) -> bool {
 /// Reads the lists after `:::` (words) and `::::` (files with one value per line). A list with a
 /// `+` is paired with the list just before it; all other lists are combined in every possible way.
 /// `None`: the command has no list.
-pub fn of_words(command: &[String]) -> anyhow::Result<Option<List>> {
-    of_words_with(command, lines)
+pub fn from_command(command: &[String]) -> anyhow::Result<Option<SweepList>> {
+    from_command_with(command, read_lines)
 }
 
-/// Like [`of_words`], with another way to read the files after `::::`.
-pub(super) fn of_words_with(
+/// Like [`from_command`], with another way to read the files after `::::`.
+pub(super) fn from_command_with(
     command: &[String],
     read: fn(&Path) -> anyhow::Result<Vec<String>>,
-) -> anyhow::Result<Option<List>> {
+) -> anyhow::Result<Option<SweepList>> {
     let Some((command, mut rest)) = split_lists(command) else { return Ok(None) };
 
     // A group is a list with the lists that are paired with it: one row of values for each
     // position.
     let mut groups: Vec<Vec<Vec<String>>> = Vec::new();
-    while let Some((mark, behind)) = rest.split_first() {
-        let end = behind.iter().position(|word| is_mark(word)).unwrap_or(behind.len());
-        let words = behind[..end].to_vec();
-        ensure!(!words.is_empty(), "`{mark}` needs at least one argument after it");
-        rest = &behind[end..];
+    while let Some((separator, following)) = rest.split_first() {
+        let end =
+            following.iter().position(|word| is_list_separator(word)).unwrap_or(following.len());
+        let words = following[..end].to_vec();
+        ensure!(!words.is_empty(), "`{separator}` needs at least one argument after it");
+        rest = &following[end..];
 
-        let sources = if mark.starts_with("::::") {
+        let sources = if separator.starts_with("::::") {
             words
                 .iter()
                 .map(|file| read(Path::new(file)))
@@ -156,20 +158,24 @@ pub(super) fn of_words_with(
         };
 
         for source in sources {
-            let group = match groups.pop_if(|_| mark.ends_with('+')) {
-                Some(before) => linked(before, source),
+            let group = match groups.pop_if(|_| separator.ends_with('+')) {
+                Some(before) => zip_rows(before, source),
                 None => source.into_iter().map(|value| vec![value]).collect(),
             };
             groups.push(group);
         }
     }
 
-    Ok(Some(List { command: command.to_vec(), entries: combined(&groups)?, is_plain: false }))
+    Ok(Some(SweepList {
+        command: command.to_vec(),
+        entries: cartesian_product(&groups)?,
+        is_plain: false,
+    }))
 }
 
 /// Combines each row of each group with all rows of the others. The last group changes fastest. No
 /// group is empty.
-fn combined(groups: &[Vec<Vec<String>>]) -> anyhow::Result<Vec<Vec<String>>> {
+fn cartesian_product(groups: &[Vec<Vec<String>>]) -> anyhow::Result<Vec<Vec<String>>> {
     let count = groups.iter().map(Vec::len).fold(1, usize::saturating_mul);
     ensure!(count <= LIST_TASKS_MAX, "these are {count} tasks; at most {LIST_TASKS_MAX}");
 
@@ -191,7 +197,7 @@ fn combined(groups: &[Vec<Vec<String>>]) -> anyhow::Result<Vec<Vec<String>>> {
 }
 
 /// Appends each value to the row with the same index. The result is as long as the shorter list.
-fn linked(entries: Vec<Vec<String>>, source: Vec<String>) -> Vec<Vec<String>> {
+fn zip_rows(entries: Vec<Vec<String>>, source: Vec<String>) -> Vec<Vec<String>> {
     entries
         .into_iter()
         .zip(source)
@@ -205,11 +211,11 @@ fn linked(entries: Vec<Vec<String>>, source: Vec<String>) -> Vec<Vec<String>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_types::typed::lists::Entry;
+    use lote_types::parse::lists::SweepEntry;
 
     fn all(line: &str) -> Vec<String> {
         let command: Vec<String> = line.split(' ').map(str::to_owned).collect();
-        let list = of_words(&command).unwrap().unwrap();
+        let list = from_command(&command).unwrap().unwrap();
         list.entries().map(|entry| entry.command.join("|")).collect()
     }
 
@@ -255,15 +261,18 @@ mod tests {
         }
         let words = |line: &str| line.split(' ').map(str::to_owned).collect::<Vec<_>>();
         assert_eq!(
-            of_words(&words("nice /usr/bin/parallel x ::: a")).unwrap(),
+            from_command(&words("nice /usr/bin/parallel x ::: a")).unwrap(),
             None,
             "that is its own list"
         );
         assert!(
-            of_words(&words("x :::")).unwrap_err().to_string().contains("at least one argument")
+            from_command(&words("x :::"))
+                .unwrap_err()
+                .to_string()
+                .contains("at least one argument")
         );
         let wide = format!("x{}{}", " ::: 0 1 2 3 4 5 6 7 8 9".repeat(6), " ::: a".repeat(200));
-        assert!(of_words(&words(&wide)).unwrap_err().to_string().contains("values together"));
+        assert!(from_command(&words(&wide)).unwrap_err().to_string().contains("values together"));
     }
 
     #[test]
@@ -271,11 +280,12 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, "0.1 42\n\n0.2 43\n").unwrap();
         let command = ["x", "{}", "{.}", "{2}"].map(str::to_owned);
-        let list = |separator| of_lines(file.path(), separator, Header::Absent, &command).unwrap();
-        let first = |list: &List| list.entries().next().unwrap();
+        let list =
+            |separator| read_each_file(file.path(), separator, Header::Absent, &command).unwrap();
+        let first = |list: &SweepList| list.entries().next().unwrap();
         assert_eq!(
             first(&list(None)),
-            Entry {
+            SweepEntry {
                 command: ["x", "0.1 42", "{.}", "{2}"].map(str::to_owned).into(),
                 name: "0.1 42".to_owned(),
                 output: None

@@ -12,7 +12,7 @@ pub use lote_types::model::NOTIFY_METADATA as METADATA;
 pub const VARIABLE: &str = "LOTE_NOTIFY";
 /// Posts the result in the JSON format of chat webhooks. The text has only job names and numbers,
 /// so it needs no escaping.
-const POST: &str = r#"text="{\"text\": \"$LOTE_AFTER\"}"
+const POST_SCRIPT: &str = r#"text="{\"text\": \"$LOTE_AFTER\"}"
 if command -v curl >/dev/null; then
     printf 'url = "%s"\n' "$LOTE_NOTIFY" |
     curl -fsS -m 30 -H 'Content-Type: application/json' --data "$text" --config -
@@ -26,26 +26,29 @@ pub fn is_url(notify: &str) -> bool {
 }
 
 /// Prepares the URL for use between quotes.
-fn quoted(url: &str) -> anyhow::Result<String> {
+fn escape_url(url: &str) -> anyhow::Result<String> {
     let url = reqwest::Url::parse(url).context("this is no URL")?;
     Ok(url.as_str().replace('\\', "%5C").replace('"', "%22"))
 }
 
-/// The id of the notification job for the job `other`.
-pub fn id(other: &str) -> String {
-    Notification::id(other)
+/// The id of the notification job for the job `job`.
+pub fn notification_job_id(job: &str) -> String {
+    Notification::id(job)
 }
 
-/// The command that reports the end of the job `other`.
-pub fn of_job(notify: &str, other: &str) -> anyhow::Result<Notification> {
-    let id = id(other);
+/// The command that reports the end of the job `job`.
+pub fn for_job(notify: &str, job: &str) -> anyhow::Result<Notification> {
+    let id = notification_job_id(job);
     ensure!(
         id.len() <= 64,
         "the job's name is too long for one more, `{id}`; --id gives it a shorter one"
     );
 
     let (script, environment) = if is_url(notify) {
-        (POST, vec![EnvironmentSetting { name: VARIABLE.to_owned(), value: quoted(notify)? }])
+        (
+            POST_SCRIPT,
+            vec![EnvironmentSetting { name: VARIABLE.to_owned(), value: escape_url(notify)? }],
+        )
     } else {
         (notify, Vec::new())
     };

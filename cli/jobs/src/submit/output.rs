@@ -1,20 +1,20 @@
 //! The options for a task's output files, and for the warning signal before its time limit.
 
-use super::place::PlaceOptions;
+use super::workdir_and_env::PlaceArguments;
 use anyhow::{Context, bail, ensure};
-use lote_api::submission::Tasks;
+use lote_api::submission::SubmissionTasks;
 use lote_client::Client;
-use lote_client::person::Person;
+use lote_client::person::VouchedSubmitter;
 use lote_types::model::{OutputTo, WarnBefore, signal_number};
-use lote_types::typed::patterns;
+use lote_types::parse::patterns;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 /// The default lead time of `--signal`, as in Slurm.
-const SECONDS: u32 = 60;
+const DEFAULT_LEAD_TIME_S: u32 = 60;
 
 #[derive(Debug, Clone, Default, clap::Args)]
-pub struct OutputOptions {
+pub struct OutputArguments {
     /// Write standard output to this file; the tasks must run as your user. `{}` is the task's
     /// number and `%N` its machine; `{1}`, `{/.}` and `{sample}` are as in the command
     #[arg(long, value_name = "PATH")]
@@ -31,7 +31,7 @@ pub struct OutputOptions {
     signal: Option<WarningSignal>,
     /// The `#SBATCH` line that names the files, unless the command line named them.
     #[arg(skip)]
-    line: Option<String>,
+    directive: Option<String>,
 }
 
 /// The values that replace the patterns in a script's output paths.
@@ -69,19 +69,19 @@ impl FromStr for WarningSignal {
     type Err = String;
 
     fn from_str(text: &str) -> Result<WarningSignal, String> {
-        let (who, rest) = text.split_once(':').unwrap_or(("", text));
+        let (flags, rest) = text.split_once(':').unwrap_or(("", text));
         let (signal, seconds) =
             rest.split_once('@').map_or((rest, None), |(signal, time)| (signal, Some(time)));
-        let seconds = seconds.map_or(Ok(SECONDS), str::parse);
+        let seconds = seconds.map_or(Ok(DEFAULT_LEAD_TIME_S), str::parse);
 
         match seconds {
             Ok(seconds)
-                if ["", "B", "R", "BR", "RB"].contains(&who)
+                if ["", "B", "R", "BR", "RB"].contains(&flags)
                     && signal_number(signal).is_some()
                     && seconds <= WarnBefore::SECONDS_MAX =>
             {
                 let signal = signal.to_owned();
-                Ok(WarningSignal(WarnBefore { signal, seconds, shell_only: who.contains('B') }))
+                Ok(WarningSignal(WarnBefore { signal, seconds, shell_only: flags.contains('B') }))
             }
             _ => Err(format!(
                 "`{text}` is no signal with seconds; write it like USR1@120 or B:TERM@60"
@@ -92,7 +92,7 @@ impl FromStr for WarningSignal {
 
 impl WarningSignal {
     /// The value for the task's spec.
-    pub fn member(&self) -> &WarnBefore {
+    pub fn to_spec(&self) -> &WarnBefore {
         &self.0
     }
 
@@ -101,16 +101,16 @@ impl WarningSignal {
     }
 }
 
-impl OutputOptions {
+impl OutputArguments {
     pub fn is_typed(&self) -> bool {
         self.stdout.is_some() || self.stderr.is_some()
     }
 
     /// Adopts the output files that a script names, unless the command line has named any. Without
     /// an error file, stderr goes to the output file.
-    pub fn follow(
+    pub fn adopt_from_script(
         &mut self,
-        line: String,
+        directive: String,
         stdout: Option<String>,
         stderr: Option<String>,
         append: bool,
@@ -121,17 +121,18 @@ impl OutputOptions {
 
         let stderr = stderr.or_else(|| stdout.clone());
         let append = self.append || append;
-        *self = OutputOptions { stdout, stderr, append, line: Some(line), ..self.clone() };
+        *self =
+            OutputArguments { stdout, stderr, append, directive: Some(directive), ..self.clone() };
     }
 
     /// Sets the warning signal, unless the command line has set it.
-    pub fn warn(&mut self, warning: WarningSignal) {
+    pub fn set_default_warning(&mut self, warning: WarningSignal) {
         self.signal.get_or_insert(warning);
     }
 
-    pub fn warning(&self, has_end: bool) -> anyhow::Result<Option<&WarnBefore>> {
+    pub fn warning(&self, has_time_limit: bool) -> anyhow::Result<Option<&WarnBefore>> {
         ensure!(
-            has_end || self.signal.is_none(),
+            has_time_limit || self.signal.is_none(),
             "--signal comes before the end of --time-limit, which is not given; add that or \
              --preemptible"
         );
@@ -143,9 +144,9 @@ impl OutputOptions {
     pub async fn files(
         &self,
         client: &Client,
-        place: &PlaceOptions,
-        person: Option<&Person>,
-        names: &PatternValues<'_>,
+        place: &PlaceArguments,
+        person: Option<&VouchedSubmitter>,
+        pattern_values: &PatternValues<'_>,
     ) -> anyhow::Result<Option<OutputTo>> {
         if !self.is_typed() {
             ensure!(
@@ -155,39 +156,41 @@ impl OutputOptions {
             return Ok(None);
         }
 
-        if let Some(line) = self.line.as_ref().filter(|_| person.is_some() && !place.is_shared()) {
+        if let Some(directive) =
+            self.directive.as_ref().filter(|_| person.is_some() && !place.is_shared())
+        {
             eprintln!(
-                "lote: `{line}` is not followed without --here; `lote job cat` shows what the \
+                "lote: `{directive}` is not followed without --here; `lote job cat` shows what the \
                  tasks write"
             );
             return Ok(None);
         }
 
         if person.is_none()
-            && let Some(others) = Person::others(client).await
+            && let Some(task_users) = VouchedSubmitter::default_task_user(client).await
         {
-            match &self.line {
-                Some(line) => {
+            match &self.directive {
+                Some(directive) => {
                     eprintln!(
-                        "lote: `{line}` is not followed, as tasks run as {others}; `lote job cat` \
+                        "lote: `{directive}` is not followed, as tasks run as {task_users}; `lote job cat` \
                          shows what they write, and --here has them run as you"
                     );
                     return Ok(None);
                 }
                 None => bail!(
-                    "--stdout and --stderr name files of yours, and tasks run as {others}; --here \
+                    "--stdout and --stderr name files of yours, and tasks run as {task_users}; --here \
                      has them run as you where workers allow it, and `lote job cat` shows what \
                      others write"
                 ),
             }
         }
 
-        let files = if self.line.is_some() {
-            self.paths().map(|path| names.fill(&path))
+        let files = if self.directive.is_some() {
+            self.paths().map(|path| pattern_values.fill(&path))
         } else {
             self.paths()
         };
-        absolute(files, &folder_of(place)?).map(Some)
+        make_absolute(files, &working_directory(place)?).map(Some)
     }
 
     fn paths(&self) -> OutputTo {
@@ -196,35 +199,38 @@ impl OutputOptions {
 
     /// The paths from the command line, with their placeholders.
     pub(super) fn templates(&self) -> OutputTo {
-        if self.line.is_some() { OutputTo::default() } else { self.paths() }
+        if self.directive.is_some() { OutputTo::default() } else { self.paths() }
     }
 }
 
 /// Makes the paths of the tasks' own output files absolute. Returns whether there are any.
-pub(super) fn resolve_entries(tasks: &mut Tasks, place: &PlaceOptions) -> anyhow::Result<bool> {
-    let Tasks::List { entries, .. } = tasks else { return Ok(false) };
+pub(super) fn resolve_entries(
+    tasks: &mut SubmissionTasks,
+    place: &PlaceArguments,
+) -> anyhow::Result<bool> {
+    let SubmissionTasks::List { entries, .. } = tasks else { return Ok(false) };
     if entries.iter().all(|entry| entry.output.is_none()) {
         return Ok(false);
     }
 
-    let folder = folder_of(place)?;
+    let folder = working_directory(place)?;
     for files in entries.iter_mut().filter_map(|entry| entry.output.as_deref_mut()) {
-        *files = absolute(std::mem::take(files), &folder)?;
+        *files = make_absolute(std::mem::take(files), &folder)?;
     }
     Ok(true)
 }
 
-fn folder_of(place: &PlaceOptions) -> anyhow::Result<PathBuf> {
+fn working_directory(place: &PlaceArguments) -> anyhow::Result<PathBuf> {
     match place.folder()? {
         Some(folder) => Ok(folder.into()),
         None => std::env::current_dir().context("looking for the current folder"),
     }
 }
 
-fn absolute(mut files: OutputTo, folder: &Path) -> anyhow::Result<OutputTo> {
+fn make_absolute(mut files: OutputTo, folder: &Path) -> anyhow::Result<OutputTo> {
     for path in files.stdout.iter_mut().chain(&mut files.stderr) {
-        let whole = std::path::absolute(folder.join(&*path))?.into_os_string();
-        *path = whole
+        let absolute = std::path::absolute(folder.join(&*path))?.into_os_string();
+        *path = absolute
             .into_string()
             .ok()
             .context("the path of --stdout and --stderr has to be UTF-8")?;

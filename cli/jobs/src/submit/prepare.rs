@@ -2,95 +2,108 @@
 //! run.
 
 use super::output::{self, PatternValues};
-use super::place::PlaceOptions;
-use super::task_command::TaskCommand;
-use super::{Submit, TaskSet, after, named, new_name, notify, pools, script_variables};
-use crate::files::Files;
-use crate::files::sent::Origin;
+use super::task_command::CommandWithFiles;
+use super::workdir_and_env::PlaceArguments;
+use super::{
+    SubmitArguments, TasksToSubmit, default_pool, job_id_from_name, new_job_id, notify,
+    script_variables, start_conditions,
+};
+use crate::sent_files::FileSet;
+use crate::sent_files::origin_record::FileOrigins;
 use anyhow::{Context, ensure};
-use lote_api::submission::{Submission, Tasks};
-use lote_client::person::Person;
-use lote_client::{Client, part, personal};
+use lote_api::submission::{Submission, SubmissionTasks};
+use lote_client::person::VouchedSubmitter;
+use lote_client::{Client, encode_segment, personal_queue};
 use lote_terminal::output::cell;
 use lote_types::model::EnvironmentSetting;
-use lote_types::spec::process::{FUNCTION_PREFIX, Process};
-use lote_types::typed::duration::Seconds;
+use lote_types::parse::duration::Seconds;
+use lote_types::spec::process::{FUNCTION_PREFIX, ProcessSettings};
 use serde_json::{Value, json};
 
 /// Where tasks run, and as whom.
-pub struct Destination {
+pub struct SubmitDestination {
     pub pool: String,
     /// The result of fetching the pool, which may not exist yet.
-    pub found: anyhow::Result<Value>,
-    pub place: PlaceOptions,
-    /// The container to which `--folder` is uploaded as a tree (packed folder), if the workers can
-    /// unpack trees.
-    pub trees: Option<String>,
-    pub person: Option<Person>,
+    pub pool_lookup: anyhow::Result<Value>,
+    pub place: PlaceArguments,
+    /// The container to which `--folder` is uploaded as a tree, if the workers can unpack trees.
+    pub tree_container: Option<String>,
+    pub person: Option<VouchedSubmitter>,
 }
 
-impl Destination {
-    pub async fn find(client: &Client, submit: &Submit) -> anyhow::Result<Destination> {
-        let known = submit.batch.as_ref().and_then(|batch| batch.pool_slots);
-        let (pool, found) = match &submit.pool {
-            Some(pool) if known.is_some() => {
-                (pool.clone(), Ok(json!({ "taskSlotsPerNode": known })))
+impl SubmitDestination {
+    pub async fn find(
+        client: &Client,
+        arguments: &SubmitArguments,
+    ) -> anyhow::Result<SubmitDestination> {
+        let known_slots = arguments.batch.as_ref().and_then(|slurm| slurm.pool_slots);
+        let (pool, pool_lookup) = match &arguments.pool {
+            Some(pool) if known_slots.is_some() => {
+                (pool.clone(), Ok(json!({ "taskSlotsPerNode": known_slots })))
             }
-            Some(pool) => (pool.clone(), client.get(&format!("/pools/{}", part(pool))).await),
+            Some(pool) => {
+                (pool.clone(), client.get(&format!("/pools/{}", encode_segment(pool))).await)
+            }
             None => {
-                let only = pools::only(client, &submit.common.data_dir).await?;
-                (cell(&only["id"]), Ok(only))
+                let default =
+                    default_pool::find_or_create(client, &arguments.common.data_dir).await?;
+                (cell(&default["id"]), Ok(default))
             }
         };
-        let found = match found {
-            Err(error) if submit.batch.is_some() => return Err(error),
-            found => found,
+        let pool_lookup = match pool_lookup {
+            Err(error) if arguments.batch.is_some() => return Err(error),
+            pool_lookup => pool_lookup,
         };
 
-        let mut place = match &found {
-            Ok(pool) if submit.carried.is_nothing() && submit.image.is_none() => {
-                submit.place.on(pool)
+        let mut place = match &pool_lookup {
+            Ok(pool) if arguments.files.is_nothing() && arguments.image.is_none() => {
+                arguments.place.with_pool_defaults(pool)
             }
-            _ => submit.place.clone(),
+            _ => arguments.place.clone(),
         };
 
         // The variables of this machine would replace the `PATH` of an image.
-        if submit.image.is_none() && personal::exports_all(&submit.common.data_dir)? {
+        if arguments.image.is_none() && personal_queue::exports_all(&arguments.common.data_dir)? {
             let is_implied = place.export_all_by_default();
-            if is_implied && submit.share {
-                personal::warn_of_variables("--share", "the other users of the cluster");
+            if is_implied && arguments.share {
+                personal_queue::warn_about_exported_variables(
+                    "--share",
+                    "the other users of the cluster",
+                );
             }
         }
 
-        let person = if submit.image.is_some() {
+        let person = if arguments.image.is_some() {
             // A container runs as the user of its image.
             None
         } else if place.is_here() {
-            Person::find(client).await?
-        } else if submit.carried.inputs.is_empty() {
-            Person::signed_in(client)
+            VouchedSubmitter::find(client).await?
+        } else if arguments.files.inputs.is_empty() {
+            VouchedSubmitter::signed_in(client)
         } else {
             // A voucher (a worker's proof of who submitted what) cannot cover files that are
             // already in a storage container.
             None
         };
-        Ok(Destination { pool, found, place, trees: None, person })
+        Ok(SubmitDestination { pool, pool_lookup, place, tree_container: None, person })
     }
 
     /// The slots that each task takes.
-    fn slots(&self, submit: &Submit) -> Option<u16> {
-        match (&submit.batch, &self.found) {
-            (Some(batch), Ok(pool)) if batch.takes_node => {
+    fn slots(&self, arguments: &SubmitArguments) -> Option<u16> {
+        match (&arguments.batch, &self.pool_lookup) {
+            (Some(slurm), Ok(pool)) if slurm.takes_node => {
                 pool["taskSlotsPerNode"].as_u64()?.try_into().ok()
             }
-            _ => Some(submit.slots),
+            _ => Some(arguments.slots),
         }
     }
 
     /// Uploads a job's files, and returns the name of their container.
-    async fn upload(&self, client: &Client, mut files: Files) -> anyhow::Result<String> {
-        let tree = match &self.trees {
-            Some(trees) => files.send_tree(client, trees).await.context("sending --folder")?,
+    async fn upload(&self, client: &Client, mut files: FileSet) -> anyhow::Result<String> {
+        let tree = match &self.tree_container {
+            Some(container) => {
+                files.send_tree(client, container).await.context("sending --folder")?
+            }
             None => None,
         };
         files.send(client, tree).await.context("sending the files")
@@ -101,23 +114,23 @@ impl Destination {
 pub struct PreparedJob {
     pub submission: Submission,
     /// The local paths of the files that were sent with the job.
-    pub origin: Origin,
+    pub origin: FileOrigins,
     /// The submitter, whose identity a local worker confirms.
-    pub person: Option<Person>,
+    pub person: Option<VouchedSubmitter>,
 }
 
 impl PreparedJob {
     /// Builds the submission and uploads its files.
-    pub(super) async fn make(
+    pub(super) async fn build(
         client: &Client,
-        submit: &Submit,
-        task_set: TaskSet,
-        destination: &Destination,
+        arguments: &SubmitArguments,
+        task_set: TasksToSubmit,
+        destination: &SubmitDestination,
     ) -> anyhow::Result<PreparedJob> {
         let place = &destination.place;
-        let TaskSet { mut tasks, command } = task_set;
-        let mut program = TaskCommand::of(submit, &command, place)?;
-        if let Tasks::List { entries, .. } = &mut tasks
+        let TasksToSubmit { mut tasks, command } = task_set;
+        let mut program = CommandWithFiles::new(arguments, &command, place)?;
+        if let SubmissionTasks::List { entries, .. } = &mut tasks
             && program.start.is_script()
         {
             // The values of an entry are the script's arguments.
@@ -133,33 +146,34 @@ impl PreparedJob {
             None
         };
 
-        let mut process = Process { start: program.start, ..place.process()? };
-        if person.is_some() || submit.batch.is_some() {
+        let mut process = ProcessSettings { start: program.start, ..place.process()? };
+        if person.is_some() || arguments.batch.is_some() {
             program.protect_inputs(&mut process)?;
         }
 
-        let name = submit.job_name();
-        let id = submit.id.clone().unwrap_or_else(|| name.map_or_else(new_name, named));
-        let patterns = PatternValues { job: &id, name, is_many: tasks != Tasks::One };
-        process.output = submit.streams.files(client, place, person.as_ref(), &patterns).await?;
+        let name = arguments.job_name();
+        let id =
+            arguments.id.clone().unwrap_or_else(|| name.map_or_else(new_job_id, job_id_from_name));
+        let patterns = PatternValues { job: &id, name, is_many: tasks != SubmissionTasks::One };
+        process.output = arguments.output.files(client, place, person.as_ref(), &patterns).await?;
         let has_output_per_entry = output::resolve_entries(&mut tasks, place)?;
 
         let mut environment = place.environment(&client.secret())?;
-        script_variables::add(&mut environment, submit, destination, &id)?;
+        script_variables::add(&mut environment, arguments, destination, &id)?;
         let settings =
             environment.into_iter().map(|(name, value)| EnvironmentSetting { name, value });
         let (functions, environment) =
             settings.partition(|setting| setting.name.starts_with(FUNCTION_PREFIX));
 
-        let inputs = &submit.carried.inputs;
+        let inputs = &arguments.files.inputs;
         ensure!(
             person.is_none() || inputs.is_empty(),
             "--input cannot be used with --here: others might change the files on their way"
         );
 
-        let notification = submit.notify.as_ref().map(|notify| notify::of_job(notify, &id));
-        let request = submit.wants.request();
-        let has_end = submit.time_limit.is_some()
+        let notification = arguments.notify.as_ref().map(|notify| notify::for_job(notify, &id));
+        let request = arguments.wants.request();
+        let has_time_limit = arguments.time_limit.is_some()
             || request.as_ref().is_some_and(|demand| demand.is_preemptible);
         let mut submission = Submission {
             is_person_optional: !place.is_here() && process.output.is_none(),
@@ -169,36 +183,36 @@ impl PreparedJob {
             command: program.command,
             tasks,
             has_output_per_entry,
-            image: submit.image.clone(),
-            process: Process { functions, ..process },
+            image: arguments.image.clone(),
+            process: ProcessSettings { functions, ..process },
             environment,
-            sent: submit.carried.earlier().cloned(),
+            sent: arguments.files.earlier().cloned(),
             inputs: inputs.clone(),
-            terminal: submit.terminal.clone(),
-            slots: destination.slots(submit),
+            terminal: arguments.terminal.clone(),
+            slots: destination.slots(arguments),
             request,
-            hosts: submit.wants.hosts(),
-            priority: submit.priority,
-            max_parallel: submit.max_parallel,
-            start: after::conditions(&submit.after, &submit.when)?,
-            time_limit_s: submit.time_limit.map(|Seconds(seconds)| seconds),
-            warning: submit.streams.warning(has_end)?.cloned(),
-            retries: submit.retries,
+            hosts: arguments.wants.hosts(),
+            priority: arguments.priority,
+            max_parallel: arguments.max_parallel,
+            start: start_conditions::from_arguments(&arguments.after, &arguments.when)?,
+            time_limit_s: arguments.time_limit.map(|Seconds(seconds)| seconds),
+            warning: arguments.output.warning(has_time_limit)?.cloned(),
+            retries: arguments.retries,
             notification: notification.transpose().context("--notify")?,
-            if_cut_off: submit.if_cut_off,
-            no_requeue: submit.no_requeue,
-            keep: submit.keep,
-            output_time_s: submit.keep_output.map(|Seconds(seconds)| seconds),
-            share: submit.share,
-            store: submit.stored.files(client).await?,
+            if_cut_off: arguments.if_cut_off,
+            no_requeue: arguments.no_requeue,
+            keep: arguments.keep,
+            output_time_s: arguments.keep_output.map(|Seconds(seconds)| seconds),
+            share: arguments.share,
+            store: arguments.store.request_store(client).await?,
             id,
             ..Submission::default()
         };
-        if let Some(batch) = &submit.batch {
-            batch.complete(&mut submission);
+        if let Some(slurm) = &arguments.batch {
+            slurm.apply_to(&mut submission);
         }
 
-        let origin = Origin::of(&program.files);
+        let origin = FileOrigins::of(&program.files);
         if !program.files.is_empty() && !submission.dry_run {
             let container = destination.upload(client, program.files).await?;
             submission.inputs.insert(0, container.clone());

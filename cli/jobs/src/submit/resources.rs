@@ -1,8 +1,8 @@
 //! The options with which tasks request cores, memory, GPUs, hosts and shared limits.
 
-use lote_api::needs::GpuRequest;
-use lote_types::model::{Demand, HostChoice, Ranks, Resources};
-pub use lote_types::typed::Memory;
+use lote_api::change_resources::GpuRequest;
+use lote_types::model::{HostChoice, Ranks, Resources, TaskResources};
+pub use lote_types::parse::MemorySize;
 use std::str::FromStr;
 
 /// The factor of `--retry-memory`: `x2` or `2`.
@@ -13,35 +13,35 @@ impl FromStr for MemoryGrowth {
     type Err = String;
 
     fn from_str(text: &str) -> Result<MemoryGrowth, String> {
-        let times =
-            text.trim_start_matches('x').parse().ok().filter(|times| (2..=16).contains(times));
-        times.map(MemoryGrowth).ok_or_else(|| format!("`{text}` must be x2 to x16"))
+        let factor =
+            text.trim_start_matches('x').parse().ok().filter(|factor| (2..=16).contains(factor));
+        factor.map(MemoryGrowth).ok_or_else(|| format!("`{text}` must be x2 to x16"))
     }
 }
 
 /// A GPU request, written as `2` or `a100:2`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Gpus {
+pub struct GpuSpec {
     pub count: u32,
     pub of_type: Option<String>,
 }
 
-impl FromStr for Gpus {
+impl FromStr for GpuSpec {
     type Err = String;
 
-    fn from_str(text: &str) -> Result<Gpus, String> {
+    fn from_str(text: &str) -> Result<GpuSpec, String> {
         let GpuRequest { count, of_type } = text.parse()?;
         if count == 0 {
             return Err(format!(
                 "`{text}` is no number of GPUs; leave the option out for a job without them"
             ));
         }
-        Ok(Gpus { count, of_type })
+        Ok(GpuSpec { count, of_type })
     }
 }
 
 #[derive(Debug, Clone, Default, clap::Args)]
-pub struct ResourceOptions {
+pub struct ResourceArguments {
     /// Cores reserved for each task [default: 1 in a pool of machines; in a pool of slots, tasks
     /// share the cores]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
@@ -49,10 +49,10 @@ pub struct ResourceOptions {
     /// Memory reserved for each task, e.g. 4G or 500M. A task that uses more is ended [default: the
     /// pool's, or no limit]
     #[arg(long, value_name = "SIZE")]
-    pub memory: Option<Memory>,
+    pub memory: Option<MemorySize>,
     /// GPUs for each task, e.g. 2, or a100:2 for a type; their numbers are in CUDA_VISIBLE_DEVICES
     #[arg(long, value_name = "[TYPE:]N")]
-    pub gpus: Option<Gpus>,
+    pub gpus: Option<GpuSpec>,
     /// Give each task a machine to itself, with all of its cores and GPUs; in a pool of slots, a
     /// node
     #[arg(long)]
@@ -81,7 +81,7 @@ pub struct ResourceOptions {
     pub ranks: Option<Ranks>,
 }
 
-impl ResourceOptions {
+impl ResourceArguments {
     /// The constraints on hosts; `None` if any host is allowed.
     pub fn hosts(&self) -> Option<HostChoice> {
         let choice = HostChoice {
@@ -97,16 +97,16 @@ impl ResourceOptions {
     }
 
     /// The resource request; `None` if tasks need only slots.
-    pub fn request(&self) -> Option<Demand> {
-        let ResourceOptions { cores, memory, gpus, retry_memory, needs, .. } = self;
+    pub fn request(&self) -> Option<TaskResources> {
+        let ResourceArguments { cores, memory, gpus, retry_memory, needs, .. } = self;
         let resources = Resources {
             cores: cores.unwrap_or(0),
-            memory_mib: memory.map_or(0, Memory::mib),
+            memory_mib: memory.map_or(0, MemorySize::mib),
             gpus: self.gpu_count().unwrap_or(0),
         };
 
         let memory_growth = retry_memory.map_or(0, |growth| growth.0);
-        let request = Demand {
+        let request = TaskResources {
             resources,
             memory_growth,
             limits: needs.clone(),
@@ -115,7 +115,7 @@ impl ResourceOptions {
             is_preemptible: self.preemptible,
             ranks: self.ranks,
         };
-        (request != Demand::default()).then_some(request)
+        (request != TaskResources::default()).then_some(request)
     }
 }
 
@@ -125,10 +125,10 @@ mod tests {
 
     #[test]
     fn gpus_are_a_number_and_may_have_a_type() {
-        assert_eq!("2".parse(), Ok(Gpus { count: 2, of_type: None }));
-        assert_eq!("3090:1".parse(), Ok(Gpus { count: 1, of_type: Some("3090".to_owned()) }));
+        assert_eq!("2".parse(), Ok(GpuSpec { count: 2, of_type: None }));
+        assert_eq!("3090:1".parse(), Ok(GpuSpec { count: 1, of_type: Some("3090".to_owned()) }));
         for wrong in ["0", "a100", ":2", "a100:", "-1"] {
-            assert!(wrong.parse::<Gpus>().is_err(), "{wrong}");
+            assert!(wrong.parse::<GpuSpec>().is_err(), "{wrong}");
         }
     }
 

@@ -1,12 +1,14 @@
 //! `lote run`: runs a command on a pool as if it were local. It forwards input, output and the exit
 //! code, and a signal that ends `lote` also ends the command.
 
-use super::{Submit, dry_run, input, make, named, new_name, script_options};
-use crate::files::collect;
+use super::{
+    SubmitArguments, create_job, dry_run, job_id_from_name, new_job_id, script_options, stdin,
+};
 use crate::follow;
-use crate::follow::task::{code_of_task, end};
+use crate::follow::task::{cancel_job, task_exit_code};
+use crate::sent_files::collect;
 use anyhow::{bail, ensure};
-use lote_api::filter::{JobFilter, TaskDetail};
+use lote_api::job_filter::{QueueFilter, TaskDetail};
 use lote_client::Client;
 use lote_client::interrupts::Interrupts;
 use lote_client::options::client;
@@ -17,58 +19,64 @@ use std::path::Path;
 use std::pin::pin;
 use std::process::ExitCode;
 
-pub async fn main(mut submit: Submit) -> anyhow::Result<ExitCode> {
-    ensure!(!submit.is_many(), "`lote run` is for one task; `lote job submit --wait` follows many");
-    if !submit.stdin && !submit.no_stdin {
-        submit.stdin = submit.program().is_some_and(|program| input::is_for(program));
+pub async fn main(mut arguments: SubmitArguments) -> anyhow::Result<ExitCode> {
+    ensure!(
+        !arguments.is_sweep(),
+        "`lote run` is for one task; `lote job submit --wait` follows many"
+    );
+    if !arguments.stdin && !arguments.no_stdin {
+        arguments.stdin = arguments.program().is_some_and(|program| stdin::should_forward(program));
     }
 
-    submit.take_input()?;
-    script_options::pass_over(&mut submit, "`lote run`");
-    if submit.dry_run {
-        return dry_run::print(&submit).await;
+    arguments.take_input()?;
+    script_options::ignore_directives(&mut arguments, "`lote run`");
+    if arguments.dry_run {
+        return dry_run::print(&arguments).await;
     }
 
-    let begun = clock::wall();
-    let client = client(&submit.common)?;
-    submit.resolve_jobs(&client).await?;
-    let task = match attend(&client, &mut submit, |_| {}).await? {
+    let started_at = clock::wall();
+    let client = client(&arguments.common)?;
+    arguments.resolve_jobs(&client).await?;
+    let task = match run_attached(&client, &mut arguments, |_| {}).await? {
         ControlFlow::Continue(task) => task,
         ControlFlow::Break(code) => return Ok(code),
     };
 
-    let job = submit.id.as_deref().unwrap_or_default();
-    collect::all(&client, job, &submit.collect, Path::new("."), Some(begun)).await?;
-    follow::used::tell(&client, job).await;
-    code_of_task(&task)
+    let job = arguments.id.as_deref().unwrap_or_default();
+    collect::collect_files(&client, job, &arguments.collect, Path::new("."), Some(started_at))
+        .await?;
+    follow::usage_summary::print(&client, job).await;
+    task_exit_code(&task)
 }
 
 /// Creates the job, and prints its task's output until the task ends. Returns the task, or the exit
-/// code for an interrupting signal. For a job from Slurm's commands, `begins` is called when the
+/// code for an interrupting signal. For a job from Slurm's commands, `on_start` is called when the
 /// task has started.
-pub async fn attend(
+pub async fn run_attached(
     client: &Client,
-    submit: &mut Submit,
-    begins: impl FnOnce(&Submit),
+    arguments: &mut SubmitArguments,
+    on_start: impl FnOnce(&SubmitArguments),
 ) -> anyhow::Result<ControlFlow<ExitCode, Value>> {
-    let (job, mut ends) = match begin(client, submit).await? {
-        ControlFlow::Continue(begun) => begun,
+    let (job, mut interrupts) = match submit_and_await_start(client, arguments).await? {
+        ControlFlow::Continue(started) => started,
         ControlFlow::Break(code) => return Ok(ControlFlow::Break(code)),
     };
-    begins(submit);
+    on_start(arguments);
 
-    let mut printed = pin!(async {
-        let task = follow::task::print(client, &job, "1").await?;
-        crate::folder::pull::finish(client, &job, submit.batch.is_some()).await.map(|()| task)
+    let mut printing = pin!(async {
+        let task = follow::task::print_output(client, &job, "1").await?;
+        crate::snapshot::pull::pull_and_report(client, &job, arguments.batch.is_some())
+            .await
+            .map(|()| task)
     });
     tokio::select! {
-        task = &mut printed => Ok(ControlFlow::Continue(task?)),
-        code = ends.next() => {
-            end(client, &job).await?;
+        task = &mut printing => Ok(ControlFlow::Continue(task?)),
+        code = interrupts.next() => {
+            cancel_job(client, &job).await?;
             // Print the command's last output, unless the user interrupts again.
             tokio::select! {
-                _ = printed => {}
-                _ = ends.next() => {}
+                _ = printing => {}
+                _ = interrupts.next() => {}
             }
             Ok(ControlFlow::Break(ExitCode::from(code)))
         }
@@ -77,25 +85,26 @@ pub async fn attend(
 
 /// Creates the job, and waits for its start if it has a terminal or is from Slurm's commands.
 /// Returns the job's id and the signal listener, or an exit code if a signal arrived first.
-pub async fn begin(
+pub async fn submit_and_await_start(
     client: &Client,
-    submit: &mut Submit,
+    arguments: &mut SubmitArguments,
 ) -> anyhow::Result<ControlFlow<ExitCode, (String, Interrupts)>> {
-    ensure!(!submit.resume, "--resume is an option of `lote job submit`");
-    let job = submit
+    ensure!(!arguments.resume, "--resume is an option of `lote job submit`");
+    let job = arguments
         .id
-        .get_or_insert_with(|| submit.name.as_deref().map_or_else(new_name, named))
+        .get_or_insert_with(|| arguments.name.as_deref().map_or_else(new_job_id, job_id_from_name))
         .clone();
-    submit.wait = true;
+    arguments.wait = true;
 
     // Catch signals from here on, because there may be a job to cancel.
-    let mut ends = Interrupts::listen()?;
-    let query = JobFilter { ids: vec![job.clone()], ..JobFilter::default() }.with(TaskDetail::Open);
+    let mut interrupts = Interrupts::listen()?;
+    let query =
+        QueueFilter { ids: vec![job.clone()], ..QueueFilter::default() }.with(TaskDetail::Open);
     let started = async {
-        make(client, submit).await?;
+        create_job(client, arguments).await?;
 
-        if let Some(patience) = submit.batch.as_ref().and_then(|batch| batch.patience)
-            && tokio::time::timeout(patience, follow::task::started(client, &job, "1"))
+        if let Some(patience) = arguments.batch.as_ref().and_then(|slurm| slurm.patience)
+            && tokio::time::timeout(patience, follow::task::wait_until_started(client, &job, "1"))
                 .await
                 .is_err()
             && client
@@ -104,24 +113,24 @@ pub async fn begin(
                 .into_jobs()
                 .any(|job| !job.waiting.is_empty() && job.starting.is_empty())
         {
-            end(client, &job).await?;
+            cancel_job(client, &job).await?;
             bail!(
                 "Unable to allocate resources: the job cannot start within {} s (--immediate)",
                 patience.as_secs()
             );
         }
 
-        if submit.terminal.is_some() || submit.batch.is_some() {
-            follow::task::started(client, &job, "1").await?;
+        if arguments.terminal.is_some() || arguments.batch.is_some() {
+            follow::task::wait_until_started(client, &job, "1").await?;
         }
 
         // Wait for the real start: a multi-node task counts as running while its machines are still
         // connecting.
-        if submit
+        if arguments
             .batch
             .as_ref()
-            .is_some_and(|batch| batch.order.nodes > 1 || batch.divisible.is_some())
-            || submit.wants.ranks.is_some()
+            .is_some_and(|slurm| slurm.order.nodes > 1 || slurm.divisible.is_some())
+            || arguments.wants.ranks.is_some()
         {
             client.jobs_once_started(query, |_, _| true).await?;
         }
@@ -130,10 +139,10 @@ pub async fn begin(
 
     tokio::select! {
         started = started => started?,
-        code = ends.next() => {
-            end(client, &job).await?;
+        code = interrupts.next() => {
+            cancel_job(client, &job).await?;
             return Ok(ControlFlow::Break(ExitCode::from(code)));
         }
     }
-    Ok(ControlFlow::Continue((job, ends)))
+    Ok(ControlFlow::Continue((job, interrupts)))
 }

@@ -1,75 +1,83 @@
 //! Submits a command with the options of `lote job submit` as the job of a schedule.
 
-use super::prepare::{Destination, PreparedJob};
-use super::{Submit, TaskSet, script_options};
-use crate::folder;
+use super::prepare::{PreparedJob, SubmitDestination};
+use super::{SubmitArguments, TasksToSubmit, script_options};
+use crate::snapshot;
 use anyhow::{Context, bail};
-use lote_api::schedule::{PATH, ScheduleReceipt, ScheduleSubmission, UnfitOption};
-use lote_client::outage::repeating;
-use lote_client::person::{Person, vouched_body};
-use lote_client::refused::NO_ROUTE;
-use lote_client::{Client, code_of};
+use lote_api::schedule::{PATH, ScheduleReceipt, ScheduleSubmission, UnschedulableOption};
+use lote_client::api_error::UNKNOWN_ROUTE_CODES;
+use lote_client::outage_retry::with_retries;
+use lote_client::person::{VouchedSubmitter, vouched_body};
+use lote_client::{Client, error_code};
 
 /// Fills the job of `request` from the options, uploads its files, and sends the request.
 pub async fn send(
     client: &Client,
-    submit: &mut Submit,
+    arguments: &mut SubmitArguments,
     mut request: ScheduleSubmission,
 ) -> anyhow::Result<ScheduleReceipt> {
-    if let Some(option) = unfit_option(submit) {
+    if let Some(option) = find_unsupported_option(arguments) {
         bail!(option);
     }
 
-    submit.take_input()?;
-    script_options::pass_over(submit, "a schedule");
+    arguments.take_input()?;
+    script_options::ignore_directives(arguments, "a schedule");
 
-    let mut destination = Destination::find(client, submit).await?;
+    let mut destination = SubmitDestination::find(client, arguments).await?;
     // A schedule takes no snapshot, so a pool's default of --here must not send a person's jobs to
     // a folder that the machines may lack.
-    if destination.person.is_some() && destination.place.is_here() && !submit.place.is_here() {
-        destination.person = Person::signed_in(client);
-        destination.place = submit.place.clone();
+    if destination.person.is_some() && destination.place.is_here() && !arguments.place.is_here() {
+        destination.person = VouchedSubmitter::signed_in(client);
+        destination.place = arguments.place.clone();
     }
 
-    let prepared = PreparedJob::make(client, submit, TaskSet::of(submit)?, &destination).await?;
+    let prepared = PreparedJob::build(
+        client,
+        arguments,
+        TasksToSubmit::from_arguments(arguments)?,
+        &destination,
+    )
+    .await?;
     request.job = prepared.submission;
     if destination.place.is_here() {
-        folder::keep_schedule_in_place(client, prepared.person.as_ref(), &mut request.job).await?;
+        snapshot::keep_schedule_in_place(client, prepared.person.as_ref(), &mut request.job)
+            .await?;
     }
 
     let body = vouched_body(prepared.person.as_ref(), &request).await?;
-    let answer = match repeating(|| client.make_repeatable(PATH, &body, &request.id)).await {
-        Err(error) if NO_ROUTE.contains(&code_of(&error)) => bail!(
+    let response = match with_retries(|| client.create_repeatable(PATH, &body, &request.id)).await {
+        Err(error) if UNKNOWN_ROUTE_CODES.contains(&error_code(&error)) => bail!(
             "the coordinator is older than this `lote` and cannot take its schedules; upgrade the \
              coordinator, or use the `lote` of the coordinator's build"
         ),
-        answer => answer?,
+        response => response?,
     };
 
-    if destination.found.is_err() {
+    if destination.pool_lookup.is_err() {
         eprintln!("lote: there is no pool `{}` yet; jobs wait for it", destination.pool);
     }
-    serde_json::from_slice(&answer).context("reading the cluster's answer")
+    serde_json::from_slice(&response).context("reading the cluster's answer")
 }
 
 /// Finds an option that a schedule cannot take, before any file is read or sent.
-fn unfit_option(submit: &Submit) -> Option<UnfitOption> {
-    let Submit { after, when, .. } = submit;
-    let waits = !after.is_empty() || when.after_any || when.hold || when.begin.is_some();
+fn find_unsupported_option(arguments: &SubmitArguments) -> Option<UnschedulableOption> {
+    let SubmitArguments { after, when: start, .. } = arguments;
+    let has_start_conditions =
+        !after.is_empty() || start.after_any || start.hold || start.begin.is_some();
 
     let options = [
-        (submit.id.is_some(), UnfitOption::Id),
-        (submit.is_many(), UnfitOption::SeveralTasks),
-        (submit.max_parallel.is_some(), UnfitOption::MaxParallel),
-        (waits, UnfitOption::StartConditions),
+        (arguments.id.is_some(), UnschedulableOption::Id),
+        (arguments.is_sweep(), UnschedulableOption::SeveralTasks),
+        (arguments.max_parallel.is_some(), UnschedulableOption::MaxParallel),
+        (has_start_conditions, UnschedulableOption::StartConditions),
         (
-            submit.wants.request().is_some_and(|demand| demand.is_preemptible),
-            UnfitOption::Preemptible,
+            arguments.wants.request().is_some_and(|request| request.is_preemptible),
+            UnschedulableOption::Preemptible,
         ),
-        (!submit.stored.is_nothing(), UnfitOption::Store),
-        (submit.bringing.is_typed(), UnfitOption::Snapshot),
-        (submit.wait || !submit.collect.is_empty(), UnfitOption::Wait),
-        (submit.dry_run, UnfitOption::OfOtherCommands),
+        (!arguments.store.is_empty(), UnschedulableOption::Store),
+        (arguments.snapshot.is_any_given(), UnschedulableOption::Snapshot),
+        (arguments.wait || !arguments.collect.is_empty(), UnschedulableOption::Wait),
+        (arguments.dry_run, UnschedulableOption::OfOtherCommands),
     ];
     options.into_iter().find_map(|(is_given, option)| is_given.then_some(option))
 }

@@ -4,22 +4,22 @@
 //! with which defaults; released scripts rely on both. Options on the command line override the
 //! script's.
 
-use super::Submit;
-use super::after::After;
+use super::SubmitArguments;
 use super::slurm::dependency::JobNaming;
 use super::slurm::{
-    Directive, Directives, JobRequest, RequestDefaults, directives, foreign_directive,
+    Directive, Directives, JobRequest, RequestDefaults, find_foreign_directive, parse_directives,
 };
+use super::start_conditions::AfterSpec;
 use anyhow::bail;
-use lote_client::text;
+use lote_client::text_encoding;
 use lote_shared::clock;
-use lote_types::spec::slurm::Order;
-use lote_types::spec::{Hold, OtherJob, StartConditions};
+use lote_types::spec::slurm::SlurmJobOptions;
+use lote_types::spec::{DependencyTarget, StartConditions, UserHold};
 use std::fs::File;
 use std::io::Read;
 
 /// Only this much of a script is read, because its options are at the top.
-const SCRIPT_MAX: u64 = 1024 * 1024;
+const SCRIPT_BYTES_MAX: u64 = 1024 * 1024;
 
 const DEFAULTS: RequestDefaults<'static> =
     RequestDefaults { export: "NONE", mail_user: "", cores: None, job_naming: JobNaming::Ids };
@@ -85,7 +85,7 @@ pub(super) struct SubmittedScript {
     pub text: String,
     pub kind: ScriptKind,
     pub job_name: Option<String>,
-    pub order: Order,
+    pub order: SlurmJobOptions,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -98,18 +98,18 @@ pub(super) enum ScriptKind {
 
 impl SubmittedScript {
     /// Reads the script that came by standard input, or the file that the command runs.
-    fn read(submit: &Submit) -> Option<SubmittedScript> {
+    fn read(arguments: &SubmitArguments) -> Option<SubmittedScript> {
         let mut bytes = Vec::new();
-        match &submit.input {
-            Some(input) if submit.command.is_empty() => bytes.clone_from(input),
+        match &arguments.input {
+            Some(input) if arguments.command.is_empty() => bytes.clone_from(input),
             _ => {
-                let file = File::open(crate::script::script(&submit.command)?).ok()?;
-                file.take(SCRIPT_MAX).read_to_end(&mut bytes).ok()?;
+                let file = File::open(crate::script::find_script(&arguments.command)?).ok()?;
+                file.take(SCRIPT_BYTES_MAX).read_to_end(&mut bytes).ok()?;
             }
         }
-        let text = String::from_utf8_lossy(&text::of_script(bytes)).into_owned();
+        let text = String::from_utf8_lossy(&text_encoding::normalize_script(bytes)).into_owned();
 
-        if let Some((line, text)) = foreign_directive(&text) {
+        if let Some((line, text)) = find_foreign_directive(&text) {
             eprintln!(
                 "lote: line {line} of the script, `{text}`, and others like it are not followed; \
                  `lote job submit --help` has the options"
@@ -120,48 +120,48 @@ impl SubmittedScript {
             text,
             kind: ScriptKind::Plain,
             job_name: None,
-            order: Order::default(),
+            order: SlurmJobOptions::default(),
         })
     }
 }
 
 /// Tells the user that `submitter` ignores the script's directives, as `srun` does.
-pub fn pass_over(submit: &mut Submit, submitter: &str) {
-    let Some(mut script) = SubmittedScript::read(submit) else { return };
-    if !directives(&script.text).is_empty() {
+pub fn ignore_directives(arguments: &mut SubmitArguments, submitter: &str) {
+    let Some(mut script) = SubmittedScript::read(arguments) else { return };
+    if !parse_directives(&script.text).is_empty() {
         eprintln!(
             "lote: {submitter} does not follow the #SBATCH lines of the script; `lote job submit \
              --wait` does"
         );
         script.kind = ScriptKind::DirectivesIgnored;
     }
-    submit.script = Some(script);
+    arguments.script = Some(script);
 }
 
 /// Applies the script's directives to the options that the command line left unset.
-pub fn follow(submit: &mut Submit) -> anyhow::Result<()> {
-    let Some(script) = SubmittedScript::read(submit) else { return Ok(()) };
-    let all = directives(&script.text);
-    if all.is_empty() {
-        submit.script = Some(script);
+pub fn apply_directives(arguments: &mut SubmitArguments) -> anyhow::Result<()> {
+    let Some(script) = SubmittedScript::read(arguments) else { return Ok(()) };
+    let all_directives = parse_directives(&script.text);
+    if all_directives.is_empty() {
+        arguments.script = Some(script);
         return Ok(());
     }
 
-    let (followed, mut ignored) = select(all, submit)?;
+    let (followed, mut ignored) = partition_directives(all_directives, arguments)?;
     let request = JobRequest::read(&followed, DEFAULTS, clock::wall())?;
-    let size = request.size_on(1, submit.wants.clone())?;
+    let size = request.size_on(1, arguments.wants.clone())?;
     ignored.extend_from_slice(&request.size.unsupported);
 
-    submit.adopt(&request, size.resources);
-    submit.wants.exclusive |= request.is_exclusive;
-    submit.place.leave_out_slurm_job();
+    arguments.apply_slurm_request(&request, size.resources);
+    arguments.wants.exclusive |= request.is_exclusive;
+    arguments.place.leave_out_slurm_job();
     if followed.last("export").is_some() {
-        submit.place.export_nothing_by_default();
+        arguments.place.export_nothing_by_default();
     }
 
-    adopt_start(submit, &request.start)?;
+    apply_start_conditions(arguments, &request.start)?;
     if let Some(directive) = followed.last("output").or(followed.last("error")) {
-        submit.streams.follow(
+        arguments.output.adopt_from_script(
             directive.to_string(),
             request.stdout,
             request.stderr,
@@ -169,7 +169,7 @@ pub fn follow(submit: &mut Submit) -> anyhow::Result<()> {
         );
     }
     match request.signal {
-        Some(signal) if signal.is_for_shell() => submit.streams.warn(signal),
+        Some(signal) if signal.is_for_shell() => arguments.output.set_default_warning(signal),
         // Without `B:` the signal is meant for steps of `srun`, and would kill the script.
         _ => ignored.extend(followed.last("signal").cloned()),
     }
@@ -178,111 +178,123 @@ pub fn follow(submit: &mut Submit) -> anyhow::Result<()> {
         eprintln!("lote: {warning}");
     }
     if !ignored.is_empty() {
-        eprintln!("lote: these #SBATCH lines are not followed: {}", with_equivalents(&ignored));
+        eprintln!(
+            "lote: these #SBATCH lines are not followed: {}",
+            list_with_equivalents(&ignored)
+        );
     }
 
     let kind = ScriptKind::DirectivesFollowed;
-    submit.script =
+    arguments.script =
         Some(SubmittedScript { kind, job_name: request.name, order: size.order, ..script });
     Ok(())
 }
 
 /// Divides the directives into those to follow and those to name in a note.
-fn select(
-    mut all: Vec<Directive>,
-    submit: &Submit,
+fn partition_directives(
+    mut all_directives: Vec<Directive>,
+    arguments: &SubmitArguments,
 ) -> anyhow::Result<(Directives, Vec<Directive>)> {
-    all.retain(|directive| {
+    all_directives.retain(|directive| {
         directive.option != "nodes" || !["1", "1-1"].contains(&directive.value.as_str())
     });
-    for directive in &all {
+    for directive in &all_directives {
         if let Some((_, remedy)) = REFUSED.iter().find(|(option, _)| *option == directive.option) {
-            bail!("{} has no equal here: {remedy}", directive.at());
+            bail!("{} has no equal here: {remedy}", directive.location());
         }
     }
 
     // The command line replaces these as a whole, so they may be a template's placeholders.
-    let mut all = Directives(all);
-    if submit.is_many() {
-        all.take("array");
+    let mut all_directives = Directives(all_directives);
+    if arguments.is_sweep() {
+        all_directives.take("array");
     }
-    if !submit.after.is_empty() {
-        all.take("dependency");
+    if !arguments.after.is_empty() {
+        all_directives.take("dependency");
     }
 
-    let has_end =
-        submit.time_limit.is_some() || submit.wants.preemptible || all.time_limit_s()?.is_some();
-    let is_followed = |option: &str| FOLLOWED.contains(&option) && (has_end || option != "signal");
+    let has_time_limit = arguments.time_limit.is_some()
+        || arguments.wants.preemptible
+        || all_directives.time_limit_s()?.is_some();
+    let is_followed =
+        |option: &str| FOLLOWED.contains(&option) && (has_time_limit || option != "signal");
     let (followed, ignored) =
-        all.0.into_iter().partition(|directive| is_followed(&directive.option));
+        all_directives.0.into_iter().partition(|directive| is_followed(&directive.option));
     Ok((Directives(followed), ignored))
 }
 
-fn adopt_start(submit: &mut Submit, start: &StartConditions) -> anyhow::Result<()> {
+fn apply_start_conditions(
+    arguments: &mut SubmitArguments,
+    start: &StartConditions,
+) -> anyhow::Result<()> {
     for dependency in &start.after {
-        let OtherJob::Id(id) = &dependency.on else {
+        let DependencyTarget::Id(id) = &dependency.on else {
             bail!(
                 "`#SBATCH --dependency=singleton` has no equal here: use --after JOB, or `lote \
                  slurm sbatch`"
             );
         };
-        submit.after.push(After { id: id.to_string(), task: None, until: dependency.until });
-        submit.when.after_any = start.after_any;
+        arguments.after.push(AfterSpec { id: id.to_string(), task: None, until: dependency.until });
+        arguments.when.after_any = start.after_any;
     }
 
-    submit.when.hold |= start.hold == Hold::of_job(true);
+    arguments.when.hold |= start.hold == UserHold::of_job(true);
     Ok(())
 }
 
-fn with_equivalents(ignored: &[Directive]) -> String {
-    let name = |directive: &Directive| match EQUIVALENTS
+fn list_with_equivalents(ignored: &[Directive]) -> String {
+    let describe = |directive: &Directive| match EQUIVALENTS
         .iter()
         .find(|(option, _)| *option == directive.option)
     {
         Some((_, equivalent)) => format!("{directive} (here: {equivalent})"),
         None => directive.to_string(),
     };
-    ignored.iter().map(name).collect::<Vec<_>>().join(", ")
+    ignored.iter().map(describe).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use clap::Parser;
-    use lote_types::typed::duration::Seconds;
-    use lote_types::typed::numbers::Numbers;
+    use lote_types::parse::duration::Seconds;
+    use lote_types::parse::numbers::TaskNumbers;
 
     #[derive(Debug, Parser)]
     struct Typed {
         #[command(flatten)]
-        submit: Submit,
+        submit: SubmitArguments,
     }
 
     /// Applies a script with these lines to the options that are typed after `lote job submit`.
-    fn followed(typed: &str, lines: &str) -> anyhow::Result<Submit> {
-        let mut submit =
+    fn followed(typed: &str, lines: &str) -> anyhow::Result<SubmitArguments> {
+        let mut arguments =
             Typed::parse_from(["lote"].into_iter().chain(typed.split_whitespace())).submit;
         let lines: String = lines.split('|').map(|line| format!("#SBATCH {line}\n")).collect();
-        submit.input = Some(format!("#!/bin/bash\n{lines}true\n").into());
-        follow(&mut submit).map(|()| submit)
+        arguments.input = Some(format!("#!/bin/bash\n{lines}true\n").into());
+        apply_directives(&mut arguments).map(|()| arguments)
     }
 
     #[test]
     fn lines_fill_in_what_was_not_typed() {
-        let all = "--job-name=fit|--array=1-9:2%3|--time=1:30:00 \
+        let all_directives = "--job-name=fit|--array=1-9:2%3|--time=1:30:00 \
                    --cpus-per-task=4|--mem-per-cpu=1G|--gres=gpu:a100:2|-d afterok:a:b,afterany:c";
-        let submit = followed("", all).unwrap();
-        assert_eq!(submit.array.as_ref().map(Numbers::count), Some(5));
-        assert_eq!((submit.max_parallel, submit.time_limit), (Some(3), Some(Seconds(5_400))));
-        assert_eq!((submit.wants.cores, submit.wants.gpu_count()), (Some(4), Some(2)));
-        assert_eq!(submit.wants.memory, "4G".parse().ok());
+        let arguments = followed("", all_directives).unwrap();
+        assert_eq!(arguments.array.as_ref().map(TaskNumbers::count), Some(5));
+        assert_eq!((arguments.max_parallel, arguments.time_limit), (Some(3), Some(Seconds(5_400))));
+        assert_eq!((arguments.wants.cores, arguments.wants.gpu_count()), (Some(4), Some(2)));
+        assert_eq!(arguments.wants.memory, "4G".parse().ok());
         let after: Vec<String> =
-            submit.after.iter().map(|after| format!("{}:{:?}", after.id, after.until)).collect();
+            arguments.after.iter().map(|after| format!("{}:{:?}", after.id, after.until)).collect();
         assert_eq!(after, ["a:Succeeded", "b:Succeeded", "c:Ended"]);
-        assert_eq!(submit.job_name(), Some("fit"));
+        assert_eq!(arguments.job_name(), Some("fit"));
 
-        let typed = followed("--array 7 --time-limit 5s --cores 2 --after x", all).unwrap();
-        assert_eq!((typed.array.as_ref().map(Numbers::count), typed.max_parallel), (Some(1), None));
+        let typed =
+            followed("--array 7 --time-limit 5s --cores 2 --after x", all_directives).unwrap();
+        assert_eq!(
+            (typed.array.as_ref().map(TaskNumbers::count), typed.max_parallel),
+            (Some(1), None)
+        );
         assert_eq!(
             (typed.time_limit, typed.wants.cores, typed.after.len()),
             (Some(Seconds(5)), Some(2), 1)
@@ -295,12 +307,12 @@ mod tests {
 
     #[test]
     fn lines_that_do_not_count_may_be_invalid() {
-        let submit = followed(
+        let arguments = followed(
             "--array 1-2 --after x",
             "-a $N -d $LAST|--signal=soon -C a*2 --mincpus=8 --gres=fpga --what",
         )
         .unwrap();
-        assert_eq!((submit.wants.request(), submit.wants.hosts()), (None, None));
+        assert_eq!((arguments.wants.request(), arguments.wants.hosts()), (None, None));
     }
 
     #[test]
@@ -325,9 +337,9 @@ mod tests {
 
     #[test]
     fn lines_without_an_effect_on_results_are_named() {
-        let lines = directives("#SBATCH -p long --signal=USR1\n#SBATCH --account=x\n");
+        let lines = parse_directives("#SBATCH -p long --signal=USR1\n#SBATCH --account=x\n");
         assert_eq!(
-            with_equivalents(&lines),
+            list_with_equivalents(&lines),
             "--partition=long (here: --pool), --signal=USR1 (here: --signal), --account=x"
         );
     }

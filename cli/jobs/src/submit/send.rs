@@ -1,68 +1,73 @@
 //! Sends a submission to the cluster, and repeats the request until the cluster has answered it.
 
-use super::after;
+use super::start_conditions;
 use anyhow::{Context, anyhow};
 use indicatif::{ProgressBar, ProgressStyle};
 use lote_api::jobs::ArrayProgress;
-use lote_api::submission::{PATH, Receipt, Submission};
-use lote_client::outage::{EXPLAIN_AFTER, REPEAT_EVERY, repeating};
-use lote_client::person::{Person, vouched_body};
-use lote_client::refused::{self, NO_ROUTE};
-use lote_client::{Client, code_of, is_passing, part};
+use lote_api::submission::{PATH, Submission, SubmissionReceipt};
+use lote_client::api_error::{self, UNKNOWN_ROUTE_CODES};
+use lote_client::outage_retry::{EXPLAIN_AFTER, RETRY_INTERVAL, with_retries};
+use lote_client::person::{VouchedSubmitter, vouched_body};
+use lote_client::{Client, encode_segment, error_code, is_transient};
 use std::fmt;
 use tokio::time::{sleep, timeout};
 
 /// The error for a submission that the cluster did not confirm, so that the job may or may not
 /// exist.
 #[derive(Debug)]
-pub struct Unconfirmed {
+pub struct UnconfirmedSubmission {
     job: String,
     /// The last failure.
     pub why: String,
 }
 
-impl std::error::Error for Unconfirmed {}
+impl std::error::Error for UnconfirmedSubmission {}
 
-impl fmt::Display for Unconfirmed {
+impl fmt::Display for UnconfirmedSubmission {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Unconfirmed { job, why } = self;
+        let UnconfirmedSubmission { job, why: reason } = self;
         write!(
             f,
-            "it is not known whether the job `{job}` was submitted: {why}; look with `lote job \
+            "it is not known whether the job `{job}` was submitted: {reason}; look with `lote job \
              list` before you submit it again"
         )
     }
 }
 
 /// Submits the job. With `person`, the tasks run as that user instead of a user of the pool.
-pub async fn all(
+pub async fn send_submission(
     client: &Client,
-    person: Option<&Person>,
+    person: Option<&VouchedSubmitter>,
     submission: Submission,
-    others: &[after::After],
-) -> anyhow::Result<Receipt> {
+    dependencies: &[start_conditions::AfterSpec],
+) -> anyhow::Result<SubmissionReceipt> {
     let id = submission.id.clone();
     let count = submission.tasks.count();
-    let is_of_slurm = submission.process.slurm.is_some();
+    let is_slurm_job = submission.process.slurm.is_some();
     let style = ProgressStyle::with_template("{bar:40} {pos}/{len} tasks added")?;
     let bar =
         if count > 1 { ProgressBar::new(count).with_style(style) } else { ProgressBar::hidden() };
 
-    let mut receipt = Receipt::default();
+    let mut receipt = SubmissionReceipt::default();
     for request in submission.into_requests() {
-        receipt = match one(client, person, &request).await {
+        receipt = match send_request(client, person, &request).await {
             Ok(receipt) => receipt,
             Err(error) if !request.continues && !request.has_more => {
-                return Err(after::explain(error, others));
+                return Err(start_conditions::explain_refusal(error, dependencies));
             }
             Err(error) => {
-                return Err(of_part(client, &request, after::explain(error, others)).await);
+                return Err(explain_partial_failure(
+                    client,
+                    &request,
+                    start_conditions::explain_refusal(error, dependencies),
+                )
+                .await);
             }
         };
 
-        let name = if is_of_slurm { "warning" } else { "lote" };
+        let prefix = if is_slurm_job { "warning" } else { "lote" };
         receipt.warnings.iter().for_each(|warning| {
-            bar.suspend(|| eprintln!("{name}: {}", lote_terminal::output::plain(warning)))
+            bar.suspend(|| eprintln!("{prefix}: {}", lote_terminal::output::plain(warning)))
         });
 
         if request.dry_run {
@@ -76,7 +81,7 @@ pub async fn all(
     if receipt.tasks_to_come > 0
         && timeout(EXPLAIN_AFTER, follow_array(client, &id, &bar)).await.is_err()
     {
-        let job = if is_of_slurm { receipt.number.to_string() } else { id.clone() };
+        let job = if is_slurm_job { receipt.number.to_string() } else { id.clone() };
         bar.suspend(|| {
             eprintln!(
                 "lote: the job {job} is submitted; the cluster adds its other tasks even if this \
@@ -85,7 +90,7 @@ pub async fn all(
         });
 
         // Callers of `sbatch` wait for the job's number.
-        if !is_of_slurm {
+        if !is_slurm_job {
             follow_array(client, &id, &bar).await;
         }
     }
@@ -97,26 +102,30 @@ pub async fn all(
 /// Shows the progress until the cluster has added all tasks of the job's array.
 async fn follow_array(client: &Client, job: &str, bar: &ProgressBar) {
     loop {
-        sleep(REPEAT_EVERY).await;
-        let answer = client.fetch(&format!("/lote/jobs/{}/array", part(job))).await;
-        let Ok(ArrayProgress { tasks_to_come: left @ 1.. }) = answer else { return };
-        bar.set_position(bar.length().unwrap_or(0).saturating_sub(left));
+        sleep(RETRY_INTERVAL).await;
+        let response = client.fetch(&format!("/lote/jobs/{}/array", encode_segment(job))).await;
+        let Ok(ArrayProgress { tasks_to_come: remaining @ 1.. }) = response else { return };
+        bar.set_position(bar.length().unwrap_or(0).saturating_sub(remaining));
     }
 }
 
 /// Adds the job's outcome to the error, after one request of a multi-request submission has failed.
-async fn of_part(client: &Client, request: &Submission, error: anyhow::Error) -> anyhow::Error {
+async fn explain_partial_failure(
+    client: &Client,
+    request: &Submission,
+    error: anyhow::Error,
+) -> anyhow::Error {
     let id = &request.id;
-    match error.downcast_ref::<Unconfirmed>() {
-        Some(Unconfirmed { why, .. }) if request.has_more => {
+    match error.downcast_ref::<UnconfirmedSubmission>() {
+        Some(UnconfirmedSubmission { why: reason, .. }) if request.has_more => {
             anyhow!(
-                "the job `{id}` was not submitted whole: {why}; if `lote job list` still has it, \
+                "the job `{id}` was not submitted whole: {reason}; if `lote job list` still has it, \
                  `lote job delete {id}` removes it"
             )
         }
         None if request.continues => {
             // Delete the partial job now to free its id; the cluster would delete it only later.
-            let _ = client.delete(&format!("/jobs/{}", part(id))).await;
+            let _ = client.delete(&format!("/jobs/{}", encode_segment(id))).await;
             error.context(format!("the job `{id}` was not submitted"))
         }
         _ => error,
@@ -124,23 +133,25 @@ async fn of_part(client: &Client, request: &Submission, error: anyhow::Error) ->
 }
 
 /// Sends a submission that fits into one request. The caller shows the warnings of the receipt.
-pub async fn one(
+pub async fn send_request(
     client: &Client,
-    person: Option<&Person>,
+    person: Option<&VouchedSubmitter>,
     request: &Submission,
-) -> anyhow::Result<Receipt> {
+) -> anyhow::Result<SubmissionReceipt> {
     let body = vouched_body(person, request).await?;
     // The request's idempotency key keeps the cluster from creating the job twice.
-    let post = || client.make_repeatable(PATH, &body, &request.id);
-    match if request.dry_run { post().await } else { repeating(post).await } {
-        Ok(answer) => serde_json::from_slice(&answer).context("reading the cluster's answer"),
-        Err(error) if NO_ROUTE.contains(&code_of(&error)) => Err(anyhow!(
+    let post = || client.create_repeatable(PATH, &body, &request.id);
+    match if request.dry_run { post().await } else { with_retries(post).await } {
+        Ok(response) => serde_json::from_slice(&response).context("reading the cluster's answer"),
+        Err(error) if UNKNOWN_ROUTE_CODES.contains(&error_code(&error)) => Err(anyhow!(
             "the coordinator is older than this `lote` and cannot take its jobs; upgrade the \
              coordinator, or submit with the `lote` of the coordinator's build"
         )),
-        Err(error) if !is_passing(&error) || request.dry_run => Err(error),
-        Err(error) => {
-            Err(Unconfirmed { job: request.id.clone(), why: refused::text(&error) }.into())
+        Err(error) if !is_transient(&error) || request.dry_run => Err(error),
+        Err(error) => Err(UnconfirmedSubmission {
+            job: request.id.clone(),
+            why: api_error::format_error(&error),
         }
+        .into()),
     }
 }

@@ -1,9 +1,9 @@
 //! `lote shell`: submits a task that is attached to the local terminal.
 
-use super::run::begin;
-use super::{Submit, named};
+use super::run::submit_and_await_start;
+use super::{SubmitArguments, job_id_from_name};
 use crate::follow;
-use crate::shell::{Leaving, TASK, stay};
+use crate::shell::{OnHangup, SHELL_TASK_ID, attach_terminal};
 use anyhow::ensure;
 use lote_client::Client;
 use lote_client::interrupts::Interrupts;
@@ -15,21 +15,21 @@ use std::ops::ControlFlow;
 use std::process::ExitCode;
 
 /// Enters the user's current folder if the machine has it, and starts the shell of the task's user.
-const START: &str = "cd -- \"$1\" 2>/dev/null; SHELL=$(getent passwd \"$(id -u)\" | cut -d: -f7); \
+const START_SCRIPT: &str = "cd -- \"$1\" 2>/dev/null; SHELL=$(getent passwd \"$(id -u)\" | cut -d: -f7); \
                      case \"$SHELL\" in */nologin|*/false|'') SHELL=$(command -v bash || echo \
                      /bin/sh);; esac; export SHELL; exec \"$SHELL\" -i";
 
 #[derive(Debug, clap::Args)]
-pub struct Shell {
+pub struct ShellArguments {
     /// Go back to the shell of this job
     #[arg(long, value_name = "JOB")]
     attach: Option<String>,
     #[command(flatten)]
-    submit: Submit,
+    submit: SubmitArguments,
 }
 
-pub async fn main(shell: Shell) -> anyhow::Result<ExitCode> {
-    let Shell { attach, mut submit } = shell;
+pub async fn main(arguments: ShellArguments) -> anyhow::Result<ExitCode> {
+    let ShellArguments { attach, mut submit } = arguments;
     ensure!(
         submit.image.is_none(),
         "a container has no terminal; `lote run --image` runs a command in one"
@@ -38,12 +38,19 @@ pub async fn main(shell: Shell) -> anyhow::Result<ExitCode> {
 
     let client = client(&submit.common)?;
     if let Some(job) = attach {
-        let job = reference::exact(&client, &job).await?;
-        follow::task::started(&client, &job, TASK).await?;
-        return stay(&client, &job, false, Leaving::KeepsJob, &mut Interrupts::listen()?).await;
+        let job = reference::resolve_exact(&client, &job).await?;
+        follow::task::wait_until_started(&client, &job, SHELL_TASK_ID).await?;
+        return attach_terminal(
+            &client,
+            &job,
+            false,
+            OnHangup::KeepsJob,
+            &mut Interrupts::listen()?,
+        )
+        .await;
     }
 
-    ensure!(!submit.is_many(), "`lote shell` is for one task; `lote job submit` makes many");
+    ensure!(!submit.is_sweep(), "`lote shell` is for one task; `lote job submit` makes many");
     ensure!(!submit.dry_run, "--dry-run is an option of `lote job submit` and `lote run`");
     if submit.program().is_none() {
         let folder = if submit.place.is_shared() {
@@ -51,34 +58,34 @@ pub async fn main(shell: Shell) -> anyhow::Result<ExitCode> {
         } else {
             std::env::current_dir().unwrap_or_default().to_string_lossy().into_owned()
         };
-        submit.command = ["/bin/sh", "-c", START, "lote", &folder].map(str::to_owned).into();
+        submit.command = ["/bin/sh", "-c", START_SCRIPT, "lote", &folder].map(str::to_owned).into();
     }
 
     submit.take_input()?;
     submit.resolve_jobs(&client).await?;
-    open(&client, &mut submit, |_| {}).await
+    submit_and_attach(&client, &mut submit, |_| {}).await
 }
 
-/// Creates the job, and attaches to its terminal until it ends or the user detaches. `begins` is
+/// Creates the job, and attaches to its terminal until it ends or the user detaches. `on_start` is
 /// called when the task has started.
-pub async fn open(
+pub async fn submit_and_attach(
     client: &Client,
-    submit: &mut Submit,
-    begins: impl FnOnce(&Submit),
+    arguments: &mut SubmitArguments,
+    on_start: impl FnOnce(&SubmitArguments),
 ) -> anyhow::Result<ExitCode> {
-    let here = LocalTerminal::look()?;
-    let size = TerminalSize { rows: here.rows, columns: here.columns };
-    submit.terminal = Some(Terminal { size, term: here.term });
-    let name = submit.batch.as_ref().map_or("shell", |batch| batch.order.name.as_str());
-    submit.id.get_or_insert_with(|| named(name));
+    let terminal = LocalTerminal::look()?;
+    let size = TerminalSize { rows: terminal.rows, columns: terminal.columns };
+    arguments.terminal = Some(Terminal { size, term: terminal.term });
+    let name = arguments.batch.as_ref().map_or("shell", |slurm| slurm.order.name.as_str());
+    arguments.id.get_or_insert_with(|| job_id_from_name(name));
 
-    let (job, mut ends) = match begin(client, submit).await? {
-        ControlFlow::Continue(begun) => begun,
+    let (job, mut interrupts) = match submit_and_await_start(client, arguments).await? {
+        ControlFlow::Continue(started) => started,
         ControlFlow::Break(code) => return Ok(code),
     };
-    begins(submit);
+    on_start(arguments);
 
     // As in Slurm, a job from Slurm's commands ends as soon as its terminal closes.
-    let leaving = if submit.batch.is_some() { Leaving::EndsJob } else { Leaving::KeepsJob };
-    stay(client, &job, true, leaving, &mut ends).await
+    let on_hangup = if arguments.batch.is_some() { OnHangup::EndsJob } else { OnHangup::KeepsJob };
+    attach_terminal(client, &job, true, on_hangup, &mut interrupts).await
 }

@@ -12,13 +12,13 @@ pub mod dependency;
 mod directives;
 pub mod export;
 pub mod hosts;
-pub mod moments;
 mod options;
-pub mod rare;
+pub mod rare_options;
 mod request;
 mod size;
+pub mod timestamps;
 
-pub use directives::{Directive, Directives, directives, foreign_directive};
+pub use directives::{Directive, Directives, find_foreign_directive, parse_directives};
 pub use options::OPTIONS;
 pub use request::{ArrayRequest, JobRequest, RequestDefaults};
-pub use size::{JobSize, SizeRequest, gpus, node_range};
+pub use size::{JobSize, SizeRequest, parse_gpus, parse_node_range};

@@ -1,21 +1,21 @@
 //! Reads the text of `--each` as lines, or with `--colsep` as a table, and checks it against the
 //! command's placeholders. Pure.
 
-mod sheet;
+mod detect_layout;
 
-pub(super) use sheet::Sheet;
+pub(super) use detect_layout::InputTable;
 
 use anyhow::{Context, bail, ensure};
-use lote_types::typed::lists::{List, placeholders};
+use lote_types::parse::lists::{SweepList, placeholders};
 
 /// The separators that errors suggest, each as it is typed.
 const SEPARATORS: [(&str, &str); 5] =
     [("\t", r"'\t'"), (";", "';'"), (",", "','"), ("|", "'|'"), (" ", "' '")];
 /// The number of lines from which a file's format is guessed.
-const SAMPLE: usize = 100;
+const SAMPLE_LINES: usize = 100;
 /// Maximum number of characters of a line that a message quotes.
 const QUOTED_MAX: usize = 60;
-const COLUMN_NAMES: [&str; 8] =
+const COMMON_COLUMN_NAMES: [&str; 8] =
     ["id", "name", "sample", "file", "filename", "path", "input", "url"];
 
 /// The header lines of the file, which do not become tasks.
@@ -28,7 +28,7 @@ pub enum Header {
 }
 
 #[derive(Debug)]
-struct Row {
+struct InputRow {
     line: u64,
     cells: Vec<String>,
     /// The columns and texts of cells like `"Hi" she said`, which lose their quotes when they are
@@ -36,8 +36,8 @@ struct Row {
     half_quoted: Vec<(usize, String)>,
 }
 
-impl Row {
-    fn shown(&self) -> String {
+impl InputRow {
+    fn describe(&self) -> String {
         let text = self.cells.join(" ");
         format!(
             "line {} (`{}`)",
@@ -46,49 +46,53 @@ impl Row {
         )
     }
 
-    fn filled(&self) -> usize {
+    fn filled_width(&self) -> usize {
         self.cells.iter().rposition(|cell| !cell.trim().is_empty()).map_or(0, |last| last + 1)
     }
 }
 
 /// Returns the tasks, and warnings for the user. `text` has no NUL and no carriage return.
-pub fn read(
+pub fn parse(
     text: &str,
     separator: Option<&str>,
     header: Header,
     command: &[String],
-) -> anyhow::Result<(List, Vec<String>)> {
-    let separator = separator.map(|typed| typed_separator(typed, text));
+) -> anyhow::Result<(SweepList, Vec<String>)> {
+    let separator = separator.map(|given| unescape_separator(given, text));
     let mut rows = match separator {
-        Some(separator) => split(text, separator)?,
+        Some(separator) => split_rows(text, separator)?,
         None => (1..)
             .zip(text.lines())
-            .map(|(line, text)| Row { line, cells: vec![text.to_owned()], half_quoted: Vec::new() })
+            .map(|(line, text)| InputRow {
+                line,
+                cells: vec![text.to_owned()],
+                half_quoted: Vec::new(),
+            })
             .collect(),
     };
-    rows.retain(|row| row.filled() > 0);
+    rows.retain(|row| row.filled_width() > 0);
     ensure!(!rows.is_empty(), "the file has no lines");
 
     let mut warnings = Vec::from_iter(skip_header(&mut rows, header)?);
     warnings.extend(match separator {
-        Some(separator) => check_columns(&rows, command, &suggestion(text, separator))?,
+        Some(separator) => check_columns(&rows, command, &suggest_separator(text, separator))?,
         None => check_plain(command),
     });
     warnings.extend(check_values(&rows));
 
     let entries = rows.into_iter().map(|row| row.cells).collect();
-    Ok((List { command: command.to_vec(), entries, is_plain: separator.is_none() }, warnings))
+    Ok((SweepList { command: command.to_vec(), entries, is_plain: separator.is_none() }, warnings))
 }
 
 /// The separator that `--colsep` means.
-fn typed_separator<'a>(typed: &'a str, text: &str) -> &'a str {
-    if typed == r"\t" && text.contains('\t') { "\t" } else { typed }
+fn unescape_separator<'a>(given: &'a str, text: &str) -> &'a str {
+    if given == r"\t" && text.contains('\t') { "\t" } else { given }
 }
 
-fn split(text: &str, separator: &str) -> anyhow::Result<Vec<Row>> {
+fn split_rows(text: &str, separator: &str) -> anyhow::Result<Vec<InputRow>> {
     let mut rows = split_with_sentinel(text, separator)?;
     match rows.pop().filter(|last| last.cells != ["", ""]) {
-        Some(Row { line, .. }) => {
+        Some(InputRow { line, .. }) => {
             bail!(
                 "line {line} has a quote that is not closed; inside a quoted cell, write a quote \
                  as \"\""
@@ -100,7 +104,7 @@ fn split(text: &str, separator: &str) -> anyhow::Result<Vec<Row>> {
 
 /// Splits the text, and appends a row of two empty cells. The parser accepts an unclosed quote,
 /// which then swallows that row.
-fn split_with_sentinel(text: &str, separator: &str) -> anyhow::Result<Vec<Row>> {
+fn split_with_sentinel(text: &str, separator: &str) -> anyhow::Result<Vec<InputRow>> {
     ensure!(!separator.is_empty(), "--colsep is empty; give a separator, as in --colsep ,");
     // Replace the separator with NUL, because the parser needs a single byte.
     let text = text.replace(separator, "\0") + "\n\0";
@@ -119,14 +123,15 @@ fn split_with_sentinel(text: &str, separator: &str) -> anyhow::Result<Vec<Row>> 
 
         let cells: Vec<String> = record.iter().map(|cell| cell.replace('\0', separator)).collect();
         let half_quoted =
-            half_quoted(rest[empty_lines..].lines().next().unwrap_or_default(), cells.len());
-        rows.push(Row { line: start.line() + empty_lines as u64, cells, half_quoted });
+            find_half_quoted(rest[empty_lines..].lines().next().unwrap_or_default(), cells.len());
+        rows.push(InputRow { line: start.line() + empty_lines as u64, cells, half_quoted });
     }
     Ok(rows)
 }
 
-/// See [`Row::half_quoted`]. A line with separators inside its cells is real CSV, and has none.
-fn half_quoted(line: &str, width: usize) -> Vec<(usize, String)> {
+/// See [`InputRow::half_quoted`]. A line with separators inside its cells is real CSV, and has
+/// none.
+fn find_half_quoted(line: &str, width: usize) -> Vec<(usize, String)> {
     if line.split('\0').count() != width {
         return Vec::new();
     }
@@ -140,12 +145,12 @@ fn half_quoted(line: &str, width: usize) -> Vec<(usize, String)> {
 }
 
 /// Removes the header, and returns a note if the user may have meant other lines.
-fn skip_header(rows: &mut Vec<Row>, header: Header) -> anyhow::Result<Option<String>> {
-    let sample = &rows[..rows.len().min(SAMPLE)];
+fn skip_header(rows: &mut Vec<InputRow>, header: Header) -> anyhow::Result<Option<String>> {
+    let sample = &rows[..rows.len().min(SAMPLE_LINES)];
     let titles = count_titles(sample);
     let has_names = starts_with_names(&sample[titles..]);
-    let first = rows[0].shown();
-    let names = rows[titles].shown();
+    let first = rows[0].describe();
+    let names_row = rows[titles].describe();
 
     let (skipped, note) = match header {
         Header::Absent if titles > 0 => {
@@ -169,15 +174,15 @@ fn skip_header(rows: &mut Vec<Row>, header: Header) -> anyhow::Result<Option<Str
             (
                 1,
                 second.map(|row| {
-                    format!("{} looks like a header too; --header=2 skips it", row.shown())
+                    format!("{} looks like a header too; --header=2 skips it", row.describe())
                 }),
             )
         }
         Header::Present if has_names => {
-            (titles + 1, Some(format!("--header skips the title and {names}")))
+            (titles + 1, Some(format!("--header skips the title and {names_row}")))
         }
         Header::Present => bail!(
-            "{first} looks like a title; give --header={titles} if {names} is data, or \
+            "{first} looks like a title; give --header={titles} if {names_row} is data, or \
              --header={} if it is the header",
             titles + 1
         ),
@@ -190,25 +195,25 @@ fn skip_header(rows: &mut Vec<Row>, header: Header) -> anyhow::Result<Option<Str
 }
 
 /// Leading rows with a single cell are titles, if all later rows have more cells.
-fn count_titles(rows: &[Row]) -> usize {
-    let titles = rows.iter().position(|row| row.filled() > 1).unwrap_or(0);
-    if rows[titles..].iter().all(|row| row.filled() > 1) { titles } else { 0 }
+fn count_titles(rows: &[InputRow]) -> usize {
+    let titles = rows.iter().position(|row| row.filled_width() > 1).unwrap_or(0);
+    if rows[titles..].iter().all(|row| row.filled_width() > 1) { titles } else { 0 }
 }
 
 /// Whether the first row looks like a header: it has a common column name, or a plain word above
 /// numbers or paths.
-fn starts_with_names(rows: &[Row]) -> bool {
+fn starts_with_names(rows: &[InputRow]) -> bool {
     let [first, below @ ..] = rows else { return false };
     let is_value =
         |cell: &String| cell.contains(|c: char| c.is_ascii_digit() || c == '.' || c == '/');
-    let is_name = |(at, cell): (usize, &String)| {
+    let is_name = |(index, cell): (usize, &String)| {
         let mut column = below
             .iter()
-            .filter_map(|row| row.cells.get(at))
+            .filter_map(|row| row.cells.get(index))
             .filter(|cell| !cell.is_empty())
             .peekable();
         let is_word = !cell.is_empty() && !is_value(cell);
-        COLUMN_NAMES.contains(&cell.trim().to_lowercase().as_str())
+        COMMON_COLUMN_NAMES.contains(&cell.trim().to_lowercase().as_str())
             || (is_word && column.peek().is_some() && column.all(is_value))
     };
 
@@ -217,9 +222,9 @@ fn starts_with_names(rows: &[Row]) -> bool {
 }
 
 /// Names another separator that most lines have; empty if there is none.
-fn suggestion(text: &str, used: &str) -> String {
+fn suggest_separator(text: &str, used: &str) -> String {
     let lines: Vec<&str> =
-        text.lines().filter(|line| !line.trim().is_empty()).take(SAMPLE).collect();
+        text.lines().filter(|line| !line.trim().is_empty()).take(SAMPLE_LINES).collect();
     let is_common = |separator: &str| {
         lines.iter().filter(|line| line.contains(separator)).count() * 2 > lines.len()
     };
@@ -228,11 +233,11 @@ fn suggestion(text: &str, used: &str) -> String {
         .iter()
         .find(|(separator, _)| is_common(separator))
         .filter(|(separator, _)| *separator != used);
-    likely.map(|(_, typed)| format!("; the file seems to use --colsep {typed}")).unwrap_or_default()
+    likely.map(|(_, given)| format!("; the file seems to use --colsep {given}")).unwrap_or_default()
 }
 
 fn check_columns(
-    rows: &[Row],
+    rows: &[InputRow],
     command: &[String],
     suggestion: &str,
 ) -> anyhow::Result<Vec<String>> {
@@ -251,7 +256,7 @@ fn check_columns(
         rows.iter().find(|row| row.cells.len() != first.cells.len()).map(|row| {
             format!(
                 "{} has {} column(s), but line {} has {}{suggestion}",
-                row.shown(),
+                row.describe(),
                 row.cells.len(),
                 first.line,
                 first.cells.len()
@@ -262,35 +267,40 @@ fn check_columns(
 }
 
 /// Warns of values that an editor or a spreadsheet may have added unnoticed.
-fn check_values(rows: &[Row]) -> impl Iterator<Item = String> {
-    let has =
+fn check_values(rows: &[InputRow]) -> impl Iterator<Item = String> {
+    let find_row =
         |test: fn(&str) -> bool| rows.iter().find(|row| row.cells.iter().any(|cell| test(cell)));
     let is_total =
-        |row: &&Row| ["total", "sum"].contains(&row.cells[0].trim().to_lowercase().as_str());
+        |row: &&InputRow| ["total", "sum"].contains(&row.cells[0].trim().to_lowercase().as_str());
 
-    let found = [
-        (has(|cell| cell.contains('\n')), "has a quoted cell that continues on the next line"),
-        (has(|cell| cell.trim() != cell), "has spaces around a value, and the task gets them too"),
+    let findings = [
+        (find_row(|cell| cell.contains('\n')), "has a quoted cell that continues on the next line"),
+        (
+            find_row(|cell| cell.trim() != cell),
+            "has spaces around a value, and the task gets them too",
+        ),
         (
             rows.iter().find(|row| !row.half_quoted.is_empty()),
             "has quotes that the task does not get; --table keeps them",
         ),
         (rows.last().filter(is_total), "looks like a row of totals, but runs as a task"),
     ];
-    found.into_iter().filter_map(|(row, remark)| Some(format!("{} {remark}", row?.shown())))
+    findings.into_iter().filter_map(|(row, remark)| Some(format!("{} {remark}", row?.describe())))
 }
 
 /// Warns about placeholders that stay literal: without `--colsep` only `{}` is replaced, unlike in
 /// GNU parallel.
 fn check_plain(command: &[String]) -> Vec<String> {
     // Skip `${1}`, which is shell syntax and not a placeholder.
-    let mut all = command.iter().flat_map(|word| word.split("${")).flat_map(placeholders);
-    let literal = all.find(|(placeholder, _)| *placeholder != "{}").map(|(placeholder, _)| {
-        format!(
-            "`{placeholder}` is not replaced, only `{{}}` is; for the placeholders of GNU \
+    let mut found_placeholders =
+        command.iter().flat_map(|word| word.split("${")).flat_map(placeholders);
+    let literal =
+        found_placeholders.find(|(placeholder, _)| *placeholder != "{}").map(|(placeholder, _)| {
+            format!(
+                "`{placeholder}` is not replaced, only `{{}}` is; for the placeholders of GNU \
              parallel, use --shell or write `COMMAND :::: FILE`"
-        )
-    });
+            )
+        });
 
     let is_used = command.is_empty()
         || command.iter().any(|word| word.contains("{}") || word.contains("LOTE_ENTRY"));

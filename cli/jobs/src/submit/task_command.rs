@@ -1,39 +1,39 @@
 //! Builds the command line that nodes run, and finds the files that it needs.
 
-use super::Submit;
-use super::place::PlaceOptions;
-use crate::files::Files;
-use crate::files::collect::is_wanted;
-use crate::script::script;
-use lote_client::text;
-use lote_types::spec::process::{INPUT_FILE, Process, SCRIPT_FILE, Start};
-use lote_types::typed::shell;
+use super::SubmitArguments;
+use super::workdir_and_env::PlaceArguments;
+use crate::script::find_script;
+use crate::sent_files::FileSet;
+use crate::sent_files::collect::matches_pattern;
+use lote_client::text_encoding;
+use lote_types::parse::shell;
+use lote_types::spec::process::{INPUT_FILE, ProcessSettings, ProgramKind, SCRIPT_FILE};
 use std::path::{Component, Path};
 
 /// Maximum total size of the files that are sent just because the command line names them. Larger
 /// files need `--file`.
-const NAMED_BYTES_MAX: u64 = 256 * 1024 * 1024;
+const NAMED_FILES_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
 /// The command that a job's tasks run, with the files that are sent for it.
 #[derive(Debug)]
-pub struct TaskCommand {
-    pub start: Start,
+pub struct CommandWithFiles {
+    pub start: ProgramKind,
     /// The command line. For a script, this is the script's name and its arguments.
     pub command: Vec<String>,
-    pub files: Files,
+    pub files: FileSet,
 }
 
-impl TaskCommand {
+impl CommandWithFiles {
     /// Builds the command line and collects its files. `command` is the command without its `:::`
     /// lists.
-    pub fn of(
-        submit: &Submit,
+    pub fn new(
+        arguments: &SubmitArguments,
         command: &[String],
-        place: &PlaceOptions,
-    ) -> anyhow::Result<TaskCommand> {
-        let mut files = Files::of(&submit.carried)?;
+        place: &PlaceArguments,
+    ) -> anyhow::Result<CommandWithFiles> {
+        let mut files = FileSet::from_options(&arguments.files)?;
         let Some(program) = command.first() else {
-            return Ok(TaskCommand::of_script(submit, files));
+            return Ok(CommandWithFiles::for_script(arguments, files));
         };
 
         if command.len() == 1
@@ -43,60 +43,61 @@ impl TaskCommand {
             eprintln!(
                 "lote: `{program}` is taken for the name of a program; for a line of shell write: \
                  --shell {}",
-                shell::pasted(command)
+                shell::quote_for_shell(command)
             );
         }
 
-        let is_here = program.starts_with("./") && Path::new(program).is_file();
-        if is_here && text::has_foreign_first_line(Path::new(program)) {
+        let is_local = program.starts_with("./") && Path::new(program).is_file();
+        if is_local && text_encoding::has_crlf_shebang(Path::new(program)) {
             eprintln!(
                 "lote: `{program}` has the line ends of Windows, so its first line names no \
                  program that there is; sed -i 's/\\r$//' {program} mends it"
             );
         }
 
-        if !place.is_shared() && submit.carried.earlier().is_none() {
-            for file in named_files(command, &submit.collect, submit.carried.is_nothing()) {
+        if !place.is_shared() && arguments.files.earlier().is_none() {
+            for file in named_files(command, &arguments.collect, arguments.files.is_nothing()) {
                 files.add(file)?;
             }
         }
 
-        let start = match &submit.input {
+        let start = match &arguments.input {
             Some(input) => {
                 files.add_text(INPUT_FILE, input.clone());
-                Start::CommandWithInput
+                ProgramKind::CommandWithInput
             }
-            None => Start::Command,
+            None => ProgramKind::Command,
         };
-        Ok(TaskCommand { start, command: command.to_vec(), files })
+        Ok(CommandWithFiles { start, command: command.to_vec(), files })
     }
 
     /// The command of a job whose script is sent along as text.
-    fn of_script(submit: &Submit, mut files: Files) -> TaskCommand {
-        let script = submit.input.clone().unwrap_or_default();
-        let (script, command) = match &submit.batch {
+    fn for_script(arguments: &SubmitArguments, mut files: FileSet) -> CommandWithFiles {
+        let script = arguments.input.clone().unwrap_or_default();
+        let (script, command) = match &arguments.batch {
             // `sbatch` has decoded its file, and the text of `--wrap` stays as it was typed.
-            Some(batch) => (script, batch.command.clone()),
-            None => (text::of_script(script), vec![SCRIPT_FILE.to_owned()]),
+            Some(slurm) => (script, slurm.command.clone()),
+            None => (text_encoding::normalize_script(script), vec![SCRIPT_FILE.to_owned()]),
         };
-        let start = if script.starts_with(b"#!") { Start::Script } else { Start::ShellScript };
+        let start =
+            if script.starts_with(b"#!") { ProgramKind::Script } else { ProgramKind::ShellScript };
 
         files.add_text(SCRIPT_FILE, script);
-        if let Some(input) = submit.batch.as_ref().and_then(|batch| batch.input.clone()) {
+        if let Some(input) = arguments.batch.as_ref().and_then(|slurm| slurm.input.clone()) {
             files.add_text(INPUT_FILE, input);
         }
-        TaskCommand { start, command, files }
+        CommandWithFiles { start, command, files }
     }
 
     /// Protects the inputs of tasks that run as a person against tampering. A short script or input
     /// is embedded in the task, and files are checked against their hashes before the command
     /// starts.
-    pub fn protect_inputs(&mut self, process: &mut Process) -> anyhow::Result<()> {
+    pub fn protect_inputs(&mut self, process: &mut ProcessSettings) -> anyhow::Result<()> {
         if let Some((name, text)) =
             self.start.file().and_then(|name| Some((name, self.files.take_text(name)?)))
         {
             match String::from_utf8(text) {
-                Ok(text) if text.len() <= Process::TEXT_MAX && !text.contains('\0') => {
+                Ok(text) if text.len() <= ProcessSettings::TEXT_MAX && !text.contains('\0') => {
                     process.text = Some(text)
                 }
                 Ok(text) => self.files.add_text(name, text.into_bytes()),
@@ -111,21 +112,27 @@ impl TaskCommand {
     }
 }
 
-/// The local files that a command names and needs: its program or script, and with `all` every
-/// other named file. Files that match `results` are outputs, and are left out.
-fn named_files<'a>(command: &'a [String], results: &[String], all: bool) -> Vec<&'a Path> {
-    let is_here = |file: &&Path| {
-        let is_below =
-            file.components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir));
+/// The local files that a command names and needs: its program or script, and with
+/// `includes_arguments` every other named file. Files that match `result_patterns` are outputs, and
+/// are left out.
+fn named_files<'a>(
+    command: &'a [String],
+    result_patterns: &[String],
+    includes_arguments: bool,
+) -> Vec<&'a Path> {
+    let is_local = |file: &&Path| {
+        let is_below = file
+            .components()
+            .all(|component| matches!(component, Component::Normal(_) | Component::CurDir));
         is_below && file.is_file()
     };
 
     let words = command.get(1..).unwrap_or_default();
     let program = command.first().filter(|program| program.contains('/')).map(Path::new);
-    let script = script(command).filter(|script| Some(*script) != program);
-    let own = program.into_iter().chain(script).filter(is_here);
-    if !all {
-        return own.collect();
+    let script = find_script(command).filter(|script| Some(*script) != program);
+    let program_files = program.into_iter().chain(script).filter(is_local);
+    if !includes_arguments {
+        return program_files.collect();
     }
 
     // A file may also be an option's value: `--config=a.toml`.
@@ -135,22 +142,22 @@ fn named_files<'a>(command: &'a [String], results: &[String], all: bool) -> Vec<
     });
     let is_result = |file: &&Path| {
         let name = file.strip_prefix(".").unwrap_or(file).to_string_lossy();
-        results.iter().any(|result| is_wanted(result, &name))
+        result_patterns.iter().any(|pattern| matches_pattern(pattern, &name))
     };
-    let others = values.filter(is_here).filter(|file| !is_result(file));
+    let others = values.filter(is_local).filter(|file| !is_result(file));
 
-    let mut room = NAMED_BYTES_MAX;
+    let mut bytes_left = NAMED_FILES_BYTES_MAX;
     let fitting = others.filter(move |file| {
-        let length = file.metadata().map_or(0, |facts| facts.len());
-        let fits = length <= room;
+        let length = file.metadata().map_or(0, |metadata| metadata.len());
+        let fits = length <= bytes_left;
         if fits {
-            room -= length;
+            bytes_left -= length;
         } else {
             eprintln!("lote: {0} is large and stays here; --file {0} sends it", file.display());
         }
         fits
     });
-    own.chain(fitting).collect()
+    program_files.chain(fitting).collect()
 }
 
 #[cfg(test)]

@@ -1,83 +1,84 @@
 //! Turns a command and its range, lists or table into the tasks of a job.
 
-use super::lists::{self, List};
+use super::lists::{self, SweepList};
 use super::table::Header;
-use super::{Submit, column_names, sweep_checks};
+use super::{SubmitArguments, column_names, sweep_checks};
 use anyhow::{bail, ensure};
 use clap::Args;
-use lote_api::submission::Tasks;
+use lote_api::submission::SubmissionTasks;
 use lote_terminal::output::one_line;
 use lote_types::model::OutputTo;
-use lote_types::typed::lists::{Entry, fill_path, placeholders};
-use lote_types::typed::script::ShellLine;
+use lote_types::parse::lists::{SweepEntry, fill_path, placeholders};
+use lote_types::parse::script::ShellLine;
 
 /// The tasks of a job, and the command that they share.
-pub(super) struct TaskSet {
-    pub tasks: Tasks,
+pub(super) struct TasksToSubmit {
+    pub tasks: SubmissionTasks,
     /// The command without its `:::` lists.
     pub command: Vec<String>,
 }
 
 /// A command with the values of its tasks. Its templates refer to columns by number.
 pub(super) struct Sweep {
-    pub list: List,
+    pub list: SweepList,
     pub output: OutputTo,
     /// The header of `--table`.
     pub names: Vec<String>,
 }
 
-impl TaskSet {
+impl TasksToSubmit {
     /// Reads the lists, and prints warnings about them.
-    pub fn of(submit: &Submit) -> anyhow::Result<TaskSet> {
-        check_lists(submit)?;
+    pub fn from_arguments(arguments: &SubmitArguments) -> anyhow::Result<TasksToSubmit> {
+        check_lists(arguments)?;
 
-        if let Some(sweep) = Sweep::read(submit)? {
-            warn(&sweep_checks::of_list(submit, &sweep)?);
-            let entries = sweep.entries(submit.shell.is_some())?;
-            return Ok(TaskSet {
-                tasks: Tasks::List { first: 1, entries },
+        if let Some(sweep) = Sweep::read(arguments)? {
+            print_warnings(&sweep_checks::check_list(arguments, &sweep)?);
+            let entries = sweep.entries(arguments.shell.is_some())?;
+            return Ok(TasksToSubmit {
+                tasks: SubmissionTasks::List { first: 1, entries },
                 command: sweep.list.command,
             });
         }
 
-        warn(&sweep_checks::without_list(submit));
-        let tasks = match &submit.array {
-            Some(numbers) => {
-                Tasks::Numbers { ranges: numbers.ranges().to_vec(), width: numbers.width() }
-            }
-            None => Tasks::One,
+        print_warnings(&sweep_checks::check_without_list(arguments));
+        let tasks = match &arguments.array {
+            Some(numbers) => SubmissionTasks::Numbers {
+                ranges: numbers.ranges().to_vec(),
+                width: numbers.width(),
+            },
+            None => SubmissionTasks::One,
         };
-        Ok(TaskSet { tasks, command: submit.command.clone() })
+        Ok(TasksToSubmit { tasks, command: arguments.command.clone() })
     }
 }
 
-fn warn(warnings: &[String]) {
+fn print_warnings(warnings: &[String]) {
     for warning in warnings {
         eprintln!("lote: warning: {}", one_line(warning));
     }
 }
 
 /// Refuses `:::` lists that would not be read as the user means them.
-fn check_lists(submit: &Submit) -> anyhow::Result<()> {
-    if !lists::has_lists(&submit.command) {
+fn check_lists(arguments: &SubmitArguments) -> anyhow::Result<()> {
+    if !lists::has_lists(&arguments.command) {
         return Ok(());
     }
 
     // With the options of earlier releases alone, such a `:::` is an ordinary argument.
-    if submit.shell.is_some() || submit.table.is_some() || submit.null {
+    if arguments.shell.is_some() || arguments.table.is_some() || arguments.null {
         ensure!(
-            submit.array.is_none() && submit.list_file().is_none(),
+            arguments.array.is_none() && arguments.list_file().is_none(),
             "`:::` cannot be combined with --array, --each or --table; several `:::` lists give \
              all combinations"
         );
     }
 
     if !std::env::args_os().any(|word| word == "--") {
-        let own = Submit::augment_args(clap::Command::new("submit"));
-        let values = submit.command.iter().skip_while(|word| !lists::is_mark(word));
+        let definition = SubmitArguments::augment_args(clap::Command::new("submit"));
+        let values = arguments.command.iter().skip_while(|word| !lists::is_list_separator(word));
         let mut options = values.filter_map(|value| value.strip_prefix("--")?.split('=').next());
-        if let Some(option) =
-            options.find(|long| own.get_arguments().any(|known| known.get_long() == Some(long)))
+        if let Some(option) = options
+            .find(|long| definition.get_arguments().any(|known| known.get_long() == Some(long)))
         {
             bail!(
                 "--{option} stands in a list; put options before the command, or write `--` there \
@@ -90,62 +91,68 @@ fn check_lists(submit: &Submit) -> anyhow::Result<()> {
 
 impl Sweep {
     /// Returns `None` for a range or a single task.
-    fn read(submit: &Submit) -> anyhow::Result<Option<Sweep>> {
-        let command = &submit.command;
-        let output = submit.streams.templates();
-        let separator = submit.colsep.as_deref();
-        let header = submit.header.map(|lines| lines.map_or(Header::Present, Header::Lines));
-        let with_values = |entries| List { command: command.clone(), entries, is_plain: false };
+    fn read(arguments: &SubmitArguments) -> anyhow::Result<Option<Sweep>> {
+        let command = &arguments.command;
+        let output = arguments.output.templates();
+        let separator = arguments.colsep.as_deref();
+        let header = arguments.header.map(|lines| lines.map_or(Header::Present, Header::Lines));
+        let with_values =
+            |entries| SweepList { command: command.clone(), entries, is_plain: false };
 
-        if let Some(file) = &submit.table {
+        if let Some(file) = &arguments.table {
             let templates: Vec<&str> =
                 command.iter().map(String::as_str).chain(output.paths()).collect();
-            let sheet = lists::of_table(file, separator, header, &templates)?;
-            let command =
-                command.iter().map(|word| column_names::numbered(word, &sheet.names)).collect();
-            let output = output.map(|path| column_names::numbered(&path, &sheet.names));
+            let sheet = lists::read_table_file(file, separator, header, &templates)?;
+            let command = command
+                .iter()
+                .map(|word| column_names::replace_names_with_numbers(word, &sheet.names))
+                .collect();
+            let output =
+                output.map(|path| column_names::replace_names_with_numbers(&path, &sheet.names));
             return Ok(Some(Sweep {
-                list: List { command, ..with_values(sheet.rows) },
+                list: SweepList { command, ..with_values(sheet.rows) },
                 output,
                 names: sheet.names,
             }));
         }
 
         let header = header.unwrap_or(Header::Absent);
-        let list = match submit.list_file() {
-            Some(file) if submit.null => Some(with_values(
-                lists::null_terminated(file)?.into_iter().map(|value| vec![value]).collect(),
+        let list = match arguments.list_file() {
+            Some(file) if arguments.null => Some(with_values(
+                lists::read_null_terminated(file)?.into_iter().map(|value| vec![value]).collect(),
             )),
             // A line of shell has all placeholders, so the checks of --each do not apply to it.
-            Some(file) if submit.shell.is_some() => {
-                Some(with_values(lists::of_lines(file, separator, header, &[])?.entries))
+            Some(file) if arguments.shell.is_some() => {
+                Some(with_values(lists::read_each_file(file, separator, header, &[])?.entries))
             }
-            Some(file) => Some(lists::of_lines(file, separator, header, command)?),
-            None if submit.array.is_some() => None,
-            None if submit.null => lists::of_words_with(command, lists::null_terminated)?,
-            None => lists::of_words(command)?,
+            Some(file) => Some(lists::read_each_file(file, separator, header, command)?),
+            None if arguments.array.is_some() => None,
+            None if arguments.null => {
+                lists::from_command_with(command, lists::read_null_terminated)?
+            }
+            None => lists::from_command(command)?,
         };
         Ok(list.map(|list| Sweep { list, output, names: Vec::new() }))
     }
 
-    fn entries(&self, is_shell: bool) -> anyhow::Result<Vec<Entry>> {
+    fn entries(&self, is_shell: bool) -> anyhow::Result<Vec<SweepEntry>> {
         let mut entries = match self.list.command.split_last() {
-            Some((line, shell)) if is_shell => self.entries_of_line(shell, line)?,
+            Some((line, shell)) if is_shell => self.shell_line_entries(shell, line)?,
             _ => self.list.entries().collect(),
         };
 
         if self.output.paths().flat_map(placeholders).any(|(placeholder, _)| placeholder != "{}") {
             for ((number, values), entry) in (1..).zip(&self.list.entries).zip(&mut entries) {
-                entry.output = Some(Box::new(self.output_of(values, number)?));
+                entry.output = Some(Box::new(self.task_output(values, number)?));
             }
         }
         Ok(entries)
     }
 
-    fn entries_of_line(&self, shell: &[String], typed: &str) -> anyhow::Result<Vec<Entry>> {
-        let uses_values = ShellLine::parse(typed).has_placeholder() || typed.contains("LOTE_ENTRY");
+    fn shell_line_entries(&self, shell: &[String], given: &str) -> anyhow::Result<Vec<SweepEntry>> {
+        let uses_values = ShellLine::parse(given).has_placeholder() || given.contains("LOTE_ENTRY");
         let text =
-            if uses_values { typed.to_owned() } else { format!("{} {{}}", typed.trim_end()) };
+            if uses_values { given.to_owned() } else { format!("{} {{}}", given.trim_end()) };
         let line = ShellLine::parse(&text);
         ensure!(
             !line.has_placeholder_in_document(),
@@ -153,7 +160,7 @@ impl Sweep {
              `value={{}};`, and write $value there"
         );
 
-        let entry = |(number, values): (usize, &Vec<String>)| Entry {
+        let entry = |(number, values): (usize, &Vec<String>)| SweepEntry {
             command: [shell, &[line.fill(values, number)]].concat(),
             name: values.join(" "),
             output: None,
@@ -161,7 +168,7 @@ impl Sweep {
         Ok((1..).zip(&self.list.entries).map(entry).collect())
     }
 
-    fn output_of(&self, values: &[String], number: usize) -> anyhow::Result<OutputTo> {
+    fn task_output(&self, values: &[String], number: usize) -> anyhow::Result<OutputTo> {
         let output = self.output.clone().map(|path| fill_path(&path, values, number));
 
         // The cluster fills these later, and cannot tell that they were part of a value.

@@ -10,7 +10,7 @@ const SCRIPTS: [(&str, &str); 2] =
 
 /// Workers share only large files, so random bytes stand in for a real application's libraries.
 const PADDING_BYTES: usize = 4 * 1024 * 1024;
-const _: () = assert!(PADDING_BYTES as u64 >= lote_types::protocol::swarm::LEAST);
+const _: () = assert!(PADDING_BYTES as u64 >= lote_types::protocol::swarm::SWARM_BYTES_MIN);
 
 pub fn package() -> anyhow::Result<Vec<u8>> {
     let options = SimpleFileOptions::default().compression_method(CompressionMethod::Stored);

@@ -2,10 +2,10 @@
 //! `lote coordinator` and `lote worker`.
 
 use super::processes::{DemoMember, MemberProcesses};
-use crate::allow_join::{create_token, worker_token};
+use crate::allow_join::{create_token, worker_token_request};
 use anyhow::{Context, ensure};
-use lote_api::members::NewToken;
-use lote_api::status::{self, Status};
+use lote_api::members::JoinTokenRequest;
+use lote_api::status::{self, ClusterStatus};
 use lote_client::Client;
 use lote_client::env_file::ENV_FILE;
 use lote_types::model::MemberRole;
@@ -66,8 +66,8 @@ impl<'a> DemoCluster<'a> {
         pause(self.processes).await
     }
 
-    async fn status(&self) -> anyhow::Result<Status> {
-        Ok(Status::deserialize(&self.client.get_patiently(status::PATH).await?)?)
+    async fn status(&self) -> anyhow::Result<ClusterStatus> {
+        Ok(ClusterStatus::deserialize(&self.client.get_patiently(status::PATH).await?)?)
     }
 
     /// Waits until a running coordinator leads, and returns its name.
@@ -170,12 +170,13 @@ async fn connect(
 }
 
 async fn join_token(client: &Client, role: MemberRole, uses: usize) -> anyhow::Result<String> {
-    let request = NewToken { role, uses: uses.try_into()?, ..worker_token("lote demo") };
+    let request =
+        JoinTokenRequest { role, uses: uses.try_into()?, ..worker_token_request("lote demo") };
     create_token(client, &request).await
 }
 
 /// Whether all coordinators vote, and all workers have a session with the leader.
-fn is_complete(status: &Status) -> bool {
+fn is_complete(status: &ClusterStatus) -> bool {
     let voters = status.coordinators().filter(|(_, coordinator)| coordinator.voter).count();
     let workers = status.hosts.iter().filter(|host| host.session.is_some()).count();
     voters == COORDINATORS && workers == WORKERS

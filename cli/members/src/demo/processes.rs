@@ -6,7 +6,7 @@
 //!          NAME.log          the output of a member
 //! ```
 
-use crate::temporary::end_keeper;
+use crate::temp_data_dir::stop_keeper;
 use anyhow::{Context, bail, ensure};
 use lote_shared::clock;
 use lote_types::model::MemberRole;
@@ -143,7 +143,7 @@ impl MemberProcesses {
             ensure!(clock::monotonic() < deadline, "a task of the demo did not end");
             // A worker that was interrupted while it started has not stopped its keeper.
             for worker in &workers {
-                end_keeper(&self.data_dir(*worker))?;
+                stop_keeper(&self.data_dir(*worker))?;
             }
             thread::sleep(POLL_INTERVAL);
         }

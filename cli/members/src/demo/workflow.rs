@@ -2,13 +2,13 @@
 //! counts.
 
 use super::cluster::{CORES_PER_WORKER, DemoCluster, WORKERS};
-use super::{application, words};
+use super::{application, word_count};
 use anyhow::{Context, bail, ensure};
 use lote_api::azure_pool;
 use lote_client::Client;
 use lote_coordinator::auth::blob::sas::{self, ContainerSas};
 use lote_shared::clock;
-use lote_types::model::application::{APPLICATIONS, blob_name};
+use lote_types::model::application::{APPLICATIONS_CONTAINER, blob_name};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -36,7 +36,7 @@ struct JobProgress {
 
 pub async fn run(cluster: &mut DemoCluster<'_>) -> anyhow::Result<()> {
     let client = cluster.client.clone();
-    let texts = words::parts(TEXT_COUNT);
+    let texts = word_count::split_texts(TEXT_COUNT);
 
     println!("1. Upload the data");
     upload_texts(&client, &texts).await?;
@@ -89,8 +89,8 @@ async fn upload_application(client: &Client) -> anyhow::Result<()> {
     let size_bytes = package.len();
 
     let blob = blob_name(&APPLICATION.parse()?, &APPLICATION_VERSION.parse()?);
-    client.ensure_container(APPLICATIONS).await?;
-    client.put_blob(APPLICATIONS, &blob, package).await?;
+    client.ensure_container(APPLICATIONS_CONTAINER).await?;
+    client.put_blob(APPLICATIONS_CONTAINER, &blob, package).await?;
     let path = format!("/lote/applications/{APPLICATION}/versions/{APPLICATION_VERSION}");
     client.post(&path, &json!({ "isDefault": true })).await?;
 
@@ -101,7 +101,7 @@ async fn upload_application(client: &Client) -> anyhow::Result<()> {
 async fn create_pool(client: &Client) -> anyhow::Result<()> {
     let mut pool = json!({
         "id": POOL,
-        "virtualMachineConfiguration": azure_pool::machine(),
+        "virtualMachineConfiguration": azure_pool::vm_configuration(),
         "targetDedicatedNodes": WORKERS,
         "applicationPackageReferences": [{ "applicationId": APPLICATION }],
     });
@@ -125,9 +125,9 @@ async fn add_tasks(client: &Client) -> anyhow::Result<()> {
     tasks.push(merge_task(client));
 
     let path = format!("/jobs/{JOB}/addtaskcollection");
-    let answer = client.post(&path, &json!({ "value": tasks })).await?;
-    let answer: Value = serde_json::from_slice(&answer)?;
-    for result in answer["value"].as_array().context("the answer lists no tasks")? {
+    let response = client.post(&path, &json!({ "value": tasks })).await?;
+    let response: Value = serde_json::from_slice(&response)?;
+    for result in response["value"].as_array().context("the answer lists no tasks")? {
         ensure!(result["status"] == "success", "a task was refused: {result}");
     }
 
@@ -212,8 +212,8 @@ async fn wait_for_tasks(
     completed: usize,
 ) -> anyhow::Result<JobProgress> {
     loop {
-        let answer = cluster.client.get_patiently(&format!("/jobs/{JOB}/taskcounts")).await?;
-        let progress = JobProgress::deserialize(&answer["taskCounts"])?;
+        let response = cluster.client.get_patiently(&format!("/jobs/{JOB}/taskcounts")).await?;
+        let progress = JobProgress::deserialize(&response["taskCounts"])?;
         if progress.failed > 0 {
             bail!("a task failed: {}", first_failure(&cluster.client).await?);
         }
@@ -238,14 +238,17 @@ async fn check_results(client: &Client, texts: &[String]) -> anyhow::Result<()> 
     }
     check_counts(client, MERGED_BLOB, texts).await?;
 
-    let word_count: u64 = words::count(texts).values().sum();
+    let word_count: u64 = word_count::count(texts).values().sum();
     println!("    The texts have {word_count} words; every count equals the local computation.");
     Ok(())
 }
 
 async fn check_counts(client: &Client, blob: &str, texts: &[String]) -> anyhow::Result<()> {
     let stored = client.get_blob(COUNTS_CONTAINER, blob).await?;
-    let counts = words::parse(&String::from_utf8_lossy(&stored))?;
-    ensure!(counts == words::count(texts), "the counts in `{blob}` differ from the local ones");
+    let counts = word_count::parse(&String::from_utf8_lossy(&stored))?;
+    ensure!(
+        counts == word_count::count(texts),
+        "the counts in `{blob}` differ from the local ones"
+    );
     Ok(())
 }

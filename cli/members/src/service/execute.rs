@@ -1,21 +1,21 @@
-//! Takes the steps of a plan.
+//! Executes the steps of a plan.
 
+use super::environment_file::{self, Variables};
 use super::layout::{self, USER};
 use super::plan::InstallStep;
 use super::system::{self, run, systemctl, tool};
-use super::variables::{self, Variables};
 use super::{invite, process, survey};
-use crate::cluster::{self, SavedWorker};
-use crate::folder::remove;
+use crate::locked_data_dir::remove_if_exists;
+use crate::saved_membership::{self, SavedWorker};
 use crate::up_process::UpProcess;
 use anyhow::{Context, anyhow, ensure};
-use lote_api::status::{self, Status};
-use lote_client::runtime::block_on_one;
-use lote_client::{Client, data_dir, local_worker, pass};
-use lote_coordinator::join::token::Token;
-use lote_shared::network::Identity;
-use lote_shared::pass::socket_of_people;
-use lote_shared::voucher::SOCKETS;
+use lote_api::status::{self, ClusterStatus};
+use lote_client::runtime::block_on_current_thread;
+use lote_client::{Client, data_dir, local_worker, sign_in};
+use lote_coordinator::join::token::JoinToken;
+use lote_shared::network::PeerIdentity;
+use lote_shared::sign_in::people_socket_name;
+use lote_shared::voucher::SOCKETS_FOLDER;
 use lote_types::model::MemberRole;
 use lote_types::model::MemberRole::{Coordinator, Worker};
 use rustix::process::Signal;
@@ -25,8 +25,8 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
-pub fn step(step: &InstallStep) -> anyhow::Result<()> {
-    match step {
+pub fn step(execute_step: &InstallStep) -> anyhow::Result<()> {
+    match execute_step {
         InstallStep::CopyProgram => {
             system::write(layout::program(), &fs::read(survey::THIS_PROGRAM)?, 0o755)
         }
@@ -54,14 +54,17 @@ pub fn step(step: &InstallStep) -> anyhow::Result<()> {
         InstallStep::Disable(unit) => {
             systemctl(&["stop", unit]).and_then(|()| systemctl(&["disable", unit]))
         }
-        InstallStep::Delete(path) => remove(path),
+        InstallStep::Delete(path) => remove_if_exists(path),
     }
 }
 
 fn create_user() -> anyhow::Result<()> {
-    let group: &[&str] =
-        if system::id_of("group", USER)?.is_some() { &["--gid", USER] } else { &["--user-group"] };
-    let options = ["--system", "--home-dir", layout::DATA, "--shell", "/usr/sbin/nologin"];
+    let group: &[&str] = if system::lookup_id("group", USER)?.is_some() {
+        &["--gid", USER]
+    } else {
+        &["--user-group"]
+    };
+    let options = ["--system", "--home-dir", layout::DATA_ROOT, "--shell", "/usr/sbin/nologin"];
     run(tool("useradd").args(options).args(group).arg(USER)).map(drop)
 }
 
@@ -69,7 +72,7 @@ fn reload_systemd() -> anyhow::Result<()> {
     systemctl(&["daemon-reload"])?;
 
     // Older versions of logind reload on this signal, but refuse `systemctl reload`.
-    let logind = system::main_process("systemd-logind.service")?.and_then(UpProcess::with_id);
+    let logind = system::main_pid("systemd-logind.service")?.and_then(UpProcess::from_pid);
     logind.map_or(Ok(()), |logind| logind.signal(Signal::HUP))
 }
 
@@ -86,21 +89,21 @@ fn add_settings(role: MemberRole, added: &Variables) -> anyhow::Result<()> {
         text.push('\n');
     }
 
-    text.extend(added.iter().map(|(name, value)| variables::line(name, value)));
+    text.extend(added.iter().map(|(name, value)| environment_file::format_line(name, value)));
     system::write(&path, text.as_bytes(), 0o600)
 }
 
-fn settings(role: MemberRole) -> anyhow::Result<Variables> {
-    Ok(variables::parse(
+fn read_settings(role: MemberRole) -> anyhow::Result<Variables> {
+    Ok(environment_file::parse(
         &system::read_if_present(&layout::settings_file(role))?.unwrap_or_default(),
     ))
 }
 
 /// The installed program, with the user, variables and folder of a service.
-fn as_service(role: MemberRole) -> anyhow::Result<Command> {
+fn service_command(role: MemberRole) -> anyhow::Result<Command> {
     let mut command = Command::new(layout::program());
-    command.current_dir("/").env_clear().env("PATH", system::PATH).envs(settings(role)?);
-    command.env("LOTE_DATA_DIR", layout::folder(role)).env_remove("LOTE_JOIN");
+    command.current_dir("/").env_clear().env("PATH", system::PATH).envs(read_settings(role)?);
+    command.env("LOTE_DATA_DIR", layout::member_dir(role)).env_remove("LOTE_JOIN");
 
     if role == Coordinator {
         let id = |option| anyhow::Ok(run(tool("id").args([option, USER]))?.parse::<u32>()?);
@@ -111,8 +114,8 @@ fn as_service(role: MemberRole) -> anyhow::Result<Command> {
     Ok(command)
 }
 
-fn prepare(role: MemberRole, token: Option<&Token>) -> anyhow::Result<()> {
-    let mut command = as_service(role)?;
+fn prepare(role: MemberRole, token: Option<&JoinToken>) -> anyhow::Result<()> {
+    let mut command = service_command(role)?;
     if let Some(token) = token {
         command.env("LOTE_JOIN", token.text()?);
     }
@@ -140,50 +143,50 @@ fn check_settings(role: MemberRole) -> anyhow::Result<()> {
 /// Any other owner of the common folder could replace the worker's folder, whose content root acts
 /// on.
 fn claim_data_folder() -> anyhow::Result<()> {
-    fs::create_dir_all(layout::DATA)?;
-    std::os::unix::fs::chown(layout::DATA, Some(0), Some(0))?;
-    run(tool("chmod").args(["go+x,go-w", layout::DATA])).map(drop)
+    fs::create_dir_all(layout::DATA_ROOT)?;
+    std::os::unix::fs::chown(layout::DATA_ROOT, Some(0), Some(0))?;
+    run(tool("chmod").args(["go+x,go-w", layout::DATA_ROOT])).map(drop)
 }
 
 fn hand_over_folder() -> anyhow::Result<()> {
     claim_data_folder()?;
-    let folder = layout::folder(Coordinator);
+    let folder = layout::member_dir(Coordinator);
     fs::create_dir_all(folder)?;
 
     // Follow a link to another disk only if root has made that link.
-    let is_roots = fs::symlink_metadata(folder)?.uid() == 0;
-    let folder = if is_roots { folder.canonicalize()? } else { folder.to_owned() };
+    let is_owned_by_root = fs::symlink_metadata(folder)?.uid() == 0;
+    let folder = if is_owned_by_root { folder.canonicalize()? } else { folder.to_owned() };
     run(tool("chown").args(["-hR", &format!("{USER}:")]).arg(folder)).map(drop)
 }
 
 fn create_cluster() -> anyhow::Result<()> {
-    system::write(Path::new(layout::UNFINISHED), b"", 0o644)?;
-    if data_dir::is_member(layout::folder(Coordinator)) {
+    system::write(Path::new(layout::UNFINISHED_MARKER), b"", 0o644)?;
+    if data_dir::is_member(layout::member_dir(Coordinator)) {
         return Ok(());
     }
 
-    let name = settings(Coordinator)?.remove("LOTE_NAME").map(|name| format!("--name={name}"));
-    run(as_service(Coordinator)?.arg("init").args(name)).map(drop)
+    let name = read_settings(Coordinator)?.remove("LOTE_NAME").map(|name| format!("--name={name}"));
+    run(service_command(Coordinator)?.arg("init").args(name)).map(drop)
 }
 
-fn join(token: &Token) -> anyhow::Result<()> {
+fn join(token: &JoinToken) -> anyhow::Result<()> {
     let unit = layout::unit(token.role);
-    let was_member = data_dir::is_member(layout::folder(token.role));
+    let was_member = data_dir::is_member(layout::member_dir(token.role));
 
     claim_data_folder()?;
     systemctl(&["stop", unit])?;
 
-    let joined = prepare(token.role, Some(token));
+    let result = prepare(token.role, Some(token));
     // A refused token must not leave a member stopped.
     if was_member {
         systemctl(&["start", unit])?;
     }
-    joined
+    result
 }
 
 fn join_own_cluster() -> anyhow::Result<()> {
     // A new cluster needs a moment to reach the version that has such tokens.
-    join(&wait_for(Coordinator, || invite::token(layout::folder(Coordinator), true))?)
+    join(&wait_for(Coordinator, || invite::token(layout::member_dir(Coordinator), true))?)
 }
 
 fn start(role: MemberRole, restarts: bool) -> anyhow::Result<()> {
@@ -193,11 +196,11 @@ fn start(role: MemberRole, restarts: bool) -> anyhow::Result<()> {
     systemctl(&[if restarts { "restart" } else { "start" }, unit])?;
 
     if role == Coordinator {
-        return wait_for(role, cluster_status).map(drop);
+        return wait_for(role, fetch_cluster_status).map(drop);
     }
 
-    let peer = Identity::load_or_create(&layout::folder(Worker).join("identity"))?.peer();
-    let socket = Path::new(SOCKETS).join(socket_of_people(&peer.to_string()));
+    let peer = PeerIdentity::load_or_create(&layout::member_dir(Worker).join("identity"))?.peer();
+    let socket = Path::new(SOCKETS_FOLDER).join(people_socket_name(&peer.to_string()));
 
     wait_for(role, || {
         ensure!(local_worker::is_listening(&socket), "the worker does not answer");
@@ -209,16 +212,17 @@ fn start(role: MemberRole, restarts: bool) -> anyhow::Result<()> {
 
 /// Joining uses another port than all later traffic, so a firewall may allow only the former.
 fn check_connection() -> anyhow::Result<()> {
-    let saved: SavedWorker =
-        cluster::facts(layout::folder(Worker))?.context("the worker has not joined")?;
+    let saved: SavedWorker = saved_membership::read_membership(layout::member_dir(Worker))?
+        .context("the worker has not joined")?;
     let addresses = saved.coordinators.iter().flat_map(|coordinator| &coordinator.addresses);
-    let places: Vec<String> = addresses.filter_map(|address| host_and_port(address)).collect();
+    let endpoints: Vec<String> = addresses.filter_map(|address| host_and_port(address)).collect();
 
-    if !places.iter().any(|place| pass::connects(&format!("tcp://{place}"))) {
+    if !endpoints.iter().any(|endpoint| sign_in::accepts_connections(&format!("tcp://{endpoint}")))
+    {
         eprintln!(
             "lote: warning: no coordinator answers at {}; the worker needs that port open (`lote \
              docs requirements`)",
-            places.join(", ")
+            endpoints.join(", ")
         );
     }
     Ok(())
@@ -235,24 +239,26 @@ fn host_and_port(multiaddr: &str) -> Option<String> {
 /// Repeats `attempt` while the service's present process lives.
 fn wait_for<T>(role: MemberRole, attempt: impl Fn() -> anyhow::Result<T>) -> anyhow::Result<T> {
     let unit = layout::unit(role);
-    let process = system::main_process(unit)?.and_then(UpProcess::with_id);
+    let process = system::main_pid(unit)?.and_then(UpProcess::from_pid);
     let is_running = || process.as_ref().is_some_and(UpProcess::is_running);
     system::retry(is_running, attempt)
         .map_err(|error| anyhow!("{error:#}\n{}", system::log_tail(unit)))
 }
 
-fn cluster_status() -> anyhow::Result<Status> {
-    block_on_one(Client::of_one(layout::folder(Coordinator))?.fetch(status::PATH))?
+fn fetch_cluster_status() -> anyhow::Result<ClusterStatus> {
+    block_on_current_thread(
+        Client::for_own_coordinator(layout::member_dir(Coordinator))?.fetch(status::PATH),
+    )?
 }
 
 fn create_pool() -> anyhow::Result<()> {
-    if cluster_status()?.pools.is_empty() {
-        run(as_service(Coordinator)?.args(["pool", "create", layout::POOL, "--machines"]))?;
+    if fetch_cluster_status()?.pools.is_empty() {
+        run(service_command(Coordinator)?.args(["pool", "create", layout::POOL, "--machines"]))?;
     }
 
     wait_for(Worker, || {
         ensure!(
-            cluster_status()?.hosts.iter().any(|host| host.nodes > 0),
+            fetch_cluster_status()?.hosts.iter().any(|host| host.nodes > 0),
             "the pool gets no machine"
         );
         Ok(())
@@ -260,20 +266,20 @@ fn create_pool() -> anyhow::Result<()> {
 }
 
 fn schedule_backups() -> anyhow::Result<()> {
-    run(tool("install").args(["-d", "-m", "700", "-o", USER, layout::BACKUPS]))?;
+    run(tool("install").args(["-d", "-m", "700", "-o", USER, layout::BACKUP_DIR]))?;
     systemctl(&["enable", "--now", layout::BACKUP_TIMER])
 }
 
 fn finish_cluster() -> anyhow::Result<()> {
     systemctl(&["start", layout::BACKUP_SERVICE])
         .map_err(|_| anyhow!(system::log_tail(layout::BACKUP_SERVICE)))?;
-    remove(Path::new(layout::UNFINISHED))
+    remove_if_exists(Path::new(layout::UNFINISHED_MARKER))
 }
 
 fn end_tasks() -> anyhow::Result<()> {
     // On this signal the worker reports the ends, so that the tasks can start elsewhere.
     let unit = layout::unit(Worker);
-    if let Some(worker) = system::main_process(unit)? {
+    if let Some(worker) = system::main_pid(unit)? {
         process::stop(worker, Signal::INT)?;
     }
     systemctl(&["stop", unit])?;

@@ -1,35 +1,35 @@
 //! `lote service invite`: prints the line with which other machines join.
 
-use crate::allow_join::{create_token, worker_token};
-use lote_api::members::NewToken;
-use lote_client::runtime::block_on_one;
+use crate::allow_join::{create_token, worker_token_request};
+use lote_api::members::JoinTokenRequest;
+use lote_client::runtime::block_on_current_thread;
 use lote_client::{Client, data_dir};
-use lote_coordinator::join::token::Token;
+use lote_coordinator::join::token::JoinToken;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 const MACHINES_MAX: u32 = 20;
 
 #[derive(Debug, clap::Args)]
-pub struct Arguments {
+pub struct InviteArguments {
     /// Trust the machine, so that its users can submit jobs. Root there can then act as any user.
     /// The line works once
     #[arg(long)]
     trust: bool,
     /// Data folder of the running cluster
-    #[arg(long, env = "LOTE_DATA_DIR", default_value = data_dir::NEAREST, value_parser = data_dir::parser())]
+    #[arg(long, env = "LOTE_DATA_DIR", default_value = data_dir::DEFAULT_DATA_DIR, value_parser = data_dir::parser())]
     data_dir: PathBuf,
 }
 
-pub fn main(arguments: &Arguments) -> anyhow::Result<()> {
+pub fn main(arguments: &InviteArguments) -> anyhow::Result<()> {
     print(&arguments.data_dir, arguments.trust)
 }
 
-pub fn token(data_dir: &Path, grants_trust: bool) -> anyhow::Result<Token> {
+pub fn token(data_dir: &Path, grants_trust: bool) -> anyhow::Result<JoinToken> {
     let uses = if grants_trust { 1 } else { MACHINES_MAX };
-    let wanted = NewToken { uses, grants_trust, ..worker_token("lote service") };
-    let text = block_on_one(create_token(&Client::of(data_dir)?, &wanted))??;
-    Ok(Token::parse(&text)?)
+    let request = JoinTokenRequest { uses, grants_trust, ..worker_token_request("lote service") };
+    let text = block_on_current_thread(create_token(&Client::from_data_dir(data_dir)?, &request))??;
+    Ok(JoinToken::parse(&text)?)
 }
 
 pub fn print(data_dir: &Path, grants_trust: bool) -> anyhow::Result<()> {
@@ -50,8 +50,9 @@ pub fn print(data_dir: &Path, grants_trust: bool) -> anyhow::Result<()> {
         );
     }
 
-    let is_loopback =
-        |address: &String| address.parse().is_ok_and(|at: SocketAddr| at.ip().is_loopback());
+    let is_loopback = |address: &String| {
+        address.parse().is_ok_and(|parsed: SocketAddr| parsed.ip().is_loopback())
+    };
     if token.addresses.iter().all(is_loopback) {
         eprintln!(
             "lote: warning: other machines cannot reach {}; run `lote service install --advertise \

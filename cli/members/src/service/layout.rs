@@ -1,14 +1,14 @@
-//! The names and places of an installation. The units are those of `deploy/`, which the packages
+//! The names and paths of an installation. The units are those of `deploy/`, which the packages
 //! ship too.
 
 use lote_types::model::MemberRole;
 use std::path::{Path, PathBuf};
 
 pub const USER: &str = "lote";
-pub const DATA: &str = "/var/lib/lote";
-pub const BACKUPS: &str = "/var/backups/lote";
+pub const DATA_ROOT: &str = "/var/lib/lote";
+pub const BACKUP_DIR: &str = "/var/backups/lote";
 /// Exists while a new cluster may still lack its worker or its pool.
-pub const UNFINISHED: &str = "/var/lib/lote/install-unfinished";
+pub const UNFINISHED_MARKER: &str = "/var/lib/lote/install-unfinished";
 pub const POOL: &str = "main";
 
 pub const LOCAL_BIN: &str = "/usr/local/bin";
@@ -30,7 +30,7 @@ pub type ShippedFile = (&'static str, &'static str);
 
 /// The files of an installation without the Debian package, in the places where the archive has
 /// them.
-pub const FILES: [ShippedFile; 6] = [
+pub const SHIPPED_FILES: [ShippedFile; 6] = [
     (
         "/usr/local/lib/systemd/system/lote-coordinator.service",
         deployed!("lote-coordinator.service"),
@@ -65,9 +65,9 @@ pub fn unit(role: MemberRole) -> &'static str {
     }
 }
 
-pub fn folder(role: MemberRole) -> &'static Path {
+pub fn member_dir(role: MemberRole) -> &'static Path {
     Path::new(match role {
-        MemberRole::Coordinator => lote_client::data_dir::OF_SERVICE,
+        MemberRole::Coordinator => lote_client::data_dir::SERVICE_DATA_DIR,
         MemberRole::Worker => "/var/lib/lote/worker",
     })
 }

@@ -3,18 +3,18 @@
 //! Only a new cluster gets a trusted worker and a pool. An existing member keeps its options, and
 //! its cluster stays as it is.
 
+use super::environment_file::{self, Variables};
 use super::layout::{self, ShippedFile};
-use super::survey::{Installation, MemberProcess, MemberSurvey, SlurmCommands, Survey};
-use super::variables::{self, Variables};
+use super::survey::{Installation, MemberProcess, MemberSurvey, SlurmLinkState, Survey};
 use anyhow::ensure;
-use lote_coordinator::join::token::Token;
+use lote_coordinator::join::token::JoinToken;
 use lote_types::model::MemberRole;
 use std::fmt;
 use std::path::PathBuf;
 
 #[derive(Debug)]
 pub struct InstallRequest {
-    pub token: Option<Token>,
+    pub token: Option<JoinToken>,
     pub advertise: Option<String>,
     pub links_slurm: bool,
 }
@@ -37,7 +37,7 @@ pub enum InstallStep {
     StopProcess(MemberRole, i32),
     HandOverFolder,
     CreateCluster,
-    Join(Token),
+    Join(JoinToken),
     JoinOwnCluster,
     Start { role: MemberRole, restarts: bool },
     CreatePool,
@@ -60,14 +60,14 @@ pub fn install(survey: &Survey, request: &InstallRequest) -> anyhow::Result<Inst
         !(creates_cluster && survey.coordinator.membership.is_none() && survey.has_backups),
         "{0} has backups, but {1} has no cluster; mount its disk, or run `lote restore BACKUP \
          --data-dir {1}`. For a new cluster, move the backups away",
-        layout::BACKUPS,
-        layout::folder(MemberRole::Coordinator).display()
+        layout::BACKUP_DIR,
+        layout::member_dir(MemberRole::Coordinator).display()
     );
 
-    let is_wanted = |member: &MemberSurvey| {
+    let needs_service = |member: &MemberSurvey| {
         creates_cluster || member.membership.is_some() || joins_as == Some(member.role)
     };
-    let has_coordinator = is_wanted(&survey.coordinator);
+    let has_coordinator = needs_service(&survey.coordinator);
     let advertiser = joins_as.unwrap_or(if has_coordinator {
         MemberRole::Coordinator
     } else {
@@ -82,16 +82,21 @@ pub fn install(survey: &Survey, request: &InstallRequest) -> anyhow::Result<Inst
 
     // All settings are checked before any member stops.
     let is_upgrade = survey.needs_program || !survey.outdated_files.is_empty();
-    let mut starts = Vec::new();
+    let mut start_steps = Vec::new();
     for member in
-        [&survey.coordinator, &survey.worker].into_iter().filter(|member| is_wanted(member))
+        [&survey.coordinator, &survey.worker].into_iter().filter(|member| needs_service(member))
     {
         let advertise = if member.role == advertiser { request.advertise.as_deref() } else { None };
         let has_new_settings = plan.configure(member, advertise)?;
-        starts.extend(start(member, request, creates_cluster, is_upgrade || has_new_settings));
+        start_steps.extend(start_steps_for(
+            member,
+            request,
+            creates_cluster,
+            is_upgrade || has_new_settings,
+        ));
     }
 
-    let restarts_coordinator = starts.iter().any(|step| {
+    let restarts_coordinator = start_steps.iter().any(|step| {
         matches!(step, InstallStep::Start { role: MemberRole::Coordinator, restarts: true })
     });
     if restarts_coordinator && survey.is_cluster_set_up {
@@ -101,11 +106,11 @@ pub fn install(survey: &Survey, request: &InstallRequest) -> anyhow::Result<Inst
                 .to_owned(),
         );
     }
-    plan.steps.extend(starts);
+    plan.steps.extend(start_steps);
 
     match &survey.slurm {
-        SlurmCommands::Missing if request.links_slurm => plan.steps.push(InstallStep::LinkSlurm),
-        SlurmCommands::Foreign(path) if request.links_slurm => plan.notes.push(format!(
+        SlurmLinkState::Missing if request.links_slurm => plan.steps.push(InstallStep::LinkSlurm),
+        SlurmLinkState::Foreign(path) if request.links_slurm => plan.notes.push(format!(
             "{} belongs to another program, so Slurm's commands are not linked; `lote slurm \
              install FOLDER` links them elsewhere",
             path.display()
@@ -127,7 +132,7 @@ fn needs_new_cluster(survey: &Survey) -> bool {
     }
 }
 
-fn check_token(survey: &Survey, token: &Token) -> anyhow::Result<()> {
+fn check_token(survey: &Survey, token: &JoinToken) -> anyhow::Result<()> {
     for member in [&survey.coordinator, &survey.worker] {
         let authority = member.membership.as_ref().and_then(|saved| saved.authority);
         ensure!(
@@ -135,8 +140,8 @@ fn check_token(survey: &Survey, token: &Token) -> anyhow::Result<()> {
             "the {} of this machine belongs to another cluster than the token; to leave that \
              cluster, run `lote service uninstall`, and move {} and {} away",
             member.role,
-            layout::DATA,
-            layout::BACKUPS
+            layout::DATA_ROOT,
+            layout::BACKUP_DIR
         );
     }
 
@@ -147,7 +152,7 @@ fn check_token(survey: &Survey, token: &Token) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn must_join(member: &MemberSurvey, token: &Token) -> bool {
+fn must_join(member: &MemberSurvey, token: &JoinToken) -> bool {
     let has_joined = member
         .membership
         .as_ref()
@@ -206,26 +211,26 @@ fn missing_settings(
     };
 
     let text = member.settings.as_deref().unwrap_or_default();
-    let saved = variables::parse(text);
-    let mut wanted = saved.clone();
+    let saved = environment_file::parse(text);
+    let mut desired = saved.clone();
     if let MemberProcess::ByHand { options, .. } = &member.process {
-        wanted.extend(options.clone());
+        desired.extend(options.clone());
     }
-    wanted.extend(advertise.map(|host| ("LOTE_ADVERTISE".to_owned(), host.to_owned())));
+    desired.extend(advertise.map(|host| ("LOTE_ADVERTISE".to_owned(), host.to_owned())));
 
     // A default must neither override a TOML file nor bring back a line that the operator has
     // commented out.
-    if !wanted.contains_key("LOTE_CONFIG") {
+    if !desired.contains_key("LOTE_CONFIG") {
         for &(name, value) in defaults.iter().filter(|(name, _)| !text.contains(name)) {
-            wanted.entry(name.to_owned()).or_insert_with(|| value.to_owned());
+            desired.entry(name.to_owned()).or_insert_with(|| value.to_owned());
         }
     }
-    wanted.retain(|name, value| saved.get(name) != Some(value));
-    wanted
+    desired.retain(|name, value| saved.get(name) != Some(value));
+    desired
 }
 
 /// The steps after which a member runs as a service.
-fn start(
+fn start_steps_for(
     member: &MemberSurvey,
     request: &InstallRequest,
     creates_cluster: bool,
@@ -293,7 +298,7 @@ impl fmt::Display for InstallStep {
                 write!(
                     f,
                     "give {} to the user {}",
-                    layout::folder(MemberRole::Coordinator).display(),
+                    layout::member_dir(MemberRole::Coordinator).display(),
                     layout::USER
                 )
             }

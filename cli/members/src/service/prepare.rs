@@ -3,16 +3,16 @@
 //! `install` runs this in a child with the service's user and variables. So the settings are read
 //! as the service reads them, and no file ever holds the token.
 
-use crate::cluster::{self, SavedWorker};
-use crate::folder::Folder;
+use crate::locked_data_dir::LockedDataDir;
 use crate::member_settings::{CoordinatorArguments, WorkerArguments};
+use crate::saved_membership::{self, SavedWorker};
 use lote_client::data_dir;
-use lote_coordinator::join::token::Token;
-use lote_shared::network::Identity;
+use lote_coordinator::join::token::JoinToken;
+use lote_shared::network::PeerIdentity;
 use lote_worker::users::TaskUsers;
 
 pub fn coordinator(arguments: CoordinatorArguments) -> anyhow::Result<()> {
-    let token = arguments.join.as_deref().map(Token::parse).transpose()?;
+    let token = arguments.join.as_deref().map(JoinToken::parse).transpose()?;
     let mut settings = arguments.resolve()?;
 
     // This user may not be able to look into the folder of a coordinator that still runs as root.
@@ -22,20 +22,20 @@ pub fn coordinator(arguments: CoordinatorArguments) -> anyhow::Result<()> {
     let Some(token) = token else { return Ok(()) };
 
     crate::coordinator::choose_address(&mut settings);
-    let folder = Folder::open(&settings.data_dir)?;
-    crate::block_on(crate::coordinator::join(&settings, &folder, &token))?.map(drop)
+    let data_dir = LockedDataDir::open(&settings.data_dir)?;
+    crate::block_on(crate::coordinator::join(&settings, &data_dir, &token))?.map(drop)
 }
 
 pub fn worker(arguments: WorkerArguments) -> anyhow::Result<()> {
-    let token = arguments.join.as_deref().map(Token::parse).transpose()?;
+    let token = arguments.join.as_deref().map(JoinToken::parse).transpose()?;
     let settings = arguments.resolve()?;
     let Some(token) = token else { return Ok(()) };
 
-    let folder = Folder::open(&settings.data_dir)?;
-    TaskUsers::choose(settings.task_users, folder.path()).map_err(anyhow::Error::msg)?;
+    let data_dir = LockedDataDir::open(&settings.data_dir)?;
+    TaskUsers::choose(settings.task_users, data_dir.path()).map_err(anyhow::Error::msg)?;
 
-    let identity = Identity::load_or_create(&folder.path().join("identity"))?;
-    let known = cluster::facts::<SavedWorker>(folder.path())?;
-    crate::block_on(crate::worker::join(&settings, &folder, &identity, &token, known.as_ref()))?
+    let identity = PeerIdentity::load_or_create(&data_dir.path().join("identity"))?;
+    let saved = saved_membership::read_membership::<SavedWorker>(data_dir.path())?;
+    crate::block_on(crate::worker::join(&settings, &data_dir, &identity, &token, saved.as_ref()))?
         .map(drop)
 }

@@ -1,10 +1,10 @@
 //! Looks at what the machine already has, and changes nothing.
 
+use super::environment_file::Variables;
 use super::layout::{self, ShippedFile};
-use super::variables::Variables;
 use super::{process, system};
-use crate::backup::{hash_of, rotation};
-use crate::cluster::{self, SavedCoordinator, SavedWorker};
+use crate::backup::{hash_file, rotation};
+use crate::saved_membership::{self, SavedCoordinator, SavedWorker};
 use anyhow::{Context, bail, ensure};
 use lote_client::data_dir;
 use lote_types::model::MemberRole;
@@ -25,13 +25,13 @@ pub struct Survey {
     /// cluster.
     pub is_cluster_set_up: bool,
     pub has_backups: bool,
-    pub slurm: SlurmCommands,
+    pub slurm: SlurmLinkState,
     pub coordinator: MemberSurvey,
     pub worker: MemberSurvey,
 }
 
 #[derive(Debug)]
-pub enum SlurmCommands {
+pub enum SlurmLinkState {
     Missing,
     Linked,
     /// This command belongs to another program.
@@ -62,106 +62,109 @@ pub enum MemberProcess {
 }
 
 impl Survey {
-    pub fn take() -> anyhow::Result<Survey> {
+    pub fn collect() -> anyhow::Result<Survey> {
         check_no_other_set_up()?;
-        let has_run = layout::folder(MemberRole::Coordinator).join("coordinator").exists();
-        let backups = Path::new(layout::BACKUPS);
+        let has_run = layout::member_dir(MemberRole::Coordinator).join("coordinator").exists();
+        let backups = Path::new(layout::BACKUP_DIR);
 
         Ok(Survey {
             needs_program: needs_program()?,
-            needs_user: system::id_of("passwd", layout::USER)?.is_none(),
+            needs_user: system::lookup_id("passwd", layout::USER)?.is_none(),
             outdated_files: outdated_files()?,
-            is_cluster_set_up: has_run && !Path::new(layout::UNFINISHED).exists(),
+            is_cluster_set_up: has_run && !Path::new(layout::UNFINISHED_MARKER).exists(),
             has_backups: backups.exists()
-                && !rotation::backups(backups).context(layout::BACKUPS)?.is_empty(),
-            slurm: slurm_commands(),
-            coordinator: MemberSurvey::take(MemberRole::Coordinator)?,
-            worker: MemberSurvey::take(MemberRole::Worker)?,
+                && !rotation::list_backups(backups).context(layout::BACKUP_DIR)?.is_empty(),
+            slurm: find_slurm_commands(),
+            coordinator: MemberSurvey::collect(MemberRole::Coordinator)?,
+            worker: MemberSurvey::collect(MemberRole::Worker)?,
         })
     }
 }
 
 impl MemberSurvey {
-    fn take(role: MemberRole) -> anyhow::Result<MemberSurvey> {
-        let holder = process::lock_holder(layout::folder(role))?;
-        let service = system::main_process(layout::unit(role))?;
-        let process = match holder {
+    fn collect(role: MemberRole) -> anyhow::Result<MemberSurvey> {
+        let lock_holder = process::lock_holder(layout::member_dir(role))?;
+        let service_pid = system::main_pid(layout::unit(role))?;
+        let process = match lock_holder {
             None => MemberProcess::Stopped,
-            Some(id) if holder == service => MemberProcess::Service {
+            Some(id) if lock_holder == service_pid => MemberProcess::Service {
                 runs_installed_program: process::runs_program(id, layout::program()),
             },
             Some(id) => {
-                let options = process::options(id, role)
+                let options = process::read_options(id, role)
                     .with_context(|| format!("taking over the {role} in process {id}"))?;
                 MemberProcess::ByHand { id, options }
             }
         };
 
         let settings = system::read_if_present(&layout::settings_file(role))?;
-        Ok(MemberSurvey { role, membership: membership(role)?, settings, process })
+        Ok(MemberSurvey { role, membership: read_membership(role)?, settings, process })
     }
 }
 
-fn membership(role: MemberRole) -> anyhow::Result<Option<SavedMembership>> {
-    let folder = layout::folder(role);
+fn read_membership(role: MemberRole) -> anyhow::Result<Option<SavedMembership>> {
+    let data_dir = layout::member_dir(role);
     if role == MemberRole::Worker {
-        let saved = cluster::facts::<SavedWorker>(folder)?;
+        let saved = saved_membership::read_membership::<SavedWorker>(data_dir)?;
         return Ok(saved
             .map(|saved| SavedMembership { authority: saved.authority, tokens: saved.tokens() }));
     }
 
-    let Some(saved) = cluster::facts::<SavedCoordinator>(folder)? else { return Ok(None) };
+    let Some(saved) = saved_membership::read_membership::<SavedCoordinator>(data_dir)? else {
+        return Ok(None);
+    };
     let tokens = saved.joined.into_iter().map(|joined| joined.token).collect();
     Ok(Some(SavedMembership { authority: Some(saved.authority.fingerprint()?), tokens }))
 }
 
 /// Refuses the set-ups that the services would harm.
 fn check_no_other_set_up() -> anyhow::Result<()> {
-    const UP: &str = "lote-up.service";
+    const UP_UNIT: &str = "lote-up.service";
     ensure!(
-        system::main_process(UP)?.is_none() && system::property(UP, "UnitFileState")? != "enabled",
-        "{UP} runs another cluster on this machine; first run `systemctl disable --now lote-up`"
+        system::main_pid(UP_UNIT)?.is_none()
+            && system::property(UP_UNIT, "UnitFileState")? != "enabled",
+        "{UP_UNIT} runs another cluster on this machine; first run `systemctl disable --now lote-up`"
     );
 
-    let worker = layout::folder(MemberRole::Worker);
-    if data_dir::is_member(worker) {
+    let worker_dir = layout::member_dir(MemberRole::Worker);
+    if data_dir::is_member(worker_dir) {
         ensure!(
-            fs::metadata(worker.join(data_dir::CLUSTER_FILE))?.uid() == 0,
+            fs::metadata(worker_dir.join(data_dir::CLUSTER_FILE))?.uid() == 0,
             "the worker in {} is not root's, and the service runs as root; remove that host and \
              its folder, and join again",
-            worker.display()
+            worker_dir.display()
         );
     } else if let Some(other) =
-        crate::folder::of_worker().filter(|other| data_dir::is_member(other))
+        crate::locked_data_dir::default_for_worker().filter(|other| data_dir::is_member(other))
     {
         bail!(
             "this machine has a worker in {}; stop it with Ctrl-C, and rename that folder to {}",
             other.display(),
-            worker.display()
+            worker_dir.display()
         );
     }
 
-    let built_in = layout::folder(MemberRole::Coordinator).join("workers");
+    let embedded_workers_dir = layout::member_dir(MemberRole::Coordinator).join("workers");
     ensure!(
-        !built_in.exists(),
+        !embedded_workers_dir.exists(),
         "tasks of the built-in workers in {} could read the cluster's keys; replace those workers \
          (`lote docs cluster`), and move that folder away",
-        built_in.display()
+        embedded_workers_dir.display()
     );
     Ok(())
 }
 
 /// Whether only root can change this file or folder.
-fn is_roots(facts: &fs::Metadata) -> bool {
-    let writable_by_others = if facts.gid() == 0 { 0o002 } else { 0o022 };
-    facts.uid() == 0 && facts.mode() & writable_by_others == 0
+fn is_root_only(metadata: &fs::Metadata) -> bool {
+    let writable_by_others = if metadata.gid() == 0 { 0o002 } else { 0o022 };
+    metadata.uid() == 0 && metadata.mode() & writable_by_others == 0
 }
 
 fn needs_program() -> anyhow::Result<bool> {
     let program = layout::program();
     for folder in program.ancestors().skip(1).filter(|folder| folder.exists()) {
         ensure!(
-            is_roots(&fs::metadata(folder)?),
+            is_root_only(&fs::metadata(folder)?),
             "other users could replace {}, which runs as root; first run `chown root: {1} && \
              chmod go-w {1}`",
             program.display(),
@@ -170,7 +173,7 @@ fn needs_program() -> anyhow::Result<bool> {
     }
 
     let is_usable = fs::symlink_metadata(program)
-        .is_ok_and(|facts| is_roots(&facts) && facts.mode() & 0o005 == 0o005);
+        .is_ok_and(|metadata| is_root_only(&metadata) && metadata.mode() & 0o005 == 0o005);
     let is_current = is_usable && is_this_build(program)?;
     ensure!(
         is_current || !layout::is_packaged(),
@@ -181,13 +184,13 @@ fn needs_program() -> anyhow::Result<bool> {
 }
 
 fn is_this_build(program: &Path) -> anyhow::Result<bool> {
-    let own = rustix::process::getpid().as_raw_nonzero().get();
-    Ok(process::runs_program(own, program)
-        || hash_of(program)? == hash_of(Path::new(THIS_PROGRAM))?)
+    let own_pid = rustix::process::getpid().as_raw_nonzero().get();
+    Ok(process::runs_program(own_pid, program)
+        || hash_file(program)? == hash_file(Path::new(THIS_PROGRAM))?)
 }
 
 fn local_files() -> impl Iterator<Item = PathBuf> {
-    layout::FILES.iter().map(|(path, _)| PathBuf::from(path)).filter(|path| path.exists())
+    layout::SHIPPED_FILES.iter().map(|(path, _)| PathBuf::from(path)).filter(|path| path.exists())
 }
 
 fn outdated_files() -> anyhow::Result<Vec<ShippedFile>> {
@@ -202,7 +205,7 @@ fn outdated_files() -> anyhow::Result<Vec<ShippedFile>> {
     }
 
     let mut outdated = Vec::new();
-    for (path, text) in layout::FILES {
+    for (path, text) in layout::SHIPPED_FILES {
         if system::read_if_present(Path::new(path))?.as_deref() != Some(text) {
             outdated.push((path, text));
         }
@@ -223,18 +226,18 @@ fn links_to_lote(path: &Path) -> bool {
     fs::read_link(path).is_ok_and(|target| target.ends_with("lote"))
 }
 
-fn slurm_commands() -> SlurmCommands {
+fn find_slurm_commands() -> SlurmLinkState {
     let mut on_path = system::PATH.split(':').flat_map(slurm_paths);
     if let Some(foreign) = on_path.find(|path| path.exists() && !links_to_lote(path)) {
-        return SlurmCommands::Foreign(foreign);
+        return SlurmLinkState::Foreign(foreign);
     }
 
     let is_linked =
         |path: PathBuf| fs::read_link(path).is_ok_and(|target| target == layout::program());
     if slurm_paths(layout::LOCAL_BIN).all(is_linked) {
-        SlurmCommands::Linked
+        SlurmLinkState::Linked
     } else {
-        SlurmCommands::Missing
+        SlurmLinkState::Missing
     }
 }
 
@@ -264,12 +267,12 @@ impl Installation {
             }
         }
 
-        let folder = layout::folder(MemberRole::Worker);
-        let holder = process::lock_holder(folder)?;
-        let runs_by_hand = holder.is_some() && holder != system::main_process(worker)?;
+        let worker_dir = layout::member_dir(MemberRole::Worker);
+        let lock_holder = process::lock_holder(worker_dir)?;
+        let runs_by_hand = lock_holder.is_some() && lock_holder != system::main_pid(worker)?;
         let links = slurm_paths(layout::LOCAL_BIN).filter(|path| links_to_lote(path));
         Ok(Installation {
-            has_worker: units.contains(&worker) && data_dir::is_member(folder) && !runs_by_hand,
+            has_worker: units.contains(&worker) && data_dir::is_member(worker_dir) && !runs_by_hand,
             units,
             files: local_files().chain(links).collect(),
         })

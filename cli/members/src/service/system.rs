@@ -10,9 +10,9 @@ use std::time::Duration;
 
 /// The services' `PATH`. Root's own may lack `sbin` after `su`, or begin with a user's folder.
 pub const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-const LOCK: &str = "/run/lote-service.lock";
+const LOCK_FILE: &str = "/run/lote-service.lock";
 const WAIT_MAX: Duration = Duration::from_secs(180);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 pub fn has_systemd() -> bool {
     Path::new("/run/systemd/system").is_dir()
@@ -26,7 +26,8 @@ pub fn lock() -> anyhow::Result<File> {
          without it"
     );
 
-    let file = File::options().create(true).append(true).mode(0o600).open(LOCK).context(LOCK)?;
+    let file =
+        File::options().create(true).append(true).mode(0o600).open(LOCK_FILE).context(LOCK_FILE)?;
     file.try_lock().context("another `lote service` is running; wait for its end")?;
     Ok(file)
 }
@@ -37,7 +38,7 @@ pub fn tool(name: &str) -> Command {
     command
 }
 
-/// Runs a command, and returns its output. Its complaint becomes the error.
+/// Runs a command, and returns its output. If it fails, its standard error becomes the error.
 pub fn run(command: &mut Command) -> anyhow::Result<String> {
     let name = command.get_program().display().to_string();
     let output = command.output().with_context(|| format!("starting {name}"))?;
@@ -47,12 +48,12 @@ pub fn run(command: &mut Command) -> anyhow::Result<String> {
 
     match String::from_utf8_lossy(&output.stderr).trim() {
         "" => bail!("{name} ended with {}", output.status),
-        complaint => bail!("{}", complaint.trim_start_matches("lote: ")),
+        stderr => bail!("{}", stderr.trim_start_matches("lote: ")),
     }
 }
 
-pub fn systemctl(words: &[&str]) -> anyhow::Result<()> {
-    run(tool("systemctl").args(words)).map(drop)
+pub fn systemctl(arguments: &[&str]) -> anyhow::Result<()> {
+    run(tool("systemctl").args(arguments)).map(drop)
 }
 
 pub fn property(unit: &str, name: &str) -> anyhow::Result<String> {
@@ -61,11 +62,11 @@ pub fn property(unit: &str, name: &str) -> anyhow::Result<String> {
     value.with_context(|| format!("asking systemd about {unit}"))
 }
 
-pub fn main_process(unit: &str) -> anyhow::Result<Option<i32>> {
-    let id = property(unit, "MainPID")?;
-    let id: i32 =
-        id.parse().with_context(|| format!("systemd gives `{id}` as the process of {unit}"))?;
-    Ok((id != 0).then_some(id))
+pub fn main_pid(unit: &str) -> anyhow::Result<Option<i32>> {
+    let pid = property(unit, "MainPID")?;
+    let pid: i32 =
+        pid.parse().with_context(|| format!("systemd gives `{pid}` as the process of {unit}"))?;
+    Ok((pid != 0).then_some(pid))
 }
 
 /// The end of a unit's log, for an error message.
@@ -77,7 +78,7 @@ pub fn log_tail(unit: &str) -> String {
 }
 
 /// The id of a name in the database `passwd` or `group`.
-pub fn id_of(database: &str, name: &str) -> anyhow::Result<Option<u32>> {
+pub fn lookup_id(database: &str, name: &str) -> anyhow::Result<Option<u32>> {
     const NOT_FOUND: i32 = 2;
 
     let output = tool("getent").args([database, name]).output().context("starting getent")?;
@@ -92,7 +93,7 @@ pub fn id_of(database: &str, name: &str) -> anyhow::Result<Option<u32>> {
 
 pub fn read_if_present(path: &Path) -> anyhow::Result<Option<String>> {
     let exists = path.try_exists().with_context(|| format!("looking for {}", path.display()))?;
-    exists.then(|| lote_client::text::read(path)).transpose()
+    exists.then(|| lote_client::text_encoding::read(path)).transpose()
 }
 
 pub fn write(path: &Path, content: &[u8], mode: u32) -> anyhow::Result<()> {
@@ -102,16 +103,18 @@ pub fn write(path: &Path, content: &[u8], mode: u32) -> anyhow::Result<()> {
     lote_client::private_file::write_with_mode(path, content, mode)
 }
 
-/// Repeats `attempt` until it succeeds, for a limited time and while `has_hope`. Otherwise returns
-/// its last error.
+/// Repeats `attempt` until it succeeds, for a limited time and while `should_retry`. Otherwise
+/// returns its last error.
 pub fn retry<T>(
-    has_hope: impl Fn() -> bool,
+    should_retry: impl Fn() -> bool,
     attempt: impl Fn() -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
     let deadline = clock::monotonic() + WAIT_MAX;
     loop {
         match attempt() {
-            Err(_) if has_hope() && clock::monotonic() < deadline => std::thread::sleep(LOOK_EVERY),
+            Err(_) if should_retry() && clock::monotonic() < deadline => {
+                std::thread::sleep(RETRY_INTERVAL)
+            }
             outcome => return outcome,
         }
     }

@@ -1,36 +1,36 @@
 //! `lote sim replay FILE`: runs the scheduler on a job log, on machines that the user names.
 
-use super::log::{Log, Marks};
-use super::page;
-use super::summary::{Ran, Skipped, Summary};
+use super::html_report;
+use super::job_log::{JobLog, JobSelectors};
+use super::summary::{ReplayOutcome, ReplaySummary, SkippedJobs};
 use anyhow::{Context, ensure};
-use lote_core::scheduling::replay::{Policy, replay};
+use lote_core::scheduling::replay::{ReplayPolicy, replay};
 use lote_terminal::output;
-use lote_terminal::sim::{LogReplay, WhatIf};
+use lote_terminal::sim::{LogReplayArguments, WhatIf};
 use lote_types::model::Resources;
+use lote_types::parse::MemorySize;
+use lote_types::parse::duration::Seconds;
 use lote_types::spec::PoolRulesPatch;
-use lote_types::typed::Memory;
-use lote_types::typed::duration::Seconds;
 use std::io::Read;
 use std::path::Path;
 use std::process::ExitCode;
 
-const FILE_MAX: u64 = 1 << 30;
+const FILE_BYTES_MAX: u64 = 1 << 30;
 const MACHINES_MAX: usize = 10_000;
 
 /// Parses `8,32,2x64:512G:8`. If a machine's memory is omitted, it is 0 and the replay ignores the
 /// memory requests of jobs.
-fn machines(text: &str) -> anyhow::Result<Vec<Resources>> {
+fn parse_machines(text: &str) -> anyhow::Result<Vec<Resources>> {
     let mut machines = Vec::new();
     for part in text.split(',').map(str::trim) {
-        let read = || {
+        let parse_part = || {
             let (count, size) = part.split_once('x').unwrap_or(("1", part));
             let mut amounts = size.split(':');
             let cores = amounts.next()?.parse().ok().filter(|cores| *cores > 0)?;
             let memory = amounts
                 .next()
                 .filter(|memory| !memory.is_empty())
-                .map(str::parse::<Memory>)
+                .map(str::parse::<MemorySize>)
                 .transpose()
                 .ok()?;
             let gpus = amounts.next().map_or(Some(0), |gpus| gpus.parse().ok())?;
@@ -38,10 +38,10 @@ fn machines(text: &str) -> anyhow::Result<Vec<Resources>> {
                 .parse::<usize>()
                 .ok()
                 .filter(|count| *count > 0 && amounts.next().is_none())?;
-            Some((count, Resources { cores, memory_mib: memory.map_or(0, Memory::mib), gpus }))
+            Some((count, Resources { cores, memory_mib: memory.map_or(0, MemorySize::mib), gpus }))
         };
 
-        let (count, machine) = read().with_context(|| {
+        let (count, machine) = parse_part().with_context(|| {
             format!("--machines: `{part}` is no machine; write it like 32, 4x32 or 2x64:512G:8")
         })?;
         ensure!(
@@ -59,44 +59,50 @@ fn machines(text: &str) -> anyhow::Result<Vec<Resources>> {
     Ok(machines)
 }
 
-fn read(path: &Path, marks: Marks) -> anyhow::Result<Log> {
+fn read_log(path: &Path, selectors: JobSelectors) -> anyhow::Result<JobLog> {
     let mut bytes = Vec::new();
     let file =
         std::fs::File::open(path).context("it cannot be opened (a scenario needs --seed)")?;
-    file.take(FILE_MAX + 1).read_to_end(&mut bytes)?;
-    ensure!(bytes.len() as u64 <= FILE_MAX, "it is larger than 1 GiB; replay a part of it");
+    file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    ensure!(bytes.len() as u64 <= FILE_BYTES_MAX, "it is larger than 1 GiB; replay a part of it");
     ensure!(!bytes.starts_with(&[0x1f, 0x8b]), "it is compressed; `gunzip` unpacks it");
 
     // Tolerate invalid UTF-8, because the headers of old logs have names in Latin-1.
     let is_utf16 = bytes.starts_with(&[0xff, 0xfe]) || bytes.starts_with(&[0xfe, 0xff]);
     let text = if is_utf16 {
-        lote_client::text::decoded(&bytes)?
+        lote_client::text_encoding::decode(&bytes)?
     } else {
         String::from_utf8_lossy(&bytes).into_owned()
     };
-    Log::read(&text, marks)
+    JobLog::parse(&text, selectors)
 }
 
-fn policy(what_if: &WhatIf) -> Policy {
-    let time = |rule: Option<Seconds>| {
+fn build_policy(what_if: &WhatIf) -> ReplayPolicy {
+    let seconds_patch = |rule: Option<Seconds>| {
         rule.map(|Seconds(seconds)| Some(u32::try_from(seconds).unwrap_or(u32::MAX)))
     };
     let rules = PoolRulesPatch {
-        default_time_s: time(what_if.default_time),
-        max_time_s: time(what_if.max_time),
-        overdue_s: time(what_if.overdue),
+        default_time_s: seconds_patch(what_if.default_time),
+        max_time_s: seconds_patch(what_if.max_time),
+        overdue_s: seconds_patch(what_if.overdue),
         memory_per_core_mib: what_if.memory_per_core.map(|memory| Some(memory.mib())),
         keep_cores_per_gpu: what_if.keep_cores_per_gpu.map(Some),
         lends: Some(what_if.lend),
-        reclaim_idle_s: time(what_if.reclaim_idle),
+        reclaim_idle_s: seconds_patch(what_if.reclaim_idle),
         ..PoolRulesPatch::default()
     };
-    Policy { rules, limits: what_if.each.clone() }
+    ReplayPolicy { rules, limits: what_if.each.clone() }
 }
 
-pub fn main(path: &Path, options: &LogReplay, what_if: &WhatIf) -> anyhow::Result<ExitCode> {
-    let marks = Marks { preemptible: &what_if.preemptible, interactive: &what_if.interactive };
-    let mut log = read(path, marks).with_context(|| format!("the job log {}", path.display()))?;
+pub fn main(
+    path: &Path,
+    options: &LogReplayArguments,
+    what_if: &WhatIf,
+) -> anyhow::Result<ExitCode> {
+    let selectors =
+        JobSelectors { preemptible: &what_if.preemptible, interactive: &what_if.interactive };
+    let mut log =
+        read_log(path, selectors).with_context(|| format!("the job log {}", path.display()))?;
     if !log.ignored.is_empty() {
         eprintln!(
             "lote: the replay ignores these columns: {}",
@@ -114,7 +120,7 @@ pub fn main(path: &Path, options: &LogReplay, what_if: &WhatIf) -> anyhow::Resul
     }
 
     let machines = match (&options.machines, log.cores) {
-        (Some(text), _) => machines(text)?,
+        (Some(text), _) => parse_machines(text)?,
         (None, Some(cores @ 1..)) => vec![Resources { cores, ..Resources::default() }],
         (None, _) => anyhow::bail!(
             "the log does not say how large its cluster was; name the machines, like --machines \
@@ -136,28 +142,28 @@ pub fn main(path: &Path, options: &LogReplay, what_if: &WhatIf) -> anyhow::Resul
         log.jobs.iter_mut().for_each(|job| job.resources.memory_mib = 0);
     }
 
-    let results = replay(&machines, &policy(what_if), &log.jobs)?;
-    let skipped = Skipped::of(log.never_ran, &results);
-    let ran: Vec<Ran> = log
+    let results = replay(&machines, &build_policy(what_if), &log.jobs)?;
+    let skipped = SkippedJobs::from_results(log.never_ran, &results);
+    let outcomes: Vec<ReplayOutcome> = log
         .jobs
         .iter()
         .zip(results)
-        .filter_map(|(logged, replayed)| Some(Ran { logged, replayed: replayed.ok()? }))
+        .filter_map(|(logged, replayed)| Some(ReplayOutcome { logged, replayed: replayed.ok()? }))
         .collect();
 
     ensure!(
-        !ran.is_empty(),
+        !outcomes.is_empty(),
         "none of the log's {} jobs can run. {}",
         log.jobs.len(),
         skipped.sentences().join(" ")
     );
 
-    let summary = Summary::of(&machines, &ran, skipped);
+    let summary = ReplaySummary::new(&machines, &outcomes, skipped);
     if let Some(file) = &options.html {
-        std::fs::write(file, page::of(&summary, &ran))
+        std::fs::write(file, html_report::render(&summary, &outcomes))
             .with_context(|| format!("could not write {}", file.display()))?;
     }
-    output::say(options.output, &serde_json::to_value(&summary)?, &summary.text())?;
+    output::print_result(options.output, &serde_json::to_value(&summary)?, &summary.render_text())?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -169,12 +175,15 @@ mod tests {
     fn machines_have_cores_and_may_have_memory_and_gpus() {
         let large = Resources { cores: 64, memory_mib: 512 << 10, gpus: 8 };
         assert_eq!(
-            machines("8:1G, 2x64:512G:8").unwrap(),
+            parse_machines("8:1G, 2x64:512G:8").unwrap(),
             [Resources { cores: 8, memory_mib: 1_024, gpus: 0 }, large, large]
         );
-        assert_eq!(machines("4::1").unwrap(), [Resources { cores: 4, memory_mib: 0, gpus: 1 }]);
+        assert_eq!(
+            parse_machines("4::1").unwrap(),
+            [Resources { cores: 4, memory_mib: 0, gpus: 1 }]
+        );
         for wrong in ["", "0", "0x4", "x", "4:much", "4:1G:2:3", "8,8:1G", "10001x1"] {
-            assert!(machines(wrong).is_err(), "{wrong}");
+            assert!(parse_machines(wrong).is_err(), "{wrong}");
         }
     }
 }

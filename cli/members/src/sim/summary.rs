@@ -1,27 +1,27 @@
 //! The figures of a replay: waits, slowdown and utilisation, overall, by size of job and by user.
 
-use lote_core::scheduling::replay::{LeftOut, LoggedJob, ReplayedJob};
+use lote_core::scheduling::replay::{LoggedJob, NotRunReason, ReplayedJob};
 use lote_core::state::INSTANCES_MAX;
-use lote_terminal::output::{self, Column, plain};
+use lote_terminal::output::{self, TableColumn, plain};
+use lote_types::format::duration;
 use lote_types::model::Resources;
-use lote_types::words::duration;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
 /// The minimum run time in the slowdown formula, so that short jobs do not dominate the mean. This
 /// value is usual in the literature.
-const BOUND_MS: u64 = 10_000;
+const SLOWDOWN_BOUND_MS: u64 = 10_000;
 /// Maximum number of users in the text and HTML reports. The JSON lists all users.
-pub const USERS_SHOWN: usize = 15;
+pub const USERS_SHOWN_MAX: usize = 15;
 
 /// A job of the log, and how it ran in the replay.
 #[derive(Debug, Clone, Copy)]
-pub struct Ran<'a> {
+pub struct ReplayOutcome<'a> {
     pub logged: &'a LoggedJob,
     pub replayed: ReplayedJob,
 }
 
-impl Ran<'_> {
+impl ReplayOutcome<'_> {
     pub fn wait_ms(&self) -> u64 {
         self.replayed.start_ms.saturating_sub(self.logged.submit_ms)
     }
@@ -34,7 +34,7 @@ impl Ran<'_> {
 /// The statistics of a group of jobs.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Figures {
+pub struct GroupStatistics {
     pub name: String,
     pub jobs: usize,
     pub core_hours: f64,
@@ -44,23 +44,23 @@ pub struct Figures {
     pub mean_bounded_slowdown: f64,
 }
 
-impl Figures {
-    fn of(name: String, jobs: &[Ran]) -> Figures {
-        let sum = |value: fn(&Ran) -> f64| jobs.iter().map(value).sum::<f64>();
-        let slowdown = |job: &Ran| {
+impl GroupStatistics {
+    fn from_jobs(name: String, jobs: &[ReplayOutcome]) -> GroupStatistics {
+        let sum = |value: fn(&ReplayOutcome) -> f64| jobs.iter().map(value).sum::<f64>();
+        let slowdown = |job: &ReplayOutcome| {
             ((job.wait_ms() + job.replayed.run_ms) as f64
-                / job.replayed.run_ms.max(BOUND_MS) as f64)
+                / job.replayed.run_ms.max(SLOWDOWN_BOUND_MS) as f64)
                 .max(1.0)
         };
 
-        Figures {
+        GroupStatistics {
             name,
             jobs: jobs.len(),
             core_hours: sum(|job| {
                 f64::from(job.logged.resources.cores) * job.replayed.run_ms as f64
             }) / 3_600_000.0,
             mean_wait_ms: (sum(|job| job.wait_ms() as f64) / jobs.len() as f64) as u64,
-            longest_wait_ms: jobs.iter().map(Ran::wait_ms).max().unwrap_or(0),
+            longest_wait_ms: jobs.iter().map(ReplayOutcome::wait_ms).max().unwrap_or(0),
             mean_bounded_slowdown: sum(slowdown) / jobs.len() as f64,
         }
     }
@@ -72,8 +72,8 @@ impl Figures {
             plain(&self.name),
             self.jobs.to_string(),
             hours,
-            wait(self.mean_wait_ms),
-            wait(self.longest_wait_ms),
+            format_wait(self.mean_wait_ms),
+            format_wait(self.longest_wait_ms),
             slowdown,
         ]
     }
@@ -81,7 +81,7 @@ impl Figures {
 
 /// Formats a wait time. Long waits stay in hours, since whole days would hide the differences
 /// between two replays.
-fn wait(ms: u64) -> String {
+fn format_wait(ms: u64) -> String {
     match ms / 3_600_000 {
         ..48 => duration(ms),
         hours => format!("{hours} h"),
@@ -92,12 +92,12 @@ pub const HEADINGS: [&str; 5] = ["JOBS", "CORE HOURS", "MEAN WAIT", "LONGEST WAI
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Summary {
+pub struct ReplaySummary {
     pub machines: usize,
     pub cores: u64,
     pub gpus: u64,
     #[serde(flatten)]
-    pub skipped: Skipped,
+    pub skipped: SkippedJobs,
     /// The number of jobs that a time limit from the pool's rules ended early.
     pub cut_short: usize,
     pub preemptions: u64,
@@ -112,16 +112,16 @@ pub struct Summary {
     pub span_ms: u64,
     pub core_utilisation: f64,
     pub gpu_utilisation: Option<f64>,
-    pub all: Figures,
-    pub by_size: Vec<Figures>,
+    pub all: GroupStatistics,
+    pub by_size: Vec<GroupStatistics>,
     /// Statistics per user, in descending order of core hours.
-    pub by_user: Vec<Figures>,
+    pub by_user: Vec<GroupStatistics>,
 }
 
-/// The numbers of jobs that the figures leave out. See [`LeftOut`].
+/// The numbers of jobs that the figures leave out. See [`NotRunReason`].
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Skipped {
+pub struct SkippedJobs {
     /// Jobs that never ran according to the log.
     never_ran: usize,
     too_large: usize,
@@ -130,15 +130,18 @@ pub struct Skipped {
     never_started: usize,
 }
 
-impl Skipped {
-    pub fn of(never_ran: usize, results: &[Result<ReplayedJob, LeftOut>]) -> Skipped {
-        let count = |why| results.iter().filter(|result| **result == Err(why)).count();
-        Skipped {
+impl SkippedJobs {
+    pub fn from_results(
+        never_ran: usize,
+        results: &[Result<ReplayedJob, NotRunReason>],
+    ) -> SkippedJobs {
+        let count = |reason| results.iter().filter(|result| **result == Err(reason)).count();
+        SkippedJobs {
             never_ran,
-            too_large: count(LeftOut::TooLarge),
-            too_many_machines: count(LeftOut::TooManyMachines),
-            too_long: count(LeftOut::TooLong),
-            never_started: count(LeftOut::NeverStarted),
+            too_large: count(NotRunReason::TooLarge),
+            too_many_machines: count(NotRunReason::TooManyMachines),
+            too_long: count(NotRunReason::TooLong),
+            never_started: count(NotRunReason::NeverStarted),
         }
     }
 
@@ -152,14 +155,14 @@ impl Skipped {
             (self.never_started, "never start under these rules and limits"),
         ];
 
-        let found = reasons.iter().filter(|(count, _)| *count > 0);
-        found.map(|(count, why)| format!("Left out, as they {why}: {count}.")).collect()
+        let nonzero = reasons.iter().filter(|(count, _)| *count > 0);
+        nonzero.map(|(count, reason)| format!("Left out, as they {reason}: {count}.")).collect()
     }
 }
 
-fn lost_work(jobs: &[Ran]) -> f64 {
+fn lost_work(jobs: &[ReplayOutcome]) -> f64 {
     let has_gpus = jobs.iter().any(|job| job.logged.resources.gpus > 0);
-    let weight = |job: &Ran| {
+    let weight = |job: &ReplayOutcome| {
         f64::from(if has_gpus { job.logged.resources.gpus } else { job.logged.resources.cores })
     };
 
@@ -168,36 +171,40 @@ fn lost_work(jobs: &[Ran]) -> f64 {
     lost / useful
 }
 
-fn grouped<'a, K: Ord>(
-    jobs: &[Ran<'a>],
-    key: impl Fn(&Ran<'a>) -> K,
+fn statistics_by<'a, K: Ord>(
+    jobs: &[ReplayOutcome<'a>],
+    key: impl Fn(&ReplayOutcome<'a>) -> K,
     name: impl Fn(K) -> String,
-) -> Vec<Figures> {
-    let mut groups: BTreeMap<K, Vec<Ran>> = BTreeMap::new();
+) -> Vec<GroupStatistics> {
+    let mut groups: BTreeMap<K, Vec<ReplayOutcome>> = BTreeMap::new();
     jobs.iter().for_each(|job| groups.entry(key(job)).or_default().push(*job));
-    groups.into_iter().map(|(key, jobs)| Figures::of(name(key), &jobs)).collect()
+    groups.into_iter().map(|(key, jobs)| GroupStatistics::from_jobs(name(key), &jobs)).collect()
 }
 
 /// A job's size class: whether it has GPUs, and its number of GPUs (or else cores) rounded up to a
 /// power of two.
-fn size_of(job: &Ran) -> (bool, u64) {
+fn size_class(job: &ReplayOutcome) -> (bool, u64) {
     let Resources { cores, gpus, .. } = job.logged.resources;
     (gpus > 0, u64::from(if gpus > 0 { gpus } else { cores }).next_power_of_two())
 }
 
-fn size_name((has_gpus, most): (bool, u64)) -> String {
+fn size_class_name((has_gpus, upper_bound): (bool, u64)) -> String {
     let unit = if has_gpus { "GPU" } else { "core" };
-    match most {
+    match upper_bound {
         1 => format!("1 {unit}"),
         2 => format!("2 {unit}s"),
-        _ => format!("{} to {most} {unit}s", most / 2 + 1),
+        _ => format!("{} to {upper_bound} {unit}s", upper_bound / 2 + 1),
     }
 }
 
-impl Summary {
+impl ReplaySummary {
     /// Computes the statistics of a replay. `jobs` must not be empty.
-    pub fn of(machines: &[Resources], jobs: &[Ran], skipped: Skipped) -> Summary {
-        let span_ms = jobs.iter().map(Ran::end_ms).max().unwrap_or(1);
+    pub fn new(
+        machines: &[Resources],
+        jobs: &[ReplayOutcome],
+        skipped: SkippedJobs,
+    ) -> ReplaySummary {
+        let span_ms = jobs.iter().map(ReplayOutcome::end_ms).max().unwrap_or(1);
         let total = |amount: fn(&Resources) -> u32| {
             machines.iter().map(|machine| u64::from(amount(machine))).sum::<u64>()
         };
@@ -209,14 +216,14 @@ impl Summary {
             (total(amount) > 0).then(|| used / span_ms as f64 / total(amount) as f64)
         };
 
-        let mut by_user = grouped(jobs, |job| job.logged.user.as_str(), str::to_owned);
-        by_user.sort_by(|one, other| other.core_hours.total_cmp(&one.core_hours));
+        let mut by_user = statistics_by(jobs, |job| job.logged.user.as_str(), str::to_owned);
+        by_user.sort_by(|left, right| right.core_hours.total_cmp(&left.core_hours));
         let shells = || jobs.iter().filter(|job| job.logged.is_interactive);
 
-        Summary {
+        ReplaySummary {
             machines: machines.len(),
-            cores: total(|has| has.cores),
-            gpus: total(|has| has.gpus),
+            cores: total(|resources| resources.cores),
+            gpus: total(|resources| resources.gpus),
             skipped,
             cut_short: jobs
                 .iter()
@@ -231,10 +238,10 @@ impl Summary {
             shells_within_minute: shells().filter(|job| job.wait_ms() <= 60_000).count(),
             lost_work: lost_work(jobs),
             span_ms,
-            core_utilisation: utilisation(|has| has.cores).unwrap_or(0.0),
-            gpu_utilisation: utilisation(|has| has.gpus),
-            all: Figures::of("all".to_owned(), jobs),
-            by_size: grouped(jobs, size_of, size_name),
+            core_utilisation: utilisation(|resources| resources.cores).unwrap_or(0.0),
+            gpu_utilisation: utilisation(|resources| resources.gpus),
+            all: GroupStatistics::from_jobs("all".to_owned(), jobs),
+            by_size: statistics_by(jobs, size_class, size_class_name),
             by_user,
         }
     }
@@ -284,27 +291,31 @@ impl Summary {
     }
 
     /// Says how many users the table leaves out.
-    pub fn more_users(&self) -> Option<String> {
-        let more = self.by_user.len().checked_sub(USERS_SHOWN).filter(|more| *more > 0)?;
+    pub fn omitted_users_note(&self) -> Option<String> {
+        let more = self.by_user.len().checked_sub(USERS_SHOWN_MAX).filter(|more| *more > 0)?;
         Some(format!("Further users: {more}; --output json has all."))
     }
 
-    pub fn text(&self) -> String {
+    pub fn render_text(&self) -> String {
         let table = |heading: &'static str, rows: Vec<Vec<String>>| {
-            let columns: Vec<Column> = std::iter::once(Column::Name(heading))
-                .chain(HEADINGS.map(Column::Number))
+            let columns: Vec<TableColumn> = std::iter::once(TableColumn::Name(heading))
+                .chain(HEADINGS.map(TableColumn::Number))
                 .collect();
             output::table(&columns, &rows).trim_end().to_owned()
         };
 
-        let sizes =
-            table("SIZE", self.by_size.iter().chain([&self.all]).map(Figures::row).collect());
-        let users =
-            table("USER", self.by_user.iter().take(USERS_SHOWN).map(Figures::row).collect());
+        let sizes = table(
+            "SIZE",
+            self.by_size.iter().chain([&self.all]).map(GroupStatistics::row).collect(),
+        );
+        let users = table(
+            "USER",
+            self.by_user.iter().take(USERS_SHOWN_MAX).map(GroupStatistics::row).collect(),
+        );
 
         [self.sentences().join("\n"), sizes, users]
             .into_iter()
-            .chain(self.more_users())
+            .chain(self.omitted_users_note())
             .collect::<Vec<_>>()
             .join("\n\n")
     }

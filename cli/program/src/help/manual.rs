@@ -4,33 +4,33 @@ use clap::{Arg, Command};
 use std::fmt::Write;
 
 /// Nearly every command has these options, so the reference lists them once.
-const EVERYWHERE: [&str; 6] = ["data-dir", "output", "help", "log", "log-json", "version"];
+const COMMON_OPTIONS: [&str; 6] = ["data-dir", "output", "help", "log", "log-json", "version"];
 
-fn cell(text: &str) -> String {
+fn escape_cell(text: &str) -> String {
     text.replace('|', "\\|").split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 /// The table row of an argument: its syntax, description and default.
-fn row(argument: &Arg) -> String {
+fn render_row(argument: &Arg) -> String {
     let values: Vec<String> = argument
         .get_value_names()
         .unwrap_or_default()
         .iter()
         .map(|name| format!("<{name}>"))
         .collect();
-    let takes = argument.get_action().takes_values();
+    let takes_values = argument.get_action().takes_values();
     let name = match argument.get_long() {
-        Some(long) if takes => format!("--{long} {}", values.join(" ")),
+        Some(long) if takes_values => format!("--{long} {}", values.join(" ")),
         Some(long) => format!("--{long}"),
         None => values.join(" "),
     };
 
     let help = argument.get_help().unwrap_or_else(|| panic!("{name} has no help text"));
-    let mut text = cell(&help.to_string());
+    let mut text = escape_cell(&help.to_string());
     let possible: Vec<String> = argument
         .get_possible_values()
         .iter()
-        .filter(|value| takes && !value.is_hide_set())
+        .filter(|value| takes_values && !value.is_hide_set())
         .map(|value| format!("`{}`", value.get_name()))
         .collect();
     if !possible.is_empty() {
@@ -39,7 +39,7 @@ fn row(argument: &Arg) -> String {
 
     let default: Vec<&str> =
         argument.get_default_values().iter().filter_map(|value| value.to_str()).collect();
-    let default = if takes && !default.is_empty() {
+    let default = if takes_values && !default.is_empty() {
         format!("`{}`", default.join(","))
     } else {
         String::new()
@@ -47,24 +47,34 @@ fn row(argument: &Arg) -> String {
 
     let variable =
         argument.get_env().and_then(|name| name.to_str()).map(|name| format!("`{name}`"));
-    format!("| `{}` | {text} | {default} | {} |\n", cell(&name), variable.unwrap_or_default())
+    format!(
+        "| `{}` | {text} | {default} | {} |\n",
+        escape_cell(&name),
+        variable.unwrap_or_default()
+    )
 }
 
-fn write_command(page: &mut String, command: &Command, path: &str, common: &[String]) {
+fn write_command(page: &mut String, command: &Command, path: &str, submit_rows: &[String]) {
     let about = command.get_about().map(ToString::to_string).unwrap_or_default();
-    let named =
-        |argument: &&Arg| argument.get_long().is_none_or(|long| !EVERYWHERE.contains(&long));
-    let own: Vec<&Arg> =
-        command.get_arguments().filter(|argument| !argument.is_hide_set()).filter(named).collect();
-    write!(page, "\n## `{path}`\n\n{}.\n", cell(&about).trim_end_matches('.')).expect("text grows");
+    let is_specific =
+        |argument: &&Arg| argument.get_long().is_none_or(|long| !COMMON_OPTIONS.contains(&long));
+    let arguments: Vec<&Arg> = command
+        .get_arguments()
+        .filter(|argument| !argument.is_hide_set())
+        .filter(is_specific)
+        .collect();
+    write!(page, "\n## `{path}`\n\n{}.\n", escape_cell(&about).trim_end_matches('.'))
+        .expect("text grows");
 
-    let is_like_submit =
-        path != "lote job submit" && own.iter().any(|argument| argument.get_id() == "export_all");
-    let (same, own): (Vec<&Arg>, Vec<&Arg>) = own.into_iter().partition(|argument| {
-        is_like_submit && argument.get_long().is_some() && common.contains(&row(argument))
+    let is_like_submit = path != "lote job submit"
+        && arguments.iter().any(|argument| argument.get_id() == "export_all");
+    let (shared, arguments): (Vec<&Arg>, Vec<&Arg>) = arguments.into_iter().partition(|argument| {
+        is_like_submit
+            && argument.get_long().is_some()
+            && submit_rows.contains(&render_row(argument))
     });
     if is_like_submit {
-        let names: Vec<String> = same
+        let names: Vec<String> = shared
             .iter()
             .filter_map(|argument| Some(format!("`--{}`", argument.get_long()?)))
             .collect();
@@ -77,19 +87,19 @@ fn write_command(page: &mut String, command: &Command, path: &str, common: &[Str
     }
 
     let headings =
-        [None].into_iter().chain(super::OPTIONS.iter().map(|(heading, _)| Some(*heading)));
+        [None].into_iter().chain(super::OPTION_GROUPS.iter().map(|(heading, _)| Some(*heading)));
     for heading in headings.filter(|_| !command.has_subcommands()) {
-        let heading_of = |argument: &Arg| {
-            super::OPTIONS
+        let find_heading = |argument: &Arg| {
+            super::OPTION_GROUPS
                 .iter()
                 .map(|(name, _)| *name)
                 .find(|name| argument.get_help_heading() == Some(name))
         };
 
-        let rows: String = own
+        let rows: String = arguments
             .iter()
-            .filter(|argument| heading_of(argument) == heading)
-            .map(|argument| row(argument))
+            .filter(|argument| find_heading(argument) == heading)
+            .map(|argument| render_row(argument))
             .collect();
         if !rows.is_empty() {
             write!(
@@ -101,10 +111,11 @@ fn write_command(page: &mut String, command: &Command, path: &str, common: &[Str
         }
     }
 
-    for below in
-        command.get_subcommands().filter(|below| !below.is_hide_set() && below.get_name() != "help")
+    for subcommand in command
+        .get_subcommands()
+        .filter(|subcommand| !subcommand.is_hide_set() && subcommand.get_name() != "help")
     {
-        write_command(page, below, &format!("{path} {}", below.get_name()), common);
+        write_command(page, subcommand, &format!("{path} {}", subcommand.get_name()), submit_rows);
     }
 }
 
@@ -124,7 +135,7 @@ fn the_manual_has_all_commands() {
         .and_then(|job| job.find_subcommand("submit"))
         .expect("the command exists");
     let common: Vec<String> =
-        submit.get_arguments().filter(|argument| !argument.is_hide_set()).map(row).collect();
+        submit.get_arguments().filter(|argument| !argument.is_hide_set()).map(render_row).collect();
     for command in lote
         .get_subcommands()
         .filter(|command| !command.is_hide_set() && command.get_name() != "help")

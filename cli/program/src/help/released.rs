@@ -13,8 +13,8 @@ const RELEASES: [&str; 5] = [
     include_str!("../../../tests/release-5a9d32bd.txt"),
 ];
 
-/// One line for this command and for each subcommand, in the format that [`lacks`] reads.
-fn lines(command: &Command, path: &str) -> Vec<String> {
+/// One line for this command and for each subcommand, in the format that [`find_missing`] reads.
+fn record_lines(command: &Command, path: &str) -> Vec<String> {
     let positionals = command.get_positionals().map(|argument| {
         let name = argument.get_id().as_str().to_uppercase();
         if argument.is_required_set() { format!(" <{name}>") } else { format!(" [{name}]") }
@@ -26,13 +26,14 @@ fn lines(command: &Command, path: &str) -> Vec<String> {
     let options: String =
         options.flat_map(spellings).map(|spelling| format!(" {spelling}")).collect();
 
-    let mut all = vec![format!("{path}{}:{options}", positionals.collect::<String>())];
-    for below in command.get_subcommands().filter(|below| below.get_name() != "help") {
-        for name in std::iter::once(below.get_name()).chain(below.get_all_aliases()) {
-            all.extend(lines(below, &format!("{path} {name}")));
+    let mut lines = vec![format!("{path}{}:{options}", positionals.collect::<String>())];
+    for subcommand in command.get_subcommands().filter(|subcommand| subcommand.get_name() != "help")
+    {
+        for name in std::iter::once(subcommand.get_name()).chain(subcommand.get_all_aliases()) {
+            lines.extend(record_lines(subcommand, &format!("{path} {name}")));
         }
     }
-    all
+    lines
 }
 
 /// Each way to write an option.
@@ -44,9 +45,9 @@ fn spellings(option: &Arg) -> Vec<String> {
     let values = option.get_possible_values();
     let values: Vec<&str> = values.iter().flat_map(|value| value.get_name_and_aliases()).collect();
     let with_value = option.get_action().takes_values().then(|| format!("={}", values.join(",")));
-    let ends: Vec<String> =
+    let suffixes: Vec<String> =
         may_stand_alone(option).then(String::new).into_iter().chain(with_value).collect();
-    names.flat_map(|name| ends.iter().map(move |end| format!("{name}{end}"))).collect()
+    names.flat_map(|name| suffixes.iter().map(move |end| format!("{name}{end}"))).collect()
 }
 
 fn may_stand_alone(option: &Arg) -> bool {
@@ -54,7 +55,7 @@ fn may_stand_alone(option: &Arg) -> bool {
         || option.get_num_args().is_some_and(|count| count.min_values() == 0)
 }
 
-fn named<'a>(command: &'a Command, option: &str) -> Option<&'a Arg> {
+fn find_option<'a>(command: &'a Command, option: &str) -> Option<&'a Arg> {
     let mut arguments = command.get_arguments();
     match option.strip_prefix("--") {
         Some(long) => arguments.find(|argument| {
@@ -67,7 +68,7 @@ fn named<'a>(command: &'a Command, option: &str) -> Option<&'a Arg> {
 
 /// Lists the parts of a recorded command that this build lacks:
 /// `lote host remove <HOST>: --force --output=text,json`.
-fn lacks(lote: &Command, line: &str) -> Vec<String> {
+fn find_missing(lote: &Command, line: &str) -> Vec<String> {
     let (head, options) = line.split_once(':').expect("a colon");
     let words: Vec<&str> = head.split(' ').skip(1).collect();
     let is_argument = |word: &&&str| word.starts_with(['<', '[', '-']);
@@ -75,32 +76,33 @@ fn lacks(lote: &Command, line: &str) -> Vec<String> {
     let mut command = lote;
     for word in words.iter().take_while(|word| !is_argument(word)) {
         match command.find_subcommand(word) {
-            Some(found) => command = found,
+            Some(subcommand) => command = subcommand,
             None => return vec![format!("{head}: there is no `{word}`")],
         }
     }
 
-    let mut lacks = Vec::new();
+    let mut missing = Vec::new();
     let positionals = words.iter().filter(|word| word.starts_with(['<', '['])).count();
-    let obligatory = words.iter().filter(|word| word.starts_with('<')).count();
-    let now: Vec<&Arg> = command.get_positionals().collect();
-    if now.len() < positionals
-        || now.iter().filter(|now| now.is_required_set()).count() > obligatory
+    let required = words.iter().filter(|word| word.starts_with('<')).count();
+    let current: Vec<&Arg> = command.get_positionals().collect();
+    if current.len() < positionals
+        || current.iter().filter(|current| current.is_required_set()).count() > required
     {
-        lacks.push(format!("{head}: takes other arguments"));
+        missing.push(format!("{head}: takes other arguments"));
     }
 
     for option in options.split_whitespace() {
         let (name, values) =
             option.split_once('=').map_or((option, None), |(name, values)| (name, Some(values)));
-        let Some(argument) = named(command, name) else {
-            lacks.push(format!("{head}: there is no {name}"));
+        let Some(argument) = find_option(command, name) else {
+            missing.push(format!("{head}: there is no {name}"));
             continue;
         };
 
         let possible = argument.get_possible_values();
-        let takes = |value: &str| {
-            possible.is_empty() || possible.iter().any(|one| one.matches(value, false))
+        let accepts = |value: &str| {
+            possible.is_empty()
+                || possible.iter().any(|possible_value| possible_value.matches(value, false))
         };
         let values: Vec<&str> = values.into_iter().flat_map(|values| values.split(',')).collect();
 
@@ -109,28 +111,28 @@ fn lacks(lote: &Command, line: &str) -> Vec<String> {
         let takes_values = argument.get_action().takes_values();
         let is_understood =
             if values.is_empty() { may_stand_alone(argument) } else { takes_values };
-        if !is_understood || !values.iter().all(|value| value.is_empty() || takes(value)) {
-            lacks.push(format!("{head}: {name} takes other values"));
+        if !is_understood || !values.iter().all(|value| value.is_empty() || accepts(value)) {
+            missing.push(format!("{head}: {name} takes other values"));
         }
     }
 
-    let obligatory = command.get_opts().filter(|option| option.is_required_set());
+    let required = command.get_opts().filter(|option| option.is_required_set());
     let is_known = |option: &&Arg| {
         option.get_long().is_some_and(|long| options.contains(&format!("--{long}=")))
     };
-    lacks.extend(
-        obligatory.filter(|option| !is_known(option)).map(|new| format!("{head}: wants {new}")),
+    missing.extend(
+        required.filter(|option| !is_known(option)).map(|new| format!("{head}: wants {new}")),
     );
-    lacks
+    missing
 }
 
 #[test]
 fn all_commands_of_the_releases_are_understood() {
-    let mut lote = crate::Arguments::command();
+    let mut lote = crate::LoteArguments::command();
     lote.build();
     let lines =
         RELEASES.iter().flat_map(|release| release.lines()).filter(|line| !line.starts_with('#'));
-    let found: Vec<String> = lines.flat_map(|line| lacks(&lote, line)).collect();
+    let found: Vec<String> = lines.flat_map(|line| find_missing(&lote, line)).collect();
     assert!(found.is_empty(), "programs written against a release break:\n{}", found.join("\n"));
     for (line, lack) in [
         ("lote job sumbit:", "there is no `sumbit`"),
@@ -141,21 +143,24 @@ fn all_commands_of_the_releases_are_understood() {
         ("lote job submit -- <COMMAND>...: --pool= --wait=", "--wait takes other values"),
         ("lote restore <SOURCE>:", "wants --data-dir"),
     ] {
-        let found = lacks(&lote, line);
+        let found = find_missing(&lote, line);
         assert!(found.len() == 1 && found[0].contains(lack), "{line}: {found:?}");
     }
 }
 
 #[test]
 fn the_commands_of_this_build_can_be_recorded() {
-    let mut lote = crate::Arguments::command();
+    let mut lote = crate::LoteArguments::command();
     lote.build();
-    let lines = lines(&lote, "lote");
+    let lines = record_lines(&lote, "lote");
     assert!(
         lines.iter().any(|line| line.starts_with("lote job retry <JOB>: --id= ")),
         "{lines:#?}"
     );
-    assert_eq!(lines.iter().flat_map(|line| lacks(&lote, line)).collect::<Vec<_>>(), [""; 0]);
+    assert_eq!(
+        lines.iter().flat_map(|line| find_missing(&lote, line)).collect::<Vec<_>>(),
+        [""; 0]
+    );
     if let Ok(commit) = std::env::var("LOTE_RECORD_RELEASE") {
         let head =
             format!("# Every command of release {commit}, written as in `release-07d097f.txt`.");

@@ -2,7 +2,7 @@
 
 use clap::Command;
 
-const LOTE: &str = "\
+const ROOT_HELP: &str = "\
 Run commands on your own machines.
 
 Usage: lote COMMAND [OPTIONS]
@@ -23,20 +23,20 @@ Usage: lote COMMAND [OPTIONS]
 
 `lote --help` lists all commands, and `lote COMMAND -h` explains one.";
 
-const OF_ANY_JOB: &str = "  --name NAME         Name that the queue shows
+const COMMON_JOB_OPTIONS: &str = "  --name NAME         Name that the queue shows
   --cores N           Cores of each task; also --memory 8G and --gpus 1
   --time-limit TIME   End a task after 90s, 10m or 1h30m
   --here              Run in this folder; the default on `lote up`
   --shell LINE        Run a line of bash, with pipes and redirections";
 
-fn of_submit() -> String {
+fn submit_help() -> String {
     format!(
         "\
 Queue a command, once or for each input.
 
 Usage: lote submit [OPTIONS] COMMAND... [::: INPUT...]
 
-{OF_ANY_JOB}
+{COMMON_JOB_OPTIONS}
   --array 1-100       One task for each number
   --table FILE        One task for each row; {{sample}} is a column
   --stdout PATH       Write the output to a file, such as 'logs/{{1}}.log'
@@ -52,23 +52,23 @@ Examples:
     )
 }
 
-fn of_run() -> String {
+fn run_help() -> String {
     format!(
         "\
 Run one command, and print its output.
 
 Usage: lote run [OPTIONS] COMMAND...
 
-{OF_ANY_JOB}
+{COMMON_JOB_OPTIONS}
 
 `lote run --help` lists all options."
     )
 }
 
 pub fn apply(root: Command) -> Command {
-    let submit = |command: Command| command.override_help(of_submit());
-    root.override_help(LOTE)
-        .mut_subcommand("run", |run| run.override_help(of_run()))
+    let submit = |command: Command| command.override_help(submit_help());
+    root.override_help(ROOT_HELP)
+        .mut_subcommand("run", |run| run.override_help(run_help()))
         .mut_subcommand("submit", submit)
         .mut_subcommand("job", |job| job.mut_subcommand("submit", submit))
 }

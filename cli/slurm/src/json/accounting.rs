@@ -1,11 +1,11 @@
 //! Jobs and their steps as `sacct` prints them.
 
-use super::jobs::{ArrayPlace, expanded_streams, field, memory_per_node};
-use super::{exit_code, joined, limit, number, optional, plain_time, time};
+use super::jobs::{ArrayPosition, expanded_streams, field, memory_per_node};
+use super::{exit_code, merge, number, optional, plain_time, time, time_limit};
 use crate::hostlist;
-use crate::record::Row;
-use crate::steps::{self, Step};
-use lote_jobs::submit::slurm::rare::PRIORITY_BASE;
+use crate::job_rows::JobRow;
+use crate::steps::{self, JobStep};
+use lote_jobs::submit::slurm::rare_options::PRIORITY_BASE;
 use serde_json::{Value, json};
 
 /// The type, name and id of a trackable resource.
@@ -18,29 +18,29 @@ const BILLING: TresKind = ("billing", "", 5);
 const GPU: TresKind = ("gres", "gpu", 1_001);
 
 /// `steps` count towards the job's figures, and those in `shown` are also listed.
-pub fn job(row: &Row, steps: &[Step], shown: &[&Step]) -> Value {
+pub fn job(row: &JobRow, steps: &[JobStep], shown: &[&JobStep]) -> Value {
     let times = json!({
         "submission": plain_time(Some(row.job.created)),
         "eligible": plain_time(row.eligible()),
         "start": plain_time(row.task.started),
         "end": plain_time(row.task.ended),
-        "limit": limit(row.limit_s()),
+        "limit": time_limit(row.limit_s()),
     });
-    let course = json!({
-        "state": { "current": [row.state.long()], "reason": row.reason.text() },
+    let progress = json!({
+        "state": { "current": [row.state.long_name()], "reason": row.reason.text() },
         "hold": row.is_held(),
         "priority": number(row.job.priority + PRIORITY_BASE),
         "restart_cnt": row.task.requeues,
         "exit_code": exit_code(row.exit()),
         "derived_exit_code": exit_code(steps::worst_exit(steps)),
-        "time": joined([times, durations(row.elapsed(), steps::cpu_ms(row, steps))]),
-        "steps": shown.iter().map(|one| step(row, one)).collect::<Value>(),
+        "time": merge([times, durations(row.elapsed(), steps::cpu_ms(row, steps))]),
+        "steps": shown.iter().map(|shown_step| step(row, shown_step)).collect::<Value>(),
     });
-    joined([identity(row), course, resources(row), expanded_streams(row)])
+    merge([identity(row), progress, resources(row), expanded_streams(row)])
 }
 
-fn identity(row: &Row) -> Value {
-    let array = ArrayPlace::of(row);
+fn identity(row: &JobRow) -> Value {
+    let array = ArrayPosition::from_row(row);
     json!({
         "job_id": row.own_number(),
         "array": {
@@ -58,12 +58,12 @@ fn identity(row: &Row) -> Value {
         "qos": field(row, "qos"),
         "wckey": { "wckey": field(row, "wckey"), "flags": [] },
         "comment": { "administrator": "", "job": field(row, "comment"), "system": row.system_comment().unwrap_or_default() },
-        "submit_line": row.job.order.command,
-        "working_directory": row.job.order.work_dir,
+        "submit_line": row.job.slurm_options.command,
+        "working_directory": row.job.slurm_options.work_dir,
     })
 }
 
-fn resources(row: &Row) -> Value {
+fn resources(row: &JobRow) -> Value {
     let total = row.total();
     let cpus = row.cpus().into();
     let requested = tres(&[
@@ -86,14 +86,14 @@ fn resources(row: &Row) -> Value {
         "licenses": field(row, "licenses"),
         "required": {
             "CPUs": cpus,
-            "memory_per_cpu": optional(row.job.order.mem_per_cpu_mib),
+            "memory_per_cpu": optional(row.job.slurm_options.mem_per_cpu_mib),
             "memory_per_node": memory_per_node(row),
         },
         "tres": { "requested": requested, "allocated": allocated },
     })
 }
 
-fn step(row: &Row, step: &Step) -> Value {
+fn step(row: &JobRow, step: &JobStep) -> Value {
     let record = &step.record;
     let times = json!({ "start": time(Some(record.started)), "end": time(step.ended) });
     let allocated = tres(&[
@@ -118,12 +118,12 @@ fn step(row: &Row, step: &Step) -> Value {
     };
 
     json!({
-        "step": { "id": step.id_in(row), "name": record.name },
-        "state": [step.state.long()],
+        "step": { "id": step.full_id(row), "name": record.name },
+        "state": [step.state.long_name()],
         "exit_code": exit_code(step.exit),
         "nodes": { "count": record.nodes, "range": record.hosts, "list": hostlist::expand(&record.hosts) },
         "tasks": { "count": record.tasks },
-        "time": joined([times, durations(step.elapsed(row.now), step.cpu_ms)]),
+        "time": merge([times, durations(step.elapsed(row.now), step.cpu_ms)]),
         "tres": { "allocated": allocated, "requested": measured },
     })
 }

@@ -1,56 +1,56 @@
 //! Jobs and running steps as `squeue` and `scontrol show` print them.
 
-use super::{document, exit_code, joined, limit, number, optional, text, time};
+use super::{document, exit_code, merge, number, optional, text_or_empty, time, time_limit};
+use crate::job_rows::{JobRow, RowScope};
 use crate::node::gres;
-use crate::record::{Part, Row};
-use crate::squeue::{Style, uid, value};
-use crate::steps::Step;
-use lote_jobs::submit::slurm::rare::PRIORITY_BASE;
+use crate::squeue::{ValueStyle, field_value, uid};
+use crate::steps::JobStep;
+use lote_jobs::submit::slurm::rare_options::PRIORITY_BASE;
 use serde_json::{Value, json};
 
-pub fn of_rows(rows: &[Row]) -> String {
+pub fn render_jobs(rows: &[JobRow]) -> String {
     document("jobs", rows.iter().map(job))
 }
 
-pub fn of_steps(steps: &[(&Row, Step)]) -> String {
-    document("steps", steps.iter().map(|(row, one)| step(row, one)))
+pub fn render_steps(steps: &[(&JobRow, JobStep)]) -> String {
+    document("steps", steps.iter().map(|(row, running_step)| step(row, running_step)))
 }
 
-fn job(row: &Row) -> Value {
-    joined([identity(row), progress(row), request(row), allocation(row), files(row)])
+fn job(row: &JobRow) -> Value {
+    merge([identity(row), progress(row), request(row), allocation(row), files(row)])
 }
 
 /// A field of `squeue --Format`.
-pub(super) fn field(row: &Row, name: &str) -> String {
-    text(value(row, name, &Style::default()))
+pub(super) fn field(row: &JobRow, name: &str) -> String {
+    text_or_empty(field_value(row, name, &ValueStyle::default()))
 }
 
-/// A row's place in its array. All fields are zero or empty for another job.
+/// A row's position in its array. All fields are zero or empty for another job.
 #[derive(Default)]
-pub(super) struct ArrayPlace<'a> {
+pub(super) struct ArrayPosition<'a> {
     pub job: u64,
     pub task: Option<u64>,
     pub waiting_tasks: &'a str,
     pub throttle: i64,
 }
 
-impl ArrayPlace<'_> {
-    pub fn of(row: &Row) -> ArrayPlace<'_> {
-        let array = ArrayPlace {
+impl ArrayPosition<'_> {
+    pub fn from_row(row: &JobRow) -> ArrayPosition<'_> {
+        let array = ArrayPosition {
             job: row.job.number,
             throttle: row.job.max_parallel_tasks.max(0),
-            ..ArrayPlace::default()
+            ..ArrayPosition::default()
         };
         match &row.part {
-            Part::Whole => ArrayPlace::default(),
-            Part::One(index) => ArrayPlace { task: Some(*index), ..array },
-            Part::Some(waiting_tasks) => ArrayPlace { waiting_tasks, ..array },
+            RowScope::WholeJob => ArrayPosition::default(),
+            RowScope::ArrayTask(index) => ArrayPosition { task: Some(*index), ..array },
+            RowScope::WaitingTasks(waiting_tasks) => ArrayPosition { waiting_tasks, ..array },
         }
     }
 }
 
-fn identity(row: &Row) -> Value {
-    let array = ArrayPlace::of(row);
+fn identity(row: &JobRow) -> Value {
+    let array = ArrayPosition::from_row(row);
     json!({
         "job_id": row.own_number(),
         "array_job_id": number(array.job),
@@ -61,26 +61,26 @@ fn identity(row: &Row) -> Value {
         "user_name": row.job.user(),
         "user_id": uid(row),
         "group_name": field(row, "groupname"),
-        "group_id": row.job.order.gid,
+        "group_id": row.job.slurm_options.gid,
         "cluster": field(row, "cluster"),
         "partition": row.job.pool,
         "account": field(row, "account"),
         "qos": field(row, "qos"),
         "wckey": field(row, "wckey"),
-        "comment": row.job.order.comment.as_deref().unwrap_or_default(),
-        "allocating_node": row.job.order.submit_host,
+        "comment": row.job.slurm_options.comment.as_deref().unwrap_or_default(),
+        "allocating_node": row.job.slurm_options.submit_host,
     })
 }
 
-fn progress(row: &Row) -> Value {
+fn progress(row: &JobRow) -> Value {
     json!({
-        "job_state": [row.state.long()],
+        "job_state": [row.state.long_name()],
         "state_reason": row.reason.text(),
         "system_comment": row.system_comment().unwrap_or_default(),
         "hold": row.is_held(),
         "dependency": field(row, "dependency"),
         "priority": number(row.job.priority + PRIORITY_BASE),
-        "nice": row.job.order.rare().nice,
+        "nice": row.job.slurm_options.rare().nice,
         "requeue": !row.job.runs_once,
         "restart_cnt": row.task.requeues,
         "exit_code": exit_code(row.script_exit()),
@@ -91,16 +91,16 @@ fn progress(row: &Row) -> Value {
     })
 }
 
-fn request(row: &Row) -> Value {
-    let order = &row.job.order;
+fn request(row: &JobRow) -> Value {
+    let slurm_options = &row.job.slurm_options;
     json!({
-        "time_limit": limit(row.limit_s()),
+        "time_limit": time_limit(row.limit_s()),
         "node_count": number(row.nodes()),
         "cpus": number(row.cpus()),
-        "tasks": number(order.ntasks.unwrap_or(row.nodes())),
-        "cpus_per_task": number(order.cpus_per_task.unwrap_or(1)),
-        "minimum_cpus_per_node": number(order.cpus_per_task.unwrap_or(1)),
-        "memory_per_cpu": optional(order.mem_per_cpu_mib),
+        "tasks": number(slurm_options.ntasks.unwrap_or(row.nodes())),
+        "cpus_per_task": number(slurm_options.cpus_per_task.unwrap_or(1)),
+        "minimum_cpus_per_node": number(slurm_options.cpus_per_task.unwrap_or(1)),
+        "memory_per_cpu": optional(slurm_options.mem_per_cpu_mib),
         "memory_per_node": memory_per_node(row),
         "features": field(row, "feature"),
         "licenses": field(row, "licenses"),
@@ -113,25 +113,25 @@ fn request(row: &Row) -> Value {
     })
 }
 
-pub(super) fn memory_per_node(row: &Row) -> Value {
-    optional(row.job.order.mem_per_cpu_mib.is_none().then_some(row.job.memory_mib))
+pub(super) fn memory_per_node(row: &JobRow) -> Value {
+    optional(row.job.slurm_options.mem_per_cpu_mib.is_none().then_some(row.job.memory_mib))
 }
 
-fn allocation(row: &Row) -> Value {
+fn allocation(row: &JobRow) -> Value {
     let mut nodes = Vec::new();
     let mut gpus = Vec::new();
 
     for (index, name) in row.hosts().iter().enumerate() {
-        let part = row.on_host(index);
+        let resources = row.on_host(index);
         nodes.push(json!({
             "index": index,
             "name": name,
-            "cpus": { "count": part.cores, "used": part.cores },
-            "memory": { "used": 0, "allocated": part.memory_mib },
+            "cpus": { "count": resources.cores, "used": resources.cores },
+            "memory": { "used": 0, "allocated": resources.memory_mib },
             "sockets": [],
         }));
-        if part.gpus > 0 {
-            gpus.push(gres(row.job.gpu_type.as_deref(), part.gpus));
+        if resources.gpus > 0 {
+            gpus.push(gres(row.job.gpu_type.as_deref(), resources.gpus));
         }
     }
 
@@ -149,29 +149,29 @@ fn allocation(row: &Row) -> Value {
     })
 }
 
-fn files(row: &Row) -> Value {
-    let own = json!({
-        "command": row.job.order.command,
-        "current_working_directory": row.job.order.work_dir,
+fn files(row: &JobRow) -> Value {
+    let paths = json!({
+        "command": row.job.slurm_options.command,
+        "current_working_directory": row.job.slurm_options.work_dir,
         "standard_input": field(row, "stdin"),
         "standard_output": field(row, "stdout"),
         "standard_error": field(row, "stderr"),
     });
-    joined([own, expanded_streams(row)])
+    merge([paths, expanded_streams(row)])
 }
 
-pub(super) fn expanded_streams(row: &Row) -> Value {
+pub(super) fn expanded_streams(row: &JobRow) -> Value {
     ["stdin", "stdout", "stderr"]
         .into_iter()
         .map(|name| (format!("{name}_expanded"), field(row, name)))
         .collect()
 }
 
-fn step(row: &Row, step: &Step) -> Value {
+fn step(row: &JobRow, step: &JobStep) -> Value {
     json!({
-        "id": step.id_in(row),
+        "id": step.full_id(row),
         "name": step.record.name,
-        "state": [step.state.long()],
+        "state": [step.state.long_name()],
         "user": row.job.user(),
         "partition": row.job.pool,
         "nodes": step.record.hosts,

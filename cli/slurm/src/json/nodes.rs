@@ -1,13 +1,13 @@
 //! Nodes and partitions as `scontrol show` and `sinfo` print them.
 
-use super::{infinite, joined, limit, number, optional, plain_time, text, time};
-use crate::node::{SlurmNode, Tally};
+use super::{infinite, merge, number, optional, plain_time, text_or_empty, time, time_limit};
+use crate::node::{AllocationTally, SlurmNode};
 use crate::{VERSION, hostlist};
-use lote_api::partitions::{Host, Partition};
+use lote_api::partitions::{Partition, PartitionHost};
 use lote_types::model::PoolState;
 use serde_json::{Value, json};
 
-pub fn node(host: &Host, partitions: &[&str]) -> Value {
+pub fn node(host: &PartitionHost, partitions: &[&str]) -> Value {
     let outage = host.outage.as_ref();
     let identity = json!({
         "name": host.host,
@@ -40,13 +40,13 @@ pub fn node(host: &Host, partitions: &[&str]) -> Value {
         "alloc_memory": host.allocated().memory_mib,
         "free_mem": optional(host.unused_memory_mib()),
         "temporary_disk": 0,
-        "gres": text(host.gres()),
-        "gres_used": text(host.gres_used()),
+        "gres": text_or_empty(host.gres()),
+        "gres_used": text_or_empty(host.gres_used()),
         "tres": host.configured_tres(),
         "tres_used": host.allocated_tres(),
     });
 
-    joined([identity, resources])
+    merge([identity, resources])
 }
 
 pub fn partition(partition: &Partition) -> Value {
@@ -62,13 +62,13 @@ pub fn partition(partition: &Partition) -> Value {
             "configured": hostlist::join(hosts.iter().map(|host| host.host.clone()).collect()),
             "total": hosts.len(),
         },
-        "cpus": { "total": Tally::of_cores(hosts).total() },
+        "cpus": { "total": AllocationTally::count_cores(hosts).total() },
         "accounts": { "allowed": "", "deny": "" },
         "groups": { "allowed": "" },
         "qos": { "allowed": "", "deny": "", "assigned": "" },
         "defaults": { "time": optional(partition.default_time_s.map(|seconds| seconds.div_ceil(60))) },
         "maximums": {
-            "time": limit(partition.max_time_s),
+            "time": time_limit(partition.max_time_s),
             "nodes": if partition.takes_wide { infinite() } else { number(1) },
         },
         "minimums": { "nodes": 0 },
@@ -77,7 +77,7 @@ pub fn partition(partition: &Partition) -> Value {
 
 /// An entry of `sinfo`. Slurm joins equal nodes, but here each node has an entry of its own.
 /// `partition` comes from [`partition`].
-pub fn summary(host: &Host, partition: &Value) -> Value {
+pub fn summary(host: &PartitionHost, partition: &Value) -> Value {
     let outage = host.outage.as_ref();
     let names =
         json!({ "nodes": [host.host], "hostnames": [host.host], "addresses": [host.address] });
@@ -87,16 +87,16 @@ pub fn summary(host: &Host, partition: &Value) -> Value {
     json!({
         "partition": partition,
         "node": { "state": host.state_and_flags() },
-        "nodes": joined([tally(Tally::of_nodes([host])), names]),
-        "cpus": joined([tally(Tally::of_cores([host])), range(host.cores), load]),
+        "nodes": merge([tally(AllocationTally::count_nodes([host])), names]),
+        "cpus": merge([tally(AllocationTally::count_cores([host])), range(host.cores), load]),
         "sockets": range(1),
         "cores": range(host.cores),
         "threads": range(1),
         "disk": range(0),
         "weight": range(1),
-        "memory": joined([range(host.memory_mib), memory]),
-        "features": { "total": text(host.features()), "active": text(host.features()) },
-        "gres": { "total": text(host.gres()), "used": text(host.gres_used()) },
+        "memory": merge([range(host.memory_mib), memory]),
+        "features": { "total": text_or_empty(host.features()), "active": text_or_empty(host.features()) },
+        "gres": { "total": text_or_empty(host.gres()), "used": text_or_empty(host.gres_used()) },
         "reason": {
             "description": outage.map_or("", |outage| &outage.reason),
             "time": plain_time(outage.map(|outage| outage.since)),
@@ -104,11 +104,11 @@ pub fn summary(host: &Host, partition: &Value) -> Value {
     })
 }
 
-fn range(only: impl Into<Value>) -> Value {
-    let only = only.into();
-    json!({ "minimum": only, "maximum": only })
+fn range(value: impl Into<Value>) -> Value {
+    let value = value.into();
+    json!({ "minimum": value, "maximum": value })
 }
 
-fn tally(tally: Tally) -> Value {
+fn tally(tally: AllocationTally) -> Value {
     json!({ "allocated": tally.allocated, "idle": tally.idle, "other": tally.other, "total": tally.total() })
 }

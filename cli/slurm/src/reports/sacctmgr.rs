@@ -2,20 +2,20 @@
 //! accounts that their jobs have named.
 
 use super::{HELP, NO_HEADER, PARSABLE, PARSABLE_2, VERSION};
-use crate::call::{self, Call, Command};
+use crate::invocation::{self, SlurmCommand, SlurmInvocation};
 use crate::selection::admits;
-use crate::table::{Columns, Table};
-use crate::{machines, user};
+use crate::table::{AccountingTable, ColumnWidths};
+use crate::{partitions, user};
 use anyhow::{Context, bail};
-use lote_api::filter::{JobFilter, TaskDetail};
+use lote_api::job_filter::{QueueFilter, TaskDetail};
 use lote_client::Client;
-use lote_jobs::submit::getopt::Takes::Nothing;
+use lote_jobs::submit::getopt::ValueKind::Nothing;
 use lote_jobs::submit::getopt::{ignored, works};
 use lote_steps::environment::variable;
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 
-pub const COMMAND: Command = Command {
+pub const COMMAND: SlurmCommand = SlurmCommand {
     name: "sacctmgr",
     options: &[
         works("associations", 's', Nothing, "a line for each account of a user"),
@@ -42,7 +42,7 @@ const ENTITIES: [(&str, &str); 5] = [
     ("users", "User,DefaultAccount"),
 ];
 /// The known columns and their widths. The columns for limits that Lote lacks stay empty.
-const COLUMNS: Columns = &[
+const COLUMNS: ColumnWidths = &[
     ("Account", 10),
     ("Cluster", 10),
     ("DefaultAccount", 10),
@@ -72,64 +72,71 @@ const COLUMNS: Columns = &[
     ("User", 10),
 ];
 
-pub fn main(words: &[String]) -> ExitCode {
-    COMMAND.run(words, report)
+pub fn main(arguments: &[String]) -> ExitCode {
+    COMMAND.run(arguments, report)
 }
 
-async fn report(call: Call) -> anyhow::Result<String> {
-    let is = |word: &str, whole: &str| word.len() > 1 && whole.starts_with(&word.to_lowercase());
-    let (entity, conditions) = match &call.operands[..] {
-        [verb, entity, rest @ ..] if is(verb, "show") || is(verb, "list") => (entity, rest),
+async fn report(invocation: SlurmInvocation) -> anyhow::Result<String> {
+    let abbreviates =
+        |word: &str, keyword: &str| word.len() > 1 && keyword.starts_with(&word.to_lowercase());
+    let (entity, conditions) = match &invocation.operands[..] {
+        [verb, entity, rest @ ..] if abbreviates(verb, "show") || abbreviates(verb, "list") => {
+            (entity, rest)
+        }
         _ => bail!(
             "only `sacctmgr show` is supported, as there are no trees of accounts or QOS; `lote \
              person` and `lote limit` make changes"
         ),
     };
 
-    let (entity, usual) =
-        ENTITIES.into_iter().find(|(name, _)| is(entity, name)).with_context(|| {
+    let (entity, default_format) =
+        ENTITIES.into_iter().find(|(name, _)| abbreviates(entity, name)).with_context(|| {
             format!("there is no list of `{entity}`; write sacctmgr {}", COMMAND.operands)
         })?;
 
-    let mut with_all = entity == "associations" || call.has("associations");
+    let mut with_associations = entity == "associations" || invocation.has("associations");
     let mut format = None;
     let mut users = Vec::new();
     let mut accounts = Vec::new();
     let mut qos = Vec::new();
     for word in conditions {
         let (name, value) = word.split_once('=').unwrap_or((entity, word));
-        let name = if is(name, "names") { entity } else { name };
+        let name = if abbreviates(name, "names") { entity } else { name };
         let values = value.split(',').map(str::to_owned);
         match word.to_lowercase().as_str() {
             "where" | "tree" => {}
-            "withassoc" => with_all = true,
-            _ if is(name, "format") => format = Some(value),
-            _ if is(name, "users") => users.extend(values),
-            _ if is(name, "accounts") => accounts.extend(values),
-            _ if is(name, "qos") => qos.extend(values),
-            _ if is(name, "clusters") => {}
+            "withassoc" => with_associations = true,
+            _ if abbreviates(name, "format") => format = Some(value),
+            _ if abbreviates(name, "users") => users.extend(values),
+            _ if abbreviates(name, "accounts") => accounts.extend(values),
+            _ if abbreviates(name, "qos") => qos.extend(values),
+            _ if abbreviates(name, "clusters") => {}
             _ => bail!("Unknown condition: {word}; write sacctmgr {}", COMMAND.operands),
         }
     }
 
-    let mut table =
-        Table::new(&call, COLUMNS, format.unwrap_or(if with_all { ASSOCIATIONS } else { usual }))?;
+    let mut table = AccountingTable::new(
+        &invocation,
+        COLUMNS,
+        format.unwrap_or(if with_associations { ASSOCIATIONS } else { default_format }),
+    )?;
 
-    let client = call::client()?;
-    let limits = machines::tres(&machines::ask(&client).await?.each);
-    let all = if ["qos", "clusters"].contains(&entity) {
+    let client = invocation::client()?;
+    let limits = partitions::limits_as_tres(&partitions::fetch(&client).await?.each);
+    let associations = if ["qos", "clusters"].contains(&entity) {
         [Default::default()].into()
     } else {
-        associations(&client, users).await?
+        fetch_associations(&client, users).await?
     };
 
-    let selected =
-        all.iter().filter(|(_, account)| admits(&accounts, account) && admits(&qos, "normal"));
+    let selected = associations
+        .iter()
+        .filter(|(_, account)| admits(&accounts, account) && admits(&qos, "normal"));
     let lines: BTreeSet<(&str, &str)> = selected
         .filter_map(|(user, account)| match entity {
             "accounts" if account.is_empty() => None,
-            "accounts" if !with_all => Some(("", &**account)),
-            "users" if !with_all => Some((&**user, "")),
+            "accounts" if !with_associations => Some(("", &**account)),
+            "users" if !with_associations => Some((&**user, "")),
             _ => Some((&**user, &**account)),
         })
         .collect();
@@ -145,29 +152,32 @@ async fn report(call: Call) -> anyhow::Result<String> {
             ("GrpTRES", "associations" | "users") | ("MaxTRESPU" | "MaxTRESPerUser", _) => &limits,
             _ => "",
         };
-        table.add(|name| cell(name).to_owned());
+        table.add_row(|name| cell(name).to_owned());
     }
     Ok(table.text)
 }
 
 /// Pairs of user and account. A user who has named no account has one pair with an empty name.
-async fn associations(
+async fn fetch_associations(
     client: &Client,
     users: Vec<String>,
 ) -> anyhow::Result<BTreeSet<(String, String)>> {
     let jobs = client
-        .jobs(JobFilter { users: users.clone(), ..JobFilter::default() }.with(TaskDetail::Counts))
+        .jobs(
+            QueueFilter { users: users.clone(), ..QueueFilter::default() }.with(TaskDetail::Counts),
+        )
         .await?;
 
-    let of_jobs = jobs
-        .into_jobs()
-        .filter_map(|job| job.slurm.map(|order| (job.owner.unwrap_or(order.user), order.account)));
-    let own =
-        Some((user::me(client), variable("SBATCH_ACCOUNT"))).filter(|(me, _)| admits(&users, me));
-    let all: BTreeSet<(String, Option<String>)> = of_jobs.chain(own).collect();
+    let from_jobs = jobs.into_jobs().filter_map(|job| {
+        job.slurm
+            .map(|slurm_options| (job.owner.unwrap_or(slurm_options.user), slurm_options.account))
+    });
+    let from_caller = Some((user::caller_name(client), variable("SBATCH_ACCOUNT")))
+        .filter(|(me, _)| admits(&users, me));
+    let pairs: BTreeSet<(String, Option<String>)> = from_jobs.chain(from_caller).collect();
 
     let has_account =
-        |user: &String| all.iter().any(|(other, account)| other == user && account.is_some());
-    let kept = all.iter().filter(|(user, account)| account.is_some() || !has_account(user));
-    Ok(kept.map(|(user, account)| (user.clone(), account.clone().unwrap_or_default())).collect())
+        |user: &String| pairs.iter().any(|(other, account)| other == user && account.is_some());
+    let listed = pairs.iter().filter(|(user, account)| account.is_some() || !has_account(user));
+    Ok(listed.map(|(user, account)| (user.clone(), account.clone().unwrap_or_default())).collect())
 }

@@ -1,41 +1,42 @@
 //! `seff`: how much of its cores and memory an ended job has used.
 
 use super::{HELP, VERSION};
-use crate::call::{self, Call, Command};
-use crate::record::Row;
-use crate::selection::Selection;
-use crate::steps::{self, Step};
+use crate::invocation::{self, SlurmCommand, SlurmInvocation};
+use crate::job_rows::JobRow;
+use crate::selection::JobSelection;
+use crate::steps::{self, JobStep};
 use crate::{times, user};
 use anyhow::ensure;
-use lote_api::filter::TaskDetail;
+use lote_api::job_filter::TaskDetail;
 use lote_terminal::output::one_line;
 use std::process::ExitCode;
 
-pub const COMMAND: Command = Command { name: "seff", options: &[HELP, VERSION], operands: "JOB" };
+pub const COMMAND: SlurmCommand =
+    SlurmCommand { name: "seff", options: &[HELP, VERSION], operands: "JOB" };
 
-pub fn main(words: &[String]) -> ExitCode {
-    COMMAND.run(words, report)
+pub fn main(arguments: &[String]) -> ExitCode {
+    COMMAND.run(arguments, report)
 }
 
-async fn report(call: Call) -> anyhow::Result<String> {
-    let mut selection = Selection::of_ids(call.operands.iter().map(String::as_str))?;
+async fn report(invocation: SlurmInvocation) -> anyhow::Result<String> {
+    let mut selection = JobSelection::from_ids(invocation.operands.iter().map(String::as_str))?;
     ensure!(!selection.ids.is_empty(), "name a job: seff 12");
 
-    let client = call::client()?;
-    let queue = selection.queue(&client, TaskDetail::Usage).await?;
-    let rows = selection.rows(queue, false);
+    let client = invocation::client()?;
+    let jobs = selection.fetch_jobs(&client, TaskDetail::Usage).await?;
+    let rows = selection.select_rows(jobs, false);
     ensure!(!rows.is_empty(), "Job not found.");
 
-    let steps = steps::of_rows(&client, &rows).await;
+    let steps = steps::fetch_for_rows(&client, &rows).await;
     Ok(rows
         .iter()
         .zip(steps)
-        .map(|(row, steps)| lines(row, &steps).join("\n") + "\n")
+        .map(|(row, steps)| report_lines(row, &steps).join("\n") + "\n")
         .collect::<Vec<_>>()
         .join("\n"))
 }
 
-fn lines(row: &Row, steps: &[Step]) -> Vec<String> {
+fn report_lines(row: &JobRow, steps: &[JobStep]) -> Vec<String> {
     let task = &row.task;
     let nodes = row.nodes();
     let code = if row.state.is_open() {
@@ -46,8 +47,12 @@ fn lines(row: &Row, steps: &[Step]) -> Vec<String> {
     let mut lines = vec![
         format!("Job ID: {}", row.id()),
         "Cluster: lote".to_owned(),
-        format!("User/Group: {}/{}", one_line(row.job.user()), user::group(row.job.order.gid)),
-        format!("State: {}{code}", row.state.long()),
+        format!(
+            "User/Group: {}/{}",
+            one_line(row.job.user()),
+            user::group_name(row.job.slurm_options.gid)
+        ),
+        format!("State: {}{code}", row.state.long_name()),
         format!("Nodes: {nodes}"),
         format!("Cores per node: {}", row.cpus() / nodes),
     ];
@@ -85,19 +90,22 @@ fn lines(row: &Row, steps: &[Step]) -> Vec<String> {
         return lines;
     };
 
-    let times = if tasks > 1 { format!(", times {tasks} tasks") } else { String::new() };
-    lines.push(format!("Memory Utilized: {} (the largest process{times})", amount(used_kib)));
+    let multiplier_note = if tasks > 1 { format!(", times {tasks} tasks") } else { String::new() };
+    lines.push(format!(
+        "Memory Utilized: {} (the largest process{multiplier_note})",
+        format_memory(used_kib)
+    ));
     if row.memory_kib() > 0 {
         lines.push(format!(
             "Memory Efficiency: {:.2}% of {}",
             percent(used_kib, row.memory_kib()),
-            amount(row.memory_kib())
+            format_memory(row.memory_kib())
         ));
     }
     lines
 }
 
-fn amount(kib: u64) -> String {
+fn format_memory(kib: u64) -> String {
     let mib = kib as f64 / 1_024.0;
     if mib < 1_024.0 { format!("{mib:.2} MB") } else { format!("{:.2} GB", mib / 1_024.0) }
 }

@@ -1,20 +1,20 @@
 //! `sprio`: the priority and the fair share of waiting jobs, which the scheduler compares in this
 //! order.
 
-use super::{HELP, Shares, VERSION};
-use crate::call::{self, Call, Command};
+use super::{FairShareUsage, HELP, VERSION};
 use crate::columns;
-use crate::record::Row;
-use crate::selection::Selection;
-use crate::squeue::{Style, value};
-use crate::state::State;
+use crate::invocation::{self, SlurmCommand, SlurmInvocation};
+use crate::job_rows::JobRow;
+use crate::selection::JobSelection;
+use crate::squeue::{ValueStyle, field_value};
+use crate::state::SlurmState;
 use anyhow::anyhow;
-use lote_api::filter::TaskDetail;
-use lote_jobs::submit::getopt::Takes::{Nothing, Value};
+use lote_api::job_filter::TaskDetail;
+use lote_jobs::submit::getopt::ValueKind::{Nothing, Value};
 use lote_jobs::submit::getopt::{refused, works};
 use std::process::ExitCode;
 
-pub const COMMAND: Command = Command {
+pub const COMMAND: SlurmCommand = SlurmCommand {
     name: "sprio",
     options: &[
         works("format", 'o', Value, "fields by their letters: `%i %r %u %o %Y %F %N`"),
@@ -36,11 +36,11 @@ pub const COMMAND: Command = Command {
     operands: "",
 };
 
-const USUAL: &str = "%.15i %9r %.10Y %.10F %.6N";
-const LONG: &str = "%.15i %9r %.8u %.10Y %.10F %.6N";
+const DEFAULT_FORMAT: &str = "%.15i %9r %.10Y %.10F %.6N";
+const LONG_FORMAT: &str = "%.15i %9r %.8u %.10Y %.10F %.6N";
 
 /// The field's name in `squeue`, and its header.
-fn field(letter: char) -> Option<(&'static str, &'static str)> {
+fn find_field(letter: char) -> Option<(&'static str, &'static str)> {
     Some(match letter {
         'i' => ("arrayjobid", "JOBID"),
         'r' => ("partition", "PARTITION"),
@@ -54,37 +54,41 @@ fn field(letter: char) -> Option<(&'static str, &'static str)> {
     })
 }
 
-pub fn main(words: &[String]) -> ExitCode {
-    COMMAND.run(words, report)
+pub fn main(arguments: &[String]) -> ExitCode {
+    COMMAND.run(arguments, report)
 }
 
-async fn report(call: Call) -> anyhow::Result<String> {
-    let format = call.get("format").unwrap_or(if call.has("long") { LONG } else { USUAL });
-    let pieces = columns::of_format(format, field)
+async fn report(invocation: SlurmInvocation) -> anyhow::Result<String> {
+    let format = invocation.get("format").unwrap_or(if invocation.has("long") {
+        LONG_FORMAT
+    } else {
+        DEFAULT_FORMAT
+    });
+    let pieces = columns::parse_letter_format(format, find_field)
         .map_err(|letter| anyhow!("Invalid job format specification: {letter}"))?;
 
-    let mut selection = Selection::of_call(&call, [])?;
-    let client = call::client()?;
-    (selection.filter.open, selection.states) = (true, Some(vec![State::Pending]));
-    let queue = selection.queue(&client, TaskDetail::Open).await?;
-    let shares = Shares::ask(&client).await?;
-    let mut rows = selection.rows(queue, false);
+    let mut selection = JobSelection::from_invocation(&invocation, [])?;
+    let client = invocation::client()?;
+    (selection.filter.open, selection.states) = (true, Some(vec![SlurmState::Pending]));
+    let jobs = selection.fetch_jobs(&client, TaskDetail::Open).await?;
+    let shares = FairShareUsage::fetch(&client).await?;
+    let mut rows = selection.select_rows(jobs, false);
     rows.dedup_by_key(|row| row.job.number);
 
-    let cell = |row: &Row, (name, _): &(&str, &str)| match *name {
+    let cell = |row: &JobRow, (name, _): &(&str, &str)| match *name {
         "fairshare" => format!("{:.6}", shares.factor(row.job.owner.as_deref())),
-        name => value(row, name, &Style::default()),
+        name => field_value(row, name, &ValueStyle::default()),
     };
     columns::sort(
         &mut rows,
-        call.get("sort").unwrap_or_default(),
-        |key| field(key.parse().ok()?),
+        invocation.get("sort").unwrap_or_default(),
+        |key| find_field(key.parse().ok()?),
         cell,
     )
     .map_err(|key| anyhow!("Invalid sort specification: {key}"))?;
 
-    let header =
-        (!call.has("noheader")).then(|| columns::line(&pieces, |(_, header)| (*header).to_owned()));
-    let lines = rows.iter().map(|row| columns::line(&pieces, |field| cell(row, field)));
+    let header = (!invocation.has("noheader"))
+        .then(|| columns::render_line(&pieces, |(_, header)| (*header).to_owned()));
+    let lines = rows.iter().map(|row| columns::render_line(&pieces, |field| cell(row, field)));
     Ok(header.into_iter().chain(lines).map(|line| line + "\n").collect())
 }

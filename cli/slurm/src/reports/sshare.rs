@@ -1,15 +1,15 @@
 //! `sshare`: each person's recent usage, which decides their position in the queue.
 
-use super::{FORMAT, HELP, NO_HEADER, PARSABLE, PARSABLE_2, Shares, VERSION};
-use crate::call::{self, Call, Command};
-use crate::table::{Columns, Table};
+use super::{FORMAT, FairShareUsage, HELP, NO_HEADER, PARSABLE, PARSABLE_2, VERSION};
+use crate::invocation::{self, SlurmCommand, SlurmInvocation};
+use crate::table::{AccountingTable, ColumnWidths};
 use crate::user;
-use lote_jobs::submit::getopt::Takes::{Nothing, Value};
+use lote_jobs::submit::getopt::ValueKind::{Nothing, Value};
 use lote_jobs::submit::getopt::{ignored, refused, works};
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 
-pub const COMMAND: Command = Command {
+pub const COMMAND: SlurmCommand = SlurmCommand {
     name: "sshare",
     options: &[
         refused("accounts", 'A', Value, "people have shares, and accounts have none"),
@@ -27,7 +27,7 @@ pub const COMMAND: Command = Command {
     operands: "",
 };
 
-const COLUMNS: Columns = &[
+const COLUMNS: ColumnWidths = &[
     ("Account", -20),
     ("User", 10),
     ("RawShares", 10),
@@ -37,26 +37,28 @@ const COLUMNS: Columns = &[
     ("FairShare", 10),
 ];
 
-pub fn main(words: &[String]) -> ExitCode {
-    COMMAND.run(words, report)
+pub fn main(arguments: &[String]) -> ExitCode {
+    COMMAND.run(arguments, report)
 }
 
-async fn report(call: Call) -> anyhow::Result<String> {
-    let mut table = Table::new(&call, COLUMNS, "ALL")?;
-    let client = call::client()?;
-    let shares = Shares::ask(&client).await?;
+async fn report(invocation: SlurmInvocation) -> anyhow::Result<String> {
+    let mut table = AccountingTable::new(&invocation, COLUMNS, "ALL")?;
+    let client = invocation::client()?;
+    let shares = FairShareUsage::fetch(&client).await?;
 
     let everyone: BTreeSet<_> =
         shares.people.iter().map(|share| share.person.clone()).chain([client.person()]).collect();
-    let shown = match call.all("users") {
-        named if !named.is_empty() => named.iter().map(|name| Some(user::name(name))).collect(),
-        _ if call.has("all") => everyone.clone(),
+    let shown = match invocation.get_all("users") {
+        names if !names.is_empty() => {
+            names.iter().map(|name| Some(user::resolve_name(name))).collect()
+        }
+        _ if invocation.has("all") => everyone.clone(),
         _ => BTreeSet::from([client.person()]),
     };
 
     let total: u64 = shares.people.iter().map(|share| share.core_seconds).sum();
     for person in shown.iter().map(Option::as_deref) {
-        table.add(|name| match name {
+        table.add_row(|name| match name {
             "User" => person.unwrap_or("(key)").to_owned(),
             "RawShares" => "1".to_owned(),
             "NormShares" => format!("{:.6}", 1.0 / everyone.len() as f64),

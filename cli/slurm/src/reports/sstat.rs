@@ -2,19 +2,19 @@
 //! one line covers all of its steps.
 
 use super::{FORMAT, HELP, NO_HEADER, PARSABLE, PARSABLE_2, VERSION};
-use crate::call::{self, Call, Command};
-use crate::selection::{Selection, StepId};
-use crate::state::State;
-use crate::table::{self, Columns, Table, Units};
+use crate::invocation::{self, SlurmCommand, SlurmInvocation};
+use crate::selection::{JobSelection, StepId};
+use crate::state::SlurmState;
+use crate::table::{self, AccountingTable, ColumnWidths, MemoryUnits};
 use crate::times;
 use anyhow::{Context, ensure};
-use lote_api::filter::TaskDetail;
-use lote_api::measured::MachineUse;
-use lote_jobs::submit::getopt::Takes::{Nothing, Value};
-use lote_jobs::submit::getopt::{same, works};
+use lote_api::job_filter::TaskDetail;
+use lote_api::resource_usage::MachineUse;
+use lote_jobs::submit::getopt::ValueKind::{Nothing, Value};
+use lote_jobs::submit::getopt::{alias, works};
 use std::process::ExitCode;
 
-pub const COMMAND: Command = Command {
+pub const COMMAND: SlurmCommand = SlurmCommand {
     name: "sstat",
     options: &[
         works(
@@ -23,7 +23,7 @@ pub const COMMAND: Command = Command {
             Nothing,
             "as without it: the line `N.batch` covers all steps on all nodes",
         ),
-        same("fields", "format", Value),
+        alias("fields", "format", Value),
         FORMAT,
         HELP,
         works("helpformat", 'e', Nothing, "names the columns"),
@@ -37,9 +37,9 @@ pub const COMMAND: Command = Command {
     operands: "[JOB…]",
 };
 
-const USUAL: &str = "JobID,MaxRSS,MaxRSSNode,AveRSS,AveCPU,NTasks";
+const DEFAULT_FORMAT: &str = "JobID,MaxRSS,MaxRSSNode,AveRSS,AveCPU,NTasks";
 /// The known columns and their widths. The columns that Lote does not measure stay empty.
-const COLUMNS: Columns = &[
+const COLUMNS: ColumnWidths = &[
     ("AveCPU", 10),
     ("AveDiskRead", 12),
     ("AveDiskWrite", 12),
@@ -61,18 +61,19 @@ const COLUMNS: Columns = &[
     ("TRESUsageInTot", 14),
 ];
 
-pub fn main(words: &[String]) -> ExitCode {
-    COMMAND.run(words, report)
+pub fn main(arguments: &[String]) -> ExitCode {
+    COMMAND.run(arguments, report)
 }
 
-async fn report(call: Call) -> anyhow::Result<String> {
-    if call.has("helpformat") {
-        return Ok(table::names(COLUMNS));
+async fn report(invocation: SlurmInvocation) -> anyhow::Result<String> {
+    if invocation.has("helpformat") {
+        return Ok(table::list_column_names(COLUMNS));
     }
 
-    let mut table = Table::new(&call, COLUMNS, USUAL)?;
-    let units = Units::of(&call)?;
-    let mut selection = Selection::of_call(&call, call.operands.iter().map(String::as_str))?;
+    let mut table = AccountingTable::new(&invocation, COLUMNS, DEFAULT_FORMAT)?;
+    let units = MemoryUnits::from_invocation(&invocation)?;
+    let mut selection =
+        JobSelection::from_invocation(&invocation, invocation.operands.iter().map(String::as_str))?;
     ensure!(!selection.ids.is_empty(), "name a job: sstat -j 12");
     for id in &selection.ids {
         ensure!(
@@ -82,10 +83,10 @@ async fn report(call: Call) -> anyhow::Result<String> {
         );
     }
 
-    selection.states = Some(vec![State::Running]);
-    let client = call::client()?;
-    let rows = selection.rows_once_started(&client, TaskDetail::Open).await?;
-    for id in selection.ids.iter().filter(|id| !rows.iter().any(|row| id.names(row))) {
+    selection.states = Some(vec![SlurmState::Running]);
+    let client = invocation::client()?;
+    let rows = selection.fetch_rows_once_started(&client, TaskDetail::Open).await?;
+    for id in selection.ids.iter().filter(|id| !rows.iter().any(|row| id.matches(row))) {
         eprintln!(
             "sstat: error: no steps running for job {}; sacct and seff show ended jobs",
             id.job
@@ -102,21 +103,25 @@ async fn report(call: Call) -> anyhow::Result<String> {
         let mut memory_kib = 0;
         let mut largest = (0, "");
         for machine in &machines {
-            let used = machine.used.as_ref().with_context(|| machine.lines().concat())?;
-            (cpu_ms, memory_kib) = (cpu_ms + used.cpu_ms, memory_kib + used.memory_mib * 1_024);
-            largest = largest.max((used.peak_kib, &machine.machine));
+            let usage = machine.used.as_ref().with_context(|| machine.lines().concat())?;
+            (cpu_ms, memory_kib) = (cpu_ms + usage.cpu_ms, memory_kib + usage.memory_mib * 1_024);
+            largest = largest.max((usage.peak_kib, &machine.machine));
         }
 
-        table.add(|name| match name {
+        table.add_row(|name| match name {
             "JobID" => format!("{}.batch", row.id()),
             "AveCPU" | "MinCPU" => times::long(cpu_ms / 1_000),
-            "AveRSS" => units.measured(memory_kib),
-            "MaxRSS" => units.measured(largest.0),
+            "AveRSS" => units.format_measured(memory_kib),
+            "MaxRSS" => units.format_measured(largest.0),
             "MaxRSSNode" => largest.1.to_owned(),
             "NodeList" => row.host_list(),
             "NTasks" => "1".to_owned(),
             "TRESUsageInAve" | "TRESUsageInTot" => {
-                format!("cpu={},mem={}", times::long(cpu_ms / 1_000), units.measured(memory_kib))
+                format!(
+                    "cpu={},mem={}",
+                    times::long(cpu_ms / 1_000),
+                    units.format_measured(memory_kib)
+                )
             }
             _ => String::new(),
         });

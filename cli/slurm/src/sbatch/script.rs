@@ -1,16 +1,16 @@
 //! Finds and reads the script of a job.
 
-use super::failed;
-use crate::call::{Call, End};
-use lote_api::sizes::SCRIPT_BYTES_MAX;
-use lote_client::text;
-use lote_jobs::submit::getopt::pasted_letter;
+use super::failure;
+use crate::invocation::{EarlyExit, SlurmInvocation};
+use lote_api::size_limits::SCRIPT_BYTES_MAX;
+use lote_client::text_encoding;
+use lote_jobs::submit::getopt::lookalike_hint;
 use std::fs;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
 /// The script that runs, and the job's default name.
-pub struct Script {
+pub struct JobScript {
     pub content: Vec<u8>,
     pub name: String,
     /// The path to display.
@@ -20,31 +20,31 @@ pub struct Script {
     pub program: String,
 }
 
-impl Script {
-    /// Generates a one-line script that gets `words` as its arguments.
-    pub fn of_words(program: &str, line: &str, words: Vec<String>) -> Script {
-        let name = words.first().map(Path::new).and_then(Path::file_name);
-        Script {
+impl JobScript {
+    /// Generates a one-line script that is called with `arguments`.
+    pub fn from_command_line(program: &str, line: &str, arguments: Vec<String>) -> JobScript {
+        let name = arguments.first().map(Path::new).and_then(Path::file_name);
+        JobScript {
             content: format!("#!/bin/sh\n{line}").into(),
             name: name.map_or_else(
                 || "interactive".to_owned(),
                 |name| name.to_string_lossy().into_owned(),
             ),
             path: "(null)".to_owned(),
-            arguments: words,
+            arguments: arguments,
             program: program.to_owned(),
         }
     }
 
-    pub fn of(call: &Call) -> Result<Script, End> {
-        if let Some(command) = call.get("wrap") {
-            if !call.operands.is_empty() {
-                return Err(failed("Script arguments not permitted with --wrap option"));
+    pub fn load(invocation: &SlurmInvocation) -> Result<JobScript, EarlyExit> {
+        if let Some(command) = invocation.get("wrap") {
+            if !invocation.operands.is_empty() {
+                return Err(failure("Script arguments not permitted with --wrap option"));
             }
 
             let text =
                 format!("#!/bin/sh\n# This script was made by sbatch --wrap.\n\n{command}\n");
-            return Ok(Script {
+            return Ok(JobScript {
                 content: text.into(),
                 name: "wrap".to_owned(),
                 path: "(null)".to_owned(),
@@ -53,43 +53,44 @@ impl Script {
             });
         }
 
-        let (file, arguments) = match call.operands.split_first() {
+        let (file, arguments) = match invocation.operands.split_first() {
             Some((file, arguments)) => (Some(file), arguments.to_vec()),
             None => (None, vec![]),
         };
         let file = file.filter(|file| *file != "-" && *file != "/dev/stdin");
         let path = file.map(|file| {
-            find(file)
-                .ok_or_else(|| failed(format!("Unable to open file {file}{}", pasted_letter(file))))
+            find_script(file).ok_or_else(|| {
+                failure(format!("Unable to open file {file}{}", lookalike_hint(file)))
+            })
         });
         let path = path.transpose()?;
 
         let mut bytes = Vec::new();
-        let read = match &path {
+        let result = match &path {
             Some(path) => fs::File::open(path)
                 .and_then(|file| file.take(SCRIPT_BYTES_MAX + 1).read_to_end(&mut bytes)),
             None => std::io::stdin().lock().take(SCRIPT_BYTES_MAX + 1).read_to_end(&mut bytes),
         };
-        read.map_err(|error| {
+        result.map_err(|error| {
             let name = path
                 .as_ref()
                 .map_or_else(|| "standard input".to_owned(), |path| path.display().to_string());
-            failed(format!("Unable to open file {name}: {error}"))
+            failure(format!("Unable to open file {name}: {error}"))
         })?;
 
         if bytes.len() as u64 > SCRIPT_BYTES_MAX {
-            return Err(failed(
+            return Err(failure(
                 "Batch job submission failed: Pathname of a file, directory or other parameter \
                  too long: the script has more than 4 MiB",
             ));
         }
 
-        let content = text::of_script(bytes);
+        let content = text_encoding::normalize_script(bytes);
         if content.trim_ascii().is_empty() {
-            return Err(failed("Batch script is empty!"));
+            return Err(failure("Batch script is empty!"));
         }
         if !content.starts_with(b"#!") {
-            return Err(failed(
+            return Err(failure(
                 "This does not look like a batch script.  The first\nline must start with #! \
                  followed by the path to an interpreter.\nFor instance: #!/bin/sh",
             ));
@@ -99,7 +100,7 @@ impl Script {
             .as_deref()
             .and_then(Path::file_name)
             .map(|name| name.to_string_lossy().into_owned());
-        Ok(Script {
+        Ok(JobScript {
             content,
             name: name.unwrap_or_else(|| "sbatch".to_owned()),
             path: path.map_or_else(|| "(null)".to_owned(), |path| path.display().to_string()),
@@ -110,12 +111,12 @@ impl Script {
 }
 
 /// Looks for the script in the current folder, then on the PATH.
-fn find(file: &str) -> Option<PathBuf> {
-    let here = std::path::absolute(file).ok()?;
-    if here.is_file() || file.contains('/') {
-        return here.exists().then_some(here);
+fn find_script(file: &str) -> Option<PathBuf> {
+    let local_path = std::path::absolute(file).ok()?;
+    if local_path.is_file() || file.contains('/') {
+        return local_path.exists().then_some(local_path);
     }
 
-    let folders = std::env::var_os("PATH")?;
-    std::env::split_paths(&folders).map(|folder| folder.join(file)).find(|path| path.is_file())
+    let search_path = std::env::var_os("PATH")?;
+    std::env::split_paths(&search_path).map(|folder| folder.join(file)).find(|path| path.is_file())
 }

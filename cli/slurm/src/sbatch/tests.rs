@@ -1,33 +1,33 @@
 //! Tests of the jobs that the options of `sbatch` describe.
 
 use super::*;
-use lote_jobs::submit::Submit;
+use lote_jobs::submit::SubmitArguments;
 use lote_types::model::OutputTo;
-use lote_types::spec::slurm::{Array, Order};
+use lote_types::spec::slurm::{SlurmArray, SlurmJobOptions};
 
 /// Builds the job's options from a command line, a script and variables.
 fn ordered(
     words: &str,
     script: &str,
     variables: &[(&str, &str)],
-) -> Result<(Order, Submit), String> {
+) -> Result<(SlurmJobOptions, SubmitArguments), String> {
     let said = |end| match end {
-        End::Printed(text) | End::Failed(text) => text,
+        EarlyExit::Printed(text) | EarlyExit::Failed(text) => text,
     };
     let words: Vec<String> = words.split_whitespace().map(str::to_owned).collect();
-    let call = COMMAND.read(&words, true).map_err(said)?;
+    let call = COMMAND.parse(&words, true).map_err(said)?;
     let text = format!("#!/bin/sh\n{script}\n");
     let variables = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-    let job =
-        JobDraft::read(&merge_options(&call, &text, variables).map_err(said)?).map_err(said)?;
+    let job = JobDraft::from_directives(&merge_options(&call, &text, variables).map_err(said)?)
+        .map_err(said)?;
     let settings = job.settings(
-        &Script::of_words("run.sh", "", vec![]),
+        &JobScript::from_command_line("run.sh", "", vec![]),
         "/home/anna".as_ref(),
         SubmitMode::Batch,
     );
     Ok((
         settings.order.clone(),
-        Submit::for_slurm(text.into(), &job.request, job.size.resources, None, settings),
+        SubmitArguments::for_slurm(text.into(), &job.request, job.size.resources, None, settings),
     ))
 }
 
@@ -81,7 +81,7 @@ fn output_goes_where_the_user_wants_it() {
     assert_eq!(limits, [10, 0, 2]);
     assert_eq!(
         made.order.array.as_deref().cloned(),
-        Some(Array { first_number: 0, min: 0, max: 3, step: 1, count: 4, most: Some(2) })
+        Some(SlurmArray { first_number: 0, min: 0, max: 3, step: 1, count: 4, most: Some(2) })
     );
 }
 

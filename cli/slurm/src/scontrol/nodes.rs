@@ -1,31 +1,39 @@
 //! `scontrol show node`, `show partition` and `reboot`.
 
-use super::{Form, block, connect, expanded, failed};
-use crate::call::{self, End};
+use super::{ShowFormat, connect, expand_hostlist, failure, render_block};
+use crate::invocation::{self, EarlyExit};
 use crate::node::SlurmNode;
-use crate::times::{self, Clock};
-use crate::{VERSION, hostlist, json, machines};
-use lote_api::partitions::{Host, Partition};
+use crate::times::{self, TimeFormat};
+use crate::{VERSION, hostlist, json, partitions};
+use lote_api::partitions::{Partition, PartitionHost};
 use lote_client::options::ClientOptions;
 use lote_types::model::PoolState;
 
-pub async fn show_partitions(wanted: Option<String>, form: Form) -> Result<String, End> {
-    let mut partitions = machines::ask(&connect().await?).await?.partitions;
-    partitions.retain(|partition| wanted.as_ref().is_none_or(|wanted| *wanted == partition.pool));
+pub async fn show_partitions(
+    name_filter: Option<String>,
+    format: ShowFormat,
+) -> Result<String, EarlyExit> {
+    let mut partitions = partitions::fetch(&connect().await?).await?.partitions;
+    partitions.retain(|partition| {
+        name_filter.as_ref().is_none_or(|name_filter| *name_filter == partition.pool)
+    });
 
-    match wanted {
+    match name_filter {
         Some(name) if partitions.is_empty() => {
-            Err(End::Failed(format!("Partition {name} not found")))
+            Err(EarlyExit::Failed(format!("Partition {name} not found")))
         }
-        _ if form == Form::Json => {
+        _ if format == ShowFormat::Json => {
             Ok(json::document("partitions", partitions.iter().map(json::nodes::partition)))
         }
-        _ => Ok(partitions.iter().map(|partition| block(&of_partition(partition), form)).collect()),
+        _ => Ok(partitions
+            .iter()
+            .map(|partition| render_block(&partition_fields(partition), format))
+            .collect()),
     }
 }
 
-fn of_partition(partition: &Partition) -> Vec<Vec<(&'static str, String)>> {
-    let yes = |is_so| if is_so { "YES" } else { "NO" }.to_owned();
+fn partition_fields(partition: &Partition) -> Vec<Vec<(&'static str, String)>> {
+    let yes_or_no = |flag| if flag { "YES" } else { "NO" }.to_owned();
     let hosts = &partition.hosts;
     let cpus: u32 = hosts.iter().map(|host| host.cores).sum();
     let state = if partition.state == PoolState::Active { "UP" } else { "DOWN" };
@@ -39,7 +47,7 @@ fn of_partition(partition: &Partition) -> Vec<Vec<(&'static str, String)>> {
         ],
         vec![
             ("AllocNodes", "ALL".to_owned()),
-            ("Default", yes(partition.is_default)),
+            ("Default", yes_or_no(partition.is_default)),
             ("QoS", "N/A".to_owned()),
         ],
         vec![
@@ -64,29 +72,32 @@ fn of_partition(partition: &Partition) -> Vec<Vec<(&'static str, String)>> {
     ]
 }
 
-pub async fn show(wanted: Option<String>, form: Form) -> Result<String, End> {
-    let names = wanted.as_deref().map(expanded).transpose()?;
-    let all = machines::ask(&connect().await?).await?;
-    let mut hosts = all.hosts();
+pub async fn show_nodes(
+    host_list: Option<String>,
+    format: ShowFormat,
+) -> Result<String, EarlyExit> {
+    let names = host_list.as_deref().map(expand_hostlist).transpose()?;
+    let all_partitions = partitions::fetch(&connect().await?).await?;
+    let mut hosts = all_partitions.hosts();
     hosts.retain(|(host, _)| names.as_ref().is_none_or(|names| names.contains(&host.host)));
 
-    match wanted {
-        Some(name) if hosts.is_empty() => Err(End::Failed(format!("Node {name} not found"))),
-        _ if form == Form::Json => Ok(json::document(
+    match host_list {
+        Some(name) if hosts.is_empty() => Err(EarlyExit::Failed(format!("Node {name} not found"))),
+        _ if format == ShowFormat::Json => Ok(json::document(
             "nodes",
             hosts.iter().map(|(host, partitions)| json::nodes::node(host, partitions)),
         )),
         _ => Ok(hosts
             .iter()
-            .map(|(host, partitions)| block(&of_node(host, partitions), form))
+            .map(|(host, partitions)| render_block(&node_fields(host, partitions), format))
             .collect()),
     }
 }
 
 /// Has Slurm's fields in Slurm's order, also those without a value here, because monitors match a
 /// node with one pattern.
-fn of_node(host: &Host, partitions: &[&str]) -> Vec<Vec<(&'static str, String)>> {
-    let clock = Clock::of_environment();
+fn node_fields(host: &PartitionHost, partitions: &[&str]) -> Vec<Vec<(&'static str, String)>> {
+    let time_format = TimeFormat::from_environment();
     let fixed = |name, value: &str| (name, value.to_owned());
     let cores = |name| (name, host.cores.to_string());
 
@@ -129,7 +140,10 @@ fn of_node(host: &Host, partitions: &[&str]) -> Vec<Vec<(&'static str, String)>>
         ],
         vec![("Partitions", partitions.join(","))],
         vec![
-            ("BootTime", host.booted.map_or_else(|| "None".to_owned(), |at| clock.write(at))),
+            (
+                "BootTime",
+                host.booted.map_or_else(|| "None".to_owned(), |at| time_format.format(at)),
+            ),
             fixed("SlurmdStartTime", "None"),
         ],
         vec![fixed("LastBusyTime", "Unknown"), fixed("ResumeAfterTime", "None")],
@@ -141,27 +155,27 @@ fn of_node(host: &Host, partitions: &[&str]) -> Vec<Vec<(&'static str, String)>>
     if let Some(outage) = &host.outage {
         lines.push(vec![(
             "Reason",
-            format!("{} [root@{}]", outage.reason, clock.write(outage.since)),
+            format!("{} [root@{}]", outage.reason, time_format.format(outage.since)),
         )]);
     }
     lines
 }
 
-pub async fn reboot(words: &[&str]) -> Result<String, End> {
+pub async fn reboot(arguments: &[&str]) -> Result<String, EarlyExit> {
     let mut drains = false;
     let mut reason = None;
     let mut hosts = Vec::new();
 
-    for word in words {
+    for word in arguments {
         match word.split_once('=') {
             None if word.eq_ignore_ascii_case("asap") => drains = true,
-            None => hosts.extend(expanded(word)?),
+            None => hosts.extend(expand_hostlist(word)?),
             Some((name, text)) if name.eq_ignore_ascii_case("reason") => {
                 reason = Some(text.to_owned())
             }
             Some(_) if word.eq_ignore_ascii_case("nextstate=resume") => {}
             Some(_) => {
-                return Err(failed(format!(
+                return Err(failure(format!(
                     "{word} is not supported; a node is resumed after its reboot"
                 )));
             }
@@ -169,7 +183,7 @@ pub async fn reboot(words: &[&str]) -> Result<String, End> {
     }
 
     if !drains || hosts.is_empty() {
-        return Err(failed(
+        return Err(failure(
             "a reboot always drains its nodes first, so write `scontrol reboot ASAP NODES`",
         ));
     }
@@ -183,7 +197,7 @@ pub async fn reboot(words: &[&str]) -> Result<String, End> {
             reason.clone(),
         )
         .await
-        .map_err(|error| failed(call::said(&error)))?;
+        .map_err(|error| failure(invocation::format_error(&error)))?;
     }
     Ok(String::new())
 }

@@ -1,13 +1,13 @@
 //! The options of `srun`.
 
-use crate::call::Command;
-use lote_jobs::submit::getopt::Takes::{Maybe, Nothing, Value};
-use lote_jobs::submit::getopt::{OptionSpec, ignored, refused, same, warns, works};
+use crate::invocation::SlurmCommand;
+use lote_jobs::submit::getopt::ValueKind::{Maybe, Nothing, Value};
+use lote_jobs::submit::getopt::{OptionSpec, alias, ignored, refused, warns, works};
 
-pub const COMMAND: Command =
-    Command { name: "srun", options: OPTIONS, operands: "PROGRAM [ARGUMENT…]" };
+pub const COMMAND: SlurmCommand =
+    SlurmCommand { name: "srun", options: OPTIONS, operands: "PROGRAM [ARGUMENT…]" };
 
-const OF_JOB: &str = "outside a job, as for `sbatch`";
+const JOB_OPTION_NOTE: &str = "outside a job, as for `sbatch`";
 
 /// All options of `srun`. The options that request resources apply when `srun` has to create a job.
 const OPTIONS: &[OptionSpec] = &[
@@ -15,22 +15,22 @@ const OPTIONS: &[OptionSpec] = &[
     ignored("acctg-freq", ' ', Value, "usage is measured all the time"),
     refused("bb", ' ', Value, "there are no burst buffers"),
     refused("bcast", ' ', Maybe, "hosts share your folder or get a snapshot"),
-    works("begin", 'b', Value, OF_JOB),
+    works("begin", 'b', Value, JOB_OPTION_NOTE),
     works("chdir", 'D', Value, "the folder where the program runs"),
     ignored("clusters", 'M', Value, "there is one cluster"),
     works("comment", ' ', Value, "kept and shown"),
-    works("constraint", 'C', Value, OF_JOB),
+    works("constraint", 'C', Value, JOB_OPTION_NOTE),
     ignored("contiguous", ' ', Nothing, "hosts have no order"),
     ignored("core-spec", 'S', Value, "no cores are set apart"),
     ignored("cores-per-socket", ' ', Value, "CPU topology is not considered"),
     ignored("cpu-bind", ' ', Value, "the tasks of a step share its cores"),
-    same("cpu_bind", "cpu-bind", Value),
+    alias("cpu_bind", "cpu-bind", Value),
     ignored("cpu-freq", ' ', Value, "the host decides"),
-    same("cpus", "cpus-per-task", Value),
-    same("cpus-per", "cpus-per-task", Value),
+    alias("cpus", "cpus-per-task", Value),
+    alias("cpus-per", "cpus-per-task", Value),
     works("cpus-per-gpu", ' ', Value, "cores for each GPU"),
     works("cpus-per-task", 'c', Value, "cores for each task; implies --exact"),
-    works("deadline", ' ', Value, OF_JOB),
+    works("deadline", ' ', Value, JOB_OPTION_NOTE),
     works("dependency", 'd', Value, "as for `sbatch`"),
     works("disable-status", 'X', Nothing, "one Ctrl-C ends the step"),
     works("distribution", 'm', Value, "`block`, `cyclic`, `plane=N` or `arbitrary`, among nodes"),
@@ -60,7 +60,7 @@ const OPTIONS: &[OptionSpec] = &[
     ignored("gres-flags", ' ', Value, "a job sees its own GPUs alone"),
     works("help", 'h', Nothing, "prints the help"),
     ignored("hint", ' ', Value, "CPU topology is not considered"),
-    works("hold", 'H', Nothing, OF_JOB),
+    works("hold", 'H', Nothing, JOB_OPTION_NOTE),
     works("immediate", 'I', Maybe, "gives up if it has not started after so many seconds"),
     works("input", 'i', Value, "`all`, `none`, the number of a task, or a file"),
     works("job-name", 'J', Value, "need not be unique"),
@@ -69,14 +69,14 @@ const OPTIONS: &[OptionSpec] = &[
     works("label", 'l', Nothing, "each line begins with the number of its task"),
     ignored("launch-cmd", ' ', Nothing, "there is none"),
     works("licenses", 'L', Value, "takes one unit of each named limit (`lote limit set`)"),
-    works("mail-type", ' ', Value, OF_JOB),
-    works("mail-user", ' ', Value, OF_JOB),
+    works("mail-type", ' ', Value, JOB_OPTION_NOTE),
+    works("mail-user", ' ', Value, JOB_OPTION_NOTE),
     works("mem", ' ', Value, "outside a job, as for `sbatch`; steps share the memory of their job"),
     ignored("mem-bind", ' ', Value, "the host decides"),
-    same("mem_bind", "mem-bind", Value),
-    works("mem-per-cpu", ' ', Value, OF_JOB),
-    works("mem-per-gpu", ' ', Value, OF_JOB),
-    works("mincpus", ' ', Value, OF_JOB),
+    alias("mem_bind", "mem-bind", Value),
+    works("mem-per-cpu", ' ', Value, JOB_OPTION_NOTE),
+    works("mem-per-gpu", ' ', Value, JOB_OPTION_NOTE),
+    works("mincpus", ' ', Value, JOB_OPTION_NOTE),
     works(
         "mpi",
         ' ',
@@ -86,7 +86,7 @@ const OPTIONS: &[OptionSpec] = &[
     ),
     works("multi-prog", ' ', Nothing, "the program is a file that has the command of each task"),
     ignored("network", ' ', Value, "the host decides"),
-    works("nice", ' ', Maybe, OF_JOB),
+    works("nice", ' ', Maybe, JOB_OPTION_NOTE),
     warns("no-kill", 'k', Maybe, "a job that loses a host starts again"),
     works("nodelist", 'w', Value, "hosts of the job; outside of one as for `sbatch`"),
     works("nodes", 'N', Value, "so many hosts of the job; outside of one as for `sbatch`"),
@@ -113,7 +113,7 @@ const OPTIONS: &[OptionSpec] = &[
     works("partition", 'p', Value, "a pool, or the first of several that exists"),
     ignored("prefer", ' ', Value, "--constraint chooses hosts"),
     works("preserve-env", 'E', Nothing, "`SLURM_NTASKS` and `SLURM_NNODES` stay those of the job"),
-    works("priority", ' ', Value, OF_JOB),
+    works("priority", ' ', Value, JOB_OPTION_NOTE),
     ignored("profile", ' ', Value, "usage is measured all the time"),
     works(
         "propagate",
@@ -134,13 +134,13 @@ const OPTIONS: &[OptionSpec] = &[
     refused("reservation", ' ', Value, "there are no named reservations; use --partition"),
     ignored("resv-ports", ' ', Maybe, "ports are free for all"),
     ignored("send-libs", ' ', Maybe, "hosts share your folder or get a snapshot"),
-    works("signal", ' ', Value, OF_JOB),
+    works("signal", ' ', Value, JOB_OPTION_NOTE),
     ignored("slurmd-debug", ' ', Value, "there is none"),
     ignored("sockets-per-node", ' ', Value, "CPU topology is not considered"),
     ignored("switches", ' ', Value, "network topology is not considered"),
     refused("task-epilog", ' ', Value, "run it after the program"),
     refused("task-prolog", ' ', Value, "run it before the program"),
-    same("tasks-per-node", "ntasks-per-node", Value),
+    alias("tasks-per-node", "ntasks-per-node", Value),
     refused("test-only", ' ', Nothing, "`sbatch --test-only` checks a job"),
     ignored("thread-spec", ' ', Value, "no cores are set apart"),
     ignored("threads", 'T', Value, "there are none"),
@@ -160,6 +160,6 @@ const OPTIONS: &[OptionSpec] = &[
     ignored("verbose", 'v', Nothing, "errors always state their cause"),
     works("version", 'V', Nothing, "the release of Slurm whose commands these are like"),
     works("wait", 'W', Value, "ends the step so many seconds after its first task has ended"),
-    works("wckey", ' ', Value, OF_JOB),
+    works("wckey", ' ', Value, JOB_OPTION_NOTE),
     refused("x11", ' ', Maybe, "jobs have no display"),
 ];

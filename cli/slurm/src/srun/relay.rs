@@ -1,20 +1,20 @@
 //! Delegates a step to an `srun` on the job's first machine, and forwards our streams, terminal and
 //! signals to it.
 
-use crate::call::{self, Call};
-use crate::selection::Selection;
-use crate::state::State;
+use crate::invocation::{self, SlurmInvocation};
+use crate::selection::JobSelection;
+use crate::state::SlurmState;
 use anyhow::{Context, anyhow, bail};
-use lote_api::filter::TaskDetail;
-use lote_api::running::guest_path;
+use lote_api::job_filter::TaskDetail;
+use lote_api::running_tasks::exec_path;
 use lote_client::Client;
-use lote_client::person::Person;
-use lote_jobs::shell::forward::carry;
-use lote_jobs::submit::place::PlaceOptions;
-use lote_steps::course::{EndingRules, StepCourse};
+use lote_client::person::VouchedSubmitter;
+use lote_jobs::shell::forward::relay;
+use lote_jobs::submit::workdir_and_env::PlaceArguments;
 use lote_steps::environment::{Variables, capture};
-use lote_steps::launcher::{ConnectedPart, Launcher, terminal_size};
-use lote_steps::sys::Signals;
+use lote_steps::launcher::{ConnectedPart, StepLauncher, terminal_size};
+use lote_steps::state_machine::{EndingRules, StepStateMachine};
+use lote_steps::sys::BlockedSignals;
 use lote_steps::wire::{PartSpec, RankSpec, StreamRoute};
 use lote_steps::{hosts, streams};
 use std::os::fd::OwnedFd;
@@ -22,67 +22,71 @@ use std::os::unix::net::UnixStream;
 
 /// Relays from another machine of the job, because the files that track the job's steps are on the
 /// first machine.
-pub fn to_first_machine(call: &Call, agent: &str) -> anyhow::Result<u8> {
-    let launch = launch(call, std::env::vars_os().collect())?;
+pub fn to_first_machine(invocation: &SlurmInvocation, agent: &str) -> anyhow::Result<u8> {
+    let launch = build_part_spec(invocation, std::env::vars_os().collect())?;
     let socket = hosts::connect(agent, &launch).context("reaching the job's first machine")?;
-    follow(Signals::hold(), agent.to_owned(), socket, launch)
+    run_launcher(BlockedSignals::hold(), agent.to_owned(), socket, launch)
 }
 
 /// Relays from outside the job, through a coordinator.
-pub fn into_job(call: &Call, id: &str) -> anyhow::Result<u8> {
-    let (path, variables) = lote_client::runtime::block_on_one(async {
-        let client = call::client()?;
+pub fn into_job(invocation: &SlurmInvocation, id: &str) -> anyhow::Result<u8> {
+    let (path, variables) = lote_client::runtime::block_on_current_thread(async {
+        let client = invocation::client()?;
         // As with `sbatch`, the cluster's keys are left out of the environment.
-        let variables = PlaceOptions::of_batch(".".into(), ["ALL"].into_iter())
+        let variables = PlaceArguments::for_sbatch(".".into(), ["ALL"].into_iter())
             .environment(&client.secret())?;
-        anyhow::Ok((path_to(&client, id).await?, variables))
+        anyhow::Ok((find_socket_path(&client, id).await?, variables))
     })??;
 
     let variables =
         variables.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
-    let launch = PartSpec { is_from_outside: true, ..launch(call, variables)? };
+    let launch = PartSpec { is_from_outside: true, ..build_part_spec(invocation, variables)? };
 
-    let signals = Signals::hold();
+    let signals = BlockedSignals::hold();
     let host = format!("job {id}");
-    lote_client::runtime::block_on_one(async {
-        let socket = call::client()?.socket(&path).await?;
+    lote_client::runtime::block_on_current_thread(async {
+        let socket = invocation::client()?.socket(&path).await?;
         let (ours, theirs) = UnixStream::pair()?;
         theirs.set_nonblocking(true)?;
         let (read, write) = tokio::net::UnixStream::from_std(theirs)?.into_split();
 
         let mut step =
-            tokio::task::spawn_blocking(move || follow(signals, host, ours.into(), launch));
+            tokio::task::spawn_blocking(move || run_launcher(signals, host, ours.into(), launch));
         tokio::select! {
             code = &mut step => code?,
             // The launcher reports a connection that ends too early.
-            _ = carry(socket, read, write) => step.await?,
+            _ = relay(socket, read, write) => step.await?,
         }
     })?
 }
 
-async fn path_to(client: &Client, id: &str) -> anyhow::Result<String> {
-    let refused = |why: &str| anyhow!("Unable to confirm allocation for job {id}: {why}");
-    let unknown = || refused("Invalid job id specified; check --jobid and SLURM_JOB_ID");
+async fn find_socket_path(client: &Client, id: &str) -> anyhow::Result<String> {
+    let confirm_error =
+        |reason: &str| anyhow!("Unable to confirm allocation for job {id}: {reason}");
+    let unknown = || confirm_error("Invalid job id specified; check --jobid and SLURM_JOB_ID");
 
-    let rows = Selection::of_ids([id])
+    let rows = JobSelection::from_ids([id])
         .map_err(|_| unknown())?
-        .rows_once_started(client, TaskDetail::Open)
+        .fetch_rows_once_started(client, TaskDetail::Open)
         .await?;
-    let running: Vec<_> = rows.iter().filter(|row| row.state == State::Running).collect();
+    let running: Vec<_> = rows.iter().filter(|row| row.state == SlurmState::Running).collect();
 
     let (job, task) = match (&running[..], rows.first()) {
         ([row], _) => row.path_ids(),
-        ([one, ..], _) => {
-            bail!(refused(&format!("several of its tasks run; name one, such as {}", one.id())))
+        ([first, ..], _) => {
+            bail!(confirm_error(&format!(
+                "several of its tasks run; name one, such as {}",
+                first.id()
+            )))
         }
-        (_, Some(row)) => bail!(refused(&format!("it is {}", row.state.long()))),
+        (_, Some(row)) => bail!(confirm_error(&format!("it is {}", row.state.long_name()))),
         (_, None) => bail!(unknown()),
     };
 
-    let path = guest_path(&job, &task);
+    let path = exec_path(&job, &task);
     // Send a local worker's proof of the user's identity if available, and let the coordinator
     // decide whether the job needs the proof.
-    Ok(match Person::find(client).await.ok().flatten() {
+    Ok(match VouchedSubmitter::find(client).await.ok().flatten() {
         // The client encodes the query, except for `&`.
         Some(person) => {
             format!(
@@ -94,21 +98,23 @@ async fn path_to(client: &Client, id: &str) -> anyhow::Result<String> {
     })
 }
 
-fn launch(call: &Call, variables: Variables) -> anyhow::Result<PartSpec> {
+fn build_part_spec(invocation: &SlurmInvocation, variables: Variables) -> anyhow::Result<PartSpec> {
     let mut folder = std::env::current_dir().context("getcwd failed")?;
-    folder.extend(call.get("chdir"));
+    folder.extend(invocation.get("chdir"));
 
     // Leave out ignored options, because this process has already warned about them.
-    let words = super::COMMAND.words(
-        &call
-            .clone()
-            .only(|name| !["jobid", "chdir"].contains(&name) && super::COMMAND.follows(name)),
-    );
+    let arguments = super::COMMAND.to_arguments(&invocation.clone().retain_options(|name| {
+        !["jobid", "chdir"].contains(&name) && super::COMMAND.honours(name)
+    }));
 
     let task = RankSpec {
-        command: ["lote", "slurm", "srun"].map(str::to_owned).into_iter().chain(words).collect(),
-        terminal: terminal_size().filter(|_| call.has("pty")),
-        input: if call.get("input") == Some("none") {
+        command: ["lote", "slurm", "srun"]
+            .map(str::to_owned)
+            .into_iter()
+            .chain(arguments)
+            .collect(),
+        terminal: terminal_size().filter(|_| invocation.has("pty")),
+        input: if invocation.get("input") == Some("none") {
             StreamRoute::Null
         } else {
             StreamRoute::Launcher
@@ -119,17 +125,22 @@ fn launch(call: &Call, variables: Variables) -> anyhow::Result<PartSpec> {
     Ok(PartSpec { tasks: vec![task], ..capture(variables, folder) })
 }
 
-fn follow(signals: Signals, host: String, socket: OwnedFd, launch: PartSpec) -> anyhow::Result<u8> {
-    let course = StepCourse::new(
+fn run_launcher(
+    signals: BlockedSignals,
+    host: String,
+    socket: OwnedFd,
+    launch: PartSpec,
+) -> anyhow::Result<u8> {
+    let course = StepStateMachine::new(
         String::new(),
         EndingRules { is_relay: true, ..EndingRules::default() },
         [host.clone()].into_iter(),
     );
-    let launcher = Launcher {
+    let launcher = StepLauncher {
         course,
         signals,
         signal_pipe: None,
-        outputs: [streams::own(false)?, streams::own(true)?],
+        outputs: [streams::duplicate_std_stream(false)?, streams::duplicate_std_stream(true)?],
     };
 
     Ok(launcher

@@ -1,12 +1,12 @@
 //! Reads the step that the options and variables of `srun` ask for. Pure.
 
-use crate::call::Call;
-use lote_jobs::submit::slurm::{export, gpus, node_range};
-use lote_steps::course::EndingRules;
+use crate::invocation::SlurmInvocation;
+use lote_jobs::submit::slurm::{export, parse_gpus, parse_node_range};
 use lote_steps::layout::{GpuBinding, GpuDemand, StepDemand};
 use lote_steps::request::{StepRequest, StreamTarget};
-use lote_types::typed::duration::slurm_seconds;
-use lote_types::typed::hostlist;
+use lote_steps::state_machine::EndingRules;
+use lote_types::parse::duration::slurm_seconds;
+use lote_types::parse::hostlist;
 use std::num::NonZeroU32;
 use std::str::FromStr;
 use std::time::Duration;
@@ -29,52 +29,55 @@ const GPU_VARIABLES: [(&str, &str); 2] =
 const GPU_OPTIONS: [&str; 6] =
     ["gpus-per-task", "gpus", "gpus-per-node", "gres", "ntasks-per-gpu", "external-launcher"];
 
-fn parse<T: FromStr>(name: &str, text: &str) -> Result<T, String> {
+fn parse_number<T: FromStr>(name: &str, text: &str) -> Result<T, String> {
     text.parse().map_err(|_| format!("Invalid numeric value \"{text}\" for --{name}."))
 }
 
-fn number<T: FromStr>(call: &Call, name: &str) -> Result<Option<T>, String> {
-    call.get(name).map(|text| parse(name, text)).transpose()
+fn number_option<T: FromStr>(
+    invocation: &SlurmInvocation,
+    name: &str,
+) -> Result<Option<T>, String> {
+    invocation.get(name).map(|text| parse_number(name, text)).transpose()
 }
 
-fn count(call: &Call, name: &str) -> Result<Option<u32>, String> {
-    Ok(number(call, name)?.map(NonZeroU32::get))
+fn count_option(invocation: &SlurmInvocation, name: &str) -> Result<Option<u32>, String> {
+    Ok(number_option(invocation, name)?.map(NonZeroU32::get))
 }
 
 /// How long `--immediate` allows the command to wait for resources.
-pub fn patience(call: &Call) -> Result<Option<Duration>, String> {
-    let seconds = call
+pub fn parse_immediate(invocation: &SlurmInvocation) -> Result<Option<Duration>, String> {
+    let seconds = invocation
         .get("immediate")
-        .map(|text| if text.is_empty() { Ok(1) } else { parse::<u32>("immediate", text) });
+        .map(|text| if text.is_empty() { Ok(1) } else { parse_number::<u32>("immediate", text) });
     Ok(seconds.transpose()?.map(|seconds| Duration::from_secs(seconds.into())))
 }
 
 /// Parses the step's options. `variable` reads the environment of `srun`.
-pub fn read(
-    mut call: Call,
+pub fn parse_step_request(
+    mut invocation: SlurmInvocation,
     variable: impl Fn(&str) -> Option<String>,
 ) -> Result<StepRequest, String> {
-    if call.operands.iter().any(|word| word == ":") {
+    if invocation.operands.iter().any(|word| word == ":") {
         return Err("heterogeneous jobs are not supported: start a step for each part, or use \
                     --multi-prog"
             .to_owned());
     }
-    if call.operands.is_empty() {
+    if invocation.operands.is_empty() {
         return Err("No command given to execute.".to_owned());
     }
 
-    if !GPU_OPTIONS.iter().any(|name| call.has(name)) {
-        call.add_defaults(&GPU_VARIABLES, &variable);
+    if !GPU_OPTIONS.iter().any(|name| invocation.has(name)) {
+        invocation.add_defaults(&GPU_VARIABLES, &variable);
     }
-    call.add_defaults(&VARIABLES, &variable);
+    invocation.add_defaults(&VARIABLES, &variable);
 
-    let stream = |name| call.get(name).map(StreamTarget::read);
+    let stream = |name| invocation.get(name).map(StreamTarget::read);
     let output = stream("output").unwrap_or(StreamTarget::All);
     let error = stream("error").unwrap_or_else(|| {
         if let StreamTarget::One(_) = output { StreamTarget::All } else { output.clone() }
     });
 
-    let limit = call.get("time").map(|text| {
+    let limit = invocation.get("time").map(|text| {
         slurm_seconds(text).ok_or_else(|| format!("Invalid --time specification: {text}"))
     });
     let in_ms = |seconds: Option<u64>| {
@@ -82,26 +85,26 @@ pub fn read(
     };
 
     Ok(StepRequest {
-        is_multi_prog: call.has("multi-prog"),
-        name: call.get("job-name").map(str::to_owned),
-        demand: demand(&call, &variable)?,
+        is_multi_prog: invocation.has("multi-prog"),
+        name: invocation.get("job-name").map(str::to_owned),
+        demand: parse_demand(&invocation, &variable)?,
         is_exact: ["exact", "exclusive", "cpus-per-task", "cpus-per-gpu"]
             .iter()
-            .any(|name| call.has(name)),
-        patience: patience(&call)?,
+            .any(|name| invocation.has(name)),
+        patience: parse_immediate(&invocation)?,
         rules: EndingRules {
-            ends_on_failure: call.get("kill-on-bad-exit").is_some_and(|value| value != "0"),
-            ends_at_once: call.has("disable-status"),
+            ends_on_failure: invocation.get("kill-on-bad-exit").is_some_and(|value| value != "0"),
+            ends_at_once: invocation.has("disable-status"),
             limit_ms: in_ms(limit.transpose()?),
-            patience_ms: in_ms(number(&call, "wait")?),
+            patience_ms: in_ms(number_option(&invocation, "wait")?),
             is_relay: false,
-            needs_pmix: call.get("mpi").is_some_and(|kind| kind.starts_with("pmix")),
+            needs_pmix: invocation.get("mpi").is_some_and(|kind| kind.starts_with("pmix")),
         },
-        folder: call.get("chdir").map(str::to_owned),
-        exports: export::parse(call.get("export").unwrap_or("ALL")),
-        keeps_job_sizes: call.has("preserve-env"),
-        offers_mpi: match call.get("mpi") {
-            None => !call.has("external-launcher"),
+        folder: invocation.get("chdir").map(str::to_owned),
+        exports: export::parse(invocation.get("export").unwrap_or("ALL")),
+        keeps_job_sizes: invocation.has("preserve-env"),
+        offers_mpi: match invocation.get("mpi") {
+            None => !invocation.has("external-launcher"),
             Some("none") => false,
             Some(kind) if kind == "pmi2" || kind.starts_with("pmix") => true,
             Some(kind) => {
@@ -112,48 +115,51 @@ pub fn read(
         },
         input: stream("input").unwrap_or(StreamTarget::All),
         outputs: [output, error],
-        appends: call.get("open-mode").is_some_and(|mode| mode.starts_with(['a', 'A'])),
-        is_labelled: call.has("label"),
-        wants_terminal: call.has("pty"),
-        command: call.operands,
+        appends: invocation.get("open-mode").is_some_and(|mode| mode.starts_with(['a', 'A'])),
+        is_labelled: invocation.has("label"),
+        wants_terminal: invocation.has("pty"),
+        command: invocation.operands,
     })
 }
 
-fn demand(call: &Call, variable: impl Fn(&str) -> Option<String>) -> Result<StepDemand, String> {
+fn parse_demand(
+    invocation: &SlurmInvocation,
+    variable: impl Fn(&str) -> Option<String>,
+) -> Result<StepDemand, String> {
     let hosts = |name: &str| {
-        let list = call.get(name).unwrap_or_default();
+        let list = invocation.get(name).unwrap_or_default();
         hostlist::expand(list).ok_or_else(|| format!("Invalid node name specified: {list}"))
     };
-    let of_job = |name: &str| variable(name)?.parse().ok().map(NonZeroU32::get);
+    let job_variable = |name: &str| variable(name)?.parse().ok().map(NonZeroU32::get);
 
     let mut demand = StepDemand {
-        tasks: count(call, "ntasks")?,
-        tasks_per_node: count(call, "ntasks-per-node")?,
-        tasks_per_gpu: count(call, "ntasks-per-gpu")?,
-        nodes: call.get("nodes").map(node_range).transpose()?,
+        tasks: count_option(invocation, "ntasks")?,
+        tasks_per_node: count_option(invocation, "ntasks-per-node")?,
+        tasks_per_gpu: count_option(invocation, "ntasks-per-gpu")?,
+        nodes: invocation.get("nodes").map(parse_node_range).transpose()?,
         hosts: hosts("nodelist")?,
         except: hosts("exclude")?,
-        relative: number(call, "relative")?.unwrap_or(0),
-        cores_per_task: count(call, "cpus-per-task")?,
-        cores_per_gpu: count(call, "cpus-per-gpu")?,
-        job_tasks: of_job("SLURM_NTASKS"),
-        job_cores_per_task: of_job("SLURM_CPUS_PER_TASK"),
-        gpus: gpus_of(call)?,
+        relative: number_option(invocation, "relative")?.unwrap_or(0),
+        cores_per_task: count_option(invocation, "cpus-per-task")?,
+        cores_per_gpu: count_option(invocation, "cpus-per-gpu")?,
+        job_tasks: job_variable("SLURM_NTASKS"),
+        job_cores_per_task: job_variable("SLURM_CPUS_PER_TASK"),
+        gpus: requested_gpus(invocation)?,
         binding: None,
-        distribution: call.get("distribution").unwrap_or_default().parse()?,
+        distribution: invocation.get("distribution").unwrap_or_default().parse()?,
         // A nested step runs on the cores of the step that started it.
-        overlaps: call.has("overlap")
-            || call.has("external-launcher")
+        overlaps: invocation.has("overlap")
+            || invocation.has("external-launcher")
             || variable("SLURM_STEP_ID").is_some(),
-        overcommits: call.has("overcommit"),
+        overcommits: invocation.has("overcommit"),
     };
 
-    let binding = call.get("gpu-bind").unwrap_or_default().trim_start_matches("verbose,");
-    let bound = |text| parse("gpu-bind", text).map(NonZeroU32::get);
+    let binding = invocation.get("gpu-bind").unwrap_or_default().trim_start_matches("verbose,");
+    let parse_count = |text| parse_number("gpu-bind", text).map(NonZeroU32::get);
     demand.binding = match (binding.split_once(':'), demand.gpus) {
         _ if binding == "none" => None,
-        (Some(("single", tasks)), _) => Some(GpuBinding { tasks: bound(tasks)?, gpus: 1 }),
-        (Some(("per_task", gpus)), _) => Some(GpuBinding { tasks: 1, gpus: bound(gpus)? }),
+        (Some(("single", tasks)), _) => Some(GpuBinding { tasks: parse_count(tasks)?, gpus: 1 }),
+        (Some(("per_task", gpus)), _) => Some(GpuBinding { tasks: 1, gpus: parse_count(gpus)? }),
         (_, GpuDemand::PerTask(gpus)) => Some(GpuBinding { tasks: 1, gpus }),
         _ => demand.tasks_per_gpu.map(|tasks| GpuBinding { tasks, gpus: 1 }),
     };
@@ -161,8 +167,8 @@ fn demand(call: &Call, variable: impl Fn(&str) -> Option<String>) -> Result<Step
 }
 
 /// Parses the step's GPU request. The GPU type always comes from the job.
-fn gpus_of(call: &Call) -> Result<GpuDemand, String> {
-    let mut given = GPU_OPTIONS[..4].iter().filter_map(|name| Some((*name, call.get(name)?)));
+fn requested_gpus(invocation: &SlurmInvocation) -> Result<GpuDemand, String> {
+    let mut given = GPU_OPTIONS[..4].iter().filter_map(|name| Some((*name, invocation.get(name)?)));
     let Some((name, text)) = given.find(|(_, text)| !text.is_empty()) else {
         return Ok(GpuDemand::Shared);
     };
@@ -173,7 +179,7 @@ fn gpus_of(call: &Call) -> Result<GpuDemand, String> {
         _ => Some(text),
     };
     let (_, count) = amount
-        .and_then(gpus)
+        .and_then(parse_gpus)
         .ok_or_else(|| format!("Invalid generic resource (gres) specification: {text}"))?;
 
     Ok(match name {
@@ -191,8 +197,11 @@ mod tests {
     /// Parses these arguments as a step in a job of six tasks.
     fn read(words: &str) -> Result<StepRequest, String> {
         let words: Vec<String> = words.split_whitespace().map(str::to_owned).collect();
-        let call = crate::srun::COMMAND.read(&words, true).map_err(|end| format!("{end:?}"))?;
-        super::read(call, |name| (name == "SLURM_NTASKS").then(|| "6".to_owned()))
+        let invocation =
+            crate::srun::COMMAND.parse(&words, true).map_err(|end| format!("{end:?}"))?;
+        super::parse_step_request(invocation, |name| {
+            (name == "SLURM_NTASKS").then(|| "6".to_owned())
+        })
     }
 
     #[test]

@@ -1,19 +1,19 @@
-//! Fills in the job form (`NewJob`) from the stored specs of a job, so that a user can submit a
-//! copy. Not every job can be copied.
+//! Fills in the job form (`JobFormData`) from the stored specs of a job, so that a user can submit
+//! a copy. Not every job can be copied.
 
-use super::new_job::{CopiedProcess, Many, NewJob};
+use super::new_job::{CopiedProcess, JobFormData, TaskValues};
 use crate::PageRequest;
 use lote_coordinator::api::batch::errors::{Code, Error};
 use lote_coordinator::api::native::submission::files;
-use lote_coordinator::api::native::submission::specs::{ENTRY, INDEX};
+use lote_coordinator::api::native::submission::specs::{ARRAY_INDEX_VARIABLE, ENTRY_VARIABLE};
 use lote_coordinator::auth::rights::Right;
 use lote_core::state::{Cluster, JobRecord};
 use lote_types::model::{
     ElevationLevel, EnvironmentSetting, JobId, TaskConstraints, TaskKey, UserIdentity, WarnBefore,
 };
+use lote_types::parse::lists::SweepList;
+use lote_types::parse::shell;
 use lote_types::spec::{JobSpec, TaskSpec};
-use lote_types::typed::lists::List;
-use lote_types::typed::shell;
 use std::sync::Arc;
 
 /// Maximum number of individual tasks in a job that is copied.
@@ -48,10 +48,10 @@ impl NotCopyable {
 }
 
 /// What the state holds in memory about the job to copy.
-struct Original {
+struct OriginalJob {
     spec: Arc<JobSpec>,
     /// The numbers and the command line of the array, if the job consists of one array.
-    array: Option<(Many, String)>,
+    array: Option<(TaskValues, String)>,
     /// The tasks whose specs are compared.
     tasks: Vec<TaskKey>,
     slots: u16,
@@ -60,18 +60,21 @@ struct Original {
 
 /// Returns the form values for a copy of job `id`. The copy's id is left empty, because the
 /// existing job already uses it.
-pub fn copy_of(ask: &PageRequest, id: &JobId) -> Result<Result<NewJob, NotCopyable>, Error> {
+pub fn copy_job(
+    request: &PageRequest,
+    id: &JobId,
+) -> Result<Result<JobFormData, NotCopyable>, Error> {
     // Check the right here: the code below reads the command directly from the state, without a
     // route's access check.
-    ask.check(Right::Read, id.as_str())?;
+    request.check(Right::Read, id.as_str())?;
 
-    let engine = &ask.console.api.engine;
-    let account = ask.visitor.caller.account;
-    let found =
-        engine.read(|cluster| cluster.job_by_id(account, id).map(|job| Original::of(cluster, job)));
+    let engine = &request.console.api.engine;
+    let account = request.visitor.caller.account;
+    let found = engine
+        .read(|cluster| cluster.job_by_id(account, id).map(|job| OriginalJob::read(cluster, job)));
     let original = match found.ok_or(Code::JobNotFound)? {
         Ok(original) => original,
-        Err(why) => return Ok(Err(why)),
+        Err(reason) => return Ok(Err(reason)),
     };
 
     let mut tasks = Vec::new();
@@ -81,11 +84,11 @@ pub fn copy_of(ask: &PageRequest, id: &JobId) -> Result<Result<NewJob, NotCopyab
 
     // The state sorts task ids as text, so restore the numeric order.
     tasks.sort_by_key(|task| task.id.as_str().parse::<u64>().ok());
-    Ok(original.describe(&tasks))
+    Ok(original.into_new_job(&tasks))
 }
 
-impl Original {
-    fn of(cluster: &Cluster, job: &JobRecord) -> Result<Original, NotCopyable> {
+impl OriginalJob {
+    fn read(cluster: &Cluster, job: &JobRecord) -> Result<OriginalJob, NotCopyable> {
         let array = only_array(cluster, job);
         if array.is_none() && cluster.task_count(job.key) > TASKS_MAX {
             return Err(NotCopyable::TooMany);
@@ -97,41 +100,47 @@ impl Original {
         }
 
         // Two tasks of an array show which inputs depend on the task's number.
-        let compared = if array.is_some() { 2 } else { TASKS_MAX };
-        Ok(Original {
+        let sample_size = if array.is_some() { 2 } else { TASKS_MAX };
+        Ok(OriginalJob {
             spec: Arc::clone(&job.spec),
             array,
-            tasks: cluster.tasks_of(job.key, None).take(compared).map(|task| task.key).collect(),
+            tasks: cluster.tasks_of(job.key, None).take(sample_size).map(|task| task.key).collect(),
             slots: first.slots,
             constraints: first.constraints,
         })
     }
 
-    fn describe(self, tasks: &[TaskSpec]) -> Result<NewJob, NotCopyable> {
+    fn into_new_job(self, tasks: &[TaskSpec]) -> Result<JobFormData, NotCopyable> {
         let job = &self.spec;
         let first = tasks.first().ok_or(NotCopyable::HasMore)?;
-        if !form_holds_job(job) || !tasks.iter().all(form_holds_task) {
+        if !job_fits_form(job) || !tasks.iter().all(task_fits_form) {
             return Err(NotCopyable::HasMore);
         }
 
-        let (many, line) = self.array.or_else(|| many(tasks)).ok_or(NotCopyable::Differ)?;
-        let variables =
-            job.environment.iter().chain(&first.environment).filter(|one| !is_per_task(one));
+        let (task_values, line) =
+            self.array.or_else(|| infer_task_values(tasks)).ok_or(NotCopyable::Differ)?;
+        let variables = job
+            .environment
+            .iter()
+            .chain(&first.environment)
+            .filter(|variable| !is_per_task(variable));
 
-        Ok(NewJob {
+        Ok(JobFormData {
             id: String::new(),
             pool: job.pool.to_string(),
             words: shell::split(&line).ok_or(NotCopyable::HasMore)?,
-            many,
+            task_values,
             priority: job.priority,
             slots: self.slots,
             retries: self.constraints.max_retry_count,
             limit_s: self.constraints.max_wall_clock.as_limit_ms().map(|ms| ms.div_ceil(1_000)),
             max_parallel: u32::try_from(job.max_parallel_tasks).ok(),
             request: job.request.as_deref().cloned().unwrap_or_default(),
-            variables: variables.map(|one| (one.name.clone(), one.value.clone())).collect(),
-            inputs: inputs(tasks)?,
-            stores: stores(job, first).ok_or(NotCopyable::HasMore)?,
+            variables: variables
+                .map(|variable| (variable.name.clone(), variable.value.clone()))
+                .collect(),
+            inputs: input_containers(tasks)?,
+            stores: stored_outputs(job, first).ok_or(NotCopyable::HasMore)?,
             copied: first
                 .process
                 .clone()
@@ -140,7 +149,7 @@ impl Original {
     }
 }
 
-fn only_array(cluster: &Cluster, job: &JobRecord) -> Option<(Many, String)> {
+fn only_array(cluster: &Cluster, job: &JobRecord) -> Option<(TaskValues, String)> {
     let mut arrays = cluster.arrays_of(job.key);
     let array = arrays.next()?;
     let numbers = array.numbers;
@@ -151,20 +160,20 @@ fn only_array(cluster: &Cluster, job: &JobRecord) -> Option<(Many, String)> {
 
     let step = if numbers.step == 1 { String::new() } else { format!(":{}", numbers.step) };
     let range = format!("{}-{}{step}", numbers.first, numbers.last()?);
-    Some((Many::Numbers(range), array.task.spec.command_line.clone()))
+    Some((TaskValues::Numbers(range), array.task.spec.command_line.clone()))
 }
 
-fn form_holds_job(job: &JobSpec) -> bool {
-    let others = job.others.members();
+fn job_fits_form(job: &JobSpec) -> bool {
+    let extra_properties = job.others.members();
     job.manager.is_none()
         && job.preparation.is_none()
         && job.release.is_none()
         && !job.uses_task_dependencies
-        && !others.contains_key("hosts")
-        && !others.contains_key("networkConfiguration")
+        && !extra_properties.contains_key("hosts")
+        && !extra_properties.contains_key("networkConfiguration")
 }
 
-fn form_holds_task(task: &TaskSpec) -> bool {
+fn task_fits_form(task: &TaskSpec) -> bool {
     // A browser cannot prove a Unix user's identity. A task that may run as a person also holds its
     // job's variables.
     let has_default_user = matches!(
@@ -185,7 +194,7 @@ fn form_holds_task(task: &TaskSpec) -> bool {
 
 /// Whether the variable gives a task its own number or input line.
 fn is_per_task(variable: &EnvironmentSetting) -> bool {
-    variable.name == INDEX || variable.name == ENTRY
+    variable.name == ARRAY_INDEX_VARIABLE || variable.name == ENTRY_VARIABLE
 }
 
 fn own_variable(task: &TaskSpec) -> Option<&EnvironmentSetting> {
@@ -194,8 +203,8 @@ fn own_variable(task: &TaskSpec) -> Option<&EnvironmentSetting> {
 }
 
 /// Returns the patterns of the files that the task stores, and their one container.
-fn stores(job: &JobSpec, task: &TaskSpec) -> Option<(Vec<String>, String)> {
-    let container_of = |file| files::store_container_of(file, job.id.as_str(), task.id.as_str());
+fn stored_outputs(job: &JobSpec, task: &TaskSpec) -> Option<(Vec<String>, String)> {
+    let container_of = |file| files::store_container(file, job.id.as_str(), task.id.as_str());
     let container = task.output_files.first().map_or(Some(""), container_of)?;
     if task.output_files.iter().any(|file| container_of(file) != Some(container)) {
         return None;
@@ -206,10 +215,11 @@ fn stores(job: &JobSpec, task: &TaskSpec) -> Option<(Vec<String>, String)> {
 }
 
 /// Returns the containers from which the tasks get files; `{}` stands for each task's own value.
-fn inputs(tasks: &[TaskSpec]) -> Result<Vec<String>, NotCopyable> {
+fn input_containers(tasks: &[TaskSpec]) -> Result<Vec<String>, NotCopyable> {
     let (Some(first), Some(last)) = (tasks.first(), tasks.last()) else { return Ok(Vec::new()) };
     let inputs_of = |task: &TaskSpec| {
-        let inputs: Option<Vec<String>> = task.resource_files.iter().map(files::input_of).collect();
+        let inputs: Option<Vec<String>> =
+            task.resource_files.iter().map(files::input_location).collect();
         inputs.ok_or(NotCopyable::HasMore)
     };
     let own_suffix = |task: &TaskSpec| own_variable(task).map(|own| format!("/{}", own.value));
@@ -230,10 +240,10 @@ fn inputs(tasks: &[TaskSpec]) -> Result<Vec<String>, NotCopyable> {
 }
 
 /// Returns each task's index or input line, and the command line template that the tasks share.
-fn many(tasks: &[TaskSpec]) -> Option<(Many, String)> {
+fn infer_task_values(tasks: &[TaskSpec]) -> Option<(TaskValues, String)> {
     let first = tasks.first()?;
     let Some(kind) = own_variable(first).map(|own| &own.name) else {
-        return (tasks.len() == 1).then(|| (Many::One, first.command_line.clone()));
+        return (tasks.len() == 1).then(|| (TaskValues::One, first.command_line.clone()));
     };
 
     let mut lines = Vec::new();
@@ -242,53 +252,58 @@ fn many(tasks: &[TaskSpec]) -> Option<(Many, String)> {
         lines.push((own.value.clone(), task.command_line.clone()));
     }
 
-    let common = template(&lines, kind == INDEX)?;
+    let command_template = infer_template(&lines, kind == ARRAY_INDEX_VARIABLE)?;
     let values = lines.into_iter().map(|(value, _)| value);
-    let many =
-        if kind == INDEX { Many::Numbers(ranges(values)) } else { Many::Lines(values.collect()) };
-    Some((many, common))
+    let task_values = if kind == ARRAY_INDEX_VARIABLE {
+        TaskValues::Numbers(format_ranges(values))
+    } else {
+        TaskValues::Lines(values.collect())
+    };
+    Some((task_values, command_template))
 }
 
 /// Finds a command line template that yields each task's command line when `{}` is replaced by the
 /// task's value. If `is_plain` is set, `{}` is the only placeholder.
-fn template(tasks: &[(String, String)], is_plain: bool) -> Option<String> {
+fn infer_template(tasks: &[(String, String)], is_plain: bool) -> Option<String> {
     let split = |(_, line): &(String, String)| shell::split(line);
-    let all = tasks.iter().map(split).collect::<Option<Vec<Vec<String>>>>()?;
+    let commands = tasks.iter().map(split).collect::<Option<Vec<Vec<String>>>>()?;
 
     // Derive the template from the task with the longest value, which is the least likely to match
     // unrelated text.
-    let longest = (0..tasks.len()).max_by_key(|at| tasks[*at].0.len())?;
-    let differs =
-        |at: usize| all.len() == 1 || all.iter().any(|words| words.get(at) != all[0].get(at));
-    let words = all[longest].iter().enumerate();
+    let longest = (0..tasks.len()).max_by_key(|index| tasks[*index].0.len())?;
+    let differs = |index: usize| {
+        commands.len() == 1
+            || commands.iter().any(|words| words.get(index) != commands[0].get(index))
+    };
+    let words = commands[longest].iter().enumerate();
     let command: Vec<String> = words
         .map(
-            |(at, word)| {
-                if differs(at) { word.replace(&tasks[longest].0, "{}") } else { word.clone() }
+            |(index, word)| {
+                if differs(index) { word.replace(&tasks[longest].0, "{}") } else { word.clone() }
             },
         )
         .collect();
 
     let entries = tasks.iter().map(|(value, _)| vec![value.clone()]).collect();
-    let list = List { command, entries, is_plain };
-    let is_same = all.len() == list.count()
-        && list.entries().zip(&all).all(|(entry, words)| entry.command == *words);
+    let list = SweepList { command, entries, is_plain };
+    let is_same = commands.len() == list.count()
+        && list.entries().zip(&commands).all(|(entry, words)| entry.command == *words);
     is_same.then(|| shell::join(&list.command))
 }
 
 /// Formats ascending numbers as the ranges that a user would type: `1-12`, `3,7-9`.
-fn ranges(numbers: impl Iterator<Item = String>) -> String {
-    let mut found: Vec<(String, String)> = Vec::new();
+fn format_ranges(numbers: impl Iterator<Item = String>) -> String {
+    let mut ranges: Vec<(String, String)> = Vec::new();
     for number in numbers {
         let follows =
             |last: &str| last.parse::<u64>().ok().map(|last| last + 1) == number.parse().ok();
-        match found.last_mut() {
+        match ranges.last_mut() {
             Some((_, last)) if follows(last) => *last = number,
-            _ => found.push((number.clone(), number)),
+            _ => ranges.push((number.clone(), number)),
         }
     }
 
-    let texts = found
+    let texts = ranges
         .into_iter()
         .map(|(first, last)| if first == last { first } else { format!("{first}-{last}") });
     texts.collect::<Vec<_>>().join(",")
@@ -297,24 +312,24 @@ fn ranges(numbers: impl Iterator<Item = String>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_coordinator::api::native::submission::specs::Specs;
-    use lote_coordinator::auth::rights::Who;
-    use lote_types::spec::process::Process;
+    use lote_coordinator::api::native::submission::specs::SubmissionSpecs;
+    use lote_coordinator::auth::rights::Principal;
+    use lote_types::spec::process::ProcessSettings;
 
-    fn form(line: &str, many: Many) -> NewJob {
-        NewJob {
+    fn form(line: &str, many: TaskValues) -> JobFormData {
+        JobFormData {
             pool: "p".to_owned(),
             words: shell::split(line).unwrap(),
-            many,
+            task_values: many,
             slots: 1,
-            ..NewJob::default()
+            ..JobFormData::default()
         }
     }
 
     /// Builds the form's specs, changes the last task, and reads them back.
-    fn copied(form: &NewJob, change: fn(&mut TaskSpec)) -> Result<NewJob, NotCopyable> {
+    fn copied(form: &JobFormData, change: fn(&mut TaskSpec)) -> Result<JobFormData, NotCopyable> {
         let submission = form.submission("j", None).unwrap();
-        let specs = Specs::of(&submission, &Who::Operator, None).unwrap();
+        let specs = SubmissionSpecs::new(&submission, &Principal::Operator, None).unwrap();
         let mut tasks: Vec<_> = specs.singles().map(|task| task.spec).collect();
         change(tasks.last_mut().unwrap());
 
@@ -324,45 +339,46 @@ mod tests {
             retention: task.retention,
             max_retry_count: task.max_retry_count.unwrap(),
         };
-        let original = Original {
+        let original = OriginalJob {
             spec: Arc::new(specs.job),
             array: None,
             tasks: Vec::new(),
             slots: task.slots,
             constraints,
         };
-        original.describe(&tasks)
+        original.into_new_job(&tasks)
     }
 
     #[test]
     fn a_copy_has_the_values_of_the_form_that_made_the_job() {
-        let process = Process { folder: Some("/data".to_owned()), ..Process::default() };
-        let numbered = NewJob {
+        let process =
+            ProcessSettings { folder: Some("/data".to_owned()), ..ProcessSettings::default() };
+        let numbered = JobFormData {
             priority: 7,
             retries: 2,
             limit_s: Some(90),
             variables: vec![("TEAM".to_owned(), "a b".to_owned())],
             copied: Some(CopiedProcess { job: JobId::new("j").unwrap(), process }),
-            ..form("x 1 {}", Many::Numbers("3-4,10-11".to_owned()))
+            ..form("x 1 {}", TaskValues::Numbers("3-4,10-11".to_owned()))
         };
         let options =
             "--priority 7 --retries 2 --time-limit 1m30s --cwd /data --env 'TEAM=a b' -- x 1 {}";
         assert!(numbered.command().ends_with(options), "{}", numbered.command());
 
-        let listed = NewJob {
+        let listed = JobFormData {
             inputs: vec!["tools".to_owned(), "scenes/{}".to_owned()],
-            ..form("x {} -o {}.png", Many::Lines(vec!["a b".to_owned(), "c".to_owned()]))
+            ..form("x {} -o {}.png", TaskValues::Lines(vec!["a b".to_owned(), "c".to_owned()]))
         };
-        for form in [numbered, listed, form("x", Many::One)] {
+        for form in [numbered, listed, form("x", TaskValues::One)] {
             assert_eq!(copied(&form, |_| {}), Ok(form));
         }
     }
 
     #[test]
     fn tasks_that_the_form_cannot_describe_are_not_copied() {
-        let form = NewJob {
+        let form = JobFormData {
             inputs: vec!["c".to_owned()],
-            ..form("x {}", Many::Numbers("1-2".to_owned()))
+            ..form("x {}", TaskValues::Numbers("1-2".to_owned()))
         };
         assert_eq!(
             copied(&form, |task| task.command_line = "y".to_owned()),

@@ -1,22 +1,22 @@
 //! The description of a new job, as entered in a form or passed to `lote job submit`. This module
 //! does no I/O.
 
-use lote_api::submission::{Store, Submission, Tasks};
-use lote_coordinator::api::blob::reserved::RESULTS;
+use lote_api::submission::{ResultUpload, Submission, SubmissionTasks};
+use lote_coordinator::api::blob::reserved_containers::RESULTS;
 use lote_types::model::file::FILES_PREFIX;
-use lote_types::model::{Demand, EnvironmentSetting, JobId};
-use lote_types::spec::process::Process;
-use lote_types::typed::duration::Seconds;
-use lote_types::typed::lists::List;
-use lote_types::typed::numbers::Numbers;
-use lote_types::typed::shell;
+use lote_types::model::{EnvironmentSetting, JobId, TaskResources};
+use lote_types::parse::duration::Seconds;
+use lote_types::parse::lists::SweepList;
+use lote_types::parse::numbers::TaskNumbers;
+use lote_types::parse::shell;
+use lote_types::spec::process::ProcessSettings;
 
 /// Maximum number of tasks that are created individually.
-const FEW_MAX: u64 = 100_000;
+const INDIVIDUAL_TASKS_MAX: u64 = 100_000;
 
 /// The values for which a job gets one task each.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub enum Many {
+pub enum TaskValues {
     #[default]
     One,
     /// Task numbers as the user typed them, e.g. `1-100`.
@@ -25,20 +25,20 @@ pub enum Many {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct NewJob {
+pub struct JobFormData {
     /// The job's id. If empty, an id is generated.
     pub id: String,
     pub pool: String,
     /// The command's words, as the node runs them.
     pub words: Vec<String>,
-    pub many: Many,
+    pub task_values: TaskValues,
     pub priority: i16,
     /// Slots per task; 0 counts as 1.
     pub slots: u16,
     pub retries: i32,
     pub limit_s: Option<u64>,
     pub max_parallel: Option<u32>,
-    pub request: Demand,
+    pub request: TaskResources,
     pub variables: Vec<(String, String)>,
     /// The input files, as `CONTAINER` or `CONTAINER/PREFIX`.
     pub inputs: Vec<String>,
@@ -53,14 +53,14 @@ pub struct NewJob {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CopiedProcess {
     pub job: JobId,
-    pub process: Process,
+    pub process: ProcessSettings,
 }
 
-impl NewJob {
+impl JobFormData {
     /// Returns the CLI options that the job commands share.
     pub fn options(&self) -> Vec<String> {
-        let Demand { resources, memory_growth, limits, .. } = &self.request;
-        let number = |number: i64, usual: i64| (number != usual).then(|| number.to_string());
+        let TaskResources { resources, memory_growth, limits, .. } = &self.request;
+        let number = |number: i64, default: i64| (number != default).then(|| number.to_string());
 
         let mut options = vec![
             ("--pool", Some(self.pool.clone())),
@@ -95,59 +95,64 @@ impl NewJob {
             );
         }
 
-        let mut own = Vec::new();
-        let mut option = |name: &str, value: String| own.extend([name.to_owned(), value]);
+        let mut submit_options = Vec::new();
+        let mut add_option =
+            |name: &str, value: String| submit_options.extend([name.to_owned(), value]);
         if !self.id.is_empty() {
-            option("--id", self.id.clone());
+            add_option("--id", self.id.clone());
         }
-        if let Many::Numbers(numbers) = &self.many {
-            option("--array", numbers.clone());
+        if let TaskValues::Numbers(numbers) = &self.task_values {
+            add_option("--array", numbers.clone());
         }
 
         let (patterns, container) = &self.stores;
-        patterns.iter().for_each(|pattern| option("--store", pattern.clone()));
+        patterns.iter().for_each(|pattern| add_option("--store", pattern.clone()));
         if !patterns.is_empty() && !container.is_empty() && container != RESULTS {
-            option("--store-in", container.clone());
+            add_option("--store-in", container.clone());
         }
-        if let Some(most) = self.max_parallel {
-            option("--max-parallel", most.to_string());
+        if let Some(max) = self.max_parallel {
+            add_option("--max-parallel", max.to_string());
         }
 
         let mut words = ["lote", "job", "submit"].map(str::to_owned).to_vec();
         let options = self.options();
         // Put the pool option first on the command line.
-        let (pool, others) = options.split_at(2);
-        words.extend(pool.iter().chain(&own).chain(others).cloned());
+        let (pool, other_options) = options.split_at(2);
+        words.extend(pool.iter().chain(&submit_options).chain(other_options).cloned());
         words.push("--".to_owned());
         words.extend(self.words.iter().cloned());
-        if let Many::Lines(lines) = &self.many {
+        if let TaskValues::Lines(lines) = &self.task_values {
             words.push(":::".to_owned());
             words.extend(lines.iter().cloned());
         }
 
-        shell::pasted(&words)
+        shell::quote_for_shell(&words)
     }
 
     /// Builds the submission of this job under `id`. Returns an error message if the task numbers
     /// are invalid.
-    pub fn submission(&self, id: &str, store: Option<Store>) -> Result<Submission, String> {
-        let tasks = match &self.many {
-            Many::One => Tasks::One,
-            Many::Numbers(text) => {
-                let numbers: Numbers = text.parse()?;
-                if (numbers.ranges().len() > 1 || numbers.width() > 0) && numbers.count() > FEW_MAX
+    pub fn submission(&self, id: &str, store: Option<ResultUpload>) -> Result<Submission, String> {
+        let tasks = match &self.task_values {
+            TaskValues::One => SubmissionTasks::One,
+            TaskValues::Numbers(text) => {
+                let numbers: TaskNumbers = text.parse()?;
+                if (numbers.ranges().len() > 1 || numbers.width() > 0)
+                    && numbers.count() > INDIVIDUAL_TASKS_MAX
                 {
                     return Err(format!(
-                        "these are more than {FEW_MAX} tasks; write them as one range, e.g. \
+                        "these are more than {INDIVIDUAL_TASKS_MAX} tasks; write them as one range, e.g. \
                          1-200000"
                     ));
                 }
-                Tasks::Numbers { ranges: numbers.ranges().to_vec(), width: numbers.width() }
+                SubmissionTasks::Numbers {
+                    ranges: numbers.ranges().to_vec(),
+                    width: numbers.width(),
+                }
             }
-            Many::Lines(lines) => {
+            TaskValues::Lines(lines) => {
                 let entries = lines.iter().map(|line| vec![line.clone()]).collect();
-                let list = List { command: self.words.clone(), entries, is_plain: false };
-                Tasks::List { first: 1, entries: list.entries().collect() }
+                let list = SweepList { command: self.words.clone(), entries, is_plain: false };
+                SubmissionTasks::List { first: 1, entries: list.entries().collect() }
             }
         };
 

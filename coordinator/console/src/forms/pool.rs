@@ -1,36 +1,37 @@
 //! The form for a new pool.
 
-use super::{Field, Typed};
+use super::{FormValues, TextField};
 use crate::PageRequest;
-use crate::address::link;
+use crate::page_url::link;
 use lote_api::azure_pool;
 use lote_coordinator::api::batch::errors::Error;
 use lote_coordinator::api::batch::operations::Operation;
-use lote_core::scheduling::GIVES_WAY;
-use lote_types::typed::shell;
+use lote_core::scheduling::GIVES_WAY_METADATA;
+use lote_types::parse::shell;
 use maud::{Markup, html};
 use serde_json::json;
 
-const CORES: (i64, i64) = (1, 65_536);
-const NODES: (i64, i64) = (0, i32::MAX as i64);
+const CORES_RANGE: (i64, i64) = (1, 65_536);
+const NODES_RANGE: (i64, i64) = (0, i32::MAX as i64);
 
-pub fn begin() -> Typed {
-    let mut typed = Typed::default();
-    typed.set("of", "machines");
-    typed
+pub fn initial_values() -> FormValues {
+    let mut values = FormValues::default();
+    values.set("of", "machines");
+    values
 }
 
-pub fn fields(typed: &Typed) -> Markup {
-    let field = |name, label, hint| Field { name, label, hint, ..Field::default() }.shown(typed);
+pub fn fields(values: &FormValues) -> Markup {
+    let field =
+        |name, label, hint| TextField { name, label, hint, ..TextField::default() }.render(values);
     let choice = |value: &str, label: &str| {
-        html! { label { input type="radio" name="of" value=(value) checked[typed.get("of") == value]; " " (label) } }
+        html! { label { input type="radio" name="of" value=(value) checked[values.get("of") == value]; " " (label) } }
     };
-    let start = Field {
+    let start = TextField {
         name: "start",
         label: "Start task",
         hint: "A command that each node runs before it accepts tasks; empty: none",
         rows: Some(3),
-        ..Field::default()
+        ..TextField::default()
     };
 
     html! {
@@ -43,18 +44,18 @@ pub fn fields(typed: &Typed) -> Markup {
             (field("nodes", "Number of nodes", ""))
             (field("cores", "Cores of each", "It has as many task slots; 1 if empty"))
         }
-        (start.shown(typed))
+        (start.render(values))
     }
 }
 
-pub fn command(typed: &mut Typed) -> String {
+pub fn command(values: &mut FormValues) -> String {
     let mut words = ["lote", "pool", "create"].map(str::to_owned).to_vec();
-    words.push(typed.needed("id", "What is it called?"));
+    words.push(values.require("id", "What is it called?"));
 
-    if typed.get("of") == "nodes" {
-        typed.needed("nodes", "How many?");
-        let nodes = typed.number("nodes", NODES, 0);
-        let cores = typed.number("cores", CORES, 1);
+    if values.get("of") == "nodes" {
+        values.require("nodes", "How many?");
+        let nodes = values.number("nodes", NODES_RANGE, 0);
+        let cores = values.number("cores", CORES_RANGE, 1);
         words.extend([
             "--nodes".to_owned(),
             nodes.to_string(),
@@ -65,37 +66,40 @@ pub fn command(typed: &mut Typed) -> String {
         words.push("--machines".to_owned());
     }
 
-    if !typed.get("start").is_empty() {
-        words.extend(["--start".to_owned(), start(typed)]);
+    if !values.get("start").is_empty() {
+        words.extend(["--start".to_owned(), start_command(values)]);
     }
-    shell::pasted(&words)
+    shell::quote_for_shell(&words)
 }
 
-fn start(typed: &Typed) -> String {
-    typed.get("start").replace("\r\n", "\n")
+fn start_command(values: &FormValues) -> String {
+    values.get("start").replace("\r\n", "\n")
 }
 
-pub async fn make(ask: &PageRequest, typed: &mut Typed) -> Result<Option<String>, Error> {
+pub async fn create(
+    request: &PageRequest,
+    values: &mut FormValues,
+) -> Result<Option<String>, Error> {
     // Build the command only to validate the input.
-    command(typed);
-    if !typed.is_good() {
+    command(values);
+    if !values.is_valid() {
         return Ok(None);
     }
 
-    let id = typed.get("id").to_owned();
+    let id = values.get("id").to_owned();
     let mut pool = azure_pool::pool_of_machines(&id);
-    if typed.get("of") == "nodes" {
+    if values.get("of") == "nodes" {
         azure_pool::set_cores(
             &mut pool,
-            u32::try_from(typed.number("cores", CORES, 1)).unwrap_or(1),
+            u32::try_from(values.number("cores", CORES_RANGE, 1)).unwrap_or(1),
         );
-        pool["targetDedicatedNodes"] = json!(typed.number("nodes", NODES, 0));
-        pool["metadata"] = json!([{ "name": GIVES_WAY, "value": "true" }]);
+        pool["targetDedicatedNodes"] = json!(values.number("nodes", NODES_RANGE, 0));
+        pool["metadata"] = json!([{ "name": GIVES_WAY_METADATA, "value": "true" }]);
     }
-    if !typed.get("start").is_empty() {
-        pool["startTask"] = azure_pool::start_task(&start(typed));
+    if !values.get("start").is_empty() {
+        pool["startTask"] = azure_pool::start_task(&start_command(values));
     }
 
-    ask.perform(Operation::PoolAdd, &[], &pool).await?;
+    request.perform(Operation::PoolAdd, &[], &pool).await?;
     Ok(Some(link(&["pools", &id])))
 }

@@ -1,18 +1,20 @@
 //! Streams all results of a job as one zip. If files are missing, a page lists them before the
 //! download.
 
-use super::{Finder, Made, ResultLocation, Shared, Span, open, stored};
-use crate::address::{encoded, link};
-use crate::words::{Kind, count, counted};
-use crate::{PageRequest, guarded, layout};
+use super::{
+    ResultFile, ResultFinder, ResultLocation, RunSpan, SharedFolders, list_stored_blobs, open,
+};
+use crate::format::{DisplayState, count, counted};
+use crate::page_url::{encode, link};
+use crate::{PageRequest, layout, with_security_headers};
 use actix_web::http::header;
 use actix_web::{HttpResponse, error, rt, web};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use lote_coordinator::auth::rights::Right;
 use lote_core::state::JobRecord;
+use lote_types::format::size;
 use lote_types::model::{JobId, TaskKey, Timestamp};
-use lote_types::words::size;
 use maud::html;
 use serde::Deserialize;
 use std::cell::RefCell;
@@ -28,18 +30,18 @@ use zip::{CompressionMethod, ZipWriter};
 const TASKS_MAX: usize = 50_000;
 /// Maximum number of files in a zip, because their names stay in memory until it is sent.
 const FILES_MAX: usize = 200_000;
-const FILES_OF_A_TASK: usize = 100_000;
+const FILES_PER_TASK_MAX: usize = 100_000;
 /// Maximum number of concurrent requests to nodes.
-const AT_ONCE: usize = 32;
+const CONCURRENT_REQUESTS_MAX: usize = 32;
 /// Number of files that are opened in advance.
-const AHEAD: usize = 16;
+const PREFETCHED_FILES: usize = 16;
 /// Maximum number of tasks named in the list of missing results.
-const NAMED: usize = 200;
+const MISSING_NAMES_MAX: usize = 200;
 /// Files from this size on use the ZIP64 format.
-const LARGE: u64 = 1 << 31;
+const ZIP64_THRESHOLD: u64 = 1 << 31;
 
 #[derive(Debug, Deserialize)]
-pub struct Agreed {
+pub struct ZipQuery {
     /// The number of tasks with missing results that the user has accepted.
     without: Option<usize>,
 }
@@ -47,64 +49,65 @@ pub struct Agreed {
 /// The contents of a zip: the files with their names in the archive, and the tasks that are left
 /// out.
 #[derive(Default)]
-struct Plan {
-    files: BTreeMap<String, Made>,
+struct ZipPlan {
+    files: BTreeMap<String, ResultFile>,
     /// Tasks that have ended, and why their files are missing.
     missing: Vec<(String, String)>,
     running: u64,
-    is_too_much: bool,
+    is_too_large: bool,
 }
 
 /// Sanitises a file name, so that unpacking the zip cannot write outside the target folder.
-fn inside(name: &str) -> String {
+fn sanitise_path(name: &str) -> String {
     let parts = name.split(['/', '\\']).filter(|part| !matches!(*part, "" | "." | ".."));
     parts.collect::<Vec<_>>().join("/")
 }
 
-async fn plan(ask: &PageRequest, job: &JobRecord) -> Plan {
-    let finder = &Finder::new(ask, job.id.as_str(), job.key);
-    let mut plan = Plan::default();
-    let mut shared = Shared::new();
-    let mut ran_in_all = None::<Span>;
+async fn plan_zip(request: &PageRequest, job: &JobRecord) -> ZipPlan {
+    let finder = &ResultFinder::new(request, job.id.as_str(), job.key);
+    let mut plan = ZipPlan::default();
+    let mut shared = SharedFolders::new();
+    let mut total_span = None::<RunSpan>;
 
-    let engine = &ask.console.api.engine;
-    let (first, tasks) =
+    let engine = &request.console.api.engine;
+    let (first, task_count) =
         engine.read(|cluster| (cluster.first_task(job.key), cluster.task_count(job.key)));
-    plan.is_too_much = tasks > TASKS_MAX;
+    plan.is_too_large = task_count > TASKS_MAX;
     let mut from = first.unwrap_or_default();
-    let mut left = tasks;
+    let mut remaining = task_count;
 
-    while left > 0 && !plan.is_too_much {
-        let mut some = Vec::new();
-        let looking = engine.by_turns(|cluster, turn| {
+    while remaining > 0 && !plan.is_too_large {
+        let mut batch = Vec::new();
+        let scan = engine.read_in_batches(|cluster, budget| {
             for task in cluster.tasks_from(from) {
                 from = TaskKey(task.key.0 + 1);
                 if task.job == job.key {
-                    left -= 1;
-                    plan.running += u64::from(Kind::of(task) == Kind::Running);
-                    let ran = Span::of(task);
-                    some.extend(ran.map(|ran| (task.id.to_string(), ran)));
+                    remaining -= 1;
+                    plan.running +=
+                        u64::from(DisplayState::from_task(task) == DisplayState::Running);
+                    let run_span = RunSpan::from_task(task);
+                    batch.extend(run_span.map(|run_span| (task.id.to_string(), run_span)));
                 }
 
-                if left == 0 || some.len() == AT_ONCE * 8 {
+                if remaining == 0 || batch.len() == CONCURRENT_REQUESTS_MAX * 8 {
                     return ControlFlow::Break(());
                 }
-                if turn.is_over() {
+                if budget.is_over() {
                     return ControlFlow::Continue(());
                 }
             }
 
-            left = 0;
+            remaining = 0;
             ControlFlow::Break(())
         });
-        looking.await;
+        scan.await;
 
-        let found = stream::iter(some).map(|(task, ran)| async move {
-            let found = finder.find(&task, ran, FILES_OF_A_TASK).await;
-            (task, ran, found)
+        let found = stream::iter(batch).map(|(task, run_span)| async move {
+            let found = finder.find(&task, run_span, FILES_PER_TASK_MAX).await;
+            (task, run_span, found)
         });
-        let mut found = found.buffered(AT_ONCE);
-        while let Some((task, ran, found)) = found.next().await {
+        let mut found = found.buffered(CONCURRENT_REQUESTS_MAX);
+        while let Some((task, run_span, found)) = found.next().await {
             let found = match found {
                 Ok(found) => found,
                 Err(error) => {
@@ -113,104 +116,106 @@ async fn plan(ask: &PageRequest, job: &JobRecord) -> Plan {
                 }
             };
 
-            let folder = if tasks == 1 { String::new() } else { format!("{task}/") };
-            let named = found
+            let folder = if task_count == 1 { String::new() } else { format!("{task}/") };
+            let entries = found
                 .files
                 .into_iter()
-                .map(|made| (inside(&format!("{folder}{}", made.name())), made));
-            plan.files.extend(named);
-            plan.is_too_much |= found.has_more;
+                .map(|file| (sanitise_path(&format!("{folder}{}", file.name())), file));
+            plan.files.extend(entries);
+            plan.is_too_large |= found.has_more;
 
             if !found.shared.is_empty() {
-                ran_in_all = Some(ran_in_all.map_or(ran, |span: Span| span.with(ran)));
+                total_span =
+                    Some(total_span.map_or(run_span, |span: RunSpan| span.merge(run_span)));
                 shared.extend(found.shared);
             }
         }
 
-        plan.is_too_much |= plan.files.len() > FILES_MAX;
+        plan.is_too_large |= plan.files.len() > FILES_MAX;
     }
 
     for (container, prefix) in shared {
-        for (path, length) in stored(ask, &container, &prefix, ran_in_all) {
-            let made = Made::new(ResultLocation::Container(container.clone()), path, length);
-            plan.files.insert(inside(&format!("{container}/{}", made.path)), made);
+        for (path, length) in list_stored_blobs(request, &container, &prefix, total_span) {
+            let file = ResultFile::new(ResultLocation::Container(container.clone()), path, length);
+            plan.files.insert(sanitise_path(&format!("{container}/{}", file.path)), file);
         }
     }
 
     plan
 }
 
-pub async fn of_job(
-    ask: PageRequest,
+pub async fn serve(
+    request: PageRequest,
     job: web::Path<String>,
-    agreed: web::Query<Agreed>,
+    query: web::Query<ZipQuery>,
 ) -> HttpResponse {
-    if let Err(why) = ask.check(Right::Read, &job) {
-        return guarded(HttpResponse::Forbidden()).body(why.text());
+    if let Err(reason) = request.check(Right::Read, &job) {
+        return with_security_headers(HttpResponse::Forbidden()).body(reason.text());
     }
 
-    let account = ask.visitor.caller.account;
-    let find =
-        |id: JobId| ask.console.api.engine.read(|cluster| cluster.job_by_id(account, &id).cloned());
+    let account = request.visitor.caller.account;
+    let find = |id: JobId| {
+        request.console.api.engine.read(|cluster| cluster.job_by_id(account, &id).cloned())
+    };
     let Some(job) = JobId::new(&job).ok().and_then(find) else {
         return HttpResponse::NotFound().finish();
     };
 
-    let plan = plan(&ask, &job).await;
-    let is_agreed =
-        plan.missing.is_empty() && plan.running == 0 || agreed.without == Some(plan.missing.len());
-    if plan.is_too_much || plan.files.is_empty() || !is_agreed {
-        return told(&job, &plan);
+    let plan = plan_zip(&request, &job).await;
+    let is_confirmed =
+        plan.missing.is_empty() && plan.running == 0 || query.without == Some(plan.missing.len());
+    if plan.is_too_large || plan.files.is_empty() || !is_confirmed {
+        return confirmation_page(&job, &plan);
     }
 
-    let name = format!("attachment; filename*=UTF-8''{}.zip", encoded(job.id.as_str()));
-    let (sender, receiver) = mpsc::channel(AHEAD);
+    let disposition = format!("attachment; filename*=UTF-8''{}.zip", encode(job.id.as_str()));
+    let (sender, receiver) = mpsc::channel(PREFETCHED_FILES);
     rt::spawn(async move {
-        if let Err(error) = write(&ask, plan.files, &sender).await {
+        if let Err(error) = write_zip(&request, plan.files, &sender).await {
             tracing::warn!(job = %job.id, %error, "could not finish the zip of a job's files; the download fails");
             // Abort the response, so that the browser reports a failed download.
             let _ = sender.send(Err(error::ErrorInternalServerError(error))).await;
         }
     });
 
-    let pieces =
+    let content =
         stream::unfold(receiver, |mut receiver| async { Some((receiver.recv().await?, receiver)) });
-    guarded(HttpResponse::Ok())
+    with_security_headers(HttpResponse::Ok())
         .content_type("application/zip")
-        .insert_header((header::CONTENT_DISPOSITION, name))
-        .streaming(pieces)
+        .insert_header((header::CONTENT_DISPOSITION, disposition))
+        .streaming(content)
 }
 
 /// Renders the page that lists the missing results before the download.
-fn told(job: &JobRecord, plan: &Plan) -> HttpResponse {
+fn confirmation_page(job: &JobRecord, plan: &ZipPlan) -> HttpResponse {
     let id = job.id.as_str();
     let files = plan.files.len() as u64;
     let missing = plan.missing.len();
-    let bytes: u64 = plan.files.values().map(|made| made.length).sum();
+    let bytes: u64 = plan.files.values().map(|file| file.length).sum();
 
     let body = html! {
         h1 { "Files of " a href=(format!("{}?view=results", link(&["jobs", id]))) { (id) } }
-        @if plan.is_too_much {
+        @if plan.is_too_large {
             p { "There are too many for one zip. " code { "lote job collect " (id) " '*' --to FOLDER" } " downloads them." }
         } @else {
             @if plan.running > 0 { p { "The zip does not contain the files of " (counted(plan.running, "running task")) "." } }
             @if missing > 0 {
                 p.warning { "Files of " (counted(missing as u64, "task")) " are missing:" }
-                ul { @for (task, why) in plan.missing.iter().take(NAMED) { li { a href=(link(&["jobs", id, task])) { (task) } ": " (why) } } }
-                @if missing > NAMED { p { "And " (count((missing - NAMED) as u64)) " more." } }
+                ul { @for (task, reason) in plan.missing.iter().take(MISSING_NAMES_MAX) { li { a href=(link(&["jobs", id, task])) { (task) } ": " (reason) } } }
+                @if missing > MISSING_NAMES_MAX { p { "And " (count((missing - MISSING_NAMES_MAX) as u64)) " more." } }
             }
             @if files == 0 { p { "There are no other files." } }
             @else { p { a href=(format!("{}?without={missing}", link(&["zip", id]))) { "Download the other " (counted(files, "file")) ", " (size(bytes)) } } }
         }
     };
-    layout::still("Files", &body)
+    layout::static_page("Files", &body)
 }
 
 /// Buffers the bytes of a zip until they are sent.
 #[derive(Clone, Default)]
-struct Written(Rc<RefCell<Vec<u8>>>);
+struct ZipBuffer(Rc<RefCell<Vec<u8>>>);
 
-impl Write for Written {
+impl Write for ZipBuffer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.borrow_mut().write(bytes)
     }
@@ -223,12 +228,12 @@ impl Write for Written {
 type Sender = mpsc::Sender<Result<Bytes, actix_web::Error>>;
 
 /// When a stored file was written.
-fn written_at(ask: &PageRequest, made: &Made) -> Timestamp {
-    let ResultLocation::Container(container) = &made.place else {
+fn written_at(request: &PageRequest, file: &ResultFile) -> Timestamp {
+    let ResultLocation::Container(container) = &file.location else {
         return lote_coordinator::clock::wall();
     };
-    ask.console.api.engine.read(|cluster| {
-        let blob = cluster.blobs().blob(ask.visitor.caller.account, container, &made.path);
+    request.console.api.engine.read(|cluster| {
+        let blob = cluster.blobs().blob(request.visitor.caller.account, container, &file.path);
         blob.map_or(cluster.clock(), |blob| blob.version.modified)
     })
 }
@@ -239,38 +244,38 @@ fn zip_time(at: Timestamp) -> zip::DateTime {
     zip::DateTime::from_date_and_time(year, month, day, hour, minute, second).unwrap_or_default()
 }
 
-async fn write(
-    ask: &PageRequest,
-    files: BTreeMap<String, Made>,
+async fn write_zip(
+    request: &PageRequest,
+    files: BTreeMap<String, ResultFile>,
     sender: &Sender,
 ) -> io::Result<()> {
-    let written = Written::default();
+    let buffer = ZipBuffer::default();
     let send = async || {
-        let piece = Bytes::from(written.0.take());
+        let piece = Bytes::from(buffer.0.take());
         let is_gone = |_| io::Error::new(io::ErrorKind::BrokenPipe, "the browser has gone");
         if piece.is_empty() { Ok(()) } else { sender.send(Ok(piece)).await.map_err(is_gone) }
     };
 
-    let mut zip = ZipWriter::new_stream(written.clone());
-    let opened = stream::iter(files).map(|(name, made)| async move {
-        let pieces = open(ask, &made.place, &made.path, None).await;
-        let (_, pieces) =
-            pieces.map_err(|error| io::Error::other(format!("{name}: {}", error.text())))?;
-        Ok::<_, io::Error>((name, made, pieces))
+    let mut zip = ZipWriter::new_stream(buffer.clone());
+    let opened = stream::iter(files).map(|(name, file)| async move {
+        let content = open(request, &file.location, &file.path, None).await;
+        let (_, content) =
+            content.map_err(|error| io::Error::other(format!("{name}: {}", error.text())))?;
+        Ok::<_, io::Error>((name, file, content))
     });
-    let mut opened = opened.buffered(AHEAD);
+    let mut opened = opened.buffered(PREFETCHED_FILES);
 
-    while let Some((name, made, mut pieces)) = opened.try_next().await? {
-        let (modified, mode) = made.on_disk.unwrap_or_else(|| (written_at(ask, &made), 0o644));
+    while let Some((name, file, mut content)) = opened.try_next().await? {
+        let (modified, mode) = file.on_disk.unwrap_or_else(|| (written_at(request, &file), 0o644));
         let options = SimpleFileOptions::default()
             .compression_method(CompressionMethod::Deflated)
             .compression_level(Some(1))
             .last_modified_time(zip_time(modified))
             .unix_permissions(mode)
-            .large_file(made.length >= LARGE);
+            .large_file(file.length >= ZIP64_THRESHOLD);
 
         zip.start_file(&name, options)?;
-        while let Some(piece) = pieces.try_next().await? {
+        while let Some(piece) = content.try_next().await? {
             zip.write_all(&piece)?;
             send().await?;
         }
@@ -293,7 +298,7 @@ mod tests {
             ("a//./b", "a/b"),
         ];
         for (name, expected) in cases {
-            assert_eq!(inside(name), expected);
+            assert_eq!(sanitise_path(name), expected);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Functions and constants of the autoscale formula language.
 
-use super::value::{TICKS_PER_MS, TICKS_PER_SECOND, Value};
+use super::value::{FormulaValue, TICKS_PER_MS, TICKS_PER_SECOND};
 use lote_types::model::DeallocationOption;
 
 /// Each function's name, with its minimum and maximum number of arguments.
@@ -31,21 +31,21 @@ const FUNCTIONS: [(&str, usize, usize); 21] = [
 /// Checks that the function exists and accepts this number of arguments.
 pub(super) fn check(name: &str, arguments: usize) -> Result<(), String> {
     let known = FUNCTIONS.iter().find(|(known, ..)| known.eq_ignore_ascii_case(name));
-    let (known, least, most) = known.ok_or_else(|| format!("there is no function `{name}`"))?;
-    if (*least..=*most).contains(&arguments) {
+    let (known, min, max) = known.ok_or_else(|| format!("there is no function `{name}`"))?;
+    if (*min..=*max).contains(&arguments) {
         return Ok(());
     }
 
-    let wanted = match *most {
-        most if *least == most => least.to_string(),
-        usize::MAX => format!("at least {least}"),
-        most => format!("{least} to {most}"),
+    let expected = match *max {
+        max if *min == max => min.to_string(),
+        usize::MAX => format!("at least {min}"),
+        max => format!("{min} to {max}"),
     };
-    Err(format!("`{known}` takes {wanted} arguments, not {arguments}"))
+    Err(format!("`{known}` takes {expected} arguments, not {arguments}"))
 }
 
 /// The value of a reserved word.
-pub(super) fn constant(name: &str) -> Option<Value> {
+pub(super) fn constant(name: &str) -> Option<FormulaValue> {
     let options = [
         ("requeue", DeallocationOption::Requeue),
         ("terminate", DeallocationOption::Terminate),
@@ -55,7 +55,7 @@ pub(super) fn constant(name: &str) -> Option<Value> {
     if let Some((_, option)) =
         options.into_iter().find(|(known, _)| known.eq_ignore_ascii_case(name))
     {
-        return Some(Value::Option(option));
+        return Some(FormulaValue::Option(option));
     }
 
     let (prefix, unit) = name.split_once('_')?;
@@ -74,48 +74,48 @@ pub(super) fn constant(name: &str) -> Option<Value> {
 
     let unit = units.into_iter().find(|(known, _)| known.eq_ignore_ascii_case(unit));
     unit.filter(|_| prefix.eq_ignore_ascii_case("TimeInterval"))
-        .map(|(_, ticks)| Value::Interval(ticks))
+        .map(|(_, ticks)| FormulaValue::Interval(ticks))
 }
 
 /// Applies an aggregate function to `numbers`. Returns `None` if `name` is not an aggregate
 /// function.
-pub(super) fn of_all(name: &str, numbers: &[f64]) -> Option<Result<Value, String>> {
+pub(super) fn aggregate(name: &str, numbers: &[f64]) -> Option<Result<FormulaValue, String>> {
     let count = numbers.len() as f64;
     let sum = || numbers.iter().sum::<f64>();
     let largest = || numbers.iter().copied().fold(f64::NEG_INFINITY, f64::max);
     let smallest = || numbers.iter().copied().fold(f64::INFINITY, f64::min);
-    let of_some = |number: f64| {
+    let if_not_empty = |number: f64| {
         if numbers.is_empty() {
             Err(format!("`{name}` of no numbers"))
         } else {
-            Ok(Value::Double(number))
+            Ok(FormulaValue::Double(number))
         }
     };
 
     Some(match name {
-        "avg" => of_some(sum() / count),
-        "max" => of_some(largest()),
-        "min" => of_some(smallest()),
-        "range" => of_some(largest() - smallest()),
-        "std" if numbers.len() == 1 => Ok(Value::Double(0.0)),
+        "avg" => if_not_empty(sum() / count),
+        "max" => if_not_empty(largest()),
+        "min" => if_not_empty(smallest()),
+        "range" => if_not_empty(largest() - smallest()),
+        "std" if numbers.len() == 1 => Ok(FormulaValue::Double(0.0)),
         "std" => {
             let mean = sum() / count;
             let squares: f64 = numbers.iter().map(|number| (number - mean).powi(2)).sum();
-            of_some((squares / (count - 1.0)).sqrt())
+            if_not_empty((squares / (count - 1.0)).sqrt())
         }
-        "len" => Ok(Value::Double(count)),
+        "len" => Ok(FormulaValue::Double(count)),
         // The sum of no numbers is -0; adding 0 turns it into 0.
-        "sum" => Ok(Value::Double(sum() + 0.0)),
-        "norm" => {
-            Ok(Value::Double(numbers.iter().map(|number| number * number).sum::<f64>().sqrt()))
-        }
-        "vec" | "doublevec" => Ok(Value::Vector(numbers.to_vec())),
+        "sum" => Ok(FormulaValue::Double(sum() + 0.0)),
+        "norm" => Ok(FormulaValue::Double(
+            numbers.iter().map(|number| number * number).sum::<f64>().sqrt(),
+        )),
+        "vec" | "doublevec" => Ok(FormulaValue::Vector(numbers.to_vec())),
         _ => return None,
     })
 }
 
 /// Returns the element-wise function with this name, if there is one.
-pub(super) fn of_each(name: &str) -> Option<fn(f64) -> f64> {
+pub(super) fn element_wise(name: &str) -> Option<fn(f64) -> f64> {
     Some(match name {
         "lg" => f64::log2,
         "ln" => f64::ln,
@@ -130,7 +130,7 @@ pub(super) fn of_each(name: &str) -> Option<fn(f64) -> f64> {
 
 /// Returns the value below which `percent` of the numbers lie, interpolating linearly between the
 /// two nearest numbers.
-pub(super) fn percentile(mut numbers: Vec<f64>, percent: f64) -> Result<Value, String> {
+pub(super) fn percentile(mut numbers: Vec<f64>, percent: f64) -> Result<FormulaValue, String> {
     if !(0.0..=100.0).contains(&percent) || numbers.is_empty() {
         return Err("`percentile` takes some numbers and a share from 0 to 100".to_owned());
     }
@@ -139,12 +139,12 @@ pub(super) fn percentile(mut numbers: Vec<f64>, percent: f64) -> Result<Value, S
     let rank = percent / 100.0 * (numbers.len() - 1) as f64;
     let below = numbers[rank.floor() as usize];
     let above = numbers[rank.ceil() as usize];
-    Ok(Value::Double(below + (above - below) * rank.fract()))
+    Ok(FormulaValue::Double(below + (above - below) * rank.fract()))
 }
 
-/// Returns the number at the zero-based index `at`.
-pub(super) fn val(numbers: &[f64], at: f64) -> Result<Value, String> {
-    let number = if at > -1.0 { numbers.get(at.trunc() as usize) } else { None };
-    let outside = || format!("there is no number {at} among {}", numbers.len());
-    number.map(|number| Value::Double(*number)).ok_or_else(outside)
+/// Returns the number at the zero-based index `index`.
+pub(super) fn val(numbers: &[f64], index: f64) -> Result<FormulaValue, String> {
+    let number = if index > -1.0 { numbers.get(index.trunc() as usize) } else { None };
+    let out_of_range = || format!("there is no number {index} among {}", numbers.len());
+    number.map(|number| FormulaValue::Double(*number)).ok_or_else(out_of_range)
 }

@@ -3,7 +3,7 @@
 use super::{SourcePosition, SyntaxError};
 
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Token {
+pub(super) enum FormulaToken {
     Number(f64),
     Text(String),
     /// A name, and whether it has a `$` prefix.
@@ -12,7 +12,7 @@ pub(super) enum Token {
         dollar: bool,
     },
     /// An operator or a bracket.
-    Mark(&'static str),
+    Symbol(&'static str),
     End,
 }
 
@@ -21,22 +21,23 @@ const NO_BREAK_SPACE: char = '\u{a0}';
 /// Skipped as whitespace, because some editors write a byte order mark.
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
-/// Operators and punctuation. Longer marks come first, so that the longest match wins.
-const MARKS: [&str; 25] = [
+/// Operators and punctuation. Longer symbols come first, so that the longest match wins.
+const SYMBOLS: [&str; 25] = [
     "<=", ">=", "==", "!=", "&&", "||", "<", ">", "=", "!", "+", "-", "*", "/", "?", ":", ";", ",",
     ".", "(", ")", "[", "]", "{", "}",
 ];
 
-/// Returns all tokens with their positions. The last token is [`Token::End`].
-pub(super) fn tokens(text: &str) -> Result<Vec<(SourcePosition, Token)>, SyntaxError> {
-    let mut lexer = Lexer { rest: text, place: SourcePosition { line: 1, column: 1 } };
+/// Returns all tokens with their positions. The last token is [`FormulaToken::End`].
+pub(super) fn tokenise(text: &str) -> Result<Vec<(SourcePosition, FormulaToken)>, SyntaxError> {
+    let mut lexer = Lexer { rest: text, position: SourcePosition { line: 1, column: 1 } };
     let mut tokens = Vec::new();
     loop {
         lexer.skip_blanks();
-        let place = lexer.place;
-        let token = lexer.token().map_err(|why| SyntaxError::At { place, why })?;
-        let is_end = token == Token::End;
-        tokens.push((place, token));
+        let position = lexer.position;
+        let token =
+            lexer.token().map_err(|reason| SyntaxError::At { place: position, why: reason })?;
+        let is_end = token == FormulaToken::End;
+        tokens.push((position, token));
         if is_end {
             return Ok(tokens);
         }
@@ -45,7 +46,7 @@ pub(super) fn tokens(text: &str) -> Result<Vec<(SourcePosition, Token)>, SyntaxE
 
 struct Lexer<'a> {
     rest: &'a str,
-    place: SourcePosition,
+    position: SourcePosition,
 }
 
 impl<'a> Lexer<'a> {
@@ -58,17 +59,17 @@ impl<'a> Lexer<'a> {
         let (taken, rest) = self.rest.split_at(bytes);
         for character in taken.chars() {
             if character == '\n' {
-                self.place = SourcePosition { line: self.place.line + 1, column: 1 };
+                self.position = SourcePosition { line: self.position.line + 1, column: 1 };
             } else {
-                self.place.column += 1;
+                self.position.column += 1;
             }
         }
         self.rest = rest;
         taken
     }
 
-    fn take_while(&mut self, belongs: impl Fn(char) -> bool) -> &'a str {
-        let end = self.rest.find(|character| !belongs(character)).unwrap_or(self.rest.len());
+    fn take_while(&mut self, predicate: impl Fn(char) -> bool) -> &'a str {
+        let end = self.rest.find(|character| !predicate(character)).unwrap_or(self.rest.len());
         self.take(end)
     }
 
@@ -84,11 +85,11 @@ impl<'a> Lexer<'a> {
         }
     }
 
-    fn token(&mut self) -> Result<Token, String> {
-        let Some(first) = self.peek() else { return Ok(Token::End) };
-        let after = self.rest.chars().nth(1);
+    fn token(&mut self) -> Result<FormulaToken, String> {
+        let Some(first) = self.peek() else { return Ok(FormulaToken::End) };
+        let second = self.rest.chars().nth(1);
         if first.is_ascii_digit()
-            || (first == '.' && after.is_some_and(|next| next.is_ascii_digit()))
+            || (first == '.' && second.is_some_and(|next| next.is_ascii_digit()))
         {
             return self.number();
         }
@@ -96,17 +97,17 @@ impl<'a> Lexer<'a> {
             return self.text();
         }
 
-        let begins = |character: char| character.is_ascii_alphabetic() || character == '_';
+        let starts_name = |character: char| character.is_ascii_alphabetic() || character == '_';
         let dollar = first == '$';
-        if begins(first) || (dollar && after.is_some_and(begins)) {
+        if starts_name(first) || (dollar && second.is_some_and(starts_name)) {
             self.take(usize::from(dollar));
             let name =
                 self.take_while(|character| character.is_ascii_alphanumeric() || character == '_');
-            return Ok(Token::Name { name: name.to_owned(), dollar });
+            return Ok(FormulaToken::Name { name: name.to_owned(), dollar });
         }
 
-        let mark = MARKS.into_iter().find(|mark| self.rest.starts_with(mark));
-        let mark = mark.ok_or_else(|| {
+        let symbol = SYMBOLS.into_iter().find(|symbol| self.rest.starts_with(symbol));
+        let symbol = symbol.ok_or_else(|| {
             if first.is_ascii_graphic() || first.is_alphanumeric() {
                 format!("`{first}` has no meaning here")
             } else {
@@ -114,11 +115,11 @@ impl<'a> Lexer<'a> {
                 format!("`{first}` (U+{:04X}) has no meaning here", u32::from(first))
             }
         })?;
-        self.take(mark.len());
-        Ok(Token::Mark(mark))
+        self.take(symbol.len());
+        Ok(FormulaToken::Symbol(symbol))
     }
 
-    fn number(&mut self) -> Result<Token, String> {
+    fn number(&mut self) -> Result<FormulaToken, String> {
         let digits = |text: &str| text.bytes().take_while(u8::is_ascii_digit).count();
         let mut end = digits(self.rest);
         if self.rest[end..].starts_with('.') {
@@ -131,17 +132,17 @@ impl<'a> Lexer<'a> {
         }
 
         let number = self.take(end);
-        number.parse().map(Token::Number).map_err(|_| format!("`{number}` is no number"))
+        number.parse().map(FormulaToken::Number).map_err(|_| format!("`{number}` is no number"))
     }
 
-    fn text(&mut self) -> Result<Token, String> {
+    fn text(&mut self) -> Result<FormulaToken, String> {
         let mut text = String::new();
         let mut characters = self.rest.char_indices().skip(1);
-        while let Some((at, character)) = characters.next() {
+        while let Some((offset, character)) = characters.next() {
             match character {
                 '"' => {
-                    self.take(at + 1);
-                    return Ok(Token::Text(text));
+                    self.take(offset + 1);
+                    return Ok(FormulaToken::Text(text));
                 }
                 '\\' => match characters.next() {
                     Some((_, escaped @ ('"' | '\\'))) => text.push(escaped),

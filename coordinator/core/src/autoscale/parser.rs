@@ -4,77 +4,77 @@
 //! lists instead of left-leaning trees. So the depth of the syntax tree depends on a formula's
 //! nesting, not on its length.
 
-use super::lexer::Token;
+use super::lexer::FormulaToken;
 use super::{STATEMENTS_MAX, SourcePosition, SyntaxError, functions};
 
 /// Maximum nesting depth of brackets, unary operators and conditional branches.
 const DEPTH_MAX: usize = 64;
 /// Binary operators, from lowest to highest precedence.
-const RANKS: [&[&str]; 6] =
+const PRECEDENCE_LEVELS: [&[&str]; 6] =
     [&["||"], &["&&"], &["==", "!="], &["<", "<=", ">", ">="], &["+", "-"], &["*", "/"]];
 
 #[derive(Debug, Clone)]
 pub(super) enum Statement {
     Assign {
-        to: Variable,
-        value: Expression,
+        target: Variable,
+        value: FormulaExpression,
     },
     /// An expression without an assignment. The parser accepts it; [`Statement::check`] and
     /// evaluation reject it.
-    Bare(Expression),
+    Bare(FormulaExpression),
     Stop,
 }
 
 /// A variable's name and its position in the formula.
 #[derive(Debug, Clone)]
 pub(super) struct Variable {
-    pub place: SourcePosition,
+    pub position: SourcePosition,
     pub name: String,
     pub dollar: bool,
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Expression {
-    pub place: SourcePosition,
-    pub kind: Kind,
+pub(super) struct FormulaExpression {
+    pub position: SourcePosition,
+    pub kind: ExpressionKind,
 }
 
 #[derive(Debug, Clone)]
-pub(super) enum Kind {
+pub(super) enum ExpressionKind {
     Number(f64),
     Text(String),
-    Vector(Vec<Expression>),
+    Vector(Vec<FormulaExpression>),
     Variable(Variable),
     Call {
         name: String,
-        arguments: Vec<Expression>,
+        arguments: Vec<FormulaExpression>,
     },
     /// `value.name.name(…)`
     Members {
-        of: Box<Expression>,
-        members: Vec<Member>,
+        object: Box<FormulaExpression>,
+        members: Vec<MemberAccess>,
     },
-    Sign {
-        sign: &'static str,
-        of: Box<Expression>,
+    Unary {
+        operator: &'static str,
+        operand: Box<FormulaExpression>,
     },
     /// A chain of operators with equal precedence, applied from left to right.
-    Row {
-        first: Box<Expression>,
-        rest: Vec<(&'static str, Expression)>,
+    BinaryChain {
+        first: Box<FormulaExpression>,
+        rest: Vec<(&'static str, FormulaExpression)>,
     },
     /// `when ? then : when ? then : otherwise`
-    Choice {
-        branches: Vec<(Expression, Expression)>,
-        otherwise: Box<Expression>,
+    Conditional {
+        branches: Vec<(FormulaExpression, FormulaExpression)>,
+        otherwise: Box<FormulaExpression>,
     },
 }
 
 /// `.name`, or with arguments `.name(…)`.
 #[derive(Debug, Clone)]
-pub(super) struct Member {
+pub(super) struct MemberAccess {
     pub name: String,
-    pub arguments: Option<Vec<Expression>>,
+    pub arguments: Option<Vec<FormulaExpression>>,
 }
 
 impl Statement {
@@ -82,55 +82,62 @@ impl Statement {
         match self {
             Statement::Assign { value, .. } => value.check(),
             Statement::Bare(expression) => {
-                Err(at(expression.place, "this assigns nothing to a variable"))
+                Err(syntax_error(expression.position, "this assigns nothing to a variable"))
             }
             Statement::Stop => Ok(()),
         }
     }
 }
 
-impl Expression {
+impl FormulaExpression {
     fn check(&self) -> Result<(), SyntaxError> {
-        let all = |expressions: &[Expression]| expressions.iter().try_for_each(Expression::check);
+        let check_all = |expressions: &[FormulaExpression]| {
+            expressions.iter().try_for_each(FormulaExpression::check)
+        };
 
         match &self.kind {
-            Kind::Number(_) | Kind::Text(_) | Kind::Variable(_) => Ok(()),
-            Kind::Vector(parts) => all(parts),
-            Kind::Call { name, arguments } => {
-                functions::check(name, arguments.len()).map_err(|why| at(self.place, why))?;
-                all(arguments)
+            ExpressionKind::Number(_) | ExpressionKind::Text(_) | ExpressionKind::Variable(_) => {
+                Ok(())
             }
-            Kind::Members { of, members } => {
-                of.check()?;
-                members
-                    .iter()
-                    .try_for_each(|member| all(member.arguments.as_deref().unwrap_or_default()))
+            ExpressionKind::Vector(parts) => check_all(parts),
+            ExpressionKind::Call { name, arguments } => {
+                functions::check(name, arguments.len())
+                    .map_err(|reason| syntax_error(self.position, reason))?;
+                check_all(arguments)
             }
-            Kind::Sign { of, .. } => of.check(),
-            Kind::Row { first, rest } => {
+            ExpressionKind::Members { object, members } => {
+                object.check()?;
+                members.iter().try_for_each(|member| {
+                    check_all(member.arguments.as_deref().unwrap_or_default())
+                })
+            }
+            ExpressionKind::Unary { operand: object, .. } => object.check(),
+            ExpressionKind::BinaryChain { first, rest } => {
                 first.check()?;
                 rest.iter().try_for_each(|(_, expression)| expression.check())
             }
-            Kind::Choice { branches, otherwise } => {
-                branches
-                    .iter()
-                    .try_for_each(|(when, then)| when.check().and_then(|()| then.check()))?;
+            ExpressionKind::Conditional { branches, otherwise } => {
+                branches.iter().try_for_each(|(condition, then)| {
+                    condition.check().and_then(|()| then.check())
+                })?;
                 otherwise.check()
             }
         }
     }
 }
 
-fn at(place: SourcePosition, why: impl Into<String>) -> SyntaxError {
-    SyntaxError::At { place, why: why.into() }
+fn syntax_error(position: SourcePosition, reason: impl Into<String>) -> SyntaxError {
+    SyntaxError::At { place: position, why: reason.into() }
 }
 
-pub(super) fn parse(tokens: Vec<(SourcePosition, Token)>) -> Result<Vec<Statement>, SyntaxError> {
-    let mut parser = Parser { tokens, next: 0, depth: 0 };
+pub(super) fn parse(
+    tokens: Vec<(SourcePosition, FormulaToken)>,
+) -> Result<Vec<Statement>, SyntaxError> {
+    let mut parser = FormulaParser { tokens, next: 0, depth: 0 };
     let mut statements = Vec::new();
     loop {
-        while parser.takes(";") {}
-        if *parser.peek() == Token::End {
+        while parser.accept(";") {}
+        if *parser.peek() == FormulaToken::End {
             return Ok(statements);
         }
         if statements.len() == STATEMENTS_MAX {
@@ -138,74 +145,78 @@ pub(super) fn parse(tokens: Vec<(SourcePosition, Token)>) -> Result<Vec<Statemen
         }
 
         statements.push(parser.statement()?);
-        if *parser.peek() != Token::End && *parser.peek() != Token::Mark(";") {
-            return Err(parser.error(format!("{} where a `;` was expected", parser.found())));
+        if *parser.peek() != FormulaToken::End && *parser.peek() != FormulaToken::Symbol(";") {
+            return Err(
+                parser.error(format!("{} where a `;` was expected", parser.describe_next()))
+            );
         }
     }
 }
 
-struct Parser {
-    /// The formula's tokens with their positions. The last is [`Token::End`]; the parser never
-    /// advances past that token.
-    tokens: Vec<(SourcePosition, Token)>,
+struct FormulaParser {
+    /// The formula's tokens with their positions. The last is [`FormulaToken::End`]; the parser
+    /// never advances past that token.
+    tokens: Vec<(SourcePosition, FormulaToken)>,
     next: usize,
     depth: usize,
 }
 
-impl Parser {
-    fn peek(&self) -> &Token {
-        self.tokens.get(self.next).map_or(&Token::End, |(_, token)| token)
+impl FormulaParser {
+    fn peek(&self) -> &FormulaToken {
+        self.tokens.get(self.next).map_or(&FormulaToken::End, |(_, token)| token)
     }
 
-    fn place(&self) -> SourcePosition {
+    fn position(&self) -> SourcePosition {
         self.tokens
             .get(self.next)
-            .map_or(SourcePosition { line: 1, column: 1 }, |(place, _)| *place)
+            .map_or(SourcePosition { line: 1, column: 1 }, |(position, _)| *position)
     }
 
     fn advance(&mut self) {
-        if *self.peek() != Token::End {
+        if *self.peek() != FormulaToken::End {
             self.next += 1;
         }
     }
 
-    fn takes(&mut self, mark: &'static str) -> bool {
-        let takes = *self.peek() == Token::Mark(mark);
-        if takes {
+    fn accept(&mut self, symbol: &'static str) -> bool {
+        let is_match = *self.peek() == FormulaToken::Symbol(symbol);
+        if is_match {
             self.advance();
         }
-        takes
+        is_match
     }
 
-    fn expect(&mut self, mark: &'static str) -> Result<(), SyntaxError> {
-        if self.takes(mark) {
+    fn expect(&mut self, symbol: &'static str) -> Result<(), SyntaxError> {
+        if self.accept(symbol) {
             Ok(())
         } else {
-            Err(self.error(format!("{} where `{mark}` was expected", self.found())))
+            Err(self.error(format!("{} where `{symbol}` was expected", self.describe_next())))
         }
     }
 
-    fn error(&self, why: impl Into<String>) -> SyntaxError {
-        at(self.place(), why)
+    fn error(&self, reason: impl Into<String>) -> SyntaxError {
+        syntax_error(self.position(), reason)
     }
 
     /// Describes the next token for an error message.
-    fn found(&self) -> String {
+    fn describe_next(&self) -> String {
         match self.peek() {
-            Token::Number(number) => format!("`{number}`"),
-            Token::Text(_) => "a string".to_owned(),
-            Token::Name { name, dollar } => format!("`{}{name}`", if *dollar { "$" } else { "" }),
-            Token::Mark(mark) => format!("`{mark}`"),
-            Token::End => "the end".to_owned(),
+            FormulaToken::Number(number) => format!("`{number}`"),
+            FormulaToken::Text(_) => "a string".to_owned(),
+            FormulaToken::Name { name, dollar } => {
+                format!("`{}{name}`", if *dollar { "$" } else { "" })
+            }
+            FormulaToken::Symbol(symbol) => format!("`{symbol}`"),
+            FormulaToken::End => "the end".to_owned(),
         }
     }
 
     fn statement(&mut self) -> Result<Statement, SyntaxError> {
-        let place = self.place();
+        let position = self.position();
         let expression = self.expression()?;
-        if *self.peek() != Token::Mark("=") {
+        if *self.peek() != FormulaToken::Symbol("=") {
             return Ok(match &expression.kind {
-                Kind::Call { name, arguments }
+                ExpressionKind::Call { name, arguments }
                     if name.eq_ignore_ascii_case("stop") && arguments.is_empty() =>
                 {
                     Statement::Stop
@@ -214,18 +225,21 @@ impl Parser {
             });
         }
 
-        let Kind::Variable(to) = expression.kind else {
-            return Err(at(place, "only a variable can be assigned to"));
+        let ExpressionKind::Variable(target) = expression.kind else {
+            return Err(syntax_error(position, "only a variable can be assigned to"));
         };
-        if functions::constant(&to.name).is_some() {
-            return Err(at(place, format!("`{}` is a value, not a variable", to.name)));
+        if functions::constant(&target.name).is_some() {
+            return Err(syntax_error(
+                position,
+                format!("`{}` is a value, not a variable", target.name),
+            ));
         }
 
         self.expect("=")?;
-        Ok(Statement::Assign { to, value: self.expression()? })
+        Ok(Statement::Assign { target, value: self.expression()? })
     }
 
-    fn deeper<T>(
+    fn nested<T>(
         &mut self,
         parse: impl FnOnce(&mut Self) -> Result<T, SyntaxError>,
     ) -> Result<T, SyntaxError> {
@@ -241,19 +255,22 @@ impl Parser {
         parsed
     }
 
-    fn expression(&mut self) -> Result<Expression, SyntaxError> {
-        self.deeper(|parser| {
-            let place = parser.place();
+    fn expression(&mut self) -> Result<FormulaExpression, SyntaxError> {
+        self.nested(|parser| {
+            let position = parser.position();
             let mut branches = Vec::new();
             loop {
-                let expression = parser.row(0)?;
-                if !parser.takes("?") {
+                let expression = parser.binary_chain(0)?;
+                if !parser.accept("?") {
                     return Ok(if branches.is_empty() {
                         expression
                     } else {
-                        Expression {
-                            place,
-                            kind: Kind::Choice { branches, otherwise: Box::new(expression) },
+                        FormulaExpression {
+                            position,
+                            kind: ExpressionKind::Conditional {
+                                branches,
+                                otherwise: Box::new(expression),
+                            },
                         }
                     });
                 }
@@ -265,102 +282,118 @@ impl Parser {
         })
     }
 
-    /// Parses an expression whose operators have precedence `rank` or higher.
-    fn row(&mut self, rank: usize) -> Result<Expression, SyntaxError> {
-        let Some(operators) = RANKS.get(rank) else { return self.signed() };
-        let place = self.place();
-        let first = self.row(rank + 1)?;
+    /// Parses an expression whose operators have this precedence or a higher one.
+    fn binary_chain(&mut self, precedence: usize) -> Result<FormulaExpression, SyntaxError> {
+        let Some(operators) = PRECEDENCE_LEVELS.get(precedence) else { return self.unary() };
+        let position = self.position();
+        let first = self.binary_chain(precedence + 1)?;
         let mut rest = Vec::new();
-        while let Token::Mark(mark) = *self.peek()
-            && operators.contains(&mark)
+        while let FormulaToken::Symbol(symbol) = *self.peek()
+            && operators.contains(&symbol)
         {
             self.advance();
-            rest.push((mark, self.row(rank + 1)?));
+            rest.push((symbol, self.binary_chain(precedence + 1)?));
         }
 
         Ok(if rest.is_empty() {
             first
         } else {
-            Expression { place, kind: Kind::Row { first: Box::new(first), rest } }
+            FormulaExpression {
+                position,
+                kind: ExpressionKind::BinaryChain { first: Box::new(first), rest },
+            }
         })
     }
 
-    fn signed(&mut self) -> Result<Expression, SyntaxError> {
-        let place = self.place();
+    fn unary(&mut self) -> Result<FormulaExpression, SyntaxError> {
+        let position = self.position();
         match *self.peek() {
-            Token::Mark(sign @ ("-" | "!")) => {
+            FormulaToken::Symbol(operator @ ("-" | "!")) => {
                 self.advance();
-                let of = Box::new(self.deeper(Parser::signed)?);
-                Ok(Expression { place, kind: Kind::Sign { sign, of } })
+                let operand = Box::new(self.nested(FormulaParser::unary)?);
+                Ok(FormulaExpression {
+                    position,
+                    kind: ExpressionKind::Unary { operator, operand },
+                })
             }
             _ => self.member(),
         }
     }
 
-    fn member(&mut self) -> Result<Expression, SyntaxError> {
-        let place = self.place();
-        let of = self.primary()?;
+    fn member(&mut self) -> Result<FormulaExpression, SyntaxError> {
+        let position = self.position();
+        let object = self.primary()?;
         let mut members = Vec::new();
-        while self.takes(".") {
-            let Token::Name { name, dollar: false } = self.peek().clone() else {
-                return Err(self.error(format!("{} where a name was expected", self.found())));
+        while self.accept(".") {
+            let FormulaToken::Name { name, dollar: false } = self.peek().clone() else {
+                return Err(
+                    self.error(format!("{} where a name was expected", self.describe_next()))
+                );
             };
             self.advance();
-            let arguments = if self.takes("(") { Some(self.list(")")?) } else { None };
-            members.push(Member { name, arguments });
+            let arguments = if self.accept("(") { Some(self.list(")")?) } else { None };
+            members.push(MemberAccess { name, arguments });
         }
 
         Ok(if members.is_empty() {
-            of
+            object
         } else {
-            Expression { place, kind: Kind::Members { of: Box::new(of), members } }
+            FormulaExpression {
+                position,
+                kind: ExpressionKind::Members { object: Box::new(object), members },
+            }
         })
     }
 
-    fn primary(&mut self) -> Result<Expression, SyntaxError> {
-        let place = self.place();
+    fn primary(&mut self) -> Result<FormulaExpression, SyntaxError> {
+        let position = self.position();
         let token = self.peek().clone();
         let kind = match token {
-            Token::Number(number) => Kind::Number(number),
-            Token::Text(text) => Kind::Text(text),
-            Token::Name { name, dollar } => {
+            FormulaToken::Number(number) => ExpressionKind::Number(number),
+            FormulaToken::Text(text) => ExpressionKind::Text(text),
+            FormulaToken::Name { name, dollar } => {
                 self.advance();
-                let kind = if !dollar && self.takes("(") {
-                    Kind::Call { name, arguments: self.list(")")? }
+                let kind = if !dollar && self.accept("(") {
+                    ExpressionKind::Call { name, arguments: self.list(")")? }
                 } else {
-                    Kind::Variable(Variable { place, name, dollar })
+                    ExpressionKind::Variable(Variable { position, name, dollar })
                 };
-                return Ok(Expression { place, kind });
+                return Ok(FormulaExpression { position, kind });
             }
-            Token::Mark("[") => {
+            FormulaToken::Symbol("[") => {
                 self.advance();
-                return Ok(Expression { place, kind: Kind::Vector(self.list("]")?) });
+                return Ok(FormulaExpression {
+                    position,
+                    kind: ExpressionKind::Vector(self.list("]")?),
+                });
             }
-            Token::Mark("(") => {
+            FormulaToken::Symbol("(") => {
                 self.advance();
                 let inner = self.expression()?;
                 self.expect(")")?;
                 return Ok(inner);
             }
-            Token::Mark(_) | Token::End => {
-                return Err(self.error(format!("{} where a value was expected", self.found())));
+            FormulaToken::Symbol(_) | FormulaToken::End => {
+                return Err(
+                    self.error(format!("{} where a value was expected", self.describe_next()))
+                );
             }
         };
 
         self.advance();
-        Ok(Expression { place, kind })
+        Ok(FormulaExpression { position, kind })
     }
 
-    /// Parses comma-separated expressions and the closing mark `end`.
-    fn list(&mut self, end: &'static str) -> Result<Vec<Expression>, SyntaxError> {
+    /// Parses comma-separated expressions and the closing symbol `end`.
+    fn list(&mut self, end: &'static str) -> Result<Vec<FormulaExpression>, SyntaxError> {
         let mut list = Vec::new();
-        if self.takes(end) {
+        if self.accept(end) {
             return Ok(list);
         }
 
         loop {
             list.push(self.expression()?);
-            if self.takes(end) {
+            if self.accept(end) {
                 return Ok(list);
             }
             self.expect(",")?;

@@ -1,56 +1,56 @@
 //! The formula variables that hold a pool's sampled metrics, such as `$PendingTasks`, and their
 //! methods.
 
-use super::value::{TICKS_PER_MS, Value, ticks};
-use super::{Inputs, SAMPLE_EVERY_MS, Sampled};
+use super::value::{FormulaValue, TICKS_PER_MS, ticks};
+use super::{FormulaInputs, SAMPLE_INTERVAL_MS, SampledMetric};
 
 /// The percentage of samples that must be available if the formula does not specify one.
 const PERCENT_DEFAULT: f64 = 10.0;
-const PERIOD_TICKS: i64 = SAMPLE_EVERY_MS as i64 * TICKS_PER_MS;
+const PERIOD_TICKS: i64 = SAMPLE_INTERVAL_MS as i64 * TICKS_PER_MS;
 
 /// Why reading a sampled variable or calling one of its methods failed.
-pub(super) enum Lack {
+pub(super) enum SampleError {
     /// Too few samples. Both fields are percentages of the possible samples; the error message
     /// truncates them to whole numbers.
-    Samples {
-        wanted: f64,
+    Insufficient {
+        required: f64,
         received: f64,
     },
-    Fault(String),
+    Invalid(String),
 }
 
-impl From<&str> for Lack {
-    fn from(why: &str) -> Lack {
-        Lack::Fault(why.to_owned())
+impl From<&str> for SampleError {
+    fn from(reason: &str) -> SampleError {
+        SampleError::Invalid(reason.to_owned())
     }
 }
 
 /// The sampled variable of this name, without `$`.
-pub(super) fn variable(name: &str) -> Option<Sampled> {
+pub(super) fn find_metric(name: &str) -> Option<SampledMetric> {
     let known = [
-        ("ActiveTasks", Sampled::ActiveTasks),
-        ("RunningTasks", Sampled::RunningTasks),
-        ("PendingTasks", Sampled::PendingTasks),
-        ("SucceededTasks", Sampled::SucceededTasks),
-        ("FailedTasks", Sampled::FailedTasks),
-        ("TaskSlotsPerNode", Sampled::TaskSlotsPerNode),
-        ("CurrentDedicatedNodes", Sampled::CurrentDedicatedNodes),
-        ("CurrentDedicated", Sampled::CurrentDedicatedNodes),
-        ("CurrentLowPriorityNodes", Sampled::CurrentLowPriorityNodes),
-        ("CurrentLowPriority", Sampled::CurrentLowPriorityNodes),
-        ("UsableNodeCount", Sampled::UsableNodeCount),
-        ("PreemptedNodeCount", Sampled::PreemptedNodeCount),
-        ("SampleNodeCount", Sampled::SampleNodeCount),
-        ("CPUPercent", Sampled::CpuPercent),
-        ("WallClockSeconds", Sampled::WallClockSeconds),
-        ("MemoryBytes", Sampled::MemoryBytes),
-        ("DiskBytes", Sampled::DiskBytes),
-        ("DiskReadBytes", Sampled::DiskReadBytes),
-        ("DiskWriteBytes", Sampled::DiskWriteBytes),
-        ("DiskReadOps", Sampled::DiskReadOps),
-        ("DiskWriteOps", Sampled::DiskWriteOps),
-        ("NetworkInBytes", Sampled::NetworkInBytes),
-        ("NetworkOutBytes", Sampled::NetworkOutBytes),
+        ("ActiveTasks", SampledMetric::ActiveTasks),
+        ("RunningTasks", SampledMetric::RunningTasks),
+        ("PendingTasks", SampledMetric::PendingTasks),
+        ("SucceededTasks", SampledMetric::SucceededTasks),
+        ("FailedTasks", SampledMetric::FailedTasks),
+        ("TaskSlotsPerNode", SampledMetric::TaskSlotsPerNode),
+        ("CurrentDedicatedNodes", SampledMetric::CurrentDedicatedNodes),
+        ("CurrentDedicated", SampledMetric::CurrentDedicatedNodes),
+        ("CurrentLowPriorityNodes", SampledMetric::CurrentLowPriorityNodes),
+        ("CurrentLowPriority", SampledMetric::CurrentLowPriorityNodes),
+        ("UsableNodeCount", SampledMetric::UsableNodeCount),
+        ("PreemptedNodeCount", SampledMetric::PreemptedNodeCount),
+        ("SampleNodeCount", SampledMetric::SampleNodeCount),
+        ("CPUPercent", SampledMetric::CpuPercent),
+        ("WallClockSeconds", SampledMetric::WallClockSeconds),
+        ("MemoryBytes", SampledMetric::MemoryBytes),
+        ("DiskBytes", SampledMetric::DiskBytes),
+        ("DiskReadBytes", SampledMetric::DiskReadBytes),
+        ("DiskWriteBytes", SampledMetric::DiskWriteBytes),
+        ("DiskReadOps", SampledMetric::DiskReadOps),
+        ("DiskWriteOps", SampledMetric::DiskWriteOps),
+        ("NetworkInBytes", SampledMetric::NetworkInBytes),
+        ("NetworkOutBytes", SampledMetric::NetworkOutBytes),
     ];
 
     known
@@ -60,75 +60,83 @@ pub(super) fn variable(name: &str) -> Option<Sampled> {
 }
 
 /// Returns the newest sample, which is the value of the variable when used without a method.
-pub(super) fn newest(inputs: &Inputs<'_>, variable: Sampled) -> Result<Value, Lack> {
-    let newest = inputs.samples.of(variable).last().map(|(_, value)| Value::Double(*value));
-    newest.ok_or(Lack::Samples { wanted: PERCENT_DEFAULT, received: 0.0 })
+pub(super) fn newest(
+    inputs: &FormulaInputs<'_>,
+    variable: SampledMetric,
+) -> Result<FormulaValue, SampleError> {
+    let newest = inputs.samples.of(variable).last().map(|(_, value)| FormulaValue::Double(*value));
+    newest.ok_or(SampleError::Insufficient { required: PERCENT_DEFAULT, received: 0.0 })
 }
 
 /// `$Variable.Method(…)`.
-pub(super) fn method(
-    inputs: &Inputs<'_>,
-    variable: Sampled,
+pub(super) fn call_method(
+    inputs: &FormulaInputs<'_>,
+    variable: SampledMetric,
     name: &str,
-    arguments: Vec<Value>,
-) -> Result<Value, Lack> {
+    arguments: Vec<FormulaValue>,
+) -> Result<FormulaValue, SampleError> {
     let samples = inputs.samples.of(variable);
-    let arguments: Vec<Value> = arguments.into_iter().map(Value::plain).collect();
+    let arguments: Vec<FormulaValue> =
+        arguments.into_iter().map(FormulaValue::unwrap_single).collect();
 
     match (name.to_ascii_lowercase().as_str(), arguments.as_slice()) {
-        ("getsample", [Value::Double(count)]) => {
+        ("getsample", [FormulaValue::Double(count)]) => {
             // Return the newest `count` samples, regardless of their age. A count below 1 returns
             // none.
             let first = samples.len().saturating_sub(*count as usize);
-            Ok(Value::Vector(samples[first..].iter().map(|(_, value)| *value).collect()))
+            Ok(FormulaValue::Vector(samples[first..].iter().map(|(_, value)| *value).collect()))
         }
-        ("getsample", [from, to @ .., Value::Double(percent)]) if to.len() < 2 => {
+        ("getsample", [from, to @ .., FormulaValue::Double(percent)]) if to.len() < 2 => {
             if !(0.0..=100.0).contains(percent) {
                 return Err("a share of samples goes from 0 to 100".into());
             }
-            Window::new(inputs, from, to.first())?.take(&samples, *percent)
+            SampleWindow::new(inputs, from, to.first())?.take(&samples, *percent)
         }
         ("getsample", [from, to @ ..]) if to.len() < 2 => {
-            Window::new(inputs, from, to.first())?.take(&samples, PERCENT_DEFAULT)
+            SampleWindow::new(inputs, from, to.first())?.take(&samples, PERCENT_DEFAULT)
         }
         ("getsamplepercent", [from, to @ ..]) if to.len() < 2 => {
-            Ok(Value::Double(Window::new(inputs, from, to.first())?.find(&samples).1))
+            Ok(FormulaValue::Double(SampleWindow::new(inputs, from, to.first())?.find(&samples).1))
         }
-        ("getsampleperiod", []) => Ok(Value::Interval(PERIOD_TICKS)),
-        ("count", []) => Ok(Value::Double(samples.len() as f64)),
+        ("getsampleperiod", []) => Ok(FormulaValue::Interval(PERIOD_TICKS)),
+        ("count", []) => Ok(FormulaValue::Double(samples.len() as f64)),
         ("historybegintime", []) => {
-            let first = samples.first().map(|(time, _)| Value::of_time(*time));
-            first.ok_or(Lack::Samples { wanted: PERCENT_DEFAULT, received: 0.0 })
+            let first = samples.first().map(|(time, _)| FormulaValue::from_timestamp(*time));
+            first.ok_or(SampleError::Insufficient { required: PERCENT_DEFAULT, received: 0.0 })
         }
         (
             "getsample" | "getsamplepercent" | "getsampleperiod" | "count" | "historybegintime",
             _,
-        ) => Err(Lack::Fault(format!("`{name}` does not take these arguments"))),
-        _ => Err(Lack::Fault(format!("there is no method `{name}`"))),
+        ) => Err(SampleError::Invalid(format!("`{name}` does not take these arguments"))),
+        _ => Err(SampleError::Invalid(format!("there is no method `{name}`"))),
     }
 }
 
 type History = [(lote_types::model::Timestamp, f64)];
 
 /// A time range in ticks: `low` is exclusive, `high` inclusive.
-struct Window {
+struct SampleWindow {
     low: i64,
     high: i64,
 }
 
-impl Window {
+impl SampleWindow {
     /// Creates the time range between two bounds, which may come in either order.
-    fn new(inputs: &Inputs<'_>, from: &Value, to: Option<&Value>) -> Result<Window, Lack> {
+    fn new(
+        inputs: &FormulaInputs<'_>,
+        from: &FormulaValue,
+        to: Option<&FormulaValue>,
+    ) -> Result<SampleWindow, SampleError> {
         let now = ticks(inputs.now);
-        let bound = |value: &Value| match value {
-            Value::Time(at) => Ok(*at),
-            Value::Interval(ago) => Ok(now.saturating_sub(*ago)),
-            _ => Err(Lack::from("samples are asked for by timestamps or time intervals")),
+        let bound = |value: &FormulaValue| match value {
+            FormulaValue::Time(at) => Ok(*at),
+            FormulaValue::Interval(ago) => Ok(now.saturating_sub(*ago)),
+            _ => Err(SampleError::from("samples are asked for by timestamps or time intervals")),
         };
 
-        let one = bound(from)?;
-        let other = to.map_or(Ok(now), bound)?;
-        Ok(Window { low: one.min(other), high: one.max(other) })
+        let first = bound(from)?;
+        let second = to.map_or(Ok(now), bound)?;
+        Ok(SampleWindow { low: first.min(second), high: first.max(second) })
     }
 
     /// Returns the samples in the window, and their number as a percentage of the samples that the
@@ -143,12 +151,12 @@ impl Window {
         (found, share)
     }
 
-    fn take(&self, samples: &History, wanted: f64) -> Result<Value, Lack> {
+    fn take(&self, samples: &History, required: f64) -> Result<FormulaValue, SampleError> {
         let (found, received) = self.find(samples);
-        if received < wanted {
-            Err(Lack::Samples { wanted, received })
+        if received < required {
+            Err(SampleError::Insufficient { required, received })
         } else {
-            Ok(Value::Vector(found))
+            Ok(FormulaValue::Vector(found))
         }
     }
 }

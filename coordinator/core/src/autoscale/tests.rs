@@ -12,12 +12,12 @@ const NOW: Timestamp = Timestamp(1_705_492_800_000);
 struct Fixture {
     targets: Targets,
     count: u64,
-    value: fn(Sampled, u64) -> Option<f64>,
+    value: fn(SampledMetric, u64) -> Option<f64>,
 }
 
-impl Samples for Fixture {
-    fn of(&self, variable: Sampled) -> Vec<(Timestamp, f64)> {
-        let at = |k: u64| Timestamp(NOW.0 - 15_000 - SAMPLE_EVERY_MS * k);
+impl SampleSource for Fixture {
+    fn of(&self, variable: SampledMetric) -> Vec<(Timestamp, f64)> {
+        let at = |k: u64| Timestamp(NOW.0 - 15_000 - SAMPLE_INTERVAL_MS * k);
         (0..self.count).rev().filter_map(|k| Some((at(k), (self.value)(variable, k)?))).collect()
     }
 }
@@ -28,38 +28,38 @@ const A: Fixture = Fixture {
     count: 120,
     value: |variable, k| {
         Some(match variable {
-            Sampled::ActiveTasks => {
+            SampledMetric::ActiveTasks => {
                 if k < 10 {
                     40.0
                 } else {
                     20.0
                 }
             }
-            Sampled::RunningTasks => 8.0,
-            Sampled::PendingTasks => {
+            SampledMetric::RunningTasks => 8.0,
+            SampledMetric::PendingTasks => {
                 if k < 10 {
                     48.0
                 } else {
                     28.0
                 }
             }
-            Sampled::CpuPercent => {
+            SampledMetric::CpuPercent => {
                 if k < 20 {
                     0.8
                 } else {
                     0.5
                 }
             }
-            Sampled::CurrentDedicatedNodes => 10.0,
-            Sampled::CurrentLowPriorityNodes => 4.0,
-            Sampled::PreemptedNodeCount => {
+            SampledMetric::CurrentDedicatedNodes => 10.0,
+            SampledMetric::CurrentLowPriorityNodes => 4.0,
+            SampledMetric::PreemptedNodeCount => {
                 if k < 2 {
                     3.0
                 } else {
                     0.0
                 }
             }
-            Sampled::TaskSlotsPerNode => 4.0,
+            SampledMetric::TaskSlotsPerNode => 4.0,
             _ => return None,
         })
     },
@@ -71,9 +71,9 @@ const B: Fixture = Fixture {
     count: 3,
     value: |variable, _| {
         Some(match variable {
-            Sampled::ActiveTasks | Sampled::PendingTasks => 5.0,
-            Sampled::RunningTasks => 0.0,
-            Sampled::CurrentDedicatedNodes | Sampled::TaskSlotsPerNode => 1.0,
+            SampledMetric::ActiveTasks | SampledMetric::PendingTasks => 5.0,
+            SampledMetric::RunningTasks => 0.0,
+            SampledMetric::CurrentDedicatedNodes | SampledMetric::TaskSlotsPerNode => 1.0,
             _ => return None,
         })
     },
@@ -83,8 +83,8 @@ const B: Fixture = Fixture {
 const C: Fixture =
     Fixture { targets: Targets { dedicated: 0, low_priority: 0 }, count: 0, value: |_, _| None };
 
-fn run(fixture: &Fixture, formula: &str) -> Run {
-    let inputs = Inputs { now: NOW, targets: fixture.targets, samples: fixture, seed: 7 };
+fn run(fixture: &Fixture, formula: &str) -> FormulaOutcome {
+    let inputs = FormulaInputs { now: NOW, targets: fixture.targets, samples: fixture, seed: 7 };
     Formula::parse(formula).unwrap_or_else(|error| panic!("{formula}: {error}")).evaluate(&inputs)
 }
 
@@ -501,7 +501,7 @@ fn samples_of_any_time_can_be_asked_for() {
 #[test]
 fn chance_is_the_seeds() {
     let draw = |seed| {
-        let inputs = Inputs { now: NOW, targets: A.targets, samples: &A, seed };
+        let inputs = FormulaInputs { now: NOW, targets: A.targets, samples: &A, seed };
         let run = Formula::parse(
             "a = rand(); b = rand(); $TargetDedicatedNodes = a < 1 && a >= 0 ? 1 : 0",
         )
@@ -524,7 +524,7 @@ proptest! {
     ]), 0..60)) {
         let text = parts.concat();
         if let Ok(formula) = Formula::parse(&text) {
-            let inputs = Inputs { now: NOW, targets: A.targets, samples: &A, seed: 1 };
+            let inputs = FormulaInputs { now: NOW, targets: A.targets, samples: &A, seed: 1 };
             let run = formula.evaluate(&inputs);
             prop_assert!(run.error.is_none() || run.targets == A.targets);
             prop_assert_eq!(run, formula.evaluate(&inputs));

@@ -7,10 +7,10 @@ use std::fmt::Write as _;
 pub(super) const TICKS_PER_MS: i64 = 10_000;
 pub(super) const TICKS_PER_SECOND: i64 = 1_000 * TICKS_PER_MS;
 /// Maximum number of vector elements that are written out; `…` replaces the rest.
-const WRITTEN_MAX: usize = 200;
+const FORMATTED_ELEMENTS_MAX: usize = 200;
 
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Value {
+pub(super) enum FormulaValue {
     /// A number. Also serves as a boolean: 0 is false.
     Double(f64),
     Vector(Vec<f64>),
@@ -22,49 +22,52 @@ pub(super) enum Value {
     Option(DeallocationOption),
 }
 
-impl Value {
-    pub fn truth(is_true: bool) -> Value {
-        Value::Double(f64::from(u8::from(is_true)))
+impl FormulaValue {
+    pub fn from_bool(is_true: bool) -> FormulaValue {
+        FormulaValue::Double(f64::from(u8::from(is_true)))
     }
 
-    pub fn of_time(time: Timestamp) -> Value {
-        Value::Time(ticks(time))
+    pub fn from_timestamp(time: Timestamp) -> FormulaValue {
+        FormulaValue::Time(ticks(time))
     }
 
     /// Converts a one-element vector to a number. Such a vector is accepted wherever a number is
     /// expected.
-    pub fn plain(self) -> Value {
+    pub fn unwrap_single(self) -> FormulaValue {
         match self {
-            Value::Vector(numbers) if numbers.len() == 1 => Value::Double(numbers[0]),
+            FormulaValue::Vector(numbers) if numbers.len() == 1 => FormulaValue::Double(numbers[0]),
             other => other,
         }
     }
 
-    pub fn kind(&self) -> &'static str {
+    pub fn type_name(&self) -> &'static str {
         match self {
-            Value::Double(_) => "a number",
-            Value::Vector(_) => "a vector",
-            Value::Text(_) => "a string",
-            Value::Time(_) => "a timestamp",
-            Value::Interval(_) => "a time interval",
-            Value::Option(_) => "a deallocation option",
+            FormulaValue::Double(_) => "a number",
+            FormulaValue::Vector(_) => "a vector",
+            FormulaValue::Text(_) => "a string",
+            FormulaValue::Time(_) => "a timestamp",
+            FormulaValue::Interval(_) => "a time interval",
+            FormulaValue::Option(_) => "a deallocation option",
         }
     }
 
     /// Formats the value for the results of a run.
-    pub fn write(&self) -> String {
+    pub fn format(&self) -> String {
         match self {
-            Value::Double(number) => write_number(*number),
-            Value::Vector(numbers) => {
-                let written: Vec<String> =
-                    numbers.iter().take(WRITTEN_MAX).map(|n| write_number(*n)).collect();
-                let more = if numbers.len() > WRITTEN_MAX { ",…" } else { "" };
-                format!("[{}{more}]", written.join(","))
+            FormulaValue::Double(number) => format_number(*number),
+            FormulaValue::Vector(numbers) => {
+                let elements: Vec<String> = numbers
+                    .iter()
+                    .take(FORMATTED_ELEMENTS_MAX)
+                    .map(|n| format_number(*n))
+                    .collect();
+                let more = if numbers.len() > FORMATTED_ELEMENTS_MAX { ",…" } else { "" };
+                format!("[{}{more}]", elements.join(","))
             }
-            Value::Text(text) => text.clone(),
-            Value::Time(ticks) => write_time(*ticks),
-            Value::Interval(ticks) => write_interval(*ticks),
-            Value::Option(option) => option_name(*option).to_owned(),
+            FormulaValue::Text(text) => text.clone(),
+            FormulaValue::Time(ticks) => format_time(*ticks),
+            FormulaValue::Interval(ticks) => format_interval(*ticks),
+            FormulaValue::Option(option) => option_name(*option).to_owned(),
         }
     }
 }
@@ -90,7 +93,7 @@ pub(super) fn civil(ticks: i64) -> Option<jiff::civil::DateTime> {
 
 /// Parses W3C-DTF, a date without a time, or RFC 1123. Rejects more than 7 fractional digits, the
 /// resolution of a tick.
-pub(super) fn read_time(text: &str) -> Option<i64> {
+pub(super) fn parse_time(text: &str) -> Option<i64> {
     let fraction = text.split_once('.').map_or("", |(_, rest)| rest);
     if fraction.bytes().take_while(u8::is_ascii_digit).count() > 7 {
         return None;
@@ -106,7 +109,7 @@ pub(super) fn read_time(text: &str) -> Option<i64> {
 }
 
 /// Formats a number with the fewest digits that parse back to the same number.
-fn write_number(number: f64) -> String {
+fn format_number(number: f64) -> String {
     match number {
         0.0 => "0".to_owned(),
         f64::INFINITY => "Infinity".to_owned(),
@@ -115,7 +118,7 @@ fn write_number(number: f64) -> String {
     }
 }
 
-fn write_time(ticks: i64) -> String {
+fn format_time(ticks: i64) -> String {
     match civil(ticks) {
         Some(civil) => civil.strftime("%Y-%m-%dT%H:%M:%S.%3fZ").to_string(),
         None => "out of range".to_owned(),
@@ -123,7 +126,7 @@ fn write_time(ticks: i64) -> String {
 }
 
 /// Formats an interval as an ISO 8601 duration, such as `PT59M45S`.
-fn write_interval(ticks: i64) -> String {
+fn format_interval(ticks: i64) -> String {
     let mut text = String::from(if ticks < 0 { "-P" } else { "P" });
 
     let mut rest = ticks.unsigned_abs();

@@ -12,21 +12,21 @@
 //! would make this inventory outdated. [`super::Hosts::on_welcomed`] then sends the decisions made
 //! between the comparison and the opening of the session.
 
-use super::returning::{Reconciliation, resumed, taken_back};
-use crate::state::{Action, Cluster, Outcome, Refusal, Reply, keys};
+use super::reconcile::{Reconciliation, next_take_back_command, resume_commands};
+use crate::state::{Action, Cluster, CommandOutcome, Refusal, Reply, keys};
 use lote_types::model::{AccountId, BootId, HostKey, Timestamp};
 use lote_types::protocol::host::Hello;
 use std::collections::VecDeque;
 
 /// The next action for the caller of [`Handshake::next`].
 #[derive(Debug, PartialEq)]
-pub enum Request {
+pub enum HandshakeRequest {
     /// Call [`super::Hosts::on_hello`]. If that returns a session, ping it. Answer with
-    /// [`Response::IsCopied`].
+    /// [`HandshakeResponse::IsCopied`].
     Probe { host: HostKey, boot: BootId },
-    /// Call [`super::Hosts::is_newest`], and answer with [`Response::IsNewest`].
+    /// Call [`super::Hosts::is_newest`], and answer with [`HandshakeResponse::IsNewest`].
     CheckNewest { host: HostKey },
-    /// Propose this command, and answer with its [`Response::Reply`].
+    /// Propose this command, and answer with its [`HandshakeResponse::Reply`].
     Propose { account: AccountId, action: Action },
     /// The handshake has succeeded: send the `Welcome` message, and open the session.
     Welcome { host: HostKey, boot: BootId, plan: Box<Reconciliation> },
@@ -34,9 +34,9 @@ pub enum Request {
     Reject(Rejection),
 }
 
-/// The caller's answer to the previous [`Request`].
+/// The caller's answer to the previous [`HandshakeRequest`].
 #[derive(Debug)]
-pub enum Response {
+pub enum HandshakeResponse {
     /// There was no request yet.
     Begin,
     /// Whether another machine with the host's identity answered.
@@ -59,7 +59,7 @@ pub enum Rejection {
 }
 
 #[derive(Debug)]
-enum Stage {
+enum HandshakeStage {
     New,
     Probing(HostKey),
     /// Awaits the answer to `CheckNewest` before proposing `HostJoined`.
@@ -73,7 +73,7 @@ enum Stage {
     Compared(HostKey, Box<Reconciliation>),
     /// Awaits the reply to a command of the reconciliation. The queue holds the remaining commands.
     Settling(HostKey, Box<Reconciliation>, VecDeque<(AccountId, Action)>),
-    Over,
+    Finished,
 }
 
 /// The state of one host's handshake, from its `Hello` to the `Welcome` reply or a rejection.
@@ -81,12 +81,12 @@ enum Stage {
 pub struct Handshake {
     peer: String,
     hello: Hello,
-    stage: Stage,
+    stage: HandshakeStage,
 }
 
 impl Handshake {
     pub fn new(peer: String, hello: Hello) -> Handshake {
-        Handshake { peer, hello, stage: Stage::New }
+        Handshake { peer, hello, stage: HandshakeStage::New }
     }
 
     pub fn hello(&self) -> &Hello {
@@ -94,52 +94,65 @@ impl Handshake {
     }
 
     /// Takes the answer to the previous request, and returns the next request.
-    pub fn next(&mut self, now: Timestamp, cluster: &Cluster, response: Response) -> Request {
-        match (std::mem::replace(&mut self.stage, Stage::Over), response) {
-            (Stage::New, Response::Begin) => {
+    pub fn next(
+        &mut self,
+        now: Timestamp,
+        cluster: &Cluster,
+        response: HandshakeResponse,
+    ) -> HandshakeRequest {
+        match (std::mem::replace(&mut self.stage, HandshakeStage::Finished), response) {
+            (HandshakeStage::New, HandshakeResponse::Begin) => {
                 match cluster.host_by_peer(&self.peer).map(|host| host.key) {
                     Some(host) => self.enter(
-                        Stage::Probing(host),
-                        Request::Probe { host, boot: self.hello.boot },
+                        HandshakeStage::Probing(host),
+                        HandshakeRequest::Probe { host, boot: self.hello.boot },
                     ),
                     None => self.join(),
                 }
             }
-            (Stage::Probing(_), Response::IsCopied(true)) => Request::Reject(Rejection::Copied),
-            (Stage::Probing(host), Response::IsCopied(false)) => {
-                self.enter(Stage::Probed, Request::CheckNewest { host })
+            (HandshakeStage::Probing(_), HandshakeResponse::IsCopied(true)) => {
+                HandshakeRequest::Reject(Rejection::Copied)
             }
-            (_, Response::IsNewest(false)) => Request::Reject(Rejection::Replaced),
-            (Stage::Probed, Response::IsNewest(true)) => self.join(),
-            (Stage::Joining, Response::Reply(Err(refusal))) => {
-                Request::Reject(Rejection::Refused(refusal))
+            (HandshakeStage::Probing(host), HandshakeResponse::IsCopied(false)) => {
+                self.enter(HandshakeStage::Probed, HandshakeRequest::CheckNewest { host })
+            }
+            (_, HandshakeResponse::IsNewest(false)) => {
+                HandshakeRequest::Reject(Rejection::Replaced)
+            }
+            (HandshakeStage::Probed, HandshakeResponse::IsNewest(true)) => self.join(),
+            (HandshakeStage::Joining, HandshakeResponse::Reply(Err(refusal))) => {
+                HandshakeRequest::Reject(Rejection::Refused(refusal))
             }
             // Ignore refusals after `HostJoined`: they only mean that the change is already made or
             // no longer needed.
-            (Stage::Joining, Response::Reply(Ok(Outcome::HostJoined(host))))
-            | (Stage::TakingBack(host), Response::Reply(_)) => {
+            (
+                HandshakeStage::Joining,
+                HandshakeResponse::Reply(Ok(CommandOutcome::HostJoined(host))),
+            )
+            | (HandshakeStage::TakingBack(host), HandshakeResponse::Reply(_)) => {
                 self.take_back_or_resume(cluster, host)
             }
-            (Stage::Resuming(host, commands), Response::Reply(_)) => {
+            (HandshakeStage::Resuming(host, commands), HandshakeResponse::Reply(_)) => {
                 self.resume_or_compare(cluster, host, commands)
             }
-            (Stage::Compared(host, plan), Response::IsNewest(true)) => {
-                let commands = plan.settle(now, cluster).into();
-                self.settle(host, plan, commands)
+            (HandshakeStage::Compared(host, reconciliation), HandshakeResponse::IsNewest(true)) => {
+                let commands = reconciliation.settle(now, cluster).into();
+                self.settle(host, reconciliation, commands)
             }
-            (Stage::Settling(host, plan, commands), Response::Reply(_)) => {
-                self.settle(host, plan, commands)
-            }
-            _ => Request::Reject(Rejection::OutOfOrder),
+            (
+                HandshakeStage::Settling(host, reconciliation, commands),
+                HandshakeResponse::Reply(_),
+            ) => self.settle(host, reconciliation, commands),
+            _ => HandshakeRequest::Reject(Rejection::OutOfOrder),
         }
     }
 
-    fn enter(&mut self, stage: Stage, request: Request) -> Request {
+    fn enter(&mut self, stage: HandshakeStage, request: HandshakeRequest) -> HandshakeRequest {
         self.stage = stage;
         request
     }
 
-    fn join(&mut self) -> Request {
+    fn join(&mut self) -> HandshakeRequest {
         let hello = &self.hello;
         let action = Action::HostJoined {
             peer: self.peer.clone(),
@@ -150,17 +163,20 @@ impl Handshake {
             software: hello.software.clone(),
             machine: Some(hello.machine.clone()),
         };
-        self.enter(Stage::Joining, Request::Propose { account: keys::CLUSTER, action })
+        self.enter(
+            HandshakeStage::Joining,
+            HandshakeRequest::Propose { account: keys::CLUSTER, action },
+        )
     }
 
-    fn take_back_or_resume(&mut self, cluster: &Cluster, host: HostKey) -> Request {
-        if let Some(action) = taken_back(cluster, host) {
+    fn take_back_or_resume(&mut self, cluster: &Cluster, host: HostKey) -> HandshakeRequest {
+        if let Some(action) = next_take_back_command(cluster, host) {
             return self.enter(
-                Stage::TakingBack(host),
-                Request::Propose { account: keys::CLUSTER, action },
+                HandshakeStage::TakingBack(host),
+                HandshakeRequest::Propose { account: keys::CLUSTER, action },
             );
         }
-        self.resume_or_compare(cluster, host, resumed(cluster, host, &self.hello).into())
+        self.resume_or_compare(cluster, host, resume_commands(cluster, host, &self.hello).into())
     }
 
     fn resume_or_compare(
@@ -168,26 +184,33 @@ impl Handshake {
         cluster: &Cluster,
         host: HostKey,
         mut commands: VecDeque<(AccountId, Action)>,
-    ) -> Request {
+    ) -> HandshakeRequest {
         if let Some((account, action)) = commands.pop_front() {
-            return self
-                .enter(Stage::Resuming(host, commands), Request::Propose { account, action });
+            return self.enter(
+                HandshakeStage::Resuming(host, commands),
+                HandshakeRequest::Propose { account, action },
+            );
         }
 
-        let plan = Box::new(Reconciliation::of(cluster, host, &self.hello.attempts));
-        self.enter(Stage::Compared(host, plan), Request::CheckNewest { host })
+        let reconciliation = Box::new(Reconciliation::compare(cluster, host, &self.hello.attempts));
+        self.enter(
+            HandshakeStage::Compared(host, reconciliation),
+            HandshakeRequest::CheckNewest { host },
+        )
     }
 
     fn settle(
         &mut self,
         host: HostKey,
-        plan: Box<Reconciliation>,
+        reconciliation: Box<Reconciliation>,
         mut commands: VecDeque<(AccountId, Action)>,
-    ) -> Request {
+    ) -> HandshakeRequest {
         match commands.pop_front() {
-            Some((account, action)) => self
-                .enter(Stage::Settling(host, plan, commands), Request::Propose { account, action }),
-            None => Request::Welcome { host, boot: self.hello.boot, plan },
+            Some((account, action)) => self.enter(
+                HandshakeStage::Settling(host, reconciliation, commands),
+                HandshakeRequest::Propose { account, action },
+            ),
+            None => HandshakeRequest::Welcome { host, boot: self.hello.boot, plan: reconciliation },
         }
     }
 }
@@ -236,15 +259,19 @@ mod tests {
         mut handshake: Handshake,
         is_copied: bool,
         newest: [bool; 2],
-    ) -> Request {
-        let mut response = Response::Begin;
+    ) -> HandshakeRequest {
+        let mut response = HandshakeResponse::Begin;
         let mut newest = newest.into_iter();
         loop {
             response = match handshake.next(w.now, &w.cluster, response) {
-                Request::Probe { .. } => Response::IsCopied(is_copied),
-                Request::CheckNewest { .. } => Response::IsNewest(newest.next().unwrap()),
-                Request::Propose { action, .. } => Response::Reply(w.act(action)),
-                end @ (Request::Welcome { .. } | Request::Reject(_)) => return end,
+                HandshakeRequest::Probe { .. } => HandshakeResponse::IsCopied(is_copied),
+                HandshakeRequest::CheckNewest { .. } => {
+                    HandshakeResponse::IsNewest(newest.next().unwrap())
+                }
+                HandshakeRequest::Propose { action, .. } => HandshakeResponse::Reply(w.act(action)),
+                end @ (HandshakeRequest::Welcome { .. } | HandshakeRequest::Reject(_)) => {
+                    return end;
+                }
             };
         }
     }
@@ -257,8 +284,10 @@ mod tests {
         {
             let handshake = handshake(&w, node, &held);
             let end = finish(&mut w, handshake, false, [true; 2]);
-            let Request::Welcome { plan, .. } = end else { panic!("{end:?}") };
-            assert_eq!((plan.nodes, plan.keep), (vec![node], held));
+            let HandshakeRequest::Welcome { plan: reconciliation, .. } = end else {
+                panic!("{end:?}")
+            };
+            assert_eq!((reconciliation.nodes, reconciliation.keep), (vec![node], held));
             assert_eq!(w.record(attempt.task).place, place);
         }
     }
@@ -272,7 +301,9 @@ mod tests {
 
         let handshake = handshake(&w, node, &[]);
         let end = finish(&mut w, handshake, false, [true; 2]);
-        assert!(matches!(end, Request::Welcome { plan, .. } if plan.resend.is_empty()));
+        assert!(
+            matches!(end, HandshakeRequest::Welcome { plan: reconciliation, .. } if reconciliation.resend.is_empty())
+        );
         assert_eq!(w.record(task).place, TaskPlace::Ready);
     }
 
@@ -286,7 +317,10 @@ mod tests {
         for (is_copied, newest, rejection) in cases {
             let (mut w, node, attempt) = world();
             let handshake = handshake(&w, node, &[]);
-            assert_eq!(finish(&mut w, handshake, is_copied, newest), Request::Reject(rejection));
+            assert_eq!(
+                finish(&mut w, handshake, is_copied, newest),
+                HandshakeRequest::Reject(rejection)
+            );
             assert_eq!(w.record(attempt.task).place, TaskPlace::Running { node });
         }
     }
@@ -296,6 +330,6 @@ mod tests {
         let (mut w, node, _) = world();
         let stranger = Handshake::new("stranger".to_owned(), handshake(&w, node, &[]).hello);
         let end = finish(&mut w, stranger, false, [true; 2]);
-        assert!(matches!(end, Request::Reject(Rejection::Refused(_))), "{end:?}");
+        assert!(matches!(end, HandshakeRequest::Reject(Rejection::Refused(_))), "{end:?}");
     }
 }

@@ -2,14 +2,14 @@
 
 use crate::state::members::history::REPORTED_NAME_MAX;
 use crate::state::{Action, Cluster, ClusterVersion, keys};
+use lote_types::format::printable;
 use lote_types::model::{
-    AccountId, AttemptFacts, BootReport, HookReport, HostKey, NodeKey, Timestamp,
+    AccountId, BootReport, HookReport, HostKey, NodeKey, ReportedAttemptDetails, Timestamp,
 };
 use lote_types::protocol::host::{HostMessage, LeaderMessage};
 use lote_types::spec::process::PROCESS_PROTOCOL;
 use lote_types::spec::slurm::steps;
-use lote_types::versions::host::FactList;
-use lote_types::words::printable;
+use lote_types::versions::host::AttemptDetailList;
 
 /// Maximum number of attempts in one command. A command touches at most 1 000 records, and a report
 /// touches a few per attempt.
@@ -29,44 +29,44 @@ pub enum MessageHandling {
     /// Propose these actions in order. Acknowledge the message to the host once all of them are
     /// durable or permanently refused.
     Propose { account: AccountId, actions: Vec<Action> },
-    /// Pass the request to [`super::Hosts::on_ask`].
+    /// Pass the request to [`super::Hosts::on_slot_request`].
     Asks { node: NodeKey, slots: u32 },
     /// Send this reply to the host; the state does not change.
     Answer(LeaderMessage),
 }
 
 /// Decides how to handle `message`, which arrived on the session of `host`.
-pub fn meaning(cluster: &Cluster, host: HostKey, message: HostMessage) -> MessageHandling {
-    fn parts<T: Clone>(of: &[T], action: impl Fn(Vec<T>) -> Action) -> Vec<Action> {
-        of.chunks(ATTEMPTS_PER_COMMAND).map(|part| action(part.to_vec())).collect()
+pub fn translate(cluster: &Cluster, host: HostKey, message: HostMessage) -> MessageHandling {
+    fn in_batches<T: Clone>(items: &[T], action: impl Fn(Vec<T>) -> Action) -> Vec<Action> {
+        items.chunks(ATTEMPTS_PER_COMMAND).map(|part| action(part.to_vec())).collect()
     }
 
-    let knows_faults = cluster.version() >= ClusterVersion::V11;
-    let (node, actions) = match if knows_faults { message } else { message.without_causes() } {
+    let supports_causes = cluster.version() >= ClusterVersion::V11;
+    let (node, actions) = match if supports_causes { message } else { message.without_causes() } {
         HostMessage::Failed { reason } => {
             return for_cluster(lasting_drain(cluster, host, &reason));
         }
-        HostMessage::Hook(report) => return for_cluster(of_hook(cluster, host, report)),
-        HostMessage::Boot(report) => return for_cluster(of_boot(cluster, host, report)),
+        HostMessage::Hook(report) => return for_cluster(hook_action(cluster, host, report)),
+        HostMessage::Boot(report) => return for_cluster(boot_action(cluster, host, report)),
         HostMessage::Ask { node, slots } => return MessageHandling::Asks { node, slots },
         HostMessage::Condition(condition) => {
-            let is_news = cluster.host_condition(host) != Some(&condition);
-            if !is_news || !condition.is_bounded() || cluster.version() < ClusterVersion::V11 {
+            let has_changed = cluster.host_condition(host) != Some(&condition);
+            if !has_changed || !condition.is_bounded() || cluster.version() < ClusterVersion::V11 {
                 return MessageHandling::Nothing;
             }
             let actions = vec![Action::HostCondition { host, condition }];
             return MessageHandling::Propose { account: keys::CLUSTER, actions };
         }
         HostMessage::Survey(survey) => {
-            let is_news = cluster.host_survey(host) != Some(&survey);
-            if !is_news || !survey.is_bounded() || cluster.version() < ClusterVersion::V12 {
+            let has_changed = cluster.host_survey(host) != Some(&survey);
+            if !has_changed || !survey.is_bounded() || cluster.version() < ClusterVersion::V12 {
                 return MessageHandling::Nothing;
             }
             return for_cluster(Some(Action::HostSurvey { host, survey }));
         }
         HostMessage::Load(load) => {
-            let is_news = cluster.machine_load(host).is_none_or(|known| load.differs(&known));
-            if !is_news || cluster.version() < ClusterVersion::V10 {
+            let has_changed = cluster.machine_load(host).is_none_or(|known| load.differs(&known));
+            if !has_changed || cluster.version() < ClusterVersion::V10 {
                 return MessageHandling::Nothing;
             }
             return MessageHandling::Propose {
@@ -95,9 +95,13 @@ pub fn meaning(cluster: &Cluster, host: HostKey, message: HostMessage) -> Messag
             let is_of_slurm = |id: &str| {
                 cluster.job_on_node(node, id).is_some_and(|job| job.spec.slurm.is_some())
             };
-            let is_new = cluster.host_speaks(host, PROCESS_PROTOCOL);
-            let of_slurm: Vec<_> =
-                jobs.iter().filter(|_| is_new).filter(|id| is_of_slurm(id)).cloned().collect();
+            let supports_slurm_jobs = cluster.host_speaks(host, PROCESS_PROTOCOL);
+            let of_slurm: Vec<_> = jobs
+                .iter()
+                .filter(|_| supports_slurm_jobs)
+                .filter(|id| is_of_slurm(id))
+                .cloned()
+                .collect();
 
             return match (jobs.is_empty(), of_slurm.is_empty()) {
                 (true, _) => MessageHandling::Nothing,
@@ -108,36 +112,37 @@ pub fn meaning(cluster: &Cluster, host: HostKey, message: HostMessage) -> Messag
             };
         }
         HostMessage::Report { node, attempts } => {
-            (node, parts(&attempts, |attempts| Action::Report { node, attempts }))
+            (node, in_batches(&attempts, |attempts| Action::Report { node, attempts }))
         }
         HostMessage::Recalled { node, attempts } => {
-            (node, parts(&attempts, |attempts| Action::Recalled { node, attempts }))
+            (node, in_batches(&attempts, |attempts| Action::Recalled { node, attempts }))
         }
         HostMessage::Coordinated { node, attempts } => {
-            (node, parts(&attempts, |attempts| Action::Coordinated { node, attempts }))
+            (node, in_batches(&attempts, |attempts| Action::Coordinated { node, attempts }))
         }
         HostMessage::Facts { node, mut attempts } => {
-            for (_, facts) in &mut attempts {
-                facts.others.take_if(|others| others.as_str().len() > LARGE_RESULT_BYTES_MAX);
+            for (_, details) in &mut attempts {
+                details.others.take_if(|others| others.as_str().len() > LARGE_RESULT_BYTES_MAX);
             }
 
             let lists: Vec<Vec<_>> = if cluster.version() < ClusterVersion::V10 {
-                FactList::split(&attempts).into_iter().map(Vec::from).collect()
+                AttemptDetailList::split(&attempts).into_iter().map(Vec::from).collect()
             } else {
-                let is_small = |(_, facts): &(_, AttemptFacts)| {
-                    facts
+                let is_small = |(_, details): &(_, ReportedAttemptDetails)| {
+                    details
                         .others
                         .as_ref()
                         .is_none_or(|others| others.as_str().len() <= RESULT_BYTES_MAX)
                 };
                 attempts
-                    .chunk_by(|one, next| is_small(one) && is_small(next))
+                    .chunk_by(|previous, next| is_small(previous) && is_small(next))
                     .map(<[_]>::to_vec)
                     .collect()
             };
 
-            let actions =
-                lists.iter().flat_map(|list| parts(list, |attempts| Action::Facts { attempts }));
+            let actions = lists
+                .iter()
+                .flat_map(|list| in_batches(list, |attempts| Action::Facts { attempts }));
             (node, actions.filter(|action| action.since() <= cluster.version()).collect())
         }
         HostMessage::Node { node, phase, start_task, errors } => {
@@ -185,7 +190,7 @@ fn one_line(reason: &str) -> String {
     printable(reason, RESULT_BYTES_MAX)
 }
 
-fn of_hook(cluster: &Cluster, host: HostKey, mut report: HookReport) -> Option<Action> {
+fn hook_action(cluster: &Cluster, host: HostKey, mut report: HookReport) -> Option<Action> {
     if cluster.version() < ClusterVersion::V12 {
         return lasting_drain(cluster, host, report.failure()?);
     }
@@ -195,10 +200,10 @@ fn of_hook(cluster: &Cluster, host: HostKey, mut report: HookReport) -> Option<A
         *reason = one_line(reason);
     }
 
-    cluster.is_news(host, &report).then_some(Action::HostHook { host, report })
+    cluster.is_new_hook_report(host, &report).then_some(Action::HostHook { host, report })
 }
 
-fn of_boot(cluster: &Cluster, host: HostKey, mut report: BootReport) -> Option<Action> {
+fn boot_action(cluster: &Cluster, host: HostKey, mut report: BootReport) -> Option<Action> {
     match &mut report {
         BootReport::Running(boot) => {
             boot.kernel = printable(&boot.kernel, REPORTED_NAME_MAX);
@@ -207,8 +212,9 @@ fn of_boot(cluster: &Cluster, host: HostKey, mut report: BootReport) -> Option<A
         BootReport::RebootFailed { reason, .. } => *reason = one_line(reason),
     }
 
-    let is_wanted = cluster.version() >= ClusterVersion::V12 && cluster.is_boot_news(host, &report);
-    is_wanted.then_some(Action::HostBoot { host, report })
+    let should_record =
+        cluster.version() >= ClusterVersion::V12 && cluster.is_new_boot_report(host, &report);
+    should_record.then_some(Action::HostBoot { host, report })
 }
 
 #[cfg(test)]
@@ -234,9 +240,9 @@ mod tests {
         let question = HostMessage::HaveJobsEnded { node, jobs };
         let answer =
             LeaderMessage::JobsEnded { node, jobs: vec!["ended".into(), "deleted".into()] };
-        assert_eq!(meaning(&w.cluster, host, question.clone()), MessageHandling::Answer(answer));
+        assert_eq!(translate(&w.cluster, host, question.clone()), MessageHandling::Answer(answer));
         assert_eq!(
-            meaning(&w.cluster, host.next(), question),
+            translate(&w.cluster, host.next(), question),
             MessageHandling::Nothing,
             "not its node"
         );

@@ -5,20 +5,20 @@
 //! ([`crate::state::autoscale`]) determines which formulas are due and what their inputs are, so a
 //! new leader continues where the previous one stopped.
 
-use crate::autoscale::{Formula, Inputs, Run, SAMPLE_EVERY_MS, Targets};
-use crate::state::autoscale::{History, SAMPLED_MAX, ScalingRun, TaskSums};
+use crate::autoscale::{Formula, FormulaInputs, FormulaOutcome, SAMPLE_INTERVAL_MS, Targets};
+use crate::state::autoscale::{POOLS_SAMPLED_MAX, PoolSampleHistory, ScalingRun, TaskSums};
 use crate::state::{Action, Cluster};
 use lote_types::model::{PoolKey, Timestamp};
 
 /// Interval between checks for due autoscaling work. Polling delays a formula's evaluation by at
 /// most this time.
-pub const LOOK_EVERY_MS: u64 = 1_000;
+pub const POLL_INTERVAL_MS: u64 = 1_000;
 
 /// Schedules one sample of all pools per half minute.
 #[derive(Debug, Default)]
-pub struct Scaling {
+pub struct AutoscalePoller {
     /// Index of the 30-second interval in which the pools were last sampled.
-    counted: Option<u64>,
+    last_sampled_interval: Option<u64>,
 }
 
 /// The autoscaling work that is due now.
@@ -39,32 +39,34 @@ pub struct Evaluation {
     /// Revision of the pool's scaling settings that the formula comes from.
     revision: u64,
     pub formula: String,
-    situation: FormulaContext,
+    context: FormulaContext,
 }
 
-impl Scaling {
-    pub fn look(&mut self, now: Timestamp, cluster: &Cluster) -> ScalingDue {
+impl AutoscalePoller {
+    pub fn poll(&mut self, now: Timestamp, cluster: &Cluster) -> ScalingDue {
         let now = now.max(cluster.clock());
-        let half_minute = Some(now.0 / SAMPLE_EVERY_MS);
-        let mut due =
-            ScalingDue { count_all: self.counted != half_minute, ..ScalingDue::default() };
-        self.counted = half_minute;
+        let half_minute = Some(now.0 / SAMPLE_INTERVAL_MS);
+        let mut due = ScalingDue {
+            count_all: self.last_sampled_interval != half_minute,
+            ..ScalingDue::default()
+        };
+        self.last_sampled_interval = half_minute;
 
         for pool in cluster.scaling_due(now) {
             let settings = cluster
                 .pool_scaling(pool)
-                .and_then(|it| Some((it.revision, it.settings.as_ref()?)));
-            let (Some((revision, settings)), Some(situation)) =
+                .and_then(|scaling| Some((scaling.revision, scaling.settings.as_ref()?)));
+            let (Some((revision, settings)), Some(context)) =
                 (settings, FormulaContext::of(cluster, pool, now))
             else {
                 continue;
             };
 
-            if situation.is_blank() {
+            if context.has_no_samples() {
                 due.uncounted.push(pool);
             } else {
                 let formula = settings.formula.clone();
-                due.formulas.push(Evaluation { pool, revision, formula, situation });
+                due.formulas.push(Evaluation { pool, revision, formula, context });
             }
         }
 
@@ -76,10 +78,10 @@ impl Evaluation {
     /// Evaluates the formula and returns the command to propose. `None` if the formula does not
     /// parse, although it was validated when it was set.
     pub fn run(&self) -> Option<Action> {
-        let run = self.situation.run(&Formula::parse(&self.formula).ok()?);
+        let run = self.context.run(&Formula::parse(&self.formula).ok()?);
         let targets = run.targets;
         let option = run.option;
-        let scaling = Box::new(ScalingRun::new(self.situation.now, &run));
+        let scaling = Box::new(ScalingRun::new(self.context.now, &run));
         Some(Action::PoolScaled {
             pool: self.pool,
             revision: self.revision,
@@ -91,12 +93,12 @@ impl Evaluation {
 }
 
 /// Returns the commands that record a sample of all pools, or of the pool `only`.
-pub fn counted(cluster: &Cluster, sums: &TaskSums, only: Option<PoolKey>) -> Vec<Action> {
+pub fn sample_commands(cluster: &Cluster, sums: &TaskSums, only: Option<PoolKey>) -> Vec<Action> {
     let mut samples = cluster.count_pools(sums);
     samples.retain(|(pool, _)| only.is_none_or(|only| only == *pool));
     samples
-        .chunks(SAMPLED_MAX)
-        .map(|part| Action::PoolsSampled { samples: part.to_vec() })
+        .chunks(POOLS_SAMPLED_MAX)
+        .map(|batch| Action::PoolsSampled { samples: batch.to_vec() })
         .collect()
 }
 
@@ -105,7 +107,7 @@ pub fn counted(cluster: &Cluster, sums: &TaskSums, only: Option<PoolKey>) -> Vec
 pub struct FormulaContext {
     pub now: Timestamp,
     targets: Targets,
-    history: History,
+    history: PoolSampleHistory,
     seed: u64,
 }
 
@@ -126,13 +128,18 @@ impl FormulaContext {
         })
     }
 
-    pub fn run(&self, formula: &Formula) -> Run {
+    pub fn run(&self, formula: &Formula) -> FormulaOutcome {
         let FormulaContext { now, targets, history, seed } = self;
-        formula.evaluate(&Inputs { now: *now, targets: *targets, samples: history, seed: *seed })
+        formula.evaluate(&FormulaInputs {
+            now: *now,
+            targets: *targets,
+            samples: history,
+            seed: *seed,
+        })
     }
 
     /// Whether the pool has no samples yet.
-    pub fn is_blank(&self) -> bool {
+    pub fn has_no_samples(&self) -> bool {
         self.history.0.is_empty()
     }
 }

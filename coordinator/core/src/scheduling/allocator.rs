@@ -4,11 +4,11 @@
 //! Each run examines all pools, nodes and hosts. The allocator runs when any of these changed or a
 //! resize timed out, never per task. Its only state is its unanswered proposals.
 
-mod giving_way;
-pub mod machines;
-pub mod sharing;
+pub mod idle_capacity;
+pub mod machine_pools;
+mod node_preemption;
 
-use super::catalogue::{ANY, Catalogue, Size};
+use super::size_catalogue::{Catalogue, FALLBACK_NAME, NodeSize};
 use crate::state::{Action, Cluster, HostRecord, HostState, NodeRecord, PoolRecord};
 use lote_types::model::{
     AllocationState, DeallocationOption, HostKey, Mib, NodeKey, NodeState, PoolKey, PoolState,
@@ -22,10 +22,10 @@ const DECISIONS_MAX: usize = 1_000;
 /// How long a host must be lost before its nodes are replaced (`pools-and-nodes.md` §9.5).
 const GONE_AFTER_MS: u64 = 60 * 60 * 1_000;
 
-/// A decision of the allocator. The caller proposes [`Allocation::action`], then calls
+/// A decision of the allocator. The caller proposes [`AllocatorDecision::action`], then calls
 /// [`Allocator::on_answer`] whatever the result.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Allocation {
+pub enum AllocatorDecision {
     Grant {
         pool: PoolKey,
         host: HostKey,
@@ -59,19 +59,19 @@ pub enum Allocation {
     },
 }
 
-impl Allocation {
+impl AllocatorDecision {
     /// The command that carries out this allocation.
     pub fn action(&self) -> Action {
         match self.clone() {
-            Allocation::Grant { pool, host, node_id, dedicated } => {
+            AllocatorDecision::Grant { pool, host, node_id, dedicated } => {
                 Action::NodeGrant { pool, host, node_id, dedicated }
             }
-            Allocation::Revoke { node, option } => Action::NodeRevoke { node, option },
-            Allocation::Replace { node } => Action::NodeGone { node },
-            Allocation::Preempt { node } => Action::NodePreempt { node },
-            Allocation::Return { node, host } => Action::NodeReturn { node, host },
-            Allocation::Settle { pool, errors } => Action::PoolSettled { pool, errors },
-            Allocation::Follow { pool } => Action::PoolMachines { pool },
+            AllocatorDecision::Revoke { node, option } => Action::NodeRevoke { node, option },
+            AllocatorDecision::Replace { node } => Action::NodeGone { node },
+            AllocatorDecision::Preempt { node } => Action::NodePreempt { node },
+            AllocatorDecision::Return { node, host } => Action::NodeReturn { node, host },
+            AllocatorDecision::Settle { pool, errors } => Action::PoolSettled { pool, errors },
+            AllocatorDecision::Follow { pool } => Action::PoolMachines { pool },
         }
     }
 }
@@ -92,16 +92,16 @@ struct FreeCapacity {
 }
 
 impl FreeCapacity {
-    fn fits(self, size: Size) -> bool {
+    fn fits(self, size: NodeSize) -> bool {
         self.cores >= size.cores && self.memory_mib >= size.memory_mib
     }
 
-    fn give(&mut self, size: Size) {
+    fn release(&mut self, size: NodeSize) {
         self.cores = self.cores.saturating_add(size.cores);
         self.memory_mib = self.memory_mib.saturating_add(size.memory_mib);
     }
 
-    fn take(&mut self, size: Size) {
+    fn take(&mut self, size: NodeSize) {
         self.cores = self.cores.saturating_sub(size.cores);
         self.memory_mib = self.memory_mib.saturating_sub(size.memory_mib);
     }
@@ -124,7 +124,7 @@ pub fn node_name(pool: &PoolRecord, number: u32, now: Timestamp) -> String {
 }
 
 /// Returns "dedicated" or "low priority", for messages.
-fn kind(dedicated: bool) -> &'static str {
+fn kind_name(dedicated: bool) -> &'static str {
     if dedicated { "dedicated" } else { "low priority" }
 }
 
@@ -134,10 +134,10 @@ fn target(pool: &PoolRecord, dedicated: bool) -> u32 {
 
 /// Returns each worker's free capacity for more nodes; zero if not even the smallest node fits.
 /// Omits workers that accept no nodes now.
-pub fn room(cluster: &Cluster) -> BTreeMap<HostKey, Resources> {
+pub fn free_capacity_by_host(cluster: &Cluster) -> BTreeMap<HostKey, Resources> {
     let allocator = Allocator::default();
-    let smallest = allocator.catalogue.size(ANY);
-    let left = |free: FreeCapacity| {
+    let smallest = allocator.catalogue.size(FALLBACK_NAME);
+    let usable = |free: FreeCapacity| {
         if free.fits(smallest) {
             Resources { cores: free.cores, memory_mib: free.memory_mib, gpus: 0 }
         } else {
@@ -145,36 +145,36 @@ pub fn room(cluster: &Cluster) -> BTreeMap<HostKey, Resources> {
         }
     };
 
-    allocator.free_capacity(cluster).into_iter().map(|(host, free)| (host, left(free))).collect()
+    allocator.free_capacity(cluster).into_iter().map(|(host, free)| (host, usable(free))).collect()
 }
 
 /// Returns the time at which the pool's resize times out, so that the caller can run the allocator
 /// again then.
-pub fn gives_up(pool: &PoolRecord) -> Option<Timestamp> {
+pub fn resize_deadline(pool: &PoolRecord) -> Option<Timestamp> {
     pool.spec.resize_timeout.as_limit_ms().map(|ms| pool.allocation_changed.plus_ms(ms))
 }
 
 /// Explains to the user why a growing pool gets no node; `None` if the pool is not growing or some
 /// worker has room.
-pub fn no_room(cluster: &Cluster, pool: &PoolRecord) -> Option<String> {
+pub fn explain_no_capacity(cluster: &Cluster, pool: &PoolRecord) -> Option<String> {
     let allocator = Allocator::default();
     let size = allocator.size_of(cluster, pool);
-    let has = u32::try_from(cluster.nodes_of(pool.key, None).count()).unwrap_or(u32::MAX);
+    let node_count = u32::try_from(cluster.nodes_of(pool.key, None).count()).unwrap_or(u32::MAX);
     let is_growing = pool.state == PoolState::Active
         && pool.allocation == AllocationState::Resizing
-        && has < pool.spec.target_dedicated.saturating_add(pool.spec.target_low_priority);
+        && node_count < pool.spec.target_dedicated.saturating_add(pool.spec.target_low_priority);
     if !is_growing || allocator.free_capacity(cluster).values().any(|free| free.fits(size)) {
         return None;
     }
 
     let node = format!("a node with {} core(s) and {} of memory", size.cores, Mib(size.memory_mib));
-    let holds = |host: &HostRecord| {
+    let is_large_enough = |host: &HostRecord| {
         let whole =
             FreeCapacity { cores: host.capacity.cores, memory_mib: host.capacity.memory_mib };
         host.state == HostState::Joined && whole.fits(size)
     };
 
-    Some(if cluster.hosts().any(holds) {
+    Some(if cluster.hosts().any(is_large_enough) {
         format!(
             "no worker has room for {node}: the nodes that are there, also those of other \
              accounts, have it"
@@ -185,11 +185,11 @@ pub fn no_room(cluster: &Cluster, pool: &PoolRecord) -> Option<String> {
 }
 
 /// Sort key that decides which nodes a shrinking pool removes first.
-type LeaveOrder = (u8, bool, u32, Reverse<Timestamp>, Reverse<NodeKey>);
+type RemovalKey = (u8, bool, u32, Reverse<Timestamp>, Reverse<NodeKey>);
 
 /// Returns the node's sort key for removal (spec §6.3): unusable nodes go first, then idle ones,
 /// then the least loaded, and last nodes that run a job manager.
-fn leaves_before(cluster: &Cluster, node: &NodeRecord) -> LeaveOrder {
+fn removal_key(cluster: &Cluster, node: &NodeRecord) -> RemovalKey {
     let rank = match node.state {
         NodeState::Preempted | NodeState::Deallocating | NodeState::Deallocated => 0,
         NodeState::Unusable => 1,
@@ -215,9 +215,9 @@ impl Allocator {
     }
 
     /// Marks a proposed allocation as no longer in flight, whether it succeeded or not.
-    pub fn on_answer(&mut self, allocation: &Allocation) {
+    pub fn on_answer(&mut self, allocation: &AllocatorDecision) {
         match allocation {
-            Allocation::Grant { pool, host, dedicated, .. } => {
+            AllocatorDecision::Grant { pool, host, dedicated, .. } => {
                 let key = (*pool, *host, *dedicated);
                 if let Some(count) = self.granting.get_mut(&key) {
                     *count -= 1;
@@ -226,13 +226,13 @@ impl Allocator {
                     }
                 }
             }
-            Allocation::Revoke { node, .. }
-            | Allocation::Replace { node }
-            | Allocation::Preempt { node }
-            | Allocation::Return { node, .. } => {
+            AllocatorDecision::Revoke { node, .. }
+            | AllocatorDecision::Replace { node }
+            | AllocatorDecision::Preempt { node }
+            | AllocatorDecision::Return { node, .. } => {
                 self.revoking.remove(node);
             }
-            Allocation::Settle { pool, .. } | Allocation::Follow { pool } => {
+            AllocatorDecision::Settle { pool, .. } | AllocatorDecision::Follow { pool } => {
                 self.settling.remove(pool);
             }
         }
@@ -240,7 +240,7 @@ impl Allocator {
 
     /// Returns the allocations to propose now: replacements for nodes of lost hosts if there are
     /// any, else resizes.
-    pub fn plan(&mut self, now: Timestamp, cluster: &Cluster) -> Vec<Allocation> {
+    pub fn plan(&mut self, now: Timestamp, cluster: &Cluster) -> Vec<AllocatorDecision> {
         let replaced = self.replace(now, cluster);
         // Resize in a later run if nodes are being replaced: each replacement removes a node and
         // makes its pool grow again.
@@ -249,7 +249,7 @@ impl Allocator {
 
     /// Replaces nodes of permanently lost hosts, as far as other hosts have room. The other nodes
     /// stay unusable and still count towards their pool's size.
-    fn replace(&mut self, now: Timestamp, cluster: &Cluster) -> Vec<Allocation> {
+    fn replace(&mut self, now: Timestamp, cluster: &Cluster) -> Vec<AllocatorDecision> {
         let is_gone = |host: &&HostRecord| {
             host.state == HostState::Lost && host.changed.plus_ms(GONE_AFTER_MS) <= now
         };
@@ -259,30 +259,30 @@ impl Allocator {
         }
 
         let mut free = self.free_capacity(cluster);
-        let mut out = Vec::new();
+        let mut allocations = Vec::new();
         for node in gone.into_iter().flat_map(|host| cluster.nodes_on_host(host)) {
             let pool = cluster.pool(node.pool);
-            let rests = |pool: &&PoolRecord| {
+            let is_steady = |pool: &&PoolRecord| {
                 pool.state == PoolState::Active && pool.allocation == AllocationState::Steady
             };
-            let Some(pool) = pool.filter(rests).filter(|_| node.leaving.is_none()) else {
+            let Some(pool) = pool.filter(is_steady).filter(|_| node.leaving.is_none()) else {
                 continue;
             };
 
             let size = self.size_of(cluster, pool);
-            let Some(room) = free.values_mut().find(|free| free.fits(size)) else { continue };
-            room.take(size);
-            if out.len() < DECISIONS_MAX && self.revoking.insert(node.key) {
-                out.push(Allocation::Replace { node: node.key });
+            let Some(capacity) = free.values_mut().find(|free| free.fits(size)) else { continue };
+            capacity.take(size);
+            if allocations.len() < DECISIONS_MAX && self.revoking.insert(node.key) {
+                allocations.push(AllocatorDecision::Replace { node: node.key });
             }
         }
 
-        out
+        allocations
     }
 
-    fn resize(&mut self, now: Timestamp, cluster: &Cluster) -> Vec<Allocation> {
-        let mut out = Vec::new();
-        self.follow_machines(cluster, &mut out);
+    fn resize(&mut self, now: Timestamp, cluster: &Cluster) -> Vec<AllocatorDecision> {
+        let mut allocations = Vec::new();
+        self.follow_machines(cluster, &mut allocations);
 
         let mut pools: Vec<_> = cluster
             .all_pools()
@@ -291,8 +291,8 @@ impl Allocator {
             })
             .filter(|pool| !self.settling.contains(&pool.key))
             .collect();
-        if pools.is_empty() && !giving_way::may_anyone_wait(cluster) {
-            return out;
+        if pools.is_empty() && !node_preemption::may_have_waiting_nodes(cluster) {
+            return allocations;
         }
 
         pools.sort_by_key(|pool| (pool.allocation_changed, pool.key));
@@ -302,21 +302,21 @@ impl Allocator {
         for dedicated in [true, false] {
             for pool in &pools {
                 if pool.allocation == AllocationState::Resizing {
-                    self.shrink(cluster, pool, dedicated, &mut out);
-                    self.grow(now, cluster, pool, dedicated, &mut free, &mut out);
+                    self.shrink(cluster, pool, dedicated, &mut allocations);
+                    self.grow(now, cluster, pool, dedicated, &mut free, &mut allocations);
                 }
             }
             if dedicated {
-                self.make_room(now, cluster, &pools, &mut free, &mut out);
-                self.share(now, cluster, &pools, &mut out);
-                self.bring_back(cluster, &mut free, &mut out);
+                self.preempt_for_dedicated(now, cluster, &pools, &mut free, &mut allocations);
+                self.share(now, cluster, &pools, &mut allocations);
+                self.return_waiting_nodes(cluster, &mut free, &mut allocations);
             }
         }
 
         for pool in &pools {
-            self.settle(now, cluster, pool, &mut out);
+            self.settle(now, cluster, pool, &mut allocations);
         }
-        out
+        allocations
     }
 
     /// Returns the capacity that joined hosts have left after their nodes and the grants in flight.
@@ -331,7 +331,7 @@ impl Allocator {
             .collect();
 
         let size_of = |pool: &PoolRecord| (pool.key, self.size_of(cluster, pool));
-        let sizes: BTreeMap<PoolKey, Size> = cluster.all_pools().map(size_of).collect();
+        let sizes: BTreeMap<PoolKey, NodeSize> = cluster.all_pools().map(size_of).collect();
         for node in cluster.all_nodes().filter(|node| !cluster.has_no_host(node.key)) {
             if let (Some(free), Some(size)) = (free.get_mut(&node.host), sizes.get(&node.pool)) {
                 free.take(*size);
@@ -349,19 +349,20 @@ impl Allocator {
 
     /// Returns two counts for a pool's dedicated or low-priority nodes: nodes that are not leaving,
     /// and proposed grants not yet answered.
-    fn have(&self, cluster: &Cluster, pool: PoolKey, dedicated: bool) -> (u32, u32) {
+    fn count_nodes(&self, cluster: &Cluster, pool: PoolKey, dedicated: bool) -> (u32, u32) {
         let total = cluster.node_counts(pool).total(dedicated);
         let staying = total.saturating_sub(cluster.nodes_leaving(pool, dedicated));
-        let of_pool = (pool, HostKey(0), false)..=(pool, HostKey(u32::MAX), true);
-        let granting = self.granting.range(of_pool).filter(|((_, _, kind), _)| *kind == dedicated);
+        let pool_range = (pool, HostKey(0), false)..=(pool, HostKey(u32::MAX), true);
+        let granting =
+            self.granting.range(pool_range).filter(|((_, _, kind), _)| *kind == dedicated);
         (staying, granting.map(|(_, count)| *count).sum())
     }
 
     /// Counts a pool's proposed node grants that are not yet answered, dedicated and low priority
     /// together.
     fn granting_to(&self, pool: PoolKey) -> u32 {
-        let of_pool = (pool, HostKey(0), false)..=(pool, HostKey(u32::MAX), true);
-        self.granting.range(of_pool).map(|(_, count)| *count).sum()
+        let pool_range = (pool, HostKey(0), false)..=(pool, HostKey(u32::MAX), true);
+        self.granting.range(pool_range).map(|(_, count)| *count).sum()
     }
 
     fn grow(
@@ -371,29 +372,29 @@ impl Allocator {
         pool: &PoolRecord,
         dedicated: bool,
         free: &mut BTreeMap<HostKey, FreeCapacity>,
-        out: &mut Vec<Allocation>,
+        allocations: &mut Vec<AllocatorDecision>,
     ) {
-        if !pool.spec.image_servable || gives_up(pool).is_some_and(|at| at <= now) {
+        if !pool.spec.image_servable || resize_deadline(pool).is_some_and(|at| at <= now) {
             return;
         }
 
-        let (staying, mut granting) = self.have(cluster, pool.key, dedicated);
+        let (staying, mut granting) = self.count_nodes(cluster, pool.key, dedicated);
         let missing = target(pool, dedicated).saturating_sub(staying.saturating_add(granting));
         if missing == 0 {
             return;
         }
-        if cluster.is_of_machines(pool.key) {
-            return self.grow_on_machines(now, cluster, pool, missing, out);
+        if cluster.is_per_machine_pool(pool.key) {
+            return self.grow_on_machines(now, cluster, pool, missing, allocations);
         }
 
         let size = self.size_of(cluster, pool);
-        let mut here: BTreeMap<HostKey, u32> = BTreeMap::new();
+        let mut nodes_per_host: BTreeMap<HostKey, u32> = BTreeMap::new();
         for node in cluster.nodes_of(pool.key, None) {
-            *here.entry(node.host).or_default() += 1;
+            *nodes_per_host.entry(node.host).or_default() += 1;
         }
-        for ((of, host, kind), count) in &self.granting {
-            if *of == pool.key {
-                *here.entry(*host).or_default() += count;
+        for ((grant_pool, host, kind), count) in &self.granting {
+            if *grant_pool == pool.key {
+                *nodes_per_host.entry(*host).or_default() += count;
                 granting += if *kind == dedicated { 0 } else { *count };
             }
         }
@@ -410,16 +411,16 @@ impl Allocator {
         };
         let fitting = free.iter().filter(|(_, free)| free.fits(size));
         let mut fitting: BTreeSet<_> = fitting
-            .map(|(host, free)| rank(*host, *free, here.get(host).copied().unwrap_or(0)))
+            .map(|(host, free)| rank(*host, *free, nodes_per_host.get(host).copied().unwrap_or(0)))
             .collect();
 
         for _ in 0..missing {
-            if out.len() >= DECISIONS_MAX {
+            if allocations.len() >= DECISIONS_MAX {
                 return;
             }
             let Some((_, _, host)) = fitting.pop_first() else { return };
 
-            let count = here.entry(host).or_default();
+            let count = nodes_per_host.entry(host).or_default();
             *count += 1;
             if let Some(free) = free.get_mut(&host) {
                 free.take(size);
@@ -431,7 +432,7 @@ impl Allocator {
             *self.granting.entry((pool.key, host, dedicated)).or_default() += 1;
             let node_id = node_name(pool, pool.next_node_number.saturating_add(granting), now);
             granting += 1;
-            out.push(Allocation::Grant { pool: pool.key, host, node_id, dedicated });
+            allocations.push(AllocatorDecision::Grant { pool: pool.key, host, node_id, dedicated });
         }
     }
 
@@ -440,10 +441,10 @@ impl Allocator {
         cluster: &Cluster,
         pool: &PoolRecord,
         dedicated: bool,
-        out: &mut Vec<Allocation>,
+        allocations: &mut Vec<AllocatorDecision>,
     ) {
-        let (staying, _) = self.have(cluster, pool.key, dedicated);
-        let stays = |node: &&NodeRecord| node.leaving.is_none() || cluster.is_renewed(node.key);
+        let (staying, _) = self.count_nodes(cluster, pool.key, dedicated);
+        let stays = |node: &&NodeRecord| node.leaving.is_none() || cluster.has_transition(node.key);
         let staying_nodes = cluster
             .nodes_of(pool.key, None)
             .filter(|node| node.dedicated == dedicated)
@@ -461,12 +462,14 @@ impl Allocator {
         // workers has reported a new machine id.
         let needed =
             if pool.spec.follows_machines { cluster.hosts_for(pool.key) } else { BTreeSet::new() };
-        nodes
-            .sort_by_cached_key(|node| (needed.contains(&node.host), leaves_before(cluster, node)));
+        nodes.sort_by_cached_key(|node| (needed.contains(&node.host), removal_key(cluster, node)));
 
-        for node in nodes.into_iter().take(excess.min(DECISIONS_MAX.saturating_sub(out.len()))) {
+        for node in
+            nodes.into_iter().take(excess.min(DECISIONS_MAX.saturating_sub(allocations.len())))
+        {
             self.revoking.insert(node.key);
-            out.push(Allocation::Revoke { node: node.key, option: pool.deallocation });
+            allocations
+                .push(AllocatorDecision::Revoke { node: node.key, option: pool.deallocation });
         }
     }
 
@@ -477,29 +480,29 @@ impl Allocator {
         now: Timestamp,
         cluster: &Cluster,
         pool: &PoolRecord,
-        out: &mut Vec<Allocation>,
+        allocations: &mut Vec<AllocatorDecision>,
     ) {
-        let busy = [true, false].into_iter().any(|dedicated| {
-            let (staying, granting) = self.have(cluster, pool.key, dedicated);
+        let is_busy = [true, false].into_iter().any(|dedicated| {
+            let (staying, granting) = self.count_nodes(cluster, pool.key, dedicated);
             let leaving = cluster.nodes_leaving(pool.key, dedicated);
             let shrinking =
                 pool.allocation == AllocationState::Resizing && staying > target(pool, dedicated);
             leaving > 0 || granting > 0 || shrinking
         });
-        if busy {
+        if is_busy {
             return;
         }
 
         let mut errors = Vec::new();
         for dedicated in [true, false] {
-            let (allocated, _) = self.have(cluster, pool.key, dedicated);
+            let (allocated, _) = self.count_nodes(cluster, pool.key, dedicated);
             let requested = target(pool, dedicated);
             if allocated == requested {
                 continue;
             }
 
-            let Some((code, reason)) = self.obstacle(now, cluster, pool) else { return };
-            let message = format!("The resize of {} nodes ended: {reason}", kind(dedicated));
+            let Some((code, reason)) = self.growth_obstacle(now, cluster, pool) else { return };
+            let message = format!("The resize of {} nodes ended: {reason}", kind_name(dedicated));
             let value = |name: &str, value: String| (name.to_owned(), value);
             errors.push(ResizeError {
                 code: code.to_owned(),
@@ -513,11 +516,11 @@ impl Allocator {
         }
 
         self.settling.insert(pool.key);
-        out.push(Allocation::Settle { pool: pool.key, errors });
+        allocations.push(AllocatorDecision::Settle { pool: pool.key, errors });
     }
 
     /// Returns why a pool below its target can get no more nodes; `None` if it still might.
-    fn obstacle(
+    fn growth_obstacle(
         &self,
         now: Timestamp,
         cluster: &Cluster,
@@ -536,11 +539,11 @@ impl Allocator {
         let size = self.size_of(cluster, pool);
         let mut hosts = cluster.present_hosts().peekable();
         // If no host has joined yet, that does not count as a lack of capacity.
-        let any = hosts.peek().is_some();
-        let carries = |free: FreeCapacity| free.fits(size);
-        if any
+        let has_hosts = hosts.peek().is_some();
+        let fits = |free: FreeCapacity| free.fits(size);
+        if has_hosts
             && !hosts.any(|host| {
-                carries(FreeCapacity {
+                fits(FreeCapacity {
                     cores: host.capacity.cores,
                     memory_mib: host.capacity.memory_mib,
                 })
@@ -553,8 +556,8 @@ impl Allocator {
             return Some(("AllocationFailed", reason));
         }
 
-        let late = gives_up(pool).is_some_and(|at| at <= now);
-        late.then(|| {
+        let is_timed_out = resize_deadline(pool).is_some_and(|at| at <= now);
+        is_timed_out.then(|| {
             ("AllocationTimedout", "capacity was not free within the resize timeout".to_owned())
         })
     }

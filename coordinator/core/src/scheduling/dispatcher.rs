@@ -14,22 +14,22 @@
 //!
 //! Tasks that claim cores, memory or GPUs go where the planner puts them (`planned`).
 
-mod choosy;
+mod constrained;
 mod evict;
 mod gangs;
+mod plain_slots;
 mod planned;
 mod preempt;
+mod prefetch;
 mod rebalance;
 mod recall;
-mod successors;
-mod turns;
 
-use self::gangs::Gangs;
+use self::gangs::GangScheduler;
 use self::preempt::UnplacedTasks;
-use self::successors::Successors;
-use super::near::NodesByLocality;
+use self::prefetch::PrefetchedTasks;
+use super::locality_rank::NodesByLocality;
 use crate::state::query::{ReadyJob, ReadyPool};
-use crate::state::{Action, Cluster, DispatchNode, Needs, held_slots_max, task_set};
+use crate::state::{Action, Cluster, DispatchNode, NodeRequirements, held_slots_max, task_set};
 use lote_types::model::{
     AccountId, AttemptRef, FillType, JobKey, NodeKey, PoolKey, TaskKey, Timestamp,
 };
@@ -39,7 +39,7 @@ use std::iter::Peekable;
 use std::ops::Bound;
 
 /// Maximum number of tasks in one `Assign`.
-pub const CHUNK_MAX: usize = 256;
+pub const ASSIGN_BATCH_MAX: usize = 256;
 /// Maximum number of tasks that may be proposed and not yet answered.
 pub const IN_FLIGHT_MAX: usize = 4_096;
 /// Maximum number of attempts recalled in one dispatch step; also caps the count of waiting tasks
@@ -47,13 +47,13 @@ pub const IN_FLIGHT_MAX: usize = 4_096;
 const RECALL_MAX: usize = 256;
 /// Interval between rechecks of a batch of nodes, in case the dispatcher missed a notification
 /// about them.
-const RESYNC_MS: u64 = 1_000;
+const RESYNC_INTERVAL_MS: u64 = 1_000;
 /// Number of nodes in each periodic recheck.
-const RESYNC_NODES: usize = 1_000;
+const RESYNC_BATCH_SIZE: usize = 1_000;
 
 /// An action for the caller to carry out, in the order returned.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Decision {
+pub enum DispatchDecision {
     /// Propose `Assign`, then call [`Dispatcher::on_assign_result`] whatever the result.
     Assign { node: NodeKey, tasks: Vec<TaskKey> },
     /// Propose `AssignGang`, then call [`Dispatcher::on_gang_result`] whatever the result.
@@ -73,33 +73,33 @@ pub enum Decision {
     Evict { manager: TaskKey, victim: AttemptRef },
 }
 
-impl Decision {
+impl DispatchDecision {
     /// Returns the command for this decision and its account; `None` if it needs no command, or its
     /// node or task no longer exists.
     pub fn command(&self, cluster: &Cluster) -> Option<(AccountId, Action)> {
-        let of_task = |task: TaskKey| cluster.task(task).map(|task| task.account);
-        let of_node = |node: NodeKey| cluster.node(node).map(|node| node.account);
+        let task_account = |task: TaskKey| cluster.task(task).map(|task| task.account);
+        let node_account = |node: NodeKey| cluster.node(node).map(|node| node.account);
 
         match self.clone() {
-            Decision::Assign { node, tasks } => {
-                Some((of_node(node)?, Action::Assign { node, tasks }))
+            DispatchDecision::Assign { node, tasks } => {
+                Some((node_account(node)?, Action::Assign { node, tasks }))
             }
-            Decision::AssignGang { task, nodes } => {
-                Some((of_task(task)?, Action::AssignGang { task, nodes }))
+            DispatchDecision::AssignGang { task, nodes } => {
+                Some((task_account(task)?, Action::AssignGang { task, nodes }))
             }
-            Decision::AssignParts { task, parts } => {
-                Some((of_task(task)?, Action::AssignParts { task, parts }))
+            DispatchDecision::AssignParts { task, parts } => {
+                Some((task_account(task)?, Action::AssignParts { task, parts }))
             }
-            Decision::Preempt { node, priority, attempts } => {
-                Some((of_node(node)?, Action::Preempt { node, priority, attempts }))
+            DispatchDecision::Preempt { node, priority, attempts } => {
+                Some((node_account(node)?, Action::Preempt { node, priority, attempts }))
             }
-            Decision::MakeRoom { job, attempts } => {
+            DispatchDecision::MakeRoom { job, attempts } => {
                 Some((cluster.job(job)?.account, Action::MakeRoom { job, attempts }))
             }
-            Decision::Evict { manager, victim } => {
-                Some((of_task(manager)?, Action::Evict { manager, victim }))
+            DispatchDecision::Evict { manager, victim } => {
+                Some((task_account(manager)?, Action::Evict { manager, victim }))
             }
-            Decision::Recall { .. } => None,
+            DispatchDecision::Recall { .. } => None,
         }
     }
 }
@@ -117,65 +117,65 @@ struct SpareSlots {
     /// Slots used by neither a running nor a prefetched task; negative while the node prefetches.
     free: i64,
     /// How many more task slots the node wants filled.
-    wants: u32,
+    requested: u32,
     slots: u16,
 }
 
 impl SpareSlots {
-    fn takes(&self, needs: u16) -> bool {
-        self.slots >= needs && self.wants >= u32::from(needs)
+    fn accepts(&self, needed_slots: u16) -> bool {
+        self.slots >= needed_slots && self.requested >= u32::from(needed_slots)
     }
 }
 
 #[derive(Debug)]
 pub struct Dispatcher {
     pool: PoolKey,
-    asks: BTreeMap<NodeKey, u32>,
+    requested_slots: BTreeMap<NodeKey, u32>,
     /// Nodes whose spare capacity must be recomputed.
-    dirty: BTreeSet<NodeKey>,
-    rooms: BTreeMap<NodeKey, SpareSlots>,
-    /// The nodes in `self.rooms`, sorted by free slots (descending), then by node key.
-    by_free: BTreeSet<(Reverse<i64>, NodeKey)>,
-    flights: BTreeMap<TaskKey, InFlightTask>,
+    dirty_nodes: BTreeSet<NodeKey>,
+    spare_slots: BTreeMap<NodeKey, SpareSlots>,
+    /// The nodes in `self.spare_slots`, sorted by free slots (descending), then by node key.
+    nodes_by_free_slots: BTreeSet<(Reverse<i64>, NodeKey)>,
+    in_flight_tasks: BTreeMap<TaskKey, InFlightTask>,
     /// Whether a task in the last step found slots but lacked machine resources or hit a limit.
-    lacks: bool,
-    near: NodesByLocality,
-    slots_to_node: BTreeMap<NodeKey, u32>,
+    lacks_resources: bool,
+    locality: NodesByLocality,
+    in_flight_slots: BTreeMap<NodeKey, u32>,
     /// Number of tasks and slots in flight, per job.
-    of_job: BTreeMap<JobKey, (u64, u64)>,
+    in_flight_by_job: BTreeMap<JobKey, (u64, u64)>,
     /// Time of the last periodic recheck of nodes.
-    resynced: Option<Timestamp>,
+    last_resync: Option<Timestamp>,
     /// The last node that the periodic recheck covered.
-    resynced_to: NodeKey,
+    resync_cursor: NodeKey,
     /// Nodes that held more tasks than they have slots for at their last check.
-    crowded: BTreeSet<NodeKey>,
+    overloaded_nodes: BTreeSet<NodeKey>,
     /// Nodes that ask to prefetch tasks. Used only in pools with one node per machine.
-    eager: BTreeSet<NodeKey>,
+    prefetching_nodes: BTreeSet<NodeKey>,
     /// The prefetched tasks of each node. Used only in pools with one node per machine.
-    successors: BTreeMap<NodeKey, Successors>,
+    prefetched: BTreeMap<NodeKey, PrefetchedTasks>,
     /// Nodes whose slots are reserved. They get only the tasks that the planner starts there.
-    reserved: BTreeSet<NodeKey>,
+    reserved_nodes: BTreeSet<NodeKey>,
     recalled_from_reserved: BTreeSet<AttemptRef>,
     /// Recalled attempts that were still on their nodes at the last check.
-    recalls: BTreeSet<AttemptRef>,
+    pending_recalls: BTreeSet<AttemptRef>,
     /// Lower bound on the priority of all prefetched tasks.
-    lowest_given: i16,
+    lowest_prefetch_priority: i16,
     /// Earliest time of the next check for tasks to preempt.
     next_preemption: Option<Timestamp>,
-    wants_room: bool,
+    wants_preemption: bool,
     /// Earliest time of the next check for running tasks whose resources are needed by waiting
     /// tasks.
-    next_clearing: Option<Timestamp>,
+    next_resource_preemption: Option<Timestamp>,
     /// Earliest time of the next search for room for job managers.
     next_eviction: Option<Timestamp>,
     /// Whether a job manager was waiting for room at the last search.
-    manager_waits: bool,
+    is_manager_waiting: bool,
     /// When prefetched tasks were last recalled so that other nodes could start them.
-    rebalanced: Option<Timestamp>,
+    last_rebalance: Option<Timestamp>,
     /// Scheduling state of multi-node tasks.
-    gangs: Gangs,
+    gangs: GangScheduler,
     /// Number of tasks examined, for tests of a step's cost.
-    looked_at: u64,
+    tasks_examined: u64,
 }
 
 /// Nodes to try first for one task, before the pool's `FillType` setting (pack or spread) picks a
@@ -183,21 +183,23 @@ pub struct Dispatcher {
 #[derive(Debug, Clone, Copy)]
 struct PreferredNodes<'a> {
     /// The node that the task requests, or on which it ran before.
-    wish: Option<NodeKey>,
+    affinity: Option<NodeKey>,
     /// Nodes whose hosts hold most of the task's input, at most
-    /// [`near::NEAR_MAX`](super::near::NEAR_MAX).
+    /// [`near::RANKED_NODES_MAX`](super::near::RANKED_NODES_MAX).
     near: &'a [NodeKey],
 }
 
 impl PreferredNodes<'_> {
-    /// Returns the first preferred node that has room and satisfies `will_do`.
-    fn first(
+    /// Returns the first preferred node that has room and satisfies `is_suitable`.
+    fn find(
         &self,
-        rooms: &BTreeMap<NodeKey, SpareSlots>,
-        will_do: impl Fn(NodeKey, &SpareSlots) -> bool,
+        spare_slots: &BTreeMap<NodeKey, SpareSlots>,
+        is_suitable: impl Fn(NodeKey, &SpareSlots) -> bool,
     ) -> Option<NodeKey> {
-        let nodes = self.wish.iter().chain(self.near).copied();
-        nodes.into_iter().find(|node| rooms.get(node).is_some_and(|room| will_do(*node, room)))
+        let nodes = self.affinity.iter().chain(self.near).copied();
+        nodes
+            .into_iter()
+            .find(|node| spare_slots.get(node).is_some_and(|spare| is_suitable(*node, spare)))
     }
 }
 
@@ -207,152 +209,159 @@ struct ReadyTaskCursor<'a> {
     /// The job's multi-node tasks that were not examined yet.
     gangs: BTreeSet<TaskKey>,
     /// The job's manager task, if it must be assigned before the other tasks.
-    manager: Option<(TaskKey, Needs)>,
+    manager: Option<(TaskKey, NodeRequirements)>,
     /// Whether the job's tasks claim resources, so that only the planner starts them.
     is_planned: bool,
     /// Whether only some nodes suit the job's tasks, for example because of a preparation task.
-    is_choosy: bool,
+    is_constrained: bool,
     /// How many more tasks the job may start.
-    left: u64,
+    starts_left: u64,
 }
 
 impl Dispatcher {
     pub fn new(pool: PoolKey) -> Dispatcher {
         Dispatcher {
             pool,
-            asks: BTreeMap::new(),
-            dirty: BTreeSet::new(),
-            rooms: BTreeMap::new(),
-            by_free: BTreeSet::new(),
-            flights: BTreeMap::new(),
-            lacks: false,
-            near: NodesByLocality::default(),
-            slots_to_node: BTreeMap::new(),
-            of_job: BTreeMap::new(),
-            resynced: None,
-            resynced_to: NodeKey::default(),
-            crowded: BTreeSet::new(),
-            eager: BTreeSet::new(),
-            successors: BTreeMap::new(),
-            reserved: BTreeSet::new(),
+            requested_slots: BTreeMap::new(),
+            dirty_nodes: BTreeSet::new(),
+            spare_slots: BTreeMap::new(),
+            nodes_by_free_slots: BTreeSet::new(),
+            in_flight_tasks: BTreeMap::new(),
+            lacks_resources: false,
+            locality: NodesByLocality::default(),
+            in_flight_slots: BTreeMap::new(),
+            in_flight_by_job: BTreeMap::new(),
+            last_resync: None,
+            resync_cursor: NodeKey::default(),
+            overloaded_nodes: BTreeSet::new(),
+            prefetching_nodes: BTreeSet::new(),
+            prefetched: BTreeMap::new(),
+            reserved_nodes: BTreeSet::new(),
             recalled_from_reserved: BTreeSet::new(),
-            recalls: BTreeSet::new(),
-            lowest_given: i16::MIN,
+            pending_recalls: BTreeSet::new(),
+            lowest_prefetch_priority: i16::MIN,
             next_preemption: None,
-            wants_room: false,
-            next_clearing: None,
+            wants_preemption: false,
+            next_resource_preemption: None,
             next_eviction: None,
-            manager_waits: false,
-            rebalanced: None,
-            gangs: Gangs::default(),
-            looked_at: 0,
+            is_manager_waiting: false,
+            last_rebalance: None,
+            gangs: GangScheduler::default(),
+            tasks_examined: 0,
         }
     }
 
     /// Records that a node wants `slots` task slots filled in total.
     pub fn on_ask(&mut self, node: NodeKey, slots: u32) {
-        self.asks.insert(node, slots);
-        self.dirty.insert(node);
+        self.requested_slots.insert(node, slots);
+        self.dirty_nodes.insert(node);
     }
 
     /// Marks a node for a recheck after its load fell or its state changed (`Event::NodeFreed`).
     pub fn on_node_changed(&mut self, node: NodeKey) {
-        self.dirty.insert(node);
+        self.dirty_nodes.insert(node);
     }
 
     /// Forgets a node that was removed or whose host's session broke. It gets no tasks until it
     /// asks again.
     pub fn on_node_gone(&mut self, node: NodeKey) {
-        self.asks.remove(&node);
-        self.dirty.remove(&node);
-        self.crowded.remove(&node);
-        self.eager.remove(&node);
-        self.successors.remove(&node);
-        self.forget_room(node);
+        self.requested_slots.remove(&node);
+        self.dirty_nodes.remove(&node);
+        self.overloaded_nodes.remove(&node);
+        self.prefetching_nodes.remove(&node);
+        self.prefetched.remove(&node);
+        self.remove_spare_slots(node);
     }
 
     /// Handles an `Assign` that was answered or abandoned. The state shows which tasks were
     /// accepted.
     pub fn on_assign_result(&mut self, node: NodeKey, tasks: &[TaskKey]) {
         for task in tasks {
-            let Some(flight) = self.flights.remove(task) else { continue };
-            if let Some(slots) = self.slots_to_node.get_mut(&flight.node) {
-                *slots = slots.saturating_sub(u32::from(flight.slots));
+            let Some(assignment) = self.in_flight_tasks.remove(task) else { continue };
+            if let Some(slots) = self.in_flight_slots.get_mut(&assignment.node) {
+                *slots = slots.saturating_sub(u32::from(assignment.slots));
                 if *slots == 0 {
-                    self.slots_to_node.remove(&flight.node);
+                    self.in_flight_slots.remove(&assignment.node);
                 }
             }
 
-            if let Some((count, slots)) = self.of_job.get_mut(&flight.job) {
+            if let Some((count, slots)) = self.in_flight_by_job.get_mut(&assignment.job) {
                 *count = count.saturating_sub(1);
-                *slots = slots.saturating_sub(u64::from(flight.slots));
+                *slots = slots.saturating_sub(u64::from(assignment.slots));
                 if *count == 0 {
-                    self.of_job.remove(&flight.job);
+                    self.in_flight_by_job.remove(&assignment.job);
                 }
             }
         }
 
-        self.dirty.insert(node);
+        self.dirty_nodes.insert(node);
     }
 
     /// Replaces the locality data: which nodes hold the input of the
     /// [`upcoming`](Dispatcher::upcoming) tasks.
-    pub fn on_near(&mut self, near: NodesByLocality) {
-        self.near = near;
+    pub fn on_near(&mut self, locality: NodesByLocality) {
+        self.locality = locality;
     }
 
-    /// Returns at most `max` tasks that may be assigned next, from any job with ready tasks.
-    pub fn upcoming(&self, cluster: &Cluster, max: usize) -> Vec<TaskKey> {
+    /// Returns at most `limit` tasks that may be assigned next, from any job with ready tasks.
+    pub fn upcoming(&self, cluster: &Cluster, limit: usize) -> Vec<TaskKey> {
         let Some(view) = cluster.pool_ready(self.pool) else { return Vec::new() };
 
-        let of_job = |job: ReadyJob| {
-            let waits = |task: &TaskKey| !self.flights.contains_key(task);
-            let of_class =
-                view.tasks(job.job).map(move |(_, tasks)| tasks.iter().filter(waits).take(max));
-            let manager = view.manager(job.job).map(|(task, _)| task).filter(waits);
-            manager.into_iter().chain(of_class.flatten())
+        let upcoming_tasks = |job: ReadyJob| {
+            let is_waiting = |task: &TaskKey| !self.in_flight_tasks.contains_key(task);
+            let tasks_by_class = view
+                .tasks(job.job)
+                .map(move |(_, tasks)| tasks.iter().filter(is_waiting).take(limit));
+            let manager = view.manager(job.job).map(|(task, _)| task).filter(is_waiting);
+            manager.into_iter().chain(tasks_by_class.flatten())
         };
         // Any user may be served next, so take an equal number of tasks from each.
-        let of_each = max.div_ceil(view.people().count().max(1));
-        view.people().flat_map(|(_, jobs)| jobs.flat_map(of_job).take(of_each)).take(max).collect()
+        let limit_per_user = limit.div_ceil(view.people().count().max(1));
+        view.people()
+            .flat_map(|(_, jobs)| jobs.flat_map(upcoming_tasks).take(limit_per_user))
+            .take(limit)
+            .collect()
     }
 
     /// Returns the number of tasks whose assignment is proposed and not yet answered.
     pub fn in_flight(&self) -> usize {
-        self.flights.len()
+        self.in_flight_tasks.len()
     }
 
     /// Whether any task waits for room, so that the caller should plan again shortly.
     pub fn wants_room(&self) -> bool {
-        self.wants_room || self.manager_waits || self.lacks || self.gangs.is_waiting()
+        self.wants_preemption
+            || self.is_manager_waiting
+            || self.lacks_resources
+            || self.gangs.is_waiting()
     }
 
     /// Returns the number of slots that each node requested, for `lote inspect`.
     pub fn asks(&self) -> impl Iterator<Item = (NodeKey, u32)> {
-        self.asks.iter().map(|(node, slots)| (*node, *slots))
+        self.requested_slots.iter().map(|(node, slots)| (*node, *slots))
     }
 
     /// Decides which tasks to assign, recall or preempt now.
-    pub fn plan(&mut self, now: Timestamp, cluster: &Cluster) -> Vec<Decision> {
+    pub fn plan(&mut self, now: Timestamp, cluster: &Cluster) -> Vec<DispatchDecision> {
         let Some(view) = cluster.pool_ready(self.pool) else { return Vec::new() };
         let mut decisions = Vec::new();
 
-        self.lacks = false;
+        self.lacks_resources = false;
         if view.pool.spec.follows_machines {
             self.plan_machines(now, cluster, &view, &mut decisions)
         } else {
             self.plan_slots(now, cluster, &view, &mut decisions)
         }
 
-        if decisions.is_empty() && self.flights.is_empty() {
-            self.make_room(now, cluster, &mut decisions);
+        if decisions.is_empty() && self.in_flight_tasks.is_empty() {
+            self.preempt_for_resources(now, cluster, &mut decisions);
         }
 
-        if decisions.is_empty() && self.flights.is_empty() {
+        if decisions.is_empty() && self.in_flight_tasks.is_empty() {
             self.evict(now, cluster, &view, &mut decisions);
         }
 
-        if decisions.is_empty() && self.flights.is_empty() {
+        if decisions.is_empty() && self.in_flight_tasks.is_empty() {
             self.rebalance(now, cluster, &mut decisions);
         }
 
@@ -365,107 +374,121 @@ impl Dispatcher {
         now: Timestamp,
         cluster: &Cluster,
         view: &ReadyPool,
-        decisions: &mut Vec<Decision>,
+        decisions: &mut Vec<DispatchDecision>,
     ) {
         self.gather(now, cluster, view, decisions);
         self.resync(now);
-        let plan = self.planned(now, cluster, view);
-        self.keep_reserved(cluster, plan.reserved_nodes, decisions);
-        for node in std::mem::take(&mut self.dirty) {
-            self.look_at_node(cluster, node);
+        let plan = self.run_planner(now, cluster, view);
+        self.apply_reservations(cluster, plan.reserved_nodes, decisions);
+        for node in std::mem::take(&mut self.dirty_nodes) {
+            self.recheck_node(cluster, node);
         }
 
-        let mut chunks = self.start_planned(cluster, plan.starts, decisions);
+        let mut assignments = self.start_planned(cluster, plan.starts, decisions);
         let unplaced =
-            self.assign(now, cluster, view, &plan.short_of_slots, &mut chunks, decisions);
-        propose(chunks, decisions);
+            self.assign(now, cluster, view, &plan.short_of_slots, &mut assignments, decisions);
+        propose_assignments(assignments, decisions);
 
-        if let Some((priority, slots)) = unplaced.first {
+        if let Some((priority, slots)) = unplaced.recall_for {
             self.recall(cluster, priority, slots, decisions);
         }
-        if decisions.is_empty() && self.flights.is_empty() {
+        if decisions.is_empty() && self.in_flight_tasks.is_empty() {
             self.preempt(now, cluster, view, &unplaced.tasks, decisions);
         }
     }
 
     /// Marks the next batch of nodes for a recheck, in rotation.
     fn resync(&mut self, now: Timestamp) {
-        if self.resynced.is_some_and(|at| now.since_ms(at) < RESYNC_MS) {
+        if self.last_resync.is_some_and(|at| now.since_ms(at) < RESYNC_INTERVAL_MS) {
             return;
         }
-        self.resynced = Some(now);
+        self.last_resync = Some(now);
 
-        let next = (Bound::Excluded(self.resynced_to), Bound::Unbounded);
-        let next: Vec<NodeKey> =
-            self.asks.range(next).map(|(node, _)| *node).take(RESYNC_NODES).collect();
-        self.resynced_to =
-            next.last().copied().filter(|_| next.len() == RESYNC_NODES).unwrap_or_default();
-        self.dirty.extend(next);
+        let batch = (Bound::Excluded(self.resync_cursor), Bound::Unbounded);
+        let batch: Vec<NodeKey> = self
+            .requested_slots
+            .range(batch)
+            .map(|(node, _)| *node)
+            .take(RESYNC_BATCH_SIZE)
+            .collect();
+        self.resync_cursor =
+            batch.last().copied().filter(|_| batch.len() == RESYNC_BATCH_SIZE).unwrap_or_default();
+        self.dirty_nodes.extend(batch);
     }
 
-    fn look_at_node(&mut self, cluster: &Cluster, key: NodeKey) {
-        let node = self.asks.get(&key).copied().zip(cluster.carrier(key));
-        if node.is_some_and(|(_, node)| beyond_slots(&node) > 0) {
-            self.crowded.insert(key);
+    fn recheck_node(&mut self, cluster: &Cluster, key: NodeKey) {
+        let node = self.requested_slots.get(&key).copied().zip(cluster.dispatch_node(key));
+        if node.is_some_and(|(_, node)| excess_slots(&node) > 0) {
+            self.overloaded_nodes.insert(key);
         } else {
-            self.crowded.remove(&key);
+            self.overloaded_nodes.remove(&key);
         }
 
-        let room = node.and_then(|(asked, node)| self.room_of(key, &node, asked));
-        if self.rooms.get(&key) != room.as_ref() {
-            self.forget_room(key);
-            room.into_iter().for_each(|room| self.keep_room(key, room));
+        let spare =
+            node.and_then(|(requested, node)| self.compute_spare_slots(key, &node, requested));
+        if self.spare_slots.get(&key) != spare.as_ref() {
+            self.remove_spare_slots(key);
+            spare.into_iter().for_each(|spare| self.insert_spare_slots(key, spare));
         }
     }
 
-    fn room_of(&self, key: NodeKey, node: &DispatchNode, asked: u32) -> Option<SpareSlots> {
+    fn compute_spare_slots(
+        &self,
+        key: NodeKey,
+        node: &DispatchNode,
+        requested: u32,
+    ) -> Option<SpareSlots> {
         if !node.accepts
             || node.record.pool != self.pool
             || self.gangs.reserves(key)
-            || self.reserved.contains(&key)
+            || self.reserved_nodes.contains(&key)
         {
             return None;
         }
 
         let slots = node.record.slots;
-        let in_flight = self.slots_to_node.get(&key).copied().unwrap_or(0);
+        let in_flight = self.in_flight_slots.get(&key).copied().unwrap_or(0);
         let held = node.load.slots().saturating_add(in_flight);
-        let most = if node.has_subtasks { slots.into() } else { held_slots_max(slots) };
-        let wants = asked.min(most).saturating_sub(held);
-        (wants > 0).then(|| SpareSlots { free: i64::from(slots) - i64::from(held), wants, slots })
+        let slots_max = if node.has_subtasks { slots.into() } else { held_slots_max(slots) };
+        let still_requested = requested.min(slots_max).saturating_sub(held);
+        (still_requested > 0).then(|| SpareSlots {
+            free: i64::from(slots) - i64::from(held),
+            requested: still_requested,
+            slots,
+        })
     }
 
-    fn keep_room(&mut self, key: NodeKey, room: SpareSlots) {
-        self.by_free.insert((Reverse(room.free), key));
-        self.rooms.insert(key, room);
+    fn insert_spare_slots(&mut self, key: NodeKey, spare: SpareSlots) {
+        self.nodes_by_free_slots.insert((Reverse(spare.free), key));
+        self.spare_slots.insert(key, spare);
     }
 
-    fn forget_room(&mut self, key: NodeKey) {
-        if let Some(room) = self.rooms.remove(&key) {
-            self.by_free.remove(&(Reverse(room.free), key));
+    fn remove_spare_slots(&mut self, key: NodeKey) {
+        if let Some(spare) = self.spare_slots.remove(&key) {
+            self.nodes_by_free_slots.remove(&(Reverse(spare.free), key));
         }
     }
 
     /// Returns the job's oldest task that is not in flight and needs fewer than `too_wide` slots,
     /// with its slot count.
-    fn next_task(&mut self, walk: &mut ReadyTaskCursor, too_wide: u32) -> Option<(TaskKey, u16)> {
-        if walk.left == 0 {
+    fn next_task(&mut self, cursor: &mut ReadyTaskCursor, too_wide: u32) -> Option<(TaskKey, u16)> {
+        if cursor.starts_left == 0 {
             return None;
         }
-        if let Some((task, needs)) = walk.manager {
-            return Some((task, needs.slots)).filter(|_| !self.flights.contains_key(&task));
+        if let Some((task, needs)) = cursor.manager {
+            return Some((task, needs.slots)).filter(|_| !self.in_flight_tasks.contains_key(&task));
         }
 
         let mut best: Option<(TaskKey, u16)> = None;
-        for (slots, tasks) in &mut walk.classes {
+        for (slots, tasks) in &mut cursor.classes {
             if u32::from(*slots) >= too_wide {
                 continue;
             }
 
-            while tasks.next_if(|task| self.flights.contains_key(task)).is_some() {
-                self.looked_at += 1;
+            while tasks.next_if(|task| self.in_flight_tasks.contains_key(task)).is_some() {
+                self.tasks_examined += 1;
             }
-            self.looked_at += 1;
+            self.tasks_examined += 1;
             if let Some(task) = tasks.peek()
                 && best.is_none_or(|(oldest, _)| *task < oldest)
             {
@@ -478,127 +501,151 @@ impl Dispatcher {
 
     /// Returns the job's tasks that fit on no node, grouped by slot count; with `only`, just the
     /// group with that slot count. Job managers are handled separately (`evict`).
-    fn wanting(
+    fn unplaced_tasks(
         &self,
         job: JobKey,
         priority: i16,
-        walk: &ReadyTaskCursor,
-        only: Option<Needs>,
+        cursor: &ReadyTaskCursor,
+        only: Option<NodeRequirements>,
     ) -> Vec<UnplacedTasks> {
-        let most = usize::try_from(walk.left).unwrap_or(usize::MAX).min(RECALL_MAX);
-        if walk.manager.is_some() || most == 0 {
+        let count_max = usize::try_from(cursor.starts_left).unwrap_or(usize::MAX).min(RECALL_MAX);
+        if cursor.manager.is_some() || count_max == 0 {
             return Vec::new();
         }
 
-        let classes =
-            walk.classes.iter().filter(|(slots, _)| only.is_none_or(|needs| needs.slots == *slots));
-        let of_class = classes.map(|(slots, tasks)| {
-            let mut left = tasks.clone();
+        let classes = cursor
+            .classes
+            .iter()
+            .filter(|(slots, _)| only.is_none_or(|needs| needs.slots == *slots));
+        let groups = classes.map(|(slots, tasks)| {
+            let mut remaining = tasks.clone();
             // Older tasks are assigned first, so usually none of the remaining tasks is in flight.
-            let all_wait =
-                left.peek().is_none_or(|first| self.flights.range(*first..).next().is_none());
+            let all_wait = remaining
+                .peek()
+                .is_none_or(|first| self.in_flight_tasks.range(*first..).next().is_none());
             let count = if all_wait {
-                left.len().min(most)
+                remaining.len().min(count_max)
             } else {
-                left.filter(|task| !self.flights.contains_key(task)).take(most).count()
+                remaining
+                    .filter(|task| !self.in_flight_tasks.contains_key(task))
+                    .take(count_max)
+                    .count()
             };
 
-            UnplacedTasks { job, priority, needs: walk.needs(*slots), count }
+            UnplacedTasks { job, priority, needs: cursor.needs(*slots), count }
         });
-        of_class.filter(|wanting| wanting.count > 0).collect()
+        groups.filter(|group| group.count > 0).collect()
     }
 
     /// Picks a node with free slots for a task: the requested node, else one that holds the task's
-    /// input, else by the pool's `FillType` setting. If no node has free slots and `queues` is
-    /// true, picks a node on which the task queues (prefetch).
+    /// input, else by the pool's `FillType` setting. If no node has free slots and `may_prefetch`
+    /// is true, picks a node on which the task queues (prefetch).
     fn find_node(
         &self,
-        fill: FillType,
-        needs: u16,
+        fill_type: FillType,
+        needed_slots: u16,
         preferred: PreferredNodes,
-        queues: bool,
+        may_prefetch: bool,
     ) -> Option<NodeKey> {
-        let has_free = |room: &SpareSlots| room.free >= i64::from(needs) && room.takes(needs);
-        if let Some(node) = preferred.first(&self.rooms, |_, room| has_free(room)) {
+        let has_free = |spare: &SpareSlots| {
+            spare.free >= i64::from(needed_slots) && spare.accepts(needed_slots)
+        };
+        if let Some(node) = preferred.find(&self.spare_slots, |_, spare| has_free(spare)) {
             return Some(node);
         }
 
-        let takes = |place: &&(Reverse<i64>, NodeKey)| {
-            self.rooms.get(&place.1).is_some_and(|room| room.takes(needs))
+        let accepts_task = |entry: &&(Reverse<i64>, NodeKey)| {
+            self.spare_slots.get(&entry.1).is_some_and(|spare| spare.accepts(needed_slots))
         };
-        if fill == FillType::Pack {
-            let enough = (Reverse(i64::from(needs)), NodeKey(u32::MAX));
-            if let Some((fullest, _)) = self.by_free.range(..=enough).rev().find(takes) {
-                let alike = (*fullest, NodeKey(0))..=(*fullest, NodeKey(u32::MAX));
-                return self.by_free.range(alike).find(takes).map(|place| place.1);
+        if fill_type == FillType::Pack {
+            let enough = (Reverse(i64::from(needed_slots)), NodeKey(u32::MAX));
+            if let Some((fullest, _)) =
+                self.nodes_by_free_slots.range(..=enough).rev().find(accepts_task)
+            {
+                let equally_full = (*fullest, NodeKey(0))..=(*fullest, NodeKey(u32::MAX));
+                return self
+                    .nodes_by_free_slots
+                    .range(equally_full)
+                    .find(accepts_task)
+                    .map(|entry| entry.1);
             }
         }
 
-        let best = self.by_free.iter().find(takes)?.1;
+        let best = self.nodes_by_free_slots.iter().find(accepts_task)?.1;
         // If no node has free slots, the task may as well queue on a preferred node.
-        let queued = self.rooms.get(&best).is_some_and(|room| room.free < i64::from(needs));
-        if queued && !queues {
+        let must_queue =
+            self.spare_slots.get(&best).is_some_and(|spare| spare.free < i64::from(needed_slots));
+        if must_queue && !may_prefetch {
             return None;
         }
 
-        let belongs = || preferred.first(&self.rooms, |_, room| room.takes(needs));
-        queued.then(belongs).flatten().or(Some(best))
+        let find_preferred =
+            || preferred.find(&self.spare_slots, |_, spare| spare.accepts(needed_slots));
+        must_queue.then(find_preferred).flatten().or(Some(best))
     }
 
-    fn take(&mut self, (task, job): (TaskKey, JobKey), node: NodeKey, slots: u16, priority: i16) {
-        if let Some(room) = self.rooms.get_mut(&node) {
-            self.by_free.remove(&(Reverse(room.free), node));
-            room.free -= i64::from(slots);
-            room.wants = room.wants.saturating_sub(u32::from(slots));
-            if room.wants > 0 {
-                self.by_free.insert((Reverse(room.free), node));
+    fn record_assignment(
+        &mut self,
+        (task, job): (TaskKey, JobKey),
+        node: NodeKey,
+        slots: u16,
+        priority: i16,
+    ) {
+        if let Some(spare) = self.spare_slots.get_mut(&node) {
+            self.nodes_by_free_slots.remove(&(Reverse(spare.free), node));
+            spare.free -= i64::from(slots);
+            spare.requested = spare.requested.saturating_sub(u32::from(slots));
+            if spare.requested > 0 {
+                self.nodes_by_free_slots.insert((Reverse(spare.free), node));
             } else {
-                self.rooms.remove(&node);
+                self.spare_slots.remove(&node);
             }
         }
 
-        *self.slots_to_node.entry(node).or_default() += u32::from(slots);
-        let of_job = self.of_job.entry(job).or_default();
-        *of_job = (of_job.0 + 1, of_job.1 + u64::from(slots));
-        self.flights.insert(task, InFlightTask { node, job, slots });
-        self.lowest_given = self.lowest_given.min(priority);
+        *self.in_flight_slots.entry(node).or_default() += u32::from(slots);
+        let job_totals = self.in_flight_by_job.entry(job).or_default();
+        *job_totals = (job_totals.0 + 1, job_totals.1 + u64::from(slots));
+        self.in_flight_tasks.insert(task, InFlightTask { node, job, slots });
+        self.lowest_prefetch_priority = self.lowest_prefetch_priority.min(priority);
     }
 }
 
 /// Returns by how many slots a node's assigned tasks exceed its capacity.
-fn beyond_slots(node: &DispatchNode) -> u32 {
+fn excess_slots(node: &DispatchNode) -> u32 {
     node.load.slots().saturating_sub(node.record.slots.into())
 }
 
 /// The tasks that one step gives to each node.
-type Chunks = BTreeMap<NodeKey, Vec<TaskKey>>;
+type TasksByNode = BTreeMap<NodeKey, Vec<TaskKey>>;
 
-fn propose(chunks: Chunks, decisions: &mut Vec<Decision>) {
-    for (node, tasks) in chunks {
+fn propose_assignments(assignments: TasksByNode, decisions: &mut Vec<DispatchDecision>) {
+    for (node, tasks) in assignments {
         decisions.extend(
-            tasks.chunks(CHUNK_MAX).map(|tasks| Decision::Assign { node, tasks: tasks.to_vec() }),
+            tasks
+                .chunks(ASSIGN_BATCH_MAX)
+                .map(|tasks| DispatchDecision::Assign { node, tasks: tasks.to_vec() }),
         );
     }
 }
 
 impl ReadyTaskCursor<'_> {
-    fn needs(&self, slots: u16) -> Needs {
-        self.manager.map_or(Needs::of(slots), |(_, needs)| needs)
+    fn needs(&self, slots: u16) -> NodeRequirements {
+        self.manager.map_or(NodeRequirements::from_slots(slots), |(_, needs)| needs)
     }
 
     /// Skips the tasks that need at least `slots` slots. No task passes its job's manager.
-    fn skip_from(&mut self, slots: u16) {
+    fn skip_at_least(&mut self, slots: u16) {
         self.classes.retain(|(class, _)| *class < slots);
         if self.manager.is_some() {
-            self.left = 0;
+            self.starts_left = 0;
         }
     }
 
     /// Advances past the task just assigned: the job manager if it was waiting, else the next task
     /// that needs `slots` slots.
-    fn take(&mut self, slots: u16) {
+    fn advance(&mut self, slots: u16) {
         if self.manager.take().is_some() {
-            self.left = 0;
+            self.starts_left = 0;
             return;
         }
 
@@ -606,7 +653,7 @@ impl ReadyTaskCursor<'_> {
         if let Some((_, tasks)) = class {
             tasks.next();
         }
-        self.left = self.left.saturating_sub(1);
+        self.starts_left = self.starts_left.saturating_sub(1);
     }
 }
 

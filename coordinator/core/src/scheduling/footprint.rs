@@ -10,7 +10,7 @@ pub(super) struct Footprint {
 }
 
 impl Footprint {
-    pub fn of_slots(slots: u16) -> Footprint {
+    pub fn from_slots(slots: u16) -> Footprint {
         Footprint { resources: Resources::default(), slots: slots.into() }
     }
 

@@ -5,7 +5,7 @@
 //! whose tasks have no input files.
 
 use super::Dispatcher;
-use super::near::{Input, NodesByLocality, NodesOfHosts};
+use super::locality_rank::{InputFile, NodesByHost, NodesByLocality};
 use crate::state::Cluster;
 use lote_types::content::ChunkId;
 use lote_types::model::{NodeKey, PoolKey, TaskKey, Timestamp};
@@ -15,12 +15,12 @@ use std::sync::Arc;
 /// Maximum number of upcoming tasks whose inputs are looked up in advance.
 const UPCOMING_MAX: usize = 512;
 /// How long a ranking is cached. It soon goes stale, because hosts keep receiving files.
-const RANKED_FOR_MS: u64 = 500;
+const RANKING_TTL_MS: u64 = 500;
 /// How long the map from hosts to nodes is cached while the number of nodes is unchanged.
-const NODES_FOR_MS: u64 = 5_000;
+const NODE_MAP_TTL_MS: u64 = 5_000;
 
 /// Tells which hosts are known to hold which large files.
-pub trait Holders {
+pub trait ContentHolders {
     /// Whether no host is known to hold a large file.
     fn is_empty(&self) -> bool;
     /// Returns some of the hosts that hold part of a file, as peer id and number of bytes held.
@@ -28,29 +28,29 @@ pub trait Holders {
 }
 
 /// The large input files of each task.
-pub type TaskInputs = Vec<(TaskKey, Arc<[Input]>)>;
+pub type TaskInputs = Vec<(TaskKey, Arc<[InputFile]>)>;
 
 #[derive(Debug)]
 pub struct Locality {
     pool: PoolKey,
     /// Inputs of tasks that are upcoming.
-    known: BTreeMap<TaskKey, Arc<[Input]>>,
-    ranked: BTreeMap<Arc<[Input]>, Arc<[NodeKey]>>,
+    known_inputs: BTreeMap<TaskKey, Arc<[InputFile]>>,
+    rankings: BTreeMap<Arc<[InputFile]>, Arc<[NodeKey]>>,
     ranked_at: Option<Timestamp>,
-    nodes: NodesOfHosts,
+    nodes: NodesByHost,
     /// When the nodes were last listed, and how many there were.
-    nodes_at: Option<(Timestamp, u32)>,
+    nodes_listed: Option<(Timestamp, u32)>,
 }
 
 impl Locality {
     pub fn new(pool: PoolKey) -> Locality {
         Locality {
             pool,
-            known: BTreeMap::new(),
-            ranked: BTreeMap::new(),
+            known_inputs: BTreeMap::new(),
+            rankings: BTreeMap::new(),
             ranked_at: None,
-            nodes: NodesOfHosts::default(),
-            nodes_at: None,
+            nodes: NodesByHost::default(),
+            nodes_listed: None,
         }
     }
 
@@ -59,26 +59,26 @@ impl Locality {
         &mut self,
         dispatcher: &Dispatcher,
         cluster: &Cluster,
-        holders: &impl Holders,
+        holders: &impl ContentHolders,
     ) -> Vec<TaskKey> {
         if holders.is_empty() {
             return Vec::new();
         }
 
         let upcoming = dispatcher.upcoming(cluster, UPCOMING_MAX);
-        let mut before = std::mem::take(&mut self.known);
+        let mut previous = std::mem::take(&mut self.known_inputs);
         let mut unknown = Vec::new();
         for task in upcoming {
-            match before.remove(&task) {
-                Some(inputs) => drop(self.known.insert(task, inputs)),
+            match previous.remove(&task) {
+                Some(inputs) => drop(self.known_inputs.insert(task, inputs)),
                 None => unknown.push(task),
             }
         }
         unknown
     }
 
-    pub fn learn(&mut self, found: TaskInputs) {
-        self.known.extend(found);
+    pub fn learn(&mut self, inputs: TaskInputs) {
+        self.known_inputs.extend(inputs);
     }
 
     /// Ranks the nodes by locality for each task whose inputs are known.
@@ -86,38 +86,39 @@ impl Locality {
         &mut self,
         now: Timestamp,
         cluster: &Cluster,
-        holders: &impl Holders,
+        holders: &impl ContentHolders,
     ) -> NodesByLocality {
-        if self.known.values().all(|inputs| inputs.is_empty()) {
+        if self.known_inputs.values().all(|inputs| inputs.is_empty()) {
             return NodesByLocality::default();
         }
 
-        let count = cluster.nodes_of(self.pool, None).count() as u32;
-        if self.nodes_at.is_none_or(|(at, then)| then != count || now.since_ms(at) >= NODES_FOR_MS)
-        {
-            (self.nodes, self.nodes_at) =
-                (NodesOfHosts::of(cluster, self.pool), Some((now, count)));
+        let node_count = cluster.nodes_of(self.pool, None).count() as u32;
+        if self.nodes_listed.is_none_or(|(at, previous_count)| {
+            previous_count != node_count || now.since_ms(at) >= NODE_MAP_TTL_MS
+        }) {
+            (self.nodes, self.nodes_listed) =
+                (NodesByHost::for_pool(cluster, self.pool), Some((now, node_count)));
             self.ranked_at = None;
         }
 
-        if self.ranked_at.is_none_or(|at| now.since_ms(at) >= RANKED_FOR_MS) {
-            self.ranked.clear();
+        if self.ranked_at.is_none_or(|at| now.since_ms(at) >= RANKING_TTL_MS) {
+            self.rankings.clear();
             self.ranked_at = Some(now);
         }
 
         let nodes = &self.nodes;
-        let ranked = &mut self.ranked;
-        let with_inputs = self.known.iter().filter(|(_, inputs)| !inputs.is_empty());
-        let near = with_inputs.map(|(task, inputs)| {
+        let rankings = &mut self.rankings;
+        let with_inputs = self.known_inputs.iter().filter(|(_, inputs)| !inputs.is_empty());
+        let nodes_by_task = with_inputs.map(|(task, inputs)| {
             let rank = || {
                 nodes
                     .rank(inputs, |content| holders.of(content))
                     .iter()
-                    .map(|held| held.node)
+                    .map(|locality| locality.node)
                     .collect()
             };
-            (*task, Arc::clone(ranked.entry(Arc::clone(inputs)).or_insert_with(rank)))
+            (*task, Arc::clone(rankings.entry(Arc::clone(inputs)).or_insert_with(rank)))
         });
-        near.collect()
+        nodes_by_task.collect()
     }
 }

@@ -1,53 +1,53 @@
 //! The order in which waiting jobs are served: priority, then overdue jobs, then fair share, and
-//! preemptible jobs last. The planner, the dispatchers and the [explanations](places) all walk this
-//! order.
+//! preemptible jobs last. The planner, the dispatchers and the [explanations](queue_position) all
+//! walk this order.
 //!
 //! Priorities and fair share are compared within an account. Between accounts, the job that has
 //! waited longest goes first.
 //!
 //! The state keeps each user's jobs sorted and grouped by what they ask for. The order merges these
-//! [groups](group) as it goes, and one job that cannot start rules out its equals. So the cost
+//! [groups](job_group) as it goes, and one job that cannot start rules out its equals. So the cost
 //! grows with the number of groups and decisions, not the number of waiting jobs.
 
-mod group;
-pub mod places;
+mod job_group;
+pub mod queue_position;
 
-use self::group::Group;
+use self::job_group::JobGroup;
 use crate::state::Cluster;
-use crate::state::people::estimates::Length;
-use crate::state::people::{HeldResources, Person, Work};
+use crate::state::people::estimates::RunTimeRank;
+use crate::state::people::{HeldAmounts, HeldResources, Person};
 use crate::state::query::{ReadyJob, ReadyPool};
-use crate::state::queue::Width;
+use crate::state::queue::SlotsAndNodes;
 use lote_types::model::{AccountId, JobKey, JobOrder, Timestamp};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
 /// First round-robin number that the order gives to jobs; greater than all such numbers in the
 /// state.
-const LOCAL_TURN: u64 = 1 << 63;
+const FIRST_LOCAL_SEQUENCE: u64 = 1 << 63;
 
 type MinHeap<T> = BinaryHeap<Reverse<T>>;
 
 /// The classes of jobs within one priority, in the order in which they are served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Class {
+enum UrgencyClass {
     Overdue { since: Timestamp },
     Ordinary,
     Preemptible,
 }
 
-/// A job's place in its owner's queue. The job that comes up may try to start one task. Turns are
-/// sorted by their fields, in order.
+/// A job's position in its owner's queue. The job that comes up may try to start one task. Entries
+/// are sorted by their fields, in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Turn {
+pub(super) struct OrderEntry {
     /// Whether the job would borrow beyond its owner's limit. It then goes last, or it would take
     /// back the room that it had to give up.
     is_beyond_limit: bool,
     priority: Reverse<i16>,
-    class: Class,
+    class: UrgencyClass,
     is_interactive: Reverse<bool>,
     used_slots: u64,
-    served: u64,
+    sequence: u64,
     pub job: JobKey,
     /// When the job began to wait.
     pub since: Timestamp,
@@ -70,13 +70,13 @@ pub(super) enum ShapeKey {
     Job(JobKey),
 }
 
-impl Turn {
+impl OrderEntry {
     pub fn priority(&self) -> i16 {
         self.priority.0
     }
 
     pub fn is_overdue(&self) -> bool {
-        matches!(self.class, Class::Overdue { .. })
+        matches!(self.class, UrgencyClass::Overdue { .. })
     }
 
     pub fn shape(&self) -> ShapeKey {
@@ -89,61 +89,61 @@ impl Turn {
 
 /// The outcome of a job's turn.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Verdict {
+pub(super) enum TurnOutcome {
     Started {
         slots: u64,
     },
     /// The job came up too early, because it has slots that the state does not count yet.
-    Holds {
+    HoldsUncounted {
         slots: u64,
     },
     /// The task waits, but another task of its job may start.
     Waits,
     /// The task waits, and so must every task of its group that is at least as wide.
-    Lacks(Width),
+    TooWide(SlotsAndNodes),
     /// The task waits, and so must every task of its group that is at least as wide and as long.
-    TooLong(Width, Length),
+    TooLong(SlotsAndNodes, RunTimeRank),
     /// The job has no further task to offer.
     Finished,
 }
 
-/// Sort key of a user within an account: the first three fields of the next turn, fair-share score,
-/// and the user's index.
-type UserRank = (bool, Reverse<i16>, Class, u64, usize);
+/// Sort key of a user within an account: the first three fields of the next entry, fair-share
+/// score, and the user's index.
+type UserRank = (bool, Reverse<i16>, UrgencyClass, u64, usize);
 
-struct User {
+struct UserQueue {
     account: AccountId,
     recent_usage: u64,
     held: HeldResources,
-    standing: u64,
-    turns: MinHeap<Turn>,
+    fair_share_score: u64,
+    entries: MinHeap<OrderEntry>,
 }
 
-pub(super) struct Order<'a> {
+pub(super) struct QueueOrder<'a> {
     now: Timestamp,
     cluster: &'a Cluster,
-    users: Vec<User>,
-    by_name: BTreeMap<(AccountId, &'a Person), usize>,
-    groups: Vec<Group<'a>>,
+    users: Vec<UserQueue>,
+    user_indexes: BTreeMap<(AccountId, &'a Person), usize>,
+    groups: Vec<JobGroup<'a>>,
     accounts: BTreeMap<AccountId, MinHeap<UserRank>>,
-    served: u64,
+    last_sequence: u64,
     /// Empty resources, returned for a user who is not in the order.
-    nothing: HeldResources,
+    no_resources: HeldResources,
 }
 
-impl<'a> Order<'a> {
-    /// Returns an order without jobs. [Charge](Order::charge) the tasks that the state does not
-    /// count yet, and then [fill](Order::fill) it.
-    pub fn new(now: Timestamp, cluster: &'a Cluster) -> Order<'a> {
-        Order {
+impl<'a> QueueOrder<'a> {
+    /// Returns an order without jobs. [Charge](QueueOrder::charge) the tasks that the state does
+    /// not count yet, and then [fill](QueueOrder::fill) it.
+    pub fn new(now: Timestamp, cluster: &'a Cluster) -> QueueOrder<'a> {
+        QueueOrder {
             now,
             cluster,
             users: Vec::new(),
-            by_name: BTreeMap::new(),
+            user_indexes: BTreeMap::new(),
             groups: Vec::new(),
             accounts: BTreeMap::new(),
-            served: LOCAL_TURN,
-            nothing: HeldResources::default(),
+            last_sequence: FIRST_LOCAL_SEQUENCE,
+            no_resources: HeldResources::default(),
         }
     }
 
@@ -152,29 +152,34 @@ impl<'a> Order<'a> {
         for (pool, view) in pools.iter().copied().enumerate() {
             let is_by_age = view.pool.spec.job_order == JobOrder::CreationTime;
             if is_by_age {
-                let user = self.user(&view, &None);
-                self.add_group(user, pool, Group::by_age(view));
+                let user = self.find_or_add_user(&view, &None);
+                self.add_group(user, pool, JobGroup::by_age(view));
             }
 
             for (person, shape, jobs) in view.shapes() {
-                let user = self.user(&view, person);
+                let user = self.find_or_add_user(&view, person);
                 if !is_by_age {
-                    self.add_group(user, pool, Group::of_shape(view, shape, jobs));
+                    self.add_group(user, pool, JobGroup::for_shape(view, shape, jobs));
                 }
             }
         }
 
         if pools.iter().any(ReadyPool::is_planned) {
-            for (&(_, person), &user) in &self.by_name {
-                let overdue = self.overdue_turn(user, person, pools);
-                self.users[user].turns.extend(overdue.map(Reverse));
+            for (&(_, person), &user) in &self.user_indexes {
+                let overdue = self.overdue_entry(user, person, pools);
+                self.users[user].entries.extend(overdue.map(Reverse));
             }
         }
 
-        (0..self.users.len()).for_each(|user| self.line_up(user));
+        (0..self.users.len()).for_each(|user| self.enqueue_user(user));
     }
 
-    fn overdue_turn(&self, user: usize, person: &Person, pools: &[ReadyPool]) -> Option<Turn> {
+    fn overdue_entry(
+        &self,
+        user: usize,
+        person: &Person,
+        pools: &[ReadyPool],
+    ) -> Option<OrderEntry> {
         let account = self.users[user].account;
         let (since, job) = self.cluster.overdue_job(account, person, self.now)?;
         let spec = &self.cluster.job(job)?.spec;
@@ -182,13 +187,13 @@ impl<'a> Order<'a> {
             .iter()
             .position(|view| (view.pool.account, &view.pool.id) == (account, &spec.pool))?;
 
-        Some(Turn {
+        Some(OrderEntry {
             is_beyond_limit: false,
             priority: Reverse(spec.priority),
-            class: Class::Overdue { since },
+            class: UrgencyClass::Overdue { since },
             is_interactive: Reverse(false),
             used_slots: 0,
-            served: 0,
+            sequence: 0,
             job,
             since: pools[pool].waiting_since(job),
             pool,
@@ -199,35 +204,45 @@ impl<'a> Order<'a> {
         })
     }
 
-    fn user(&mut self, view: &ReadyPool, person: &'a Person) -> usize {
+    fn find_or_add_user(&mut self, view: &ReadyPool, person: &'a Person) -> usize {
         let account = view.pool.account;
-        *self.by_name.entry((account, person)).or_insert_with(|| {
-            let recent_usage = view.lately(person, self.now);
+        *self.user_indexes.entry((account, person)).or_insert_with(|| {
+            let recent_usage = view.recent_usage(person, self.now);
             let held = view.held(person);
-            let standing = view.standing(recent_usage, held.work);
-            self.users.push(User { account, recent_usage, held, standing, turns: MinHeap::new() });
+            let fair_share_score = view.fair_share_score(recent_usage, held.work);
+            self.users.push(UserQueue {
+                account,
+                recent_usage,
+                held,
+                fair_share_score,
+                entries: MinHeap::new(),
+            });
             self.users.len() - 1
         })
     }
 
-    fn add_group(&mut self, user: usize, pool: usize, group: Group<'a>) {
+    fn add_group(&mut self, user: usize, pool: usize, group: JobGroup<'a>) {
         self.groups.push(group);
-        self.fetch(user, pool, self.groups.len() - 1);
+        self.fetch_next_job(user, pool, self.groups.len() - 1);
     }
 
     /// Moves the next job of a group into the user's queue.
-    fn fetch(&mut self, user: usize, pool: usize, index: usize) {
+    fn fetch_next_job(&mut self, user: usize, pool: usize, index: usize) {
         let group = &mut self.groups[index];
-        let Some(ReadyJob { job, priority, used_slots, turn }) = group.next_job() else { return };
+        let Some(ReadyJob { job, priority, used_slots, turn: round_robin_number }) =
+            group.next_job()
+        else {
+            return;
+        };
         let is_preemptible = group.view.request(job).is_some_and(|demand| demand.is_preemptible);
 
-        self.users[user].turns.push(Reverse(Turn {
+        self.users[user].entries.push(Reverse(OrderEntry {
             is_beyond_limit: false,
             priority: Reverse(priority),
-            class: if is_preemptible { Class::Preemptible } else { Class::Ordinary },
+            class: if is_preemptible { UrgencyClass::Preemptible } else { UrgencyClass::Ordinary },
             is_interactive: Reverse(group.shape().is_some_and(|shape| shape.is_interactive)),
             used_slots,
-            served: turn,
+            sequence: round_robin_number,
             job,
             since: group.view.waiting_since(job),
             pool,
@@ -239,102 +254,109 @@ impl<'a> Order<'a> {
     }
 
     /// Puts a user who has jobs left into the account's queue of users.
-    fn line_up(&mut self, index: usize) {
+    fn enqueue_user(&mut self, index: usize) {
         let user = &self.users[index];
-        if let Some(Reverse(first)) = user.turns.peek() {
-            let rank = (first.is_beyond_limit, first.priority, first.class, user.standing, index);
+        if let Some(Reverse(first)) = user.entries.peek() {
+            let rank =
+                (first.is_beyond_limit, first.priority, first.class, user.fair_share_score, index);
             self.accounts.entry(user.account).or_default().push(Reverse(rank));
         }
     }
 
     /// Takes the first job out of the order. Its owner gets no further turn until the caller
-    /// [settles](Order::settle) this one.
-    pub fn next(&mut self) -> Option<Turn> {
+    /// [settles](QueueOrder::settle) this one.
+    pub fn next(&mut self) -> Option<OrderEntry> {
         loop {
-            let turn = self.pop()?;
-            if !self.goes_beyond_limit(turn) {
-                return Some(turn);
+            let entry = self.pop()?;
+            if !self.goes_beyond_limit(entry) {
+                return Some(entry);
             }
-            self.defer(turn);
+            self.defer(entry);
         }
     }
 
-    fn pop(&mut self) -> Option<Turn> {
-        let firsts = self.accounts.values_mut().filter_map(|users| {
+    fn pop(&mut self) -> Option<OrderEntry> {
+        let candidates = self.accounts.values_mut().filter_map(|users| {
             let Reverse((.., user)) = *users.peek()?;
-            let Reverse(first) = self.users[user].turns.peek()?;
-            Some(((first.class == Class::Preemptible, first.since), users))
+            let Reverse(first) = self.users[user].entries.peek()?;
+            Some(((first.class == UrgencyClass::Preemptible, first.since), users))
         });
-        let (_, users) = firsts.min_by_key(|(rank, _)| *rank)?;
+        let (_, users) = candidates.min_by_key(|(rank, _)| *rank)?;
         let Reverse((.., user)) = users.pop()?;
-        self.users[user].turns.pop().map(|Reverse(turn)| turn)
+        self.users[user].entries.pop().map(|Reverse(entry)| entry)
     }
 
-    fn goes_beyond_limit(&self, turn: Turn) -> bool {
-        let Some(view) = turn.group.map(|group| &self.groups[group].view) else { return false };
-        if turn.class != Class::Preemptible || turn.is_beyond_limit || !view.pool.spec.rules.lends {
+    fn goes_beyond_limit(&self, entry: OrderEntry) -> bool {
+        let Some(view) = entry.group.map(|group| &self.groups[group].view) else { return false };
+        if entry.class != UrgencyClass::Preemptible
+            || entry.is_beyond_limit
+            || !view.pool.spec.rules.lends
+        {
             return false;
         }
 
-        view.first_tasks(turn.job).next().zip(view.nodes().next()).is_some_and(|(task, node)| {
+        view.first_tasks(entry.job).next().zip(view.nodes().next()).is_some_and(|(task, node)| {
             let held = self.held(view.pool.account, task.owner);
             self.cluster.borrows_beyond_limit(view.task_work(&task, node), held.work)
         })
     }
 
     /// Puts a job that has come up behind all jobs that stay within their owners' limits.
-    fn defer(&mut self, turn: Turn) {
+    fn defer(&mut self, entry: OrderEntry) {
         // In a pool that orders jobs by age, the group's further jobs need not be borrowers.
-        let fetches = turn.is_by_age && turn.is_new;
-        if fetches && let Some(group) = turn.group {
-            self.fetch(turn.user, turn.pool, group);
+        let fetches = entry.is_by_age && entry.is_new;
+        if fetches && let Some(group) = entry.group {
+            self.fetch_next_job(entry.user, entry.pool, group);
         }
 
-        let deferred = Turn { is_beyond_limit: true, is_new: turn.is_new && !fetches, ..turn };
-        self.users[turn.user].turns.push(Reverse(deferred));
-        self.line_up(turn.user);
+        let deferred =
+            OrderEntry { is_beyond_limit: true, is_new: entry.is_new && !fetches, ..entry };
+        self.users[entry.user].entries.push(Reverse(deferred));
+        self.enqueue_user(entry.user);
     }
 
     /// Puts the job back if it may have another task to start, and fetches the next job of its
     /// group.
-    pub fn settle(&mut self, turn: Turn, verdict: Verdict) {
+    pub fn settle(&mut self, entry: OrderEntry, outcome: TurnOutcome) {
         // An overdue job has one extra turn. Its ordinary turns serve its further tasks.
-        let Some(index) = turn.group else { return self.line_up(turn.user) };
+        let Some(index) = entry.group else { return self.enqueue_user(entry.user) };
 
         let group = &mut self.groups[index];
-        let mut again = Turn { is_new: false, ..turn };
-        match verdict {
-            _ if turn.is_by_age => {}
-            Verdict::Started { slots } => {
-                self.served += 1;
-                again.served = self.served;
-                again.used_slots += slots;
+        let mut requeued = OrderEntry { is_new: false, ..entry };
+        match outcome {
+            _ if entry.is_by_age => {}
+            TurnOutcome::Started { slots } => {
+                self.last_sequence += 1;
+                requeued.sequence = self.last_sequence;
+                requeued.used_slots += slots;
             }
-            Verdict::Holds { slots } => again.used_slots += slots,
-            Verdict::Lacks(width) => group.note_lack(width),
-            Verdict::TooLong(width, length) => group.note_too_long(width, length),
-            Verdict::Waits | Verdict::Finished => {}
+            TurnOutcome::HoldsUncounted { slots } => requeued.used_slots += slots,
+            TurnOutcome::TooWide(width) => group.record_too_wide(width),
+            TurnOutcome::TooLong(width, length) => group.record_too_long(width, length),
+            TurnOutcome::Waits | TurnOutcome::Finished => {}
         }
 
-        if !group.is_closed() {
-            if !matches!(verdict, Verdict::Finished) {
-                self.users[turn.user].turns.push(Reverse(again));
+        if !group.is_blocked() {
+            if !matches!(outcome, TurnOutcome::Finished) {
+                self.users[entry.user].entries.push(Reverse(requeued));
             }
-            if turn.is_new {
-                self.fetch(turn.user, turn.pool, index);
+            if entry.is_new {
+                self.fetch_next_job(entry.user, entry.pool, index);
             }
         }
-        self.line_up(turn.user);
+        self.enqueue_user(entry.user);
     }
 
     /// Whether a task of the same group that is no wider already has to wait.
-    pub fn is_known_to_lack(&self, turn: Turn, width: Width) -> bool {
-        turn.group.is_some_and(|group| self.groups[group].lacks(width))
+    pub fn is_known_too_wide(&self, entry: OrderEntry, width: SlotsAndNodes) -> bool {
+        entry.group.is_some_and(|group| self.groups[group].is_too_wide(width))
     }
 
     /// The resources that a user holds, including the tasks that were charged.
     pub fn held(&self, account: AccountId, person: &'a Person) -> &HeldResources {
-        self.by_name.get(&(account, person)).map_or(&self.nothing, |user| &self.users[*user].held)
+        self.user_indexes
+            .get(&(account, person))
+            .map_or(&self.no_resources, |user| &self.users[*user].held)
     }
 
     /// Adds `count` tasks to the resources that a user holds.
@@ -342,13 +364,13 @@ impl<'a> Order<'a> {
         &mut self,
         view: &ReadyPool,
         person: &'a Person,
-        work: Work,
+        work: HeldAmounts,
         limits: &[String],
         count: u32,
     ) {
-        let index = self.user(view, person);
+        let index = self.find_or_add_user(view, person);
         let user = &mut self.users[index];
         user.held.take(work, limits, count);
-        user.standing = view.standing(user.recent_usage, user.held.work);
+        user.fair_share_score = view.fair_share_score(user.recent_usage, user.held.work);
     }
 }

@@ -16,23 +16,23 @@ mod backfill;
 mod division;
 mod forecast;
 mod machines;
-mod make_room;
+mod preempt;
+mod ready_tasks;
 mod reservations;
-mod tasks;
 #[cfg(test)]
 mod tests;
 mod timeline;
 
 pub use self::forecast::Forecast;
-pub use self::reservations::Reservation;
+pub use self::reservations::TaskReservation;
 
-use self::machines::{Machines, SiteIndex};
-use self::reservations::Reservations;
-use self::tasks::ReadyTasks;
-use super::near::NodesByLocality;
-use super::order::{Order, Turn, Verdict};
+use self::machines::{MachineTable, SiteIndex};
+use self::ready_tasks::ReadyTasks;
+use self::reservations::ReservationTable;
+use super::locality_rank::NodesByLocality;
+use super::order::{OrderEntry, QueueOrder, TurnOutcome};
 use crate::state::Cluster;
-use crate::state::people::{HeldResources, Work};
+use crate::state::people::{HeldAmounts, HeldResources};
 use crate::state::planning::WaitingTask;
 use crate::state::query::ReadyPool;
 use lote_types::model::{AttemptRef, JobKey, NodeKey, PoolKey, TaskKey, Timestamp};
@@ -54,7 +54,7 @@ pub struct LocalView<'a> {
 
 /// A task that can start now.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Start {
+pub struct PlannedStart {
     pub pool: PoolKey,
     pub job: JobKey,
     pub task: TaskKey,
@@ -68,8 +68,8 @@ pub struct Start {
 }
 
 #[derive(Debug, Default)]
-pub struct Plan {
-    pub starts: Vec<Start>,
+pub struct SchedulingPlan {
+    pub starts: Vec<PlannedStart>,
     /// Jobs whose next task fits a machine's free resources, but finds too few free slots on the
     /// node there.
     pub short_of_slots: BTreeSet<JobKey>,
@@ -81,7 +81,7 @@ pub struct Plan {
 
 /// Why the planner runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Purpose {
+enum PlanPurpose {
     /// To start tasks. Reservations are computed only once a later task fits, which keeps planning
     /// cheap on a full cluster.
     Dispatch,
@@ -95,62 +95,62 @@ const STARTS_MAX: usize = 4_096;
 const MISSES_MAX: usize = 1_000;
 
 /// Decides which tasks start now.
-pub fn plan(now: Timestamp, cluster: &Cluster, local: &LocalView) -> Plan {
-    Planner::new(now, cluster, Some(local), Purpose::Dispatch).run().plan
+pub fn plan(now: Timestamp, cluster: &Cluster, local: &LocalView) -> SchedulingPlan {
+    ResourcePlanner::new(now, cluster, Some(local), PlanPurpose::Dispatch).run().plan
 }
 
 /// Returns the running attempts to preempt now, grouped by the waiting job that needs their
 /// resources.
-pub fn make_room(
+pub fn plan_preemptions(
     now: Timestamp,
     cluster: &Cluster,
     local: &LocalView,
 ) -> BTreeMap<JobKey, Vec<AttemptRef>> {
-    Planner::new(now, cluster, Some(local), Purpose::MakeRoom).run().victims.by_waiter
+    ResourcePlanner::new(now, cluster, Some(local), PlanPurpose::MakeRoom).run().victims.by_waiter
 }
 
-struct Planner<'a> {
+struct ResourcePlanner<'a> {
     now: Timestamp,
     cluster: &'a Cluster,
     local: Option<&'a LocalView<'a>>,
-    purpose: Purpose,
+    purpose: PlanPurpose,
     pools: Vec<ReadyPool<'a>>,
-    order: Order<'a>,
+    order: QueueOrder<'a>,
     ready: ReadyTasks<'a>,
-    machines: Machines<'a>,
-    reservations: Reservations<'a>,
+    machines: MachineTable<'a>,
+    reservations: ReservationTable<'a>,
     /// Units of named concurrency limits that this plan has allocated to starting tasks or reserved
     /// for overdue tasks.
-    limits: HeldResources,
+    limit_usage: HeldResources,
     /// For each user of the order, the number of tasks that were tried and not started.
     misses: BTreeMap<usize, usize>,
-    victims: make_room::Victims,
+    victims: preempt::PlannedVictims,
     starts_left: usize,
-    plan: Plan,
+    plan: SchedulingPlan,
 }
 
-impl<'a> Planner<'a> {
+impl<'a> ResourcePlanner<'a> {
     fn new(
         now: Timestamp,
         cluster: &'a Cluster,
         local: Option<&'a LocalView<'a>>,
-        purpose: Purpose,
-    ) -> Planner<'a> {
+        purpose: PlanPurpose,
+    ) -> ResourcePlanner<'a> {
         let pools: Vec<ReadyPool> = cluster.planned_pools().collect();
-        let mut planner = Planner {
+        let mut planner = ResourcePlanner {
             now,
             cluster,
             local,
             purpose,
-            order: Order::new(now, cluster),
+            order: QueueOrder::new(now, cluster),
             ready: ReadyTasks::default(),
-            machines: Machines::new(&pools, local),
-            reservations: Reservations::default(),
-            limits: HeldResources::default(),
+            machines: MachineTable::new(&pools, local),
+            reservations: ReservationTable::default(),
+            limit_usage: HeldResources::default(),
             misses: BTreeMap::new(),
-            victims: make_room::Victims::default(),
+            victims: preempt::PlannedVictims::default(),
             starts_left: local.map_or(STARTS_MAX, |local| local.starts_max),
-            plan: Plan::default(),
+            plan: SchedulingPlan::default(),
             pools,
         };
 
@@ -166,7 +166,7 @@ impl<'a> Planner<'a> {
 
         for (key, nodes) in local.proposed {
             let Some(task) = self.pools[pool].waiting_task(*key) else { continue };
-            self.ready.note_start(task.record);
+            self.ready.record_start(task.record);
             if let Some(ranks) = local.proposed_ranks.get(key) {
                 self.book_proposed_parts(pool, &task, nodes, ranks);
                 continue;
@@ -179,155 +179,167 @@ impl<'a> Planner<'a> {
         }
     }
 
-    fn run(mut self) -> Planner<'a> {
-        if self.purpose == Purpose::Dispatch && !self.machines.has_room() {
+    fn run(mut self) -> ResourcePlanner<'a> {
+        if self.purpose == PlanPurpose::Dispatch && !self.machines.has_room() {
             self.plan.has_waiting = !self.pools.is_empty();
             return self;
         }
 
         self.order.fill(&self.pools);
         while self.starts_left > 0
-            && let Some(turn) = self.order.next()
+            && let Some(entry) = self.order.next()
         {
-            let verdict = self.serve(turn);
-            if self.misses.get(&turn.user).is_none_or(|misses| *misses < MISSES_MAX) {
-                self.order.settle(turn, verdict);
+            let outcome = self.serve(entry);
+            if self.misses.get(&entry.user).is_none_or(|misses| *misses < MISSES_MAX) {
+                self.order.settle(entry, outcome);
             }
         }
         self
     }
 
     /// Starts the job's next task, or notes why the task waits.
-    fn serve(&mut self, turn: Turn) -> Verdict {
-        let view = self.pools[turn.pool];
-        let Some(task) = self.ready.next(self.cluster, &view, turn.job) else {
-            return Verdict::Finished;
+    fn serve(&mut self, entry: OrderEntry) -> TurnOutcome {
+        let view = self.pools[entry.pool];
+        let Some(task) = self.ready.next(self.cluster, &view, entry.job) else {
+            return TurnOutcome::Finished;
         };
 
-        let lacks = Verdict::Lacks(task.width());
-        if task.is_typical && self.order.is_known_to_lack(turn, task.width()) {
-            return self.wait(turn, &task, Verdict::Waits);
+        let too_wide = TurnOutcome::TooWide(task.width());
+        if task.is_typical && self.order.is_known_too_wide(entry, task.width()) {
+            return self.wait(entry, &task, TurnOutcome::Waits);
         }
         if self.is_limit_reached(&task) {
-            return self.wait(turn, &task, lacks);
+            return self.wait(entry, &task, too_wide);
         }
         if !view.pool.spec.follows_machines && self.cluster.instances(task.record.key).is_some() {
-            return self.serve_on_empty_nodes(turn, &task);
+            return self.serve_on_empty_nodes(entry, &task);
         }
 
         // Before this task starts, let the blocked tasks ahead of it make their reservations.
-        let mut sites = self.best_sites(turn, &task);
+        let mut sites = self.best_sites(entry, &task);
         if sites.is_some() && !task.is_plain() && self.reserve_for_blocked() {
-            sites = self.best_sites(turn, &task);
+            sites = self.best_sites(entry, &task);
         }
 
-        let Some(sites) = sites else { return self.block(turn, &task, lacks) };
+        let Some(sites) = sites else { return self.block(entry, &task, too_wide) };
         if !sites.iter().any(|site| self.machines.is_restricted(*site, &task)) {
-            return self.start(turn, &task, &sites);
+            return self.start(entry, &task, &sites);
         }
 
-        if let Some(sites) = self.backfill_sites(turn, &task) {
-            return self.start(turn, &task, &sites);
+        if let Some(sites) = self.backfill_sites(entry, &task) {
+            return self.start(entry, &task, &sites);
         }
 
-        let length = task.length(&self.cluster.estimate(turn.job, self.now));
-        self.block(turn, &task, Verdict::TooLong(task.width(), length))
+        let length = task.run_time_rank(&self.cluster.estimate(entry.job, self.now));
+        self.block(entry, &task, TurnOutcome::TooLong(task.width(), length))
     }
 
     /// Serves a multi-node task in a pool of slots. If the task waits, its dispatcher gathers nodes
     /// for it.
-    fn serve_on_empty_nodes(&mut self, turn: Turn, task: &WaitingTask<'a>) -> Verdict {
+    fn serve_on_empty_nodes(&mut self, entry: OrderEntry, task: &WaitingTask<'a>) -> TurnOutcome {
         let held = self.order.held(task.record.account, task.owner);
-        let fitting = self.machines.fitting(&self.pools[turn.pool], turn, task, held);
+        let fitting = self.machines.fitting_sites(&self.pools[entry.pool], entry, task, held);
         let nodes = fitting.into_iter().map(|site| self.machines.node(site).record.key);
         let mut nodes: Vec<NodeKey> =
             self.cluster.gang_nodes(task.record.key, nodes).take(task.machines.into()).collect();
         if nodes.len() < task.machines.into() {
-            return self.wait(turn, task, Verdict::Lacks(task.width()));
+            return self.wait(entry, task, TurnOutcome::TooWide(task.width()));
         }
 
-        nodes.sort_by_key(|node| Some(*node) != task.record.wish());
+        nodes.sort_by_key(|node| Some(*node) != task.record.preferred_node());
         let sites: Vec<SiteIndex> =
             nodes.into_iter().filter_map(|node| self.machines.site_of(node)).collect();
-        self.start(turn, task, &sites)
+        self.start(entry, task, &sites)
     }
 
-    fn best_sites(&mut self, turn: Turn, task: &WaitingTask<'a>) -> Option<Vec<SiteIndex>> {
-        let near = self.local.map_or(&[][..], |local| local.near.to(task.record.key));
+    fn best_sites(&mut self, entry: OrderEntry, task: &WaitingTask<'a>) -> Option<Vec<SiteIndex>> {
+        let near = self.local.map_or(&[][..], |local| local.near.for_task(task.record.key));
         let held = self.order.held(task.record.account, task.owner);
-        self.machines.best(&self.pools[turn.pool], turn, task, held, near)
+        self.machines.best_sites(&self.pools[entry.pool], entry, task, held, near)
     }
 
     /// Handles a task that can start nowhere now: it is divided, preempts other tasks, or reserves
-    /// machines and waits with `verdict`.
-    fn block(&mut self, turn: Turn, task: &WaitingTask<'a>, verdict: Verdict) -> Verdict {
+    /// machines and waits with `outcome`.
+    fn block(
+        &mut self,
+        entry: OrderEntry,
+        task: &WaitingTask<'a>,
+        outcome: TurnOutcome,
+    ) -> TurnOutcome {
         if task.ranks.is_some() {
-            return self.serve_in_parts(turn, task, verdict);
+            return self.serve_in_parts(entry, task, outcome);
         }
 
-        let view = self.pools[turn.pool];
+        let view = self.pools[entry.pool];
         if !self.machines.could_start(
             &view,
-            turn.pool,
+            entry.pool,
             task,
             self.order.held(task.record.account, task.owner),
         ) {
-            return self.wait(turn, task, verdict);
+            return self.wait(entry, task, outcome);
         }
 
         if task.is_plain() {
-            self.machines.promise_next_slots(&view, turn.pool, task);
-            return self.wait(turn, task, verdict);
+            self.machines.promise_next_slots(&view, entry.pool, task);
+            return self.wait(entry, task, outcome);
         }
 
-        if self.purpose == Purpose::MakeRoom
-            && let Some(sites) = self.clear_sites(turn, task)
+        if self.purpose == PlanPurpose::MakeRoom
+            && let Some(sites) = self.preempt_on_sites(entry, task)
         {
-            return self.start(turn, task, &sites);
+            return self.start(entry, task, &sites);
         }
 
         let counts_slots = !view.pool.spec.follows_machines;
-        if counts_slots && self.lacks_only_slots(turn, task) {
-            self.plan.short_of_slots.insert(turn.job);
+        if counts_slots && self.lacks_only_slots(entry, task) {
+            self.plan.short_of_slots.insert(entry.job);
         }
 
-        self.reservations.note_blocked(turn, *task);
+        self.reservations.record_blocked(entry, *task);
         // The dispatcher must know reserved slots even if no later task fits, because it prefetches
         // tasks.
         let collects_slots = counts_slots && (task.needs.slots > 1 || task.needs.is_alone);
-        if self.purpose != Purpose::Dispatch || collects_slots {
+        if self.purpose != PlanPurpose::Dispatch || collects_slots {
             self.reserve_for_blocked();
         }
 
-        self.wait(turn, task, verdict)
+        self.wait(entry, task, outcome)
     }
 
-    fn lacks_only_slots(&self, turn: Turn, task: &WaitingTask<'a>) -> bool {
-        let mut sites = self.machines.suitable(&self.pools[turn.pool], turn.pool, task);
+    fn lacks_only_slots(&self, entry: OrderEntry, task: &WaitingTask<'a>) -> bool {
+        let mut sites = self.machines.suitable_sites(&self.pools[entry.pool], entry.pool, task);
         sites.any(|site| {
             task.fits_in(self.machines.node(site), &self.machines.free(site))
                 && self.may_start(task, site, self.now)
         })
     }
 
-    /// Passes a task. `verdict` is returned only if it holds for the task's equals too.
-    fn wait(&mut self, turn: Turn, task: &WaitingTask<'a>, verdict: Verdict) -> Verdict {
+    /// Passes a task. `outcome` is returned only if it holds for the task's equals too.
+    fn wait(
+        &mut self,
+        entry: OrderEntry,
+        task: &WaitingTask<'a>,
+        outcome: TurnOutcome,
+    ) -> TurnOutcome {
         self.plan.has_waiting = true;
-        *self.misses.entry(turn.user).or_default() += 1;
-        if turn.is_overdue() {
+        *self.misses.entry(entry.user).or_default() += 1;
+        if entry.is_overdue() {
             // Charge this task's units of named limits now, so that no later task takes them.
-            let site =
-                self.machines.suitable(&self.pools[turn.pool], turn.pool, &task.part(1)).next();
-            self.charge(turn.pool, task, site);
+            let site = self
+                .machines
+                .suitable_sites(&self.pools[entry.pool], entry.pool, &task.part(1))
+                .next();
+            self.charge(entry.pool, task, site);
         }
 
-        self.ready.pass(task);
-        if task.is_typical { verdict } else { Verdict::Waits }
+        self.ready.skip(task);
+        if task.is_typical { outcome } else { TurnOutcome::Waits }
     }
 
     fn is_limit_reached(&self, task: &WaitingTask) -> bool {
-        let given = |name: &String| self.limits.limits.get(name).copied().unwrap_or(0);
-        task.limits.iter().any(|name| self.cluster.limit_reached(name, given(name)).is_some())
+        let allocated = |name: &String| self.limit_usage.limits.get(name).copied().unwrap_or(0);
+        task.limits.iter().any(|name| self.cluster.limit_reached(name, allocated(name)).is_some())
     }
 
     /// Adds a task to the usage of its named concurrency limits and of its owner.
@@ -339,43 +351,48 @@ impl<'a> Planner<'a> {
         self.charge_work(pool, task, work);
     }
 
-    fn charge_work(&mut self, pool: usize, task: &WaitingTask<'a>, work: Work) {
-        self.limits.take(work, task.limits, 1);
+    fn charge_work(&mut self, pool: usize, task: &WaitingTask<'a>, work: HeldAmounts) {
+        self.limit_usage.take(work, task.limits, 1);
         self.order.charge(&self.pools[pool], task.owner, work, task.limits, 1);
     }
 
-    fn start(&mut self, turn: Turn, task: &WaitingTask<'a>, sites: &[SiteIndex]) -> Verdict {
-        self.use_reserved_room(task, sites);
+    fn start(
+        &mut self,
+        entry: OrderEntry,
+        task: &WaitingTask<'a>,
+        sites: &[SiteIndex],
+    ) -> TurnOutcome {
+        self.charge_reservations(task, sites);
         let slots = sites.iter().map(|site| self.machines.book(*site, task)).max().unwrap_or(0);
-        self.charge(turn.pool, task, sites.first().copied());
-        self.note_start(turn, task, sites, slots, Vec::new())
+        self.charge(entry.pool, task, sites.first().copied());
+        self.record_start(entry, task, sites, slots, Vec::new())
     }
 
     /// Adds a task to the plan, once its resources are booked and charged.
-    fn note_start(
+    fn record_start(
         &mut self,
-        turn: Turn,
+        entry: OrderEntry,
         task: &WaitingTask<'a>,
         sites: &[SiteIndex],
         slots: u16,
         ranks: Vec<u32>,
-    ) -> Verdict {
-        self.ready.note_start(task.record);
-        let pool = self.pools[turn.pool].pool.key;
+    ) -> TurnOutcome {
+        self.ready.record_start(task.record);
+        let pool = self.pools[entry.pool].pool.key;
         if self.local.is_none_or(|local| local.pool == pool) {
             self.starts_left -= 1;
         }
 
         let nodes = sites.iter().map(|site| self.machines.node(*site).record.key).collect();
-        self.plan.starts.push(Start {
+        self.plan.starts.push(PlannedStart {
             pool,
-            job: turn.job,
+            job: entry.job,
             task: task.record.key,
             nodes,
             ranks,
             slots,
-            priority: turn.priority(),
+            priority: entry.priority(),
         });
-        Verdict::Started { slots: u64::from(slots) * sites.len() as u64 }
+        TurnOutcome::Started { slots: u64::from(slots) * sites.len() as u64 }
     }
 }

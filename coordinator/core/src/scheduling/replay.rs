@@ -4,20 +4,21 @@
 //! ends after its recorded run time. A preempted task takes its whole grace time, and later starts
 //! from the beginning. So a year of a real cluster takes seconds.
 
-use super::{Decision, Dispatcher};
-use crate::state::command::{Admission, FirstTasks, TaskAdd, WholeJob};
-use crate::state::machines::{SLOTS_MAX, WHOLE_MACHINE};
-use crate::state::people::OWNER;
-use crate::state::preemption::PREEMPTED_AFTER_MS;
-use crate::state::version::NEWEST;
+use super::{DispatchDecision, Dispatcher};
+use crate::state::cluster_version::NEWEST;
+use crate::state::command::{AdmissionRequest, FirstTasks, JobWithTasks, TaskAdd};
+use crate::state::people::OWNER_PROPERTY;
+use crate::state::per_machine::{SLOTS_MAX, WHOLE_MACHINE};
+use crate::state::preemption::RUN_BEFORE_PREEMPTION_MS;
 use crate::state::{
-    Action, Batch, Cluster, Command, Event, INSTANCES_MAX, IdempotencyKey, Outcome, Refusal,
-    Replacing, Stamp,
+    Action, Cluster, Command, CommandOutcome, INSTANCES_MAX, IdempotencyKey, LogStamp, Refusal,
+    ReplacementMode, StateEvent, WriteBatch,
 };
 use lote_types::model::{
-    AccountId, AllTasksAction, AttemptOutcome, AttemptRef, BootId, Demand, HostCapacity,
-    IdleQuestion, IdleReport, IdleSpan, JobId, Machine, MemberRole, NodeKey, Others, PoolId,
-    PoolRules, Resources, Span, TaskConstraints, TaskId, TaskKey, TaskTies, Timestamp,
+    AccountId, AllTasksAction, AttemptOutcome, AttemptRef, BootId, ExtraProperties, HostCapacity,
+    IdleQuestion, IdleReport, IdleSpan, JobId, Machine, MemberRole, NodeKey, PoolId, PoolRules,
+    Resources, Span, TaskConstraints, TaskDependencyRules, TaskId, TaskKey, TaskResources,
+    Timestamp,
 };
 use lote_types::protocol::host::{AttemptEnd, AttemptReport, KillReason, NodePhase};
 use lote_types::spec::{JobSpec, MultiInstance, PoolRulesPatch, PoolSpec, TaskSpec};
@@ -26,14 +27,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 const ACCOUNT: AccountId = AccountId(1);
 /// The start time of a replay. The value is arbitrary, but must not be the default, which means
 /// "never" in the state.
-const BEGIN: Timestamp = Timestamp(1_700_000_000_000);
+const START_TIME: Timestamp = Timestamp(1_700_000_000_000);
 /// While jobs wait, a plan is made at least this often, because jobs become overdue without an
 /// event.
-const PLAN_EVERY_MS: u64 = 600_000;
+const PLAN_INTERVAL_MS: u64 = 600_000;
 /// The default grace time of a worker.
 const GRACE_MS: u64 = 5_000;
 /// Maximum number of tasks in one command.
-const TASKS_AT_ONCE: usize = 100;
+const TASKS_PER_COMMAND: usize = 100;
 
 /// One job of a log, or one element of an array.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -69,7 +70,7 @@ impl LoggedJob {
 
 /// The operator's settings during a replay.
 #[derive(Debug, Clone, Default)]
-pub struct Policy {
+pub struct ReplayPolicy {
     pub rules: PoolRulesPatch,
     /// The limits for each person, by name.
     pub limits: Vec<(String, u32)>,
@@ -91,7 +92,7 @@ pub struct ReplayedJob {
 
 /// Why a job did not run in a replay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LeftOut {
+pub enum NotRunReason {
     TooLarge,
     /// The job fits only on more than [`INSTANCES_MAX`] machines.
     TooManyMachines,
@@ -111,53 +112,70 @@ pub enum ReplayError {
 
 /// Divides a job's resources evenly among machines: as many as in the log if possible, or else the
 /// fewest that can hold them. Returns their number and the share of each.
-fn spread(job: &LoggedJob, machines: &[Resources]) -> Result<(u16, Resources), LeftOut> {
+fn divide_among_machines(
+    job: &LoggedJob,
+    machines: &[Resources],
+) -> Result<(u16, Resources), NotRunReason> {
     let share = |count: u32| Resources {
         cores: job.resources.cores.max(1).div_ceil(count),
         memory_mib: job.resources.memory_mib.div_ceil(count.into()),
         gpus: job.resources.gpus.div_ceil(count),
     };
     let fits = |count: &u32| {
-        let each = share(*count);
-        machines.iter().filter(|has| each.fit_in(has)).nth(*count as usize - 1).is_some()
+        let per_machine = share(*count);
+        machines
+            .iter()
+            .filter(|resources| per_machine.fit_in(resources))
+            .nth(*count as usize - 1)
+            .is_some()
     };
 
     // A program that ran on one machine may not be able to use several.
-    let most = if job.machines == Some(1) { 1 } else { machines.len() };
+    let machines_max = if job.machines == Some(1) { 1 } else { machines.len() };
     let logged = job.machines.filter(|count| (1..=INSTANCES_MAX.into()).contains(count));
-    let count = logged.into_iter().chain((1..).take(most)).find(fits).ok_or(LeftOut::TooLarge)?;
+    let count = logged
+        .into_iter()
+        .chain((1..).take(machines_max))
+        .find(fits)
+        .ok_or(NotRunReason::TooLarge)?;
     let instances = u16::try_from(count).ok().filter(|count| *count <= INSTANCES_MAX);
-    Ok((instances.ok_or(LeftOut::TooManyMachines)?, share(count)))
+    Ok((instances.ok_or(NotRunReason::TooManyMachines)?, share(count)))
 }
 
 /// Runs the jobs on these machines. Returns how each ran, in the order given.
 pub fn replay(
     machines: &[Resources],
-    policy: &Policy,
+    policy: &ReplayPolicy,
     jobs: &[LoggedJob],
-) -> Result<Vec<Result<ReplayedJob, LeftOut>>, ReplayError> {
-    let mut replay = Replay::new(machines, jobs)?;
+) -> Result<Vec<Result<ReplayedJob, NotRunReason>>, ReplayError> {
+    let mut replay = ReplayRunner::new(machines, jobs)?;
     replay.set_policy(policy)?;
     let rules = PoolRules::default().patched(&policy.rules);
 
     let mut indexes: Vec<usize> = (0..jobs.len()).collect();
     indexes.sort_by_key(|index| jobs[*index].submit_ms);
     let mut arrivals =
-        indexes.chunk_by(|one, other| jobs[*one].is_sibling_of(&jobs[*other])).peekable();
-    let time_of = |elements: &&[usize]| BEGIN.plus_ms(jobs[elements[0]].submit_ms);
+        indexes.chunk_by(|first, second| jobs[*first].is_sibling_of(&jobs[*second])).peekable();
+    let arrival_time = |elements: &&[usize]| START_TIME.plus_ms(jobs[elements[0]].submit_ms);
 
-    while let Some(now) = replay.next_time(arrivals.peek().map(time_of)) {
+    while let Some(now) = replay.next_time(arrivals.peek().map(arrival_time)) {
         replay.now = now;
-        replay.end_due()?;
-        replay.report_idle_due()?;
+        replay.end_due_attempts()?;
+        replay.send_due_idle_reports()?;
 
-        while let Some(elements) = arrivals.next_if(|elements| time_of(elements) <= now) {
+        while let Some(elements) = arrivals.next_if(|elements| arrival_time(elements) <= now) {
             let job = &jobs[elements[0]];
             let is_too_long = rules.exceeded_by(rules.time_limit(job.time_limit())).is_some();
-            let share = if is_too_long { Err(LeftOut::TooLong) } else { spread(job, machines) };
+            let share = if is_too_long {
+                Err(NotRunReason::TooLong)
+            } else {
+                divide_among_machines(job, machines)
+            };
             match share {
                 Ok(share) => replay.submit(elements, share)?,
-                Err(why) => elements.iter().for_each(|index| replay.results[*index] = Err(why)),
+                Err(reason) => {
+                    elements.iter().for_each(|index| replay.results[*index] = Err(reason))
+                }
             }
         }
 
@@ -167,49 +185,49 @@ pub fn replay(
     Ok(replay.results)
 }
 
-struct Replay<'a> {
+struct ReplayRunner<'a> {
     cluster: Cluster,
     dispatcher: Dispatcher,
     pool: PoolId,
     now: Timestamp,
-    commands: u64,
+    command_count: u64,
     /// The state's events that have not been acted on.
-    events: VecDeque<Event>,
+    events: VecDeque<StateEvent>,
     jobs: &'a [LoggedJob],
     /// The index in `jobs` of each task.
     indexes: BTreeMap<TaskKey, usize>,
-    ends: BTreeMap<(Timestamp, NodeKey, AttemptRef), AttemptOutcome>,
+    pending_ends: BTreeMap<(Timestamp, NodeKey, AttemptRef), AttemptOutcome>,
     /// The times from which running tasks may be preempted.
-    protections: BTreeSet<Timestamp>,
+    preemptible_from: BTreeSet<Timestamp>,
     reclaim_idle_ms: Option<u64>,
     /// When workers report that an attempt is idle.
     idle_reports: BTreeSet<(Timestamp, NodeKey, AttemptRef)>,
-    results: Vec<Result<ReplayedJob, LeftOut>>,
+    results: Vec<Result<ReplayedJob, NotRunReason>>,
 }
 
-impl<'a> Replay<'a> {
-    fn new(machines: &[Resources], jobs: &'a [LoggedJob]) -> Result<Replay<'a>, ReplayError> {
-        let mut replay = Replay {
+impl<'a> ReplayRunner<'a> {
+    fn new(machines: &[Resources], jobs: &'a [LoggedJob]) -> Result<ReplayRunner<'a>, ReplayError> {
+        let mut replay = ReplayRunner {
             cluster: Cluster::new(),
             dispatcher: Dispatcher::new(Default::default()),
             pool: PoolId::new("main").map_err(|_| ReplayError::SetUp)?,
-            now: BEGIN,
-            commands: 0,
+            now: START_TIME,
+            command_count: 0,
             events: VecDeque::new(),
             jobs,
             indexes: BTreeMap::new(),
-            ends: BTreeMap::new(),
-            protections: BTreeSet::new(),
+            pending_ends: BTreeMap::new(),
+            preemptible_from: BTreeSet::new(),
             reclaim_idle_ms: None,
             idle_reports: BTreeSet::new(),
-            results: vec![Err(LeftOut::NeverStarted); jobs.len()],
+            results: vec![Err(NotRunReason::NeverStarted); jobs.len()],
         };
 
         replay.apply(Action::AccountAdd { name: "replay".to_owned(), keys: vec![vec![0]] })?;
         replay.apply(Action::VersionRaise { to: NEWEST, witnesses: Vec::new() })?;
 
-        for (number, has) in machines.iter().enumerate() {
-            replay.join(&format!("m{number}"), *has)?;
+        for (number, resources) in machines.iter().enumerate() {
+            replay.join(&format!("m{number}"), *resources)?;
         }
 
         let spec = PoolSpec::new(replay.pool.clone(), WHOLE_MACHINE.to_owned());
@@ -227,7 +245,7 @@ impl<'a> Replay<'a> {
         for host in replay.cluster.hosts_for(pool) {
             let grant =
                 Action::NodeGrant { pool, host, node_id: format!("node-{host}"), dedicated: true };
-            let Outcome::NodeGranted(node) = replay.apply(grant)? else {
+            let CommandOutcome::NodeGranted(node) = replay.apply(grant)? else {
                 return Err(ReplayError::SetUp);
             };
 
@@ -245,7 +263,7 @@ impl<'a> Replay<'a> {
         Ok(replay)
     }
 
-    fn set_policy(&mut self, policy: &Policy) -> Result<(), Refusal> {
+    fn set_policy(&mut self, policy: &ReplayPolicy) -> Result<(), Refusal> {
         self.reclaim_idle_ms =
             policy.rules.reclaim_idle_s.flatten().map(|seconds| u64::from(seconds) * 1_000);
         self.apply(Action::PoolRulesSet {
@@ -253,32 +271,32 @@ impl<'a> Replay<'a> {
             patch: Box::new(policy.rules.clone()),
         })?;
 
-        for (name, each) in &policy.limits {
-            self.apply(Action::LimitEach { name: name.clone(), each: Some(*each) })?;
+        for (name, limit) in &policy.limits {
+            self.apply(Action::LimitEach { name: name.clone(), each: Some(*limit) })?;
         }
         Ok(())
     }
 
     /// The time of the next plan; `None` once no job runs and none is to come.
     fn next_time(&mut self, arrival: Option<Timestamp>) -> Option<Timestamp> {
-        let end = self.ends.keys().next().map(|(at, ..)| *at);
+        let end = self.pending_ends.keys().next().map(|(at, ..)| *at);
         let event = arrival.into_iter().chain(end).min()?;
 
-        self.protections.retain(|until| *until > self.now);
+        self.preemptible_from.retain(|until| *until > self.now);
         if self.cluster.planned_pools().next().is_none() {
             return Some(event);
         }
-        [event, self.now.plus_ms(PLAN_EVERY_MS)]
+        [event, self.now.plus_ms(PLAN_INTERVAL_MS)]
             .into_iter()
-            .chain(self.protections.first().copied())
+            .chain(self.preemptible_from.first().copied())
             .min()
     }
 
-    fn join(&mut self, name: &str, has: Resources) -> Result<Outcome, Refusal> {
+    fn join(&mut self, name: &str, resources: Resources) -> Result<CommandOutcome, Refusal> {
         let peer = name.to_owned();
         let name = name.to_owned();
         let address = String::new();
-        let admission = Admission {
+        let admission = AdmissionRequest {
             peer: peer.clone(),
             role: MemberRole::Worker,
             name: name.clone(),
@@ -291,12 +309,16 @@ impl<'a> Replay<'a> {
         self.apply(Action::MemberAdmit {
             token: None,
             admission: Box::new(admission),
-            replacing: Replacing::AtOnce,
+            replacing: ReplacementMode::AtOnce,
         })?;
 
-        let labels = vec![Machine { id: name.clone(), has }.label()];
-        let capacity =
-            HostCapacity { cores: has.cores, memory_mib: has.memory_mib, disk_mib: 0, labels };
+        let labels = vec![Machine { id: name.clone(), has: resources }.label()];
+        let capacity = HostCapacity {
+            cores: resources.cores,
+            memory_mib: resources.memory_mib,
+            disk_mib: 0,
+            labels,
+        };
         self.apply(Action::HostJoined {
             peer,
             name,
@@ -308,14 +330,17 @@ impl<'a> Replay<'a> {
         })
     }
 
-    fn apply(&mut self, action: Action) -> Result<Outcome, Refusal> {
-        self.commands += 1;
+    fn apply(&mut self, action: Action) -> Result<CommandOutcome, Refusal> {
+        self.command_count += 1;
         let command =
-            Command { account: ACCOUNT, key: IdempotencyKey(self.commands.into()), action };
+            Command { account: ACCOUNT, key: IdempotencyKey(self.command_count.into()), action };
 
-        let mut batch = Batch::default();
-        let reply =
-            self.cluster.apply(Stamp { index: self.commands, now: self.now }, &command, &mut batch);
+        let mut batch = WriteBatch::default();
+        let reply = self.cluster.apply(
+            LogStamp { index: self.command_count, now: self.now },
+            &command,
+            &mut batch,
+        );
         self.events.extend(batch.events);
         reply
     }
@@ -330,14 +355,14 @@ impl<'a> Replay<'a> {
         let id = JobId::new(&format!("j{}", elements[0])).map_err(|_| ReplayError::SetUp)?;
         let spec = JobSpec {
             on_all_tasks_complete: AllTasksAction::TerminateJob,
-            request: Some(Box::new(Demand {
+            request: Some(Box::new(TaskResources {
                 resources,
                 is_preemptible: logged.is_preemptible,
-                ..Demand::default()
+                ..TaskResources::default()
             })),
             is_interactive: logged.is_interactive,
-            others: Others::new(
-                [(OWNER.to_owned(), logged.user.as_str().into())].into_iter().collect(),
+            others: ExtraProperties::new(
+                [(OWNER_PROPERTY.to_owned(), logged.user.as_str().into())].into_iter().collect(),
             ),
             ..JobSpec::new(id.clone(), self.pool.clone())
         };
@@ -356,14 +381,18 @@ impl<'a> Replay<'a> {
             max_wall_clock: logged.time_limit(),
             retention: TaskConstraints::DEFAULT_RETENTION,
             max_retry_count: None,
-            ties: TaskTies::default(),
+            ties: TaskDependencyRules::default(),
         };
 
         self.apply(Action::JobsMake {
-            jobs: vec![WholeJob { spec, after: Vec::new(), tasks: FirstTasks::Few(vec![task(0)]) }],
+            jobs: vec![JobWithTasks {
+                spec,
+                after: Vec::new(),
+                tasks: FirstTasks::Few(vec![task(0)]),
+            }],
         })?;
-        let further: Vec<TaskAdd> = (1..).take(elements.len() - 1).map(task).collect();
-        for tasks in further.chunks(TASKS_AT_ONCE) {
+        let remaining_tasks: Vec<TaskAdd> = (1..).take(elements.len() - 1).map(task).collect();
+        for tasks in remaining_tasks.chunks(TASKS_PER_COMMAND) {
             self.apply(Action::TasksAdd { job: id.clone(), tasks: tasks.to_vec() })?;
         }
 
@@ -383,14 +412,15 @@ impl<'a> Replay<'a> {
         node: NodeKey,
         attempt: AttemptRef,
         outcome: Option<AttemptOutcome>,
-    ) -> Result<Outcome, Refusal> {
+    ) -> Result<CommandOutcome, Refusal> {
         let started = outcome.is_none().then_some(self.now);
         let end = outcome.map(|outcome| AttemptEnd { at: self.now, outcome });
         self.apply(Action::Report { node, attempts: vec![AttemptReport { attempt, started, end }] })
     }
 
-    fn end_due(&mut self) -> Result<(), Refusal> {
-        while let Some(end) = self.ends.first_entry().filter(|end| end.key().0 <= self.now) {
+    fn end_due_attempts(&mut self) -> Result<(), Refusal> {
+        while let Some(end) = self.pending_ends.first_entry().filter(|end| end.key().0 <= self.now)
+        {
             let ((_, node, attempt), outcome) = end.remove_entry();
             self.report(node, attempt, Some(outcome))?;
         }
@@ -408,7 +438,7 @@ impl<'a> Replay<'a> {
             .busy_ms
             .filter(|busy_ms| *busy_ms < logged.run_ms && logged.resources.gpus > 0)?;
 
-        let since = BEGIN.plus_ms(self.results[index].ok()?.start_ms + busy_ms);
+        let since = START_TIME.plus_ms(self.results[index].ok()?.start_ms + busy_ms);
         Some(IdleSpan { since, until: since.plus_ms(allowed_ms) })
     }
 
@@ -422,7 +452,7 @@ impl<'a> Replay<'a> {
         self.apply(Action::IdleReport { node, report }).map(drop)
     }
 
-    fn report_idle_due(&mut self) -> Result<(), Refusal> {
+    fn send_due_idle_reports(&mut self) -> Result<(), Refusal> {
         while let Some(&(_, node, attempt)) =
             self.idle_reports.first().filter(|(at, ..)| *at <= self.now)
         {
@@ -435,22 +465,24 @@ impl<'a> Replay<'a> {
     /// Plans and carries out the decisions until none is left.
     fn dispatch(&mut self) -> Result<(), Refusal> {
         loop {
-            let running = self.ends.len();
+            let running = self.pending_ends.len();
             for decision in self.dispatcher.plan(self.now, &self.cluster) {
                 if let Some((_, action)) = decision.command(&self.cluster) {
                     self.apply(action)?;
                 }
                 match decision {
-                    Decision::Assign { node, tasks } => {
+                    DispatchDecision::Assign { node, tasks } => {
                         self.dispatcher.on_assign_result(node, &tasks)
                     }
-                    Decision::AssignGang { task, .. } => self.dispatcher.on_gang_result(task),
+                    DispatchDecision::AssignGang { task, .. } => {
+                        self.dispatcher.on_gang_result(task)
+                    }
                     _ => {}
                 }
             }
 
             self.act_as_hosts()?;
-            if self.ends.len() == running {
+            if self.pending_ends.len() == running {
                 return Ok(());
             }
         }
@@ -460,14 +492,14 @@ impl<'a> Replay<'a> {
     fn act_as_hosts(&mut self) -> Result<(), Refusal> {
         while let Some(event) = self.events.pop_front() {
             match event {
-                Event::Launch { node, attempts } => {
+                StateEvent::Launch { node, attempts } => {
                     attempts.into_iter().try_for_each(|attempt| self.launch(node, attempt))?
                 }
-                Event::Kill { node, attempt, reason } => self.kill(node, attempt, reason)?,
-                Event::ConfirmIdle { node, attempt, question } => {
+                StateEvent::Kill { node, attempt, reason } => self.kill(node, attempt, reason)?,
+                StateEvent::ConfirmIdle { node, attempt, question } => {
                     self.report_idle(node, attempt, Some(question))?
                 }
-                Event::CursorPending(cursor) if self.cluster.has_cursor(cursor) => {
+                StateEvent::CursorPending(cursor) if self.cluster.has_cursor(cursor) => {
                     self.apply(Action::Continue { cursor })?;
                 }
                 _ => {}
@@ -488,7 +520,7 @@ impl<'a> Replay<'a> {
         let run_ms = logged.run_ms.min(limit_ms.unwrap_or(u64::MAX));
         let earlier = self.results[index];
         self.results[index] = Ok(ReplayedJob {
-            start_ms: self.now.since_ms(BEGIN),
+            start_ms: self.now.since_ms(START_TIME),
             run_ms,
             machines: self.cluster.instances(attempt.task).unwrap_or(1),
             preemptions: earlier.map_or(0, |earlier| earlier.preemptions),
@@ -497,19 +529,19 @@ impl<'a> Replay<'a> {
         });
 
         let success = AttemptOutcome::Exited { exit_code: 0, upload: None };
-        self.ends.insert((self.now.plus_ms(run_ms), node, attempt), success);
+        self.pending_ends.insert((self.now.plus_ms(run_ms), node, attempt), success);
         if logged.is_preemptible {
-            self.protections.insert(self.now.plus_ms(PREEMPTED_AFTER_MS));
+            self.preemptible_from.insert(self.now.plus_ms(RUN_BEFORE_PREEMPTION_MS));
         }
 
         if let Some(IdleSpan { since, until }) = self.idle_span(attempt.task) {
-            let half = since.plus_ms(until.since_ms(since) / 2);
+            let halfway = since.plus_ms(until.since_ms(since) / 2);
             let subtasks = self
                 .cluster
                 .subtasks_of(attempt.task)
-                .map(|subtask| (half, subtask.node, subtask.attempt_ref()));
-            self.idle_reports.extend(subtasks.chain([(half, node, attempt)]));
-            self.protections.insert(until);
+                .map(|subtask| (halfway, subtask.node, subtask.attempt_ref()));
+            self.idle_reports.extend(subtasks.chain([(halfway, node, attempt)]));
+            self.preemptible_from.insert(until);
         }
         Ok(())
     }
@@ -527,8 +559,8 @@ impl<'a> Replay<'a> {
             return self.report(node, attempt, Some(killed)).map(drop);
         };
 
-        let started = BEGIN.plus_ms(run.start_ms);
-        if self.ends.remove(&(started.plus_ms(run.run_ms), node, attempt)).is_some() {
+        let started = START_TIME.plus_ms(run.start_ms);
+        if self.pending_ends.remove(&(started.plus_ms(run.run_ms), node, attempt)).is_some() {
             let end = self.now.plus_ms(GRACE_MS);
             if reason == KillReason::Idle {
                 run.is_reclaimed = true;
@@ -537,7 +569,7 @@ impl<'a> Replay<'a> {
                 run.preemptions += 1;
                 run.lost_ms += end.since_ms(started);
             }
-            self.ends.insert((end, node, attempt), killed);
+            self.pending_ends.insert((end, node, attempt), killed);
         }
         Ok(())
     }

@@ -2,11 +2,11 @@
 //! fail, restart and forget tasks, while some proposals get lost. In every run, each task must end,
 //! no task may succeed twice, and pools must reach their targets.
 
-use super::{Allocation, Allocator, Decision, Dispatcher};
+use super::{Allocator, AllocatorDecision, DispatchDecision, Dispatcher};
 use crate::state::command::{Action, TaskAdd};
-use crate::state::invariants::Watch;
+use crate::state::invariants::InvariantChecker;
 use crate::state::testing::*;
-use crate::state::{Deadline, Event, Outcome};
+use crate::state::{CommandOutcome, Deadline, StateEvent};
 use lote_types::model::*;
 use lote_types::spec::*;
 use std::collections::{BTreeMap, VecDeque};
@@ -35,7 +35,7 @@ struct Loop {
     allocator: Allocator,
     nodes: BTreeMap<NodeKey, FakeNode>,
     dice: Dice,
-    watch: Watch,
+    watch: InvariantChecker,
     boots: u64,
     /// How often each task exited with code 0.
     ends: BTreeMap<TaskKey, u32>,
@@ -61,7 +61,7 @@ impl Loop {
             allocator: Allocator::default(),
             nodes: BTreeMap::new(),
             dice: Dice(seed),
-            watch: Watch::every_step(),
+            watch: InvariantChecker::every_step(),
             boots: 1,
             ends: BTreeMap::new(),
         }
@@ -69,7 +69,7 @@ impl Loop {
 
     fn act(&mut self, action: Action) -> crate::state::Reply {
         let reply = self.w.act(action);
-        self.watch.look(&self.w.cluster).unwrap();
+        self.watch.check(&self.w.cluster).unwrap();
         reply
     }
 
@@ -77,13 +77,12 @@ impl Loop {
         for decision in self.allocator.plan(self.w.now, &self.w.cluster) {
             let lost = self.dice.below(5) == 0;
             self.allocator.on_answer(&decision);
-            if lost && !matches!(decision, Allocation::Settle { .. }) {
+            if lost && !matches!(decision, AllocatorDecision::Settle { .. }) {
                 continue;
             }
             let granted = match (self.act(decision.action()), decision) {
-                (Ok(Outcome::NodeGranted(node)), _) | (Ok(_), Allocation::Return { node, .. }) => {
-                    node
-                }
+                (Ok(CommandOutcome::NodeGranted(node)), _)
+                | (Ok(_), AllocatorDecision::Return { node, .. }) => node,
                 _ => continue,
             };
             self.nodes.insert(granted, FakeNode::default());
@@ -103,11 +102,11 @@ impl Loop {
     fn dispatch(&mut self) {
         for decision in self.dispatcher.plan(self.w.now, &self.w.cluster) {
             match decision {
-                Decision::Assign { node, tasks } => {
+                DispatchDecision::Assign { node, tasks } => {
                     // One proposal in six is lost. A lost answer is not simulated: the host would
                     // just get the chunk later.
                     if self.dice.below(6) > 0
-                        && let Ok(Outcome::Assigned(given)) =
+                        && let Ok(CommandOutcome::Assigned(given)) =
                             self.act(Action::Assign { node, tasks: tasks.clone() })
                     {
                         for attempt in given {
@@ -118,15 +117,15 @@ impl Loop {
                     }
                     self.dispatcher.on_assign_result(node, &tasks);
                 }
-                Decision::AssignGang { .. } | Decision::AssignParts { .. } => {
+                DispatchDecision::AssignGang { .. } | DispatchDecision::AssignParts { .. } => {
                     panic!("there is no task that needs several nodes")
                 }
-                Decision::Preempt { node, priority, attempts } => {
+                DispatchDecision::Preempt { node, priority, attempts } => {
                     let _ = self.act(Action::Preempt { node, priority, attempts });
                 }
-                Decision::Evict { .. } => panic!("there is no manager"),
-                Decision::MakeRoom { .. } => panic!("no task claims resources"),
-                Decision::Recall { node, attempts } => {
+                DispatchDecision::Evict { .. } => panic!("there is no manager"),
+                DispatchDecision::MakeRoom { .. } => panic!("no task claims resources"),
+                DispatchDecision::Recall { node, attempts } => {
                     for attempt in attempts {
                         self.recall(node, attempt);
                     }
@@ -224,10 +223,10 @@ impl Loop {
     fn listen(&mut self) {
         for event in self.w.take_events() {
             match event {
-                Event::Kill { node, attempt, .. } => self.kill(node, attempt),
-                Event::Recall { node, attempt } => self.recall(node, attempt),
-                Event::NodeFreed { node, .. } => self.dispatcher.on_node_changed(node),
-                Event::NodeLeaving(node) => {
+                StateEvent::Kill { node, attempt, .. } => self.kill(node, attempt),
+                StateEvent::Recall { node, attempt } => self.recall(node, attempt),
+                StateEvent::NodeFreed { node, .. } => self.dispatcher.on_node_changed(node),
+                StateEvent::NodeLeaving(node) => {
                     self.nodes.remove(&node);
                     self.dispatcher.on_node_gone(node);
                     let _ = self.act(Action::NodeGone { node });
@@ -245,7 +244,7 @@ impl Loop {
         for cursor in self.w.cluster.cursors().collect::<Vec<_>>() {
             let _ = self.act(Action::Continue { cursor });
         }
-        self.watch.look(&self.w.cluster).unwrap();
+        self.watch.check(&self.w.cluster).unwrap();
     }
 
     fn step(&mut self, calm: bool) {
@@ -291,7 +290,7 @@ fn run(seed: u64) -> u32 {
         if n % 30 == 29 {
             let _ = l.w.resize("urgent", 0, DeallocationOption::Requeue);
         }
-        preempted += l.w.cluster.node_counts(l.w.pool_key("p")).of(false, NodeState::Preempted);
+        preempted += l.w.cluster.node_counts(l.w.pool_key("p")).count(false, NodeState::Preempted);
         if n == 40 {
             let _ = l.w.resize("p", 5, DeallocationOption::Requeue);
         }
@@ -301,7 +300,7 @@ fn run(seed: u64) -> u32 {
     let is_settled = |l: &Loop| {
         let counts = l.w.cluster.node_counts(l.w.pool_key("p"));
         let jobs = l.w.cluster.all_jobs().all(|job| job.state == JobState::Completed);
-        jobs && counts.total(false) == 3 && counts.of(false, NodeState::Preempted) == 0
+        jobs && counts.total(false) == 3 && counts.count(false, NodeState::Preempted) == 0
     };
     while !is_settled(&l) {
         if l.w

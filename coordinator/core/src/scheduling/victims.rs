@@ -11,14 +11,14 @@ use std::cmp::Reverse;
 
 /// How full a node is, and which of its tasks could give way.
 pub(super) struct Occupancy {
-    has: Footprint,
-    taken: Footprint,
+    capacity: Footprint,
+    used: Footprint,
     /// The best victim comes first.
     candidates: Vec<(Victim, Footprint)>,
 }
 
 /// The preemptions that make a task fit on one node. There are none if the task fits as it is.
-pub(super) struct Clearing {
+pub(super) struct PreemptionSet {
     pub victims: Vec<Victim>,
     pub freed: Footprint,
 }
@@ -29,79 +29,82 @@ fn worth(victim: &Victim) -> (bool, i16) {
 }
 
 impl Occupancy {
-    /// `taken` must leave out the tasks that are already ending, so that their room is not freed
+    /// `used` must leave out the tasks that are already ending, so that their room is not freed
     /// twice.
     pub fn new(
         now: Timestamp,
-        has: Footprint,
-        taken: Footprint,
+        capacity: Footprint,
+        used: Footprint,
         mut candidates: Vec<(Victim, Footprint)>,
     ) -> Occupancy {
         candidates.retain(|(victim, _)| now >= victim.earliest());
         candidates
             .sort_by_key(|(victim, _)| (worth(victim), Reverse((victim.started, victim.attempt))));
-        Occupancy { has, taken, candidates }
+        Occupancy { capacity, used, candidates }
     }
 
     /// Like [`Occupancy::new`], where only slots count.
-    pub fn of_slots(
+    pub fn from_slots(
         now: Timestamp,
-        has: u16,
-        taken: u32,
+        capacity: u16,
+        used: u32,
         victims: impl Iterator<Item = Victim>,
     ) -> Occupancy {
         let candidates =
-            victims.map(|victim| (victim, Footprint::of_slots(victim.slots))).collect();
+            victims.map(|victim| (victim, Footprint::from_slots(victim.slots))).collect();
         Occupancy::new(
             now,
-            Footprint::of_slots(has),
-            Footprint { slots: taken, ..Footprint::default() },
+            Footprint::from_slots(capacity),
+            Footprint { slots: used, ..Footprint::default() },
             candidates,
         )
     }
 
-    /// Chooses victims among the candidates that `gives_way` accepts; `None` if they cannot free
+    /// Chooses victims among the candidates that `is_eligible` accepts; `None` if they cannot free
     /// enough.
-    pub fn clearing(
+    pub fn choose_victims(
         &self,
         needs: Footprint,
-        gives_way: impl Fn(&Victim) -> bool,
-    ) -> Option<Clearing> {
-        let missing = |freed: Footprint| needs.minus(self.has.minus(self.taken.minus(freed)));
+        is_eligible: impl Fn(&Victim) -> bool,
+    ) -> Option<PreemptionSet> {
+        let missing = |freed: Footprint| needs.minus(self.capacity.minus(self.used.minus(freed)));
         // On an overfull node a victim may help although nothing comes free yet.
-        let helps = |holds: Footprint, missing: Footprint| missing.minus(holds) != missing;
+        let helps = |footprint: Footprint, missing: Footprint| missing.minus(footprint) != missing;
 
         let mut chosen = Vec::new();
         let mut freed = Footprint::default();
-        let mut candidates = self.candidates.iter().filter(|(victim, _)| gives_way(victim));
+        let mut candidates = self.candidates.iter().filter(|(victim, _)| is_eligible(victim));
         while missing(freed) != Footprint::default() {
-            let &(victim, holds) = candidates.find(|(_, holds)| helps(*holds, missing(freed)))?;
-            chosen.push((victim, holds));
-            freed = freed.plus(holds);
+            let &(victim, footprint) =
+                candidates.find(|(_, footprint)| helps(*footprint, missing(freed)))?;
+            chosen.push((victim, footprint));
+            freed = freed.plus(footprint);
         }
 
         // An idle task ends for good, so it is spared if the other victims are enough.
         let mut victims = Vec::new();
-        for (victim, holds) in chosen {
-            if victim.idle_until.is_some() && missing(freed.minus(holds)) == Footprint::default() {
-                freed = freed.minus(holds);
+        for (victim, footprint) in chosen {
+            if victim.idle_until.is_some()
+                && missing(freed.minus(footprint)) == Footprint::default()
+            {
+                freed = freed.minus(footprint);
             } else {
                 victims.push(victim);
             }
         }
 
-        Some(Clearing { victims, freed })
+        Some(PreemptionSet { victims, freed })
     }
 
     /// Replaces the victims with the task that they make room for.
-    pub fn replace(&mut self, clearing: &Clearing, needs: Footprint) {
-        self.candidates.retain(|(victim, _)| !clearing.victims.contains(victim));
-        self.taken = self.taken.minus(clearing.freed).plus(needs);
+    pub fn replace(&mut self, preemption: &PreemptionSet, needs: Footprint) {
+        self.candidates.retain(|(victim, _)| !preemption.victims.contains(victim));
+        self.used = self.used.minus(preemption.freed).plus(needs);
     }
 }
 
-impl Clearing {
-    /// Ranks the clearings of several nodes, least harm first: by the highest worth among the
+impl PreemptionSet {
+    /// Ranks the preemption sets of several nodes, least harm first: by the highest worth among the
     /// victims, their number, and their age.
     pub fn harm(&self) -> impl Ord + use<> {
         self.victims.last().map(|last| (worth(last), self.victims.len(), Reverse(last.started)))

@@ -8,35 +8,40 @@ pub(super) mod applications;
 pub mod audit;
 pub mod certificates;
 
+use super::apply_context::ApplyContext;
 use super::cluster::Cluster;
 use super::command::KeyChange;
-use super::index::Account;
+use super::index::IndexedAccount;
 use super::keys;
 use super::records::AccountRecord;
-use super::reply::{Outcome, Refusal, RefusalCode, Reply};
-use super::step::Step;
+use super::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
 use lote_types::model::AccountId;
 
 pub const KEYS_MAX: usize = 2;
 
 impl Cluster {
-    pub(super) fn add_account(&mut self, step: &mut Step, name: &str, keys: &[Vec<u8>]) -> Reply {
+    pub(super) fn add_account(
+        &mut self,
+        context: &mut ApplyContext,
+        name: &str,
+        keys: &[Vec<u8>],
+    ) -> Reply {
         if self.account_by_name(name).is_some() {
-            return Ok(Outcome::Done);
+            return Ok(CommandOutcome::Done);
         }
 
         self.meta.last_account = self.meta.last_account.next();
         let id = self.meta.last_account;
         let record = AccountRecord { name: name.to_owned(), keys: keys.to_vec() };
-        step.put(keys::account(id), &record);
-        self.accounts.insert(id, Account::new(record));
-        Ok(Outcome::Done)
+        context.put(keys::account(id), &record);
+        self.accounts.insert(id, IndexedAccount::new(record));
+        Ok(CommandOutcome::Done)
     }
 
     /// Removes an empty account. The first account belongs to the operator and cannot be removed.
-    pub(super) fn remove_account(&mut self, step: &mut Step, name: &str) -> Reply {
-        let refuse = |why: String| {
-            Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(why))
+    pub(super) fn remove_account(&mut self, context: &mut ApplyContext, name: &str) -> Reply {
+        let refuse = |reason: String| {
+            Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(reason))
         };
 
         let Some((id, _)) = self.account_by_name(name) else {
@@ -48,13 +53,17 @@ impl Cluster {
                 "`{name}` is the operator's account, by which the cluster is run."
             ));
         }
-        let has = match self.accounts.get(&id) {
+        let remaining = match self.accounts.get(&id) {
             Some(account) if !account.pools.is_empty() => "pools",
             Some(account) if !account.jobs.is_empty() => "jobs",
             Some(account) if !account.schedules.is_empty() => "job schedules",
             Some(account) if !account.applications.is_empty() => "applications",
             _ if self.blobs.list_containers(id, "", "", 1).items.is_empty()
-                && self.blobs.containers_with(id, super::folders::CONTAINERS).next().is_some() =>
+                && self
+                    .blobs
+                    .containers_with(id, super::results::CONTAINER_PREFIX)
+                    .next()
+                    .is_some() =>
             {
                 return refuse(format!(
                     "`{name}` still has results of deleted jobs, which go within ten minutes, or \
@@ -65,41 +74,43 @@ impl Cluster {
             _ if self.blobs.has_containers(id) => "containers",
             _ => "",
         };
-        if !has.is_empty() {
-            return refuse(format!("`{name}` still has {has}; delete them first."));
+        if !remaining.is_empty() {
+            return refuse(format!("`{name}` still has {remaining}; delete them first."));
         }
 
         for number in self.access_tokens(id).map(|token| token.number).collect::<Vec<_>>() {
-            step.delete(keys::access_token(id, number));
+            context.delete(keys::access_token(id, number));
         }
         for user in self.account_users(id) {
-            step.delete(keys::account_user(id, user));
+            context.delete(keys::account_user(id, user));
         }
-        self.forget_retention(step, id);
-        for thumbprint in
-            self.certificates(id).map(|known| known.thumbprint.clone()).collect::<Vec<_>>()
+        self.remove_retention(context, id);
+        for thumbprint in self
+            .certificates(id)
+            .map(|certificate| certificate.thumbprint.clone())
+            .collect::<Vec<_>>()
         {
-            step.delete(keys::certificate(id, &thumbprint));
+            context.delete(keys::certificate(id, &thumbprint));
         }
 
         if let Some(account) = self.accounts.get(&id) {
-            for (person, recent) in &account.people {
+            for (person, recent) in &account.recent_usage {
                 if recent.used() != Default::default() {
-                    step.delete(keys::recent(id, person.as_deref()));
+                    context.delete(keys::recent_usage(id, person.as_deref()));
                 }
             }
             for person in account.overdue_starts.keys() {
-                step.delete(keys::overdue_start(id, person.as_deref()));
+                context.delete(keys::overdue_start(id, person.as_deref()));
             }
-            account.ledger.forget(step, id);
-            for place in account.samples.all().keys() {
-                step.delete(keys::sample(id, *place));
+            account.ledger.delete_rows(context, id);
+            for position in account.samples.all().keys() {
+                context.delete(keys::sample(id, *position));
             }
         }
 
-        step.delete(keys::account(id));
+        context.delete(keys::account(id));
         self.accounts.remove(&id);
-        Ok(Outcome::Done)
+        Ok(CommandOutcome::Done)
     }
 
     /// Returns the operator's account: the first account, which was created with the cluster.
@@ -107,30 +118,32 @@ impl Cluster {
         self.accounts.keys().next().copied()
     }
 
-    pub(super) fn change_keys(&mut self, step: &mut Step, change: &KeyChange) -> Reply {
-        let id = step.account;
-        let refuse = |why: &str| {
-            Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(why))
+    pub(super) fn change_keys(&mut self, context: &mut ApplyContext, change: &KeyChange) -> Reply {
+        let id = context.account;
+        let refuse = |reason: &str| {
+            Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(reason))
         };
 
         let record = &mut self.account_mut(id)?.record;
         match change {
-            KeyChange::Add(key) if record.keys.contains(key) => return Ok(Outcome::Done),
+            KeyChange::Add(key) if record.keys.contains(key) => return Ok(CommandOutcome::Done),
             KeyChange::Add(_) if record.keys.len() >= KEYS_MAX => {
                 return refuse(
                     "The account has two keys already; remove the one that nobody uses any more.",
                 );
             }
             KeyChange::Add(key) => record.keys.insert(0, key.clone()),
-            KeyChange::Remove(key) if !record.keys.contains(key) => return Ok(Outcome::Done),
+            KeyChange::Remove(key) if !record.keys.contains(key) => {
+                return Ok(CommandOutcome::Done);
+            }
             KeyChange::Remove(_) if record.keys.len() < KEYS_MAX => {
                 return refuse("It is the only key of the account; add another one first.");
             }
             KeyChange::Remove(key) => record.keys.retain(|known| known != key),
         }
 
-        step.put(keys::account(id), &*record);
-        Ok(Outcome::Done)
+        context.put(keys::account(id), &*record);
+        Ok(CommandOutcome::Done)
     }
 }
 

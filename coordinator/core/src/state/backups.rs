@@ -1,9 +1,9 @@
 //! Records when the cluster was last backed up. No rule depends on it. Since cluster version 12.
 
+use super::apply_context::ApplyContext;
 use super::cluster::Cluster;
 use super::keys;
-use super::reply::{Outcome, Reply};
-use super::step::Step;
+use super::reply::{CommandOutcome, Reply};
 use lote_types::model::Timestamp;
 
 impl Cluster {
@@ -11,8 +11,8 @@ impl Cluster {
         self.last_backup
     }
 
-    pub(super) fn note_backup(&mut self, step: &mut Step) -> Reply {
-        step.put(keys::last_backup(), self.last_backup.insert(step.now));
-        Ok(Outcome::Done)
+    pub(super) fn record_backup(&mut self, context: &mut ApplyContext) -> Reply {
+        context.put(keys::last_backup(), self.last_backup.insert(context.now));
+        Ok(CommandOutcome::Done)
     }
 }

@@ -26,7 +26,7 @@
 //! earlier container of the same name.
 
 mod apply;
-mod by_name;
+mod blob_map;
 pub mod leases;
 mod listing;
 mod manifests;
@@ -34,20 +34,21 @@ pub mod owners;
 mod records;
 mod sweep;
 
-pub use listing::{Item, Page};
-pub use manifests::{ManifestCursor, Referred};
+pub use listing::{BlobListEntry, BlobListPage};
+pub use manifests::{ManifestCursor, ReferencedContent};
 pub use records::{
-    AccessPolicy, Blob, BlobExtra, Block, BlockSet, Container, Copied, Headers, Metadata,
+    AccessPolicy, BlobContainer, BlobExtra, BlobRecord, BlockSet, CompletedCopy, Headers, Metadata,
+    StagedBlock,
 };
 
-use super::keys::Table;
+use super::cluster_version::ClusterVersion;
+use super::keys::StoreTable;
 use super::reply::{RefusalCode, Reply};
-use super::version::ClusterVersion;
-use super::{Batch, Condition, Stamp};
+use super::{LogStamp, Precondition, WriteBatch};
 use leases::LeaseChange;
 use lote_types::content::Manifest;
 use lote_types::model::{AccountId, Timestamp};
-use records::{BlobRow, BlockRow, ContainerRow, ExtrasRow, SetRow};
+use records::{BlobRow, BlockRow, BlockSetRow, ContainerRow, ExtrasRow};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -77,24 +78,24 @@ pub enum BlobAction {
     },
     ContainerDelete {
         name: String,
-        condition: Condition,
+        condition: Precondition,
     },
     ContainerMetadata {
         name: String,
-        condition: Condition,
+        condition: Precondition,
         metadata: Metadata,
     },
     /// Makes or replaces a blob and drops its staged blocks.
     Put {
         container: String,
         blob: String,
-        condition: Condition,
+        condition: Precondition,
         content: Manifest,
         headers: Headers,
         metadata: Metadata,
         /// The versions of the staged or committed blocks that the content was composed from, if
         /// any.
-        composed: Option<Composed>,
+        composed: Option<BlockListBasis>,
     },
     /// Stages a block, replacing any block with the same id.
     Stage {
@@ -106,19 +107,19 @@ pub enum BlobAction {
     Delete {
         container: String,
         blob: String,
-        condition: Condition,
+        condition: Precondition,
     },
     SetMetadata {
         container: String,
         blob: String,
-        condition: Condition,
+        condition: Precondition,
         metadata: Metadata,
     },
     /// Replaces all of the headers.
     SetHeaders {
         container: String,
         blob: String,
-        condition: Condition,
+        condition: Precondition,
         headers: Headers,
     },
     /// Removes the next batch of detached or expired records in the command's account.
@@ -126,7 +127,7 @@ pub enum BlobAction {
     /// Replaces the stored access policies of a container.
     ContainerPolicies {
         name: String,
-        condition: Condition,
+        condition: Precondition,
         policies: Vec<AccessPolicy>,
     },
     /// Like `Put` without `composed`, for a blob with extra properties, such as an append blob or a
@@ -134,7 +135,7 @@ pub enum BlobAction {
     PutWith {
         container: String,
         blob: String,
-        condition: Condition,
+        condition: Precondition,
         content: Manifest,
         headers: Headers,
         metadata: Metadata,
@@ -145,7 +146,7 @@ pub enum BlobAction {
     Append {
         container: String,
         blob: String,
-        condition: Condition,
+        condition: Precondition,
         base: u64,
         /// The content of the whole blob after the append, as composed by the proposer.
         content: Manifest,
@@ -158,7 +159,7 @@ pub enum BlobAction {
     Lease {
         container: String,
         blob: Option<String>,
-        condition: Condition,
+        condition: Precondition,
         change: LeaseChange,
     },
     /// Wraps an action whose request carries a lease id.
@@ -242,7 +243,7 @@ impl BlobAction {
 /// The versions of the blocks from which a block list was composed. If they have changed, the
 /// commit is refused as [`RefusalCode::Fenced`], and the proposer composes again.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Composed {
+pub struct BlockListBasis {
     /// [`BlockSet::generation`], 0 if nothing was staged.
     pub generation: u64,
     /// ETag of the blob whose committed blocks were used.
@@ -253,45 +254,48 @@ pub struct Composed {
 
 /// The containers and blobs of one account.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Space {
+pub(super) struct AccountBlobs {
     /// The next key, ETag or generation. This counter is persisted, so that no value repeats.
-    next: u64,
+    counter: u64,
     /// How many coordinators should store the account's content; `None` for the default.
     copies: Option<u8>,
-    service: BTreeMap<String, String>,
-    containers: BTreeMap<u64, Container>,
+    service_properties: BTreeMap<String, String>,
+    containers: BTreeMap<u64, BlobContainer>,
     /// Maps container names to keys. Containers that are being deleted are left out.
-    names: BTreeMap<Box<str>, u64>,
-    sets: BTreeMap<u64, BlockSet>,
+    container_keys: BTreeMap<Box<str>, u64>,
+    block_sets: BTreeMap<u64, BlockSet>,
     /// The block sets that are still attached to a blob name, sorted by the time of their latest
     /// block.
-    by_age: BTreeSet<(Timestamp, u64)>,
-    dead_containers: BTreeSet<u64>,
-    dead_sets: BTreeSet<u64>,
+    block_sets_by_age: BTreeSet<(Timestamp, u64)>,
+    detached_containers: BTreeSet<u64>,
+    detached_sets: BTreeSet<u64>,
 }
 
 /// All containers and blobs of all accounts.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Blobs {
-    spaces: BTreeMap<AccountId, Space>,
+pub struct BlobCatalog {
+    accounts: BTreeMap<AccountId, AccountBlobs>,
 }
 
-impl Blobs {
+impl BlobCatalog {
     /// Applies an action. Never panics, and touches at most a few more than [`SWEEP_MAX`] rows.
     pub fn apply(
         &mut self,
-        stamp: Stamp,
+        stamp: LogStamp,
         account: AccountId,
         action: &BlobAction,
-        batch: &mut Batch,
+        batch: &mut WriteBatch,
     ) -> Reply {
-        let space = self.spaces.entry(account).or_default();
-        let reply = space.apply(account, stamp.now, action, batch);
+        let account_blobs = self.accounts.entry(account).or_default();
+        let reply = account_blobs.apply(account, stamp.now, action, batch);
 
         // Remove the entry of an account that never stored anything: it has no rows, and memory
         // must match the rows.
-        if space.next == 0 && space.copies.is_none() && space.service.is_empty() {
-            self.spaces.remove(&account);
+        if account_blobs.counter == 0
+            && account_blobs.copies.is_none()
+            && account_blobs.service_properties.is_empty()
+        {
+            self.accounts.remove(&account);
         }
         reply
     }
@@ -301,65 +305,80 @@ impl Blobs {
     pub fn load(
         &mut self,
         account: AccountId,
-        table: Table,
+        table: StoreTable,
         key: &[u8],
         value: &[u8],
     ) -> Result<(), String> {
-        let space = self.spaces.entry(account).or_default();
+        let account_blobs = self.accounts.entry(account).or_default();
         let (numbers, rest) = key.as_chunks::<8>();
         let numbers: Vec<u64> = numbers.iter().map(|bytes| u64::from_be_bytes(*bytes)).collect();
 
         match (table, numbers.as_slice(), rest) {
-            (Table::Container, [], []) => {
-                space.next = records::decode(value)?;
+            (StoreTable::Container, [], []) => {
+                account_blobs.counter = records::decode(value)?;
                 Ok(())
             }
-            (Table::Container, [], [ACCOUNT_ROW]) => {
-                space.copies = Some(records::decode(value)?);
+            (StoreTable::Container, [], [ACCOUNT_ROW]) => {
+                account_blobs.copies = Some(records::decode(value)?);
                 Ok(())
             }
-            (Table::Container, [], [SERVICE_ROW]) => {
-                space.service = records::decode(value)?;
+            (StoreTable::Container, [], [SERVICE_ROW]) => {
+                account_blobs.service_properties = records::decode(value)?;
                 Ok(())
             }
-            (Table::Container, [key], []) => space.load_container(*key, records::decode(value)?),
-            (Table::Container, [key, 0], []) => {
+            (StoreTable::Container, [key], []) => {
+                account_blobs.load_container(*key, records::decode(value)?)
+            }
+            (StoreTable::Container, [key, 0], []) => {
                 let container =
-                    space.containers.get_mut(key).ok_or("policies without container")?;
+                    account_blobs.containers.get_mut(key).ok_or("policies without container")?;
                 container.policies = records::decode(value)?;
                 Ok(())
             }
-            (Table::Container, [key, 1], []) => {
-                let container = space.containers.get_mut(key).ok_or("a lease without container")?;
+            (StoreTable::Container, [key, 1], []) => {
+                let container =
+                    account_blobs.containers.get_mut(key).ok_or("a lease without container")?;
                 container.lease = Some(records::decode(value)?);
                 Ok(())
             }
-            (Table::Blob, [key], []) => space.load_blob(*key, records::decode(value)?),
-            (Table::Blob, [key, 0], []) => space.load_extras(*key, records::decode(value)?),
-            (Table::Block, [set], []) => space.load_set(*set, records::decode(value)?),
-            (Table::Block, [set, n], []) => space.load_block(*set, *n, records::decode(value)?),
+            (StoreTable::Blob, [key], []) => account_blobs.load_blob(*key, records::decode(value)?),
+            (StoreTable::Blob, [key, 0], []) => {
+                account_blobs.load_extras(*key, records::decode(value)?)
+            }
+            (StoreTable::Block, [set], []) => account_blobs.load_set(*set, records::decode(value)?),
+            (StoreTable::Block, [set, number], []) => {
+                account_blobs.load_block(*set, *number, records::decode(value)?)
+            }
             _ => Err("not a key of this table".to_owned()),
         }
     }
 
     /// How many coordinators should store an account's content, if the cluster has that many.
     pub fn copies(&self, account: AccountId) -> u8 {
-        self.spaces.get(&account).and_then(|space| space.copies).unwrap_or(COPIES_DEFAULT)
+        self.accounts
+            .get(&account)
+            .and_then(|account_blobs| account_blobs.copies)
+            .unwrap_or(COPIES_DEFAULT)
     }
 
     /// Returns the Blob service properties that the account has set.
     pub fn service(&self, account: AccountId) -> BTreeMap<String, String> {
-        self.spaces.get(&account).map(|space| space.service.clone()).unwrap_or_default()
+        self.accounts
+            .get(&account)
+            .map(|account_blobs| account_blobs.service_properties.clone())
+            .unwrap_or_default()
     }
 
     pub fn has_containers(&self, account: AccountId) -> bool {
-        self.spaces.get(&account).is_some_and(|space| !space.containers.is_empty())
+        self.accounts
+            .get(&account)
+            .is_some_and(|account_blobs| !account_blobs.containers.is_empty())
     }
 
-    pub fn container(&self, account: AccountId, name: &str) -> Result<&Container, RefusalCode> {
-        let space = self.spaces.get(&account).ok_or(RefusalCode::ContainerNotFound)?;
-        let key = space.names.get(name).ok_or(RefusalCode::ContainerNotFound)?;
-        space.containers.get(key).ok_or(RefusalCode::ContainerNotFound)
+    pub fn container(&self, account: AccountId, name: &str) -> Result<&BlobContainer, RefusalCode> {
+        let account_blobs = self.accounts.get(&account).ok_or(RefusalCode::ContainerNotFound)?;
+        let key = account_blobs.container_keys.get(name).ok_or(RefusalCode::ContainerNotFound)?;
+        account_blobs.containers.get(key).ok_or(RefusalCode::ContainerNotFound)
     }
 
     pub fn blob(
@@ -367,7 +386,7 @@ impl Blobs {
         account: AccountId,
         container: &str,
         blob: &str,
-    ) -> Result<&Blob, RefusalCode> {
+    ) -> Result<&BlobRecord, RefusalCode> {
         self.container(account, container)?.blobs.get(blob).ok_or(RefusalCode::BlobNotFound)
     }
 
@@ -379,59 +398,65 @@ impl Blobs {
         blob: &str,
     ) -> Result<Option<&BlockSet>, RefusalCode> {
         let set = self.container(account, container)?.staged.get(blob);
-        Ok(set.and_then(|set| self.spaces.get(&account)?.sets.get(set)))
+        Ok(set.and_then(|set| self.accounts.get(&account)?.block_sets.get(set)))
     }
 
     /// Returns the accounts that have detached or expired records for [`BlobAction::Sweep`] to
     /// remove.
     pub fn to_sweep(&self, now: Timestamp) -> Vec<AccountId> {
-        let due = self.spaces.iter().filter(|(_, space)| space.has_work(now));
+        let due = self.accounts.iter().filter(|(_, account_blobs)| account_blobs.needs_sweep(now));
         due.map(|(account, _)| *account).collect()
     }
 
     /// Number of live containers and blobs of all accounts, for metrics.
     pub fn counts(&self) -> (usize, usize) {
-        let containers = self.spaces.values().map(|space| space.names.len()).sum();
-        let live = |space: &Space| -> usize {
-            space
-                .names
+        let containers =
+            self.accounts.values().map(|account_blobs| account_blobs.container_keys.len()).sum();
+        let live = |account_blobs: &AccountBlobs| -> usize {
+            account_blobs
+                .container_keys
                 .values()
-                .filter_map(|key| space.containers.get(key))
+                .filter_map(|key| account_blobs.containers.get(key))
                 .map(|c| c.blobs.len())
                 .sum()
         };
-        (containers, self.spaces.values().map(live).sum())
+        (containers, self.accounts.values().map(live).sum())
     }
 
     /// The total size of all visible blobs, in bytes. Shared content counts once per blob.
     pub fn bytes(&self) -> u64 {
-        let live = |space: &Space| -> u64 {
-            let containers = space.names.values().filter_map(|key| space.containers.get(key));
+        let live = |account_blobs: &AccountBlobs| -> u64 {
+            let containers = account_blobs
+                .container_keys
+                .values()
+                .filter_map(|key| account_blobs.containers.get(key));
             containers.map(|container| container.blobs.bytes()).fold(0, u64::saturating_add)
         };
-        self.spaces.values().map(live).fold(0, u64::saturating_add)
+        self.accounts.values().map(live).fold(0, u64::saturating_add)
     }
 
-    /// Calls `each` for every manifest that is referred to. Only for callers that may block the
-    /// state; chunk maintenance uses [`Blobs::manifests`].
-    pub fn for_each_manifest(&self, mut each: impl FnMut(&Manifest)) {
-        for space in self.spaces.values() {
-            let blocks = space.sets.values().flat_map(|set| set.blocks.values());
-            blocks.for_each(|block| each(&block.content));
-            for blob in space.containers.values().flat_map(|container| container.blobs.values()) {
-                each(&blob.content);
-                blob.blocks.iter().for_each(|list| each(list));
+    /// Calls `visit` for every manifest that is referred to. Only for callers that may block the
+    /// state; chunk maintenance uses [`BlobCatalog::manifests`].
+    pub fn for_each_manifest(&self, mut visit: impl FnMut(&Manifest)) {
+        for account_blobs in self.accounts.values() {
+            let blocks = account_blobs.block_sets.values().flat_map(|set| set.blocks.values());
+            blocks.for_each(|block| visit(&block.content));
+            for blob in
+                account_blobs.containers.values().flat_map(|container| container.blobs.values())
+            {
+                visit(&blob.content);
+                blob.blocks.iter().for_each(|list| visit(list));
             }
         }
     }
 }
 
-impl Space {
+impl AccountBlobs {
     fn load_container(&mut self, key: u64, row: ContainerRow) -> Result<(), String> {
         if row.deleted {
-            self.dead_containers.insert(key);
+            self.detached_containers.insert(key);
         } else {
-            if self.names.insert(row.name.clone(), key).is_some() {
+            if self.container_keys.insert(row.name.clone(), key).is_some() {
                 return Err(format!("two containers are named `{}`", row.name));
             }
         }
@@ -461,23 +486,23 @@ impl Space {
         Ok(())
     }
 
-    fn load_set(&mut self, key: u64, row: SetRow) -> Result<(), String> {
+    fn load_set(&mut self, key: u64, row: BlockSetRow) -> Result<(), String> {
         if row.dead {
-            self.dead_sets.insert(key);
+            self.detached_sets.insert(key);
         } else {
             let container =
                 self.containers.get_mut(&row.container).ok_or("blocks without container")?;
             container.staged.insert(row.blob.clone(), key);
-            self.by_age.insert((row.last, key));
+            self.block_sets_by_age.insert((row.last, key));
         }
 
-        self.sets.insert(key, row.into());
+        self.block_sets.insert(key, row.into());
         Ok(())
     }
 
-    fn load_block(&mut self, set: u64, n: u64, row: BlockRow) -> Result<(), String> {
-        let set = self.sets.get_mut(&set).ok_or("a block without set")?;
-        set.blocks.insert(row.id, Block { n, content: row.content });
+    fn load_block(&mut self, set: u64, number: u64, row: BlockRow) -> Result<(), String> {
+        let set = self.block_sets.get_mut(&set).ok_or("a block without set")?;
+        set.blocks.insert(row.id, StagedBlock { number, content: row.content });
         Ok(())
     }
 }

@@ -6,11 +6,11 @@
 //! can set the time back. Log timestamps never decrease, so after such a correction they stay ahead
 //! of the cluster's time by an offset.
 
-use super::cluster::{Cluster, Event};
+use super::apply_context::ApplyContext;
+use super::cluster::{Cluster, StateEvent};
+use super::cluster_version::ClusterVersion;
 use super::keys;
-use super::reply::{Outcome, Reply};
-use super::step::Step;
-use super::version::ClusterVersion;
+use super::reply::{CommandOutcome, Reply};
 use lote_types::model::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -29,15 +29,16 @@ pub(super) struct ClockCorrection {
 impl Cluster {
     /// The offset that a leader adds to its wall clock when it stamps an entry.
     pub fn clock_offset_ms(&self) -> i64 {
-        self.correction.offset_ms
+        self.clock_correction.offset_ms
     }
 
     /// The time used to compute the age of jobs, tasks and logs: the cluster's time minus any
     /// recent clock leap.
     pub fn age_clock(&self) -> Timestamp {
         let now = self.meta.clock;
-        let recent = self.correction.leap.filter(|(_, after)| now.since_ms(*after) < LEAP_MS);
-        recent.map_or(now, |(before, after)| before.plus_ms(now.since_ms(after)))
+        let recent_leap =
+            self.clock_correction.leap.filter(|(_, after)| now.since_ms(*after) < LEAP_MS);
+        recent_leap.map_or(now, |(before, after)| before.plus_ms(now.since_ms(after)))
     }
 
     /// Advances the cluster's time to a log entry's timestamp. Returns true after a clock leap,
@@ -45,26 +46,26 @@ impl Cluster {
     pub(super) fn advance_clock(&mut self, stamp: Timestamp) -> bool {
         let before = self.meta.clock;
         self.meta.clock =
-            before.max(Timestamp(stamp.0.saturating_add_signed(-self.correction.offset_ms)));
+            before.max(Timestamp(stamp.0.saturating_add_signed(-self.clock_correction.offset_ms)));
         self.meta.clock.since_ms(before) > LEAP_MS && self.version() >= ClusterVersion::V11
     }
 
-    pub(super) fn note_leap(&mut self, step: &mut Step, before: Timestamp) {
-        self.correction.leap = Some((before, step.now));
-        step.put(keys::clock(), &self.correction);
+    pub(super) fn record_leap(&mut self, context: &mut ApplyContext, before: Timestamp) {
+        self.clock_correction.leap = Some((before, context.now));
+        context.put(keys::clock(), &self.clock_correction);
     }
 
     /// Sets the time back. Existing records keep their timestamps.
-    pub(super) fn set_clock(&mut self, step: &mut Step, to: Timestamp) -> Reply {
-        let ahead_ms = i64::try_from(step.now.since_ms(to)).unwrap_or(i64::MAX);
+    pub(super) fn set_clock(&mut self, context: &mut ApplyContext, to: Timestamp) -> Reply {
+        let ahead_ms = i64::try_from(context.now.since_ms(to)).unwrap_or(i64::MAX);
         if ahead_ms > 0 {
-            let offset_ms = self.correction.offset_ms.saturating_add(ahead_ms);
-            self.correction = ClockCorrection { offset_ms, leap: None };
-            (self.meta.clock, step.now) = (to, to);
-            step.put(keys::clock(), &self.correction);
-            step.event(Event::HostsChanged);
+            let offset_ms = self.clock_correction.offset_ms.saturating_add(ahead_ms);
+            self.clock_correction = ClockCorrection { offset_ms, leap: None };
+            (self.meta.clock, context.now) = (to, to);
+            context.put(keys::clock(), &self.clock_correction);
+            context.event(StateEvent::HostsChanged);
         }
-        Ok(Outcome::Done)
+        Ok(CommandOutcome::Done)
     }
 }
 

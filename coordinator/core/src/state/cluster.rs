@@ -7,42 +7,43 @@
 //! Finally the counters are written. So each rule of the kind "as soon as" is in one place,
 //! whichever action triggers it.
 
-use super::accounts::audit::AuditLog;
-use super::batch::Batch;
-use super::blobs::Blobs;
+use super::accounts::audit::AuditIndex;
+use super::apply_context::ApplyContext;
+use super::attempts::containers::ContainerRecord;
+use super::attempts::divisions::TaskPart;
+use super::attempts::gang_ends::GangEnd;
+use super::attempts::gangs::Gang;
+use super::attempts::idle_gpus::IdleParts;
+use super::attempts::restarts::RestartRecord;
+use super::blobs::BlobCatalog;
+use super::cluster_version::{Unsupported, UpgradeState};
 use super::command::{Action, CursorKey};
 use super::cursors::CursorRecord;
+use super::dense_map::DenseMap;
 use super::idempotency::ReplyCache;
 use super::index::{
-    Account, Deadline, Host, Job, Node, Pool, Schedule, ShownState, TaskIndexEntry,
+    Deadline, IndexedAccount, IndexedHost, IndexedJob, IndexedNode, IndexedPool, IndexedSchedule,
+    TaskIndexEntry, VisibleTaskState,
 };
 use super::jobs::element_numbers::ElementNumbers;
-use super::jobs::failures::Failures;
-use super::jobs::following::Followers;
+use super::jobs::failures::FailureIndex;
+use super::jobs::job_dependencies::Followers;
 use super::jobs::unfit_hosts::UnfitHosts;
 use super::members::Membership;
-use super::members::history::History;
+use super::members::history::HostEventLog;
 use super::members::hook_faults::HookFaults;
 use super::members::lease::LeaseSetting;
 use super::members::reboots::{BootRecord, PendingReboot};
 use super::people::Person;
 use super::people::ledger::TaskRunTimes;
-use super::people::recent::TurnRules;
+use super::people::recent_usage::FairShareRules;
 use super::people::roster::PersonRecord;
 use super::pools::resources::ResourceAccounting;
 use super::records::{ChoreRecord, SubtaskRecord, TaskPlace, TaskRecord};
-use super::reply::{Refusal, RefusalCode, Version};
-use super::runs::containers::ContainerRecord;
-use super::runs::divisions::TaskPart;
-use super::runs::gang_ends::GangEnd;
-use super::runs::gangs::Gang;
-use super::runs::idle::IdleParts;
-use super::runs::restarts::Restarts;
-use super::step::Step;
-use super::table::Numbered;
-use super::tasks::all_tasks::Tasks;
-use super::tasks::task_events::TaskEvent;
-use super::version::{Unsupported, Upgrade};
+use super::reply::{RecordVersion, Refusal, RefusalCode};
+use super::tasks::task_events::TaskLifecycleEvent;
+use super::tasks::task_records::TaskRecords;
+use super::write_batch::WriteBatch;
 use super::{Command, Reply, keys};
 use lote_types::model::{
     AccountId, AttemptRef, HostKey, IdleQuestion, JobKey, NodeKey, PoolId, PoolKey, ScheduleKey,
@@ -54,7 +55,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A command's position in the log, and its time by the leader's clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Stamp {
+pub struct LogStamp {
     /// Index of the Raft entry; several commands share one.
     pub index: u64,
     pub now: Timestamp,
@@ -63,7 +64,7 @@ pub struct Stamp {
 /// A notification of a state change, for the leader's I/O tasks. Events are only hints: everything
 /// can be derived from the state.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Event {
+pub enum StateEvent {
     PoolAdded(PoolKey),
     PoolChanged(PoolKey),
     PoolRemoved(PoolKey),
@@ -135,7 +136,7 @@ pub enum Event {
         attempts: Vec<AttemptRef>,
     },
     /// A task event for users and programs that watch tasks; the leader itself does not act on it.
-    Task(Box<TaskEvent>),
+    Task(Box<TaskLifecycleEvent>),
 }
 
 /// Why stored rows could not be loaded into memory.
@@ -175,25 +176,25 @@ pub struct DepartedNode {
 #[derive(Debug, Clone, Default)]
 pub struct Cluster {
     pub(super) meta: ClockAndCounters,
-    pub(super) accounts: BTreeMap<AccountId, Account>,
-    pub(super) hosts: BTreeMap<HostKey, Host>,
+    pub(super) accounts: BTreeMap<AccountId, IndexedAccount>,
+    pub(super) hosts: BTreeMap<HostKey, IndexedHost>,
     pub(super) peers: BTreeMap<String, HostKey>,
-    pub(super) pools: BTreeMap<PoolKey, Pool>,
-    pub(super) nodes: Numbered<NodeKey, Node>,
+    pub(super) pools: BTreeMap<PoolKey, IndexedPool>,
+    pub(super) nodes: DenseMap<NodeKey, IndexedNode>,
     /// The latest [`super::pools::nodes::DEPARTED_MAX`] removed nodes.
-    pub(super) departed: BTreeMap<NodeKey, DepartedNode>,
+    pub(super) departed_nodes: BTreeMap<NodeKey, DepartedNode>,
     /// The hosts of those that were removed since cluster version 12.
     pub(super) departed_hosts: BTreeMap<NodeKey, HostKey>,
     /// Jobs are boxed to save memory: with ascending keys, the B-tree's nodes stay half empty.
-    pub(super) jobs: BTreeMap<JobKey, Box<Job>>,
+    pub(super) jobs: BTreeMap<JobKey, Box<IndexedJob>>,
     pub(super) element_numbers: ElementNumbers,
-    pub(super) followers: Followers,
+    pub(super) job_dependents: Followers,
     /// Maps each job to its retries. The job itself may have been deleted.
     pub(super) retries: BTreeMap<JobKey, BTreeSet<JobKey>>,
-    pub(super) schedules: BTreeMap<ScheduleKey, Schedule>,
+    pub(super) schedules: BTreeMap<ScheduleKey, IndexedSchedule>,
     /// The last key given to a schedule.
     pub(super) last_schedule: ScheduleKey,
-    pub(super) tasks: Tasks,
+    pub(super) tasks: TaskRecords,
     /// The job preparation and release tasks of all jobs.
     pub(super) chores: BTreeMap<TaskKey, ChoreRecord>,
     /// Multi-node tasks.
@@ -203,7 +204,7 @@ pub struct Cluster {
     pub(super) divisions: BTreeMap<TaskKey, BTreeMap<NodeKey, TaskPart>>,
     pub(super) idle_tasks: BTreeMap<TaskKey, IdleParts>,
     /// When each job was free to start, if that was after its submission.
-    pub(super) eligible: BTreeMap<JobKey, Timestamp>,
+    pub(super) eligible_since: BTreeMap<JobKey, Timestamp>,
     /// The last job that was made before cluster version 12, once the cluster is at that version.
     pub(super) last_job_before_lending: Option<JobKey>,
     /// The subtasks of multi-node tasks, one per node.
@@ -213,26 +214,26 @@ pub struct Cluster {
     pub(super) containers: BTreeMap<TaskKey, ContainerRecord>,
     pub(super) cursors: BTreeMap<CursorKey, CursorRecord>,
     pub(super) deadlines: BTreeSet<(Timestamp, Deadline)>,
-    pub(super) answers: ReplyCache,
+    pub(super) reply_cache: ReplyCache,
     /// Sequence counter for serving jobs round-robin; only a hint, and not stored.
-    pub(super) turns: u64,
-    pub(super) blobs: Blobs,
-    pub(super) supplies: ResourceAccounting,
+    pub(super) round_robin_counter: u64,
+    pub(super) blobs: BlobCatalog,
+    pub(super) resource_accounting: ResourceAccounting,
     /// Per-user cap for each named limit, such as `gpus`.
-    pub(super) shares: BTreeMap<String, u32>,
+    pub(super) user_limits: BTreeMap<String, u32>,
     /// The record of each known user, by user name.
-    pub(super) roster: BTreeMap<String, PersonRecord>,
+    pub(super) person_records: BTreeMap<String, PersonRecord>,
     /// How long accounts keep jobs that have ended, in milliseconds.
     pub(super) retentions: BTreeMap<AccountId, u64>,
-    pub(super) turn_rules: TurnRules,
+    pub(super) fair_share_rules: FairShareRules,
     /// Users whose usage rows must be written at the end of the command.
     pub(super) people_changed: Vec<(AccountId, Person)>,
-    pub(super) failures: Failures,
+    pub(super) failures: FailureIndex,
     /// Restart counts and causes. Only tasks that have restarted have an entry.
-    pub(super) restarts: BTreeMap<TaskKey, Restarts>,
+    pub(super) restarts: BTreeMap<TaskKey, RestartRecord>,
     pub(super) unfit_hosts: BTreeMap<JobKey, UnfitHosts>,
     pub(super) hook_faults: BTreeMap<HostKey, HookFaults>,
-    pub(super) host_histories: BTreeMap<HostKey, History>,
+    pub(super) host_histories: BTreeMap<HostKey, HostEventLog>,
     pub(super) boots: BTreeMap<HostKey, BootRecord>,
     pub(super) reboots: BTreeMap<HostKey, PendingReboot>,
     pub(super) last_backup: Option<Timestamp>,
@@ -241,10 +242,10 @@ pub struct Cluster {
     /// The host lease that an operator has set; `None` while the cluster still uses its initial
     /// lease length.
     pub(super) lease: Option<LeaseSetting>,
-    pub(super) correction: super::clock::ClockCorrection,
+    pub(super) clock_correction: super::clock::ClockCorrection,
     pub(super) membership: Membership,
-    pub(super) upgrade: Upgrade,
-    pub(super) audit: AuditLog,
+    pub(super) upgrade: UpgradeState,
+    pub(super) audit: AuditIndex,
     /// Whether users may reimage nodes.
     pub(super) reimage_allowed: bool,
     /// The Raft voters as of the last entry; see [`Cluster::set_voters`].
@@ -257,95 +258,101 @@ impl Cluster {
     }
 
     /// Containers, blobs and staged blocks.
-    pub fn blobs(&self) -> &Blobs {
+    pub fn blobs(&self) -> &BlobCatalog {
         &self.blobs
     }
 
     /// Applies one committed command. Never panics, and never touches more than
-    /// [`RECORDS_MAX`](super::step::RECORDS_MAX) records. A command must not refer to another
-    /// account's records: names are looked up inside the command's account, and keys come only from
-    /// the coordinator's own code.
-    pub fn apply(&mut self, stamp: Stamp, command: &Command, batch: &mut Batch) -> Reply {
-        let before = self.meta.clock;
+    /// [`RECORDS_MAX`](super::apply_context::RECORDS_MAX) records. A command must not refer to
+    /// another account's records: names are looked up inside the command's account, and keys come
+    /// only from the coordinator's own code.
+    pub fn apply(&mut self, stamp: LogStamp, command: &Command, batch: &mut WriteBatch) -> Reply {
+        let previous_clock = self.meta.clock;
         let has_leapt = self.advance_clock(stamp.now);
-        let mut step =
-            Step::new(self.meta.clock, stamp.index, self.version(), command.account, batch);
+        let mut context =
+            ApplyContext::new(self.meta.clock, stamp.index, self.version(), command.account, batch);
 
         if has_leapt {
-            self.note_leap(&mut step, before);
+            self.record_leap(&mut context, previous_clock);
         }
 
-        if let Some(reply) = self.answers.find(command, self.version()) {
+        if let Some(reply) = self.reply_cache.find(command, self.version()) {
             batch.put_counters(&self.meta);
             return reply;
         }
 
-        let reply = self.act(&mut step, &command.action);
-        self.settle(&mut step);
+        let reply = self.apply_action(&mut context, &command.action);
+        self.settle(&mut context);
         self.tasks.tidy(self.meta.last_task);
-        self.answers.remember(&mut step, command, &reply);
+        self.reply_cache.remember(&mut context, command, &reply);
         batch.put_counters(&self.meta);
         reply
     }
 
-    fn act(&mut self, step: &mut Step, action: &Action) -> Reply {
-        self.check_since(action)?;
+    fn apply_action(&mut self, context: &mut ApplyContext, action: &Action) -> Reply {
+        self.check_action_version(action)?;
 
         match action {
-            Action::AccountAdd { name, keys } => self.add_account(step, name, keys),
-            Action::AccountKeys { change } => self.change_keys(step, change),
-            Action::AccountRemove { name } => self.remove_account(step, name),
-            Action::AccessChange { change } => self.change_access(step, change),
+            Action::AccountAdd { name, keys } => self.add_account(context, name, keys),
+            Action::AccountKeys { change } => self.change_keys(context, change),
+            Action::AccountRemove { name } => self.remove_account(context, name),
+            Action::AccessChange { change } => self.change_access(context, change),
             Action::By { deed, action } => {
-                let outcome = self.act(step, action)?;
-                self.note_deed(step, deed);
+                let outcome = self.apply_action(context, action)?;
+                self.record_audited_change(context, deed);
                 Ok(outcome)
             }
-            Action::CertificateChange { change } => self.change_certificates(step, change),
-            Action::JobsMake { jobs } => self.make_jobs(step, jobs),
-            Action::JobsCheck { jobs } => self.try_jobs(step, jobs),
-            Action::JobFollow { job, others } => self.follow_jobs(step, job, others),
-            Action::JobStart { job, change } => self.change_start(step, job, change),
-            Action::JobBegin { job } => self.begin_job(step, *job),
+            Action::CertificateChange { change } => self.change_certificates(context, change),
+            Action::JobsMake { jobs } => self.create_jobs(context, jobs),
+            Action::JobsCheck { jobs } => self.dry_run_create_jobs(context, jobs),
+            Action::JobFollow { job, others } => self.follow_jobs(context, job, others),
+            Action::JobStart { job, change } => self.change_start(context, job, change),
+            Action::JobBegin { job } => self.begin_job(context, *job),
             Action::JobRequest { job, request } => {
-                self.request_resources(step, job, &(**request).clone().into())
+                self.request_resources(context, job, &(**request).clone().into())
             }
-            Action::LimitSet { name, most } => self.set_limit(step, name, *most),
-            Action::LimitEach { name, each } => self.set_share(step, name, *each),
-            Action::TurnsSet { rules } => self.set_turn_rules(step, *rules),
-            Action::RetentionSet { keep_ms } => self.set_retention(step, *keep_ms),
-            Action::HostMaintain { peer, begins } => self.maintain_on_request(step, peer, *begins),
-            Action::PersonChange { name, change } => self.change_person(step, name, *change),
-            Action::HostSurvey { host, survey } => self.note_host_survey(step, *host, survey),
+            Action::LimitSet { name, most: limit } => self.set_limit(context, name, *limit),
+            Action::LimitEach { name, each: per_user } => {
+                self.set_user_limit(context, name, *per_user)
+            }
+            Action::TurnsSet { rules } => self.set_fair_share_rules(context, *rules),
+            Action::RetentionSet { keep_ms } => self.set_retention(context, *keep_ms),
+            Action::HostMaintain { peer, begins } => {
+                self.set_maintenance_on_request(context, peer, *begins)
+            }
+            Action::PersonChange { name, change } => self.change_person(context, name, *change),
+            Action::HostSurvey { host, survey } => self.record_host_survey(context, *host, survey),
             Action::HostCondition { host, condition } => {
-                self.note_host_condition(step, *host, condition)
+                self.record_host_condition(context, *host, condition)
             }
-            Action::HostLoad { host, load } => self.load_host(step, *host, *load),
-            Action::HostTrust { peer, is_trusted } => self.trust_host(step, peer, *is_trusted),
-            Action::PoolAdd { spec } => self.add_pool(step, spec),
+            Action::HostLoad { host, load } => self.record_host_load(context, *host, *load),
+            Action::HostTrust { peer, is_trusted } => self.trust_host(context, peer, *is_trusted),
+            Action::PoolAdd { spec } => self.add_pool(context, spec),
             Action::ApplicationChange { application, change } => {
-                self.change_application(step, application, change)
+                self.change_application(context, application, change)
             }
             Action::PoolPatch { pool, condition, patch } => {
-                self.patch_pool(step, pool, condition, patch)
+                self.patch_pool(context, pool, condition, patch)
             }
             Action::PoolResize { pool, condition, dedicated, low_priority, timeout, option } => {
                 let targets = (*dedicated, *low_priority);
-                self.resize_pool(step, pool, condition, targets, *timeout, *option)
+                self.resize_pool(context, pool, condition, targets, *timeout, *option)
             }
-            Action::PoolStopResize { pool, condition } => self.stop_resize(step, pool, condition),
+            Action::PoolStopResize { pool, condition } => {
+                self.stop_resize(context, pool, condition)
+            }
             Action::PoolAutoScale { pool, condition, change } => {
-                self.change_scaling(step, pool, condition, change.as_deref())
+                self.change_scaling(context, pool, condition, change.as_deref())
             }
             Action::PoolScaled { pool, revision, run, targets, option } => {
-                self.scaled_pool(step, *pool, *revision, run, *targets, *option)
+                self.apply_scaling_run(context, *pool, *revision, run, *targets, *option)
             }
-            Action::PoolsSampled { samples } => self.sample_pools(step, samples),
-            Action::PoolDelete { pool, condition } => self.delete_pool(step, pool, condition),
-            Action::PoolSettled { pool, errors } => self.settled_pool(step, *pool, errors),
+            Action::PoolsSampled { samples } => self.sample_pools(context, samples),
+            Action::PoolDelete { pool, condition } => self.delete_pool(context, pool, condition),
+            Action::PoolSettled { pool, errors } => self.finish_resize(context, *pool, errors),
             Action::HostJoined { peer, name, boot, capacity, address, software, machine } => {
                 machine.iter().try_for_each(|machine| self.check_host(peer, machine))?;
-                let seen = super::pools::hosts::Seen {
+                let joining = super::pools::hosts::ReportedHost {
                     peer,
                     name,
                     boot: *boot,
@@ -353,44 +360,44 @@ impl Cluster {
                     address,
                     software,
                 };
-                self.join_host(step, &seen)
+                self.join_host(context, &joining)
             }
-            Action::HostUnknown { host } => self.host_unknown(step, *host),
-            Action::HostLost { host } => self.host_lost(step, *host),
+            Action::HostUnknown { host } => self.mark_host_unknown(context, *host),
+            Action::HostLost { host } => self.mark_host_lost(context, *host),
             Action::NodeGrant { pool, host, node_id, dedicated } => {
-                self.grant_node(step, *pool, *host, node_id, *dedicated)
+                self.grant_node(context, *pool, *host, node_id, *dedicated)
             }
-            Action::NodeRevoke { node, option } => self.revoke_node(step, *node, *option),
-            Action::NodeGone { node } => self.node_gone(step, *node),
-            Action::NodePreempt { node } => self.preempt_node(step, *node),
-            Action::NodeReturn { node, host } => self.return_node(step, *node, *host),
-            Action::NodeRebooted { node, asked } => self.node_rebooted(step, *node, *asked),
+            Action::NodeRevoke { node, option } => self.revoke_node(context, *node, *option),
+            Action::NodeGone { node } => self.node_gone(context, *node),
+            Action::NodePreempt { node } => self.preempt_node(context, *node),
+            Action::NodeReturn { node, host } => self.return_node(context, *node, *host),
+            Action::NodeRebooted { node, asked } => self.node_rebooted(context, *node, *asked),
             Action::NodeChange { pool, node, change } => {
-                self.change_node(step, pool, node, *change)
+                self.change_node(context, pool, node, *change)
             }
-            Action::PreparationsRemove { job } => self.remove_preparations(step, *job),
-            Action::ReimageAllow { is_allowed } => self.allow_reimage(step, *is_allowed),
+            Action::PreparationsRemove { job } => self.remove_preparations(context, *job),
+            Action::ReimageAllow { is_allowed } => self.allow_reimage(context, *is_allowed),
             Action::NodeReport { node, phase, start_task, errors } => {
-                self.report_node(step, *node, *phase, start_task.as_deref(), errors)
+                self.report_node(context, *node, *phase, start_task.as_deref(), errors)
             }
-            Action::JobAdd { spec } => self.add_job(step, spec),
+            Action::JobAdd { spec } => self.add_job(context, spec),
             Action::JobPatch { job, condition, patch } => {
-                self.patch_job(step, job, condition, patch)
+                self.patch_job(context, job, condition, patch)
             }
             Action::JobDisable { job, condition, tasks } => {
-                self.disable_job(step, job, condition, *tasks)
+                self.disable_job(context, job, condition, *tasks)
             }
-            Action::JobEnable { job, condition } => self.enable_job(step, job, condition),
+            Action::JobEnable { job, condition } => self.enable_job(context, job, condition),
             Action::JobTerminate { job, condition, reason, force } => {
-                self.terminate_job(step, job, condition, reason.as_deref(), *force)
+                self.terminate_job(context, job, condition, reason.as_deref(), *force)
             }
             Action::JobDelete { job, condition, force } => {
-                self.delete_job(step, job, condition, *force)
+                self.delete_job(context, job, condition, *force)
             }
-            Action::JobExpire { job } => self.expire_job(step, *job),
-            Action::JobCheckComplete { job } => self.check_empty_job(step, *job),
-            Action::TasksAdd { job, tasks } => self.add_tasks(step, job, tasks),
-            Action::ArrayAdd { job, array } => self.add_array(step, job, array),
+            Action::JobExpire { job } => self.expire_job(context, *job),
+            Action::JobCheckComplete { job } => self.check_empty_job(context, *job),
+            Action::TasksAdd { job, tasks } => self.add_tasks(context, job, tasks),
+            Action::ArrayAdd { job, array } => self.add_array(context, job, array),
             Action::TaskPut {
                 job,
                 task,
@@ -400,162 +407,166 @@ impl Cluster {
                 max_retry_count,
             } => {
                 let limits = (*max_wall_clock, *retention, *max_retry_count);
-                self.put_task(step, job, task, condition, limits)
+                self.put_task(context, job, task, condition, limits)
             }
             Action::TaskTerminate { job, task, condition } => {
-                self.terminate_task(step, job, task, condition)
+                self.terminate_task(context, job, task, condition)
             }
             Action::TaskReactivate { job, task, condition } => {
-                self.reactivate_task(step, job, task, condition)
+                self.reactivate_task(context, job, task, condition)
             }
             Action::TaskRequeue { job, task, condition } => {
-                self.requeue_task(step, job, task, condition)
+                self.requeue_task(context, job, task, condition)
             }
             Action::TaskDelete { job, task, condition } => {
-                self.delete_task(step, job, task, condition)
+                self.delete_task(context, job, task, condition)
             }
-            Action::Assign { node, tasks } => self.assign(step, *node, tasks),
-            Action::AssignGang { task, nodes } => self.assign_gang(step, *task, nodes),
-            Action::Coordinated { node, attempts } => self.coordinated(step, *node, attempts),
-            Action::Recalled { node, attempts } => self.recalled(step, *node, attempts),
+            Action::Assign { node, tasks } => self.assign(context, *node, tasks),
+            Action::AssignGang { task, nodes } => self.assign_gang(context, *task, nodes),
+            Action::Coordinated { node, attempts } => {
+                self.finish_coordination(context, *node, attempts)
+            }
+            Action::Recalled { node, attempts } => self.requeue_recalled(context, *node, attempts),
             Action::Preempt { node, priority, attempts } => {
-                self.preempt(step, *node, *priority, attempts)
+                self.preempt(context, *node, *priority, attempts)
             }
-            Action::Report { node, attempts } => self.report(step, *node, attempts),
-            Action::Evict { manager, victim } => self.evict(step, *manager, *victim),
-            Action::Facts { attempts } => self.note_facts(step, attempts),
+            Action::Report { node, attempts } => self.apply_reports(context, *node, attempts),
+            Action::Evict { manager, victim } => self.evict(context, *manager, *victim),
+            Action::Facts { attempts } => self.record_attempt_details(context, attempts),
             Action::NodesRemove { pool, condition, nodes, timeout, option } => {
-                self.remove_nodes(step, pool, condition, nodes, *timeout, *option)
+                self.remove_nodes(context, pool, condition, nodes, *timeout, *option)
             }
-            Action::RetryDue { tasks } => self.retry_due(step, tasks),
-            Action::Continue { cursor } => self.proceed(step, *cursor),
-            Action::Blob(action) => self.change_blobs(step, action),
-            Action::ClusterInit { settings } => self.init_cluster(step, settings),
+            Action::RetryDue { tasks } => self.retry_due(context, tasks),
+            Action::Continue { cursor } => self.continue_cursor(context, *cursor),
+            Action::Blob(action) => self.change_blobs(context, action),
+            Action::ClusterInit { settings } => self.init_cluster(context, settings),
             Action::TokenAdd { token, secret_hash, role, expires, uses, note } => {
                 let record = super::TokenRecord {
                     id: *token,
                     secret_hash: *secret_hash,
                     role: *role,
-                    made: step.now,
+                    made: context.now,
                     expires: *expires,
                     uses_left: *uses,
                     revoked: false,
                     note: note.clone(),
                 };
-                self.add_token(step, record)
+                self.add_token(context, record)
             }
             Action::TrustTokenAdd { token, secret_hash, expires, note } => {
-                self.add_trust_token(step, *token, *secret_hash, *expires, note)
+                self.add_trust_token(context, *token, *secret_hash, *expires, note)
             }
-            Action::TokenRevoke { token } => self.revoke_token(step, *token),
+            Action::TokenRevoke { token } => self.revoke_token(context, *token),
             Action::MemberAdmit { token, admission, replacing } => {
-                self.admit_member(step, token.as_ref(), admission, *replacing)
+                self.admit_member(context, token.as_ref(), admission, *replacing)
             }
-            Action::MemberRemove { peer } => self.remove_member(step, peer),
+            Action::MemberRemove { peer } => self.remove_member(context, peer),
             Action::CoordinatorFounded { admission, member } => {
-                self.found_alone(step, admission, *member)
+                self.become_sole_coordinator(context, admission, *member)
             }
-            Action::ScheduleAdd { spec } => self.add_schedule(step, spec),
+            Action::ScheduleAdd { spec } => self.add_schedule(context, spec),
             Action::ScheduleChange { schedule, condition, change } => {
-                self.change_schedule_named(step, schedule, condition, change)
+                self.change_schedule_named(context, schedule, condition, change)
             }
-            Action::ScheduleCheck { schedule } => self.check_schedule(step, *schedule),
-            Action::VersionRaise { to, witnesses } => self.raise_version(step, *to, witnesses),
-            Action::VersionHold => self.hold_version(step),
-            Action::VersionRelease => self.release_version(step),
-            Action::AssignParts { task, parts } => self.assign_parts(step, *task, parts),
-            Action::IdleReport { node, report } => self.hear_idle(step, *node, report),
-            Action::MakeRoom { job, attempts } => self.make_room(step, *job, attempts),
-            Action::PoolRulesSet { pool, patch } => self.set_pool_rules(step, pool, patch),
-            Action::HostDrainAt { peer, at, reason } => self.plan_drain(step, peer, *at, reason),
-            Action::HostDrainDue { host } => self.begin_planned_drain(step, *host),
-            Action::LeaseExpired { host } => self.lease_expired(step, *host),
-            Action::Resume { node, boot, attempts } => self.resume(step, *node, *boot, attempts),
-            Action::ClockSet { to } => self.set_clock(step, *to),
-            Action::LeaseSet { lease_ms } => self.set_lease(step, *lease_ms),
-            Action::LeaseSettled { revision } => self.settle_lease(step, *revision),
-            Action::HostFailed { host, reason } => self.drain_failed_host(step, *host, reason),
-            Action::HostHook { host, report } => self.hear_hook(step, *host, report),
-            Action::HostBoot { host, report } => self.hear_boot(step, *host, report),
+            Action::ScheduleCheck { schedule } => self.check_schedule(context, *schedule),
+            Action::VersionRaise { to, witnesses } => self.raise_version(context, *to, witnesses),
+            Action::VersionHold => self.hold_version(context),
+            Action::VersionRelease => self.release_version(context),
+            Action::AssignParts { task, parts } => self.assign_parts(context, *task, parts),
+            Action::IdleReport { node, report } => self.apply_idle_report(context, *node, report),
+            Action::MakeRoom { job, attempts } => self.preempt_for_job(context, *job, attempts),
+            Action::PoolRulesSet { pool, patch } => self.set_pool_rules(context, pool, patch),
+            Action::HostDrainAt { peer, at, reason } => self.plan_drain(context, peer, *at, reason),
+            Action::HostDrainDue { host } => self.begin_planned_drain(context, *host),
+            Action::LeaseExpired { host } => self.lease_expired(context, *host),
+            Action::Resume { node, boot, attempts } => self.resume(context, *node, *boot, attempts),
+            Action::ClockSet { to } => self.set_clock(context, *to),
+            Action::LeaseSet { lease_ms } => self.set_lease(context, *lease_ms),
+            Action::LeaseSettled { revision } => self.settle_lease(context, *revision),
+            Action::HostFailed { host, reason } => self.drain_failed_host(context, *host, reason),
+            Action::HostHook { host, report } => self.apply_hook_report(context, *host, report),
+            Action::HostBoot { host, report } => self.apply_boot_report(context, *host, report),
             Action::HostReboot { peer, reason } => {
-                self.request_reboot(step, peer, reason.as_deref())
+                self.request_reboot(context, peer, reason.as_deref())
             }
-            Action::HostRebootDue { host } => self.issue_reboot(step, *host),
-            Action::BackupTaken => self.note_backup(step),
-            Action::RestoredJobs { jobs, are_held } => self.hold_restored(step, jobs, *are_held),
-            Action::PoolSpread { pool } => self.spread_pool(step, pool),
-            Action::PoolMachines { pool } => self.follow_machines(step, *pool),
+            Action::HostRebootDue { host } => self.issue_reboot(context, *host),
+            Action::BackupTaken => self.record_backup(context),
+            Action::RestoredJobs { jobs, are_held } => {
+                self.set_restore_holds(context, jobs, *are_held)
+            }
+            Action::PoolSpread { pool } => self.convert_to_per_machine(context, pool),
+            Action::PoolMachines { pool } => self.resize_per_machine_pool(context, *pool),
             #[cfg(debug_assertions)]
-            Action::Rehearse { software } => self.rehearse(step, software),
-            Action::CoordinatorLeave { peer } => self.leave_coordinator(step, peer),
-            Action::CoordinatorLeft { peer } => self.coordinator_left(step, peer),
-            Action::HostDrain { peer, forced } => self.drain_host(step, peer, *forced),
+            Action::Rehearse { software } => self.rehearse(context, software),
+            Action::CoordinatorLeave { peer } => self.leave_coordinator(context, peer),
+            Action::CoordinatorLeft { peer } => self.coordinator_left(context, peer),
+            Action::HostDrain { peer, forced } => self.drain_host(context, peer, *forced),
             Action::Output { producer, peer, put } => {
                 self.check_producer(producer, peer)?;
                 if !matches!(**put, super::blobs::BlobAction::Put { .. }) {
                     return Err(RefusalCode::InvalidPropertyValue.into());
                 }
-                self.change_blobs(step, put)
+                self.change_blobs(context, put)
             }
         }
     }
 
     /// Makes the follow-up changes for every record that the command touched, until none is left.
-    fn settle(&mut self, step: &mut Step) {
+    fn settle(&mut self, context: &mut ApplyContext) {
         loop {
-            if let Some(job) = step.managers.pop_first() {
-                self.manager_ended(step, job);
-            } else if let Some((job, action)) = step.exits.pop_first() {
-                self.exit_job(step, job, action);
-            } else if let Some(job) = step.deliveries.pop_first() {
-                self.settle_deliveries(step, job);
-            } else if let Some(task) = step.gates.pop_first() {
-                self.settle_gate(step, task);
-            } else if let Some(job) = step.gated_jobs.pop_first() {
-                self.regate(step, job);
-            } else if let Some(task) = step.gangs.pop_first() {
-                self.settle_gang(step, task);
-            } else if let Some(job) = step.jobs.pop_first() {
-                self.settle_job(step, job);
-            } else if let Some(schedule) = step.schedules.pop_first() {
-                self.settle_schedule(step, schedule);
-            } else if let Some(node) = step.nodes.pop_first() {
-                self.settle_node(step, node);
-            } else if let Some(pool) = step.pools.pop_first() {
-                self.settle_pool(step, pool);
+            if let Some(job) = context.managers.pop_first() {
+                self.on_manager_ended(context, job);
+            } else if let Some((job, action)) = context.exits.pop_first() {
+                self.exit_job(context, job, action);
+            } else if let Some(job) = context.deliveries.pop_first() {
+                self.settle_deliveries(context, job);
+            } else if let Some(task) = context.gates.pop_first() {
+                self.settle_gate(context, task);
+            } else if let Some(job) = context.gated_jobs.pop_first() {
+                self.recheck_gates(context, job);
+            } else if let Some(task) = context.gangs.pop_first() {
+                self.settle_gang(context, task);
+            } else if let Some(job) = context.jobs.pop_first() {
+                self.settle_job(context, job);
+            } else if let Some(schedule) = context.schedules.pop_first() {
+                self.settle_schedule(context, schedule);
+            } else if let Some(node) = context.nodes.pop_first() {
+                self.settle_node(context, node);
+            } else if let Some(pool) = context.pools.pop_first() {
+                self.settle_pool(context, pool);
             } else {
                 break;
             }
         }
 
-        while let Some(node) = step.node_rows.pop_first() {
+        while let Some(node) = context.node_rows.pop_first() {
             if let Some(node) = self.nodes.get(node) {
-                step.put(keys::node(node.record.account, node.record.key), &node.record);
+                context.put(keys::node(node.record.account, node.record.key), &node.record);
             }
         }
 
-        self.write_stretches(step);
-        self.write_people(step);
-        self.write_spent(step);
+        self.write_array_segments(context);
+        self.write_recent_usage(context);
+        self.write_ledger_entries(context);
 
-        while let Some((node, pool)) = step.freed.pop_first() {
-            step.event(Event::NodeFreed { pool, node });
-            step.dispatch.insert(pool);
+        while let Some((node, pool)) = context.freed.pop_first() {
+            context.event(StateEvent::NodeFreed { pool, node });
+            context.dispatch.insert(pool);
         }
 
-        self.wake_planned_pools(step);
-        while let Some(pool) = step.dispatch.pop_first() {
-            step.event(Event::Dispatch(pool));
+        self.wake_planned_pools(context);
+        while let Some(pool) = context.dispatch.pop_first() {
+            context.event(StateEvent::Dispatch(pool));
         }
     }
 
     /// Returns a new version (ETag and modification time) for a record.
-    pub(super) fn next_version(&mut self, step: &Step) -> Version {
+    pub(super) fn next_version(&mut self, context: &ApplyContext) -> RecordVersion {
         self.meta.last_etag += self.etag_step();
-        Version { etag: self.meta.last_etag, modified: step.now }
+        RecordVersion { etag: self.meta.last_etag, modified: context.now }
     }
 
-    pub(super) fn account_mut(&mut self, id: AccountId) -> Result<&mut Account, Refusal> {
+    pub(super) fn account_mut(&mut self, id: AccountId) -> Result<&mut IndexedAccount, Refusal> {
         self.accounts.get_mut(&id).ok_or_else(|| Refusal::new(RefusalCode::AccountNotFound))
     }
 
@@ -563,60 +574,60 @@ impl Cluster {
     /// follow-up changes (`settle`).
     pub(super) fn change_task(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         key: TaskKey,
         change: impl FnOnce(&mut TaskRecord),
     ) {
         let Some(task) = self.tasks.get_mut(key) else { return };
 
-        let before = TaskIndexEntry::of(task);
+        let before = TaskIndexEntry::from_task(task);
         let started = task.started;
-        let place = task.place;
+        let previous_state = task.place;
 
         change(task);
-        task.note_retry(started);
+        task.record_retry_start(started);
 
-        let after = TaskIndexEntry::of(task);
-        let run = TaskRunTimes::of(task, started);
+        let after = TaskIndexEntry::from_task(task);
+        let run = TaskRunTimes::from_task(task, started);
         let account = task.account;
         let job = task.job;
-        let is_ready_anew = task.place == TaskPlace::Ready && place != TaskPlace::Ready;
-        let has_moved =
-            (before.shown, before.held.is_some()) != (after.shown, after.held.is_some());
-        let followed = (has_moved && !self.followers.is_empty()).then(|| task.id.clone());
+        let became_ready = task.place == TaskPlace::Ready && previous_state != TaskPlace::Ready;
+        let has_moved = (before.visible_state, before.held.is_some())
+            != (after.visible_state, after.held.is_some());
+        let awaited_id = (has_moved && !self.job_dependents.is_empty()).then(|| task.id.clone());
 
-        step.put(keys::task(account, key), &*task);
+        context.put(keys::task(account, key), &*task);
         if let Some(first) =
             self.jobs.get_mut(&job).and_then(|job| job.arrays.allocated()?.set_apart(key))
         {
-            step.stretches.insert((account, job, first));
+            context.stretches.insert((account, job, first));
         }
 
-        if matches!(after.shown, ShownState::Succeeded | ShownState::Failed) {
-            self.tasks.changed(key);
+        if matches!(after.visible_state, VisibleTaskState::Succeeded | VisibleTaskState::Failed) {
+            self.tasks.mark_changed(key);
         }
         if before.dependent && !after.dependent {
             self.unwatch(job, key);
         }
 
-        self.note_spent(step, run, &before, Some(&after));
-        self.move_standing(key, job, Some(before), Some(after));
-        if is_ready_anew && self.job(job).is_some_and(|job| job.spec.start.is_some()) {
-            step.gates.insert(key);
+        self.record_task_usage(context, run, &before, Some(&after));
+        self.update_task_indexes(key, job, Some(before), Some(after));
+        if became_ready && self.job(job).is_some_and(|job| job.spec.start.is_some()) {
+            context.gates.insert(key);
         }
 
-        if let Some(id) = followed {
-            self.tell_of_task(step, job, &id);
+        if let Some(id) = awaited_id {
+            self.notify_of_task_change(context, job, &id);
         }
         if has_moved {
-            self.forget_idle(step, account, key);
+            self.forget_idle(context, account, key);
         }
         if self.gangs.contains_key(&key) {
-            step.gangs.insert(key);
+            context.gangs.insert(key);
         }
 
-        self.touch_around(
-            step,
+        self.mark_job_and_nodes(
+            context,
             job,
             before.held.map(|(node, _)| node),
             after.held.map(|(node, _)| node),
@@ -624,22 +635,22 @@ impl Cluster {
     }
 
     /// Marks a job, and the nodes that its task left or moved to, for follow-up changes (`settle`).
-    pub(super) fn touch_around(
+    pub(super) fn mark_job_and_nodes(
         &self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         job: JobKey,
-        left: Option<NodeKey>,
-        came: Option<NodeKey>,
+        old_node: Option<NodeKey>,
+        new_node: Option<NodeKey>,
     ) {
-        step.jobs.insert(job);
-        step.nodes.extend(came);
+        context.jobs.insert(job);
+        context.nodes.extend(new_node);
 
-        let Some(node) = left else { return };
-        step.nodes.insert(node);
-        if left != came
+        let Some(node) = old_node else { return };
+        context.nodes.insert(node);
+        if old_node != new_node
             && let Some(record) = self.nodes.get(node)
         {
-            step.freed.insert((node, record.record.pool));
+            context.freed.insert((node, record.record.pool));
         }
     }
 }

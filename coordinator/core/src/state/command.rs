@@ -8,28 +8,28 @@
 mod changes;
 mod tasks;
 
-pub use changes::{Change, KeyChange, NodeChange, PackageChange, ScheduleChange};
-pub use tasks::{FirstTasks, SteppedRange, TaskAdd, TaskArray, WholeJob};
+pub use changes::{Change, KeyChange, NodeChange, PackageChange, ScheduleOperation};
+pub use tasks::{FirstTasks, JobWithTasks, SteppedRange, TaskAdd, TaskArray};
 
 use super::accounts::access::AccessChange;
 use super::accounts::audit::AuditedChange;
 use super::accounts::certificates::CertificateChange;
 use super::blobs::BlobAction;
-pub use super::members::Replacing;
-pub use super::members::admission::{Admission, TokenClaim};
-use super::people::recent::TurnRules;
+#[cfg(debug_assertions)]
+use super::cluster_version;
+use super::cluster_version::{ClusterVersion, VersionSupportReport};
+pub use super::members::ReplacementMode;
+pub use super::members::admission::{AdmissionRequest, TokenClaim};
+use super::people::recent_usage::FairShareRules;
 use super::people::roster::PersonChange;
 use super::pools::autoscale::{PoolCounts, ScalingChange, ScalingRun};
 use super::records::ClusterSettings;
-#[cfg(debug_assertions)]
-use super::version;
-use super::version::{ClusterVersion, VersionSupportReport};
 use super::versions;
 use crate::autoscale::Targets;
 use lote_types::model::{
-    AccountId, ApplicationId, AttemptFacts, AttemptRef, BootId, DeallocationOption, DisableTasks,
-    HookReport, HostCapacity, HostCondition, HostKey, HostSurvey, IdleReport, JobEnd, JobId,
-    JobKey, MachineLoad, MemberRole, NodeError, NodeKey, PoolId, PoolKey, Producer, ResizeError,
+    AccountId, ApplicationId, AttemptRef, BootId, DeallocationOption, DisableTasks, HookReport,
+    HostCapacity, HostHealth, HostKey, HostSurvey, IdleReport, JobEnd, JobId, JobKey, MachineLoad,
+    MemberRole, NodeError, NodeKey, PoolId, PoolKey, Producer, ReportedAttemptDetails, ResizeError,
     ScheduleId, ScheduleKey, Span, StartTaskInfo, TaskId, Timestamp, TokenId,
 };
 use lote_types::protocol::codec;
@@ -79,7 +79,7 @@ impl Command {
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Command, codec::Error> {
-        if codec::version_of(bytes) != Some(VERSION) {
+        if codec::schema_version(bytes) != Some(VERSION) {
             return versions::command::decode(bytes);
         }
 
@@ -87,7 +87,7 @@ impl Command {
         // In upgrade tests, a process that does not simulate the next release must reject this
         // command, as an older release would.
         #[cfg(debug_assertions)]
-        if matches!(command.action, Action::Rehearse { .. }) && !version::is_next_build() {
+        if matches!(command.action, Action::Rehearse { .. }) && !cluster_version::is_next_build() {
             return Err(codec::Error::UnknownFormat(0));
         }
 
@@ -98,7 +98,7 @@ impl Command {
 /// Conditional headers of a request, checked against the record when the command is applied
 /// (`batch-wire.md` §7).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Condition {
+pub struct Precondition {
     /// ETags without quotes; `*` matches anything that exists.
     pub if_match: Option<Vec<String>>,
     pub if_none_match: Option<Vec<String>>,
@@ -146,12 +146,12 @@ pub enum Action {
     },
     PoolPatch {
         pool: PoolId,
-        condition: Condition,
+        condition: Precondition,
         patch: Box<PoolPatch>,
     },
     PoolResize {
         pool: PoolId,
-        condition: Condition,
+        condition: Precondition,
         dedicated: Option<u32>,
         low_priority: Option<u32>,
         timeout: Span,
@@ -159,11 +159,11 @@ pub enum Action {
     },
     PoolStopResize {
         pool: PoolId,
-        condition: Condition,
+        condition: Precondition,
     },
     PoolDelete {
         pool: PoolId,
-        condition: Condition,
+        condition: Precondition,
     },
     /// The allocator ends the pool's current resize, with these errors.
     PoolSettled {
@@ -222,27 +222,27 @@ pub enum Action {
     },
     JobPatch {
         job: JobId,
-        condition: Condition,
+        condition: Precondition,
         patch: Box<JobPatch>,
     },
     JobDisable {
         job: JobId,
-        condition: Condition,
+        condition: Precondition,
         tasks: DisableTasks,
     },
     JobEnable {
         job: JobId,
-        condition: Condition,
+        condition: Precondition,
     },
     JobTerminate {
         job: JobId,
-        condition: Condition,
+        condition: Precondition,
         reason: Option<String>,
         force: bool,
     },
     JobDelete {
         job: JobId,
-        condition: Condition,
+        condition: Precondition,
         force: bool,
     },
     /// The job's wall clock ran out; no-op if it has not expired.
@@ -264,7 +264,7 @@ pub enum Action {
     TaskPut {
         job: JobId,
         task: TaskId,
-        condition: Condition,
+        condition: Precondition,
         max_wall_clock: Span,
         retention: Span,
         max_retry_count: Option<i32>,
@@ -272,17 +272,17 @@ pub enum Action {
     TaskTerminate {
         job: JobId,
         task: TaskId,
-        condition: Condition,
+        condition: Precondition,
     },
     TaskReactivate {
         job: JobId,
         task: TaskId,
-        condition: Condition,
+        condition: Precondition,
     },
     TaskDelete {
         job: JobId,
         task: TaskId,
-        condition: Condition,
+        condition: Precondition,
     },
 
     /// The dispatcher assigns tasks to a node. Tasks that do not fit are skipped; the reply has the
@@ -337,8 +337,8 @@ pub enum Action {
         /// The peer's join token. `None` if the operator admits the peer directly, as for the
         /// workers that `lote up` starts.
         token: Option<TokenClaim>,
-        admission: Box<Admission>,
-        replacing: Replacing,
+        admission: Box<AdmissionRequest>,
+        replacing: ReplacementMode,
     },
     /// Removes a member at once, whatever runs on it. Coordinators leave by
     /// [`Action::CoordinatorLeave`], and workers that may be alive by [`Action::HostDrain`]; this
@@ -350,7 +350,7 @@ pub enum Action {
     /// Makes the proposer the only coordinator, with Raft id `member`. The only Raft voter proposes
     /// this after its data folder was created, recovered or restored. Workers and tokens stay.
     CoordinatorFounded {
-        admission: Box<Admission>,
+        admission: Box<AdmissionRequest>,
         member: u64,
     },
     /// Enables the rules and commands of version `to`. `witnesses` lists all coordinators and the
@@ -368,8 +368,8 @@ pub enum Action {
     },
     ScheduleChange {
         schedule: ScheduleId,
-        condition: Condition,
-        change: ScheduleChange,
+        condition: Precondition,
+        change: ScheduleOperation,
     },
     /// A schedule's deadline has passed; no-op if it has not.
     ScheduleCheck {
@@ -443,7 +443,7 @@ pub enum Action {
     },
     /// Details of attempts that a host reported: resource usage, container id, error line.
     Facts {
-        attempts: Vec<(AttemptRef, AttemptFacts)>,
+        attempts: Vec<(AttemptRef, ReportedAttemptDetails)>,
     },
     /// Requeues `victim` to make room for a job manager task that must restart, if the eviction is
     /// allowed.
@@ -454,7 +454,7 @@ pub enum Action {
     /// Enables or changes a pool's autoscaling; `None` disables it.
     PoolAutoScale {
         pool: PoolId,
-        condition: Condition,
+        condition: Precondition,
         change: Option<Box<ScalingChange>>,
     },
     /// Applies the result of a pool's autoscale formula. `revision` identifies the autoscale
@@ -467,14 +467,14 @@ pub enum Action {
         option: DeallocationOption,
     },
     /// Records a sample of these pools' counts for autoscale formulas; see
-    /// [`super::pools::autoscale::SAMPLED_MAX`].
+    /// [`super::pools::autoscale::POOLS_SAMPLED_MAX`].
     PoolsSampled {
         samples: Vec<(PoolKey, PoolCounts)>,
     },
     /// Removes the nodes with these ids, and lowers the pool's targets to match.
     NodesRemove {
         pool: PoolId,
-        condition: Condition,
+        condition: Precondition,
         nodes: Vec<String>,
         timeout: Span,
         option: DeallocationOption,
@@ -533,7 +533,7 @@ pub enum Action {
     /// Creates at most 10 jobs with their first tasks, all or none. Each job may wait for those
     /// before it.
     JobsMake {
-        jobs: Vec<WholeJob>,
+        jobs: Vec<JobWithTasks>,
     },
     /// Machines joined or left: resizes the pool to one node per machine.
     PoolMachines {
@@ -552,13 +552,13 @@ pub enum Action {
     },
     /// Sets the rules for fair-share scheduling between users.
     TurnsSet {
-        rules: TurnRules,
+        rules: FairShareRules,
     },
     /// Requeues a task under the same id, as soon as its process has ended.
     TaskRequeue {
         job: JobId,
         task: TaskId,
-        condition: Condition,
+        condition: Precondition,
     },
     /// How long jobs of the account are kept after their end; `None`: for ever.
     RetentionSet {
@@ -607,7 +607,7 @@ pub enum Action {
     },
     /// A dry run of [`Action::JobsMake`]: makes the same checks, but changes nothing.
     JobsCheck {
-        jobs: Vec<WholeJob>,
+        jobs: Vec<JobWithTasks>,
     },
     /// A host's lease has expired. Its tasks are requeued, except for tasks that may keep running
     /// without a lease.
@@ -643,7 +643,7 @@ pub enum Action {
     },
     HostCondition {
         host: HostKey,
-        condition: HostCondition,
+        condition: HostHealth,
     },
     /// Turns a pool of one node into a pool with a node on each machine. The node stays, with its
     /// tasks and their output.
@@ -695,7 +695,7 @@ pub enum Action {
         note: String,
     },
     /// A dummy command of the future release that upgrade tests simulate
-    /// (`version::play_next_build`). Must stay the last variant.
+    /// (`cluster_version::play_next_build`). Must stay the last variant.
     #[cfg(debug_assertions)]
     Rehearse {
         software: String,

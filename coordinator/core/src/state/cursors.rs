@@ -7,14 +7,14 @@
 //! state decides what the operation does to a job, so a stronger request (a delete during a
 //! disable) simply restarts the operation.
 
-use super::cluster::{Cluster, Event};
+use super::apply_context::ApplyContext;
+use super::attempts::exit_conditions::FinalEnd;
+use super::cluster::{Cluster, StateEvent};
 use super::command::CursorKey;
 use super::keys;
-use super::records::Ending;
-use super::reply::{Outcome, Reply};
-use super::runs::exits::FinalEnd;
-use super::step::Step;
-use super::tasks::task_set::TaskSet;
+use super::records::AwaitedEnd;
+use super::reply::{CommandOutcome, Reply};
+use super::tasks::task_set::TaskBitSet;
 use lote_types::model::{
     DeallocationOption, DisableTasks, JobKey, JobState, NodeKey, PoolKey, TaskKey,
 };
@@ -27,7 +27,7 @@ const SLICE_MAX: usize = 250;
 
 /// Why the attempts of a node end. Add new variants only at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum NodeWork {
+pub(super) enum AttemptEndCause {
     /// The node leaves; its `leaving` option says what happens to its tasks.
     Leaving,
     /// The node reported that it cannot work.
@@ -46,24 +46,23 @@ pub(super) enum NodeWork {
     Expired,
 }
 
-impl NodeWork {
-    /// The precedence of this reason. If a node has two reasons to end its attempts, the higher
-    /// value wins.
-    fn strength(self) -> u8 {
+impl AttemptEndCause {
+    /// If a node has two reasons to end its attempts, the one with the higher value wins.
+    fn precedence(self) -> u8 {
         match self {
-            NodeWork::Unscheduled(_) => 0,
-            NodeWork::Leaving => 1,
-            NodeWork::Unusable => 2,
-            NodeWork::Expired => 3,
-            NodeWork::Lost => 4,
-            NodeWork::Rebooted => 5,
-            NodeWork::Gone => 6,
+            AttemptEndCause::Unscheduled(_) => 0,
+            AttemptEndCause::Leaving => 1,
+            AttemptEndCause::Unusable => 2,
+            AttemptEndCause::Expired => 3,
+            AttemptEndCause::Lost => 4,
+            AttemptEndCause::Rebooted => 5,
+            AttemptEndCause::Gone => 6,
         }
     }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Work {
+pub(super) enum CursorOperation {
     /// Disables, terminates or deletes a job, depending on the job's state. With `force`, the job
     /// does not wait for nodes to confirm.
     Job {
@@ -73,7 +72,7 @@ pub(super) enum Work {
     PoolDelete,
     /// Cancels the removal of a pool's nodes that are still waiting for their tasks to end.
     PoolKeepNodes,
-    Node(NodeWork),
+    Node(AttemptEndCause),
     /// Notifies waiting tasks of satisfied dependencies.
     Deliver,
     /// Deletes all jobs of a schedule.
@@ -95,133 +94,179 @@ pub(super) struct CursorRecord {
     pub key: CursorKey,
     /// The key of the last task or node that the operation has processed.
     pub position: u64,
-    pub work: Work,
+    pub work: CursorOperation,
 }
 
 impl CursorRecord {
     /// Whether this operation ends a node's tasks only because scheduling is disabled on that node.
     pub fn is_unscheduling(&self) -> bool {
-        matches!(self.work, Work::Node(NodeWork::Unscheduled(_)))
+        matches!(self.work, CursorOperation::Node(AttemptEndCause::Unscheduled(_)))
     }
 }
 
 impl Cluster {
-    pub(super) fn proceed(&mut self, step: &mut Step, key: CursorKey) -> Reply {
+    pub(super) fn continue_cursor(&mut self, context: &mut ApplyContext, key: CursorKey) -> Reply {
         if let Some(record) = self.cursors.get(&key).copied() {
-            self.advance(step, record);
+            self.advance_cursor(context, record);
         }
-        Ok(Outcome::Continued { more: self.cursors.contains_key(&key) })
+        Ok(CommandOutcome::Continued { more: self.cursors.contains_key(&key) })
     }
 
-    pub(super) fn start_job_cursor(&mut self, step: &mut Step, job: JobKey, force: bool) {
-        self.advance(
-            step,
-            CursorRecord { key: CursorKey::Job(job), position: 0, work: Work::Job { force } },
+    pub(super) fn start_job_cursor(
+        &mut self,
+        context: &mut ApplyContext,
+        job: JobKey,
+        force: bool,
+    ) {
+        self.advance_cursor(
+            context,
+            CursorRecord {
+                key: CursorKey::Job(job),
+                position: 0,
+                work: CursorOperation::Job { force },
+            },
         );
     }
 
-    pub(super) fn start_pool_cursor(&mut self, step: &mut Step, pool: PoolKey, work: Work) {
-        self.advance(step, CursorRecord { key: CursorKey::Pool(pool), position: 0, work });
+    pub(super) fn start_pool_cursor(
+        &mut self,
+        context: &mut ApplyContext,
+        pool: PoolKey,
+        operation: CursorOperation,
+    ) {
+        self.advance_cursor(
+            context,
+            CursorRecord { key: CursorKey::Pool(pool), position: 0, work: operation },
+        );
     }
 
     /// Ends or requeues the attempts that a node holds.
-    pub(super) fn end_attempts_of(&mut self, step: &mut Step, node: NodeKey, work: NodeWork) {
+    pub(super) fn end_node_attempts(
+        &mut self,
+        context: &mut ApplyContext,
+        node: NodeKey,
+        cause: AttemptEndCause,
+    ) {
         let key = CursorKey::Node(node);
-        let running = match self.cursors.get(&key).map(|cursor| cursor.work) {
-            Some(Work::Node(running)) if running.strength() > work.strength() => running,
-            _ => work,
+        let strongest = match self.cursors.get(&key).map(|cursor| cursor.work) {
+            Some(CursorOperation::Node(strongest))
+                if strongest.precedence() > cause.precedence() =>
+            {
+                strongest
+            }
+            _ => cause,
         };
-        self.advance(step, CursorRecord { key, position: 0, work: Work::Node(running) });
+        self.advance_cursor(
+            context,
+            CursorRecord { key, position: 0, work: CursorOperation::Node(strongest) },
+        );
     }
 
-    pub(super) fn drop_cursor(&mut self, step: &mut Step, key: CursorKey) {
+    pub(super) fn drop_cursor(&mut self, context: &mut ApplyContext, key: CursorKey) {
         if self.cursors.remove(&key).is_some() {
-            step.delete(keys::cursor(key));
+            context.delete(keys::cursor(key));
         }
     }
 
     /// Runs the next step of a long operation. Persists the progress if the command reaches its
     /// limit of changed records first.
-    pub(super) fn advance(&mut self, step: &mut Step, mut record: CursorRecord) {
+    pub(super) fn advance_cursor(&mut self, context: &mut ApplyContext, mut record: CursorRecord) {
         // Cap the size of the step to limit the time spent writing rows. Arrays are exempt, because
         // their new tasks have no rows.
-        if record.work != Work::Array {
-            step.budget = step.budget.min(SLICE_MAX);
+        if record.work != CursorOperation::Array {
+            context.budget = context.budget.min(SLICE_MAX);
         }
 
         let done = match (record.key, record.work) {
-            (CursorKey::Job(job), work) => self.job_slice(step, job, work, &mut record.position),
-            (CursorKey::Pool(pool), work) => {
-                self.pool_slice(step, pool, work, &mut record.position)
+            (CursorKey::Job(job), operation) => {
+                self.job_slice(context, job, operation, &mut record.position)
             }
-            (CursorKey::Node(node), Work::Node(work)) => {
-                self.node_slice(step, node, work, &mut record.position)
+            (CursorKey::Pool(pool), operation) => {
+                self.pool_slice(context, pool, operation, &mut record.position)
+            }
+            (CursorKey::Node(node), CursorOperation::Node(operation)) => {
+                self.end_node_runs_batch(context, node, operation, &mut record.position)
             }
             (CursorKey::Node(_), _) => true,
-            (CursorKey::Deliveries(job), _) => self.deliver(step, job),
-            (CursorKey::Schedule(schedule), work) => {
-                self.schedule_slice(step, schedule, work == Work::Discard, &mut record.position)
+            (CursorKey::Deliveries(job), _) => self.notify_dependants(context, job),
+            (CursorKey::Schedule(schedule), operation) => self.delete_schedule_jobs_slice(
+                context,
+                schedule,
+                operation == CursorOperation::Discard,
+                &mut record.position,
+            ),
+            (CursorKey::Releases(job), _) => self.release_slice(context, job),
+            (CursorKey::Gates(job), _) => {
+                self.recheck_gates_slice(context, job, &mut record.position)
             }
-            (CursorKey::Releases(job), _) => self.release_slice(step, job),
-            (CursorKey::Gates(job), _) => self.gate_slice(step, job, &mut record.position),
-            (CursorKey::Holds(host), _) => self.release_held_slice(step, host),
-            (CursorKey::Array(job), _) => self.array_slice(step, job, &mut record.position),
+            (CursorKey::Holds(host), _) => self.release_held_slice(context, host),
+            (CursorKey::Array(job), _) => {
+                self.add_array_segment(context, job, &mut record.position)
+            }
         };
 
         if done {
-            self.drop_cursor(step, record.key);
-            self.finish_cursor(step, record);
+            self.drop_cursor(context, record.key);
+            self.finish_cursor(context, record);
         } else {
-            step.put(keys::cursor(record.key), &record);
+            context.put(keys::cursor(record.key), &record);
             self.cursors.insert(record.key, record);
-            step.event(Event::CursorPending(record.key));
+            context.event(StateEvent::CursorPending(record.key));
         }
     }
 
-    fn finish_cursor(&mut self, step: &mut Step, record: CursorRecord) {
+    fn finish_cursor(&mut self, context: &mut ApplyContext, record: CursorRecord) {
         match (record.key, record.work) {
-            (CursorKey::Job(job), work) => {
-                if work == (Work::Job { force: true }) {
-                    self.complete_terminating(step, job);
+            (CursorKey::Job(job), operation) => {
+                if operation == (CursorOperation::Job { force: true }) {
+                    self.complete_terminating(context, job);
                 }
-                step.jobs.insert(job);
+                context.jobs.insert(job);
             }
             (CursorKey::Releases(job) | CursorKey::Gates(job), _) => {
-                step.jobs.insert(job);
+                context.jobs.insert(job);
             }
             (CursorKey::Array(job), _) => {
-                self.drop_empty_array(step, job, None);
-                self.tell_of_start(step, job);
-                step.jobs.insert(job);
+                self.drop_empty_array(context, job, None);
+                self.notify_of_job_start(context, job);
+                context.jobs.insert(job);
             }
             (CursorKey::Pool(pool), _) => {
-                step.pools.insert(pool);
+                context.pools.insert(pool);
             }
             (CursorKey::Deliveries(_) | CursorKey::Holds(_), _) => {}
             (CursorKey::Schedule(schedule), _) => {
-                step.schedules.insert(schedule);
+                context.schedules.insert(schedule);
             }
-            (CursorKey::Node(node), Work::Node(NodeWork::Gone)) => self.remove_node(step, node),
+            (CursorKey::Node(node), CursorOperation::Node(AttemptEndCause::Gone)) => {
+                self.remove_node(context, node)
+            }
             (CursorKey::Node(node), _) => {
-                step.nodes.insert(node);
+                context.nodes.insert(node);
                 if let Some(record) = self.nodes.get(node) {
-                    step.freed.insert((node, record.record.pool));
+                    context.freed.insert((node, record.record.pool));
                 }
             }
         }
     }
 
     /// Returns up to `budget + 1` tasks of `set` whose keys follow `after`.
-    pub(super) fn next_of(set: &TaskSet, after: u64, budget: usize) -> Vec<TaskKey> {
+    pub(super) fn next_tasks(set: &TaskBitSet, after: u64, budget: usize) -> Vec<TaskKey> {
         set.after(TaskKey(after)).take(budget.saturating_add(1)).collect()
     }
 
-    fn job_slice(&mut self, step: &mut Step, key: JobKey, work: Work, position: &mut u64) -> bool {
+    fn job_slice(
+        &mut self,
+        context: &mut ApplyContext,
+        key: JobKey,
+        operation: CursorOperation,
+        position: &mut u64,
+    ) -> bool {
         let Some(job) = self.jobs.get(&key) else { return true };
         let state = job.record.state;
         let option = job.record.disable_tasks.unwrap_or(DisableTasks::Wait);
         if matches!(state, JobState::Terminating | JobState::Deleting)
-            && !self.end_preparations(step, key)
+            && !self.end_preparations(context, key)
         {
             return false;
         }
@@ -229,36 +274,38 @@ impl Cluster {
         let Some(job) = self.jobs.get(&key) else { return true };
         // If release tasks are pending, the tasks are only ended now, and removed after the
         // releases have run.
-        if state == JobState::Deleting && (work == Work::Discard || !self.has_releases(job)) {
+        if state == JobState::Deleting
+            && (operation == CursorOperation::Discard || !self.has_unfinished_chores(job))
+        {
             let tasks: Vec<_> = job
                 .tasks
                 .iter()
-                .take(step.budget.saturating_add(1))
+                .take(context.budget.saturating_add(1))
                 .map(|(_, task)| task)
                 .collect();
             for task in tasks {
-                if !step.spend() {
+                if !context.spend() {
                     return false;
                 }
-                self.remove_task(step, task);
+                self.remove_task(context, task);
             }
-            return self.forget_satisfied(step, key) && self.forget_chores(step, key);
+            return self.forget_satisfied(context, key) && self.forget_chores(context, key);
         }
 
-        for task in Self::next_of(&job.held, *position, step.budget) {
-            if !step.spend() {
+        for task in Self::next_tasks(&job.held, *position, context.budget) {
+            if !context.spend() {
                 return false;
             }
             match (state, option) {
-                (JobState::Disabling, DisableTasks::Wait) => self.recall_task(step, task),
+                (JobState::Disabling, DisableTasks::Wait) => self.recall_task(context, task),
                 (JobState::Disabling, DisableTasks::Requeue) => {
-                    self.want_back(step, task, Ending::Requeue)
+                    self.request_requeue(context, task, AwaitedEnd::Requeue)
                 }
                 (JobState::Disabling, DisableTasks::Terminate) => {
-                    self.end_if_running(step, task, FinalEnd::Stopped)
+                    self.end_if_running(context, task, FinalEnd::Stopped)
                 }
                 (JobState::Terminating | JobState::Deleting, _) => {
-                    self.end_if_running(step, task, FinalEnd::Ended);
+                    self.end_if_running(context, task, FinalEnd::Ended);
                 }
                 _ => return true,
             }
@@ -270,26 +317,26 @@ impl Cluster {
 
     fn pool_slice(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         key: PoolKey,
-        work: Work,
+        operation: CursorOperation,
         position: &mut u64,
     ) -> bool {
         let Some(pool) = self.pools.get(&key) else { return true };
         let after = u32::try_from(*position).map_or(NodeKey(u32::MAX), NodeKey);
         let start = (Bound::Excluded(after), Bound::Unbounded);
         let nodes: Vec<_> =
-            pool.nodes.range(start).take(step.budget.saturating_add(1)).copied().collect();
+            pool.nodes.range(start).take(context.budget.saturating_add(1)).copied().collect();
 
         for node in nodes {
-            if !step.spend() {
+            if !context.spend() {
                 return false;
             }
-            if work == Work::PoolDelete {
+            if operation == CursorOperation::PoolDelete {
                 // Ignore the result: the call fails only if the node is already leaving.
-                let _ = self.revoke_node(step, node, DeallocationOption::Requeue);
+                let _ = self.revoke_node(context, node, DeallocationOption::Requeue);
             } else {
-                self.keep_node(step, node);
+                self.cancel_node_removal(context, node);
             }
 
             *position = u64::from(node.0);

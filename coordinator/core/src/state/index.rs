@@ -7,38 +7,38 @@
 //! every record once.
 
 mod lazy_box;
-mod standing;
+mod task_entries;
 
-pub(super) use self::lazy_box::Empty;
+pub(super) use self::lazy_box::ConstEmpty;
 use self::lazy_box::LazyBox;
-pub(super) use self::standing::{Hold, ShownState, TaskIndexEntry};
+pub(super) use self::task_entries::{OccupancyPhase, TaskIndexEntry, VisibleTaskState};
 use super::accounts::access::AccessToken;
 use super::accounts::certificates::Certificate;
-use super::jobs::dependencies::Dependencies;
-use super::jobs::names::Names;
-use super::jobs::retries::Superseded;
+use super::jobs::hosts_and_begin::JobHostsAndStart;
+use super::jobs::retries::SupersededTasks;
 use super::jobs::search::JobSearchIndex;
-use super::jobs::times::Times;
-use super::jobs::wishes::JobHostsAndStart;
+use super::jobs::task_dependencies::TaskDependencies;
+use super::jobs::task_name_index::TaskNameIndex;
+use super::jobs::times::TaskTimes;
 use super::members::planned_drain::PlannedDrain;
 use super::people::Person;
 use super::people::estimates::RunHistory;
 use super::people::ledger::UsageLedger;
-use super::people::quotas::Queued;
-use super::people::recent::RecentUsage;
-use super::people::samples::Samples;
-use super::pools::autoscale::Scaling;
+use super::people::quotas::QueuedCounts;
+use super::people::recent_usage::RecentUsage;
+use super::people::samples::UsageSamples;
+use super::pools::autoscale::AutoscaleState;
 use super::pools::node_changes::NodeTransition;
-use super::queue::{Queue, QueueEntry};
+use super::queue::{PoolQueue, QueueEntry};
 use super::records::{
     AccountRecord, ApplicationRecord, ChoreKind, HostRecord, JobRecord, NodeRecord, PoolRecord,
     ScheduleRecord, TaskRecord,
 };
 use super::tasks::arrays::Arrays;
-use super::tasks::task_set::TaskSet;
+use super::tasks::task_set::TaskBitSet;
 use super::versions::rows::{JobRows, PoolRows};
 use lote_types::model::{
-    ApplicationId, DeallocationOption, HostCondition, HostKey, HostSurvey, JobId, JobKey, JobState,
+    ApplicationId, DeallocationOption, HostHealth, HostKey, HostSurvey, JobId, JobKey, JobState,
     MachineLoad, NodeKey, NodeState, PoolId, PoolKey, ScheduleId, ScheduleKey, TaskKey, Timestamp,
     Usage,
 };
@@ -67,7 +67,7 @@ pub enum Deadline {
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Account {
+pub(super) struct IndexedAccount {
     pub record: AccountRecord,
     pub pools: BTreeMap<PoolId, PoolKey>,
     pub pools_in_order: BTreeSet<PoolKey>,
@@ -84,27 +84,27 @@ pub(super) struct Account {
     /// the schedule.
     pub jobs_active: u32,
     /// Each user's number of active jobs (a part of `jobs_active`) and of waiting tasks.
-    pub queued: BTreeMap<Arc<str>, Queued>,
+    pub queued: BTreeMap<Arc<str>, QueuedCounts>,
     /// Two sets of jobs, each oldest first: index 0 holds unfinished jobs, index 1 completed jobs.
     pub jobs_by_end: [BTreeSet<JobKey>; 2],
-    pub groups: JobSearchIndex,
+    pub search_index: JobSearchIndex,
     /// Jobs with tasks that may start, by the name of the pool they wait for; the pool need not
     /// exist.
-    pub queues: BTreeMap<PoolId, Queue>,
+    pub queues: BTreeMap<PoolId, PoolQueue>,
     /// Recent resource usage of each user who has or had tasks on nodes, for fair share.
-    pub people: BTreeMap<Person, RecentUsage>,
+    pub recent_usage: BTreeMap<Person, RecentUsage>,
     /// When each user's overdue job last started a task.
     pub overdue_starts: BTreeMap<Person, Timestamp>,
     pub run_histories: BTreeMap<Person, RunHistory>,
     /// The jobs that have a task on a node.
     pub jobs_on_nodes: BTreeSet<JobKey>,
     pub ledger: UsageLedger,
-    pub samples: Samples,
+    pub samples: UsageSamples,
 }
 
-impl Account {
-    pub fn new(record: AccountRecord) -> Account {
-        Account {
+impl IndexedAccount {
+    pub fn new(record: AccountRecord) -> IndexedAccount {
+        IndexedAccount {
             record,
             pools: BTreeMap::new(),
             pools_in_order: BTreeSet::new(),
@@ -117,32 +117,32 @@ impl Account {
             jobs_active: 0,
             queued: BTreeMap::new(),
             jobs_by_end: Default::default(),
-            groups: JobSearchIndex::default(),
+            search_index: JobSearchIndex::default(),
             queues: BTreeMap::new(),
-            people: BTreeMap::new(),
+            recent_usage: BTreeMap::new(),
             overdue_starts: BTreeMap::new(),
             run_histories: BTreeMap::new(),
             jobs_on_nodes: BTreeSet::new(),
             ledger: UsageLedger::default(),
-            samples: Samples::default(),
+            samples: UsageSamples::default(),
         }
     }
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Host {
+pub(super) struct IndexedHost {
     pub record: HostRecord,
     pub nodes: BTreeSet<NodeKey>,
     /// The machine load that the worker last reported.
     pub load: Option<MachineLoad>,
     pub drain: Option<PlannedDrain>,
-    pub condition: Option<HostCondition>,
+    pub condition: Option<HostHealth>,
     pub survey: Option<HostSurvey>,
 }
 
-impl Host {
-    pub fn new(record: HostRecord) -> Host {
-        Host {
+impl IndexedHost {
+    pub fn new(record: HostRecord) -> IndexedHost {
+        IndexedHost {
             record,
             nodes: BTreeSet::new(),
             load: None,
@@ -161,31 +161,31 @@ pub struct NodeCounts {
 }
 
 impl NodeCounts {
-    pub fn of(&self, dedicated: bool, state: NodeState) -> u32 {
-        self.kind(dedicated)[state as usize]
+    pub fn count(&self, dedicated: bool, state: NodeState) -> u32 {
+        self.counts_by_state(dedicated)[state as usize]
     }
 
     pub fn total(&self, dedicated: bool) -> u32 {
-        self.kind(dedicated).iter().sum()
+        self.counts_by_state(dedicated).iter().sum()
     }
 
-    fn kind(&self, dedicated: bool) -> &[u32; NodeState::ALL.len()] {
+    fn counts_by_state(&self, dedicated: bool) -> &[u32; NodeState::ALL.len()] {
         if dedicated { &self.dedicated } else { &self.low_priority }
     }
 
-    pub(super) fn shift(&mut self, dedicated: bool, state: NodeState, by: i32) {
-        let kind = if dedicated { &mut self.dedicated } else { &mut self.low_priority };
-        let count = &mut kind[state as usize];
-        *count = count.saturating_add_signed(by);
+    pub(super) fn adjust(&mut self, dedicated: bool, state: NodeState, delta: i32) {
+        let counts = if dedicated { &mut self.dedicated } else { &mut self.low_priority };
+        let count = &mut counts[state as usize];
+        *count = count.saturating_add_signed(delta);
     }
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Pool {
+pub(super) struct IndexedPool {
     pub record: PoolRecord,
     /// The data needed to write the pool's rows in an older release's format; `None` once the rows
     /// use the current format.
-    pub released: Option<PoolRows>,
+    pub legacy_rows: Option<PoolRows>,
     pub nodes: BTreeSet<NodeKey>,
     pub by_name: BTreeMap<String, NodeKey>,
     /// Nodes in listing order: by allocation time, then id.
@@ -193,20 +193,20 @@ pub(super) struct Pool {
     pub counts: NodeCounts,
     /// Number of nodes that are leaving the pool: dedicated, then low priority.
     pub leaving: [u32; 2],
-    pub scaling: Scaling,
+    pub scaling: AutoscaleState,
 }
 
-impl Pool {
-    pub fn new(record: PoolRecord) -> Pool {
-        Pool {
+impl IndexedPool {
+    pub fn new(record: PoolRecord) -> IndexedPool {
+        IndexedPool {
             record,
-            released: None,
+            legacy_rows: None,
             nodes: BTreeSet::new(),
             by_name: BTreeMap::new(),
             in_order: BTreeMap::new(),
             counts: NodeCounts::default(),
             leaving: [0; 2],
-            scaling: Scaling::default(),
+            scaling: AutoscaleState::default(),
         }
     }
 
@@ -229,16 +229,16 @@ impl Pool {
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Node {
+pub(super) struct IndexedNode {
     pub record: NodeRecord,
-    pub held: TaskSet,
+    pub held: TaskBitSet,
     pub load: NodeLoad,
     /// Job preparation and release tasks that are running or waiting to run on the node.
     pub open_chores: BTreeSet<TaskKey>,
     /// Subtasks of multi-node tasks that still occupy the node.
     pub subtasks: BTreeSet<TaskKey>,
     /// The node's progress in a reimage, reboot, preemption or deallocation, if any.
-    pub renewal: Option<NodeTransition>,
+    pub transition: Option<NodeTransition>,
     /// Millicores of the node that one slot represents; derived from its pool.
     pub millicores_per_slot: u32,
 }
@@ -276,18 +276,18 @@ pub(super) struct ManagerTaskStatus {
     pub task: TaskKey,
     pub ready: bool,
     /// Whether the manager has started at least once, or is completed.
-    pub began: bool,
+    pub has_started: bool,
 }
 
 impl ManagerTaskStatus {
     pub fn new(task: TaskKey) -> ManagerTaskStatus {
-        ManagerTaskStatus { task, ready: false, began: false }
+        ManagerTaskStatus { task, ready: false, has_started: false }
     }
 }
 
 /// A task's requirements for its node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Needs {
+pub struct NodeRequirements {
     pub slots: u16,
     /// Whether the task needs the node to itself: the node must be empty, and the task takes all
     /// slots.
@@ -296,15 +296,15 @@ pub struct Needs {
     pub dedicated: bool,
 }
 
-impl Needs {
-    /// The needs of an ordinary task that takes `slots` slots.
-    pub fn of(slots: u16) -> Needs {
-        Needs { slots, is_alone: false, dedicated: false }
+impl NodeRequirements {
+    /// The requirements of an ordinary task that takes `slots` slots.
+    pub fn from_slots(slots: u16) -> NodeRequirements {
+        NodeRequirements { slots, is_alone: false, dedicated: false }
     }
 
-    /// Returns the slots that the task takes on a node with `of_node` slots.
-    pub fn slots(self, of_node: u16) -> u16 {
-        if self.is_alone { of_node } else { self.slots }
+    /// Returns the slots that the task takes on a node with `node_slots` slots.
+    pub fn slots(self, node_slots: u16) -> u16 {
+        if self.is_alone { node_slots } else { self.slots }
     }
 
     /// Whether a node of this kind and with this load suits the task, ignoring slots.
@@ -319,38 +319,38 @@ impl Needs {
 pub(super) enum OfferedTasks<'a> {
     Manager(TaskKey),
     Nothing,
-    Tasks(&'a BTreeMap<u16, TaskSet>),
+    Tasks(&'a BTreeMap<u16, TaskBitSet>),
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Job {
+pub(super) struct IndexedJob {
     pub record: JobRecord,
     /// The data needed to write the job's rows in an older release's format; `None` once the rows
     /// use the current format.
-    pub released: Option<JobRows>,
+    pub legacy_rows: Option<JobRows>,
     /// The user who owns the job; `None`: the account itself.
     pub owner: Person,
-    pub wishes: JobHostsAndStart,
-    pub tasks: Names,
+    pub hosts_and_start: JobHostsAndStart,
+    pub tasks: TaskNameIndex,
     /// The job's manager task, while it exists.
     pub manager: Option<ManagerTaskStatus>,
     /// Ready single-node tasks, grouped by the slots they need, oldest first. Multi-node tasks are
     /// in `ready_gangs`.
-    pub ready: BTreeMap<u16, TaskSet>,
-    pub ready_gangs: LazyBox<TaskSet>,
+    pub ready: BTreeMap<u16, TaskBitSet>,
+    pub ready_gangs: LazyBox<TaskBitSet>,
     /// The job's multi-node tasks.
     pub gangs: LazyBox<BTreeSet<TaskKey>>,
     /// Subtasks that still occupy their nodes.
     pub open_subtasks: LazyBox<BTreeSet<TaskKey>>,
     /// Tasks with an attempt on some node: assigned, running, or ended without the node's
     /// confirmation yet.
-    pub held: TaskSet,
+    pub held: TaskBitSet,
     /// Failed tasks, ordered by their end time.
     pub failed: LazyBox<BTreeSet<(Timestamp, TaskKey)>>,
     /// Tasks that wait for other tasks, or for a per-task start condition.
-    pub dependent: LazyBox<TaskSet>,
-    pub superseded: LazyBox<Superseded>,
-    pub dependencies: LazyBox<Dependencies>,
+    pub dependent: LazyBox<TaskBitSet>,
+    pub superseded: LazyBox<SupersededTasks>,
+    pub dependencies: LazyBox<TaskDependencies>,
     pub arrays: LazyBox<Arrays>,
     /// The job's preparation and release tasks, by kind and node.
     pub chores: LazyBox<BTreeMap<(ChoreKind, NodeKey), TaskKey>>,
@@ -358,18 +358,18 @@ pub(super) struct Job {
     /// Nodes on which the job's release task has to run.
     pub owed_releases: LazyBox<BTreeSet<NodeKey>>,
     /// The job's total run and wait times.
-    pub times: Times,
+    pub times: TaskTimes,
     /// The total duration of each task's earlier attempts, in milliseconds.
     pub past_times: LazyBox<BTreeMap<TaskKey, u64>>,
     /// Usage by all tasks that the job has ever had.
-    pub used: Usage,
+    pub usage: Usage,
     /// Number of assigned or running tasks.
     pub live: u64,
     /// The slots that the assigned or running tasks use.
     pub used_slots: u64,
     /// Round-robin number of the job's last assignment. Only a hint for fairness among equal jobs:
     /// not stored, zero after a load.
-    pub turn: u64,
+    pub round_robin_number: u64,
     /// The job's entry in its pool's queue.
     pub queued: Option<Box<QueueEntry>>,
     /// When the job last entered its pool's queue; set only if it did so after its last state
@@ -380,20 +380,20 @@ pub(super) struct Job {
     pub longest_run_ms: Option<u64>,
 }
 
-impl Job {
-    pub fn new(record: JobRecord) -> Job {
-        Job {
+impl IndexedJob {
+    pub fn new(record: JobRecord) -> IndexedJob {
+        IndexedJob {
             record,
-            released: None,
+            legacy_rows: None,
             owner: None,
-            wishes: JobHostsAndStart::default(),
-            tasks: Names::default(),
+            hosts_and_start: JobHostsAndStart::default(),
+            tasks: TaskNameIndex::default(),
             manager: None,
             ready: BTreeMap::new(),
             ready_gangs: LazyBox::default(),
             gangs: LazyBox::default(),
             open_subtasks: LazyBox::default(),
-            held: TaskSet::default(),
+            held: TaskBitSet::default(),
             failed: LazyBox::default(),
             dependent: LazyBox::default(),
             superseded: LazyBox::default(),
@@ -402,12 +402,12 @@ impl Job {
             chores: LazyBox::default(),
             open_chores: LazyBox::default(),
             owed_releases: LazyBox::default(),
-            times: Times::default(),
+            times: TaskTimes::default(),
             past_times: LazyBox::default(),
-            used: Usage::default(),
+            usage: Usage::default(),
             live: 0,
             used_slots: 0,
-            turn: 0,
+            round_robin_number: 0,
             queued: None,
             ready_since: None,
             longest_run_ms: None,
@@ -416,20 +416,20 @@ impl Job {
 
     /// Frees the memory of an ended job's empty indexes. That matters because most stored jobs have
     /// ended.
-    pub fn release_room(&mut self) {
+    pub fn shrink_indexes(&mut self) {
         if self.ready.is_empty() {
             self.ready = BTreeMap::new();
         }
         if self.held.is_empty() {
-            self.held = TaskSet::default();
+            self.held = TaskBitSet::default();
         }
     }
 
     /// Whether `maxParallelTasks` allows one more task, on top of the assigned and running tasks
-    /// and `more` others.
-    pub fn below_parallel_limit(&self, more: u64) -> bool {
+    /// and `additional` others.
+    pub fn below_parallel_limit(&self, additional: u64) -> bool {
         u64::try_from(self.record.spec.max_parallel_tasks)
-            .map_or(true, |max| self.live.saturating_add(more) < max)
+            .map_or(true, |max| self.live.saturating_add(additional) < max)
     }
 
     /// Returns the tasks that may be assigned now, by the slots they need. A manager that waits for
@@ -441,7 +441,7 @@ impl Job {
                 OfferedTasks::Nothing
             }
             Some(manager) if manager.ready => OfferedTasks::Manager(manager.task),
-            Some(manager) if !manager.began => OfferedTasks::Nothing,
+            Some(manager) if !manager.has_started => OfferedTasks::Nothing,
             _ => OfferedTasks::Tasks(&self.ready),
         }
     }
@@ -455,20 +455,20 @@ impl Job {
     }
 
     /// Whether no node holds any attempt or subtask of the job.
-    pub fn is_nowhere(&self) -> bool {
+    pub fn has_no_attempts(&self) -> bool {
         self.held.is_empty() && self.open_subtasks.is_empty()
     }
 
     /// The requirements that a task of this job has for its node.
-    pub fn needs(&self, task: &TaskRecord) -> Needs {
+    pub fn node_requirements(&self, task: &TaskRecord) -> NodeRequirements {
         let is_manager = self.manager.is_some_and(|manager| manager.task == task.key);
         let manager = self.record.spec.manager.as_deref().filter(|_| is_manager);
         match manager {
             None if self.request().is_some_and(|demand| demand.is_exclusive) => {
-                Needs { is_alone: true, ..Needs::of(1) }
+                NodeRequirements { is_alone: true, ..NodeRequirements::from_slots(1) }
             }
-            None => Needs::of(task.slots),
-            Some(manager) => Needs {
+            None => NodeRequirements::from_slots(task.slots),
+            Some(manager) => NodeRequirements {
                 slots: manager.slots,
                 is_alone: manager.run_exclusive,
                 dedicated: !manager.allow_low_priority_node,
@@ -492,72 +492,76 @@ impl Job {
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Schedule {
+pub(super) struct IndexedSchedule {
     pub record: ScheduleRecord,
     /// The data needed to write the schedule's rows in an older release's format; `None` once the
     /// rows use the current format.
-    pub released: Option<JobRows>,
+    pub legacy_rows: Option<JobRows>,
     /// The schedule's jobs that still exist.
     pub jobs: BTreeSet<JobKey>,
 }
 
-impl Schedule {
-    pub fn new(record: ScheduleRecord) -> Schedule {
-        Schedule { record, released: None, jobs: BTreeSet::new() }
+impl IndexedSchedule {
+    pub fn new(record: ScheduleRecord) -> IndexedSchedule {
+        IndexedSchedule { record, legacy_rows: None, jobs: BTreeSet::new() }
     }
 }
 
-impl Node {
-    pub fn new(record: NodeRecord) -> Node {
-        Node {
+impl IndexedNode {
+    pub fn new(record: NodeRecord) -> IndexedNode {
+        IndexedNode {
             record,
-            held: TaskSet::default(),
+            held: TaskBitSet::default(),
             load: NodeLoad::default(),
             open_chores: BTreeSet::new(),
             subtasks: BTreeSet::new(),
-            renewal: None,
+            transition: None,
             millicores_per_slot: 0,
         }
     }
 
     /// Returns the option that a user chose for ending the node's tasks; `None` for a preempted
     /// node, as no user requests a preemption.
-    pub fn asked(&self) -> Option<DeallocationOption> {
-        self.record.leaving.filter(|_| self.renewal != Some(NodeTransition::Preempting))
+    pub fn requested_deallocation(&self) -> Option<DeallocationOption> {
+        self.record.leaving.filter(|_| self.transition != Some(NodeTransition::Preempting))
     }
 
     pub fn has_no_host(&self) -> bool {
-        self.renewal.is_some_and(NodeTransition::has_no_host)
+        self.transition.is_some_and(NodeTransition::has_no_host)
     }
 
     /// Whether the node is leaving its pool for good. False during a reimage, reboot or similar
     /// change, after which the node returns.
     pub fn is_leaving(&self) -> bool {
-        self.record.leaving.is_some() && self.renewal.is_none()
+        self.record.leaving.is_some() && self.transition.is_none()
     }
 }
 
 impl NodeLoad {
-    pub(super) fn shift(&mut self, hold: Hold, slots: u16, enter: bool) {
+    pub(super) fn adjust(&mut self, phase: OccupancyPhase, slots: u16, is_added: bool) {
         let slots = u32::from(slots);
-        let (tasks, needs) = match hold {
-            Hold::Assigned => (&mut self.assigned, Some(&mut self.assigned_slots)),
-            Hold::Running => (&mut self.running, Some(&mut self.running_slots)),
-            Hold::Closing => (&mut self.closing, None),
+        let (tasks, total_slots) = match phase {
+            OccupancyPhase::Assigned => (&mut self.assigned, Some(&mut self.assigned_slots)),
+            OccupancyPhase::Running => (&mut self.running, Some(&mut self.running_slots)),
+            OccupancyPhase::Closing => (&mut self.closing, None),
         };
 
-        *tasks = if enter { tasks.saturating_add(1) } else { tasks.saturating_sub(1) };
-        if let Some(needs) = needs {
-            *needs = if enter { needs.saturating_add(slots) } else { needs.saturating_sub(slots) };
+        *tasks = if is_added { tasks.saturating_add(1) } else { tasks.saturating_sub(1) };
+        if let Some(total_slots) = total_slots {
+            *total_slots = if is_added {
+                total_slots.saturating_add(slots)
+            } else {
+                total_slots.saturating_sub(slots)
+            };
         }
     }
 }
 
-impl Account {
+impl IndexedAccount {
     /// Moves a job to the completed or the unfinished set of `jobs_by_end`.
-    pub fn note_end(&mut self, job: JobKey, state: JobState) {
-        let is_over = state == JobState::Completed;
-        self.jobs_by_end[usize::from(!is_over)].remove(&job);
-        self.jobs_by_end[usize::from(is_over)].insert(job);
+    pub fn update_jobs_by_end(&mut self, job: JobKey, state: JobState) {
+        let is_completed = state == JobState::Completed;
+        self.jobs_by_end[usize::from(!is_completed)].remove(&job);
+        self.jobs_by_end[usize::from(is_completed)].insert(job);
     }
 }

@@ -9,51 +9,53 @@ pub(super) struct Intervals(BTreeMap<i32, i32>);
 
 /// How inserting a number changed the set's ranges (runs).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Grown {
+pub(super) struct IntervalInsertion {
     /// The range that now contains the number.
     pub run: (i32, i32),
     /// The start of another run that was merged into `run`.
-    pub swallowed: Option<i32>,
+    pub merged_start: Option<i32>,
 }
 
 impl Intervals {
     pub const NONE: Intervals = Intervals(BTreeMap::new());
 
-    fn run_of(&self, number: i32) -> Option<(i32, i32)> {
+    fn run_containing(&self, number: i32) -> Option<(i32, i32)> {
         let (start, end) = self.0.range(..=number).next_back()?;
         (number <= *end).then_some((*start, *end))
     }
 
     pub fn contains(&self, number: i32) -> bool {
-        self.run_of(number).is_some()
+        self.run_containing(number).is_some()
     }
 
     /// Inserts a number; returns `None` if the set already has it.
-    pub fn insert(&mut self, number: i32) -> Option<Grown> {
+    pub fn insert(&mut self, number: i32) -> Option<IntervalInsertion> {
         if self.contains(number) {
             return None;
         }
 
-        let start =
-            number.checked_sub(1).and_then(|left| self.run_of(left)).map_or(number, |run| run.0);
-        let right = number.checked_add(1).and_then(|right| self.run_of(right));
-        let swallowed = right.map(|(start, _)| start);
-        if let Some(old) = swallowed {
+        let start = number
+            .checked_sub(1)
+            .and_then(|left| self.run_containing(left))
+            .map_or(number, |run| run.0);
+        let right = number.checked_add(1).and_then(|right| self.run_containing(right));
+        let merged_start = right.map(|(start, _)| start);
+        if let Some(old) = merged_start {
             self.0.remove(&old);
         }
 
         let run = (start, right.map_or(number, |run| run.1));
         self.0.insert(run.0, run.1);
-        Some(Grown { run, swallowed })
+        Some(IntervalInsertion { run, merged_start })
     }
 
     /// Loads a stored run. Fails if the run is empty, or touches or overlaps another run.
     pub fn load(&mut self, start: i32, end: i32) -> Result<(), String> {
-        let meets = |other: (&i32, &i32)| {
+        let touches = |other: (&i32, &i32)| {
             *other.0 <= end.saturating_add(1) && *other.1 >= start.saturating_sub(1)
         };
-        let before = self.0.range(..=end.saturating_add(1)).next_back().is_some_and(meets);
-        if end < start || before {
+        let touches_other = self.0.range(..=end.saturating_add(1)).next_back().is_some_and(touches);
+        if end < start || touches_other {
             return Err(format!("the run {start} to {end} meets another or is empty"));
         }
 
@@ -63,7 +65,7 @@ impl Intervals {
 
     /// The greatest number from `start` to `end` that is not in the set.
     pub fn last_gap(&self, start: i32, end: i32) -> Option<i32> {
-        match self.run_of(end) {
+        match self.run_containing(end) {
             None => Some(end).filter(|gap| *gap >= start),
             Some((run, _)) => run.checked_sub(1).filter(|gap| *gap >= start),
         }
@@ -93,7 +95,7 @@ mod tests {
                 let grown = set.insert(number);
                 prop_assert_eq!(grown.is_some(), plain.insert(number));
                 if let Some(grown) = grown {
-                    if let Some(swallowed) = grown.swallowed {
+                    if let Some(swallowed) = grown.merged_start {
                         rows.remove(&swallowed);
                     }
                     rows.insert(grown.run.0, grown.run.1);

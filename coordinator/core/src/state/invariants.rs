@@ -2,7 +2,7 @@
 //! tests, the simulator and a debug endpoint call the same functions.
 //!
 //! Some invariants concern a single state, others the transition from the previous one; for those,
-//! a [`Watch`] remembers the last state it checked. Checking after every command catches
+//! a [`InvariantChecker`] remembers the last state it checked. Checking after every command catches
 //! everything; checking less often only weakens the transition checks.
 //!
 //! Every check scans all records. Tasks are numerous, and fetching a record costs more than
@@ -28,9 +28,9 @@ mod terminated_jobs_start_nothing;
 mod time_never_runs_backwards;
 
 use super::cluster::Cluster;
-use super::index::{Hold, ShownState, TaskIndexEntry};
+use super::index::{OccupancyPhase, TaskIndexEntry, VisibleTaskState};
 use super::records::{TaskPlace, TaskRecord};
-use super::reply::Version;
+use super::reply::RecordVersion;
 use lote_types::model::{Attempt, JobKey, JobState, NodeKey, TaskKey, Timestamp};
 use std::collections::BTreeMap;
 use std::iter::Peekable;
@@ -39,7 +39,7 @@ use std::slice::Iter;
 /// An invariant that does not hold.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{invariant}: {what}")]
-pub struct Violation {
+pub struct InvariantViolation {
     pub invariant: &'static str,
     pub what: String,
 }
@@ -54,23 +54,24 @@ struct TaskSummary {
     last_node: Option<NodeKey>,
     held_by: Option<NodeKey>,
     is_given_up: bool,
-    version: Version,
+    version: RecordVersion,
     state_changed: Timestamp,
     slots: u16,
-    shown: ShownState,
+    visible_state: VisibleTaskState,
     ready: bool,
-    began: bool,
-    held: Option<(NodeKey, Hold)>,
-    due: Option<Timestamp>,
+    has_started: bool,
+    held: Option<(NodeKey, OccupancyPhase)>,
+    retry_at: Option<Timestamp>,
 }
 
 impl TaskSummary {
-    fn of(task: &TaskRecord) -> TaskSummary {
-        let TaskIndexEntry { shown, ready, began, held, due, .. } = TaskIndexEntry::of(task);
+    fn from_task(task: &TaskRecord) -> TaskSummary {
+        let TaskIndexEntry { visible_state, ready, has_started, held, retry_at, .. } =
+            TaskIndexEntry::from_task(task);
         TaskSummary {
             key: task.key,
             job: task.job,
-            is_given_up: task.ending == Some(super::Ending::Lost),
+            is_given_up: task.ending == Some(super::AwaitedEnd::Lost),
             place: task.place,
             attempt: task.attempt,
             last_node: task.last_node,
@@ -78,11 +79,11 @@ impl TaskSummary {
             version: task.version,
             state_changed: task.state_changed,
             slots: task.slots,
-            shown,
+            visible_state,
             ready,
-            began,
+            has_started,
             held,
-            due,
+            retry_at,
         }
     }
 }
@@ -93,9 +94,9 @@ pub struct PreviousState {
     clock: Timestamp,
     jobs: BTreeMap<JobKey, JobState>,
     /// The member numbers of the coordinators, by peer id.
-    numbers: BTreeMap<String, u64>,
+    member_numbers: BTreeMap<String, u64>,
     /// The most recently allocated member number.
-    last_number: u64,
+    last_member_number: u64,
     /// Whether the invariants are checked after every command.
     every_step: bool,
 }
@@ -107,7 +108,7 @@ struct Observation<'a> {
     /// The summaries of all tasks, in key order.
     tasks: &'a [TaskSummary],
     /// The task summaries from the previous check.
-    seen: &'a [TaskSummary],
+    previous_tasks: &'a [TaskSummary],
 }
 
 impl<'a> Observation<'a> {
@@ -116,14 +117,15 @@ impl<'a> Observation<'a> {
     fn changed(
         &self,
     ) -> impl Iterator<Item = (Option<&'a TaskSummary>, &'a TaskSummary)> + use<'a> {
-        let mut seen = self.seen.iter().peekable();
-        let pairs = self.tasks.iter().map(move |is| (next_of(&mut seen, is.key), is));
-        pairs.filter(|(was, is)| *was != Some(is))
+        let mut previous_tasks = self.previous_tasks.iter().peekable();
+        let pairs =
+            self.tasks.iter().map(move |new| (advance_to(&mut previous_tasks, new.key), new));
+        pairs.filter(|(old, new)| *old != Some(new))
     }
 
     /// Like `changed` if the checks run after every command; otherwise empty, as several commands
     /// may have changed a task.
-    fn changed_by_one(
+    fn changed_by_last_command(
         &self,
     ) -> impl Iterator<Item = (Option<&'a TaskSummary>, &'a TaskSummary)> + use<'a> {
         let tasks = if self.before.every_step { self.tasks } else { &[] };
@@ -138,7 +140,7 @@ type TaskCheck =
     fn(&PreviousState, &Cluster, Option<&TaskSummary>, &TaskRecord) -> Result<(), String>;
 
 /// The invariants of single tasks, each with its name.
-const OF_TASKS: [(&str, TaskCheck); 5] = [
+const TASK_CHECKS: [(&str, TaskCheck); 5] = [
     ("start_conditions_are_kept", start_conditions_are_kept::check_task),
     ("dependencies_run_in_order", dependencies_run_in_order::check),
     ("completed_tasks_stay_completed", completed_tasks_stay_completed::check),
@@ -147,7 +149,7 @@ const OF_TASKS: [(&str, TaskCheck); 5] = [
 ];
 
 /// The invariants over all tasks, each with its name. They work on the task summaries.
-const OF_ALL_TASKS: [(&str, ObservationCheck); 6] = [
+const SUMMARY_CHECKS: [(&str, ObservationCheck); 6] = [
     ("slots_never_oversubscribed", slots_never_oversubscribed::check),
     ("one_live_attempt_per_task", one_live_attempt_per_task::check),
     ("every_waiting_task_has_a_reason", every_waiting_task_has_a_reason::check),
@@ -157,7 +159,7 @@ const OF_ALL_TASKS: [(&str, ObservationCheck); 6] = [
 ];
 
 /// All other invariants, each with its name.
-const OF_ALL: [(&str, Check); 8] = [
+const CLUSTER_CHECKS: [(&str, Check); 8] = [
     ("start_conditions_are_kept", start_conditions_are_kept::check),
     ("latest_runs_count", latest_runs_count::check),
     ("arrays_know_their_tasks", arrays_know_their_tasks::check),
@@ -171,78 +173,79 @@ const OF_ALL: [(&str, Check); 8] = [
 /// Checks a cluster's invariants repeatedly, and remembers the previous state for the transition
 /// checks.
 #[derive(Debug, Default)]
-pub struct Watch {
+pub struct InvariantChecker {
     before: PreviousState,
     /// Task summaries of the previous check, in key order.
-    seen: Vec<TaskSummary>,
+    previous_tasks: Vec<TaskSummary>,
     /// Buffer for the next check's task summaries. Reused because it is large when there are many
     /// tasks.
-    spare: Vec<TaskSummary>,
+    buffer: Vec<TaskSummary>,
 }
 
-impl Watch {
+impl InvariantChecker {
     /// Creates a checker that must be called after every command. This enables stricter checks.
-    pub fn every_step() -> Watch {
-        Watch {
+    pub fn every_step() -> InvariantChecker {
+        InvariantChecker {
             before: PreviousState { every_step: true, ..PreviousState::default() },
-            ..Watch::default()
+            ..InvariantChecker::default()
         }
     }
 
     /// Creates a checker that may be called at any interval.
-    pub fn now_and_then() -> Watch {
-        Watch::default()
+    pub fn now_and_then() -> InvariantChecker {
+        InvariantChecker::default()
     }
 
     /// Checks all invariants against the current and the previous state.
-    pub fn look(&mut self, cluster: &Cluster) -> Result<(), Violation> {
-        let Watch { before, seen, spare: tasks } = self;
+    pub fn check(&mut self, cluster: &Cluster) -> Result<(), InvariantViolation> {
+        let InvariantChecker { before, previous_tasks, buffer: tasks } = self;
         tasks.clear();
 
-        let mut known = seen.iter().peekable();
+        let mut previous_summaries = previous_tasks.iter().peekable();
         for task in cluster.all_tasks() {
-            let was = next_of(&mut known, task.key);
-            for (invariant, check) in OF_TASKS {
-                check(before, cluster, was, task).map_err(|what| Violation { invariant, what })?;
+            let old = advance_to(&mut previous_summaries, task.key);
+            for (invariant, check) in TASK_CHECKS {
+                check(before, cluster, old, task)
+                    .map_err(|what| InvariantViolation { invariant, what })?;
             }
-            tasks.push(TaskSummary::of(task));
+            tasks.push(TaskSummary::from_task(task));
         }
 
-        let look = Observation { before, cluster, tasks, seen };
-        for (invariant, check) in OF_ALL_TASKS {
-            check(&look).map_err(|what| Violation { invariant, what })?;
+        let observation = Observation { before, cluster, tasks, previous_tasks };
+        for (invariant, check) in SUMMARY_CHECKS {
+            check(&observation).map_err(|what| InvariantViolation { invariant, what })?;
         }
 
-        for (invariant, check) in OF_ALL {
-            check(before, cluster).map_err(|what| Violation { invariant, what })?;
+        for (invariant, check) in CLUSTER_CHECKS {
+            check(before, cluster).map_err(|what| InvariantViolation { invariant, what })?;
         }
 
         *before = PreviousState {
             clock: cluster.clock(),
             jobs: cluster.all_jobs().map(|job| (job.key, job.state)).collect(),
-            numbers: cluster
+            member_numbers: cluster
                 .coordinators()
                 .filter_map(|member| Some((member.peer.clone(), member.member?)))
                 .collect(),
-            last_number: cluster.membership.last_member,
+            last_member_number: cluster.membership.last_member,
             every_step: before.every_step,
         };
-        std::mem::swap(seen, tasks);
+        std::mem::swap(previous_tasks, tasks);
         Ok(())
     }
 }
 
-/// Advances `seen` to `key` and returns that task's summary, if any. Callers must pass keys in
-/// ascending order.
-fn next_of<'a>(
-    seen: &mut Peekable<Iter<'a, TaskSummary>>,
+/// Advances `previous_tasks` to `key` and returns that task's summary, if any. Callers must pass
+/// keys in ascending order.
+fn advance_to<'a>(
+    previous_tasks: &mut Peekable<Iter<'a, TaskSummary>>,
     key: TaskKey,
 ) -> Option<&'a TaskSummary> {
-    while seen.next_if(|seen| seen.key < key).is_some() {}
-    seen.next_if(|seen| seen.key == key)
+    while previous_tasks.next_if(|previous_tasks| previous_tasks.key < key).is_some() {}
+    previous_tasks.next_if(|previous_tasks| previous_tasks.key == key)
 }
 
 /// Fails with a message unless the condition holds.
-fn ensure(holds: bool, what: impl FnOnce() -> String) -> Result<(), String> {
-    if holds { Ok(()) } else { Err(what()) }
+fn ensure(holds: bool, message: impl FnOnce() -> String) -> Result<(), String> {
+    if holds { Ok(()) } else { Err(message()) }
 }

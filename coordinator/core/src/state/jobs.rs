@@ -6,52 +6,52 @@
 
 pub(super) mod auto_pools;
 mod cluster_holds;
-pub(super) mod dependencies;
+mod create;
 pub(super) mod element_numbers;
 mod eligible;
 pub(super) mod failures;
-pub mod folders;
-pub(super) mod following;
 pub(super) mod gates;
+pub(super) mod hosts_and_begin;
+pub(super) mod job_dependencies;
 mod managers;
-pub(super) mod names;
 mod partial;
 mod patch;
+pub mod results;
 pub mod retention;
 pub(super) mod retries;
 pub(super) mod schedules;
 pub(super) mod search;
-pub(super) mod start;
+pub(super) mod start_conditions;
+pub(super) mod task_dependencies;
+pub(super) mod task_name_index;
 pub(super) mod times;
 pub(super) mod timetable;
 pub(super) mod unfit_hosts;
-mod whole;
-pub(super) mod wishes;
 
-use super::cluster::{Cluster, Event, LoadError};
-use super::command::{Condition, CursorKey};
-use super::cursors::{CursorRecord, Work};
-use super::index::{Deadline, Job};
-use super::people::quotas::Queued;
+use super::apply_context::ApplyContext;
+use super::cluster::{Cluster, LoadError, StateEvent};
+use super::cluster_version::ClusterVersion;
+use super::command::{CursorKey, Precondition};
+use super::cursors::{CursorOperation, CursorRecord};
+use super::index::{Deadline, IndexedJob};
+use super::people::quotas::QueuedCounts;
 use super::records::JobRecord;
-use super::reply::{Outcome, Refusal, RefusalCode, Reply, Version};
-use super::rows::JobChange;
-use super::step::Step;
-use super::tasks::leftovers;
-use super::version::ClusterVersion;
+use super::reply::{CommandOutcome, RecordVersion, Refusal, RefusalCode, Reply};
+use super::rows::JobRowChange;
+use super::tasks::directory_cleanup;
 use super::{keys, people};
+use hosts_and_begin::JobHostsAndStart;
 use lote_types::model::{
     AccountId, AllTasksAction, DisableTasks, ExitJobAction, JobId, JobKey, JobState, ScheduleId,
     ScheduleKey, TaskFailureAction, Timestamp,
 };
 use lote_types::spec::{JobSpec, StartConditions};
 use std::sync::Arc;
-use wishes::JobHostsAndStart;
 
 /// Maximum number of jobs per account that are neither completed nor being deleted.
 pub const JOBS_ACTIVE_MAX: u32 = 20_000;
 /// The value of `JOBS_ACTIVE_MAX` before cluster version 10.
-const JOBS_ACTIVE_ONCE: u32 = 1_000;
+const JOBS_ACTIVE_MAX_BEFORE_V10: u32 = 1_000;
 /// How long a job created with `terminatejob` and no tasks waits for its first task before it
 /// terminates (spec §3.9).
 pub const EMPTY_GRACE_MS: u64 = 60_000;
@@ -70,7 +70,7 @@ pub(super) fn counts_as_active(record: &JobRecord) -> bool {
 
 /// Returns the refusal that most operations get if the job is terminating, completed or being
 /// deleted.
-fn ended(state: JobState) -> Result<(), Refusal> {
+fn check_not_ended(state: JobState) -> Result<(), Refusal> {
     match state {
         JobState::Terminating => Err(RefusalCode::JobBeingTerminated.into()),
         JobState::Completed => Err(RefusalCode::JobCompleted.into()),
@@ -81,16 +81,17 @@ fn ended(state: JobState) -> Result<(), Refusal> {
 
 /// Returns the job's deadlines: its time limit, the end of its wait for tasks, the removal of its
 /// preparation directories, the time at which it is enabled automatically, and its begin time.
-fn deadlines(job: &Job) -> [Option<(Timestamp, Deadline)>; 5] {
+fn deadlines(job: &IndexedJob) -> [Option<(Timestamp, Deadline)>; 5] {
     let record = &job.record;
     let limit = record.spec.constraints.max_wall_clock.as_limit_ms();
-    let wall_clock =
-        limit.filter(|_| ended(record.state).is_ok()).map(|ms| record.created.plus_ms(ms));
-    let enable_at = job.wishes.enable_at.filter(|_| record.state == JobState::Disabled);
+    let wall_clock = limit
+        .filter(|_| check_not_ended(record.state).is_ok())
+        .map(|ms| record.created.plus_ms(ms));
+    let enable_at = job.hosts_and_start.enable_at.filter(|_| record.state == JobState::Disabled);
     [
         wall_clock.map(|at| (at, Deadline::JobWallClock(record.key))),
         record.empty_grace_until.map(|at| (at, Deadline::JobEmptyGrace(record.key))),
-        leftovers::removal(record),
+        directory_cleanup::preparation_removal_deadline(record),
         enable_at.map(|at| (at, Deadline::JobEnable(record.key))),
         record.begins_at().map(|at| (at, Deadline::JobBegin(record.key))),
     ]
@@ -100,7 +101,7 @@ impl JobRecord {
     /// Returns the terminate reason to show to callers who may not read the job. The default reason
     /// replaces any user-written text.
     pub fn public_reason(&self) -> Option<String> {
-        let own = [
+        let built_in_reasons = [
             REASON_WALL_CLOCK,
             REASON_ALL_COMPLETE,
             REASON_TASK_FAILED,
@@ -110,15 +111,19 @@ impl JobRecord {
 
         let reason = self.terminate_reason.as_deref()?;
         Some(
-            if self.is_skipped() || own.contains(&reason) { reason } else { REASON_USER }
-                .to_owned(),
+            if self.is_skipped() || built_in_reasons.contains(&reason) {
+                reason
+            } else {
+                REASON_USER
+            }
+            .to_owned(),
         )
     }
 
     /// Creates the record of a new job.
-    fn new(key: JobKey, account: AccountId, spec: JobSpec, version: Version) -> JobRecord {
+    fn new(key: JobKey, account: AccountId, spec: JobSpec, version: RecordVersion) -> JobRecord {
         let now = version.modified;
-        let tasks_due = partial::first_due(&spec, now);
+        let tasks_due = partial::first_task_deadline(&spec, now);
         JobRecord {
             key,
             account,
@@ -142,7 +147,7 @@ impl JobRecord {
 
     /// Refuses to add or reactivate tasks if the job is ending or has ended.
     pub fn takes_tasks(&self) -> Result<(), Refusal> {
-        ended(self.state)
+        check_not_ended(self.state)
     }
 
     /// Moves to another state. `previous_state` never records a transitional state.
@@ -162,29 +167,33 @@ impl JobRecord {
 impl Cluster {
     /// How many active jobs and schedules an account may have.
     pub fn jobs_active_max(&self) -> u32 {
-        if self.version() >= ClusterVersion::V10 { JOBS_ACTIVE_MAX } else { JOBS_ACTIVE_ONCE }
+        if self.version() >= ClusterVersion::V10 {
+            JOBS_ACTIVE_MAX
+        } else {
+            JOBS_ACTIVE_MAX_BEFORE_V10
+        }
     }
 
-    pub(super) fn add_job(&mut self, step: &mut Step, spec: &JobSpec) -> Reply {
-        let spec = self.check_new_job(step, spec, &[])?;
-        let (_, version) = self.insert_job(step, step.account, spec, None);
-        Ok(Outcome::Record(version))
+    pub(super) fn add_job(&mut self, context: &mut ApplyContext, spec: &JobSpec) -> Reply {
+        let spec = self.check_new_job(context, spec, &[])?;
+        let (_, version) = self.insert_job(context, context.account, spec, None);
+        Ok(CommandOutcome::Record(version))
     }
 
-    /// Checks that the account may create this job, after the `new` jobs of the same command.
+    /// Checks that the account may create this job, after the `new_jobs` of the same command.
     /// Returns the spec to store.
     pub(super) fn check_new_job(
         &mut self,
-        step: &Step,
+        context: &ApplyContext,
         spec: &JobSpec,
-        new: &[(JobId, JobKey)],
+        new_jobs: &[(JobId, JobKey)],
     ) -> Result<JobSpec, Refusal> {
         if spec.id.schedule().is_some() {
             return Err(Refusal::new(RefusalCode::InvalidPropertyValue)
                 .because(format!("`{}` is a name that only a job schedule gives", spec.id)));
         }
 
-        let account = self.account_mut(step.account)?;
+        let account = self.account_mut(context.account)?;
         if let Some(existing) = account.jobs.get(&spec.id).copied() {
             let deleting =
                 self.jobs.get(&existing).is_some_and(|job| job.record.state == JobState::Deleting);
@@ -192,24 +201,28 @@ impl Cluster {
             return Err(code.into());
         }
 
-        let taken =
+        let is_schedule_id =
             ScheduleId::new(spec.id.as_str()).is_ok_and(|id| account.schedules.contains_key(&id));
-        if taken {
+        if is_schedule_id {
             return Err(RefusalCode::JobScheduleWithSameIdExists.into());
         }
 
         self.check_open_jobs(
-            step.account,
+            context.account,
             people::owner_of(spec).as_deref(),
-            new.len() as u64 + 1,
+            new_jobs.len() as u64 + 1,
         )?;
-        self.check_manager(step.account, spec)?;
+        self.check_manager(context.account, spec)?;
 
         let request =
             spec.request.as_deref().map(|request| self.read_request(request)).transpose()?;
-        let start =
-            spec.start.clone().map(|start| self.admit_start(step, *start, new)).transpose()?;
-        let retry_of = spec.retry_of.map(|job| self.check_retry(step.account, job)).transpose()?;
+        let start = spec
+            .start
+            .clone()
+            .map(|start| self.admit_start_conditions(context, *start, new_jobs))
+            .transpose()?;
+        let retry_of =
+            spec.retry_of.map(|job| self.check_retry(context.account, job)).transpose()?;
         Ok(JobSpec {
             request,
             start: start.and_then(StartConditions::for_spec),
@@ -221,64 +234,65 @@ impl Cluster {
     /// Creates a job. The caller must have checked that its id is unused.
     pub(super) fn insert_job(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         account: AccountId,
         mut spec: JobSpec,
         schedule: Option<ScheduleKey>,
-    ) -> (JobKey, Version) {
+    ) -> (JobKey, RecordVersion) {
         self.meta.last_job = self.meta.last_job.next();
         let key = self.meta.last_job;
 
-        let made = spec
+        let auto_pool = spec
             .auto_pool
             .as_ref()
-            .map(|auto| self.make_auto_pool(step, account, auto, key, schedule));
-        let (pool, failure) = made.unwrap_or_default();
+            .map(|auto| self.ensure_auto_pool(context, account, auto, key, schedule));
+        let (pool, failure) = auto_pool.unwrap_or_default();
         spec.pool = pool.unwrap_or(spec.pool);
 
-        self.give_default_memory(account, &mut spec);
-        self.give_element_numbers(step, &mut spec);
+        self.apply_default_memory(account, &mut spec);
+        self.allocate_element_numbers(context, &mut spec);
         let has_failed = failure.is_some();
         let manager = spec.manager.clone().filter(|_| !has_failed);
-        step.jobs.extend(spec.start.as_ref().map(|_| key));
+        context.jobs.extend(spec.start.as_ref().map(|_| key));
 
-        let version = self.next_version(step);
+        let version = self.next_version(context);
         let record = JobRecord::new(key, account, spec, version);
-        let mut job = Job::new(JobRecord { scheduling_error: failure.map(Box::new), ..record });
-        job.store(step, JobChange::New);
+        let mut job =
+            IndexedJob::new(JobRecord { scheduling_error: failure.map(Box::new), ..record });
+        job.store(context, JobRowChange::New);
         // Cannot fail: the caller has checked that the account exists.
-        let _ = self.enter_job(Box::new(job));
+        let _ = self.index_job(Box::new(job));
 
         if let Some(manager) = manager {
-            self.add_manager(step, key, *manager);
+            self.add_manager(context, key, *manager);
         }
 
         if has_failed {
-            let now = step.now;
-            self.change_job(step, key, |record| {
+            let now = context.now;
+            self.change_job(context, key, |record| {
                 record.ended = Some(now);
                 record.empty_grace_until = None;
                 record.move_to(JobState::Completed, now);
             });
         }
 
-        step.event(Event::JobChanged(key));
+        context.event(StateEvent::JobChanged(key));
         (key, version)
     }
 
     /// Enters a job into the indexes of its account.
-    pub(super) fn enter_job(&mut self, mut job: Box<Job>) -> Result<(), LoadError> {
+    pub(super) fn index_job(&mut self, mut job: Box<IndexedJob>) -> Result<(), LoadError> {
         job.owner = people::owner_of(&job.record.spec);
-        job.wishes = JobHostsAndStart::of(&job.record.spec);
+        job.hosts_and_start = JobHostsAndStart::from_spec(&job.record.spec);
         let record = &job.record;
 
         let account = self.accounts.get_mut(&record.account);
         let account = account
             .ok_or_else(|| LoadError::Inconsistent(format!("job {} has no account", record.key)))?;
         account.jobs.insert(record.id.clone(), record.key);
-        account.note_queued(&job.owner, Queued::default(), job.queued());
-        account.note_end(record.key, record.state);
-        account.groups.note((record, &job.owner), None, Some(search::end_of(record)));
+        account.update_queued_counts(&job.owner, QueuedCounts::default(), job.queued());
+        account.update_jobs_by_end(record.key, record.state);
+        account.search_index.update((record, &job.owner), None, Some(search::end_time(record)));
 
         self.deadlines.extend(deadlines(&job).into_iter().flatten());
         if let Some(schedule) = self.schedule_of(record.account, &record.id)
@@ -288,10 +302,10 @@ impl Cluster {
         }
 
         let key = record.key;
-        self.element_numbers.enter(record);
+        self.element_numbers.insert(record);
         self.jobs.insert(key, job);
-        self.enter_follower(key);
-        self.enter_retry(key);
+        self.index_follower(key);
+        self.index_retry(key);
         Ok(())
     }
 
@@ -299,19 +313,19 @@ impl Cluster {
     /// the new version.
     pub(super) fn change_job(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         key: JobKey,
         change: impl FnOnce(&mut JobRecord),
     ) {
         let Some(job) = self.jobs.get_mut(&key) else { return };
-        let standing = |job: &Job| (deadlines(job), job.queued(), job.record.state);
-        let before = standing(job);
-        let end = search::end_of(&job.record);
+        let indexed_values = |job: &IndexedJob| (deadlines(job), job.queued(), job.record.state);
+        let before = indexed_values(job);
+        let previous_end = search::end_time(&job.record);
 
         change(&mut job.record);
-        job.store(step, JobChange::Record);
+        job.store(context, JobRowChange::Record);
 
-        let after = standing(job);
+        let after = indexed_values(job);
         let record = &job.record;
         if before.0 != after.0 {
             for deadline in before.0.into_iter().flatten() {
@@ -323,179 +337,196 @@ impl Cluster {
         if before.1 != after.1
             && let Some(account) = self.accounts.get_mut(&record.account)
         {
-            account.note_queued(&job.owner, before.1, after.1);
+            account.update_queued_counts(&job.owner, before.1, after.1);
         }
-        if end != search::end_of(record)
+        if previous_end != search::end_time(record)
             && let Some(account) = self.accounts.get_mut(&record.account)
         {
-            account.groups.note((record, &job.owner), Some(end), Some(search::end_of(record)));
+            account.search_index.update(
+                (record, &job.owner),
+                Some(previous_end),
+                Some(search::end_time(record)),
+            );
         }
 
         if before.2 != after.2 {
             if let Some(account) = self.accounts.get_mut(&record.account) {
-                account.note_end(key, after.2);
+                account.update_jobs_by_end(key, after.2);
             }
             // A schedule runs one job at a time, so recheck it: this job's end may let the next job
             // start.
             let account = record.account;
             let id = record.id.clone();
-            step.schedules.extend(self.schedule_of(account, &id));
+            context.schedules.extend(self.schedule_of(account, &id));
             if matches!(after.2, JobState::Completed | JobState::Deleting) {
-                self.tell_of_end(step, key);
+                self.notify_of_job_end(context, key);
             }
         }
 
-        step.jobs.insert(key);
-        step.event(Event::JobChanged(key));
+        context.jobs.insert(key);
+        context.event(StateEvent::JobChanged(key));
     }
 
     /// Looks up a job by id in the current command's account.
-    pub(super) fn job_named(&mut self, step: &Step, id: &JobId) -> Result<&Job, Refusal> {
+    pub(super) fn find_job(
+        &mut self,
+        context: &ApplyContext,
+        id: &JobId,
+    ) -> Result<&IndexedJob, Refusal> {
         let missing = || Refusal::new(RefusalCode::JobNotFound);
-        let key = self.account_mut(step.account)?.jobs.get(id).copied().ok_or_else(missing)?;
+        let key = self.account_mut(context.account)?.jobs.get(id).copied().ok_or_else(missing)?;
         self.jobs.get(&key).map(Box::as_ref).ok_or_else(missing)
     }
 
     /// Returns the named job, if it is not ending or ended and the condition holds.
     pub(super) fn job_to_change(
         &mut self,
-        step: &Step,
+        context: &ApplyContext,
         id: &JobId,
-        condition: &Condition,
+        condition: &Precondition,
     ) -> Result<&JobRecord, Refusal> {
-        let record = &self.job_named(step, id)?.record;
+        let record = &self.find_job(context, id)?.record;
         condition.check(record.version)?;
-        ended(record.state)?;
+        check_not_ended(record.state)?;
         Ok(record)
     }
 
     pub(super) fn disable_job(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         id: &JobId,
-        condition: &Condition,
+        condition: &Precondition,
         tasks: DisableTasks,
     ) -> Reply {
-        let key = self.job_to_change(step, id, condition)?.key;
-        self.hold_disabled(step, key);
+        let key = self.job_to_change(context, id, condition)?.key;
+        self.hold_disabled(context, key);
 
-        let record = &self.job_named(step, id)?.record;
+        let record = &self.find_job(context, id)?.record;
         let option = match record.state {
-            JobState::Disabled => return Ok(Outcome::Record(record.version)),
+            JobState::Disabled => return Ok(CommandOutcome::Record(record.version)),
             JobState::Enabling => return Err(RefusalCode::OperationInvalidForCurrentState.into()),
             // The job is already being disabled: apply the stronger of the old and new options to
             // its running tasks.
             JobState::Disabling => record.disable_tasks.map_or(tasks, |old| old.max(tasks)),
             _ => tasks,
         };
-        Ok(Outcome::Record(self.begin_disable(step, key, option)))
+        Ok(CommandOutcome::Record(self.begin_disable(context, key, option)))
     }
 
     pub(super) fn begin_disable(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         key: JobKey,
         option: DisableTasks,
-    ) -> Version {
-        let version = self.next_version(step);
-        let now = step.now;
-        self.change_job(step, key, |record| {
+    ) -> RecordVersion {
+        let version = self.next_version(context);
+        let now = context.now;
+        self.change_job(context, key, |record| {
             record.version = version;
             record.disable_tasks = Some(option);
             record.move_to(JobState::Disabling, now);
         });
-        self.start_job_cursor(step, key, false);
+        self.start_job_cursor(context, key, false);
         version
     }
 
     pub(super) fn enable_job(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         id: &JobId,
-        condition: &Condition,
+        condition: &Precondition,
     ) -> Reply {
-        let key = self.job_to_change(step, id, condition)?.key;
-        self.lift_conditions(step, key);
+        let key = self.job_to_change(context, id, condition)?.key;
+        self.clear_start_conditions(context, key);
 
-        let record = &self.job_named(step, id)?.record;
+        let record = &self.find_job(context, id)?.record;
         if matches!(record.state, JobState::Active | JobState::Enabling) {
-            return Ok(Outcome::Record(record.version));
+            return Ok(CommandOutcome::Record(record.version));
         }
-        Ok(Outcome::Record(self.begin_enable(step, key)))
+        Ok(CommandOutcome::Record(self.begin_enable(context, key)))
     }
 
-    pub(super) fn begin_enable(&mut self, step: &mut Step, key: JobKey) -> Version {
-        self.set_awaited(step, key, Vec::new());
-        let version = self.next_version(step);
-        let now = step.now;
-        self.drop_cursor(step, CursorKey::Job(key));
-        self.change_job(step, key, |record| {
+    pub(super) fn begin_enable(
+        &mut self,
+        context: &mut ApplyContext,
+        key: JobKey,
+    ) -> RecordVersion {
+        self.set_awaited(context, key, Vec::new());
+        let version = self.next_version(context);
+        let now = context.now;
+        self.drop_cursor(context, CursorKey::Job(key));
+        self.change_job(context, key, |record| {
             record.version = version;
             record.disable_tasks = None;
             record.move_to(JobState::Active, now);
         });
-        self.forget_start(step, key);
+        self.clear_enable_at(context, key);
         version
     }
 
     pub(super) fn terminate_job(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         id: &JobId,
-        condition: &Condition,
+        condition: &Precondition,
         reason: Option<&str>,
         force: bool,
     ) -> Reply {
-        let key = self.job_to_change(step, id, condition)?.key;
-        let version = self.begin_terminate(step, key, reason.unwrap_or(REASON_USER), force);
-        Ok(Outcome::Record(version))
+        let key = self.job_to_change(context, id, condition)?.key;
+        let version = self.begin_terminate(context, key, reason.unwrap_or(REASON_USER), force);
+        Ok(CommandOutcome::Record(version))
     }
 
     pub(super) fn begin_terminate(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         key: JobKey,
         reason: &str,
         force: bool,
-    ) -> Version {
-        self.stop_array(step, key);
+    ) -> RecordVersion {
+        self.stop_array(context, key);
 
-        let version = self.next_version(step);
-        let now = step.now;
-        self.change_job(step, key, |record| {
+        let version = self.next_version(context);
+        let now = context.now;
+        self.change_job(context, key, |record| {
             record.version = version;
             record.terminate_reason.get_or_insert_with(|| reason.to_owned());
             record.disable_tasks = None;
             record.empty_grace_until = None;
             record.move_to(JobState::Terminating, now);
         });
-        self.start_job_cursor(step, key, force);
+        self.start_job_cursor(context, key, force);
         version
     }
 
     pub(super) fn delete_job(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         id: &JobId,
-        condition: &Condition,
+        condition: &Precondition,
         force: bool,
     ) -> Reply {
-        let record = &self.job_named(step, id)?.record;
+        let record = &self.find_job(context, id)?.record;
         condition.check(record.version)?;
         if record.state == JobState::Deleting {
             return Err(RefusalCode::JobBeingDeleted.into());
         }
 
         let key = record.key;
-        Ok(Outcome::Record(self.begin_delete(step, key, force)))
+        Ok(CommandOutcome::Record(self.begin_delete(context, key, force)))
     }
 
-    pub(super) fn begin_delete(&mut self, step: &mut Step, key: JobKey, force: bool) -> Version {
-        self.stop_array(step, key);
+    pub(super) fn begin_delete(
+        &mut self,
+        context: &mut ApplyContext,
+        key: JobKey,
+        force: bool,
+    ) -> RecordVersion {
+        self.stop_array(context, key);
 
-        let version = self.next_version(step);
-        let now = step.now;
-        self.change_job(step, key, |record| {
+        let version = self.next_version(context);
+        let now = context.now;
+        self.change_job(context, key, |record| {
             record.version = version;
             record.disable_tasks = None;
             record.empty_grace_until = None;
@@ -504,87 +535,96 @@ impl Cluster {
 
         self.requeue_job(key);
         if force {
-            self.drop_cursor(step, CursorKey::Releases(key));
-            self.advance(
-                step,
-                CursorRecord { key: CursorKey::Job(key), position: 0, work: Work::Discard },
+            self.drop_cursor(context, CursorKey::Releases(key));
+            self.advance_cursor(
+                context,
+                CursorRecord {
+                    key: CursorKey::Job(key),
+                    position: 0,
+                    work: CursorOperation::Discard,
+                },
             );
         } else {
-            self.start_job_cursor(step, key, true);
+            self.start_job_cursor(context, key, true);
         }
         version
     }
 
-    pub(super) fn expire_job(&mut self, step: &mut Step, key: JobKey) -> Reply {
-        if self.end_expired(step, key) {
-            Ok(Outcome::Done)
+    pub(super) fn expire_job(&mut self, context: &mut ApplyContext, key: JobKey) -> Reply {
+        if self.terminate_if_expired(context, key) {
+            Ok(CommandOutcome::Done)
         } else {
             Err(RefusalCode::Fenced.into())
         }
     }
 
     /// Ends a job whose wall clock ran out.
-    fn end_expired(&mut self, step: &mut Step, key: JobKey) -> bool {
+    fn terminate_if_expired(&mut self, context: &mut ApplyContext, key: JobKey) -> bool {
         let Some(job) = self.jobs.get(&key) else { return false };
-        let due = deadlines(job)[0].is_some_and(|(at, _)| at <= step.now);
-        if due {
-            self.begin_terminate(step, key, REASON_WALL_CLOCK, false);
+        let is_expired = deadlines(job)[0].is_some_and(|(at, _)| at <= context.now);
+        if is_expired {
+            self.begin_terminate(context, key, REASON_WALL_CLOCK, false);
         }
-        due
+        is_expired
     }
 
     /// Terminates or disables a job as a task's exit action demands, if the job opted in
     /// (spec §6.2).
-    pub(super) fn exit_job(&mut self, step: &mut Step, key: JobKey, action: ExitJobAction) {
+    pub(super) fn exit_job(
+        &mut self,
+        context: &mut ApplyContext,
+        key: JobKey,
+        action: ExitJobAction,
+    ) {
         let Some(job) = self.jobs.get(&key) else { return };
         let opted_in =
             job.record.spec.on_task_failure == TaskFailureAction::PerformExitOptionsJobAction;
-        if !opted_in || ended(job.record.state).is_err() {
+        if !opted_in || check_not_ended(job.record.state).is_err() {
             return;
         }
 
         match action {
             ExitJobAction::None => {}
             ExitJobAction::Terminate => {
-                self.begin_terminate(step, key, REASON_TASK_FAILED, false);
+                self.begin_terminate(context, key, REASON_TASK_FAILED, false);
             }
             ExitJobAction::Disable => {
                 // A job that is already disabling or disabled keeps its earlier choice of what
                 // happens to running tasks.
                 if job.record.state == JobState::Active {
-                    self.begin_disable(step, key, DisableTasks::Requeue);
+                    self.begin_disable(context, key, DisableTasks::Requeue);
                 }
-                self.hold_disabled(step, key);
+                self.hold_disabled(context, key);
             }
         }
     }
 
     /// Makes the follow-up changes after a job or its tasks changed.
-    pub(super) fn settle_job(&mut self, step: &mut Step, key: JobKey) {
-        if self.settle_start(step, key) {
+    pub(super) fn settle_job(&mut self, context: &mut ApplyContext, key: JobKey) {
+        if self.settle_start(context, key) {
             return;
         }
 
         let Some(job) = self.jobs.get(&key) else { return };
-        let working = self.cursors.contains_key(&CursorKey::Job(key));
+        let has_cursor = self.cursors.contains_key(&CursorKey::Job(key));
         let record = &job.record;
         match record.state {
             JobState::Active => {
                 let counts = record.counts;
-                let complete = record.spec.on_all_tasks_complete == AllTasksAction::TerminateJob
+                let is_complete = record.spec.on_all_tasks_complete == AllTasksAction::TerminateJob
                     && record.empty_grace_until.is_none()
                     && counts.active == 0
                     && counts.running == 0
                     && !self.cursors.contains_key(&CursorKey::Array(key));
-                if complete {
-                    self.begin_terminate(step, key, REASON_ALL_COMPLETE, false);
+                if is_complete {
+                    self.begin_terminate(context, key, REASON_ALL_COMPLETE, false);
                     return;
                 }
             }
-            JobState::Disabling if !working && job.is_nowhere() => {
-                let version = self.next_version(step);
-                let now = step.now;
-                self.change_job(step, key, |record| {
+            JobState::Disabling if !has_cursor && job.has_no_attempts() => {
+                let version = self.next_version(context);
+                let now = context.now;
+                self.change_job(context, key, |record| {
                     record.version = version;
                     record.disable_tasks = None;
                     record.move_to(JobState::Disabled, now);
@@ -592,28 +632,28 @@ impl Cluster {
                 return;
             }
             JobState::Disabled if !job.record.awaited.is_empty() => {
-                self.settle_follower(step, key);
+                self.settle_follower(context, key);
             }
-            JobState::Terminating if !working && job.is_nowhere() => {
-                if self.has_releases(job) {
+            JobState::Terminating if !has_cursor && job.has_no_attempts() => {
+                if self.has_unfinished_chores(job) {
                     // While the job's release tasks run, the job offers no tasks to the dispatcher.
                     self.requeue_job(key);
-                    self.begin_releases(step, key);
+                    self.begin_releases(context, key);
                 } else {
-                    self.complete_terminating(step, key);
+                    self.complete_terminating(context, key);
                 }
                 return;
             }
-            JobState::Deleting if !working => {
+            JobState::Deleting if !has_cursor => {
                 let is_empty = job.tasks.is_empty() && job.chores.is_empty();
-                if self.has_releases(job) {
-                    if job.is_nowhere() {
-                        self.begin_releases(step, key);
+                if self.has_unfinished_chores(job) {
+                    if job.has_no_attempts() {
+                        self.begin_releases(context, key);
                     }
                 } else if is_empty {
-                    self.remove_job(step, key);
+                    self.remove_job(context, key);
                 } else {
-                    self.start_job_cursor(step, key, true);
+                    self.start_job_cursor(context, key, true);
                 }
                 return;
             }
@@ -622,58 +662,58 @@ impl Cluster {
 
         let was_queued = self.jobs.get(&key).is_some_and(|job| job.queued.is_some());
         if !was_queued {
-            self.note_eligible(step, key);
+            self.record_eligible_time(context, key);
         }
-        self.note_ready(step, key);
+        self.record_ready_since(context, key);
         self.requeue_job(key);
 
         let Some(job) = self.jobs.get(&key) else { return };
         if job.queued.is_some()
             && let Some(pool) = self.pool_by_id(job.record.account, &job.record.spec.pool)
         {
-            step.dispatch.insert(pool.key);
+            context.dispatch.insert(pool.key);
             if !was_queued && (pool.spec.follows_machines || job.request().is_some()) {
-                step.dispatch.extend(self.pools_of_machines());
+                context.dispatch.extend(self.per_machine_pools());
             }
         }
     }
 
     /// Moves a terminating job to `completed`, once its nodes have confirmed the end or no
     /// confirmation is needed.
-    pub(super) fn complete_terminating(&mut self, step: &mut Step, key: JobKey) {
+    pub(super) fn complete_terminating(&mut self, context: &mut ApplyContext, key: JobKey) {
         if self.jobs.get(&key).is_none_or(|job| job.record.state != JobState::Terminating) {
             return;
         }
 
-        let version = self.next_version(step);
-        let now = step.now;
-        self.change_job(step, key, |record| {
+        let version = self.next_version(context);
+        let now = context.now;
+        self.change_job(context, key, |record| {
             record.version = version;
             record.ended = Some(now);
             record.move_to(JobState::Completed, now);
         });
 
         if let Some(job) = self.jobs.get_mut(&key) {
-            job.release_room();
+            job.shrink_indexes();
         }
 
         // The job does not wait for these release tasks, but they must still start before its auto
         // pool is deleted.
-        self.begin_releases(step, key);
-        self.drop_job_pool(step, key);
+        self.begin_releases(context, key);
+        self.delete_job_auto_pool(context, key);
     }
 
-    fn remove_job(&mut self, step: &mut Step, key: JobKey) {
-        self.drop_cursor(step, CursorKey::Job(key));
-        self.drop_cursor(step, CursorKey::Deliveries(key));
-        self.drop_job_pool(step, key);
-        self.drop_cursor(step, CursorKey::Gates(key));
+    fn remove_job(&mut self, context: &mut ApplyContext, key: JobKey) {
+        self.drop_cursor(context, CursorKey::Job(key));
+        self.drop_cursor(context, CursorKey::Deliveries(key));
+        self.delete_job_auto_pool(context, key);
+        self.drop_cursor(context, CursorKey::Gates(key));
 
-        self.set_awaited(step, key, Vec::new());
-        self.leave_follower(key);
-        self.leave_retries(step, key);
+        self.set_awaited(context, key, Vec::new());
+        self.unindex_follower(key);
+        self.unindex_retry(context, key);
         self.cluster_holds.remove(&key);
-        self.change_unfit_hosts(step, key, |unfit| *unfit = Default::default());
+        self.change_unfit_hosts(context, key, |unfit| *unfit = Default::default());
 
         let Some(job) = self.jobs.remove(&key) else { return };
         for deadline in deadlines(&job).into_iter().flatten() {
@@ -681,36 +721,40 @@ impl Cluster {
         }
 
         let record = &job.record;
-        self.element_numbers.leave(record);
+        self.element_numbers.remove(record);
         if let Some(account) = self.accounts.get_mut(&record.account) {
             account.jobs.remove(&record.id);
             for jobs in &mut account.jobs_by_end {
                 jobs.remove(&key);
             }
-            account.groups.note((record, &job.owner), Some(search::end_of(record)), None);
-            account.leave_queue(key, &job.owner, job.queued.as_deref().cloned());
+            account.search_index.update((record, &job.owner), Some(search::end_time(record)), None);
+            account.remove_from_queue(key, &job.owner, job.queued.as_deref().cloned());
         }
 
         if let Some(schedule) = self.schedule_of(record.account, &record.id) {
             if let Some(schedule) = self.schedules.get_mut(&schedule) {
                 schedule.jobs.remove(&key);
             }
-            step.schedules.insert(schedule);
+            context.schedules.insert(schedule);
         }
 
-        job.delete_rows(step);
-        job.forget_ready(step);
-        self.forget_eligible(step, record);
-        if !job.used.is_nothing() {
-            step.delete(keys::job_usage(record.account, key));
+        job.delete_rows(context);
+        job.delete_ready_since(context);
+        self.remove_eligible_time(context, record);
+        if !job.usage.is_nothing() {
+            context.delete(keys::job_usage(record.account, key));
         }
 
-        step.event(Event::JobChanged(key));
+        context.event(StateEvent::JobChanged(key));
     }
 
     /// Returns the named job, if tasks can be added to it or reactivated.
-    pub(super) fn job_takes_tasks(&mut self, step: &Step, id: &JobId) -> Result<JobKey, Refusal> {
-        let record = &self.job_named(step, id)?.record;
+    pub(super) fn find_job_accepting_tasks(
+        &mut self,
+        context: &ApplyContext,
+        id: &JobId,
+    ) -> Result<JobKey, Refusal> {
+        let record = &self.find_job(context, id)?.record;
         record.takes_tasks()?;
         Ok(record.key)
     }

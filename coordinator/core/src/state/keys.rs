@@ -4,10 +4,10 @@
 
 mod tables;
 
-pub use tables::Table;
+pub use tables::StoreTable;
 
 use super::command::CursorKey;
-use super::jobs::dependencies::Dependency;
+use super::jobs::task_dependencies::Dependency;
 use super::people::ledger::Day;
 use lote_types::model::{
     AccountId, ApplicationId, Attempt, HostKey, JobKey, NodeKey, PoolKey, ScheduleKey, TaskId,
@@ -20,62 +20,62 @@ pub const CLUSTER: AccountId = AccountId(0);
 
 /// Length of the key prefix (account and table), in bytes.
 pub const HEAD_BYTES: usize = 5;
-const USUAL_BYTES: usize = 16;
+const INLINE_BYTES: usize = 16;
 
 /// The key of a row. Keys of numbered records are short and need no heap allocation.
-pub type RowKey = SmallVec<[u8; USUAL_BYTES]>;
+pub type RowKey = SmallVec<[u8; INLINE_BYTES]>;
 
 /// Builds a row key from the account, the table and the table-specific bytes `rest`.
 #[inline]
-pub fn key(account: AccountId, table: Table, rest: &[u8]) -> RowKey {
-    let mut usual = [0; USUAL_BYTES];
-    let (head, tail) = usual.split_at_mut(HEAD_BYTES);
+pub fn key(account: AccountId, table: StoreTable, rest: &[u8]) -> RowKey {
+    let mut buffer = [0; INLINE_BYTES];
+    let (head, tail) = buffer.split_at_mut(HEAD_BYTES);
     head[..4].copy_from_slice(&account.0.to_be_bytes());
     head[4] = table as u8;
 
     match tail.get_mut(..rest.len()) {
         Some(tail) => {
             tail.copy_from_slice(rest);
-            RowKey::from_buf_and_len(usual, HEAD_BYTES + rest.len())
+            RowKey::from_buf_and_len(buffer, HEAD_BYTES + rest.len())
         }
         None => head.iter().chain(rest).copied().collect(),
     }
 }
 
 /// Splits a row key into account, table and the remaining bytes.
-pub fn split(key: &[u8]) -> Option<(AccountId, Table, &[u8])> {
+pub fn split(key: &[u8]) -> Option<(AccountId, StoreTable, &[u8])> {
     let (account, rest) = key.split_first_chunk::<4>()?;
     let (table, rest) = rest.split_first()?;
-    Some((AccountId(u32::from_be_bytes(*account)), Table::from_byte(*table)?, rest))
+    Some((AccountId(u32::from_be_bytes(*account)), StoreTable::from_byte(*table)?, rest))
 }
 
 pub fn audit(number: u64) -> RowKey {
-    key(CLUSTER, Table::Audit, &number.to_be_bytes())
+    key(CLUSTER, StoreTable::Audit, &number.to_be_bytes())
 }
 
 pub fn task_spec(account: AccountId, task: TaskKey) -> RowKey {
-    key(account, Table::TaskSpec, &task.0.to_be_bytes())
+    key(account, StoreTable::TaskSpec, &task.0.to_be_bytes())
 }
 
 pub fn chore(account: AccountId, chore: TaskKey) -> RowKey {
-    key(account, Table::Chore, &chore.0.to_be_bytes())
+    key(account, StoreTable::Chore, &chore.0.to_be_bytes())
 }
 
 /// The row that marks a task as running on several nodes.
 pub fn gang(account: AccountId, task: TaskKey) -> RowKey {
-    key(account, Table::Gang, &task.0.to_be_bytes())
+    key(account, StoreTable::Gang, &task.0.to_be_bytes())
 }
 
 pub fn subtask(account: AccountId, subtask: TaskKey) -> RowKey {
-    key(account, Table::Subtask, &subtask.0.to_be_bytes())
+    key(account, StoreTable::Subtask, &subtask.0.to_be_bytes())
 }
 
 pub fn application(account: AccountId, id: &ApplicationId) -> RowKey {
-    key(account, Table::Application, id.folded().as_bytes())
+    key(account, StoreTable::Application, id.folded().as_bytes())
 }
 
 pub fn pool_scaling(account: AccountId, pool: PoolKey) -> RowKey {
-    key(account, Table::PoolScaling, &pool.0.to_be_bytes())
+    key(account, StoreTable::PoolScaling, &pool.0.to_be_bytes())
 }
 
 /// The key of the row with a pool's autoscale samples for one half hour (`block`).
@@ -83,16 +83,16 @@ pub fn pool_samples(account: AccountId, pool: PoolKey, block: u32) -> RowKey {
     let mut rest = [0; 8];
     rest[..4].copy_from_slice(&pool.0.to_be_bytes());
     rest[4..].copy_from_slice(&block.to_be_bytes());
-    key(account, Table::PoolSamples, &rest)
+    key(account, StoreTable::PoolSamples, &rest)
 }
 
 /// The key of a past attempt's row. Keys repeat every [`super::PAST_ATTEMPTS_MAX`] attempts, so
 /// newer attempts overwrite older ones.
 pub fn past_attempt(account: AccountId, task: TaskKey, attempt: Attempt) -> RowKey {
-    key(account, Table::PastAttempt, &of_attempt(task, attempt))
+    key(account, StoreTable::PastAttempt, &attempt_bytes(task, attempt))
 }
 
-fn of_attempt(task: TaskKey, attempt: Attempt) -> [u8; 9] {
+fn attempt_bytes(task: TaskKey, attempt: Attempt) -> [u8; 9] {
     let mut rest = [0; 9];
     rest[..8].copy_from_slice(&task.0.to_be_bytes());
     rest[8] = (attempt.0 % super::PAST_ATTEMPTS_MAX) as u8;
@@ -101,336 +101,336 @@ fn of_attempt(task: TaskKey, attempt: Attempt) -> [u8; 9] {
 
 /// The key of a task array's row. `array` is the task key reserved for its first task.
 pub fn array(account: AccountId, array: TaskKey) -> RowKey {
-    key(account, Table::Array, &array.0.to_be_bytes())
+    key(account, StoreTable::Array, &array.0.to_be_bytes())
 }
 
 /// The key of an array segment's row. `first` is the segment's first task.
-pub fn stretch(account: AccountId, first: TaskKey) -> RowKey {
-    key(account, Table::Stretch, &first.0.to_be_bytes())
+pub fn array_segment(account: AccountId, first: TaskKey) -> RowKey {
+    key(account, StoreTable::Stretch, &first.0.to_be_bytes())
 }
 
 /// The row of an attempt's resource usage; a later attempt overwrites it as with [`past_attempt`].
 pub fn usage(account: AccountId, task: TaskKey, attempt: Attempt) -> RowKey {
-    key(account, Table::Usage, &of_attempt(task, attempt))
+    key(account, StoreTable::Usage, &attempt_bytes(task, attempt))
 }
 
 pub fn peak(account: AccountId, task: TaskKey, attempt: Attempt) -> RowKey {
-    key(account, Table::Peak, &of_attempt(task, attempt))
+    key(account, StoreTable::Peak, &attempt_bytes(task, attempt))
 }
 
 pub fn result(account: AccountId, task: TaskKey, attempt: Attempt) -> RowKey {
-    key(account, Table::Result, &of_attempt(task, attempt))
+    key(account, StoreTable::Result, &attempt_bytes(task, attempt))
 }
 
 /// The key of the row that records the container of a task, subtask, job preparation task or job
 /// release task.
 pub fn task_container(account: AccountId, task: TaskKey) -> RowKey {
-    key(account, Table::TaskContainer, &task.0.to_be_bytes())
+    key(account, StoreTable::TaskContainer, &task.0.to_be_bytes())
 }
 
 pub fn job_usage(account: AccountId, job: JobKey) -> RowKey {
-    key(account, Table::JobUsage, &job.0.to_be_bytes())
+    key(account, StoreTable::JobUsage, &job.0.to_be_bytes())
 }
 
 /// The key of the row with the total duration of a task's earlier attempts, in milliseconds.
 pub fn past_time(account: AccountId, task: TaskKey) -> RowKey {
-    key(account, Table::PastTime, &task.0.to_be_bytes())
+    key(account, StoreTable::PastTime, &task.0.to_be_bytes())
 }
 
 pub fn pool(account: AccountId, pool: PoolKey) -> RowKey {
-    key(account, Table::Pool, &pool.0.to_be_bytes())
+    key(account, StoreTable::Pool, &pool.0.to_be_bytes())
 }
 
 pub fn job(account: AccountId, job: JobKey) -> RowKey {
-    key(account, Table::Job, &job.0.to_be_bytes())
+    key(account, StoreTable::Job, &job.0.to_be_bytes())
 }
 
 pub fn task(account: AccountId, task: TaskKey) -> RowKey {
-    key(account, Table::Task, &task.0.to_be_bytes())
+    key(account, StoreTable::Task, &task.0.to_be_bytes())
 }
 
 pub fn node(account: AccountId, node: NodeKey) -> RowKey {
-    key(account, Table::Node, &node.0.to_be_bytes())
+    key(account, StoreTable::Node, &node.0.to_be_bytes())
 }
 
 pub fn host(host: HostKey) -> RowKey {
-    key(CLUSTER, Table::Host, &host.0.to_be_bytes())
+    key(CLUSTER, StoreTable::Host, &host.0.to_be_bytes())
 }
 
 pub fn host_load(host: HostKey) -> RowKey {
-    key(CLUSTER, Table::HostLoad, &host.0.to_be_bytes())
+    key(CLUSTER, StoreTable::HostLoad, &host.0.to_be_bytes())
 }
 
 pub fn planned_drain(host: HostKey) -> RowKey {
-    key(CLUSTER, Table::PlannedDrain, &host.0.to_be_bytes())
+    key(CLUSTER, StoreTable::PlannedDrain, &host.0.to_be_bytes())
 }
 
 pub fn gang_end(account: AccountId, task: TaskKey) -> RowKey {
-    key(account, Table::GangEnd, &task.0.to_be_bytes())
+    key(account, StoreTable::GangEnd, &task.0.to_be_bytes())
 }
 
 pub fn division(account: AccountId, task: TaskKey) -> RowKey {
-    key(account, Table::Division, &task.0.to_be_bytes())
+    key(account, StoreTable::Division, &task.0.to_be_bytes())
 }
 
 pub fn idle(account: AccountId, task: TaskKey) -> RowKey {
-    key(account, Table::Idle, &task.0.to_be_bytes())
+    key(account, StoreTable::Idle, &task.0.to_be_bytes())
 }
 
 pub fn eligible(account: AccountId, job: JobKey) -> RowKey {
-    key(account, Table::Eligible, &job.0.to_be_bytes())
+    key(account, StoreTable::Eligible, &job.0.to_be_bytes())
 }
 
 pub fn host_history(host: HostKey) -> RowKey {
-    key(CLUSTER, Table::HostHistory, &host.0.to_be_bytes())
+    key(CLUSTER, StoreTable::HostHistory, &host.0.to_be_bytes())
 }
 
 pub fn host_boot(host: HostKey) -> RowKey {
-    key(CLUSTER, Table::HostBoot, &host.0.to_be_bytes())
+    key(CLUSTER, StoreTable::HostBoot, &host.0.to_be_bytes())
 }
 
 pub fn reboot(host: HostKey) -> RowKey {
-    key(CLUSTER, Table::PendingReboot, &host.0.to_be_bytes())
+    key(CLUSTER, StoreTable::PendingReboot, &host.0.to_be_bytes())
 }
 
 pub fn departed_host(node: NodeKey) -> RowKey {
-    key(CLUSTER, Table::DepartedHost, &node.0.to_be_bytes())
+    key(CLUSTER, StoreTable::DepartedHost, &node.0.to_be_bytes())
 }
 
 pub fn last_backup() -> RowKey {
-    key(CLUSTER, Table::LastBackup, &[])
+    key(CLUSTER, StoreTable::LastBackup, &[])
 }
 
 pub fn hook_faults(host: HostKey) -> RowKey {
-    key(CLUSTER, Table::HookFaults, &host.0.to_be_bytes())
+    key(CLUSTER, StoreTable::HookFaults, &host.0.to_be_bytes())
 }
 
 pub fn restarts(account: AccountId, task: TaskKey) -> RowKey {
-    key(account, Table::Restarts, &task.0.to_be_bytes())
+    key(account, StoreTable::Restarts, &task.0.to_be_bytes())
 }
 
 pub fn unfit_hosts(account: AccountId, job: JobKey) -> RowKey {
-    key(account, Table::UnfitHosts, &job.0.to_be_bytes())
+    key(account, StoreTable::UnfitHosts, &job.0.to_be_bytes())
 }
 
 pub fn clock() -> RowKey {
-    key(CLUSTER, Table::Clock, &[])
+    key(CLUSTER, StoreTable::Clock, &[])
 }
 
 pub fn person(name: &str) -> RowKey {
-    key(CLUSTER, Table::Person, name.as_bytes())
+    key(CLUSTER, StoreTable::Person, name.as_bytes())
 }
 
 pub fn host_condition(host: HostKey) -> RowKey {
-    key(CLUSTER, Table::HostCondition, &host.0.to_be_bytes())
+    key(CLUSTER, StoreTable::HostCondition, &host.0.to_be_bytes())
 }
 
 pub fn host_survey(host: HostKey) -> RowKey {
-    key(CLUSTER, Table::HostSurvey, &host.0.to_be_bytes())
+    key(CLUSTER, StoreTable::HostSurvey, &host.0.to_be_bytes())
 }
 
 pub fn lease() -> RowKey {
-    key(CLUSTER, Table::Lease, &[])
+    key(CLUSTER, StoreTable::Lease, &[])
 }
 
 pub fn ready_since(account: AccountId, job: JobKey) -> RowKey {
-    key(account, Table::ReadySince, &job.0.to_be_bytes())
+    key(account, StoreTable::ReadySince, &job.0.to_be_bytes())
 }
 
 pub fn overdue_start(account: AccountId, person: Option<&str>) -> RowKey {
-    key(account, Table::OverdueStart, person.unwrap_or_default().as_bytes())
+    key(account, StoreTable::OverdueStart, person.unwrap_or_default().as_bytes())
 }
 
 /// The key of the row with the last job that was made before cluster version 11.
 pub fn last_released_job() -> RowKey {
-    key(CLUSTER, Table::Meta, &[20])
+    key(CLUSTER, StoreTable::Meta, &[20])
 }
 
 /// The key of the row with the last job that was made before cluster version 12.
 pub fn last_job_before_lending() -> RowKey {
-    key(CLUSTER, Table::Meta, &[22])
+    key(CLUSTER, StoreTable::Meta, &[22])
 }
 
 pub fn account(account: AccountId) -> RowKey {
-    key(CLUSTER, Table::Account, &account.0.to_be_bytes())
+    key(CLUSTER, StoreTable::Account, &account.0.to_be_bytes())
 }
 
 /// The key of the row with the state machine's counters and clock.
-pub const META: [u8; 6] = [0, 0, 0, 0, Table::Meta as u8, 0];
+pub const META: [u8; 6] = [0, 0, 0, 0, StoreTable::Meta as u8, 0];
 
 /// The key of a reply that is cached for idempotent retries, by sequence number.
-pub fn remembered(sequence: u64) -> RowKey {
+pub fn cached_reply(sequence: u64) -> RowKey {
     let mut rest = [0; 9];
     rest[0] = 1;
     rest[1..].copy_from_slice(&sequence.to_be_bytes());
-    key(CLUSTER, Table::Meta, &rest)
+    key(CLUSTER, StoreTable::Meta, &rest)
 }
 
 /// The row that keeps the name of a removed node.
-pub fn departed(node: NodeKey) -> RowKey {
+pub fn departed_node(node: NodeKey) -> RowKey {
     let mut rest = [0; 5];
     rest[0] = 2;
     rest[1..].copy_from_slice(&node.0.to_be_bytes());
-    key(CLUSTER, Table::Meta, &rest)
+    key(CLUSTER, StoreTable::Meta, &rest)
 }
 
 /// The key of the row with the most recently allocated schedule number.
 pub fn last_schedule() -> RowKey {
-    key(CLUSTER, Table::Meta, &[3])
+    key(CLUSTER, StoreTable::Meta, &[3])
 }
 
 /// The key of the row with the counter that allocates Slurm job numbers to array tasks.
 pub fn element_numbers() -> RowKey {
-    key(CLUSTER, Table::Meta, &[21])
+    key(CLUSTER, StoreTable::Meta, &[21])
 }
 
 /// The row of a node's progress in a reimage, reboot or similar change.
 pub fn renewal(node: NodeKey) -> RowKey {
     let mut rest = [4; 5];
     rest[1..].copy_from_slice(&node.0.to_be_bytes());
-    key(CLUSTER, Table::Meta, &rest)
+    key(CLUSTER, StoreTable::Meta, &rest)
 }
 
 /// The row that says whether users may reimage nodes.
 pub fn reimage_allowed() -> RowKey {
-    key(CLUSTER, Table::Meta, &[5])
+    key(CLUSTER, StoreTable::Meta, &[5])
 }
 
 /// The key of a named cluster-wide limit, such as a number of licences.
 pub fn limit(name: &str) -> RowKey {
     let mut rest = vec![6];
     rest.extend_from_slice(name.as_bytes());
-    key(CLUSTER, Table::Meta, &rest)
+    key(CLUSTER, StoreTable::Meta, &rest)
 }
 
 /// The key of the per-user cap on the limit `name`.
-pub fn share(name: &str) -> RowKey {
+pub fn user_limit(name: &str) -> RowKey {
     let mut rest = vec![7];
     rest.extend_from_slice(name.as_bytes());
-    key(CLUSTER, Table::Meta, &rest)
+    key(CLUSTER, StoreTable::Meta, &rest)
 }
 
 /// The row of the fair-share rules.
-pub fn turn_rules() -> RowKey {
-    key(CLUSTER, Table::Meta, &[8])
+pub fn fair_share_rules() -> RowKey {
+    key(CLUSTER, StoreTable::Meta, &[8])
 }
 
 /// The key of the row with an account's retention time for ended jobs.
 pub fn retention(account: AccountId) -> RowKey {
     let mut rest = vec![9];
     rest.extend_from_slice(&account.0.to_be_bytes());
-    key(CLUSTER, Table::Meta, &rest)
+    key(CLUSTER, StoreTable::Meta, &rest)
 }
 
 /// The key of a user's recent usage. `None` stands for jobs without an owner.
-pub fn recent(account: AccountId, person: Option<&str>) -> RowKey {
-    key(account, Table::Recent, person.unwrap_or_default().as_bytes())
+pub fn recent_usage(account: AccountId, person: Option<&str>) -> RowKey {
+    key(account, StoreTable::Recent, person.unwrap_or_default().as_bytes())
 }
 
-/// The key of a usage sample. `place` is the sample's position within the day.
-pub fn sample(account: AccountId, place: u32) -> RowKey {
-    key(account, Table::Sample, &place.to_be_bytes())
+/// The key of a usage sample at this `position` within the day.
+pub fn sample(account: AccountId, position: u32) -> RowKey {
+    key(account, StoreTable::Sample, &position.to_be_bytes())
 }
 
-pub fn spent(account: AccountId, day: Day, job: JobKey) -> RowKey {
+pub fn ledger_entry(account: AccountId, day: Day, job: JobKey) -> RowKey {
     let mut rest = [0; 8];
     rest[..4].copy_from_slice(&day.0.to_be_bytes());
     rest[4..].copy_from_slice(&job.0.to_be_bytes());
-    key(account, Table::Spent, &rest)
+    key(account, StoreTable::Spent, &rest)
 }
 
-pub fn spent_entries(account: AccountId, page: u32) -> RowKey {
-    key(account, Table::SpentEntries, &page.to_be_bytes())
+pub fn ledger_page_entries(account: AccountId, page: u32) -> RowKey {
+    key(account, StoreTable::SpentEntries, &page.to_be_bytes())
 }
 
-pub fn spent_page(account: AccountId, page: u32) -> RowKey {
-    key(account, Table::SpentPage, &page.to_be_bytes())
+pub fn ledger_page_date(account: AccountId, page: u32) -> RowKey {
+    key(account, StoreTable::SpentPage, &page.to_be_bytes())
 }
 
 pub fn task_memory(account: AccountId, task: TaskKey) -> RowKey {
-    key(account, Table::TaskMemory, &task.0.to_be_bytes())
+    key(account, StoreTable::TaskMemory, &task.0.to_be_bytes())
 }
 
 pub fn failure_group(account: AccountId, job: JobKey, number: u32) -> RowKey {
     let mut rest = [0; 8];
     rest[..4].copy_from_slice(&job.0.to_be_bytes());
     rest[4..].copy_from_slice(&number.to_be_bytes());
-    key(account, Table::FailureGroup, &rest)
+    key(account, StoreTable::FailureGroup, &rest)
 }
 
 pub fn task_failure(account: AccountId, task: TaskKey) -> RowKey {
-    key(account, Table::TaskFailure, &task.0.to_be_bytes())
+    key(account, StoreTable::TaskFailure, &task.0.to_be_bytes())
 }
 
 pub fn access_token(account: AccountId, number: u64) -> RowKey {
-    key(account, Table::AccessToken, &number.to_be_bytes())
+    key(account, StoreTable::AccessToken, &number.to_be_bytes())
 }
 
 pub fn account_user(account: AccountId, name: &str) -> RowKey {
-    key(account, Table::AccountUser, name.as_bytes())
+    key(account, StoreTable::AccountUser, name.as_bytes())
 }
 
 pub fn certificate(account: AccountId, thumbprint: &str) -> RowKey {
-    key(account, Table::Certificate, thumbprint.as_bytes())
+    key(account, StoreTable::Certificate, thumbprint.as_bytes())
 }
 
 pub fn schedule(account: AccountId, schedule: ScheduleKey) -> RowKey {
-    key(account, Table::Schedule, &schedule.0.to_be_bytes())
+    key(account, StoreTable::Schedule, &schedule.0.to_be_bytes())
 }
 
 /// The row of the cluster settings.
 pub fn settings() -> RowKey {
-    key(CLUSTER, Table::Membership, &[0])
+    key(CLUSTER, StoreTable::Membership, &[0])
 }
 
 /// The key of the row with the most recently allocated coordinator number.
 pub fn last_member() -> RowKey {
-    key(CLUSTER, Table::Membership, &[1])
+    key(CLUSTER, StoreTable::Membership, &[1])
 }
 
 pub fn member(peer: &str) -> RowKey {
     let mut rest = vec![2];
     rest.extend_from_slice(peer.as_bytes());
-    key(CLUSTER, Table::Membership, &rest)
+    key(CLUSTER, StoreTable::Membership, &rest)
 }
 
 pub fn token(token: TokenId) -> RowKey {
     let mut rest = vec![3];
     rest.extend_from_slice(&token.0.to_be_bytes());
-    key(CLUSTER, Table::Membership, &rest)
+    key(CLUSTER, StoreTable::Membership, &rest)
 }
 
 /// The key of one of the rows about the cluster version; `row` selects which.
 pub(super) fn upgrade(row: u8) -> RowKey {
-    key(CLUSTER, Table::Membership, &[row])
+    key(CLUSTER, StoreTable::Membership, &[row])
 }
 
 /// The row that marks a coordinator as leaving.
 pub fn leaving(peer: &str) -> RowKey {
     let mut rest = vec![6];
     rest.extend_from_slice(peer.as_bytes());
-    key(CLUSTER, Table::Membership, &rest)
+    key(CLUSTER, StoreTable::Membership, &rest)
 }
 
 /// The row that marks a host as draining.
 pub fn draining(host: HostKey) -> RowKey {
     let mut rest = [7; 5];
     rest[1..].copy_from_slice(&host.0.to_be_bytes());
-    key(CLUSTER, Table::Membership, &rest)
+    key(CLUSTER, StoreTable::Membership, &rest)
 }
 
 /// The row that marks a worker as trusted to confirm the identity of users.
 pub fn trusted(peer: &str) -> RowKey {
     let mut rest = vec![8];
     rest.extend_from_slice(peer.as_bytes());
-    key(CLUSTER, Table::Membership, &rest)
+    key(CLUSTER, StoreTable::Membership, &rest)
 }
 
 /// The row that marks a join token as one that grants trust.
 pub fn trust_token(token: TokenId) -> RowKey {
     let mut rest = vec![9];
     rest.extend_from_slice(&token.0.to_be_bytes());
-    key(CLUSTER, Table::Membership, &rest)
+    key(CLUSTER, StoreTable::Membership, &rest)
 }
 
 pub fn cursor(cursor: CursorKey) -> RowKey {
@@ -448,20 +448,26 @@ pub fn cursor(cursor: CursorKey) -> RowKey {
 
     let mut rest = [tag; 5];
     rest[1..].copy_from_slice(&number.to_be_bytes());
-    key(CLUSTER, Table::Cursor, &rest)
+    key(CLUSTER, StoreTable::Cursor, &rest)
 }
 
 pub fn task_ties(account: AccountId, task: TaskKey) -> RowKey {
-    key(account, Table::TaskTies, &task.0.to_be_bytes())
+    key(account, StoreTable::TaskTies, &task.0.to_be_bytes())
 }
 
 /// Encodes a signed number so that the bytes sort in numeric order.
-fn ordered(number: i32) -> [u8; 4] {
+fn sortable_bytes(number: i32) -> [u8; 4] {
     (number.cast_unsigned() ^ (1 << 31)).to_be_bytes()
 }
 
 /// Builds a key from the job, then `kind`, then `rest`.
-fn of_job(account: AccountId, table: Table, job: JobKey, kind: u8, rest: &[u8]) -> RowKey {
+fn job_scoped_key(
+    account: AccountId,
+    table: StoreTable,
+    job: JobKey,
+    kind: u8,
+    rest: &[u8],
+) -> RowKey {
     let mut parts = job.0.to_be_bytes().to_vec();
     parts.push(kind);
     parts.extend_from_slice(rest);
@@ -470,17 +476,21 @@ fn of_job(account: AccountId, table: Table, job: JobKey, kind: u8, rest: &[u8]) 
 
 /// The key of a range of numeric task ids that satisfy dependencies. `start` is the range's first
 /// id.
-pub fn satisfied_run(account: AccountId, job: JobKey, kind: u8, start: i32) -> RowKey {
-    of_job(account, Table::Satisfied, job, kind, &ordered(start))
+pub fn satisfied_range(account: AccountId, job: JobKey, kind: u8, start: i32) -> RowKey {
+    job_scoped_key(account, StoreTable::Satisfied, job, kind, &sortable_bytes(start))
 }
 
 pub fn satisfied_id(account: AccountId, job: JobKey, id: &TaskId) -> RowKey {
-    of_job(account, Table::Satisfied, job, 2, id.folded().as_bytes())
+    job_scoped_key(account, StoreTable::Satisfied, job, 2, id.folded().as_bytes())
 }
 
 pub fn delivery(account: AccountId, job: JobKey, dependency: &Dependency) -> RowKey {
     match dependency {
-        Dependency::Number(number) => of_job(account, Table::Delivery, job, 0, &ordered(*number)),
-        Dependency::Id(id) => of_job(account, Table::Delivery, job, 1, id.folded().as_bytes()),
+        Dependency::Number(number) => {
+            job_scoped_key(account, StoreTable::Delivery, job, 0, &sortable_bytes(*number))
+        }
+        Dependency::Id(id) => {
+            job_scoped_key(account, StoreTable::Delivery, job, 1, id.folded().as_bytes())
+        }
     }
 }

@@ -17,14 +17,14 @@ pub mod reboots;
 mod trust;
 
 use self::draining::Draining;
-use super::cluster::{Cluster, Event};
-use super::command::{Admission, TokenClaim};
-use super::cursors::NodeWork;
+use super::apply_context::{ApplyContext, ROW_VERSION};
+use super::cluster::{Cluster, StateEvent};
+use super::command::{AdmissionRequest, TokenClaim};
+use super::cursors::AttemptEndCause;
 use super::keys;
 use super::records::{ClusterSettings, HostState, MemberRecord, TokenRecord};
-use super::reply::{MembershipCode as Code, Outcome, Refusal, RefusalCode, Reply};
-use super::rows::PoolChange;
-use super::step::{ROW_VERSION, Step};
+use super::reply::{CommandOutcome, MembershipCode as Code, Refusal, RefusalCode, Reply};
+use super::rows::PoolRowChange;
 use lote_types::model::{AllocationState, HostKey, MemberRole, PoolState, Timestamp, TokenId};
 use lote_types::protocol::codec;
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,22 +33,22 @@ use std::collections::{BTreeMap, BTreeSet};
 pub const MEMBERS_MAX: usize = 10_000;
 /// After a restore or recovery, job numbers skip ahead by at least this amount, to a multiple of
 /// it.
-const JOBS_SKIPPED: u32 = 100_000;
+const JOB_NUMBER_SKIP: u32 = 100_000;
 /// Job numbers never skip past this value, because they must stay below the numbers of array tasks.
-const JOBS_SKIPPED_UP_TO: u32 = 500_000_000;
+const JOB_NUMBER_SKIP_LIMIT: u32 = 500_000_000;
 /// Maximum number of voting coordinators. At the limit, a new coordinator can join only by
 /// replacing another.
 pub const COORDINATORS_MAX: usize = 5;
 /// Maximum number of stored tokens, valid or not.
 pub const TOKENS_MAX: usize = 1_000;
 /// How long an expired token is kept and still reported as expired, in milliseconds.
-pub const TOKEN_KEPT_MS: u64 = 24 * 60 * 60 * 1000;
+pub const TOKEN_RETENTION_MS: u64 = 24 * 60 * 60 * 1000;
 /// Maximum number of expired tokens dropped when one token is added.
-const FORGET_MAX: usize = 16;
+const TOKENS_DROPPED_MAX: usize = 16;
 
 /// How a replaced coordinator is removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub enum Replacing {
+pub enum ReplacementMode {
     /// The replaced coordinator is removed immediately. Also the value for commands that replace no
     /// coordinator.
     AtOnce,
@@ -160,66 +160,75 @@ impl Cluster {
 }
 
 impl Cluster {
-    pub(super) fn init_cluster(&mut self, step: &mut Step, settings: &ClusterSettings) -> Reply {
+    pub(super) fn init_cluster(
+        &mut self,
+        context: &mut ApplyContext,
+        settings: &ClusterSettings,
+    ) -> Reply {
         match &self.membership.settings {
-            Some(ours) if ours.cluster_id == settings.cluster_id => Ok(Outcome::Done),
-            Some(ours) => {
+            Some(current) if current.cluster_id == settings.cluster_id => Ok(CommandOutcome::Done),
+            Some(current) => {
                 let detail =
-                    format!("this is cluster {}, not {}", ours.cluster_id, settings.cluster_id);
+                    format!("this is cluster {}, not {}", current.cluster_id, settings.cluster_id);
                 Err(refuse(Code::ClusterMismatch, detail))
             }
             None => {
-                step.put(keys::settings(), settings);
+                context.put(keys::settings(), settings);
                 self.membership.settings = Some(settings.clone());
-                step.event(Event::MembersChanged);
-                Ok(Outcome::Done)
+                context.event(StateEvent::MembersChanged);
+                Ok(CommandOutcome::Done)
             }
         }
     }
 
-    pub(super) fn add_token(&mut self, step: &mut Step, token: TokenRecord) -> Reply {
+    pub(super) fn add_token(&mut self, context: &mut ApplyContext, token: TokenRecord) -> Reply {
         let tokens = &mut self.membership.tokens;
         if tokens.contains_key(&token.id) {
             return Err(refuse(Code::TokenExists, format!("token {} exists", token.id)));
         }
 
-        let forgettable = |old: &&TokenRecord| step.now.since_ms(old.expires) > TOKEN_KEPT_MS;
-        let old: Vec<TokenId> =
-            tokens.values().filter(forgettable).take(FORGET_MAX).map(|old| old.id).collect();
-        if tokens.len() - old.len() >= TOKENS_MAX {
+        let is_past_retention =
+            |expired: &&TokenRecord| context.now.since_ms(expired.expires) > TOKEN_RETENTION_MS;
+        let expired: Vec<TokenId> = tokens
+            .values()
+            .filter(is_past_retention)
+            .take(TOKENS_DROPPED_MAX)
+            .map(|expired| expired.id)
+            .collect();
+        if tokens.len() - expired.len() >= TOKENS_MAX {
             let detail = format!("there are {TOKENS_MAX} tokens; they go a day after they expire");
             return Err(refuse(Code::TokenQuotaReached, detail));
         }
 
-        for old in old {
-            tokens.remove(&old);
-            step.delete(keys::token(old));
-            if self.membership.trust_tokens.remove(&old) {
-                step.delete(keys::trust_token(old));
+        for expired in expired {
+            tokens.remove(&expired);
+            context.delete(keys::token(expired));
+            if self.membership.trust_tokens.remove(&expired) {
+                context.delete(keys::trust_token(expired));
             }
         }
 
-        step.put(keys::token(token.id), &token);
+        context.put(keys::token(token.id), &token);
         tokens.insert(token.id, token);
-        Ok(Outcome::Done)
+        Ok(CommandOutcome::Done)
     }
 
-    pub(super) fn revoke_token(&mut self, step: &mut Step, id: TokenId) -> Reply {
+    pub(super) fn revoke_token(&mut self, context: &mut ApplyContext, id: TokenId) -> Reply {
         let unknown = || refuse(Code::TokenNotFound, format!("there is no token {id}"));
         let token = self.membership.tokens.get_mut(&id).ok_or_else(unknown)?;
 
         token.revoked = true;
-        step.put(keys::token(id), &*token);
-        Ok(Outcome::Done)
+        context.put(keys::token(id), &*token);
+        Ok(CommandOutcome::Done)
     }
 
     /// Refuses unless the token admits this peer. Returns `true` if the admission consumes one use
     /// of the token.
-    fn judge_token(
+    fn check_token(
         &self,
-        step: &Step,
+        context: &ApplyContext,
         claim: &TokenClaim,
-        admission: &Admission,
+        admission: &AdmissionRequest,
     ) -> Result<bool, Refusal> {
         let known = self.membership.tokens.get(&claim.token);
         let token = known.filter(|token| token.secret_hash == claim.secret_hash);
@@ -230,8 +239,9 @@ impl Cluster {
         if token.revoked {
             return Err(refuse(Code::TokenRevoked, format!("token {id} was revoked")));
         }
-        if step.now >= token.expires {
-            let detail = format!("token {id} expired at {}; it is {} now", token.expires, step.now);
+        if context.now >= token.expires {
+            let detail =
+                format!("token {id} expired at {}; it is {} now", token.expires, context.now);
             return Err(refuse(Code::TokenExpired, detail));
         }
         if token.role != admission.role {
@@ -240,43 +250,43 @@ impl Cluster {
             return Err(refuse(Code::TokenRoleMismatch, detail));
         }
 
-        let repeated = self.membership.members.get(&admission.peer).is_some_and(|member| {
+        let is_repeated = self.membership.members.get(&admission.peer).is_some_and(|member| {
             member.token == Some(id)
                 && member.role == admission.role
                 && member.machine == admission.machine
         });
-        if !repeated && token.uses_left == 0 {
+        if !is_repeated && token.uses_left == 0 {
             return Err(refuse(
                 Code::TokenUsedUp,
                 format!("token {id} has been used as often as it may be"),
             ));
         }
 
-        Ok(!repeated)
+        Ok(!is_repeated)
     }
 
-    /// Finds a coordinator by peer id, number or name (`text`) and returns its peer id. Skips the
+    /// Finds a coordinator by peer id, number or name (`query`) and returns its peer id. Skips the
     /// peer `except`.
-    pub fn find_coordinator(&self, text: &str, except: &str) -> Result<String, Refusal> {
+    pub fn find_coordinator(&self, query: &str, except: &str) -> Result<String, Refusal> {
         let others = || self.membership.coordinators().filter(|member| member.peer != except);
-        let number = text.parse::<u64>().ok();
+        let number = query.parse::<u64>().ok();
         let exact = others()
-            .find(|member| member.peer == text || (number.is_some() && member.member == number));
+            .find(|member| member.peer == query || (number.is_some() && member.member == number));
         if let Some(member) = exact {
             return Ok(member.peer.clone());
         }
 
-        let named: Vec<&MemberRecord> = others().filter(|member| member.name == text).collect();
+        let named: Vec<&MemberRecord> = others().filter(|member| member.name == query).collect();
         match named.as_slice() {
-            [one] => Ok(one.peer.clone()),
+            [only] => Ok(only.peer.clone()),
             [] => Err(refuse(
                 Code::MemberNotFound,
-                format!("no other coordinator is called `{text}`"),
+                format!("no other coordinator is called `{query}`"),
             )),
-            more => {
+            several => {
                 let detail = format!(
-                    "{} coordinators are called `{text}`; name one by its peer id",
-                    more.len()
+                    "{} coordinators are called `{query}`; name one by its peer id",
+                    several.len()
                 );
                 Err(refuse(Code::MemberNotFound, detail))
             }
@@ -285,22 +295,24 @@ impl Cluster {
 
     pub(super) fn admit_member(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         claim: Option<&TokenClaim>,
-        admission: &Admission,
-        replacing: Replacing,
+        admission: &AdmissionRequest,
+        replacement_mode: ReplacementMode,
     ) -> Reply {
-        let uses = match claim {
-            Some(claim) => self.judge_token(step, claim, admission)?,
+        let consumes_token = match claim {
+            Some(claim) => self.check_token(context, claim, admission)?,
             None => false,
         };
 
-        let known = self.membership.members.get(&admission.peer).cloned();
-        if let Some(known) = &known
-            && known.role != admission.role
+        let existing = self.membership.members.get(&admission.peer).cloned();
+        if let Some(existing) = &existing
+            && existing.role != admission.role
         {
-            let detail =
-                format!("{} is a member as {}; remove it there first", admission.peer, known.role);
+            let detail = format!(
+                "{} is a member as {}; remove it there first",
+                admission.peer, existing.role
+            );
             return Err(refuse(Code::MemberRoleMismatch, detail));
         }
 
@@ -311,30 +323,30 @@ impl Cluster {
                     "only a coordinator can replace another",
                 ));
             }
-            Some(text) => match self.find_coordinator(text, &admission.peer) {
+            Some(query) => match self.find_coordinator(query, &admission.peer) {
                 Ok(peer) => Some(peer),
                 // A retry after a lost reply: the replaced coordinator is already gone.
-                Err(_) if known.is_some() => None,
+                Err(_) if existing.is_some() => None,
                 Err(refusal) => return Err(refusal),
             },
             None => None,
         };
 
-        if known.is_none() {
-            self.check_room(admission.role, replaced.as_deref())?;
+        if existing.is_none() {
+            self.check_member_quota(admission.role, replaced.as_deref())?;
         }
-        if let (Some(replaced), Replacing::InTwoSteps) = (&replaced, replacing) {
+        if let (Some(replaced), ReplacementMode::InTwoSteps) = (&replaced, replacement_mode) {
             self.check_leave(replaced, true)?;
         }
 
-        let (number, admitted) = match &known {
-            Some(known) => (known.member, known.admitted),
+        let (number, admitted) = match &existing {
+            Some(existing) => (existing.member, existing.admitted),
             None if admission.role == MemberRole::Coordinator => {
                 self.membership.last_member += 1;
-                step.put(keys::last_member(), &self.membership.last_member);
-                (Some(self.membership.last_member), step.now)
+                context.put(keys::last_member(), &self.membership.last_member);
+                (Some(self.membership.last_member), context.now)
             }
-            None => (None, step.now),
+            None => (None, context.now),
         };
 
         let record = MemberRecord {
@@ -345,48 +357,50 @@ impl Cluster {
             endpoints: admission
                 .endpoints
                 .clone()
-                .or(known.as_ref().and_then(|known| known.endpoints.clone())),
+                .or(existing.as_ref().and_then(|existing| existing.endpoints.clone())),
             member: number,
             machine: admission.machine.clone(),
             admitted,
-            token: claim.map(|claim| claim.token).or(known.as_ref().and_then(|known| known.token)),
+            token: claim
+                .map(|claim| claim.token)
+                .or(existing.as_ref().and_then(|existing| existing.token)),
         };
 
-        if known.as_ref() != Some(&record) {
-            step.put(keys::member(&record.peer), &record);
+        if existing.as_ref() != Some(&record) {
+            context.put(keys::member(&record.peer), &record);
             self.membership.members.insert(record.peer.clone(), record);
-            step.event(Event::MembersChanged);
+            context.event(StateEvent::MembersChanged);
         }
 
-        if uses
+        if consumes_token
             && let Some(token) =
                 claim.and_then(|claim| self.membership.tokens.get_mut(&claim.token))
         {
             token.uses_left = token.uses_left.saturating_sub(1);
-            step.put(keys::token(token.id), &*token);
+            context.put(keys::token(token.id), &*token);
         }
 
         // A repeated join uses no token, so it cannot undo `lote host distrust`.
-        if uses && claim.is_some_and(|claim| self.grants_trust(claim.token)) {
-            self.set_trust(step, &admission.peer, true);
+        if consumes_token && claim.is_some_and(|claim| self.grants_trust(claim.token)) {
+            self.set_trust(context, &admission.peer, true);
         }
 
-        match (replaced, replacing) {
-            (Some(peer), Replacing::AtOnce) => self.drop_member(step, &peer),
-            (Some(peer), Replacing::InTwoSteps) => self.begin_leave(step, &peer),
+        match (replaced, replacement_mode) {
+            (Some(peer), ReplacementMode::AtOnce) => self.drop_member(context, &peer),
+            (Some(peer), ReplacementMode::InTwoSteps) => self.begin_leave(context, &peer),
             (None, _) => {}
         }
 
-        Ok(Outcome::MemberAdmitted { member: number })
+        Ok(CommandOutcome::MemberAdmitted { member: number })
     }
 
     /// Makes this coordinator the only one and gives it member number `number`. Used after a
     /// recovery or restore: Raft treats the data folder as a new member, and the old coordinators
     /// must never rejoin. Idempotent.
-    pub(super) fn found_alone(
+    pub(super) fn become_sole_coordinator(
         &mut self,
-        step: &mut Step,
-        admission: &Admission,
+        context: &mut ApplyContext,
+        admission: &AdmissionRequest,
         number: u64,
     ) -> Reply {
         let peer = &admission.peer;
@@ -397,48 +411,53 @@ impl Cluster {
             ));
         }
 
-        let known = self.membership.members.get(peer).cloned();
-        if let Some(known) = known.as_ref().filter(|known| known.role != MemberRole::Coordinator) {
-            let detail = format!("{peer} is a member as {}; remove it there first", known.role);
+        let existing = self.membership.members.get(peer).cloned();
+        if let Some(existing) =
+            existing.as_ref().filter(|existing| existing.role != MemberRole::Coordinator)
+        {
+            let detail = format!("{peer} is a member as {}; remove it there first", existing.role);
             return Err(refuse(Code::MemberRoleMismatch, detail));
         }
 
-        let keeps = known.as_ref().is_some_and(|known| known.member == Some(number));
-        let last = self.membership.last_member;
-        if !keeps && number <= last {
-            let detail =
-                format!("number {number} cannot be {peer}'s: numbers up to {last} have been given");
+        let keeps_number =
+            existing.as_ref().is_some_and(|existing| existing.member == Some(number));
+        let last_number = self.membership.last_member;
+        if !keeps_number && number <= last_number {
+            let detail = format!(
+                "number {number} cannot be {peer}'s: numbers up to {last_number} have been given"
+            );
             return Err(refuse(Code::MemberNumberGiven, detail));
         }
 
-        if known.is_none() && self.membership.coordinators().next().is_none() {
-            self.check_room(MemberRole::Coordinator, None)?;
+        if existing.is_none() && self.membership.coordinators().next().is_none() {
+            self.check_member_quota(MemberRole::Coordinator, None)?;
         }
 
         let others = self.membership.coordinators().filter(|member| member.peer != *peer);
         let others: Vec<String> = others.map(|member| member.peer.clone()).collect();
         for other in others {
-            self.drop_member(step, &other);
+            self.drop_member(context, &other);
         }
         if self.membership.leaving.remove(peer).is_some() {
-            step.delete(keys::leaving(peer));
+            context.delete(keys::leaving(peer));
         }
 
         // Skip job numbers that the lost state may have used, so that new jobs do not overwrite
         // files such as `slurm-20.out`.
-        if !keeps && self.meta.last_job.0 > 0 && self.version() >= super::ClusterVersion::V11 {
-            let skipped = (self.meta.last_job.0 / JOBS_SKIPPED)
+        if !keeps_number && self.meta.last_job.0 > 0 && self.version() >= super::ClusterVersion::V11
+        {
+            let skipped = (self.meta.last_job.0 / JOB_NUMBER_SKIP)
                 .saturating_add(2)
-                .saturating_mul(JOBS_SKIPPED);
-            self.meta.last_job.0 = skipped.min(JOBS_SKIPPED_UP_TO).max(self.meta.last_job.0);
+                .saturating_mul(JOB_NUMBER_SKIP);
+            self.meta.last_job.0 = skipped.min(JOB_NUMBER_SKIP_LIMIT).max(self.meta.last_job.0);
         }
 
-        if !keeps {
-            self.cancel_reboots(step);
+        if !keeps_number {
+            self.cancel_reboots(context);
         }
-        if number > last {
+        if number > last_number {
             self.membership.last_member = number;
-            step.put(keys::last_member(), &number);
+            context.put(keys::last_member(), &number);
         }
 
         let record = MemberRecord {
@@ -449,25 +468,25 @@ impl Cluster {
             endpoints: admission
                 .endpoints
                 .clone()
-                .or(known.as_ref().and_then(|known| known.endpoints.clone())),
+                .or(existing.as_ref().and_then(|existing| existing.endpoints.clone())),
             member: Some(number),
             machine: admission.machine.clone(),
-            admitted: known.as_ref().map_or(step.now, |known| known.admitted),
-            token: known.as_ref().and_then(|known| known.token),
+            admitted: existing.as_ref().map_or(context.now, |existing| existing.admitted),
+            token: existing.as_ref().and_then(|existing| existing.token),
         };
 
-        if known.as_ref() != Some(&record) {
-            step.put(keys::member(peer), &record);
+        if existing.as_ref() != Some(&record) {
+            context.put(keys::member(peer), &record);
             self.membership.members.insert(peer.clone(), record);
-            step.event(Event::MembersChanged);
+            context.event(StateEvent::MembersChanged);
         }
 
-        Ok(Outcome::MemberAdmitted { member: Some(number) })
+        Ok(CommandOutcome::MemberAdmitted { member: Some(number) })
     }
 
     /// Refuses if the member or coordinator limit is reached. Coordinators that are leaving or
     /// being replaced do not count as coordinators.
-    fn check_room(&self, role: MemberRole, replaces: Option<&str>) -> Result<(), Refusal> {
+    fn check_member_quota(&self, role: MemberRole, replaces: Option<&str>) -> Result<(), Refusal> {
         if self.membership.members.len() >= MEMBERS_MAX && replaces.is_none() {
             return Err(refuse(
                 Code::MemberQuotaReached,
@@ -486,7 +505,7 @@ impl Cluster {
         Ok(())
     }
 
-    pub(super) fn remove_member(&mut self, step: &mut Step, peer: &str) -> Reply {
+    pub(super) fn remove_member(&mut self, context: &mut ApplyContext, peer: &str) -> Reply {
         let unknown =
             || refuse(Code::MemberNotFound, format!("no member has the peer id `{peer}`"));
         let member = self.membership.members.get(peer).ok_or_else(unknown)?;
@@ -498,59 +517,67 @@ impl Cluster {
             return Err(refuse(Code::LastCoordinator, detail));
         }
 
-        self.drop_member(step, peer);
-        Ok(Outcome::Done)
+        self.drop_member(context, peer);
+        Ok(CommandOutcome::Done)
     }
 
-    pub(super) fn drop_member(&mut self, step: &mut Step, peer: &str) {
-        if self.forget_member(step, peer) == Some(MemberRole::Worker) {
-            self.drop_host(step, peer);
+    pub(super) fn drop_member(&mut self, context: &mut ApplyContext, peer: &str) {
+        if self.remove_from_allow_list(context, peer) == Some(MemberRole::Worker) {
+            self.drop_host(context, peer);
         }
     }
 
     /// Removes a member from the allow-list, leaving its host and nodes untouched. Returns the role
     /// that it had.
-    pub(super) fn forget_member(&mut self, step: &mut Step, peer: &str) -> Option<MemberRole> {
+    pub(super) fn remove_from_allow_list(
+        &mut self,
+        context: &mut ApplyContext,
+        peer: &str,
+    ) -> Option<MemberRole> {
         let member = self.membership.members.remove(peer)?;
-        self.distrust(step, peer);
+        self.distrust(context, peer);
         if let Some(host) = self.peers.get(peer).copied() {
-            self.note_host_event(step, host, history::HostEvent::Removed);
+            self.record_host_event(context, host, history::HostEvent::Removed);
         }
 
         if self.membership.leaving.remove(peer).is_some() {
-            step.delete(keys::leaving(peer));
+            context.delete(keys::leaving(peer));
         }
-        step.delete(keys::member(peer));
-        step.event(Event::MembersChanged);
+        context.delete(keys::member(peer));
+        context.event(StateEvent::MembersChanged);
         Some(member.role)
     }
 
     /// Marks a removed worker's host as lost for good, so that its nodes are removed and their
     /// pools refill on other hosts.
-    fn drop_host(&mut self, step: &mut Step, peer: &str) {
+    fn drop_host(&mut self, context: &mut ApplyContext, peer: &str) {
         let Some(key) = self.peers.get(peer).copied() else { return };
-        self.forget_draining(step, key);
-        self.forget_hook_faults(step, key);
+        self.clear_draining(context, key);
+        self.clear_hook_faults(context, key);
 
         let Some(host) = self.hosts.get_mut(&key) else { return };
         if host.record.state != HostState::Lost {
             host.record.state = HostState::Lost;
-            host.record.changed = step.now;
-            step.put(keys::host(key), &host.record);
+            host.record.changed = context.now;
+            context.put(keys::host(key), &host.record);
         }
-        step.event(Event::HostsChanged);
+        context.event(StateEvent::HostsChanged);
 
         let nodes: Vec<_> = host.nodes.iter().copied().collect();
         for node in nodes {
             if let Some(node) = self.nodes.get(node) {
-                self.refill_pool(step, node.record.pool);
+                self.refill_pool(context, node.record.pool);
             }
-            self.end_attempts_of(step, node, NodeWork::Gone);
+            self.end_node_attempts(context, node, AttemptEndCause::Gone);
         }
     }
 
     /// Sets a steady pool to resizing, so that it replaces a node that it lost unexpectedly.
-    pub(super) fn refill_pool(&mut self, step: &mut Step, key: lote_types::model::PoolKey) {
+    pub(super) fn refill_pool(
+        &mut self,
+        context: &mut ApplyContext,
+        key: lote_types::model::PoolKey,
+    ) {
         let Some(pool) = self.pools.get_mut(&key) else { return };
         if pool.record.state != PoolState::Active
             || pool.record.allocation != AllocationState::Steady
@@ -559,9 +586,9 @@ impl Cluster {
         }
 
         pool.record.allocation = AllocationState::Resizing;
-        pool.record.allocation_changed = step.now;
-        pool.store(step, PoolChange::Status);
-        step.event(Event::PoolChanged(key));
+        pool.record.allocation_changed = context.now;
+        pool.store(context, PoolRowChange::Status);
+        context.event(StateEvent::PoolChanged(key));
     }
 
     /// Checks that `peer` is a worker of this cluster and was admitted on `machine`.

@@ -5,24 +5,24 @@
 //! itself, which counts as one more user.
 
 pub mod estimates;
+pub mod fair_share;
 pub mod ledger;
 mod lending;
 mod occupants;
 mod overdue;
 pub mod quotas;
-pub mod recent;
+pub mod recent_usage;
 pub mod roster;
 pub mod samples;
-pub mod shares;
-pub mod turns;
+pub mod user_limits;
 
 use self::overdue::TaskSizes;
-use self::recent::{DecayingUsage, RecentUsage};
+use self::recent_usage::{DecayingUsage, RecentUsage};
+use super::apply_context::ApplyContext;
 use super::cluster::Cluster;
-use super::index::{Hold, Job, Needs, Node, TaskIndexEntry};
+use super::cluster_version::ClusterVersion;
+use super::index::{IndexedJob, IndexedNode, NodeRequirements, OccupancyPhase, TaskIndexEntry};
 use super::keys;
-use super::step::Step;
-use super::version::ClusterVersion;
 use lote_types::model::{AccountId, JobKey, NodeKey, Owner, Resources, TaskKey};
 use lote_types::spec::JobSpec;
 use serde::{Deserialize, Serialize};
@@ -31,9 +31,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Name of the job property (in [`Others`]) that holds the owner's user name.
-pub const OWNER: &str = JobSpec::OWNER;
+pub const OWNER_PROPERTY: &str = JobSpec::OWNER;
 /// Name of the job property (in `Others`) that lets other users read the job.
-pub const SHARE: &str = "share";
+pub const SHARE_PROPERTY: &str = "share";
 
 /// The user name of a job's owner; `None`: the account itself.
 pub type Person = Option<Arc<str>>;
@@ -45,9 +45,9 @@ pub(super) fn owner_of(spec: &JobSpec) -> Person {
 
 /// Restores the original owner in a patched job spec, because a job's owner never changes.
 pub(super) fn keep_owner(old: &JobSpec, patched: &mut JobSpec) {
-    let owner = old.others.get::<Value>(OWNER);
-    if patched.others.get::<Value>(OWNER) != owner {
-        patched.others.set(OWNER, owner.unwrap_or_default());
+    let owner = old.others.get::<Value>(OWNER_PROPERTY);
+    if patched.others.get::<Value>(OWNER_PROPERTY) != owner {
+        patched.others.set(OWNER_PROPERTY, owner.unwrap_or_default());
     }
 }
 
@@ -84,7 +84,7 @@ impl ComputeAmount {
 
 /// The resources that tasks hold, as counted for the per-user limits and the fair-share order.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Work {
+pub struct HeldAmounts {
     pub amount: ComputeAmount,
     pub memory_mib: u64,
     /// The amount charged for fair share: like `amount`, but uses the task's share of the machine's
@@ -96,18 +96,18 @@ pub struct Work {
     borrowed_mib: u64,
 }
 
-impl Work {
+impl HeldAmounts {
     /// The amounts that count against the per-user limits.
-    fn without_borrowed(self) -> Work {
-        Work {
+    fn without_borrowed(self) -> HeldAmounts {
+        HeldAmounts {
             amount: self.amount.minus(self.borrowed),
             memory_mib: self.memory_mib.saturating_sub(self.borrowed_mib),
-            ..Work::default()
+            ..HeldAmounts::default()
         }
     }
 
-    fn plus(self, other: Work) -> Work {
-        Work {
+    fn plus(self, other: HeldAmounts) -> HeldAmounts {
+        HeldAmounts {
             amount: self.amount.plus(other.amount),
             memory_mib: self.memory_mib.saturating_add(other.memory_mib),
             charged: self.charged.plus(other.charged),
@@ -116,8 +116,8 @@ impl Work {
         }
     }
 
-    fn minus(self, other: Work) -> Work {
-        Work {
+    fn minus(self, other: HeldAmounts) -> HeldAmounts {
+        HeldAmounts {
             amount: self.amount.minus(other.amount),
             memory_mib: self.memory_mib.saturating_sub(other.memory_mib),
             charged: self.charged.minus(other.charged),
@@ -126,8 +126,8 @@ impl Work {
         }
     }
 
-    pub(super) fn times(self, count: u64) -> Work {
-        Work {
+    pub(super) fn times(self, count: u64) -> HeldAmounts {
+        HeldAmounts {
             amount: self.amount.times(count),
             memory_mib: self.memory_mib.saturating_mul(count),
             charged: self.charged.times(count),
@@ -140,24 +140,24 @@ impl Work {
 /// The machine resources and units of named limits (such as licences) that one user's tasks hold.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HeldResources {
-    pub work: Work,
+    pub work: HeldAmounts,
     pub limits: BTreeMap<String, u32>,
 }
 
 impl HeldResources {
-    fn is_nothing(&self) -> bool {
+    fn is_empty(&self) -> bool {
         *self == HeldResources::default()
     }
 
-    pub fn take(&mut self, work: Work, limits: &[String], count: u32) {
-        self.work = self.work.plus(work.times(count.into()));
+    pub fn take(&mut self, amounts: HeldAmounts, limits: &[String], count: u32) {
+        self.work = self.work.plus(amounts.times(count.into()));
         for name in limits {
             *self.limits.entry(name.clone()).or_default() += count;
         }
     }
 
-    fn give_back(&mut self, work: Work, limits: &[String]) {
-        self.work = self.work.minus(work);
+    fn release(&mut self, amounts: HeldAmounts, limits: &[String]) {
+        self.work = self.work.minus(amounts);
         for name in limits {
             if let Some(taken) = self.limits.get_mut(name) {
                 *taken = taken.saturating_sub(1);
@@ -190,162 +190,201 @@ impl Cluster {
     }
 
     /// The resources that a task of `slots` slots holds, or would hold, on a node.
-    pub(super) fn work_on(&self, job: &Job, node: &Node, slots: u16) -> Work {
+    pub(super) fn amounts_on_node(
+        &self,
+        job: &IndexedJob,
+        node: &IndexedNode,
+        slots: u16,
+    ) -> HeldAmounts {
         // The default key matches no task, so the result ignores any task's raised memory limit.
         let claim = self
-            .claimed_on(job, TaskKey::default(), Needs::of(slots), node)
+            .claimed_on(job, TaskKey::default(), NodeRequirements::from_slots(slots), node)
             .filter(|_| self.has_new_claims(job));
-        self.work_of_claim(job, node, slots, claim)
+        self.amounts_for_claim(job, node, slots, claim)
     }
 
     /// The resources that a divided task holds in total. Its memory is charged at the rate of its
     /// `primary` node.
-    pub(super) fn work_of_parts(
+    pub(super) fn amounts_for_parts(
         &self,
-        job: &Job,
-        primary: &Node,
+        job: &IndexedJob,
+        primary: &IndexedNode,
         parts: impl Iterator<Item = Resources>,
-    ) -> Work {
-        parts.fold(Work::default(), |sum, part| {
-            sum.plus(self.work_of_claim(job, primary, 1, Some(part)))
+    ) -> HeldAmounts {
+        parts.fold(HeldAmounts::default(), |sum, part| {
+            sum.plus(self.amounts_for_claim(job, primary, 1, Some(part)))
         })
     }
 
-    fn work_of_claim(&self, job: &Job, node: &Node, slots: u16, claim: Option<Resources>) -> Work {
-        let asked = claim.or(job.request().map(|request| request.resources)).unwrap_or_default();
-        let share = u64::from(slots).saturating_mul(node.millicores_per_slot.into());
-        let cores = u64::from(asked.cores) * 1_000;
+    fn amounts_for_claim(
+        &self,
+        job: &IndexedJob,
+        node: &IndexedNode,
+        slots: u16,
+        claim: Option<Resources>,
+    ) -> HeldAmounts {
+        let requested =
+            claim.or(job.request().map(|request| request.resources)).unwrap_or_default();
+        let slot_millicores = u64::from(slots).saturating_mul(node.millicores_per_slot.into());
+        let requested_millicores = u64::from(requested.cores) * 1_000;
         let amount = ComputeAmount {
-            millicores: if cores > 0 { cores } else { share },
-            gpus: asked.gpus.into(),
+            millicores: if requested_millicores > 0 {
+                requested_millicores
+            } else {
+                slot_millicores
+            },
+            gpus: requested.gpus.into(),
         };
 
-        let for_memory = claim.filter(|claim| claim.memory_mib > 0).and_then(|claim| {
-            let has = self.supplies.has(node.record.host);
+        let memory_as_millicores = claim.filter(|claim| claim.memory_mib > 0).and_then(|claim| {
+            let capacity = self.resource_accounting.total_resources(node.record.host);
             claim
                 .memory_mib
-                .min(has.memory_mib)
-                .saturating_mul(u64::from(has.cores) * 1_000)
-                .checked_div(has.memory_mib)
+                .min(capacity.memory_mib)
+                .saturating_mul(u64::from(capacity.cores) * 1_000)
+                .checked_div(capacity.memory_mib)
         });
-        let charged =
-            ComputeAmount { millicores: amount.millicores.max(for_memory.unwrap_or(0)), ..amount };
+        let charged = ComputeAmount {
+            millicores: amount.millicores.max(memory_as_millicores.unwrap_or(0)),
+            ..amount
+        };
 
-        let work = Work { amount, memory_mib: asked.memory_mib, charged, ..Work::default() };
+        let amounts = HeldAmounts {
+            amount,
+            memory_mib: requested.memory_mib,
+            charged,
+            ..HeldAmounts::default()
+        };
         if self.borrows(job, node.record.pool) {
-            return Work { borrowed: amount, borrowed_mib: work.memory_mib, ..work };
+            return HeldAmounts { borrowed: amount, borrowed_mib: amounts.memory_mib, ..amounts };
         }
-        work
+        amounts
     }
 
     /// The resources that a task holds on all of its nodes, of which `node` is the primary.
-    fn work_of(&self, task: TaskKey, job: &Job, node: NodeKey, slots: u16) -> Option<Work> {
+    fn task_amounts(
+        &self,
+        task: TaskKey,
+        job: &IndexedJob,
+        node: NodeKey,
+        slots: u16,
+    ) -> Option<HeldAmounts> {
         let node = self.nodes.get(node)?;
         if let Some(parts) = self.divisions.get(&task) {
-            return Some(self.work_of_parts(job, node, parts.values().map(|part| part.resources)));
+            return Some(self.amounts_for_parts(
+                job,
+                node,
+                parts.values().map(|part| part.resources),
+            ));
         }
 
-        let work = self.work_on(job, node, slots);
-        Some(work.times(self.instances(task).unwrap_or(1).into()))
+        let amounts = self.amounts_on_node(job, node, slots);
+        Some(amounts.times(self.instances(task).unwrap_or(1).into()))
     }
 
-    /// Adds a task's resources to its owner's counters (`enter`), or subtracts them. Called when
+    /// Adds a task's resources to its owner's counters (`is_added`), or subtracts them. Called when
     /// the task's state on a node changes.
-    pub(super) fn shift_work(
+    pub(super) fn update_held_amounts(
         &mut self,
         task: TaskKey,
         job: JobKey,
-        standing: Option<TaskIndexEntry>,
-        enter: bool,
+        entry: Option<TaskIndexEntry>,
+        is_added: bool,
     ) {
-        let Some(TaskIndexEntry { held: Some((node, hold)), slots, .. }) = standing else { return };
+        let Some(TaskIndexEntry { held: Some((node, hold)), slots, .. }) = entry else { return };
         let Some(job) = self.jobs.get(&job) else { return };
-        let Some(work) = self.work_of(task, job, node, slots) else { return };
+        let Some(amounts) = self.task_amounts(task, job, node, slots) else { return };
 
-        let counts = self.version() >= ClusterVersion::V10;
-        let turns = self.turn_rules;
+        let tracks_usage = self.version() >= ClusterVersion::V10;
+        let rules = self.fair_share_rules;
         let now = self.meta.clock;
         let Some(account) = self.accounts.get_mut(&job.record.account) else { return };
         let limits = job.limits();
 
-        if hold == Hold::Running && counts {
-            account.samples.note(now, &account.people);
+        if hold == OccupancyPhase::Running && tracks_usage {
+            account.samples.record(now, &account.recent_usage);
         }
 
-        let recent = match account.people.get_mut(&job.owner) {
+        let recent = match account.recent_usage.get_mut(&job.owner) {
             Some(recent) => recent,
-            None => account.people.entry(job.owner.clone()).or_default(),
+            None => account.recent_usage.entry(job.owner.clone()).or_default(),
         };
-        if hold == Hold::Running {
-            if counts {
-                recent.advance(now, turns);
+        if hold == OccupancyPhase::Running {
+            if tracks_usage {
+                recent.advance(now, rules);
                 if !std::mem::replace(&mut recent.is_changed, true) {
                     self.people_changed.push((job.record.account, job.owner.clone()));
                 }
             }
             recent.running =
-                if enter { recent.running.plus(work) } else { recent.running.minus(work) };
+                if is_added { recent.running.plus(amounts) } else { recent.running.minus(amounts) };
         }
 
-        recent.sizes.shift(work, enter);
-        if enter { recent.held.take(work, limits, 1) } else { recent.held.give_back(work, limits) }
+        recent.sizes.shift(amounts, is_added);
+        if is_added {
+            recent.held.take(amounts, limits, 1)
+        } else {
+            recent.held.release(amounts, limits)
+        }
     }
 
     /// Charges the job's owner for a short run whose start and end were reported together.
-    fn add_use(&mut self, job: JobKey, work: ComputeAmount, ms: u64) {
+    fn charge_short_run(&mut self, job: JobKey, amount: ComputeAmount, duration_ms: u64) {
         let now = self.meta.clock;
-        let rules = self.turn_rules;
+        let rules = self.fair_share_rules;
         let Some(job) = self.jobs.get(&job) else { return };
         let Some(account) = self.accounts.get_mut(&job.record.account) else { return };
 
         // Create the entry if it is missing: a coordinator restart drops users who have no stored
         // usage and no task on a node.
-        let recent = account.people.entry(job.owner.clone()).or_default();
+        let recent = account.recent_usage.entry(job.owner.clone()).or_default();
         recent.advance(now, rules);
-        recent.add(work, ms, rules);
+        recent.add(amount, duration_ms, rules);
         if !std::mem::replace(&mut recent.is_changed, true) {
             self.people_changed.push((job.record.account, job.owner.clone()));
         }
     }
 
     /// Writes the changed rows of recent usage, once per command.
-    pub(super) fn write_people(&mut self, step: &mut Step) {
+    pub(super) fn write_recent_usage(&mut self, context: &mut ApplyContext) {
         while let Some((account, person)) = self.people_changed.pop() {
-            let Some(known) = self.accounts.get_mut(&account) else { continue };
-            if let Some(sample) = known.samples.take_new() {
-                step.put(keys::sample(account, sample.place()), sample);
+            let Some(account_state) = self.accounts.get_mut(&account) else { continue };
+            if let Some(sample) = account_state.samples.take_unwritten() {
+                context.put(keys::sample(account, sample.position()), sample);
             }
-            if let Some(recent) = known.people.get_mut(&person) {
+            if let Some(recent) = account_state.recent_usage.get_mut(&person) {
                 recent.is_changed = false;
-                step.put(keys::recent(account, person.as_deref()), &recent.used());
+                context.put(keys::recent_usage(account, person.as_deref()), &recent.used());
             }
         }
     }
 
     /// Loads the users' recent usage. The resources that they currently hold were already
     /// recomputed from the tasks.
-    pub(super) fn load_people(&mut self, rows: Vec<(AccountId, Person, DecayingUsage)>) {
+    pub(super) fn load_recent_usage(&mut self, rows: Vec<(AccountId, Person, DecayingUsage)>) {
         self.people_changed.clear();
-        for recent in self.accounts.values_mut().flat_map(|account| account.people.values_mut()) {
+        for recent in
+            self.accounts.values_mut().flat_map(|account| account.recent_usage.values_mut())
+        {
             recent.load(DecayingUsage::default());
         }
 
         for (account, person, used) in rows {
             if let Some(account) = self.accounts.get_mut(&account) {
-                account.people.entry(person).or_default().load(used);
+                account.recent_usage.entry(person).or_default().load(used);
             }
         }
     }
 
     /// Starts tracking each user's recent usage, for fair share.
-    pub(super) fn begin_to_count(&mut self) {
+    pub(super) fn start_usage_tracking(&mut self) {
         let now = self.meta.clock;
         for (key, account) in &mut self.accounts {
             // Drop users whose tasks have all ended, to match replicas that have restarted and no
             // longer know those users.
-            account.people.retain(|_, recent| !recent.held.is_nothing());
-            for (person, recent) in &mut account.people {
-                recent.begin(now);
+            account.recent_usage.retain(|_, recent| !recent.held.is_empty());
+            for (person, recent) in &mut account.recent_usage {
+                recent.start_tracking(now);
                 recent.is_changed = true;
                 self.people_changed.push((*key, person.clone()));
             }
@@ -354,27 +393,29 @@ impl Cluster {
 
     /// Recomputes from the task records the resources that each user holds and has running, to
     /// verify the counters.
-    pub(super) fn held_by_records(
+    pub(super) fn held_from_records(
         &self,
-    ) -> BTreeMap<(AccountId, Person), (HeldResources, Work, TaskSizes)> {
-        let mut people: BTreeMap<(AccountId, Person), (HeldResources, Work, TaskSizes)> =
+    ) -> BTreeMap<(AccountId, Person), (HeldResources, HeldAmounts, TaskSizes)> {
+        let mut people: BTreeMap<(AccountId, Person), (HeldResources, HeldAmounts, TaskSizes)> =
             BTreeMap::new();
 
         let held = self.nodes.values().flat_map(|node| node.held.iter());
         for task in held.filter_map(|task| self.tasks.get(task)) {
-            let standing = TaskIndexEntry::of(task);
-            let (Some((node, hold)), Some(job)) = (standing.held, self.jobs.get(&task.job)) else {
+            let entry = TaskIndexEntry::from_task(task);
+            let (Some((node, hold)), Some(job)) = (entry.held, self.jobs.get(&task.job)) else {
                 continue;
             };
-            let Some(work) = self.work_of(task.key, job, node, standing.slots) else { continue };
+            let Some(amounts) = self.task_amounts(task.key, job, node, entry.slots) else {
+                continue;
+            };
             let limits = job.limits();
 
             let (held, running, sizes) =
                 people.entry((task.account, job.owner.clone())).or_default();
-            held.take(work, limits, 1);
-            sizes.shift(work, true);
-            if hold == Hold::Running {
-                *running = running.plus(work);
+            held.take(amounts, limits, 1);
+            sizes.shift(amounts, true);
+            if hold == OccupancyPhase::Running {
+                *running = running.plus(amounts);
             }
         }
 
@@ -382,16 +423,19 @@ impl Cluster {
     }
 
     /// Reads from the counters the resources that each user holds and has running.
-    pub(super) fn held_by_people(
+    pub(super) fn held_from_counters(
         &self,
-    ) -> BTreeMap<(AccountId, Person), (HeldResources, Work, TaskSizes)> {
+    ) -> BTreeMap<(AccountId, Person), (HeldResources, HeldAmounts, TaskSizes)> {
         let people = self.accounts.iter().flat_map(|(key, account)| {
-            account.people.iter().map(move |(person, recent)| ((*key, person.clone()), recent))
+            account
+                .recent_usage
+                .iter()
+                .map(move |(person, recent)| ((*key, person.clone()), recent))
         });
 
-        let has = |(_, recent): &(_, &RecentUsage)| !recent.held.is_nothing();
+        let holds_resources = |(_, recent): &(_, &RecentUsage)| !recent.held.is_empty();
         people
-            .filter(has)
+            .filter(holds_resources)
             .map(|(key, recent)| (key, (recent.held.clone(), recent.running, recent.sizes.clone())))
             .collect()
     }

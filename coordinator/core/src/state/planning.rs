@@ -1,16 +1,16 @@
 //! The planner's view of the state: the pools whose tasks reserve machine resources, their nodes,
 //! and their waiting tasks.
 
+use super::attempts::prepare_release::PreparationStatus;
 use super::cluster::Cluster;
-use super::index::{Job, Needs, Node};
-use super::people::estimates::{Estimate, Length};
-use super::people::{HeldResources, Person, Work};
+use super::index::{IndexedJob, IndexedNode, NodeRequirements};
+use super::people::estimates::{RunTimeEstimate, RunTimeRank};
+use super::people::{HeldAmounts, HeldResources, Person};
 use super::pools::claims::ClaimSize;
 use super::pools::resources::TakenResources;
 use super::query::{ReadyPool, WaitReason};
-use super::queue::Width;
+use super::queue::SlotsAndNodes;
 use super::records::{NodeRecord, TaskPlace, TaskRecord};
-use super::runs::chores::PreparationStatus;
 use lote_types::model::{
     AccountId, HostKey, JobKey, NodeKey, RANKS_PROTOCOL, Ranks, Resources, TaskKey, Timestamp,
 };
@@ -35,7 +35,7 @@ pub struct PlannedNode<'a> {
 #[derive(Debug, Clone, Copy)]
 pub struct WaitingTask<'a> {
     pub record: &'a TaskRecord,
-    pub needs: Needs,
+    pub needs: NodeRequirements,
     /// The number of machines that the task needs at the same time.
     pub machines: u16,
     /// `None` for a *plain* task, which takes only slots.
@@ -55,7 +55,7 @@ pub struct WaitingTask<'a> {
     /// Whether the task ran out of memory before, and asks for more than the other tasks of its
     /// job.
     pub has_grown: bool,
-    job: &'a Job,
+    job: &'a IndexedJob,
 }
 
 impl WaitingTask<'_> {
@@ -68,7 +68,7 @@ impl WaitingTask<'_> {
 
     /// The resources that the task would hold on `node`.
     pub fn claim(&self, node: &PlannedNode) -> Resources {
-        self.size.map(|size| size.on(&node.has, node.record.slots)).unwrap_or_default()
+        self.size.map(|size| size.on_node(&node.has, node.record.slots)).unwrap_or_default()
     }
 
     /// The resources that must be free for the task to start beside `free_gpus` unused GPUs: its
@@ -94,13 +94,13 @@ impl WaitingTask<'_> {
         self.size.is_none()
     }
 
-    pub fn width(&self) -> Width {
-        Width { slots: self.needs.slots, nodes: self.machines }
+    pub fn width(&self) -> SlotsAndNodes {
+        SlotsAndNodes { slots: self.needs.slots, nodes: self.machines }
     }
 
     /// `estimate` must be that of the task's job.
-    pub fn length(&self, estimate: &Estimate) -> Length {
-        self.job.length(self.record.time_limit_ms(), estimate.running_ms)
+    pub fn run_time_rank(&self, estimate: &RunTimeEstimate) -> RunTimeRank {
+        self.job.run_time_rank(self.record.time_limit_ms(), estimate.running_ms)
     }
 }
 
@@ -108,10 +108,10 @@ impl Cluster {
     /// The pools with waiting tasks that claim machine resources. In a per-machine pool every task
     /// claims resources; in other pools only tasks with a resource request do.
     pub fn planned_pools(&self) -> impl Iterator<Item = ReadyPool<'_>> {
-        self.accounts.keys().flat_map(|account| self.planned_pools_of(*account))
+        self.accounts.keys().flat_map(|account| self.account_planned_pools(*account))
     }
 
-    pub(super) fn planned_pools_of(
+    pub(super) fn account_planned_pools(
         &self,
         account: AccountId,
     ) -> impl Iterator<Item = ReadyPool<'_>> {
@@ -149,7 +149,8 @@ impl TaskRecord {
 impl<'a> ReadyPool<'a> {
     /// Whether this pool has waiting tasks that claim resources.
     pub fn is_planned(&self) -> bool {
-        self.queue().is_some_and(|queue| self.pool.spec.follows_machines || queue.demands > 0)
+        self.queue()
+            .is_some_and(|queue| self.pool.spec.follows_machines || queue.jobs_with_request > 0)
     }
 
     /// Whether the job's tasks claim resources, so that the planner places them.
@@ -168,7 +169,7 @@ impl<'a> ReadyPool<'a> {
         let nodes = self
             .nodes()
             .filter_map(|key| cluster.nodes.get(key))
-            .filter(|node| cluster.accepts(node));
+            .filter(|node| cluster.accepts_tasks(node));
         nodes.map(|node| cluster.planned_node(node))
     }
 
@@ -178,34 +179,37 @@ impl<'a> ReadyPool<'a> {
 
     /// Whether the task could run on the node if its machine were empty.
     pub fn suits(&self, task: &WaitingTask, node: &PlannedNode) -> bool {
-        let is_chosen = || {
-            let Some(found) = self.cluster.nodes.get(node.record.key) else { return false };
+        let is_allowed = || {
+            let Some(node_state) = self.cluster.nodes.get(node.record.key) else { return false };
             if self.cluster.instances(task.record.key).is_some() {
-                self.cluster.suits_gangs(task.job, found)
+                self.cluster.suits_gangs(task.job, node_state)
             } else {
-                self.cluster.readiness(task.job, found) != PreparationStatus::Barred
+                self.cluster.preparation_status(task.job, node_state) != PreparationStatus::Barred
             }
         };
 
         task.fits_in(node, &node.has)
             && task.needs.slots <= node.record.slots
             && (node.record.dedicated || !task.needs.dedicated)
-            && is_chosen()
+            && is_allowed()
             && self.allows_task(task, node.record.key, &HeldResources::default())
     }
 
     /// The resources that the task would count against its owner, with `node` as its first node.
-    pub fn task_work(&self, task: &WaitingTask, node: NodeKey) -> Work {
-        let Some(node) = self.cluster.nodes.get(node) else { return Work::default() };
+    pub fn task_work(&self, task: &WaitingTask, node: NodeKey) -> HeldAmounts {
+        let Some(node) = self.cluster.nodes.get(node) else { return HeldAmounts::default() };
         self.cluster
-            .work_on(task.job, node, task.needs.slots(node.record.slots))
+            .amounts_on_node(task.job, node, task.needs.slots(node.record.slots))
             .times(task.machines.into())
     }
 
     /// Whether the per-user limits let an owner who holds `held` start the task on this node.
     pub fn allows_task(&self, task: &WaitingTask, node: NodeKey, held: &HeldResources) -> bool {
         !self.has_shares()
-            || self.cluster.share_beyond(task.job, self.task_work(task, node), held).is_none()
+            || self
+                .cluster
+                .find_exceeded_user_limit(task.job, self.task_work(task, node), held)
+                .is_none()
     }
 
     /// The number of the task's ranks that the node could run, if it has room for the parts that
@@ -217,15 +221,16 @@ impl<'a> ReadyPool<'a> {
         fits: impl Fn(&WaitingTask<'t>) -> bool,
     ) -> u32 {
         let Some(ranks) = task.ranks else { return 0 };
-        let room = ranks.most(|count| fits(&task.part(count)));
-        let is_usable = room > 0
+        let fitting = ranks.most(|count| fits(&task.part(count)));
+        let is_usable = fitting > 0
             && self.suits(&task.part(1), node)
-            && (room == ranks.count || self.cluster.host_speaks(node.record.host, RANKS_PROTOCOL));
-        if is_usable { room } else { 0 }
+            && (fitting == ranks.count
+                || self.cluster.host_speaks(node.record.host, RANKS_PROTOCOL));
+        if is_usable { fitting } else { 0 }
     }
 
     /// For each node, the number of the task's ranks that fit into its `free` resources.
-    fn rooms(
+    fn ranks_per_node(
         &self,
         task: &WaitingTask,
         free: fn(&PlannedNode) -> Resources,
@@ -240,16 +245,16 @@ impl<'a> ReadyPool<'a> {
 
     /// The resources that the task would count against its owner with these numbers of ranks on
     /// these nodes.
-    pub fn parts_work(&self, task: &WaitingTask, parts: &[(NodeKey, u32)]) -> Work {
+    pub fn parts_work(&self, task: &WaitingTask, parts: &[(NodeKey, u32)]) -> HeldAmounts {
         let Some(first) = parts.first().and_then(|(node, _)| self.cluster.nodes.get(*node)) else {
-            return Work::default();
+            return HeldAmounts::default();
         };
-        let Some((ranks, demand)) = task.ranks.zip(task.job.request()) else {
-            return Work::default();
+        let Some((ranks, request)) = task.ranks.zip(task.job.request()) else {
+            return HeldAmounts::default();
         };
 
-        let parts = parts.iter().map(|(_, count)| ranks.part(&demand.resources, *count));
-        self.cluster.work_of_parts(task.job, first, parts)
+        let parts = parts.iter().map(|(_, count)| ranks.part(&request.resources, *count));
+        self.cluster.amounts_for_parts(task.job, first, parts)
     }
 
     /// Explains why a task waits that fits on no single machine; `None` if it cannot be divided.
@@ -258,10 +263,11 @@ impl<'a> ReadyPool<'a> {
         let ranks = task.ranks?;
 
         let divide = |free: fn(&PlannedNode) -> Resources, is_too_large| {
-            ranks.divide(self.rooms(&task, free)).ok_or_else(|| {
-                let mut rooms: Vec<u32> = self.rooms(&task, free).map(|(_, room)| room).collect();
-                rooms.sort_unstable();
-                let room = rooms.iter().rev().take(ranks.machines_max.into()).sum();
+            ranks.divide(self.ranks_per_node(&task, free)).ok_or_else(|| {
+                let mut counts: Vec<u32> =
+                    self.ranks_per_node(&task, free).map(|(_, room)| room).collect();
+                counts.sort_unstable();
+                let room = counts.iter().rev().take(ranks.machines_max.into()).sum();
                 WaitReason::Ranks { needs: ranks.count, room, is_too_large }
             })
         };
@@ -272,7 +278,7 @@ impl<'a> ReadyPool<'a> {
             match parts
                 .map(|parts| self.cluster.owner_exceeds(task.job, self.parts_work(&task, &parts)))
             {
-                Ok(Some(share)) => self.cluster.explain_share(task.job, share, true),
+                Ok(Some(limit)) => self.cluster.explain_user_limit(task.job, limit, true),
                 Ok(None) => WaitReason::InLine,
                 Err(reason) => reason,
             },
@@ -281,17 +287,18 @@ impl<'a> ReadyPool<'a> {
 
     /// The job's first ready task of each kind.
     pub fn first_tasks(&self, job: JobKey) -> impl Iterator<Item = WaitingTask<'a>> {
-        let firsts = self.tasks(job).filter_map(|(_, tasks)| tasks.first());
-        let firsts =
-            firsts.chain(self.manager(job).map(|(task, _)| task)).chain(self.gangs(job).next());
-        firsts.filter_map(|task| self.waiting_task(task))
+        let first_tasks = self.tasks(job).filter_map(|(_, tasks)| tasks.first());
+        let first_tasks = first_tasks
+            .chain(self.manager(job).map(|(task, _)| task))
+            .chain(self.gangs(job).next());
+        first_tasks.filter_map(|task| self.waiting_task(task))
     }
 
     /// Returns a node on which the task could run if nothing else ran; `None` if the pool's
     /// machines or the limits never allow the task.
     pub(super) fn possible_node(&self, task: &WaitingTask) -> Option<NodeKey> {
         if let Some(ranks) = task.ranks {
-            let parts = ranks.divide(self.rooms(task, |node| node.has))?;
+            let parts = ranks.divide(self.ranks_per_node(task, |node| node.has))?;
             let is_allowed = self.allows_share(
                 task.record.job,
                 self.parts_work(task, &parts),
@@ -306,15 +313,15 @@ impl<'a> ReadyPool<'a> {
 }
 
 impl Cluster {
-    fn planned_node<'a>(&'a self, node: &'a Node) -> PlannedNode<'a> {
+    fn planned_node<'a>(&'a self, node: &'a IndexedNode) -> PlannedNode<'a> {
         let host = node.record.host;
         PlannedNode {
             record: &node.record,
-            machine: self.supplies.hosts_of_machine(host).next().unwrap_or(host),
-            has: self.supplies.has(host),
-            taken: self.supplies.taken_on(host, &TakenResources::default()),
+            machine: self.resource_accounting.hosts_of_machine(host).next().unwrap_or(host),
+            has: self.resource_accounting.total_resources(host),
+            taken: self.resource_accounting.taken_on(host, &TakenResources::default()),
             held_slots: node.load.slots(),
-            is_empty: Cluster::is_empty(node),
+            is_empty: Cluster::is_node_empty(node),
             drains_at: self.planned_drain(host).map(|drain| drain.at),
         }
     }
@@ -322,7 +329,7 @@ impl Cluster {
     fn waiting_task(&self, task: TaskKey, pool: &PoolSpec) -> Option<WaitingTask<'_>> {
         let record = self.tasks.get(task).filter(|task| task.place == TaskPlace::Ready)?;
         let job = self.jobs.get(&record.job)?;
-        let needs = job.needs(record);
+        let needs = job.node_requirements(record);
         let is_manager = job.manager.is_some_and(|manager| manager.task == task);
 
         Some(WaitingTask {
@@ -336,9 +343,9 @@ impl Cluster {
             is_preemptible: job.is_preemptible(),
             yields_to_later_jobs: self.yields_to_later_jobs(job),
             ranks: if pool.follows_machines { self.ranks_of(job, record) } else { None },
-            has_grown: self.has_grown(task),
+            has_grown: self.has_raised_memory(task),
             is_typical: !is_manager
-                && !self.has_grown(task)
+                && !self.has_raised_memory(task)
                 && job.record.spec.preparation.is_none()
                 && !self.has_unfit_hosts(job.record.key),
             job,

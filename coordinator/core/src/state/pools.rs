@@ -3,29 +3,29 @@
 
 pub mod autoscale;
 pub(super) mod claims;
-pub(super) mod giving_way;
 pub(super) mod hosts;
-pub mod machines;
 pub(super) mod node_changes;
+pub(super) mod node_preemption;
 pub(super) mod nodes;
+pub mod per_machine;
+mod prefetch;
 pub(super) mod resources;
 mod rules;
-mod successors;
 
-use self::autoscale::Scaling;
-use super::cluster::{Cluster, Event, LoadError};
-use super::command::Condition;
-use super::cursors::Work;
-use super::index::Pool;
+use self::autoscale::AutoscaleState;
+use super::apply_context::ApplyContext;
+use super::cluster::{Cluster, LoadError, StateEvent};
+use super::cluster_version::ClusterVersion;
+use super::command::Precondition;
+use super::cursors::CursorOperation;
+use super::index::IndexedPool;
 use super::records::PoolRecord;
-use super::reply::{Outcome, Refusal, RefusalCode, Reply, Version};
-use super::rows::PoolChange;
-use super::step::Step;
-use super::version::ClusterVersion;
+use super::reply::{CommandOutcome, RecordVersion, Refusal, RefusalCode, Reply};
+use super::rows::PoolRowChange;
 use crate::autoscale::Targets;
 use lote_types::model::{
-    AccountId, AllocationState, DeallocationOption, IfCutOff, NodeKey, Others, PoolId, PoolKey,
-    PoolState, ResizeError, Span,
+    AccountId, AllocationState, DeallocationOption, ExtraProperties, IfCutOff, NodeKey, PoolId,
+    PoolKey, PoolState, ResizeError, Span,
 };
 use lote_types::spec::{PoolPatch, PoolSpec};
 use serde_json::Value;
@@ -35,26 +35,26 @@ use std::sync::Arc;
 pub use lote_types::model::pool::POOLS_MAX;
 
 impl Cluster {
-    pub(super) fn add_pool(&mut self, step: &mut Step, spec: &PoolSpec) -> Reply {
-        self.insert_pool(step, step.account, spec.clone())
+    pub(super) fn add_pool(&mut self, context: &mut ApplyContext, spec: &PoolSpec) -> Reply {
+        self.insert_pool(context, context.account, spec.clone())
     }
 
     /// Creates a pool in the account `owner`.
     pub(super) fn insert_pool(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         owner: AccountId,
         mut spec: PoolSpec,
     ) -> Reply {
         self.check_packages(owner, &spec.packages)?;
         let account = self.account_mut(owner)?;
         if let Some(existing) = account.pools.get(&spec.id).copied() {
-            let deleting = self
+            let is_deleting = self
                 .pools
                 .get(&existing)
                 .is_some_and(|pool| pool.record.state == PoolState::Deleting);
             let code =
-                if deleting { RefusalCode::PoolBeingDeleted } else { RefusalCode::PoolExists };
+                if is_deleting { RefusalCode::PoolBeingDeleted } else { RefusalCode::PoolExists };
             return Err(code.into());
         }
         if account.pools.len() >= POOLS_MAX {
@@ -62,46 +62,46 @@ impl Cluster {
         }
 
         self.meta.last_pool = self.meta.last_pool.next();
-        let version = self.next_version(step);
+        let version = self.next_version(context);
         if spec.follows_machines {
-            spec.target_dedicated = self.machines_for(self.meta.last_pool);
+            spec.target_dedicated = self.target_node_count(self.meta.last_pool);
             if self.version() >= crate::state::ClusterVersion::V11 {
                 spec.rules.if_cut_off.get_or_insert(IfCutOff::Run);
             }
         }
 
         spec.task_slots_per_node = spec.task_slots_per_node.max(1);
-        let scaling = Scaling::new(spec.auto_scale.take(), version);
-        let steady = spec.target_dedicated == 0 && spec.target_low_priority == 0;
+        let scaling = AutoscaleState::new(spec.auto_scale.take(), version);
+        let is_steady = spec.target_dedicated == 0 && spec.target_low_priority == 0;
         let record = PoolRecord {
             key: self.meta.last_pool,
             account: owner,
             id: spec.id.clone(),
             spec: Arc::new(spec),
             version,
-            created: step.now,
+            created: context.now,
             state: PoolState::Active,
-            state_changed: step.now,
-            allocation: if steady { AllocationState::Steady } else { AllocationState::Resizing },
-            allocation_changed: step.now,
+            state_changed: context.now,
+            allocation: if is_steady { AllocationState::Steady } else { AllocationState::Resizing },
+            allocation_changed: context.now,
             deallocation: DeallocationOption::Requeue,
             resize_errors: Vec::new(),
             next_node_number: 1,
         };
 
         let key = record.key;
-        let mut pool = Pool { scaling, ..Pool::new(record) };
-        pool.store(step, PoolChange::New);
+        let mut pool = IndexedPool { scaling, ..IndexedPool::new(record) };
+        pool.store(context, PoolRowChange::New);
         // Cannot fail: the account was found above.
-        let _ = self.enter_pool(pool);
+        let _ = self.index_pool(pool);
 
-        step.event(Event::PoolAdded(key));
-        step.dispatch.insert(key);
-        Ok(Outcome::Record(version))
+        context.event(StateEvent::PoolAdded(key));
+        context.dispatch.insert(key);
+        Ok(CommandOutcome::Record(version))
     }
 
     /// Adds a pool to the in-memory state and to its account's indexes.
-    pub(super) fn enter_pool(&mut self, pool: Pool) -> Result<(), LoadError> {
+    pub(super) fn index_pool(&mut self, pool: IndexedPool) -> Result<(), LoadError> {
         let record = &pool.record;
         let account = self.accounts.get_mut(&record.account);
         let account = account.ok_or_else(|| {
@@ -118,12 +118,12 @@ impl Cluster {
     /// or the precondition fails.
     pub(super) fn pool_to_change(
         &mut self,
-        step: &Step,
+        context: &ApplyContext,
         id: &PoolId,
-        condition: &Condition,
-    ) -> Result<&mut Pool, Refusal> {
+        condition: &Precondition,
+    ) -> Result<&mut IndexedPool, Refusal> {
         let missing = || Refusal::new(RefusalCode::PoolNotFound);
-        let key = self.account_mut(step.account)?.pools.get(id).copied().ok_or_else(missing)?;
+        let key = self.account_mut(context.account)?.pools.get(id).copied().ok_or_else(missing)?;
         let pool = self.pools.get_mut(&key).ok_or_else(missing)?;
 
         condition.check(pool.record.version)?;
@@ -135,21 +135,21 @@ impl Cluster {
 
     pub(super) fn patch_pool(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         id: &PoolId,
-        condition: &Condition,
+        condition: &Precondition,
         patch: &PoolPatch,
     ) -> Reply {
         patch
             .packages
             .iter()
-            .try_for_each(|packages| self.check_packages(step.account, packages))?;
+            .try_for_each(|packages| self.check_packages(context.account, packages))?;
 
-        let version = self.peek_version(step);
-        let knows_images = self.version() >= ClusterVersion::V9;
-        let pool = self.pool_to_change(step, id, condition)?;
-        let empty = pool.nodes.is_empty() && pool.record.allocation == AllocationState::Steady;
-        if !empty && !is_allowed_with_nodes(&pool.record.spec, patch) {
+        let version = self.peek_version(context);
+        let supports_images = self.version() >= ClusterVersion::V9;
+        let pool = self.pool_to_change(context, id, condition)?;
+        let is_empty = pool.nodes.is_empty() && pool.record.allocation == AllocationState::Steady;
+        if !is_empty && !is_allowed_with_nodes(&pool.record.spec, patch) {
             return Err(Refusal::new(RefusalCode::OperationNotValidOnPool)
                 .because("only a pool without nodes can be changed that way"));
         }
@@ -157,44 +157,44 @@ impl Cluster {
         let mut spec = pool.record.spec.patched(patch);
         spec.task_slots_per_node = spec.task_slots_per_node.max(1);
         // Mark the image as servable: a patch only ever names an image that hosts can serve.
-        spec.image_servable |= knows_images && patch.others.as_ref().is_some_and(names_image);
+        spec.image_servable |= supports_images && patch.others.as_ref().is_some_and(names_image);
         pool.record.spec = Arc::new(spec);
         pool.record.version = version;
 
-        pool.store(step, PoolChange::Spec { has_packages: patch.packages.is_some() });
-        step.event(Event::PoolChanged(pool.record.key));
+        pool.store(context, PoolRowChange::Spec { has_packages: patch.packages.is_some() });
+        context.event(StateEvent::PoolChanged(pool.record.key));
         self.meta.last_etag = version.etag;
-        Ok(Outcome::Record(version))
+        Ok(CommandOutcome::Record(version))
     }
 
     pub(super) fn resize_pool(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         id: &PoolId,
-        condition: &Condition,
+        condition: &Precondition,
         (dedicated, low_priority): (Option<u32>, Option<u32>),
         timeout: Span,
         option: DeallocationOption,
     ) -> Reply {
-        if self.pool_to_change(step, id, condition)?.scaling.is_on() {
+        if self.pool_to_change(context, id, condition)?.scaling.is_enabled() {
             return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState)
                 .because("the pool is scaled by its formula; disable that first"));
         }
 
-        self.begin_resize(step, id, condition, (dedicated, low_priority), timeout, option)
+        self.begin_resize(context, id, condition, (dedicated, low_priority), timeout, option)
     }
 
     fn begin_resize(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         id: &PoolId,
-        condition: &Condition,
+        condition: &Precondition,
         (dedicated, low_priority): (Option<u32>, Option<u32>),
         timeout: Span,
         option: DeallocationOption,
     ) -> Reply {
-        let version = self.peek_version(step);
-        let pool = self.pool_to_change(step, id, condition)?;
+        let version = self.peek_version(context);
+        let pool = self.pool_to_change(context, id, condition)?;
         if pool.record.spec.follows_machines {
             return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(
                 "the pool has a node on each machine; `lote host drain` takes tasks from one of \
@@ -213,143 +213,153 @@ impl Cluster {
         record.begin_resize(version, Targets { dedicated, low_priority }, option);
         self.meta.last_etag = version.etag;
 
-        let key = self.store_pool(step, id);
-        step.pools.extend(key);
-        Ok(Outcome::Record(version))
+        let key = self.store_pool(context, id);
+        context.pools.extend(key);
+        Ok(CommandOutcome::Record(version))
     }
 
     /// Removes nodes and lowers the target node counts to match, so that the nodes are not replaced
     /// (`pools-and-nodes.md` §6).
     pub(super) fn remove_nodes(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         id: &PoolId,
-        condition: &Condition,
+        condition: &Precondition,
         nodes: &[String],
         timeout: Span,
         option: DeallocationOption,
     ) -> Reply {
-        let key = self.pool_to_change(step, id, condition)?.record.key;
-        let find = |id: &String| {
+        let key = self.pool_to_change(context, id, condition)?.record.key;
+        let find_node = |id: &String| {
             let node =
                 self.node_by_id(key, id).ok_or_else(|| Refusal::new(RefusalCode::NodeNotFound))?;
             Ok((node.key, node.dedicated))
         };
 
         let leaving =
-            nodes.iter().map(find).collect::<Result<BTreeMap<NodeKey, bool>, Refusal>>()?;
+            nodes.iter().map(find_node).collect::<Result<BTreeMap<NodeKey, bool>, Refusal>>()?;
 
-        let of = |kind| leaving.values().filter(|dedicated| **dedicated == kind).count() as u32;
+        let leaving_count = |is_dedicated| {
+            leaving.values().filter(|dedicated| **dedicated == is_dedicated).count() as u32
+        };
         let targets = self.pools.get(&key).map(|pool| {
             let dedicated = pool.record.spec.target_dedicated;
             let low_priority = pool.record.spec.target_low_priority;
-            (dedicated.saturating_sub(of(true)), low_priority.saturating_sub(of(false)))
+            (
+                dedicated.saturating_sub(leaving_count(true)),
+                low_priority.saturating_sub(leaving_count(false)),
+            )
         });
         let (dedicated, low_priority) = targets.unwrap_or_default();
         let targets = (Some(dedicated), Some(low_priority));
 
-        let reply = self.begin_resize(step, id, condition, targets, timeout, option)?;
+        let reply = self.begin_resize(context, id, condition, targets, timeout, option)?;
         for node in leaving.into_keys() {
-            self.revoke_node(step, node, option)?;
+            self.revoke_node(context, node, option)?;
         }
         Ok(reply)
     }
 
     pub(super) fn stop_resize(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         id: &PoolId,
-        condition: &Condition,
+        condition: &Precondition,
     ) -> Reply {
-        let version = self.peek_version(step);
-        let record = &mut self.pool_to_change(step, id, condition)?.record;
+        let version = self.peek_version(context);
+        let record = &mut self.pool_to_change(context, id, condition)?.record;
         match record.allocation {
             AllocationState::Steady => Err(RefusalCode::OperationInvalidForCurrentState.into()),
-            AllocationState::Stopping => Ok(Outcome::Record(record.version)),
+            AllocationState::Stopping => Ok(CommandOutcome::Record(record.version)),
             AllocationState::Resizing => {
                 record.allocation = AllocationState::Stopping;
-                record.allocation_changed = step.now;
+                record.allocation_changed = context.now;
                 record.version = version;
                 let key = record.key;
 
                 self.meta.last_etag = version.etag;
-                self.store_pool(step, id);
-                self.start_pool_cursor(step, key, Work::PoolKeepNodes);
-                Ok(Outcome::Record(version))
+                self.store_pool(context, id);
+                self.start_pool_cursor(context, key, CursorOperation::PoolKeepNodes);
+                Ok(CommandOutcome::Record(version))
             }
         }
     }
 
     pub(super) fn delete_pool(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         id: &PoolId,
-        condition: &Condition,
+        condition: &Precondition,
     ) -> Reply {
-        let key = self.pool_to_change(step, id, condition)?.record.key;
-        Ok(Outcome::Record(self.empty_pool(step, key)))
+        let key = self.pool_to_change(context, id, condition)?.record.key;
+        Ok(CommandOutcome::Record(self.start_deleting_pool(context, key)))
     }
 
     /// Begins to delete a pool; no-op if it does not exist or is already being deleted.
-    pub(super) fn begin_pool_delete(&mut self, step: &mut Step, account: AccountId, id: &PoolId) {
+    pub(super) fn begin_pool_delete(
+        &mut self,
+        context: &mut ApplyContext,
+        account: AccountId,
+        id: &PoolId,
+    ) {
         let pool = self.pool_by_id(account, id).filter(|pool| pool.state == PoolState::Active);
         if let Some(key) = pool.map(|pool| pool.key) {
-            self.empty_pool(step, key);
+            self.start_deleting_pool(context, key);
         }
     }
 
-    fn empty_pool(&mut self, step: &mut Step, key: PoolKey) -> Version {
-        let version = self.peek_version(step);
+    fn start_deleting_pool(&mut self, context: &mut ApplyContext, key: PoolKey) -> RecordVersion {
+        let version = self.peek_version(context);
         let Some(pool) = self.pools.get_mut(&key) else { return version };
 
         let record = &mut pool.record;
         record.state = PoolState::Deleting;
-        record.state_changed = step.now;
+        record.state_changed = context.now;
         record.begin_resize(version, Targets::default(), DeallocationOption::Requeue);
 
-        pool.store(step, PoolChange::Status);
-        step.event(Event::PoolChanged(key));
+        pool.store(context, PoolRowChange::Status);
+        context.event(StateEvent::PoolChanged(key));
         self.meta.last_etag = version.etag;
-        self.start_pool_cursor(step, key, Work::PoolDelete);
+        self.start_pool_cursor(context, key, CursorOperation::PoolDelete);
         version
     }
 
     /// Ends the resize in progress when the allocator reports its end. No-op while nodes are still
     /// leaving.
-    pub(super) fn settled_pool(
+    pub(super) fn finish_resize(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         key: PoolKey,
         errors: &[ResizeError],
     ) -> Reply {
         let pool = self.pools.get(&key).ok_or_else(|| Refusal::new(RefusalCode::Fenced))?;
-        let settles = pool.record.state == PoolState::Active
+        let can_finish = pool.record.state == PoolState::Active
             && pool.record.allocation != AllocationState::Steady
             && pool.leaving == [0, 0];
-        if !settles {
+        if !can_finish {
             return Err(RefusalCode::Fenced.into());
         }
 
-        self.make_steady(step, key, errors.to_vec());
-        Ok(Outcome::Done)
+        self.make_steady(context, key, errors.to_vec());
+        Ok(CommandOutcome::Done)
     }
 
-    fn make_steady(&mut self, step: &mut Step, key: PoolKey, errors: Vec<ResizeError>) {
+    fn make_steady(&mut self, context: &mut ApplyContext, key: PoolKey, errors: Vec<ResizeError>) {
         let Some(pool) = self.pools.get_mut(&key) else { return };
         pool.record.allocation = AllocationState::Steady;
-        pool.record.allocation_changed = step.now;
+        pool.record.allocation_changed = context.now;
         pool.record.resize_errors = errors;
-        pool.store(step, PoolChange::Status);
-        step.event(Event::PoolChanged(key));
+        pool.store(context, PoolRowChange::Status);
+        context.event(StateEvent::PoolChanged(key));
     }
 
     /// Ends a resize that has reached its targets, and removes a deleted pool that has no nodes
     /// left.
-    pub(super) fn settle_pool(&mut self, step: &mut Step, key: PoolKey) {
+    pub(super) fn settle_pool(&mut self, context: &mut ApplyContext, key: PoolKey) {
         let Some(pool) = self.pools.get(&key) else { return };
         if pool.record.state == PoolState::Deleting {
             if pool.nodes.is_empty() {
-                self.remove_pool(step, key);
+                self.remove_pool(context, key);
             }
             return;
         }
@@ -360,12 +370,12 @@ impl Cluster {
             && reached(true)
             && reached(false)
         {
-            self.make_steady(step, key, Vec::new());
+            self.make_steady(context, key, Vec::new());
         }
     }
 
-    fn remove_pool(&mut self, step: &mut Step, key: PoolKey) {
-        self.drop_cursor(step, super::command::CursorKey::Pool(key));
+    fn remove_pool(&mut self, context: &mut ApplyContext, key: PoolKey) {
+        self.drop_cursor(context, super::command::CursorKey::Pool(key));
         let Some(pool) = self.pools.remove(&key) else { return };
         let record = &pool.record;
 
@@ -374,29 +384,33 @@ impl Cluster {
             account.pools_in_order.remove(&key);
         }
 
-        pool.delete_rows(step);
-        pool.scaling.forget(step, record.account, key);
-        step.dispatch.remove(&key);
-        step.event(Event::PoolRemoved(key));
+        pool.delete_rows(context);
+        pool.scaling.delete_rows(context, record.account, key);
+        context.dispatch.remove(&key);
+        context.event(StateEvent::PoolRemoved(key));
     }
 
-    pub(super) fn store_pool(&mut self, step: &mut Step, id: &PoolId) -> Option<PoolKey> {
-        let key = *self.accounts.get(&step.account)?.pools.get(id)?;
-        self.pools.get_mut(&key)?.store(step, PoolChange::Status);
-        step.event(Event::PoolChanged(key));
+    pub(super) fn store_pool(
+        &mut self,
+        context: &mut ApplyContext,
+        id: &PoolId,
+    ) -> Option<PoolKey> {
+        let key = *self.accounts.get(&context.account)?.pools.get(id)?;
+        self.pools.get_mut(&key)?.store(context, PoolRowChange::Status);
+        context.event(StateEvent::PoolChanged(key));
         Some(key)
     }
 
     /// Returns the next version without allocating it, so a refused command uses none. To allocate
     /// it, store its etag in `meta.last_etag`.
-    pub(super) fn peek_version(&self, step: &Step) -> super::reply::Version {
-        super::reply::Version { etag: self.meta.last_etag + 1, modified: step.now }
+    pub(super) fn peek_version(&self, context: &ApplyContext) -> super::reply::RecordVersion {
+        super::reply::RecordVersion { etag: self.meta.last_etag + 1, modified: context.now }
     }
 }
 
 /// Pool properties that have no effect, and so may change even while the pool has nodes
 /// (`pools-and-nodes.md` §4.2).
-const FREE: [&str; 2] = ["targetNodeCommunicationMode", "resourceTags"];
+const INERT_PROPERTIES: [&str; 2] = ["targetNodeCommunicationMode", "resourceTags"];
 
 /// Whether `patch` may be applied while the pool has nodes.
 fn is_allowed_with_nodes(spec: &PoolSpec, patch: &PoolPatch) -> bool {
@@ -408,19 +422,22 @@ fn is_allowed_with_nodes(spec: &PoolSpec, patch: &PoolPatch) -> bool {
         ..patch.clone()
     };
     rest == PoolPatch::default()
-        && patch.others.as_ref().is_none_or(|others| is_free(&spec.others, others))
+        && patch
+            .others
+            .as_ref()
+            .is_none_or(|properties| changes_only_inert_properties(&spec.others, properties))
 }
 
 /// Whether all property changes in `change` are allowed while the pool has nodes.
-fn is_free(old: &Others, change: &Others) -> bool {
+fn changes_only_inert_properties(old: &ExtraProperties, change: &ExtraProperties) -> bool {
     let old = old.members();
     // Removing a property that is not set changes nothing.
-    let is_free = |name: &String, value: &Value| {
-        FREE.contains(&name.as_str()) || (value.is_null() && !old.contains_key(name))
+    let is_inert = |name: &String, value: &Value| {
+        INERT_PROPERTIES.contains(&name.as_str()) || (value.is_null() && !old.contains_key(name))
     };
-    change.members().iter().all(|(name, value)| is_free(name, value))
+    change.members().iter().all(|(name, value)| is_inert(name, value))
 }
 
-fn names_image(change: &Others) -> bool {
+fn names_image(change: &ExtraProperties) -> bool {
     change.get::<Value>("virtualMachineConfiguration").is_some()
 }

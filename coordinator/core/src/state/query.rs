@@ -4,21 +4,21 @@
 //! Iterators take a position to continue after, and their cost is proportional to the items
 //! yielded, so any page of a list is cheap. No query changes the state.
 
+use super::attempts::prepare_release::PreparationStatus;
 use super::cluster::{Cluster, DepartedNode};
 use super::command::CursorKey;
-use super::index::{Deadline, Job, Needs, NodeCounts, NodeLoad, OfferedTasks};
-use super::jobs::dependencies::Dependency;
+use super::index::{Deadline, IndexedJob, NodeCounts, NodeLoad, NodeRequirements, OfferedTasks};
+use super::jobs::task_dependencies::Dependency;
 use super::records::{
     AccountRecord, HostRecord, HostState, JobRecord, NodeRecord, PoolRecord, ScheduleRecord,
     TaskPlace, TaskRecord,
 };
-use super::runs::chores::PreparationStatus;
-use super::tasks::task_set::TaskSet;
+use super::tasks::task_set::TaskBitSet;
 pub use super::tasks::wait_reason::WaitReason;
 use lote_types::model::{
     AccountId, AllocationState, HostKey, JobId, JobKey, JobState, NodeError, NodeKey, NodeState,
-    PoolId, PoolKey, PoolState, ScheduleId, ScheduleKey, SchedulingState, TaskId, TaskKey,
-    TaskTies, Timestamp,
+    PoolId, PoolKey, PoolState, ScheduleId, ScheduleKey, SchedulingState, TaskDependencyRules,
+    TaskId, TaskKey, Timestamp,
 };
 use std::ops::Bound;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use std::sync::Arc;
 /// Maximum number of the cluster's unfinished tasks that are scanned to find one job's tasks.
 const OPEN_TASKS_MAX: usize = 10_000;
 
-fn after<K>(position: Option<K>) -> (Bound<K>, Bound<K>) {
+fn range_after<K>(position: Option<K>) -> (Bound<K>, Bound<K>) {
     (position.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)
 }
 
@@ -39,7 +39,7 @@ impl Cluster {
 
     /// The number of replies cached for idempotent retries.
     pub fn answers_remembered(&self) -> usize {
-        self.answers.len()
+        self.reply_cache.len()
     }
 
     pub fn account(&self, id: AccountId) -> Option<&AccountRecord> {
@@ -71,11 +71,11 @@ impl Cluster {
         account: AccountId,
         position: Option<PoolKey>,
     ) -> impl Iterator<Item = &PoolRecord> + use<'_> {
-        let order = self
+        let keys = self
             .accounts
             .get(&account)
-            .map(|account| account.pools_in_order.range(after(position)));
-        order.into_iter().flatten().filter_map(|key| self.pool(*key))
+            .map(|account| account.pools_in_order.range(range_after(position)));
+        keys.into_iter().flatten().filter_map(|key| self.pool(*key))
     }
 
     /// Pools of all accounts.
@@ -105,7 +105,10 @@ impl Cluster {
     pub fn nodes_failed(&self, pool: PoolKey) -> usize {
         let counts = self.node_counts(pool);
         let failed = [NodeState::StartTaskFailed, NodeState::Unusable];
-        failed.map(|state| (counts.of(true, state) + counts.of(false, state)) as usize).iter().sum()
+        failed
+            .map(|state| (counts.count(true, state) + counts.count(false, state)) as usize)
+            .iter()
+            .sum()
     }
 
     /// The time since which a responsive host has had too little disk space to take tasks.
@@ -132,8 +135,8 @@ impl Cluster {
         pool: PoolKey,
         position: Option<(Timestamp, String)>,
     ) -> impl Iterator<Item = &NodeRecord> + use<'_> {
-        let order = self.pools.get(&pool).map(|pool| pool.in_order.range(after(position)));
-        order.into_iter().flatten().filter_map(|(_, key)| self.node(*key))
+        let keys = self.pools.get(&pool).map(|pool| pool.in_order.range(range_after(position)));
+        keys.into_iter().flatten().filter_map(|(_, key)| self.node(*key))
     }
 
     /// Nodes of all pools.
@@ -143,7 +146,7 @@ impl Cluster {
 
     /// The name of a removed node, while it is remembered.
     pub fn departed_node(&self, key: NodeKey) -> Option<&DepartedNode> {
-        self.departed.get(&key)
+        self.departed_nodes.get(&key)
     }
 
     /// The host of a node, also of a removed node.
@@ -165,7 +168,7 @@ impl Cluster {
 
     /// Whether new tasks may be given to a node.
     pub fn node_accepts(&self, key: NodeKey) -> bool {
-        self.nodes.get(key).is_some_and(|node| self.accepts(node))
+        self.nodes.get(key).is_some_and(|node| self.accepts_tasks(node))
     }
 
     pub fn host(&self, key: HostKey) -> Option<&HostRecord> {
@@ -220,11 +223,11 @@ impl Cluster {
         account: AccountId,
         position: Option<&'a JobId>,
     ) -> impl Iterator<Item = &'a JobRecord> {
-        let order = self
+        let keys = self
             .accounts
             .get(&account)
-            .map(|account| account.jobs.range::<JobId, _>(after(position)));
-        order.into_iter().flatten().filter_map(|(_, key)| self.job(*key))
+            .map(|account| account.jobs.range::<JobId, _>(range_after(position)));
+        keys.into_iter().flatten().filter_map(|(_, key)| self.job(*key))
     }
 
     /// How many jobs an account has.
@@ -232,17 +235,17 @@ impl Cluster {
         self.accounts.get(&account).map_or(0, |account| account.jobs.len())
     }
 
-    /// Lists an account's completed jobs if `are_over`, otherwise its unfinished jobs. Newest
+    /// Lists an account's completed jobs if `completed`, otherwise its unfinished jobs. Newest
     /// first, starting below key `before`.
     pub fn newest_jobs(
         &self,
         account: AccountId,
-        are_over: bool,
+        completed: bool,
         before: Option<JobKey>,
     ) -> impl Iterator<Item = &JobRecord> {
         let until = (Bound::Unbounded, before.map_or(Bound::Unbounded, Bound::Excluded));
         let jobs =
-            self.accounts.get(&account).map(|account| &account.jobs_by_end[usize::from(are_over)]);
+            self.accounts.get(&account).map(|account| &account.jobs_by_end[usize::from(completed)]);
         jobs.into_iter()
             .flat_map(move |jobs| jobs.range(until).rev())
             .filter_map(|key| self.job(*key))
@@ -278,11 +281,11 @@ impl Cluster {
         account: AccountId,
         position: Option<&'a ScheduleId>,
     ) -> impl Iterator<Item = &'a ScheduleRecord> {
-        let order = self
+        let keys = self
             .accounts
             .get(&account)
-            .map(|account| account.schedules.range::<ScheduleId, _>(after(position)));
-        order.into_iter().flatten().filter_map(|(_, key)| self.schedule(*key))
+            .map(|account| account.schedules.range::<ScheduleId, _>(range_after(position)));
+        keys.into_iter().flatten().filter_map(|(_, key)| self.schedule(*key))
     }
 
     /// Lists the jobs that a schedule created, oldest first, starting after `position`.
@@ -291,9 +294,11 @@ impl Cluster {
         schedule: ScheduleKey,
         position: Option<JobKey>,
     ) -> impl Iterator<Item = &JobRecord> + use<'_> {
-        let order =
-            self.schedules.get(&schedule).map(|schedule| schedule.jobs.range(after(position)));
-        order.into_iter().flatten().filter_map(|key| self.job(*key))
+        let keys = self
+            .schedules
+            .get(&schedule)
+            .map(|schedule| schedule.jobs.range(range_after(position)));
+        keys.into_iter().flatten().filter_map(|key| self.job(*key))
     }
 
     pub fn task(&self, key: TaskKey) -> Option<&TaskRecord> {
@@ -311,8 +316,8 @@ impl Cluster {
         job: JobKey,
         position: Option<&'a TaskId>,
     ) -> impl Iterator<Item = &'a TaskRecord> {
-        let order = self.jobs.get(&job).map(|job| job.tasks.after(position));
-        order.into_iter().flatten().filter_map(|(_, key)| self.task(key))
+        let keys = self.jobs.get(&job).map(|job| job.tasks.after(position));
+        keys.into_iter().flatten().filter_map(|(_, key)| self.task(key))
     }
 
     /// Lists a job's unfinished tasks in id order. Returns `None` if the cluster has so many
@@ -322,10 +327,10 @@ impl Cluster {
         job: JobKey,
         position: Option<&TaskId>,
     ) -> Option<Vec<&TaskRecord>> {
-        let open = self.tasks.open(OPEN_TASKS_MAX)?.filter(|task| task.job == job);
+        let open = self.tasks.unfinished(OPEN_TASKS_MAX)?.filter(|task| task.job == job);
         let mut open: Vec<_> =
             open.filter(|task| position.is_none_or(|last| task.id > *last)).collect();
-        open.sort_unstable_by(|one, other| one.id.cmp(&other.id));
+        open.sort_unstable_by(|left, right| left.id.cmp(&right.id));
         Some(open)
     }
 
@@ -336,7 +341,7 @@ impl Cluster {
 
     /// A lower bound of the keys of a job's tasks.
     pub fn first_task(&self, job: JobKey) -> Option<TaskKey> {
-        self.jobs.get(&job)?.tasks.first()
+        self.jobs.get(&job)?.tasks.first_key()
     }
 
     /// A job's tasks that are on a node, in creation order, starting after task `after`.
@@ -373,7 +378,7 @@ impl Cluster {
 
     /// Tasks of all jobs in creation order, starting at `task`.
     pub fn tasks_from(&self, task: TaskKey) -> impl Iterator<Item = &TaskRecord> {
-        self.tasks.from(task)
+        self.tasks.iter_from(task)
     }
 
     /// All tasks of all jobs, in creation order.
@@ -383,7 +388,7 @@ impl Cluster {
 
     /// Whether queries have decompressed enough ended tasks that [`Cluster::tidy`] should run.
     pub fn is_untidy(&self) -> bool {
-        self.tasks.has_many_open()
+        self.tasks.has_many_opened_groups()
     }
 
     /// Compresses again the ended tasks that queries have decompressed. The replicated state does
@@ -420,7 +425,7 @@ impl Cluster {
             TaskPlace::Preparing { node, .. } => return Some(WaitReason::Preparing { node }),
             TaskPlace::Waiting { until: Timestamp::MAX } => return Some(WaitReason::TooOld),
             _ if job.record.state != JobState::Active || job.record.cluster_hold().is_some() => {
-                return Some(self.why_not_active(&job.record));
+                return Some(self.inactive_wait_reason(&job.record));
             }
             TaskPlace::Waiting { until } => return Some(WaitReason::Backoff { until }),
             TaskPlace::Dependent => {
@@ -449,34 +454,34 @@ impl Cluster {
             });
         }
 
-        let why = self.explain_place(job, task);
-        Some(match (self.instances(key), &why) {
+        let reason = self.explain_placement(job, task);
+        Some(match (self.instances(key), &reason) {
             (
                 Some(needs),
                 WaitReason::NoFreeSlots { .. } | WaitReason::Dispatching | WaitReason::InLine,
             ) => self.explain_gang(job, needs),
-            _ => why,
+            _ => reason,
         })
     }
 
-    fn explain_dependency(&self, job: &Job, task: TaskKey) -> Option<WaitReason> {
+    fn explain_dependency(&self, job: &IndexedJob, task: TaskKey) -> Option<WaitReason> {
         let on = job.dependencies.watched(task)?.clone();
         let id = match &on {
             Dependency::Id(id) => Some(id.clone()),
             Dependency::Number(number) => TaskId::new(&number.to_string()).ok(),
         };
-        let other = id.and_then(|id| job.tasks.get(&id)).and_then(|key| self.task(key));
-        Some(WaitReason::Dependency { on, state: other.map(TaskRecord::state) })
+        let dependency = id.and_then(|id| job.tasks.get(&id)).and_then(|key| self.task(key));
+        Some(WaitReason::Dependency { on, state: dependency.map(TaskRecord::state) })
     }
 
     /// A task's dependencies and exit conditions, if it has any.
-    pub fn task_ties(&self, task: &TaskRecord) -> Option<&Arc<TaskTies>> {
+    pub fn task_ties(&self, task: &TaskRecord) -> Option<&Arc<TaskDependencyRules>> {
         self.jobs.get(&task.job)?.dependencies.ties(task.key)
     }
 
-    fn explain_place(&self, job: &Job, task: &TaskRecord) -> WaitReason {
-        let wants = job.needs(task);
-        let needs = wants.slots;
+    fn explain_placement(&self, job: &IndexedJob, task: &TaskRecord) -> WaitReason {
+        let requirements = job.node_requirements(task);
+        let needed_slots = requirements.slots;
 
         let pool = self
             .accounts
@@ -486,26 +491,32 @@ impl Cluster {
             return WaitReason::NoPool { pool: job.record.spec.pool.clone() };
         };
 
-        let mut largest = None;
-        let mut free = 0;
+        let mut largest_slots = None;
+        let mut free_slots = 0;
         let mut accepting = 0_u32;
-        let mut is_chosen = false;
-        let mut has_type = false;
+        let mut has_usable_node = false;
+        let mut has_gpu_type = false;
         let mut is_prepared = false;
         let mut is_allowed = false;
-        for node in
-            pool.nodes.iter().filter_map(|key| self.nodes.get(key)).filter(|n| self.accepts(n))
+        for node in pool
+            .nodes
+            .iter()
+            .filter_map(|key| self.nodes.get(key))
+            .filter(|n| self.accepts_tasks(n))
         {
             accepting += 1;
-            largest = largest.max(Some(node.record.slots));
-            free = free.max(u32::from(node.record.slots).saturating_sub(node.load.slots()));
-            is_chosen = is_chosen || self.may_use(job, node);
-            has_type = has_type || (self.may_use(job, node) && self.has_gpu_type(job, node));
-            is_prepared = is_prepared || self.readiness(job, node) != PreparationStatus::Barred;
-            is_allowed = is_allowed || wants.allows(node.record.dedicated, node.load);
+            largest_slots = largest_slots.max(Some(node.record.slots));
+            free_slots =
+                free_slots.max(u32::from(node.record.slots).saturating_sub(node.load.slots()));
+            has_usable_node = has_usable_node || self.may_use_node(job, node);
+            has_gpu_type =
+                has_gpu_type || (self.may_use_node(job, node) && self.has_gpu_type(job, node));
+            is_prepared =
+                is_prepared || self.preparation_status(job, node) != PreparationStatus::Barred;
+            is_allowed = is_allowed || requirements.allows(node.record.dedicated, node.load);
         }
 
-        let Some(largest) = largest else {
+        let Some(largest_slots) = largest_slots else {
             if pool.record.state == PoolState::Deleting {
                 return WaitReason::PoolDeleting;
             }
@@ -524,17 +535,18 @@ impl Cluster {
             };
         };
 
-        if largest < needs {
-            return WaitReason::TooLarge { needs, largest };
+        if largest_slots < needed_slots {
+            return WaitReason::TooLarge { needs: needed_slots, largest: largest_slots };
         }
 
-        if !is_chosen {
+        if !has_usable_node {
             let mut nodes = pool.nodes.iter().filter_map(|key| self.nodes.get(*key));
             if nodes.clone().any(|node| self.start_failure(task.job, node.record.host).is_some()) {
                 return WaitReason::CannotStart;
             }
 
-            let is_too_old = nodes.any(|node| self.accepts(node) && self.is_chosen(job, node));
+            let is_too_old =
+                nodes.any(|node| self.accepts_tasks(node) && self.matches_host_choice(job, node));
             return match is_too_old {
                 true if job.record.spec.snapshot.is_some() => WaitReason::NoMounts,
                 true => WaitReason::OldWorkers,
@@ -542,10 +554,10 @@ impl Cluster {
             };
         }
 
-        if let Some(wanted) =
-            job.request().and_then(|demand| demand.gpu_type.clone()).filter(|_| !has_type)
+        if let Some(gpu_type) =
+            job.request().and_then(|demand| demand.gpu_type.clone()).filter(|_| !has_gpu_type)
         {
-            return WaitReason::NoGpuType { wanted };
+            return WaitReason::NoGpuType { wanted: gpu_type };
         }
         if !is_prepared {
             return WaitReason::PreparationFailed { nodes: accepting };
@@ -556,37 +568,49 @@ impl Cluster {
             return WaitReason::NoNodeForManager;
         }
 
-        let usable = || {
+        let usable_nodes = || {
             let nodes = pool.nodes.iter().filter_map(|key| self.nodes.get(*key));
             nodes.filter(|node| {
-                self.accepts(node) && self.readiness(job, node) != PreparationStatus::Barred
+                self.accepts_tasks(node)
+                    && self.preparation_status(job, node) != PreparationStatus::Barred
             })
         };
 
-        let of_machines = pool.record.spec.follows_machines;
+        let is_per_machine = pool.record.spec.follows_machines;
         let nodes = self.instances(task.key).unwrap_or(1);
         // Check machine resources too: per-machine pools are not limited by slots, and nodes of
         // other pools may share a machine.
-        let lack = self.explain_lack(job, task, if of_machines { nodes } else { 1 }, usable());
+        let shortage = self.explain_shortage(
+            job,
+            task,
+            if is_per_machine { nodes } else { 1 },
+            usable_nodes(),
+        );
 
-        if let Some(share) =
-            usable().next().and_then(|node| self.owner_lacks_share(job, node, needs, nodes))
+        if let Some(share) = usable_nodes()
+            .next()
+            .and_then(|node| self.owner_exceeds_on_node(job, node, needed_slots, nodes))
         {
-            return self.explain_share(job, share, lack.is_none());
+            return self.explain_user_limit(job, share, shortage.is_none());
         }
 
-        if matches!(lack, Some(WaitReason::MachineBusy { .. } | WaitReason::MachineTooSmall { .. }))
-            && let Some(reason) =
-                (ReadyPool { cluster: self, pool: &pool.record }).explain_ranks(task.key)
+        if matches!(
+            shortage,
+            Some(WaitReason::MachineBusy { .. } | WaitReason::MachineTooSmall { .. })
+        ) && let Some(reason) =
+            (ReadyPool { cluster: self, pool: &pool.record }).explain_ranks(task.key)
         {
             return reason;
         }
 
-        let has_slots = free >= u32::from(needs) && is_allowed;
-        match lack {
-            Some(lack) if of_machines || has_slots || lack.needs_a_change() => lack,
-            _ if !has_slots => WaitReason::NoFreeSlots { needs: wants.slots(largest), free },
-            _ if of_machines || job.request().is_some() => WaitReason::InLine,
+        let has_slots = free_slots >= u32::from(needed_slots) && is_allowed;
+        match shortage {
+            Some(shortage) if is_per_machine || has_slots || shortage.needs_a_change() => shortage,
+            _ if !has_slots => WaitReason::NoFreeSlots {
+                needs: requirements.slots(largest_slots),
+                free: free_slots,
+            },
+            _ if is_per_machine || job.request().is_some() => WaitReason::InLine,
             _ => WaitReason::Dispatching,
         }
     }
@@ -636,7 +660,7 @@ pub struct ReadyPool<'a> {
 }
 
 impl<'a> ReadyPool<'a> {
-    pub(super) fn queue(&self) -> Option<&'a super::queue::Queue> {
+    pub(super) fn queue(&self) -> Option<&'a super::queue::PoolQueue> {
         self.cluster.accounts.get(&self.pool.account)?.queues.get(&self.pool.id)
     }
 
@@ -663,7 +687,7 @@ impl<'a> ReadyPool<'a> {
     }
 
     /// A job's ready tasks, grouped by required slots. Each group is in creation order.
-    pub fn tasks(&self, job: JobKey) -> impl Iterator<Item = (u16, &'a TaskSet)> + use<'a> {
+    pub fn tasks(&self, job: JobKey) -> impl Iterator<Item = (u16, &'a TaskBitSet)> + use<'a> {
         let ready = self.cluster.jobs.get(&job).and_then(|job| match job.offered() {
             OfferedTasks::Tasks(ready) => Some(ready.iter()),
             OfferedTasks::Manager(_) | OfferedTasks::Nothing => None,
@@ -674,30 +698,30 @@ impl<'a> ReadyPool<'a> {
     /// A job's multi-node tasks that wait for nodes, in creation order; empty if this pool cannot
     /// run multi-node tasks.
     pub fn gangs(&self, job: JobKey) -> impl Iterator<Item = TaskKey> + use<'a> {
-        let is_for_them = self.pool.spec.takes_multi_node_tasks();
-        let job = self.cluster.jobs.get(&job).filter(|_| is_for_them);
+        let takes_gangs = self.pool.spec.takes_multi_node_tasks();
+        let job = self.cluster.jobs.get(&job).filter(|_| takes_gangs);
         let job = job.filter(|job| matches!(job.offered(), OfferedTasks::Tasks(_)));
         job.into_iter().flat_map(|job| job.ready_gangs.iter())
     }
 
     /// Whether the node could run a multi-node task of the job if the node were empty.
     pub fn suits_gangs(&self, job: JobKey, node: NodeKey) -> bool {
-        let found = self.cluster.jobs.get(&job).zip(self.cluster.nodes.get(node));
-        found.is_some_and(|(job, node)| self.cluster.suits_gangs(job, node))
+        let job_and_node = self.cluster.jobs.get(&job).zip(self.cluster.nodes.get(node));
+        job_and_node.is_some_and(|(job, node)| self.cluster.suits_gangs(job, node))
     }
 
     /// The job's manager task while it waits for a node; no other task of the job is assigned
     /// before it.
-    pub fn manager(&self, job: JobKey) -> Option<(TaskKey, Needs)> {
+    pub fn manager(&self, job: JobKey) -> Option<(TaskKey, NodeRequirements)> {
         let job = self.cluster.jobs.get(&job)?;
         let OfferedTasks::Manager(task) = job.offered() else { return None };
-        Some((task, job.needs(self.cluster.tasks.get(task)?)))
+        Some((task, job.node_requirements(self.cluster.tasks.get(task)?)))
     }
 
     fn readiness(&self, job: JobKey, node: NodeKey) -> Option<PreparationStatus> {
         let job = self.cluster.jobs.get(&job)?;
         let node = self.cluster.nodes.get(node)?;
-        Some(self.cluster.readiness(job, node))
+        Some(self.cluster.preparation_status(job, node))
     }
 
     /// Whether the node is ruled out for the job: the job may not use its host, or the job's
@@ -715,7 +739,7 @@ impl<'a> ReadyPool<'a> {
     /// run its tasks at once.
     pub fn chooses_nodes(&self, job: JobKey) -> bool {
         let Some(job) = self.cluster.jobs.get(&job) else { return false };
-        job.wishes.chooses_hosts()
+        job.hosts_and_start.chooses_hosts()
             || self.cluster.has_unfit_hosts(job.record.key)
             || job.record.spec.worker_protocol > 0
             || job.record.spec.preparation.is_some()

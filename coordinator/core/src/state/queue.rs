@@ -2,11 +2,11 @@
 //! have waited.
 
 use super::cluster::Cluster;
-use super::index::{Account, Job, OfferedTasks};
+use super::index::{IndexedAccount, IndexedJob, OfferedTasks};
 use super::people::Person;
-use super::people::estimates::Length;
+use super::people::estimates::RunTimeRank;
 use super::query::{ReadyJob, ReadyPool};
-use lote_types::model::{Demand, HostChoice, JobKey, PoolId, Timestamp};
+use lote_types::model::{HostChoice, JobKey, PoolId, TaskResources, Timestamp};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -16,21 +16,21 @@ use std::sync::Arc;
 type UseOrderKey = (Reverse<i16>, u64, u64, JobKey);
 
 /// A job's sort key for backfilling: highest priority first, then the shortest tasks.
-pub type LengthKey = (Reverse<i16>, Length, JobKey);
+pub type LengthKey = (Reverse<i16>, RunTimeRank, JobKey);
 
 /// The slots that a task takes on each of its nodes, and the number of these nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Width {
+pub struct SlotsAndNodes {
     pub slots: u16,
     pub nodes: u16,
 }
 
-impl Width {
-    pub fn on_one_node(slots: u16) -> Width {
-        Width { slots, nodes: 1 }
+impl SlotsAndNodes {
+    pub fn on_one_node(slots: u16) -> SlotsAndNodes {
+        SlotsAndNodes { slots, nodes: 1 }
     }
 
-    pub fn fits_in(self, other: Width) -> bool {
+    pub fn fits_in(self, other: SlotsAndNodes) -> bool {
         self.slots <= other.slots && self.nodes <= other.nodes
     }
 }
@@ -38,19 +38,19 @@ impl Width {
 /// A job's requirements for machines. If a task of one job fits nowhere, the planner skips all jobs
 /// with equal requirements at once.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Shape {
+pub struct JobShape {
     worker_protocol: u32,
     has_snapshot: bool,
-    pub demand: Option<Demand>,
+    pub demand: Option<TaskResources>,
     hosts: Option<HostChoice>,
     /// No ready task of the job is narrower than this.
-    pub narrowest: Width,
+    pub narrowest: SlotsAndNodes,
     /// Whether the job's next task is its manager.
     pub offers_manager: bool,
     pub is_interactive: bool,
 }
 
-impl Shape {
+impl JobShape {
     pub fn is_preemptible(&self) -> bool {
         self.demand.as_ref().is_some_and(|demand| demand.is_preemptible)
     }
@@ -58,7 +58,7 @@ impl Shape {
 
 /// One user's jobs of one shape.
 #[derive(Debug, Clone, Default)]
-pub struct EqualJobs {
+pub struct SameShapeJobs {
     by_use: BTreeSet<UseOrderKey>,
     by_since: BTreeSet<(Timestamp, JobKey)>,
     by_length: BTreeSet<LengthKey>,
@@ -68,14 +68,14 @@ pub struct EqualJobs {
 #[derive(Debug, Clone, Default)]
 pub(super) struct PersonJobs {
     by_use: BTreeSet<UseOrderKey>,
-    pub by_shape: BTreeMap<Arc<Shape>, EqualJobs>,
+    pub by_shape: BTreeMap<Arc<JobShape>, SameShapeJobs>,
 }
 
 fn ready_job(&(priority, used_slots, turn, job): &UseOrderKey) -> ReadyJob {
     ReadyJob { job, priority: priority.0, used_slots, turn }
 }
 
-impl EqualJobs {
+impl SameShapeJobs {
     /// The jobs in dispatch order.
     pub fn in_order(&self) -> impl Iterator<Item = ReadyJob> {
         self.by_use.iter().map(ready_job)
@@ -94,16 +94,15 @@ impl EqualJobs {
 
 /// The jobs of one pool that have a task ready to start.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Queue {
+pub(super) struct PoolQueue {
     pub by_age: BTreeSet<(Reverse<i16>, JobKey)>,
     /// Jobs grouped by owner for fair share, so a change in an owner's usage needs no re-sorting.
     /// Owners without jobs have no entry.
     pub by_owner: BTreeMap<Person, PersonJobs>,
-    /// The number of queued jobs that have a resource request.
-    pub demands: usize,
+    pub jobs_with_request: usize,
 }
 
-impl Queue {
+impl PoolQueue {
     pub fn people(&self) -> impl Iterator<Item = &Person> {
         self.by_owner.keys()
     }
@@ -113,43 +112,44 @@ impl Queue {
     }
 
     /// Moves a queued job from the sort position `from` to the position in `entry`.
-    fn shift(&mut self, owner: &Person, from: UseOrderKey, entry: &QueueEntry) {
+    fn reposition(&mut self, owner: &Person, from: UseOrderKey, entry: &QueueEntry) {
         let Some(jobs) = self.by_owner.get_mut(owner) else { return };
-        let of_shape = jobs.by_shape.get_mut(&entry.shape).map(|equal| &mut equal.by_use);
-        for set in [Some(&mut jobs.by_use), of_shape].into_iter().flatten() {
+        let same_shape =
+            jobs.by_shape.get_mut(&entry.shape).map(|same_shape| &mut same_shape.by_use);
+        for set in [Some(&mut jobs.by_use), same_shape].into_iter().flatten() {
             set.remove(&from);
-            set.insert(entry.place(from.3));
+            set.insert(entry.sort_key(from.3));
         }
     }
 
-    fn enter(&mut self, owner: &Person, job: JobKey, entry: &QueueEntry) {
-        let place = entry.place(job);
+    fn insert(&mut self, owner: &Person, job: JobKey, entry: &QueueEntry) {
+        let sort_key = entry.sort_key(job);
         let demand = entry.shape.demand.as_ref();
-        self.by_age.insert((place.0, job));
-        self.demands += usize::from(demand.is_some());
+        self.by_age.insert((sort_key.0, job));
+        self.jobs_with_request += usize::from(demand.is_some());
 
         let jobs = self.by_owner.entry(owner.clone()).or_default();
-        jobs.by_use.insert(place);
+        jobs.by_use.insert(sort_key);
 
-        let equal = jobs.by_shape.entry(Arc::clone(&entry.shape)).or_default();
-        equal.by_use.insert(place);
-        equal.by_since.insert((entry.since, job));
-        equal.by_length.insert((place.0, entry.length, job));
+        let same_shape = jobs.by_shape.entry(Arc::clone(&entry.shape)).or_default();
+        same_shape.by_use.insert(sort_key);
+        same_shape.by_since.insert((entry.since, job));
+        same_shape.by_length.insert((sort_key.0, entry.length, job));
     }
 
-    fn leave(&mut self, owner: &Person, job: JobKey, entry: &QueueEntry) {
-        let place = entry.place(job);
+    fn remove(&mut self, owner: &Person, job: JobKey, entry: &QueueEntry) {
+        let sort_key = entry.sort_key(job);
         let has_demand = entry.shape.demand.is_some();
-        self.by_age.remove(&(place.0, job));
-        self.demands = self.demands.saturating_sub(has_demand.into());
+        self.by_age.remove(&(sort_key.0, job));
+        self.jobs_with_request = self.jobs_with_request.saturating_sub(has_demand.into());
 
         let Some(jobs) = self.by_owner.get_mut(owner) else { return };
-        jobs.by_use.remove(&place);
-        if let Some(equal) = jobs.by_shape.get_mut(&entry.shape) {
-            equal.by_use.remove(&place);
-            equal.by_since.remove(&(entry.since, job));
-            equal.by_length.remove(&(place.0, entry.length, job));
-            if equal.by_use.is_empty() {
+        jobs.by_use.remove(&sort_key);
+        if let Some(same_shape) = jobs.by_shape.get_mut(&entry.shape) {
+            same_shape.by_use.remove(&sort_key);
+            same_shape.by_since.remove(&(entry.since, job));
+            same_shape.by_length.remove(&(sort_key.0, entry.length, job));
+            if same_shape.by_use.is_empty() {
                 jobs.by_shape.remove(&entry.shape);
             }
         }
@@ -168,18 +168,18 @@ pub(super) struct QueueEntry {
     pub used_slots: u64,
     pub turn: u64,
     since: Timestamp,
-    length: Length,
-    shape: Arc<Shape>,
+    length: RunTimeRank,
+    shape: Arc<JobShape>,
 }
 
 impl QueueEntry {
-    fn place(&self, job: JobKey) -> UseOrderKey {
+    fn sort_key(&self, job: JobKey) -> UseOrderKey {
         (Reverse(self.priority), self.used_slots, self.turn, job)
     }
 
     /// Whether this entry still matches the job, ignoring the job's used slots and round-robin
     /// number.
-    fn describes(&self, job: &Job, next: NextTask) -> bool {
+    fn matches(&self, job: &IndexedJob, next: NextTask) -> bool {
         self.priority == job.record.spec.priority
             && self.length == next.length
             && self.shape.narrowest == next.width
@@ -194,21 +194,21 @@ impl QueueEntry {
 /// The properties of a job's narrowest ready task by which the job is queued.
 #[derive(Debug, Clone, Copy)]
 struct NextTask {
-    width: Width,
-    length: Length,
+    width: SlotsAndNodes,
+    length: RunTimeRank,
     is_manager: bool,
 }
 
-impl Job {
+impl IndexedJob {
     fn queue_entry(&self, next: NextTask) -> QueueEntry {
         QueueEntry {
             pool: self.record.spec.pool.clone(),
             priority: self.record.spec.priority,
             used_slots: self.used_slots,
-            turn: self.turn,
+            turn: self.round_robin_number,
             since: self.waiting_since(),
             length: next.length,
-            shape: Arc::new(Shape {
+            shape: Arc::new(JobShape {
                 demand: self.request().cloned(),
                 hosts: self.host_choice().cloned(),
                 worker_protocol: self.record.spec.worker_protocol,
@@ -223,31 +223,31 @@ impl Job {
 
 impl Cluster {
     /// Returns the entry that the job should have in the queue of its pool.
-    pub(super) fn queue_entry(&self, job: &Job) -> Option<QueueEntry> {
+    pub(super) fn queue_entry(&self, job: &IndexedJob) -> Option<QueueEntry> {
         self.next_task(job).map(|next| job.queue_entry(next))
     }
 
     /// Returns `None` if the job has no task that may start.
-    fn next_task(&self, job: &Job) -> Option<NextTask> {
+    fn next_task(&self, job: &IndexedJob) -> Option<NextTask> {
         if !job.may_start() {
             return None;
         }
 
         let offered = job.offered();
         let (task, width) = match (offered, job.ready.first_key_value(), job.ready_gangs.first()) {
-            (OfferedTasks::Manager(task), ..) => (Some(task), Width::on_one_node(1)),
-            (_, Some((slots, tasks)), None) => (tasks.first(), Width::on_one_node(*slots)),
+            (OfferedTasks::Manager(task), ..) => (Some(task), SlotsAndNodes::on_one_node(1)),
+            (_, Some((slots, tasks)), None) => (tasks.first(), SlotsAndNodes::on_one_node(*slots)),
             (_, None, Some(gang)) if job.ready_gangs.len() == 1 => {
-                (Some(gang), Width { slots: 1, nodes: self.instances(gang).unwrap_or(1) })
+                (Some(gang), SlotsAndNodes { slots: 1, nodes: self.instances(gang).unwrap_or(1) })
             }
             // Multi-node tasks are not sorted by width, so assume the least.
-            (.., gang) => (gang, Width::on_one_node(1)),
+            (.., gang) => (gang, SlotsAndNodes::on_one_node(1)),
         };
 
         let limit_ms = task.and_then(|task| self.tasks.get(task)?.time_limit_ms());
         Some(NextTask {
             width,
-            length: job.length(limit_ms, 0),
+            length: job.run_time_rank(limit_ms, 0),
             is_manager: matches!(offered, OfferedTasks::Manager(_)),
         })
     }
@@ -258,35 +258,35 @@ impl Cluster {
         let Some(job) = self.jobs.get_mut(&key) else { return };
         let Some(account) = self.accounts.get_mut(&job.record.account) else { return };
 
-        let stays =
-            job.queued.as_ref().zip(next).is_some_and(|(entry, next)| entry.describes(job, next));
+        let is_unchanged =
+            job.queued.as_ref().zip(next).is_some_and(|(entry, next)| entry.matches(job, next));
         // Fast path for when a task is assigned or ends: the job stays queued, so only update its
         // position.
-        if let Some(entry) = job.queued.as_mut().filter(|_| stays) {
+        if let Some(entry) = job.queued.as_mut().filter(|_| is_unchanged) {
             if let Some(queue) = account.queues.get_mut(&entry.pool)
-                && (entry.used_slots, entry.turn) != (job.used_slots, job.turn)
+                && (entry.used_slots, entry.turn) != (job.used_slots, job.round_robin_number)
             {
-                let before = entry.place(key);
-                (entry.used_slots, entry.turn) = (job.used_slots, job.turn);
-                queue.shift(&job.owner, before, entry);
+                let old_key = entry.sort_key(key);
+                (entry.used_slots, entry.turn) = (job.used_slots, job.round_robin_number);
+                queue.reposition(&job.owner, old_key, entry);
             }
             return;
         }
 
         let entry = next.map(|next| job.queue_entry(next));
         let old = std::mem::replace(&mut job.queued, entry.clone().map(Box::new));
-        account.leave_queue(key, &job.owner, old.map(|old| *old));
+        account.remove_from_queue(key, &job.owner, old.map(|old| *old));
         if let Some(entry) = entry {
-            account.queues.entry(entry.pool.clone()).or_default().enter(&job.owner, key, &entry);
+            account.queues.entry(entry.pool.clone()).or_default().insert(&job.owner, key, &entry);
         }
     }
 }
 
-impl Account {
-    pub fn leave_queue(&mut self, key: JobKey, owner: &Person, entry: Option<QueueEntry>) {
+impl IndexedAccount {
+    pub fn remove_from_queue(&mut self, key: JobKey, owner: &Person, entry: Option<QueueEntry>) {
         let Some(entry) = entry else { return };
         let Some(queue) = self.queues.get_mut(&entry.pool) else { return };
-        queue.leave(owner, key, &entry);
+        queue.remove(owner, key, &entry);
         if queue.by_age.is_empty() {
             self.queues.remove(&entry.pool);
         }
@@ -295,20 +295,22 @@ impl Account {
 
 impl<'a> ReadyPool<'a> {
     /// The pool's waiting jobs, grouped by owner and by shape.
-    pub fn shapes(&self) -> impl Iterator<Item = (&'a Person, &'a Shape, &'a EqualJobs)> + use<'a> {
+    pub fn shapes(
+        &self,
+    ) -> impl Iterator<Item = (&'a Person, &'a JobShape, &'a SameShapeJobs)> + use<'a> {
         let people = self.queue().into_iter().flat_map(|queue| &queue.by_owner);
         people.flat_map(|(person, jobs)| {
-            jobs.by_shape.iter().map(move |(shape, equal)| (person, &**shape, equal))
+            jobs.by_shape.iter().map(move |(shape, same_shape)| (person, &**shape, same_shape))
         })
     }
 
     /// Whether tasks of this shape claim cores, memory or GPUs.
-    pub fn claims(&self, shape: &Shape) -> bool {
+    pub fn claims(&self, shape: &JobShape) -> bool {
         self.pool.spec.follows_machines || shape.demand.is_some()
     }
 
     /// The sort values of a queued job.
     pub fn ready_job(&self, job: JobKey) -> Option<ReadyJob> {
-        Some(ready_job(&self.cluster.jobs.get(&job)?.queued.as_ref()?.place(job)))
+        Some(ready_job(&self.cluster.jobs.get(&job)?.queued.as_ref()?.sort_key(job)))
     }
 }

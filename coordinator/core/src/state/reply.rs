@@ -5,17 +5,17 @@ use lote_types::model::{AttemptRef, HostKey, NodeKey, TaskId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// The answer to one command. A refusal changed nothing.
-pub type Reply = Result<Outcome, Refusal>;
+pub type Reply = Result<CommandOutcome, Refusal>;
 
 /// A record's version, which changes with every update that clients may check by ETag. Shown as
 /// `0x…`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Version {
+pub struct RecordVersion {
     pub etag: u64,
     pub modified: Timestamp,
 }
 
-impl Version {
+impl RecordVersion {
     /// The text of the ETag without quotes.
     pub fn etag_text(&self) -> String {
         format!("0x{:X}", self.etag)
@@ -24,13 +24,13 @@ impl Version {
 
 /// The result of a successful command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Outcome {
+pub enum CommandOutcome {
     /// The command succeeded and has no result.
     Done,
     /// A record was made or changed.
-    Record(Version),
+    Record(RecordVersion),
     /// One entry per task of the request, in its order.
-    TasksAdded(Vec<(TaskId, Result<Version, Refusal>)>),
+    TasksAdded(Vec<(TaskId, Result<RecordVersion, Refusal>)>),
     /// The attempts that now belong to the node.
     Assigned(Vec<AttemptRef>),
     HostJoined(HostKey),
@@ -40,14 +40,14 @@ pub enum Outcome {
         more: bool,
     },
     /// The version of the changed blob, or the block set's generation after a block was staged.
-    Blob(Version),
+    Blob(RecordVersion),
     /// A member was admitted. `member` is the Raft id if the member is a coordinator.
     MemberAdmitted {
         member: Option<u64>,
     },
     /// A lease was changed. For a broken lease, the reply has the seconds until it ends.
     Leased {
-        version: Version,
+        version: RecordVersion,
         seconds: u32,
     },
 }

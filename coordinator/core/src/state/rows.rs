@@ -5,11 +5,11 @@
 //! callers pass the kind of change. After the version is raised, a record keeps the old format
 //! until its next change.
 
-use super::index::{Job, Pool, Schedule};
+use super::apply_context::ApplyContext;
+use super::cluster_version::ClusterVersion;
+use super::index::{IndexedJob, IndexedPool, IndexedSchedule};
 use super::keys::{self, RowKey};
-use super::step::Step;
 use super::tasks::arrays::ArrayRecord;
-use super::version::ClusterVersion;
 use super::versions::{self, rows as released};
 use lote_types::model::{AccountId, TaskKey};
 use lote_types::protocol::codec;
@@ -18,10 +18,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 /// The format version byte of rows that hold specs.
-const VERSION: u8 = 2;
+const SPEC_ROW_VERSION: u8 = 2;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum PoolChange {
+pub(super) enum PoolRowChange {
     New,
     /// The pool's state or size changed.
     Status,
@@ -32,7 +32,7 @@ pub(super) enum PoolChange {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum JobChange {
+pub(super) enum JobRowChange {
     New,
     /// The job's state changed, or a numeric or on/off setting of its spec.
     Record,
@@ -45,7 +45,7 @@ pub(super) enum JobChange {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ScheduleChange {
+pub(super) enum ScheduleRowChange {
     New,
     /// The schedule's state or times changed.
     Record,
@@ -56,14 +56,14 @@ pub(super) enum ScheduleChange {
     SharedPool,
 }
 
-impl Step<'_> {
+impl ApplyContext<'_> {
     fn writes_released_rows(&self) -> bool {
         self.version < ClusterVersion::V10
     }
 
     /// Writes a row, and deletes the old-format rows (`released`) that it replaces.
     fn replace(&mut self, key: RowKey, row: &impl Serialize, released: Option<[RowKey; 2]>) {
-        self.batch.put_as(VERSION, key, row);
+        self.batch.put_with_version(SPEC_ROW_VERSION, key, row);
         released.into_iter().flatten().for_each(|key| self.delete(key));
     }
 
@@ -78,7 +78,7 @@ impl Step<'_> {
         self.delete(keys::task_spec(account, task));
         // The format of the task's stored spec is not known here, so also delete the second row
         // that older releases wrote.
-        self.delete(released::beside_task(account, task));
+        self.delete(released::task_extras_key(account, task));
     }
 
     pub fn put_array(&mut self, array: &ArrayRecord) {
@@ -89,72 +89,72 @@ impl Step<'_> {
     }
 }
 
-impl Pool {
-    pub fn store(&mut self, step: &mut Step, change: PoolChange) {
-        if step.writes_released_rows() {
-            return released::put_pool(step, self, change);
+impl IndexedPool {
+    pub fn store(&mut self, context: &mut ApplyContext, change: PoolRowChange) {
+        if context.writes_released_rows() {
+            return released::put_pool(context, self, change);
         }
 
         let record = &self.record;
-        let replaced = self.released.take().map(|_| released::beside_pool(record));
-        step.replace(keys::pool(record.account, record.key), record, replaced);
-        if change == PoolChange::New {
-            self.scaling.store_new(step, record);
+        let replaced = self.legacy_rows.take().map(|_| released::pool_side_keys(record));
+        context.replace(keys::pool(record.account, record.key), record, replaced);
+        if change == PoolRowChange::New {
+            self.scaling.store_new(context, record);
         }
     }
 
-    pub fn delete_rows(&self, step: &mut Step) {
-        match &self.released {
-            Some(rows) => released::delete_pool(step, &self.record, rows),
-            None => step.delete(keys::pool(self.record.account, self.record.key)),
+    pub fn delete_rows(&self, context: &mut ApplyContext) {
+        match &self.legacy_rows {
+            Some(rows) => released::delete_pool(context, &self.record, rows),
+            None => context.delete(keys::pool(self.record.account, self.record.key)),
         }
     }
 }
 
-impl Job {
-    pub fn store(&mut self, step: &mut Step, change: JobChange) {
-        if step.writes_released_rows() {
-            return released::put_job(step, self, change);
+impl IndexedJob {
+    pub fn store(&mut self, context: &mut ApplyContext, change: JobRowChange) {
+        if context.writes_released_rows() {
+            return released::put_job(context, self, change);
         }
 
         let record = &self.record;
-        let replaced = self.released.take().map(|_| released::beside_job(record));
-        step.replace(keys::job(record.account, record.key), record, replaced);
+        let replaced = self.legacy_rows.take().map(|_| released::job_side_keys(record));
+        context.replace(keys::job(record.account, record.key), record, replaced);
     }
 
-    pub fn delete_rows(&self, step: &mut Step) {
-        match &self.released {
-            Some(rows) => released::delete_job(step, &self.record, rows),
-            None => step.delete(keys::job(self.record.account, self.record.key)),
+    pub fn delete_rows(&self, context: &mut ApplyContext) {
+        match &self.legacy_rows {
+            Some(rows) => released::delete_job(context, &self.record, rows),
+            None => context.delete(keys::job(self.record.account, self.record.key)),
         }
     }
 }
 
-impl Schedule {
-    pub fn store(&mut self, step: &mut Step, change: ScheduleChange) {
-        if step.writes_released_rows() {
-            return released::put_schedule(step, self, change);
+impl IndexedSchedule {
+    pub fn store(&mut self, context: &mut ApplyContext, change: ScheduleRowChange) {
+        if context.writes_released_rows() {
+            return released::put_schedule(context, self, change);
         }
 
         let record = &self.record;
-        let replaced = self.released.take().map(|_| released::beside_schedule(record));
-        step.replace(keys::schedule(record.account, record.key), record, replaced);
+        let replaced = self.legacy_rows.take().map(|_| released::schedule_side_keys(record));
+        context.replace(keys::schedule(record.account, record.key), record, replaced);
     }
 
-    pub fn delete_rows(&self, step: &mut Step) {
-        match &self.released {
-            Some(rows) => released::delete_schedule(step, &self.record, rows),
-            None => step.delete(keys::schedule(self.record.account, self.record.key)),
+    pub fn delete_rows(&self, context: &mut ApplyContext) {
+        match &self.legacy_rows {
+            Some(rows) => released::delete_schedule(context, &self.record, rows),
+            None => context.delete(keys::schedule(self.record.account, self.record.key)),
         }
     }
 }
 
 pub(super) fn decode<T: DeserializeOwned>(row: &[u8]) -> Result<T, codec::Error> {
-    codec::decode(VERSION, row, codec::LIMIT_DEFAULT)
+    codec::decode(SPEC_ROW_VERSION, row, codec::LIMIT_DEFAULT)
 }
 
 pub(super) fn decode_array(row: &[u8]) -> Result<ArrayRecord, codec::Error> {
-    if versions::load::is_released(row) { versions::load::array(row) } else { decode(row) }
+    if versions::load::is_released(row) { versions::load::decode_array(row) } else { decode(row) }
 }
 
 /// Reads the spec of a non-array task; `None` if it is not stored. `read` fetches a row from the
@@ -169,6 +169,9 @@ pub fn read_task_spec<Row: AsRef<[u8]>, Error: From<codec::Error>>(
         return Ok(Some(decode(row.as_ref())?));
     }
 
-    let beside = read(&released::beside_task(account, task))?;
-    Ok(Some(versions::load::task_spec(row.as_ref(), beside.as_ref().map(AsRef::as_ref))?))
+    let second_row = read(&released::task_extras_key(account, task))?;
+    Ok(Some(versions::load::decode_task_spec(
+        row.as_ref(),
+        second_row.as_ref().map(AsRef::as_ref),
+    )?))
 }

@@ -7,15 +7,16 @@
 
 pub mod random;
 
+use super::cluster_version::NEWEST;
 use super::command::{
-    Action, Admission, Command, Condition, FirstTasks, IdempotencyKey, NodeChange, TaskAdd,
-    WholeJob,
+    Action, AdmissionRequest, Command, FirstTasks, IdempotencyKey, JobWithTasks, NodeChange,
+    Precondition, TaskAdd,
 };
-use super::version::NEWEST;
 use super::{
-    Batch, Cluster, Event, NodeOrder, NodeRecord, Outcome, RefusalCode, Reply, Stamp, TaskRecord,
+    Cluster, CommandOutcome, LogStamp, NodeOrder, NodeRecord, RefusalCode, Reply, StateEvent,
+    TaskRecord, WriteBatch,
 };
-use crate::state::Replacing;
+use crate::state::ReplacementMode;
 use lote_types::model::*;
 use lote_types::protocol::host::{AttemptEnd, AttemptReport, NodePhase};
 use lote_types::spec::*;
@@ -31,9 +32,9 @@ pub struct World {
     pub cluster: Cluster,
     pub now: Timestamp,
     pub rows: BTreeMap<Vec<u8>, Vec<u8>>,
-    pub log: Vec<(Stamp, Command)>,
+    pub log: Vec<(LogStamp, Command)>,
     /// The events emitted since the test last took them.
-    pub events: Vec<Event>,
+    pub events: Vec<StateEvent>,
 }
 
 impl Default for World {
@@ -76,7 +77,7 @@ pub fn task_add(id: &str) -> TaskAdd {
         max_wall_clock: Span::UNLIMITED,
         retention: TaskConstraints::DEFAULT_RETENTION,
         max_retry_count: None,
-        ties: TaskTies::default(),
+        ties: TaskDependencyRules::default(),
     }
 }
 
@@ -97,8 +98,8 @@ pub fn manager() -> ManagerTask {
 }
 
 /// The admission of a worker, with an empty machine id.
-pub fn worker(peer: &str) -> Admission {
-    Admission {
+pub fn worker(peer: &str) -> AdmissionRequest {
+    AdmissionRequest {
         peer: peer.to_owned(),
         role: MemberRole::Worker,
         name: peer.to_owned(),
@@ -110,9 +111,9 @@ pub fn worker(peer: &str) -> Admission {
 }
 
 /// The admission of a coordinator.
-pub fn coordinator(peer: &str) -> Admission {
+pub fn coordinator(peer: &str) -> AdmissionRequest {
     let addresses = vec!["/ip4/10.0.0.1/tcp/11010".to_owned()];
-    Admission { role: MemberRole::Coordinator, addresses, ..worker(peer) }
+    AdmissionRequest { role: MemberRole::Coordinator, addresses, ..worker(peer) }
 }
 
 pub fn capacity(cores: u32) -> HostCapacity {
@@ -125,7 +126,7 @@ pub fn admit_worker(peer: &str) -> Action {
     Action::MemberAdmit {
         token: None,
         admission: Box::new(worker(peer)),
-        replacing: Replacing::AtOnce,
+        replacing: ReplacementMode::AtOnce,
     }
 }
 
@@ -185,8 +186,8 @@ impl World {
     }
 
     pub fn apply(&mut self, command: Command) -> Reply {
-        let stamp = Stamp { index: self.log.len() as u64 + 1, now: self.now };
-        let mut batch = Batch::default();
+        let stamp = LogStamp { index: self.log.len() as u64 + 1, now: self.now };
+        let mut batch = WriteBatch::default();
         let reply = self.cluster.apply(stamp, &command, &mut batch);
         for (key, value) in batch.writes {
             match value {
@@ -200,13 +201,17 @@ impl World {
     }
 
     /// Reports one fact for each attempt, as a host would.
-    pub fn tell<T>(&mut self, attempts: Vec<(AttemptRef, T)>, facts: fn(T) -> AttemptFacts) {
+    pub fn tell<T>(
+        &mut self,
+        attempts: Vec<(AttemptRef, T)>,
+        facts: fn(T) -> ReportedAttemptDetails,
+    ) {
         let attempts = attempts.into_iter().map(|(attempt, fact)| (attempt, facts(fact))).collect();
         self.ok(Action::Facts { attempts });
     }
 
     /// Applies an action and panics if it is refused.
-    pub fn ok(&mut self, action: Action) -> Outcome {
+    pub fn ok(&mut self, action: Action) -> CommandOutcome {
         let shown = format!("{action:?}");
         self.act(action).unwrap_or_else(|refusal| panic!("{shown} was refused: {refusal}"))
     }
@@ -215,7 +220,7 @@ impl World {
         self.now = self.now.plus_ms(ms);
     }
 
-    pub fn take_events(&mut self) -> Vec<Event> {
+    pub fn take_events(&mut self) -> Vec<StateEvent> {
         std::mem::take(&mut self.events)
     }
 
@@ -231,7 +236,7 @@ impl World {
         }
         let action = host_joined(&peer, name, boot, capacity(cores));
         match self.ok(action) {
-            Outcome::HostJoined(key) => key,
+            CommandOutcome::HostJoined(key) => key,
             other => panic!("{other:?}"),
         }
     }
@@ -244,7 +249,7 @@ impl World {
     }
 
     /// Adds a job whose tasks have this resource request.
-    pub fn asking_job(&mut self, id: &str, pool: &str, request: Demand) -> JobKey {
+    pub fn asking_job(&mut self, id: &str, pool: &str, request: TaskResources) -> JobKey {
         let key = self.job(id, pool);
         self.ok(Action::JobRequest { job: job_id(id), request: Box::new(request.into()) });
         key
@@ -274,7 +279,7 @@ impl World {
         let number = self.cluster.pool(pool).map_or(0, |pool| pool.next_node_number);
         let node_id = format!("tvm-{pool}_{number}-20231114t221320z");
         match self.ok(Action::NodeGrant { pool, host, node_id, dedicated }) {
-            Outcome::NodeGranted(key) => key,
+            CommandOutcome::NodeGranted(key) => key,
             other => panic!("{other:?}"),
         }
     }
@@ -309,12 +314,12 @@ impl World {
     /// each request `resources`.
     pub fn job_of(&mut self, owner: &str, id: &str, count: usize, resources: Resources) -> JobKey {
         let mut spec = job_spec(id, "p");
-        spec.others = Others::from(format!(r#"{{"owner":"{owner}"}}"#).as_str());
+        spec.others = ExtraProperties::from(format!(r#"{{"owner":"{owner}"}}"#).as_str());
         let task = |n: usize| task_add(&n.to_string());
-        let request = Demand { resources, ..Demand::default() };
+        let request = TaskResources { resources, ..TaskResources::default() };
         spec.request = (!resources.is_nothing()).then(|| Box::new(request));
         let tasks = FirstTasks::Few((0..count).map(task).collect());
-        let job = WholeJob { spec, after: Vec::new(), tasks };
+        let job = JobWithTasks { spec, after: Vec::new(), tasks };
         self.ok(Action::JobsMake { jobs: vec![job] });
         self.job_record(id).key
     }
@@ -341,7 +346,7 @@ impl World {
     pub fn task_with(&mut self, job: &str, task: TaskAdd) -> TaskKey {
         let id = task.spec.id.clone();
         match self.ok(Action::TasksAdd { job: job_id(job), tasks: vec![task] }) {
-            Outcome::TasksAdded(results) => {
+            CommandOutcome::TasksAdded(results) => {
                 assert!(results.iter().all(|(_, r)| r.is_ok()), "{results:?}")
             }
             other => panic!("{other:?}"),
@@ -381,7 +386,7 @@ impl World {
     /// Assigns tasks to a node and returns the attempts that the state accepted.
     pub fn assign(&mut self, node: NodeKey, tasks: &[TaskKey]) -> Vec<AttemptRef> {
         match self.ok(Action::Assign { node, tasks: tasks.to_vec() }) {
-            Outcome::Assigned(given) => given,
+            CommandOutcome::Assigned(given) => given,
             other => panic!("{other:?}"),
         }
     }
@@ -438,13 +443,13 @@ impl World {
             }
             for event in events {
                 match event {
-                    Event::Kill { node, attempt, .. } if self.cluster.node(node).is_some() => {
+                    StateEvent::Kill { node, attempt, .. } if self.cluster.node(node).is_some() => {
                         self.end(node, attempt, killed());
                     }
-                    Event::Recall { node, attempt } => {
+                    StateEvent::Recall { node, attempt } => {
                         self.ok(Action::Recalled { node, attempts: vec![attempt] });
                     }
-                    Event::NodeLeaving(node) if self.cluster.node(node).is_some() => {
+                    StateEvent::NodeLeaving(node) if self.cluster.node(node).is_some() => {
                         match self.cluster.node_order(node) {
                             Some(NodeOrder::Reboot { asked }) => {
                                 self.ok(Action::NodeRebooted { node, asked });
@@ -461,33 +466,33 @@ impl World {
     }
 
     pub fn disable(&mut self, job: &str, tasks: DisableTasks) -> Reply {
-        self.act(Action::JobDisable { job: job_id(job), condition: Condition::default(), tasks })
+        self.act(Action::JobDisable { job: job_id(job), condition: Precondition::default(), tasks })
     }
 
     pub fn enable(&mut self, job: &str) -> Reply {
-        self.act(Action::JobEnable { job: job_id(job), condition: Condition::default() })
+        self.act(Action::JobEnable { job: job_id(job), condition: Precondition::default() })
     }
 
     pub fn terminate(&mut self, job: &str) -> Reply {
-        let condition = Condition::default();
+        let condition = Precondition::default();
         self.act(Action::JobTerminate { job: job_id(job), condition, reason: None, force: false })
     }
 
     pub fn delete(&mut self, job: &str) -> Reply {
         self.act(Action::JobDelete {
             job: job_id(job),
-            condition: Condition::default(),
+            condition: Precondition::default(),
             force: false,
         })
     }
 
     pub fn terminate_task(&mut self, job: &str, task: &str) -> Reply {
-        let condition = Condition::default();
+        let condition = Precondition::default();
         self.act(Action::TaskTerminate { job: job_id(job), task: task_id(task), condition })
     }
 
     pub fn reactivate(&mut self, job: &str, task: &str) -> Reply {
-        let condition = Condition::default();
+        let condition = Precondition::default();
         self.act(Action::TaskReactivate { job: job_id(job), task: task_id(task), condition })
     }
 
@@ -501,7 +506,7 @@ impl World {
     pub fn resize(&mut self, pool: &str, dedicated: u32, option: DeallocationOption) -> Reply {
         self.act(Action::PoolResize {
             pool: pool_id(pool),
-            condition: Condition::default(),
+            condition: Precondition::default(),
             dedicated: Some(dedicated),
             low_priority: None,
             timeout: Span::from_secs(900),

@@ -13,7 +13,7 @@ mod records;
 pub(super) mod rows;
 
 /// The version byte that marks commands and rows in the format of the older releases.
-const VERSION: u8 = 1;
+const RELEASED_FORMAT_VERSION: u8 = 1;
 
 #[cfg(test)]
 mod tests;

@@ -1,15 +1,15 @@
 //! Applies the access rules ([`crate::auth::rights`]) to Batch requests, whichever interface they
 //! arrive through.
 
-use super::call::Call;
+use super::call::BatchCall;
 use super::errors::{Code, Error};
 use super::json::Select;
-use super::operations::{Operation, Owned};
-use super::{BatchApi, Caller};
-use crate::auth::rights::{Right, Thing, Who, may, refusal};
+use super::operations::{Operation, OwnedResource};
+use super::{BatchApi, BatchCaller};
+use crate::auth::rights::{Principal, ResourceRef, Right, is_allowed, refusal_message};
 use lote_core::state::Cluster;
 use lote_core::state::access::Rights;
-use lote_core::state::people::SHARE;
+use lote_core::state::people::SHARE_PROPERTY;
 use lote_types::model::{AccountId, JobId, Owner, ScheduleId};
 use lote_types::spec::JobSpec;
 
@@ -24,16 +24,16 @@ pub struct AccessProperties {
 
 impl AccessProperties {
     pub fn of(job: &JobSpec) -> AccessProperties {
-        let others = &job.others;
+        let extra_properties = &job.others;
         let priority = job.priority;
         // Fast path for long lists: most jobs have neither an owner nor a share flag.
-        if others.as_str().is_empty() {
+        if extra_properties.as_str().is_empty() {
             return AccessProperties { priority, ..AccessProperties::default() };
         }
 
         AccessProperties {
             owner: job.owner(),
-            is_shared: others.get(SHARE).unwrap_or(false),
+            is_shared: extra_properties.get(SHARE_PROPERTY).unwrap_or(false),
             priority,
         }
     }
@@ -54,33 +54,33 @@ impl AccessProperties {
     }
 }
 
-/// Refuses the request unless `who` has `right` on the job, schedule or cluster.
+/// Refuses the request unless `principal` has `right` on the job, schedule or cluster.
 pub fn check(
-    who: &Who,
+    principal: &Principal,
     right: Right,
-    thing: Thing,
+    resource: ResourceRef,
     subject: &AccessProperties,
 ) -> Result<(), Error> {
     let owner = subject.owner.as_ref();
-    if may(who, right, owner, subject.is_shared) {
+    if is_allowed(principal, right, owner, subject.is_shared) {
         Ok(())
     } else {
         Err(Error::new(Code::InsufficientAccountPermissions)
-            .because(refusal(who, right, thing, owner)))
+            .because(refusal_message(principal, right, resource, owner)))
     }
 }
 
 /// Requires the `Operate` right to give a job an auto pool, or to raise its priority above both its
 /// current value and the default of 0.
 pub fn check_job(
-    who: &Who,
+    principal: &Principal,
     subject: &AccessProperties,
     priority: Option<i16>,
     has_auto_pool: bool,
 ) -> Result<(), Error> {
-    let rises = priority.is_some_and(|priority| priority > subject.priority.max(0));
-    if rises || has_auto_pool {
-        check(who, Right::Operate, Thing::Cluster, &AccessProperties::default())
+    let raises_priority = priority.is_some_and(|priority| priority > subject.priority.max(0));
+    if raises_priority || has_auto_pool {
+        check(principal, Right::Operate, ResourceRef::Cluster, &AccessProperties::default())
     } else {
         Ok(())
     }
@@ -88,9 +88,14 @@ pub fn check_job(
 
 /// Checks that the caller may create this job. If the caller is a named user, makes that user the
 /// job's owner.
-pub fn take(who: &Who, spec: &mut JobSpec) -> Result<(), Error> {
-    check_job(who, &AccessProperties::default(), Some(spec.priority), spec.auto_pool.is_some())?;
-    if let Who::Person(person) = who {
+pub fn authorize_new_job(principal: &Principal, spec: &mut JobSpec) -> Result<(), Error> {
+    check_job(
+        principal,
+        &AccessProperties::default(),
+        Some(spec.priority),
+        spec.auto_pool.is_some(),
+    )?;
+    if let Principal::Person(person) = principal {
         spec.set_owner(Some(person));
     }
     Ok(())
@@ -98,21 +103,25 @@ pub fn take(who: &Who, spec: &mut JobSpec) -> Result<(), Error> {
 
 /// Checks that the caller may give a schedule this job. The owner is stored in the job that is
 /// replaced, so it is copied over.
-pub fn keep_owner(who: &Who, schedule: &AccessProperties, job: &mut JobSpec) -> Result<(), Error> {
-    check_job(who, schedule, Some(job.priority), job.auto_pool.is_some())?;
+pub fn keep_owner(
+    principal: &Principal,
+    schedule: &AccessProperties,
+    job: &mut JobSpec,
+) -> Result<(), Error> {
+    check_job(principal, schedule, Some(job.priority), job.auto_pool.is_some())?;
     job.set_owner(schedule.owner.as_ref());
     Ok(())
 }
 
-impl Caller {
+impl BatchCaller {
     /// Whether this caller may read a job. For routes that hide a job's details from other callers.
     pub fn may_read(&self, cluster: &Cluster, id: &str) -> bool {
-        let who = self.who(cluster);
+        let principal = self.who(cluster);
         let subject = || AccessProperties::of_job(cluster, self.account, id).unwrap_or_default();
         // Only named users can be refused; skip the lookup for other callers, since lists call this
         // for every job.
-        !matches!(who, Who::Person(_))
-            || check(&who, Right::Read, Thing::Job(id), &subject()).is_ok()
+        !matches!(principal, Principal::Person(_))
+            || check(&principal, Right::Read, ResourceRef::Job(id), &subject()).is_ok()
     }
 
     pub fn person_name(&self) -> Option<&str> {
@@ -121,86 +130,97 @@ impl Caller {
 
     /// Whether this caller may read the start tasks of pools, which can contain keys.
     pub fn may_read_pools(&self, cluster: &Cluster) -> bool {
-        may(&self.who(cluster), Right::Operate, None, false)
+        is_allowed(&self.who(cluster), Right::Operate, None, false)
     }
 
     /// The caller's identity for access checks. A task that acts on its own job counts as the job's
     /// owner.
-    pub fn who(&self, cluster: &Cluster) -> Who {
-        let of_task = match self.rights {
+    pub fn who(&self, cluster: &Cluster) -> Principal {
+        let task_owner = match self.rights {
             Rights::Job(job) => cluster.exact_owner(job),
             _ => None,
         };
-        match self.person.clone().or(of_task) {
-            Some(person) => Who::Person(person),
-            None if self.holds_key && cluster.operator() == Some(self.account) => Who::Operator,
-            None => Who::Account,
+        match self.person.clone().or(task_owner) {
+            Some(person) => Principal::Person(person),
+            None if self.holds_key && cluster.operator() == Some(self.account) => {
+                Principal::Operator
+            }
+            None => Principal::Account,
         }
     }
 }
 
 /// Checks the caller's right to a job. An unknown job is looked up again, as it may have just been
 /// created at another coordinator.
-pub async fn judge_job(
+pub async fn authorize_job(
     api: &BatchApi,
-    (who, account): (&Who, AccountId),
+    (principal, account): (&Principal, AccountId),
     right: Right,
     id: &str,
 ) -> Result<AccessProperties, Error> {
-    let look = |cluster: &Cluster| AccessProperties::of_job(cluster, account, id);
-    check_found(who, right, Thing::Job(id), found(api, look).await?)
+    let lookup = |cluster: &Cluster| AccessProperties::of_job(cluster, account, id);
+    check_found(principal, right, ResourceRef::Job(id), find_subject(api, lookup).await?)
 }
 
 /// As [`check`], for a job or schedule that may be missing. If it is missing, the account counts as
 /// its owner: a caller who would have the right continues to the handler, and any other caller gets
 /// "not found".
 pub fn check_found(
-    who: &Who,
+    principal: &Principal,
     right: Right,
-    thing: Thing,
+    resource: ResourceRef,
     found: Option<AccessProperties>,
 ) -> Result<AccessProperties, Error> {
     let is_missing = found.is_none();
     let subject = found.unwrap_or_default();
-    match (check(who, right, thing, &subject), thing) {
+    match (check(principal, right, resource, &subject), resource) {
         (Ok(()), _) => Ok(subject),
-        (Err(_), Thing::Job(_)) if is_missing => Err(Code::JobNotFound.into()),
-        (Err(_), Thing::Schedule(_)) if is_missing => Err(Code::JobScheduleNotFound.into()),
+        (Err(_), ResourceRef::Job(_)) if is_missing => Err(Code::JobNotFound.into()),
+        (Err(_), ResourceRef::Schedule(_)) if is_missing => Err(Code::JobScheduleNotFound.into()),
         (Err(error), _) => Err(error),
     }
 }
 
 /// Looks up a job's or schedule's access properties; on a miss, catches up with the leader and
 /// tries again.
-async fn found(
+async fn find_subject(
     api: &BatchApi,
-    look: impl Fn(&Cluster) -> Option<AccessProperties>,
+    lookup: impl Fn(&Cluster) -> Option<AccessProperties>,
 ) -> Result<Option<AccessProperties>, Error> {
-    if let Some(subject) = api.engine.read(&look) {
+    if let Some(subject) = api.engine.read(&lookup) {
         return Ok(Some(subject));
     }
 
     api.engine.linearize().await?;
-    Ok(api.engine.read(look))
+    Ok(api.engine.read(lookup))
 }
 
-impl Call<'_> {
+impl BatchCall<'_> {
     /// Checks that the caller has the right that the operation needs.
-    pub async fn judge(&mut self, operation: Operation) -> Result<(), Error> {
+    pub async fn authorize(&mut self, operation: Operation) -> Result<(), Error> {
         let right = operation.right();
         let id = self.parameter(0).to_owned();
-        let who = (&self.who, self.account);
+        let identity = (&self.who, self.account);
 
-        self.subject = match operation.is_about() {
-            Some(Owned::Schedule) => {
-                let look =
+        self.subject = match operation.owned_resource() {
+            Some(OwnedResource::Schedule) => {
+                let lookup =
                     |cluster: &Cluster| AccessProperties::of_schedule(cluster, self.account, &id);
-                check_found(&self.who, right, Thing::Schedule(&id), found(self.api, look).await?)?
+                check_found(
+                    &self.who,
+                    right,
+                    ResourceRef::Schedule(&id),
+                    find_subject(self.api, lookup).await?,
+                )?
             }
             // In these two cases the job's owner does not matter.
-            Some(Owned::Job) if self.who == Who::Operator => return Ok(()),
-            Some(Owned::Job) if self.who == Who::Account && right != Right::Change => return Ok(()),
-            Some(Owned::Job) => judge_job(self.api, who, right, &id).await?,
+            Some(OwnedResource::Job) if self.who == Principal::Operator => return Ok(()),
+            Some(OwnedResource::Job)
+                if self.who == Principal::Account && right != Right::Change =>
+            {
+                return Ok(());
+            }
+            Some(OwnedResource::Job) => authorize_job(self.api, identity, right, &id).await?,
             None => return self.needs(right),
         };
         Ok(())
@@ -208,17 +228,21 @@ impl Call<'_> {
 
     /// Refuses the request unless the caller has this right on the cluster.
     pub fn needs(&self, right: Right) -> Result<(), Error> {
-        check(&self.who, right, Thing::Cluster, &AccessProperties::default())
+        check(&self.who, right, ResourceRef::Cluster, &AccessProperties::default())
     }
 
     /// Selects the JSON properties to return for a job, a schedule or their tasks. A caller without
     /// read access gets only `outline`.
     pub fn select(&self, subject: &AccessProperties, outline: &[&str]) -> Option<Select> {
-        let wanted = self.query.select();
-        if self.may_read(subject) { wanted } else { Some(Select::among(wanted.as_ref(), outline)) }
+        let requested = self.query.select();
+        if self.may_read(subject) {
+            requested
+        } else {
+            Some(Select::among(requested.as_ref(), outline))
+        }
     }
 
     pub fn may_read(&self, subject: &AccessProperties) -> bool {
-        may(&self.who, Right::Read, subject.owner.as_ref(), subject.is_shared)
+        is_allowed(&self.who, Right::Read, subject.owner.as_ref(), subject.is_shared)
     }
 }

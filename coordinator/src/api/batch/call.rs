@@ -5,13 +5,13 @@ use super::BatchApi;
 use super::access::AccessProperties;
 use super::errors::{Code, Error};
 use super::json::Select;
-use crate::api::odata::{Field, Filter, page};
+use crate::api::odata::{FilterField, ODataFilter, pagination};
 use crate::auth::query_pairs;
-use crate::auth::rights::Who;
+use crate::auth::rights::Principal;
 use actix_web::http::header::HeaderMap;
 use bytes::Bytes;
-use lote_core::state::reply::Version;
-use lote_core::state::{Action, Cluster, Condition, Outcome};
+use lote_core::state::reply::RecordVersion;
+use lote_core::state::{Action, Cluster, CommandOutcome, Precondition};
 use lote_types::model::{AccountId, Timestamp};
 
 /// Supported API versions (`batch-wire.md` §1). They differ only in the shape of their messages, so
@@ -64,24 +64,25 @@ impl Query {
         })
     }
 
-    /// `maxresults`, from 1 to `most`, which is also the default.
-    pub fn max_results(&self, most: usize) -> Result<usize, Error> {
-        let Some(text) = self.get("maxresults") else { return Ok(most) };
-        let refused = |code, reason: String| Err(Error::query(code, "maxresults", text, reason));
+    /// `maxresults`, from 1 to `limit`, which is also the default.
+    pub fn max_results(&self, limit: usize) -> Result<usize, Error> {
+        let Some(text) = self.get("maxresults") else { return Ok(limit) };
+        let invalid = |code, reason: String| Err(Error::query(code, "maxresults", text, reason));
         match text.trim().parse::<i64>().map(usize::try_from) {
-            Ok(Ok(number)) if (1..=most).contains(&number) => Ok(number),
-            Ok(_) => {
-                refused(Code::OutOfRangeQueryParameterValue, format!("it must be from 1 to {most}"))
-            }
-            Err(_) => refused(Code::InvalidQueryParameterValue, "it is not a number".into()),
+            Ok(Ok(number)) if (1..=limit).contains(&number) => Ok(number),
+            Ok(_) => invalid(
+                Code::OutOfRangeQueryParameterValue,
+                format!("it must be from 1 to {limit}"),
+            ),
+            Err(_) => invalid(Code::InvalidQueryParameterValue, "it is not a number".into()),
         }
     }
 
-    /// `timeOut`, the client's time limit for the request in seconds. Capped at `most`, which is
+    /// `timeOut`, the client's time limit for the request in seconds. Capped at `limit`, which is
     /// also the default.
-    pub fn time_out(&self, most: u64) -> Result<u64, Error> {
-        let Some(text) = self.get("timeOut") else { return Ok(most) };
-        let refused = |_| {
+    pub fn time_out(&self, limit: u64) -> Result<u64, Error> {
+        let Some(text) = self.get("timeOut") else { return Ok(limit) };
+        let invalid = |_| {
             Error::query(
                 Code::InvalidQueryParameterValue,
                 "timeOut",
@@ -92,8 +93,8 @@ impl Query {
 
         text.trim()
             .parse::<u64>()
-            .map_err(refused)
-            .map(|seconds| if seconds == 0 { most } else { seconds.min(most) })
+            .map_err(invalid)
+            .map(|seconds| if seconds == 0 { limit } else { seconds.min(limit) })
     }
 
     pub fn boolean(&self, name: &str) -> Result<bool, Error> {
@@ -110,12 +111,12 @@ impl Query {
         }
     }
 
-    pub fn filter(&self, fields: &[Field]) -> Result<Option<Filter>, Error> {
+    pub fn filter(&self, fields: &[FilterField]) -> Result<Option<ODataFilter>, Error> {
         let Some(text) = self.get("$filter") else { return Ok(None) };
-        let refused = |error: crate::api::odata::filter::Error| {
+        let invalid = |error: crate::api::odata::filter::Error| {
             Error::query(Code::InvalidQueryParameterValue, "$filter", text, error.to_string())
         };
-        Filter::parse(text, fields).map(Some).map_err(refused)
+        ODataFilter::parse(text, fields).map(Some).map_err(invalid)
     }
 
     pub fn select(&self) -> Option<Select> {
@@ -139,43 +140,47 @@ impl Query {
     /// Decodes `$skiptoken`: the position after which the next page of a list starts.
     pub fn after(&self) -> Result<Option<String>, Error> {
         let Some(token) = self.get("$skiptoken") else { return Ok(None) };
-        let foreign = || {
+        let invalid_token = || {
             let reason = "it was not made by this service";
             Error::query(Code::InvalidQueryParameterValue, "$skiptoken", token, reason)
         };
-        page::position(token).filter(|text| !text.is_empty()).map(Some).ok_or_else(foreign)
+        pagination::decode_token(token)
+            .filter(|text| !text.is_empty())
+            .map(Some)
+            .ok_or_else(invalid_token)
     }
 }
 
 /// Reads the conditional headers.
-pub fn condition(headers: &HeaderMap) -> Result<Condition, Error> {
-    let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
-    let tags =
-        |name: &str| text(name).map(|text| text.split(',').map(bare_tag).collect::<Vec<_>>());
+pub fn parse_preconditions(headers: &HeaderMap) -> Result<Precondition, Error> {
+    let text_value = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
+    let tags = |name: &str| {
+        text_value(name).map(|text_value| text_value.split(',').map(bare_etag).collect::<Vec<_>>())
+    };
     let date = |name: &str| {
-        let read = |text: &str| {
-            let refused = Error::new(Code::InvalidHeaderValue)
+        let parse = |text_value: &str| {
+            let error = Error::new(Code::InvalidHeaderValue)
                 .with("HeaderName", name)
-                .with("HeaderValue", text);
-            Timestamp::parse(text).ok_or(refused)
+                .with("HeaderValue", text_value);
+            Timestamp::parse(text_value).ok_or(error)
         };
-        text(name).map(read).transpose()
+        text_value(name).map(parse).transpose()
     };
 
-    let condition = Condition {
+    let condition = Precondition {
         if_match: tags("if-match"),
         if_none_match: tags("if-none-match"),
         if_modified_since: date("if-modified-since")?,
         if_unmodified_since: date("if-unmodified-since")?,
     };
 
-    let given = [
+    let present = [
         condition.if_match.is_some(),
         condition.if_none_match.is_some(),
         condition.if_modified_since.is_some(),
         condition.if_unmodified_since.is_some(),
     ];
-    if given.into_iter().filter(|given| *given).count() > 1 {
+    if present.into_iter().filter(|present| *present).count() > 1 {
         return Err(Code::MultipleConditionHeadersNotSupported.into());
     }
 
@@ -183,7 +188,7 @@ pub fn condition(headers: &HeaderMap) -> Result<Condition, Error> {
 }
 
 /// Strips the quotes and the `W/` prefix that some clients add to an ETag.
-fn bare_tag(text: &str) -> String {
+fn bare_etag(text: &str) -> String {
     let text = text.trim();
     let text = text.strip_prefix("W/").unwrap_or(text);
     text.trim_matches('"').to_owned()
@@ -191,10 +196,10 @@ fn bare_tag(text: &str) -> String {
 
 /// The request context passed to a handler.
 #[derive(Debug)]
-pub struct Call<'a> {
+pub struct BatchCall<'a> {
     pub api: &'a BatchApi,
     pub account: AccountId,
-    pub who: Who,
+    pub who: Principal,
     /// Access properties of the job or schedule that the request addresses. Set by the access
     /// check.
     pub subject: AccessProperties,
@@ -211,31 +216,31 @@ pub struct Call<'a> {
     pub now: Timestamp,
 }
 
-impl Call<'_> {
+impl BatchCall<'_> {
     /// The path parameter at `index`; empty if there is none.
     pub fn parameter(&self, index: usize) -> &str {
         self.parameters.get(index).map_or("", String::as_str)
     }
 
-    pub fn condition(&self) -> Result<Condition, Error> {
-        condition(self.headers)
+    pub fn condition(&self) -> Result<Precondition, Error> {
+        parse_preconditions(self.headers)
     }
 
     /// Checks the conditional headers of a read.
-    pub fn check_read(&self, version: Version) -> Result<(), Error> {
+    pub fn check_read(&self, version: RecordVersion) -> Result<(), Error> {
         self.condition()?.check(version).map_err(|_| Error::not_modified())
     }
 
-    pub async fn propose(&self, action: Action) -> Result<Outcome, Error> {
+    pub async fn propose(&self, action: Action) -> Result<CommandOutcome, Error> {
         let reply = self.api.engine.propose(self.account, action).await;
         self.api.metrics.proposed(matches!(&reply, Ok(Ok(_))));
         Ok(reply??)
     }
 
-    /// Linearizable read: `look` sees every write that was acknowledged before this call.
-    pub async fn read<T>(&self, look: impl FnOnce(&Cluster) -> T) -> Result<T, Error> {
+    /// Linearizable read: `reader` sees every write that was acknowledged before this call.
+    pub async fn read<T>(&self, reader: impl FnOnce(&Cluster) -> T) -> Result<T, Error> {
         self.api.engine.linearize().await?;
-        Ok(self.api.engine.read(look))
+        Ok(self.api.engine.read(reader))
     }
 }
 
@@ -289,7 +294,7 @@ mod tests {
         assert!(Query::parse("$expand=stats").expands_stats().is_ok());
         assert!(Query::parse("$expand=tasks").expands_stats().is_err());
         assert!(Query::parse("$skiptoken=%21%21").after().is_err());
-        let token = page::token("x");
+        let token = pagination::encode_token("x");
         assert_eq!(Query::parse(&format!("$skiptoken={token}")).after(), Ok(Some("x".to_owned())));
     }
 
@@ -300,9 +305,9 @@ mod tests {
             for (name, value) in pairs {
                 headers.insert(HeaderName::from_static(name), HeaderValue::from_static(value));
             }
-            condition(&headers)
+            parse_preconditions(&headers)
         };
-        let tags = |condition: Condition| condition.if_match.unwrap_or_default();
+        let tags = |condition: Precondition| condition.if_match.unwrap_or_default();
         assert_eq!(tags(read(&[("if-match", "0x8D1")]).unwrap()), ["0x8D1"]);
         assert_eq!(tags(read(&[("if-match", "\"0x8D1\"")]).unwrap()), ["0x8D1"]);
         assert_eq!(tags(read(&[("if-match", "W/\"a\", *")]).unwrap()), ["a", "*"]);
@@ -314,6 +319,6 @@ mod tests {
         );
         let both = read(&[("if-match", "*"), ("if-none-match", "*")]);
         assert_eq!(both.unwrap_err().code, Code::MultipleConditionHeadersNotSupported);
-        assert_eq!(read(&[]), Ok(Condition::default()));
+        assert_eq!(read(&[]), Ok(Precondition::default()));
     }
 }

@@ -1,6 +1,6 @@
 //! Errors of the Batch API. Every refusal is an [`Error`], with a body as in `batch-wire.md` §11.
 
-use super::json::Object;
+use super::json::ObjectWriter;
 use crate::engine::Unavailable;
 use lote_core::state::{Refusal, RefusalCode};
 use lote_types::model::Timestamp;
@@ -39,14 +39,19 @@ impl Error {
 
     /// The error for an invalid value of a property in the request body.
     pub fn property(name: &str, value: &str, reason: impl Into<String>) -> Error {
-        Error::of_property(Code::InvalidPropertyValue, name, value, reason)
+        Error::property_with_code(Code::InvalidPropertyValue, name, value, reason)
     }
 
     /// Like [`Error::property`], but with the given error code.
-    pub fn of_property(code: Code, name: &str, value: &str, reason: impl Into<String>) -> Error {
+    pub fn property_with_code(
+        code: Code,
+        name: &str,
+        value: &str,
+        reason: impl Into<String>,
+    ) -> Error {
         Error::new(code)
             .with("PropertyName", name)
-            .with("PropertyValue", shortened(value))
+            .with("PropertyValue", truncate(value))
             .with("Reason", reason)
     }
 
@@ -57,7 +62,7 @@ impl Error {
 
     /// The error for an unimplemented property that would change how tasks run. Such a property is
     /// never silently ignored.
-    pub fn not_built(name: &str) -> Error {
+    pub fn not_implemented(name: &str) -> Error {
         Error::new(Code::NotImplemented)
             .because(format!("The property `{name}` is not implemented by this service."))
             .with("PropertyName", name)
@@ -67,7 +72,7 @@ impl Error {
     pub fn query(code: Code, name: &str, value: &str, reason: impl Into<String>) -> Error {
         Error::new(code)
             .with("QueryParameterName", name)
-            .with("QueryParameterValue", shortened(value))
+            .with("QueryParameterValue", truncate(value))
             .with("Reason", reason)
     }
 
@@ -87,9 +92,9 @@ impl Error {
     }
 
     /// Formats the error's values as a sentence, because many clients print only the message.
-    fn of_values(&self) -> String {
-        let value = |wanted: &[&str]| {
-            let found = self.values.iter().find(|(name, _)| wanted.contains(&name.as_str()));
+    fn describe_values(&self) -> String {
+        let value = |keys: &[&str]| {
+            let found = self.values.iter().find(|(name, _)| keys.contains(&name.as_str()));
             found.map(|(_, value)| value.as_str()).filter(|value| !value.is_empty())
         };
         match (value(&["PropertyName", "QueryParameterName"]), value(&["Reason"])) {
@@ -101,7 +106,8 @@ impl Error {
 
     /// Returns the code's sentence followed by the details.
     pub fn text(&self) -> String {
-        let detail = if self.detail.is_empty() { self.of_values() } else { self.detail.clone() };
+        let detail =
+            if self.detail.is_empty() { self.describe_values() } else { self.detail.clone() };
         if detail.is_empty() {
             self.code.sentence().to_owned()
         } else {
@@ -111,7 +117,7 @@ impl Error {
     }
 
     /// Writes the properties of the error body into `object`.
-    pub fn write(&self, object: &mut Object, request_id: &str, now: Timestamp) {
+    pub fn write(&self, object: &mut ObjectWriter, request_id: &str, now: Timestamp) {
         let text = format!("{}\nRequestId:{request_id}\nTime:{now}", self.text());
         object.text("code", self.code.as_str());
         object.object("message", |message| {
@@ -136,7 +142,7 @@ impl Error {
 
 /// Truncates a value for an error message: the reader only needs to recognise it, and it could be a
 /// megabyte long.
-fn shortened(value: &str) -> String {
+fn truncate(value: &str) -> String {
     const SHOWN_MAX: usize = 256;
     if value.chars().count() <= SHOWN_MAX {
         return value.to_owned();
@@ -164,12 +170,12 @@ impl From<Unavailable> for Error {
     }
 }
 
-impl From<crate::store::Error> for Error {
-    fn from(error: crate::store::Error) -> Error {
+impl From<crate::sled_store::Error> for Error {
+    fn from(error: crate::sled_store::Error) -> Error {
         // Log the cause here, because the client must learn nothing about our disk.
         tracing::error!(%error, "could not read a stored row; the request fails");
         match error {
-            crate::store::Error::Full(_) => Error::new(Code::ServerBusy),
+            crate::sled_store::Error::Full(_) => Error::new(Code::ServerBusy),
             _ => Error::new(Code::InternalError),
         }
     }
@@ -177,7 +183,7 @@ impl From<crate::store::Error> for Error {
 
 impl From<Refusal> for Error {
     fn from(refusal: Refusal) -> Error {
-        let mut error = Error::new(code_of(refusal.code));
+        let mut error = Error::new(code_for_refusal(refusal.code));
         error.detail = refusal.detail;
         error.values = refusal.values;
         error
@@ -185,7 +191,7 @@ impl From<Refusal> for Error {
 }
 
 /// The code that clients get for a refusal of the state machine.
-pub fn code_of(code: RefusalCode) -> Code {
+pub fn code_for_refusal(code: RefusalCode) -> Code {
     match code {
         RefusalCode::AccountNotFound => Code::AuthenticationFailed,
         RefusalCode::PoolNotFound => Code::PoolNotFound,

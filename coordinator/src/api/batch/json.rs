@@ -18,36 +18,40 @@ impl Select {
     }
 
     /// Restricts the client's selection to the properties `names`.
-    pub fn among(wanted: Option<&Select>, names: &[&str]) -> Select {
-        let names = names.iter().filter(|name| wanted.is_none_or(|wanted| wanted.wants(name)));
+    pub fn among(select: Option<&Select>, names: &[&str]) -> Select {
+        let names = names.iter().filter(|name| select.is_none_or(|select| select.wants(name)));
         Select(names.map(|name| (*name).to_owned()).collect())
     }
 
     /// Whether the client selected this property.
     pub fn wants(&self, name: &str) -> bool {
-        name.starts_with("odata.") || self.0.iter().any(|wanted| wanted == name)
+        name.starts_with("odata.") || self.0.iter().any(|selected| selected == name)
     }
 }
 
 /// The object being written.
 #[derive(Debug)]
-pub struct Object<'a> {
+pub struct ObjectWriter<'a> {
     out: &'a mut Vec<u8>,
-    empty: bool,
+    is_empty: bool,
     select: Option<&'a Select>,
 }
 
 /// Serialises one JSON object.
-pub fn object(select: Option<&Select>, fill: impl FnOnce(&mut Object)) -> Vec<u8> {
+pub fn object(select: Option<&Select>, fill: impl FnOnce(&mut ObjectWriter)) -> Vec<u8> {
     let mut out = Vec::with_capacity(512);
     write_object(&mut out, select, fill);
     out
 }
 
 /// Appends one object.
-pub fn write_object(out: &mut Vec<u8>, select: Option<&Select>, fill: impl FnOnce(&mut Object)) {
+pub fn write_object(
+    out: &mut Vec<u8>,
+    select: Option<&Select>,
+    fill: impl FnOnce(&mut ObjectWriter),
+) {
     out.push(b'{');
-    fill(&mut Object { out, empty: true, select });
+    fill(&mut ObjectWriter { out, is_empty: true, select });
     out.push(b'}');
 }
 
@@ -56,17 +60,17 @@ fn write_text(out: &mut Vec<u8>, text: &str) {
     let _ = serde_json::to_writer(out, text);
 }
 
-impl Object<'_> {
+impl ObjectWriter<'_> {
     /// Starts writing a property. Returns false if the client did not select the property.
-    fn member(&mut self, name: &str) -> bool {
+    fn begin_property(&mut self, name: &str) -> bool {
         if self.select.is_some_and(|select| !select.wants(name)) {
             return false;
         }
 
-        if !self.empty {
+        if !self.is_empty {
             self.out.push(b',');
         }
-        self.empty = false;
+        self.is_empty = false;
 
         write_text(self.out, name);
         self.out.push(b':');
@@ -74,7 +78,7 @@ impl Object<'_> {
     }
 
     pub fn text(&mut self, name: &str, value: &str) {
-        if self.member(name) {
+        if self.begin_property(name) {
             write_text(self.out, value);
         }
     }
@@ -94,7 +98,7 @@ impl Object<'_> {
     }
 
     pub fn number(&mut self, name: &str, value: i64) {
-        if self.member(name) {
+        if self.begin_property(name) {
             self.out.extend_from_slice(value.to_string().as_bytes());
         }
     }
@@ -110,13 +114,13 @@ impl Object<'_> {
     }
 
     pub fn fraction(&mut self, name: &str, value: f64) {
-        if self.member(name) {
+        if self.begin_property(name) {
             let _ = serde_json::to_writer(&mut *self.out, &value);
         }
     }
 
     pub fn boolean(&mut self, name: &str, value: bool) {
-        if self.member(name) {
+        if self.begin_property(name) {
             self.out.extend_from_slice(if value { b"true" } else { b"false" });
         }
     }
@@ -135,8 +139,8 @@ impl Object<'_> {
         self.text(name, &value.to_string());
     }
 
-    pub fn object(&mut self, name: &str, fill: impl FnOnce(&mut Object)) {
-        if self.member(name) {
+    pub fn object(&mut self, name: &str, fill: impl FnOnce(&mut ObjectWriter)) {
+        if self.begin_property(name) {
             write_object(self.out, None, fill);
         }
     }
@@ -144,10 +148,10 @@ impl Object<'_> {
     /// Writes a list of strings, unless the list is empty.
     pub fn texts<'a>(&mut self, name: &str, items: impl IntoIterator<Item = &'a str>) {
         let mut items = items.into_iter().peekable();
-        if items.peek().is_some() && self.member(name) {
+        if items.peek().is_some() && self.begin_property(name) {
             self.out.push(b'[');
-            for (at, item) in items.enumerate() {
-                if at > 0 {
+            for (index, item) in items.enumerate() {
+                if index > 0 {
                     self.out.push(b',');
                 }
                 write_text(self.out, item);
@@ -161,17 +165,17 @@ impl Object<'_> {
         &mut self,
         name: &str,
         items: impl IntoIterator<Item = T>,
-        mut each: impl FnMut(&mut Object, T),
+        mut write_item: impl FnMut(&mut ObjectWriter, T),
     ) {
         let mut items = items.into_iter().peekable();
-        if items.peek().is_some() && self.member(name) {
+        if items.peek().is_some() && self.begin_property(name) {
             self.out.push(b'[');
             let mut first = true;
             for item in items {
                 if !std::mem::take(&mut first) {
                     self.out.push(b',');
                 }
-                write_object(self.out, None, |object| each(object, item));
+                write_object(self.out, None, |object| write_item(object, item));
             }
             self.out.push(b']');
         }
@@ -179,7 +183,7 @@ impl Object<'_> {
 
     /// Writes a list of already serialised objects, even if the list is empty.
     pub fn rows(&mut self, name: &str, rows: &[Vec<u8>]) {
-        if self.member(name) {
+        if self.begin_property(name) {
             self.out.push(b'[');
             for (index, row) in rows.iter().enumerate() {
                 if index > 0 {
@@ -198,12 +202,13 @@ impl Object<'_> {
             return;
         }
 
-        let Ok(members) = serde_json::from_str::<serde_json::Map<String, serde_json::Value>>(text)
+        let Ok(properties) =
+            serde_json::from_str::<serde_json::Map<String, serde_json::Value>>(text)
         else {
             return;
         };
-        for (name, value) in &members {
-            if self.member(name) {
+        for (name, value) in &properties {
+            if self.begin_property(name) {
                 let _ = serde_json::to_writer(&mut *self.out, value);
             }
         }
@@ -211,7 +216,7 @@ impl Object<'_> {
 }
 
 /// Writes a `name`/`value` pair, the item format of most lists in the API.
-pub fn name_value(object: &mut Object, (name, value): &(String, String)) {
+pub fn name_value(object: &mut ObjectWriter, (name, value): &(String, String)) {
     object.text("name", name);
     object.text("value", value);
 }

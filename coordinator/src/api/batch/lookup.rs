@@ -1,18 +1,18 @@
 //! State lookups for responses. They run under the read lock and copy at most one page.
 //!
 //! Lists are read in batches. A batch ends when it has enough items or when its time under the lock
-//! ([`Turn`]) is used up, so a filter that matches few records never holds the lock for long.
+//! ([`ReadBudget`]) is used up, so a filter that matches few records never holds the lock for long.
 
 use super::errors::{Code, Error};
 use super::views::{
-    ChoreView, JobView, LastNode, NodeView, PoolView, PreparationStatusView, RecentView,
-    ScheduleView, Stats, SubtaskView, TaskView,
+    BatchJobView, BatchPoolView, BatchStats, BatchTaskView, LastNode, NodeView,
+    PreparationStatusView, PrepareReleaseView, RecentTaskView, ScheduleView, SubtaskView,
 };
-use crate::api::odata::{Filter, Value};
-use crate::engine::{Engine, Turn};
+use crate::api::odata::{FilterValue, ODataFilter};
+use crate::engine::{Engine, ReadBudget};
 use lote_core::state::{
     ApplicationRecord, ChorePlace, ChoreRecord, Cluster, JobRecord, NodeRecord, PoolRecord,
-    ScheduleRecord, SubtaskRecord, TaskRecord, Times,
+    ScheduleRecord, SubtaskRecord, TaskRecord, TaskTimes,
 };
 use lote_types::model::{
     AccountId, ApplicationId, AttemptRef, JobId, JobKey, NodeKey, PoolId, PoolKey, ScheduleId,
@@ -25,42 +25,42 @@ use std::sync::Arc;
 
 /// Part of a list, and the position at which the list continues.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Slice<T> {
+pub struct ListSlice<T> {
     pub items: Vec<T>,
     /// Position of the last record examined, if more records may follow.
     pub next: Option<String>,
 }
 
-impl<T> Slice<T> {
-    pub fn empty() -> Slice<T> {
-        Slice { items: Vec::new(), next: None }
+impl<T> ListSlice<T> {
+    pub fn empty() -> ListSlice<T> {
+        ListSlice { items: Vec::new(), next: None }
     }
 }
 
-/// Collects records that pass the filter, until there are `most` items or the time allowed under
+/// Collects records that pass the filter, until there are `limit` items or the time allowed under
 /// the read lock is used up.
-pub fn slice<R, T>(
+pub fn collect_slice<R, T>(
     records: impl Iterator<Item = R>,
-    most: usize,
-    passes: impl Fn(&R) -> bool,
+    limit: usize,
+    matches: impl Fn(&R) -> bool,
     position: impl Fn(&R) -> String,
     mut view: impl FnMut(&R) -> Option<T>,
-) -> Slice<T> {
+) -> ListSlice<T> {
     let mut items = Vec::new();
     let mut last = None;
     let mut records = records.peekable();
-    let mut turn = Turn::begin();
+    let mut budget = ReadBudget::begin();
 
-    while items.len() < most && !turn.is_over() {
+    while items.len() < limit && !budget.is_over() {
         let Some(record) = records.next() else { break };
-        if passes(&record) {
+        if matches(&record) {
             items.extend(view(&record));
         }
         last = Some(record);
     }
 
     let next = last.filter(|_| records.peek().is_some()).map(|record| position(&record));
-    Slice { items, next }
+    ListSlice { items, next }
 }
 
 /// Looks up an account by name, ignoring case, and returns its id and keys.
@@ -79,9 +79,9 @@ pub fn pool_record<'c>(
     Ok(cluster.pool_by_id(account, &id).ok_or(Code::PoolNotFound)?)
 }
 
-fn pool_view(cluster: &Cluster, record: &PoolRecord) -> PoolView {
+fn pool_view(cluster: &Cluster, record: &PoolRecord) -> BatchPoolView {
     let counts = cluster.node_counts(record.key);
-    PoolView {
+    BatchPoolView {
         record: record.clone(),
         scaling: cluster.pool_scaling(record.key).cloned().unwrap_or_default(),
         current_dedicated: counts.total(true),
@@ -89,50 +89,53 @@ fn pool_view(cluster: &Cluster, record: &PoolRecord) -> PoolView {
     }
 }
 
-pub fn pool(cluster: &Cluster, account: AccountId, id: &str) -> Result<PoolView, Error> {
+pub fn pool(cluster: &Cluster, account: AccountId, id: &str) -> Result<BatchPoolView, Error> {
     Ok(pool_view(cluster, pool_record(cluster, account, id)?))
 }
 
-fn pool_member<'a>(cluster: &Cluster, record: &'a PoolRecord, path: &str) -> Value<'a> {
+fn pool_property<'a>(cluster: &Cluster, record: &'a PoolRecord, path: &str) -> FilterValue<'a> {
     match path {
-        "id" => Value::Text(record.id.as_str()),
-        "state" => Value::Text(record.state.as_str()),
-        "stateTransitionTime" => Value::Time(record.state_changed),
-        "allocationState" => Value::Text(record.allocation.as_str()),
-        "allocationStateTransitionTime" => Value::Time(record.allocation_changed),
-        "creationTime" => Value::Time(record.created),
-        "lastModified" => Value::Time(record.version.modified),
-        "enableAutoScale" => Value::Boolean(
+        "id" => FilterValue::Text(record.id.as_str()),
+        "state" => FilterValue::Text(record.state.as_str()),
+        "stateTransitionTime" => FilterValue::Time(record.state_changed),
+        "allocationState" => FilterValue::Text(record.allocation.as_str()),
+        "allocationStateTransitionTime" => FilterValue::Time(record.allocation_changed),
+        "creationTime" => FilterValue::Time(record.created),
+        "lastModified" => FilterValue::Time(record.version.modified),
+        "enableAutoScale" => FilterValue::Boolean(
             cluster.pool_scaling(record.key).is_some_and(|scaling| scaling.settings.is_some()),
         ),
-        "vmSize" => Value::Text(&record.spec.vm_size),
-        "enableInterNodeCommunication" => Value::Boolean(record.spec.inter_node_communication),
-        _ => Value::Absent,
+        "vmSize" => FilterValue::Text(&record.spec.vm_size),
+        "enableInterNodeCommunication" => {
+            FilterValue::Boolean(record.spec.inter_node_communication)
+        }
+        _ => FilterValue::Absent,
     }
 }
 
 /// Parses the continuation token of a pool list; `Err` if this service did not produce it.
-fn pool_position(after: Option<&str>) -> Result<Option<PoolKey>, Error> {
-    after.map(|text| text.parse().map(PoolKey).map_err(|_| foreign_token())).transpose()
+fn parse_pool_cursor(cursor: Option<&str>) -> Result<Option<PoolKey>, Error> {
+    cursor.map(|text| text.parse().map(PoolKey).map_err(|_| invalid_skip_token())).transpose()
 }
 
 /// Lists the applications that have a package, ordered by id.
 pub fn applications(
     cluster: &Cluster,
     account: AccountId,
-    after: Option<&str>,
-    most: usize,
-) -> Result<Slice<ApplicationRecord>, Error> {
-    let after =
-        after.map(|text| ApplicationId::new(text).map_err(|_| foreign_token())).transpose()?;
-    let rest = cluster
+    cursor: Option<&str>,
+    limit: usize,
+) -> Result<ListSlice<ApplicationRecord>, Error> {
+    let cursor = cursor
+        .map(|text| ApplicationId::new(text).map_err(|_| invalid_skip_token()))
+        .transpose()?;
+    let remaining = cluster
         .applications(account)
-        .filter(|record| after.as_ref().is_none_or(|after| record.id > *after));
-    let usable = rest.filter(|record| !record.packages.is_empty());
+        .filter(|record| cursor.as_ref().is_none_or(|cursor| record.id > *cursor));
+    let with_packages = remaining.filter(|record| !record.packages.is_empty());
 
-    Ok(slice(
-        usable,
-        most,
+    Ok(collect_slice(
+        with_packages,
+        limit,
         |_| true,
         |record| record.id.to_string(),
         |record| Some((*record).clone()),
@@ -149,7 +152,7 @@ pub fn application(
     Ok(record.cloned().ok_or(Code::ApplicationNotFound)?)
 }
 
-fn foreign_token() -> Error {
+fn invalid_skip_token() -> Error {
     Error::query(
         Code::InvalidQueryParameterValue,
         "$skiptoken",
@@ -162,17 +165,17 @@ fn foreign_token() -> Error {
 pub fn pools(
     cluster: &Cluster,
     account: AccountId,
-    after: Option<&str>,
-    most: usize,
-    filter: Option<&Filter>,
-) -> Result<Slice<PoolView>, Error> {
-    let after = pool_position(after)?;
-    Ok(slice(
-        cluster.pools(account, after),
-        most,
+    cursor: Option<&str>,
+    limit: usize,
+    filter: Option<&ODataFilter>,
+) -> Result<ListSlice<BatchPoolView>, Error> {
+    let cursor = parse_pool_cursor(cursor)?;
+    Ok(collect_slice(
+        cluster.pools(account, cursor),
+        limit,
         |record| {
             filter.is_none_or(|filter| {
-                filter.matches(&|path: &str| pool_member(cluster, record, path))
+                filter.matches(&|path: &str| pool_property(cluster, record, path))
             })
         },
         |record| record.key.to_string(),
@@ -181,26 +184,26 @@ pub fn pools(
 }
 
 /// Maps pools through `view` in the order of creation, skipping pools for which it returns `None`.
-pub fn of_pools<T>(
+pub fn map_pools<T>(
     cluster: &Cluster,
     account: AccountId,
-    after: Option<&str>,
-    most: usize,
-    filter: Option<&Filter>,
+    cursor: Option<&str>,
+    limit: usize,
+    filter: Option<&ODataFilter>,
     view: impl Fn(&PoolRecord) -> Option<T>,
-) -> Result<Slice<T>, Error> {
-    let after = pool_position(after)?;
-    let member = |record: &PoolRecord, filter: &Filter| {
+) -> Result<ListSlice<T>, Error> {
+    let cursor = parse_pool_cursor(cursor)?;
+    let matches = |record: &PoolRecord, filter: &ODataFilter| {
         filter.matches(&|path: &str| match path {
-            "poolId" => Value::Text(record.id.as_str()),
-            _ => Value::Absent,
+            "poolId" => FilterValue::Text(record.id.as_str()),
+            _ => FilterValue::Absent,
         })
     };
 
-    Ok(slice(
-        cluster.pools(account, after),
-        most,
-        |record| filter.is_none_or(|filter| member(record, filter)),
+    Ok(collect_slice(
+        cluster.pools(account, cursor),
+        limit,
+        |record| filter.is_none_or(|filter| matches(record, filter)),
         |record| record.key.to_string(),
         |record| view(record),
     ))
@@ -225,9 +228,9 @@ fn node_view(cluster: &Cluster, pool: &PoolRecord, record: &NodeRecord) -> NodeV
         let task = cluster.task(subtask.map_or(recent.task, |subtask| subtask.task))?;
         let job = cluster.job(task.job)?.id.clone();
         let attempt = subtask.map_or(task.attempt_ref(), |subtask| subtask.attempt_ref());
-        let container = container(cluster, attempt);
+        let container = container_id(cluster, attempt);
         let subtask = subtask.map(|subtask| subtask.number);
-        Some(RecentView { job, record: task.clone(), subtask, container })
+        Some(RecentTaskView { job, record: task.clone(), subtask, container })
     });
 
     NodeView {
@@ -268,21 +271,23 @@ pub fn node(
     Ok(node_view(cluster, pool, record))
 }
 
-fn node_member<'a>(record: &'a NodeRecord, path: &str) -> Value<'a> {
-    let start = record.start_task.as_ref();
+fn node_property<'a>(record: &'a NodeRecord, path: &str) -> FilterValue<'a> {
+    let start_task = record.start_task.as_ref();
     match path {
-        "state" => Value::Text(record.state.as_str()),
-        "stateTransitionTime" => Value::Time(record.state_changed),
-        "lastBootTime" => Value::Time(record.booted.unwrap_or(record.allocated)),
-        "allocationTime" => Value::Time(record.allocated),
-        "startTaskInfo/state" => Value::text(start.map(super::answers::node::start_task_state)),
-        "startTaskInfo/startTime" => Value::time(start.map(|info| info.start_time)),
-        "startTaskInfo/endTime" => Value::time(start.and_then(|info| info.end_time)),
-        "startTaskInfo/exitCode" => Value::number(start.and_then(|info| info.exit_code)),
-        "startTaskInfo/result" => {
-            Value::text(start.and_then(|info| info.result).map(super::answers::result_text))
+        "state" => FilterValue::Text(record.state.as_str()),
+        "stateTransitionTime" => FilterValue::Time(record.state_changed),
+        "lastBootTime" => FilterValue::Time(record.booted.unwrap_or(record.allocated)),
+        "allocationTime" => FilterValue::Time(record.allocated),
+        "startTaskInfo/state" => {
+            FilterValue::text(start_task.map(super::responses::node::start_task_state))
         }
-        _ => Value::Absent,
+        "startTaskInfo/startTime" => FilterValue::time(start_task.map(|info| info.start_time)),
+        "startTaskInfo/endTime" => FilterValue::time(start_task.and_then(|info| info.end_time)),
+        "startTaskInfo/exitCode" => FilterValue::number(start_task.and_then(|info| info.exit_code)),
+        "startTaskInfo/result" => FilterValue::text(
+            start_task.and_then(|info| info.result).map(super::responses::result_text),
+        ),
+        _ => FilterValue::Absent,
     }
 }
 
@@ -291,22 +296,23 @@ pub fn nodes(
     cluster: &Cluster,
     account: AccountId,
     pool: &str,
-    after: Option<&str>,
-    most: usize,
-    filter: Option<&Filter>,
-) -> Result<Slice<NodeView>, Error> {
+    cursor: Option<&str>,
+    limit: usize,
+    filter: Option<&ODataFilter>,
+) -> Result<ListSlice<NodeView>, Error> {
     let pool = pool_record(cluster, account, pool)?;
-    let position = |text: &str| {
+    let parse_cursor = |text: &str| {
         let (time, id) = text.split_once('/')?;
         Some((Timestamp(time.parse().ok()?), id.to_owned()))
     };
-    let after = after.map(|text| position(text).ok_or_else(foreign_token)).transpose()?;
+    let cursor =
+        cursor.map(|text| parse_cursor(text).ok_or_else(invalid_skip_token)).transpose()?;
 
-    Ok(slice(
-        cluster.nodes_of(pool.key, after),
-        most,
+    Ok(collect_slice(
+        cluster.nodes_of(pool.key, cursor),
+        limit,
         |record| {
-            filter.is_none_or(|filter| filter.matches(&|path: &str| node_member(record, path)))
+            filter.is_none_or(|filter| filter.matches(&|path: &str| node_property(record, path)))
         },
         |record| format!("{}/{}", record.allocated.0, record.id),
         |record| Some(node_view(cluster, pool, record)),
@@ -322,10 +328,10 @@ pub fn job_record<'c>(
     Ok(cluster.job_by_id(account, &id).ok_or(Code::JobNotFound)?)
 }
 
-fn job_view(cluster: &Cluster, record: &JobRecord) -> JobView {
+fn job_view(cluster: &Cluster, record: &JobRecord) -> BatchJobView {
     let ends = Some((record.counts.succeeded, record.counts.failed));
-    JobView {
-        stats: Stats {
+    BatchJobView {
+        stats: BatchStats {
             since: record.created,
             times: cluster.job_times(record.key),
             used: cluster.job_usage(record.key),
@@ -338,7 +344,7 @@ fn job_view(cluster: &Cluster, record: &JobRecord) -> JobView {
 /// Statistics summed over several jobs.
 #[derive(Default)]
 struct JobStatsSum {
-    times: Times,
+    times: TaskTimes,
     used: Usage,
     ends: (u64, u64),
 }
@@ -350,49 +356,49 @@ impl JobStatsSum {
         self.ends = (self.ends.0 + job.counts.succeeded, self.ends.1 + job.counts.failed);
     }
 
-    fn since(self, since: Timestamp) -> Stats {
-        Stats { since, times: self.times, used: self.used, ends: Some(self.ends) }
+    fn since(self, into_stats: Timestamp) -> BatchStats {
+        BatchStats { since: into_stats, times: self.times, used: self.used, ends: Some(self.ends) }
     }
 }
 
 /// Sums the statistics of all jobs of an account.
-pub async fn account_stats(engine: &Engine, account: AccountId) -> Stats {
+pub async fn account_stats(engine: &Engine, account: AccountId) -> BatchStats {
     let mut since = Timestamp::MAX;
     let mut sum = JobStatsSum::default();
-    let mut seen = None;
+    let mut cursor = None;
 
-    let adding = engine.by_turns(|cluster, turn| {
-        let after = seen.take();
+    let summing = engine.read_in_batches(|cluster, budget| {
+        let start_after = cursor.take();
         since = since.min(cluster.clock());
-        for job in cluster.jobs(account, after.as_ref()) {
+        for job in cluster.jobs(account, start_after.as_ref()) {
             since = since.min(job.created);
             sum.add(cluster, job);
-            if turn.is_over() {
-                seen = Some(job.id.clone());
+            if budget.is_over() {
+                cursor = Some(job.id.clone());
                 return ControlFlow::Continue(());
             }
         }
         ControlFlow::Break(())
     });
-    adding.await;
+    summing.await;
 
     sum.since(since)
 }
 
-pub fn job(cluster: &Cluster, account: AccountId, id: &str) -> Result<JobView, Error> {
+pub fn job(cluster: &Cluster, account: AccountId, id: &str) -> Result<BatchJobView, Error> {
     Ok(job_view(cluster, job_record(cluster, account, id)?))
 }
 
-fn job_member<'a>(record: &'a JobRecord, path: &str) -> Value<'a> {
+fn job_property<'a>(record: &'a JobRecord, path: &str) -> FilterValue<'a> {
     match path {
-        "id" => Value::Text(record.id.as_str()),
-        "state" => Value::Text(record.state.as_str()),
-        "stateTransitionTime" => Value::Time(record.state_changed),
-        "creationTime" | "executionInfo/startTime" => Value::Time(record.created),
-        "lastModified" => Value::Time(record.version.modified),
-        "executionInfo/endTime" => Value::time(record.ended),
-        "executionInfo/poolId" => Value::Text(record.spec.pool.as_str()),
-        _ => Value::Absent,
+        "id" => FilterValue::Text(record.id.as_str()),
+        "state" => FilterValue::Text(record.state.as_str()),
+        "stateTransitionTime" => FilterValue::Time(record.state_changed),
+        "creationTime" | "executionInfo/startTime" => FilterValue::Time(record.created),
+        "lastModified" => FilterValue::Time(record.version.modified),
+        "executionInfo/endTime" => FilterValue::time(record.ended),
+        "executionInfo/poolId" => FilterValue::Text(record.spec.pool.as_str()),
+        _ => FilterValue::Absent,
     }
 }
 
@@ -400,15 +406,18 @@ fn job_member<'a>(record: &'a JobRecord, path: &str) -> Value<'a> {
 pub fn jobs(
     cluster: &Cluster,
     account: AccountId,
-    after: Option<&str>,
-    most: usize,
-    filter: Option<&Filter>,
-) -> Result<Slice<JobView>, Error> {
-    let after = after.map(|text| JobId::new(text).map_err(|_| foreign_token())).transpose()?;
-    Ok(slice(
-        cluster.jobs(account, after.as_ref()),
-        most,
-        |record| filter.is_none_or(|filter| filter.matches(&|path: &str| job_member(record, path))),
+    cursor: Option<&str>,
+    limit: usize,
+    filter: Option<&ODataFilter>,
+) -> Result<ListSlice<BatchJobView>, Error> {
+    let cursor =
+        cursor.map(|text| JobId::new(text).map_err(|_| invalid_skip_token())).transpose()?;
+    Ok(collect_slice(
+        cluster.jobs(account, cursor.as_ref()),
+        limit,
+        |record| {
+            filter.is_none_or(|filter| filter.matches(&|path: &str| job_property(record, path)))
+        },
         |record| record.id.to_string(),
         |record| Some(job_view(cluster, record)),
     ))
@@ -419,82 +428,90 @@ pub fn jobs_of_schedule(
     cluster: &Cluster,
     account: AccountId,
     schedule: &str,
-    after: Option<&str>,
-    most: usize,
-    filter: Option<&Filter>,
-) -> Result<Slice<JobView>, Error> {
+    cursor: Option<&str>,
+    limit: usize,
+    filter: Option<&ODataFilter>,
+) -> Result<ListSlice<BatchJobView>, Error> {
     let key = self::schedule(cluster, account, schedule)?.record.key;
-    let after =
-        after.map(|text| text.parse().map(JobKey).map_err(|_| foreign_token())).transpose()?;
-    Ok(slice(
-        cluster.jobs_of_schedule(key, after),
-        most,
-        |record| filter.is_none_or(|filter| filter.matches(&|path: &str| job_member(record, path))),
+    let cursor = cursor
+        .map(|text| text.parse().map(JobKey).map_err(|_| invalid_skip_token()))
+        .transpose()?;
+    Ok(collect_slice(
+        cluster.jobs_of_schedule(key, cursor),
+        limit,
+        |record| {
+            filter.is_none_or(|filter| filter.matches(&|path: &str| job_property(record, path)))
+        },
         |record| record.key.to_string(),
         |record| Some(job_view(cluster, record)),
     ))
 }
 
 /// Lists the status of a job's preparation and release tasks on each node.
-pub fn prepared(
+pub fn preparation_statuses(
     cluster: &Cluster,
     account: AccountId,
     id: &str,
-    after: Option<&str>,
-    most: usize,
-    filter: Option<&Filter>,
-) -> Result<Slice<PreparationStatusView>, Error> {
+    cursor: Option<&str>,
+    limit: usize,
+    filter: Option<&ODataFilter>,
+) -> Result<ListSlice<PreparationStatusView>, Error> {
     let job = job_record(cluster, account, id)?;
     let preparation = job.spec.preparation.as_ref().ok_or(Code::JobPreparationTaskNotSpecified)?;
     let release = job.spec.release.as_ref();
-    let after =
-        after.map(|text| text.parse().map(NodeKey).map_err(|_| foreign_token())).transpose()?;
-    let view = |record: &ChoreRecord, task: &TaskId| ChoreView {
+    let cursor = cursor
+        .map(|text| text.parse().map(NodeKey).map_err(|_| invalid_skip_token()))
+        .transpose()?;
+    let view = |record: &ChoreRecord, task: &TaskId| PrepareReleaseView {
         record: record.clone(),
         task: task.clone(),
-        container: container(cluster, record.attempt_ref()),
+        container: container_id(cluster, record.attempt_ref()),
     };
 
-    let all =
-        cluster.prepared_nodes(job.key, after).map(|(prepared, released)| PreparationStatusView {
+    let statuses =
+        cluster.prepared_nodes(job.key, cursor).map(|(prepared, released)| PreparationStatusView {
             job: job.id.clone(),
             preparation: view(prepared, &preparation.spec.id),
             release: released.zip(release).map(|(record, task)| view(record, &task.spec.id)),
         });
 
-    Ok(slice(
-        all,
-        most,
-        |one| filter.is_none_or(|filter| filter.matches(&|path: &str| prepared_member(one, path))),
-        |one| one.preparation.record.node.to_string(),
-        |one| Some(one.clone()),
+    Ok(collect_slice(
+        statuses,
+        limit,
+        |status| {
+            filter.is_none_or(|filter| {
+                filter.matches(&|path: &str| preparation_property(status, path))
+            })
+        },
+        |status| status.preparation.record.node.to_string(),
+        |status| Some(status.clone()),
     ))
 }
 
-fn prepared_member<'a>(prepared: &'a PreparationStatusView, path: &str) -> Value<'a> {
-    let record = &prepared.preparation.record;
-    let (chore, member) = match path.split_once('/') {
-        Some(("jobPreparationTaskExecutionInfo", member)) => (Some(record), member),
-        Some(("jobReleaseTaskExecutionInfo", member)) => {
-            (prepared.release.as_ref().map(|release| &release.record), member)
+fn preparation_property<'a>(status: &'a PreparationStatusView, path: &str) -> FilterValue<'a> {
+    let record = &status.preparation.record;
+    let (chore, property) = match path.split_once('/') {
+        Some(("jobPreparationTaskExecutionInfo", property)) => (Some(record), property),
+        Some(("jobReleaseTaskExecutionInfo", property)) => {
+            (status.release.as_ref().map(|release| &release.record), property)
         }
         _ => (None, path),
     };
 
-    match (member, chore) {
-        ("poolId", None) => Value::Text(record.pool.as_str()),
-        ("nodeId", None) => Value::Text(&record.node_id),
+    match (property, chore) {
+        ("poolId", None) => FilterValue::Text(record.pool.as_str()),
+        ("nodeId", None) => FilterValue::Text(&record.node_id),
         ("state", Some(chore)) => {
-            Value::Text(if chore.is_open() { "running" } else { "completed" })
+            FilterValue::Text(if chore.is_open() { "running" } else { "completed" })
         }
-        ("startTime", Some(chore)) => Value::Time(chore.started.unwrap_or(chore.given)),
-        ("endTime", Some(chore)) => Value::time(chore.ended),
-        ("exitCode", Some(chore)) => Value::number(chore.exit_code),
-        ("result", Some(chore)) => Value::text(match chore.place {
-            ChorePlace::Completed { result } => Some(super::answers::result_text(result)),
+        ("startTime", Some(chore)) => FilterValue::Time(chore.started.unwrap_or(chore.given)),
+        ("endTime", Some(chore)) => FilterValue::time(chore.ended),
+        ("exitCode", Some(chore)) => FilterValue::number(chore.exit_code),
+        ("result", Some(chore)) => FilterValue::text(match chore.place {
+            ChorePlace::Completed { result } => Some(super::responses::result_text(result)),
             _ => None,
         }),
-        _ => Value::Absent,
+        _ => FilterValue::Absent,
     }
 }
 
@@ -505,21 +522,21 @@ fn schedule_view(cluster: &Cluster, key: ScheduleKey) -> Option<ScheduleView> {
 }
 
 /// Sums the statistics of a schedule's existing jobs.
-pub async fn schedule_stats(engine: &Engine, schedule: &ScheduleRecord) -> Stats {
+pub async fn schedule_stats(engine: &Engine, schedule: &ScheduleRecord) -> BatchStats {
     let mut sum = JobStatsSum::default();
-    let mut seen = None;
+    let mut cursor = None;
 
-    let adding = engine.by_turns(|cluster, turn| {
-        for job in cluster.jobs_of_schedule(schedule.key, seen) {
+    let summing = engine.read_in_batches(|cluster, budget| {
+        for job in cluster.jobs_of_schedule(schedule.key, cursor) {
             sum.add(cluster, job);
-            if turn.is_over() {
-                seen = Some(job.key);
+            if budget.is_over() {
+                cursor = Some(job.key);
                 return ControlFlow::Continue(());
             }
         }
         ControlFlow::Break(())
     });
-    adding.await;
+    summing.await;
 
     sum.since(schedule.created)
 }
@@ -530,17 +547,17 @@ pub fn schedule(cluster: &Cluster, account: AccountId, id: &str) -> Result<Sched
     Ok(schedule_view(cluster, key).ok_or(Code::JobScheduleNotFound)?)
 }
 
-fn schedule_member<'a>(record: &'a ScheduleRecord, path: &str) -> Value<'a> {
+fn schedule_property<'a>(record: &'a ScheduleRecord, path: &str) -> FilterValue<'a> {
     match path {
-        "id" => Value::Text(record.id.as_str()),
-        "state" => Value::Text(record.state.as_str()),
-        "stateTransitionTime" => Value::Time(record.state_changed),
-        "creationTime" => Value::Time(record.created),
-        "lastModified" => Value::Time(record.version.modified),
-        "executionInfo/endTime" => Value::time(record.ended),
-        "schedule/doNotRunUntil" => Value::time(record.spec.recurrence.not_before),
-        "schedule/doNotRunAfter" => Value::time(record.spec.recurrence.not_after),
-        _ => Value::Absent,
+        "id" => FilterValue::Text(record.id.as_str()),
+        "state" => FilterValue::Text(record.state.as_str()),
+        "stateTransitionTime" => FilterValue::Time(record.state_changed),
+        "creationTime" => FilterValue::Time(record.created),
+        "lastModified" => FilterValue::Time(record.version.modified),
+        "executionInfo/endTime" => FilterValue::time(record.ended),
+        "schedule/doNotRunUntil" => FilterValue::time(record.spec.recurrence.not_before),
+        "schedule/doNotRunAfter" => FilterValue::time(record.spec.recurrence.not_after),
+        _ => FilterValue::Absent,
     }
 }
 
@@ -548,30 +565,32 @@ fn schedule_member<'a>(record: &'a ScheduleRecord, path: &str) -> Value<'a> {
 pub fn schedules(
     cluster: &Cluster,
     account: AccountId,
-    after: Option<&str>,
-    most: usize,
-    filter: Option<&Filter>,
-) -> Result<Slice<ScheduleView>, Error> {
-    let after = after.map(|text| ScheduleId::new(text).map_err(|_| foreign_token())).transpose()?;
-    Ok(slice(
-        cluster.schedules(account, after.as_ref()),
-        most,
+    cursor: Option<&str>,
+    limit: usize,
+    filter: Option<&ODataFilter>,
+) -> Result<ListSlice<ScheduleView>, Error> {
+    let cursor =
+        cursor.map(|text| ScheduleId::new(text).map_err(|_| invalid_skip_token())).transpose()?;
+    Ok(collect_slice(
+        cluster.schedules(account, cursor.as_ref()),
+        limit,
         |record| {
-            filter.is_none_or(|filter| filter.matches(&|path: &str| schedule_member(record, path)))
+            filter
+                .is_none_or(|filter| filter.matches(&|path: &str| schedule_property(record, path)))
         },
         |record| record.id.to_string(),
         |record| schedule_view(cluster, record.key),
     ))
 }
 
-fn task_view(cluster: &Cluster, job: &JobRecord, record: &TaskRecord) -> TaskView {
-    TaskView {
+fn task_view(cluster: &Cluster, job: &JobRecord, record: &TaskRecord) -> BatchTaskView {
+    BatchTaskView {
         job: job.id.clone(),
         record: TaskRecord { slots: cluster.required_slots(record), ..record.clone() },
-        place: task_place(cluster, record),
+        place: task_last_node(cluster, record),
         ties: cluster.task_ties(record).cloned(),
-        container: container(cluster, record.attempt_ref()),
-        stats: Stats {
+        container: container_id(cluster, record.attempt_ref()),
+        stats: BatchStats {
             since: record.created,
             times: cluster.task_times(record),
             used: Usage::default(),
@@ -580,28 +599,33 @@ fn task_view(cluster: &Cluster, job: &JobRecord, record: &TaskRecord) -> TaskVie
     }
 }
 
-fn container(cluster: &Cluster, attempt: AttemptRef) -> Option<String> {
+fn container_id(cluster: &Cluster, attempt: AttemptRef) -> Option<String> {
     cluster.container_of(attempt).map(str::to_owned)
 }
 
 /// The node where the task's latest attempt runs or ran; `None` if the task never started, even if
 /// it was assigned to a node.
-fn task_place(cluster: &Cluster, record: &TaskRecord) -> Option<LastNode> {
+fn task_last_node(cluster: &Cluster, record: &TaskRecord) -> Option<LastNode> {
     record.started?;
-    place(cluster, record.last_node?)
+    last_node(cluster, record.last_node?)
 }
 
-fn place(cluster: &Cluster, key: NodeKey) -> Option<LastNode> {
+fn last_node(cluster: &Cluster, key: NodeKey) -> Option<LastNode> {
     if let Some(node) = cluster.node(key) {
         let pool = cluster.pool(node.pool)?.id.clone();
         return Some(LastNode { pool, node: node.id.clone(), key: Some(key) });
     }
 
-    let gone = cluster.departed_node(key)?;
-    Some(LastNode { pool: gone.pool.clone(), node: gone.id.clone(), key: None })
+    let departed = cluster.departed_node(key)?;
+    Some(LastNode { pool: departed.pool.clone(), node: departed.id.clone(), key: None })
 }
 
-pub fn task(cluster: &Cluster, account: AccountId, job: &str, id: &str) -> Result<TaskView, Error> {
+pub fn task(
+    cluster: &Cluster,
+    account: AccountId,
+    job: &str,
+    id: &str,
+) -> Result<BatchTaskView, Error> {
     let job = job_record(cluster, account, job)?;
     let id = TaskId::new(id).map_err(|_| Code::TaskNotFound)?;
     let record = cluster.task_by_id(job.key, &id).ok_or(Code::TaskNotFound)?;
@@ -614,38 +638,38 @@ pub fn subtasks(
     account: AccountId,
     job: &str,
     id: &str,
-) -> Result<(TaskView, Vec<SubtaskView>), Error> {
+) -> Result<(BatchTaskView, Vec<SubtaskView>), Error> {
     let task = task(cluster, account, job, id)?;
     let subtasks = cluster.subtasks_of(task.record.key).filter(|subtask| subtask.number > 0);
 
     let view = |record: &SubtaskRecord| SubtaskView {
         record: record.clone(),
-        place: place(cluster, record.node),
-        container: container(cluster, record.attempt_ref()),
+        place: last_node(cluster, record.node),
+        container: container_id(cluster, record.attempt_ref()),
     };
     let subtasks = subtasks.map(view).collect();
     Ok((task, subtasks))
 }
 
-fn task_member<'a>(record: &'a TaskRecord, path: &str) -> Value<'a> {
+fn task_property<'a>(record: &'a TaskRecord, path: &str) -> FilterValue<'a> {
     match path {
-        "id" => Value::Text(record.id.as_str()),
-        "state" => Value::Text(record.state().as_str()),
-        "stateTransitionTime" => Value::Time(record.state_changed),
-        "creationTime" => Value::Time(record.created),
-        "lastModified" | "lastModifiedTime" => Value::Time(record.version.modified),
-        "executionInfo/startTime" => Value::time(super::answers::task::started(record)),
-        "executionInfo/endTime" => Value::time(record.ended),
-        "executionInfo/exitCode" => Value::number(record.exit_code),
-        "executionInfo/result" => {
-            Value::text(super::answers::task::result(record).map(super::answers::result_text))
-        }
-        _ => Value::Absent,
+        "id" => FilterValue::Text(record.id.as_str()),
+        "state" => FilterValue::Text(record.state().as_str()),
+        "stateTransitionTime" => FilterValue::Time(record.state_changed),
+        "creationTime" => FilterValue::Time(record.created),
+        "lastModified" | "lastModifiedTime" => FilterValue::Time(record.version.modified),
+        "executionInfo/startTime" => FilterValue::time(super::responses::task::start_time(record)),
+        "executionInfo/endTime" => FilterValue::time(record.ended),
+        "executionInfo/exitCode" => FilterValue::number(record.exit_code),
+        "executionInfo/result" => FilterValue::text(
+            super::responses::task::result(record).map(super::responses::result_text),
+        ),
+        _ => FilterValue::Absent,
     }
 }
 
 /// Whether the job's counts alone show that no task can pass the filter.
-fn nothing_can_pass(job: &JobRecord, filter: &Filter) -> bool {
+fn no_task_can_match(job: &JobRecord, filter: &ODataFilter) -> bool {
     let Some(states) = filter.pinned("state") else { return false };
     let counts = &job.counts;
     !states.iter().any(|state| match state.as_str() {
@@ -662,29 +686,30 @@ pub fn tasks(
     cluster: &Cluster,
     account: AccountId,
     job: &str,
-    after: Option<&str>,
-    most: usize,
-    filter: Option<&Filter>,
-) -> Result<Slice<TaskView>, Error> {
+    cursor: Option<&str>,
+    limit: usize,
+    filter: Option<&ODataFilter>,
+) -> Result<ListSlice<BatchTaskView>, Error> {
     let job = job_record(cluster, account, job)?;
-    let after = after.map(|text| TaskId::new(text).map_err(|_| foreign_token())).transpose()?;
-    if filter.is_some_and(|filter| nothing_can_pass(job, filter)) {
-        return Ok(Slice::empty());
+    let cursor =
+        cursor.map(|text| TaskId::new(text).map_err(|_| invalid_skip_token())).transpose()?;
+    if filter.is_some_and(|filter| no_task_can_match(job, filter)) {
+        return Ok(ListSlice::empty());
     }
 
     // Scan only unfinished tasks if the filter allows it: a job may have millions of completed
     // tasks and few unfinished ones.
-    let wants_open = filter
+    let only_open = filter
         .and_then(|filter| filter.pinned("state"))
         .is_some_and(|states| states.iter().all(|state| state.as_str() != "completed"));
-    let open = wants_open.then(|| cluster.open_tasks_of(job.key, after.as_ref())).flatten();
-    let all = open.is_none().then(|| cluster.tasks_of(job.key, after.as_ref()));
+    let open = only_open.then(|| cluster.open_tasks_of(job.key, cursor.as_ref())).flatten();
+    let all = open.is_none().then(|| cluster.tasks_of(job.key, cursor.as_ref()));
 
-    Ok(slice(
+    Ok(collect_slice(
         open.into_iter().flatten().chain(all.into_iter().flatten()),
-        most,
+        limit,
         |record| {
-            filter.is_none_or(|filter| filter.matches(&|path: &str| task_member(record, path)))
+            filter.is_none_or(|filter| filter.matches(&|path: &str| task_property(record, path)))
         },
         |record| record.id.to_string(),
         |record| Some(task_view(cluster, job, record)),
@@ -694,21 +719,21 @@ pub fn tasks(
 /// Counts the tasks of the whole cluster by state: active, running, succeeded, failed.
 pub async fn task_totals(engine: &Engine) -> [u64; 4] {
     let mut totals = [0; 4];
-    let mut seen = JobKey::default();
+    let mut cursor = JobKey::default();
 
-    let sum = engine.by_turns(|cluster, turn| {
-        for job in cluster.jobs_after(seen) {
+    let summing = engine.read_in_batches(|cluster, budget| {
+        for job in cluster.jobs_after(cursor) {
             let counts = &job.counts;
             let parts = [counts.active, counts.running, counts.succeeded, counts.failed];
             totals.iter_mut().zip(parts).for_each(|(total, part)| *total += part);
-            if turn.is_over() {
-                seen = job.key;
+            if budget.is_over() {
+                cursor = job.key;
                 return ControlFlow::Continue(());
             }
         }
         ControlFlow::Break(())
     });
-    sum.await;
+    summing.await;
 
     totals
 }

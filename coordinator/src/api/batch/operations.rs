@@ -139,16 +139,18 @@ enum Segment {
 /// The kinds of resources that have an owner. An operation's first path parameter names the
 /// resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Owned {
+pub enum OwnedResource {
     Job,
     Schedule,
 }
 
 impl Operation {
-    pub fn is_about(self) -> Option<Owned> {
+    pub fn owned_resource(self) -> Option<OwnedResource> {
         match routes().iter().find(|route| route.operation == self)?.segments[..] {
-            [Segment::Fixed("jobs"), Segment::Parameter, ..] => Some(Owned::Job),
-            [Segment::Fixed("jobschedules"), Segment::Parameter, ..] => Some(Owned::Schedule),
+            [Segment::Fixed("jobs"), Segment::Parameter, ..] => Some(OwnedResource::Job),
+            [Segment::Fixed("jobschedules"), Segment::Parameter, ..] => {
+                Some(OwnedResource::Schedule)
+            }
             _ => None,
         }
     }
@@ -156,7 +158,7 @@ impl Operation {
 
 /// The result of routing a method and a path.
 #[derive(Debug)]
-pub enum Match {
+pub enum RouteMatch {
     /// The matching route and its decoded path parameters.
     Found(&'static Route, Vec<String>),
     /// The path exists, but does not support this method.
@@ -167,11 +169,11 @@ pub enum Match {
 fn routes() -> &'static [Route] {
     static ROUTES: OnceLock<Vec<Route>> = OnceLock::new();
     ROUTES.get_or_init(|| {
-        TABLE.lines().filter(|line| !line.starts_with('#')).filter_map(read).collect()
+        TABLE.lines().filter(|line| !line.starts_with('#')).filter_map(parse_route).collect()
     })
 }
 
-fn read(line: &'static str) -> Option<Route> {
+fn parse_route(line: &'static str) -> Option<Route> {
     let mut parts = line.split(' ');
     let method = parts.next()?;
     let path = parts.next()?;
@@ -193,31 +195,33 @@ fn read(line: &'static str) -> Option<Route> {
 
 /// Finds the route for a method and a raw path. Splits the path at its slashes before decoding the
 /// parameters.
-pub fn find(method: &str, raw_path: &str) -> Match {
-    let Some(path) = raw_path.strip_prefix('/') else { return Match::Nothing };
-    let given: Vec<&str> = path.split('/').collect();
+pub fn find(method: &str, raw_path: &str) -> RouteMatch {
+    let Some(path) = raw_path.strip_prefix('/') else { return RouteMatch::Nothing };
+    let path_segments: Vec<&str> = path.split('/').collect();
 
-    let mut somewhere = false;
+    let mut path_exists = false;
     for route in routes() {
-        let Some(parameters) = parameters(&route.segments, &given) else { continue };
+        let Some(parameters) = match_parameters(&route.segments, &path_segments) else { continue };
         if route.method == method {
-            return Match::Found(route, parameters);
+            return RouteMatch::Found(route, parameters);
         }
-        somewhere = true;
+        path_exists = true;
     }
 
-    if somewhere { Match::WrongMethod } else { Match::Nothing }
+    if path_exists { RouteMatch::WrongMethod } else { RouteMatch::Nothing }
 }
 
-fn parameters(segments: &[Segment], given: &[&str]) -> Option<Vec<String>> {
-    let rest = segments.last() == Some(&Segment::Rest);
-    if given.len() < segments.len() || (given.len() > segments.len() && !rest) {
+fn match_parameters(segments: &[Segment], path_segments: &[&str]) -> Option<Vec<String>> {
+    let ends_with_rest = segments.last() == Some(&Segment::Rest);
+    if path_segments.len() < segments.len()
+        || (path_segments.len() > segments.len() && !ends_with_rest)
+    {
         return None;
     }
 
     let mut parameters = Vec::new();
     for (index, segment) in segments.iter().enumerate() {
-        let text = given.get(index)?;
+        let text = path_segments.get(index)?;
         match segment {
             Segment::Fixed(fixed) if text.eq_ignore_ascii_case(fixed) => {}
             Segment::Parameter if !text.is_empty() => parameters.push(percent_decode(text, false)),
@@ -228,19 +232,19 @@ fn parameters(segments: &[Segment], given: &[&str]) -> Option<Vec<String>> {
                     return None;
                 }
 
-                for wanted in ["thumbprintAlgorithm", "thumbprint"] {
+                for key in ["thumbprintAlgorithm", "thumbprint"] {
                     let mut pairs = inner.split(',').filter_map(|pair| pair.split_once('='));
                     let (_, value) =
-                        pairs.find(|(name, _)| name.trim().eq_ignore_ascii_case(wanted))?;
+                        pairs.find(|(name, _)| name.trim().eq_ignore_ascii_case(key))?;
                     parameters.push(percent_decode(value, false));
                 }
             }
             Segment::Rest => {
-                let rest = given.get(index..)?.join("/");
-                if rest.is_empty() {
+                let ends_with_rest = path_segments.get(index..)?.join("/");
+                if ends_with_rest.is_empty() {
                     return None;
                 }
-                parameters.push(percent_decode(&rest, false));
+                parameters.push(percent_decode(&ends_with_rest, false));
             }
             _ => return None,
         }
@@ -255,7 +259,7 @@ mod tests {
 
     fn found(method: &str, path: &str) -> (&'static str, Vec<String>) {
         match find(method, path) {
-            Match::Found(route, parameters) => (route.name, parameters),
+            RouteMatch::Found(route, parameters) => (route.name, parameters),
             other => panic!("{method} {path}: {other:?}"),
         }
     }
@@ -305,8 +309,8 @@ mod tests {
 
     #[test]
     fn what_is_not_there() {
-        assert!(matches!(find("PUT", "/pools"), Match::WrongMethod));
-        assert!(matches!(find("TRACE", "/jobs/j"), Match::WrongMethod));
+        assert!(matches!(find("PUT", "/pools"), RouteMatch::WrongMethod));
+        assert!(matches!(find("TRACE", "/jobs/j"), RouteMatch::WrongMethod));
         for path in [
             "",
             "/",
@@ -320,7 +324,7 @@ mod tests {
             "/certificates(x",
             "/certificates(x)",
         ] {
-            assert!(matches!(find("GET", path), Match::Nothing), "{path}");
+            assert!(matches!(find("GET", path), RouteMatch::Nothing), "{path}");
         }
     }
 }

@@ -2,49 +2,49 @@
 //!
 //! [`super::schema`] first checks each body's syntax. A builder here then checks the values and
 //! creates the domain type. An unimplemented property is refused by name if it would change how
-//! tasks run. Properties that only a cloud could use are stored in [`Others`] and returned in
-//! responses.
+//! tasks run. Properties that only a cloud could use are stored in [`ExtraProperties`] and returned
+//! in responses.
 
 pub mod autoscale;
 pub mod certificate;
 pub(crate) mod checks;
+pub mod common;
 pub mod container;
+pub mod dependencies;
 pub mod job;
+mod manager_tasks;
+mod missing_secrets;
 pub mod node;
-pub mod parts;
 pub mod pool;
 mod process;
 pub mod schedule;
-mod special;
 pub mod task;
-pub mod ties;
-mod unread;
 
 use super::errors::{Code, Error};
 use super::schema::schema;
-use lote_types::model::{Others, Span, Timestamp};
+use lote_types::model::{ExtraProperties, Span, Timestamp};
 use serde_json::{Map, Value};
 
 /// Parses a required body.
-pub fn body(bytes: &[u8], model: &'static str) -> Result<Members, Error> {
-    Members::of(model, json(bytes)?)
+pub fn parse_body(bytes: &[u8], model: &'static str) -> Result<ValidatedObject, Error> {
+    ValidatedObject::new(model, parse_json(bytes)?)
 }
 
 /// Parses an optional body. An empty body equals `{}`.
-pub fn optional_body(bytes: &[u8], model: &'static str) -> Result<Members, Error> {
+pub fn parse_optional_body(bytes: &[u8], model: &'static str) -> Result<ValidatedObject, Error> {
     if bytes.iter().all(u8::is_ascii_whitespace) {
-        return Ok(Members { members: Map::new(), path: String::new() });
+        return Ok(ValidatedObject { properties: Map::new(), path: String::new() });
     }
-    body(bytes, model)
+    parse_body(bytes, model)
 }
 
 /// Strips the byte order mark that some editors write.
-pub fn without_mark(bytes: &[u8]) -> &[u8] {
+pub fn strip_bom(bytes: &[u8]) -> &[u8] {
     bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes)
 }
 
-fn json(bytes: &[u8]) -> Result<Value, Error> {
-    serde_json::from_slice(without_mark(bytes)).map_err(|error| {
+fn parse_json(bytes: &[u8]) -> Result<Value, Error> {
+    serde_json::from_slice(strip_bom(bytes)).map_err(|error| {
         let reason = match std::str::from_utf8(bytes) {
             Ok("") => "the body is empty".to_owned(),
             Ok(_) => error.to_string(),
@@ -57,28 +57,28 @@ fn json(bytes: &[u8]) -> Result<Value, Error> {
 /// The properties of a JSON object that passed schema validation: their types are correct, and
 /// nulls are removed.
 #[derive(Debug)]
-pub struct Members {
-    members: Map<String, Value>,
+pub struct ValidatedObject {
+    properties: Map<String, Value>,
     /// The object's path in the body; empty for the top-level object.
     path: String,
 }
 
-impl Members {
-    fn of(model: &'static str, value: Value) -> Result<Members, Error> {
-        Ok(Members { members: schema().normalise(model, value)?, path: String::new() })
+impl ValidatedObject {
+    fn new(model: &'static str, value: Value) -> Result<ValidatedObject, Error> {
+        Ok(ValidatedObject { properties: schema().normalise(model, value)?, path: String::new() })
     }
 
     /// A property's path in the body, for error messages.
     pub fn path(&self, name: &str) -> String {
-        checks::path(&self.path, name)
+        checks::property_path(&self.path, name)
     }
 
     pub fn has(&self, name: &str) -> bool {
-        self.members.contains_key(name)
+        self.properties.contains_key(name)
     }
 
     pub fn text(&mut self, name: &str) -> Option<String> {
-        match self.members.remove(name)? {
+        match self.properties.remove(name)? {
             Value::String(text) => Some(text),
             _ => None,
         }
@@ -98,41 +98,50 @@ impl Members {
     }
 
     pub fn integer(&mut self, name: &str) -> Option<i64> {
-        self.members.remove(name)?.as_i64()
+        self.properties.remove(name)?.as_i64()
     }
 
-    /// Reads an integer in the range `least..=most`.
-    pub fn within(&mut self, name: &str, least: i64, most: i64) -> Result<Option<i64>, Error> {
+    /// Reads an integer in the range `min..=max`.
+    pub fn integer_in_range(
+        &mut self,
+        name: &str,
+        min: i64,
+        max: i64,
+    ) -> Result<Option<i64>, Error> {
         self.integer(name)
-            .map(|number| checks::within(&self.path, name, number, least..=most))
+            .map(|number| checks::in_range(&self.path, name, number, min..=max))
             .transpose()
     }
 
     pub fn boolean(&mut self, name: &str) -> Option<bool> {
-        self.members.remove(name)?.as_bool()
+        self.properties.remove(name)?.as_bool()
     }
 
     pub fn span(&mut self, name: &str) -> Option<Span> {
-        self.members.remove(name).as_ref().and_then(Value::as_str).and_then(Span::parse)
+        self.properties.remove(name).as_ref().and_then(Value::as_str).and_then(Span::parse)
     }
 
     pub fn time(&mut self, name: &str) -> Option<Timestamp> {
-        self.members.remove(name).as_ref().and_then(Value::as_str).and_then(Timestamp::parse)
+        self.properties.remove(name).as_ref().and_then(Value::as_str).and_then(Timestamp::parse)
     }
 
-    pub fn object(&mut self, name: &str) -> Option<Members> {
-        match self.members.remove(name)? {
-            Value::Object(members) => Some(Members { members, path: self.path(name) }),
+    pub fn object(&mut self, name: &str) -> Option<ValidatedObject> {
+        match self.properties.remove(name)? {
+            Value::Object(properties) => {
+                Some(ValidatedObject { properties, path: self.path(name) })
+            }
             _ => None,
         }
     }
 
     /// Reads a list of objects; empty if the list is absent.
-    pub fn objects(&mut self, name: &str) -> Vec<Members> {
-        let Some(Value::Array(items)) = self.members.remove(name) else { return Vec::new() };
+    pub fn objects(&mut self, name: &str) -> Vec<ValidatedObject> {
+        let Some(Value::Array(items)) = self.properties.remove(name) else { return Vec::new() };
         let path = self.path(name);
         let objects = items.into_iter().enumerate().filter_map(|(index, item)| match item {
-            Value::Object(members) => Some(Members { members, path: format!("{path}[{index}]") }),
+            Value::Object(properties) => {
+                Some(ValidatedObject { properties, path: format!("{path}[{index}]") })
+            }
             _ => None,
         });
         objects.collect()
@@ -140,7 +149,7 @@ impl Members {
 
     /// Reads a list of strings; empty if the list is absent.
     pub fn texts(&mut self, name: &str) -> Vec<String> {
-        let Some(Value::Array(items)) = self.members.remove(name) else { return Vec::new() };
+        let Some(Value::Array(items)) = self.properties.remove(name) else { return Vec::new() };
         let texts = items.into_iter().filter_map(|item| match item {
             Value::String(text) => Some(text),
             _ => None,
@@ -150,66 +159,68 @@ impl Members {
 
     /// Discards properties that have no effect in this request.
     pub fn ignore(&mut self, names: &[&str]) {
-        names.iter().for_each(|name| drop(self.members.remove(*name)));
+        names.iter().for_each(|name| drop(self.properties.remove(*name)));
     }
 
     /// Refuses unimplemented properties, unless their value is `false`, an empty list or an empty
     /// object.
-    pub fn refuse_unbuilt(&mut self, names: &[&str]) -> Result<(), Error> {
+    pub fn refuse_unimplemented(&mut self, names: &[&str]) -> Result<(), Error> {
         for name in names {
-            let asks = match self.members.remove(*name) {
+            let is_requested = match self.properties.remove(*name) {
                 None | Some(Value::Bool(false)) => false,
                 Some(Value::Array(items)) => !items.is_empty(),
-                Some(Value::Object(members)) => members.values().any(|value| !is_blank(value)),
+                Some(Value::Object(properties)) => {
+                    properties.values().any(|value| !is_blank(value))
+                }
                 Some(_) => true,
             };
-            if asks {
-                return Err(Error::not_built(&self.path(name)));
+            if is_requested {
+                return Err(Error::not_implemented(&self.path(name)));
             }
         }
         Ok(())
     }
 
     /// Collects the named properties as raw JSON, without secrets.
-    pub fn others(&mut self, names: &[&str]) -> Others {
-        let mut kept = Map::new();
+    pub fn extra_properties(&mut self, names: &[&str]) -> ExtraProperties {
+        let mut extra = Map::new();
         for name in names {
-            if let Some(mut value) = self.members.remove(*name) {
+            if let Some(mut value) = self.properties.remove(*name) {
                 remove_secrets(&mut value);
                 if !is_blank(&value) {
-                    kept.insert((*name).to_owned(), value);
+                    extra.insert((*name).to_owned(), value);
                 }
             }
         }
-        Others::new(kept)
+        ExtraProperties::new(extra)
     }
 
-    /// As [`Members::others`], for an update: a blank value removes the property.
-    pub fn changed_others(&mut self, names: &[&str]) -> Option<Others> {
-        let blank = |name: &&&str| self.members.get(**name).is_some_and(is_blank);
+    /// As [`ValidatedObject::extra_properties`], for an update: a blank value removes the property.
+    pub fn changed_extra_properties(&mut self, names: &[&str]) -> Option<ExtraProperties> {
+        let blank = |name: &&&str| self.properties.get(**name).is_some_and(is_blank);
         let removed: Vec<&str> = names.iter().filter(blank).copied().collect();
 
-        let mut kept = self.others(names).members();
-        kept.extend(removed.into_iter().map(|name| (name.to_owned(), Value::Null)));
-        (!kept.is_empty()).then(|| Others::new(kept))
+        let mut extra = self.extra_properties(names).members();
+        extra.extend(removed.into_iter().map(|name| (name.to_owned(), Value::Null)));
+        (!extra.is_empty()).then(|| ExtraProperties::new(extra))
     }
 
     /// Returns a property without removing it.
     pub fn peek(&self, name: &str) -> Option<&Value> {
-        self.members.get(name)
+        self.properties.get(name)
     }
 
     pub fn set_default(&mut self, name: &str, value: Value) {
-        self.members.entry(name.to_owned()).or_insert(value);
+        self.properties.entry(name.to_owned()).or_insert(value);
     }
 
     pub fn into_value(self) -> Value {
-        Value::Object(self.members)
+        Value::Object(self.properties)
     }
 
     /// Reinserts a property that was removed for inspection.
-    pub fn put_back(&mut self, name: &str, object: Members) {
-        self.members.insert(name.to_owned(), Value::Object(object.members));
+    pub fn put_back(&mut self, name: &str, object: ValidatedObject) {
+        self.properties.insert(name.to_owned(), Value::Object(object.properties));
     }
 }
 
@@ -217,21 +228,21 @@ fn is_blank(value: &Value) -> bool {
     match value {
         Value::Null => true,
         Value::Array(items) => items.is_empty(),
-        Value::Object(members) => members.is_empty(),
+        Value::Object(properties) => properties.is_empty(),
         _ => false,
     }
 }
 
 /// Secret properties. Responses never show them (`pools-and-nodes.md` §12.2), so they are not
 /// stored either.
-const SECRETS: [&str; 6] =
+const SECRET_PROPERTIES: [&str; 6] =
     ["password", "sshPrivateKey", "accountKey", "sasKey", "protectedSettings", "secretUrl"];
 
 pub fn remove_secrets(value: &mut Value) {
     match value {
-        Value::Object(members) => {
-            members.retain(|name, _| !SECRETS.contains(&name.as_str()));
-            members.values_mut().for_each(remove_secrets);
+        Value::Object(properties) => {
+            properties.retain(|name, _| !SECRET_PROPERTIES.contains(&name.as_str()));
+            properties.values_mut().for_each(remove_secrets);
         }
         Value::Array(items) => items.iter_mut().for_each(remove_secrets),
         _ => {}

@@ -9,21 +9,21 @@ use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder};
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use lote_core::state::reply::Version;
+use lote_core::state::reply::RecordVersion;
 use lote_types::model::Timestamp;
 
-const JSON: &str = "application/json; odata=minimalmetadata";
+const JSON_CONTENT_TYPE: &str = "application/json; odata=minimalmetadata";
 
 /// A handler's result.
 #[derive(Debug)]
-pub struct Answer {
+pub struct BatchResponse {
     pub status: u16,
     pub headers: Vec<(&'static str, String)>,
-    pub body: Body,
+    pub body: BatchResponseBody,
 }
 
 /// The body of a response.
-pub enum Body {
+pub enum BatchResponseBody {
     Empty,
     Json(Vec<u8>),
     /// File content of an exact length. A HEAD response has only the length.
@@ -33,72 +33,74 @@ pub enum Body {
     },
 }
 
-impl std::fmt::Debug for Body {
+impl std::fmt::Debug for BatchResponseBody {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Body::Empty => f.write_str("Empty"),
-            Body::Json(bytes) => write!(f, "Json({})", String::from_utf8_lossy(bytes)),
-            Body::File { length, .. } => write!(f, "File({length})"),
+            BatchResponseBody::Empty => f.write_str("Empty"),
+            BatchResponseBody::Json(bytes) => write!(f, "Json({})", String::from_utf8_lossy(bytes)),
+            BatchResponseBody::File { length, .. } => write!(f, "File({length})"),
         }
     }
 }
 
-impl Answer {
-    pub fn empty(status: u16) -> Answer {
-        Answer { status, headers: Vec::new(), body: Body::Empty }
+impl BatchResponse {
+    pub fn empty(status: u16) -> BatchResponse {
+        BatchResponse { status, headers: Vec::new(), body: BatchResponseBody::Empty }
     }
 
-    pub fn json(status: u16, body: Vec<u8>) -> Answer {
-        Answer { status, headers: Vec::new(), body: Body::Json(body) }
+    pub fn json(status: u16, body: Vec<u8>) -> BatchResponse {
+        BatchResponse { status, headers: Vec::new(), body: BatchResponseBody::Json(body) }
     }
 
     #[must_use]
-    pub fn header(mut self, name: &'static str, value: impl Into<String>) -> Answer {
+    pub fn header(mut self, name: &'static str, value: impl Into<String>) -> BatchResponse {
         self.headers.push((name, value.into()));
         self
     }
 
     /// Adds the `ETag` and `Last-Modified` headers.
     #[must_use]
-    pub fn version(self, version: Version) -> Answer {
+    pub fn version(self, version: RecordVersion) -> BatchResponse {
         self.header("etag", version.etag_text())
             .header("last-modified", version.modified.to_http_date())
     }
 }
 
 /// Serialises one list item with only the selected properties.
-pub fn row(select: Option<&Select>, fill: impl FnOnce(&mut super::json::Object)) -> Vec<u8> {
+pub fn row(select: Option<&Select>, fill: impl FnOnce(&mut super::json::ObjectWriter)) -> Vec<u8> {
     super::json::object(select, fill)
 }
 
 /// The per-request data that every response carries.
 #[derive(Debug)]
-pub struct Stamp<'a> {
+pub struct BatchResponder<'a> {
     pub base: &'a str,
     pub request: &'a HttpRequest,
     pub now: Timestamp,
 }
 
-impl Stamp<'_> {
-    pub fn answer(&self, answer: Answer) -> HttpResponse {
-        let mut builder = self.begin(answer.status, &request_id());
-        for (name, value) in answer.headers {
+impl BatchResponder<'_> {
+    pub fn answer(&self, response: BatchResponse) -> HttpResponse {
+        let mut builder = self.response_builder(response.status, &new_request_id());
+        for (name, value) in response.headers {
             if let Ok(value) = HeaderValue::try_from(value) {
                 builder.insert_header((HeaderName::from_static(name), value));
             }
         }
 
-        match answer.body {
-            Body::Empty => builder.finish(),
-            Body::Json(bytes) => builder.content_type(JSON).body(bytes),
-            Body::File { length, bytes } => builder.body(SizedStream::new(length, bytes)),
+        match response.body {
+            BatchResponseBody::Empty => builder.finish(),
+            BatchResponseBody::Json(bytes) => builder.content_type(JSON_CONTENT_TYPE).body(bytes),
+            BatchResponseBody::File { length, bytes } => {
+                builder.body(SizedStream::new(length, bytes))
+            }
         }
     }
 
     /// Builds an error response. HEAD and 304 responses have no body.
     pub fn refuse(&self, error: &Error) -> HttpResponse {
-        let id = request_id();
-        let mut builder = self.begin(error.status, &id);
+        let id = new_request_id();
+        let mut builder = self.response_builder(error.status, &id);
 
         if matches!(error.status, 401 | 403) {
             // Unauthenticated clients must not keep connections open.
@@ -111,10 +113,10 @@ impl Stamp<'_> {
         if self.request.method() == Method::HEAD || error.status == 304 {
             return builder.finish();
         }
-        builder.content_type(JSON).body(error.body(self.base, &id, self.now))
+        builder.content_type(JSON_CONTENT_TYPE).body(error.body(self.base, &id, self.now))
     }
 
-    fn begin(&self, status: u16, request_id: &str) -> HttpResponseBuilder {
+    fn response_builder(&self, status: u16, request_id: &str) -> HttpResponseBuilder {
         let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         let mut builder = HttpResponse::build(status);
         builder
@@ -133,6 +135,6 @@ impl Stamp<'_> {
     }
 }
 
-fn request_id() -> String {
+fn new_request_id() -> String {
     uuid::Uuid::new_v4().to_string()
 }

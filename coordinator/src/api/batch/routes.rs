@@ -12,32 +12,36 @@ mod schedules;
 mod tasks;
 mod usage;
 
-use super::answers;
-use super::call::Call;
+use super::call::BatchCall;
 use super::errors::Error;
-use super::json::{Object, Select};
-use super::lookup::Slice;
+use super::json::{ObjectWriter, Select};
+use super::lookup::ListSlice;
 use super::operations::Operation;
-use super::response::{Answer, row};
-use super::views::Stats;
-use crate::api::odata::{Field, Kind, Operators, page};
+use super::response::{BatchResponse, row};
+use super::responses;
+use super::views::BatchStats;
+use crate::api::odata::{FilterField, FilterFieldKind, FilterOperators, pagination};
 use crate::clock;
 use lote_core::state::command::NodeChange;
-use lote_core::state::{Cluster, Outcome};
+use lote_core::state::{Cluster, CommandOutcome};
 use std::time::Duration;
 
 /// Maximum number of items in a page.
 const PAGE_MAX: usize = 1_000;
 /// Time after which a page is returned with the items found so far.
-const PAGE_WAIT: Duration = Duration::from_secs(10);
+const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Checks the caller's rights and runs the operation. `success` is its HTTP status from the table
-/// of operations.
-pub async fn run(operation: Operation, mut call: Call<'_>, success: u16) -> Result<Answer, Error> {
-    call.judge(operation).await?;
+/// Checks the caller's rights and runs the operation. `success_status` is its HTTP status from the
+/// table of operations.
+pub async fn run(
+    operation: Operation,
+    mut call: BatchCall<'_>,
+    success_status: u16,
+) -> Result<BatchResponse, Error> {
+    call.authorize(operation).await?;
     let call = &call;
 
-    let done = match operation {
+    let result = match operation {
         Operation::ApplicationList => applications::list(call).await,
         Operation::ApplicationGet => applications::get(call).await,
         Operation::PoolAdd => pools::add(call).await,
@@ -78,7 +82,7 @@ pub async fn run(operation: Operation, mut call: Call<'_>, success: u16) -> Resu
         Operation::CertificateList => certificates::list(call).await,
         Operation::CertificateGet => certificates::get(call).await,
         Operation::CertificateDelete => certificates::delete(call).await,
-        Operation::CertificateKeep => certificates::keep(call).await,
+        Operation::CertificateKeep => certificates::cancel_deletion(call).await,
         Operation::JobAdd => jobs::add(call).await,
         Operation::JobList => jobs::list(call).await,
         Operation::JobDelete => jobs::delete(call).await,
@@ -112,57 +116,69 @@ pub async fn run(operation: Operation, mut call: Call<'_>, success: u16) -> Resu
         Operation::TaskTerminate => tasks::terminate(call).await,
         Operation::TaskReactivate => tasks::reactivate(call).await,
         Operation::TaskRequeue => tasks::requeue(call).await,
-        Operation::NodeFileDelete => files::delete(call, &files::of_node(call).await?).await,
-        Operation::NodeFileGet => files::get(call, &files::of_node(call).await?).await,
+        Operation::NodeFileDelete => {
+            files::delete(call, &files::locate_for_node(call).await?).await
+        }
+        Operation::NodeFileGet => files::get(call, &files::locate_for_node(call).await?).await,
         Operation::NodeFileProperties => {
-            files::properties(call, &files::of_node(call).await?).await
+            files::properties(call, &files::locate_for_node(call).await?).await
         }
-        Operation::NodeFileList => files::list(call, &files::of_node(call).await?).await,
-        Operation::TaskFileDelete => files::delete(call, &files::of_task(call).await?).await,
-        Operation::TaskFileGet => files::get(call, &files::of_task(call).await?).await,
+        Operation::NodeFileList => files::list(call, &files::locate_for_node(call).await?).await,
+        Operation::TaskFileDelete => {
+            files::delete(call, &files::locate_for_task(call).await?).await
+        }
+        Operation::TaskFileGet => files::get(call, &files::locate_for_task(call).await?).await,
         Operation::TaskFileProperties => {
-            files::properties(call, &files::of_task(call).await?).await
+            files::properties(call, &files::locate_for_task(call).await?).await
         }
-        Operation::TaskFileList => files::list(call, &files::of_task(call).await?).await,
+        Operation::TaskFileList => files::list(call, &files::locate_for_task(call).await?).await,
     };
 
-    let mut answer = done?;
-    answer.status = success;
-    Ok(answer)
+    let mut response = result?;
+    response.status = success_status;
+    Ok(response)
 }
 
 /// Describes a property by which a list can be filtered.
-const fn field(path: &'static str, kind: Kind, operators: Operators) -> Field {
-    Field { path, kind, operators }
+const fn field(
+    path: &'static str,
+    kind: FilterFieldKind,
+    operators: FilterOperators,
+) -> FilterField {
+    FilterField { path, kind, operators }
 }
 
 /// Builds the response to a write: the resource's URL, and its version if the outcome has one.
-fn written(outcome: &Outcome, resource: String) -> Answer {
-    let answer = Answer::empty(200).header("dataserviceid", resource);
+fn changed_response(outcome: &CommandOutcome, url: String) -> BatchResponse {
+    let response = BatchResponse::empty(200).header("dataserviceid", url);
     match outcome {
-        Outcome::Record(version) => answer.version(*version),
-        _ => answer,
+        CommandOutcome::Record(version) => response.version(*version),
+        _ => response,
     }
 }
 
 /// Builds the response to a request that created a resource.
-fn created(outcome: &Outcome, resource: String) -> Answer {
-    written(outcome, resource.clone()).header("location", resource)
+fn created_response(outcome: &CommandOutcome, url: String) -> BatchResponse {
+    changed_response(outcome, url.clone()).header("location", url)
 }
 
 /// Builds the JSON response for a single resource.
-fn element(call: &Call, fragment: &str, fill: impl FnOnce(&mut Object)) -> Answer {
-    selected(call, fragment, call.query.select(), fill)
+fn resource_response(
+    call: &BatchCall,
+    fragment: &str,
+    fill: impl FnOnce(&mut ObjectWriter),
+) -> BatchResponse {
+    partial_resource_response(call, fragment, call.query.select(), fill)
 }
 
-/// As [`element`], but only with the properties in `select`.
-fn selected(
-    call: &Call,
+/// As [`resource_response`], but only with the properties in `select`.
+fn partial_resource_response(
+    call: &BatchCall,
     fragment: &str,
     select: Option<Select>,
-    fill: impl FnOnce(&mut Object),
-) -> Answer {
-    Answer::json(
+    fill: impl FnOnce(&mut ObjectWriter),
+) -> BatchResponse {
+    BatchResponse::json(
         200,
         row(select.as_ref(), |object| {
             object.text("odata.metadata", &format!("{}/$metadata#{fragment}", call.base));
@@ -172,34 +188,34 @@ fn selected(
 }
 
 /// Items of a list, and the position after them if more may follow.
-type Page<T> = (Vec<T>, Option<String>);
+type ListPage<T> = (Vec<T>, Option<String>);
 
 /// Collects one page of a list in several batches, releasing the read lock between them.
-async fn collect<T>(
-    call: &Call<'_>,
-    most: usize,
-    take: impl Fn(&Cluster, Option<&str>, usize) -> Result<Slice<T>, Error>,
-) -> Result<Page<T>, Error> {
-    let wanted = call.query.max_results(most)?;
-    let mut after = call.query.after()?;
+async fn collect_page<T>(
+    call: &BatchCall<'_>,
+    max_page_size: usize,
+    read_slice: impl Fn(&Cluster, Option<&str>, usize) -> Result<ListSlice<T>, Error>,
+) -> Result<ListPage<T>, Error> {
+    let limit = call.query.max_results(max_page_size)?;
+    let mut cursor = call.query.after()?;
     call.query.expands_stats()?;
 
     call.api.engine.linearize().await?;
-    let began = clock::monotonic();
+    let started_at = clock::monotonic();
     let mut items = Vec::new();
     loop {
         let slice = call
             .api
             .engine
-            .read(|cluster| take(cluster, after.as_deref(), wanted - items.len()))?;
+            .read(|cluster| read_slice(cluster, cursor.as_deref(), limit - items.len()))?;
         items.extend(slice.items);
-        after = slice.next;
+        cursor = slice.next;
 
-        if after.is_none()
-            || items.len() >= wanted
-            || clock::monotonic().saturating_sub(began) > PAGE_WAIT
+        if cursor.is_none()
+            || items.len() >= limit
+            || clock::monotonic().saturating_sub(started_at) > PAGE_TIMEOUT
         {
-            return Ok((items, after));
+            return Ok((items, cursor));
         }
 
         // Let other async tasks on this thread run, and let the engine take the lock to apply
@@ -209,37 +225,42 @@ async fn collect<T>(
 }
 
 /// Writes `stats` if the request asks for statistics.
-fn expand_stats(object: &mut Object, call: &Call, url: &str, stats: &Stats) {
+fn expand_stats(object: &mut ObjectWriter, call: &BatchCall, url: &str, stats: &BatchStats) {
     if call.query.expands_stats().unwrap_or(false) {
-        answers::stats::write(object, url, stats, call.now);
+        responses::stats::write(object, url, stats, call.now);
     }
 }
 
 /// Builds the JSON response for one page of a list.
-fn page_answer<T>(
-    call: &Call,
+fn page_response<T>(
+    call: &BatchCall,
     fragment: &str,
-    (items, next): Page<T>,
-    write: impl Fn(&mut Object, &T),
-) -> Answer {
+    (items, next): ListPage<T>,
+    write: impl Fn(&mut ObjectWriter, &T),
+) -> BatchResponse {
     let select = call.query.select();
-    page_of(call, fragment, (items, next), |_| select.clone(), write)
+    partial_page_response(call, fragment, (items, next), |_| select.clone(), write)
 }
 
-/// As [`page_answer`], but `select` chooses the properties of each item that the caller may see.
-fn page_of<T>(
-    call: &Call,
+/// As [`page_response`], but `select` chooses the properties of each item that the caller may see.
+fn partial_page_response<T>(
+    call: &BatchCall,
     fragment: &str,
-    (items, next): Page<T>,
+    (items, next): ListPage<T>,
     select: impl Fn(&T) -> Option<Select>,
-    write: impl Fn(&mut Object, &T),
-) -> Answer {
+    write: impl Fn(&mut ObjectWriter, &T),
+) -> BatchResponse {
     let rows = items.iter().map(|item| row(select(item).as_ref(), |object| write(object, item)));
-    list_answer(call, fragment, &rows.collect::<Vec<_>>(), next)
+    list_response(call, fragment, &rows.collect::<Vec<_>>(), next)
 }
 
-fn list_answer(call: &Call, fragment: &str, rows: &[Vec<u8>], next: Option<String>) -> Answer {
-    Answer::json(
+fn list_response(
+    call: &BatchCall,
+    fragment: &str,
+    rows: &[Vec<u8>],
+    next: Option<String>,
+) -> BatchResponse {
+    BatchResponse::json(
         200,
         super::json::object(None::<&Select>, |object| {
             object.text("odata.metadata", &format!("{}/$metadata#{fragment}", call.base));
@@ -247,7 +268,7 @@ fn list_answer(call: &Call, fragment: &str, rows: &[Vec<u8>], next: Option<Strin
             if let Some(position) = next {
                 object.text(
                     "odata.nextLink",
-                    &page::next_link(&call.address, &call.query.0, &position),
+                    &pagination::next_link(&call.address, &call.query.0, &position),
                 );
             }
         }),

@@ -17,7 +17,7 @@ const TABLES: &str = include_str!("schema.txt");
 
 /// The type of a JSON property.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Type {
+pub enum PropertyType {
     Text,
     Boolean,
     Int32,
@@ -30,7 +30,7 @@ pub enum Type {
     Any,
     /// A map from names to strings.
     Map,
-    List(Box<Type>),
+    List(Box<PropertyType>),
     Model(&'static str),
     Enum(&'static str),
 }
@@ -45,26 +45,26 @@ pub enum Presence {
 }
 
 #[derive(Debug, Clone)]
-pub struct Field {
-    pub kind: Type,
+pub struct SchemaField {
+    pub kind: PropertyType,
     pub presence: Presence,
 }
 
 /// All tables of `schema.txt`.
 #[derive(Debug, Default)]
 pub struct Schema {
-    models: BTreeMap<&'static str, BTreeMap<&'static str, Field>>,
+    models: BTreeMap<&'static str, BTreeMap<&'static str, SchemaField>>,
     enums: BTreeMap<&'static str, Vec<&'static str>>,
 }
 
 /// Returns the schema, which is parsed on first use.
 pub fn schema() -> &'static Schema {
     static SCHEMA: OnceLock<Schema> = OnceLock::new();
-    SCHEMA.get_or_init(|| Schema::read(TABLES))
+    SCHEMA.get_or_init(|| Schema::parse(TABLES))
 }
 
 impl Schema {
-    fn read(text: &'static str) -> Schema {
+    fn parse(text: &'static str) -> Schema {
         let mut schema = Schema::default();
         let lines = text.lines().filter(|line| !line.starts_with('#'));
         let lines: Vec<_> = lines.filter_map(|line| line.split_once(" = ")).collect();
@@ -80,44 +80,44 @@ impl Schema {
                 continue;
             }
             let fields = fields.split(' ').filter_map(|field| field.split_once(':'));
-            let fields = fields.map(|(name, kind)| (name, schema.read_field(kind))).collect();
+            let fields = fields.map(|(name, kind)| (name, schema.parse_field(kind))).collect();
             schema.models.insert(name, fields);
         }
 
         schema
     }
 
-    fn read_field(&self, text: &'static str) -> Field {
+    fn parse_field(&self, text: &'static str) -> SchemaField {
         let (kind, presence) = match (text.strip_suffix('!'), text.strip_suffix('+')) {
             (Some(kind), _) => (kind, Presence::Required),
             (_, Some(kind)) => (kind, Presence::InAnswers),
             _ => (text, Presence::Optional),
         };
-        Field { kind: self.read_type(kind), presence }
+        SchemaField { kind: self.parse_type(kind), presence }
     }
 
-    fn read_type(&self, text: &'static str) -> Type {
+    fn parse_type(&self, text: &'static str) -> PropertyType {
         if let Some(inner) = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')) {
-            return Type::List(Box::new(self.read_type(inner)));
+            return PropertyType::List(Box::new(self.parse_type(inner)));
         }
         match text {
-            "string" => Type::Text,
-            "boolean" => Type::Boolean,
-            "int32" => Type::Int32,
-            "int64" => Type::Int64,
-            "int64text" => Type::Int64Text,
-            "double" => Type::Double,
-            "date" => Type::Date,
-            "duration" => Type::Duration,
-            "any" => Type::Any,
-            "map" => Type::Map,
-            name if self.enums.contains_key(name) => Type::Enum(name),
-            name => Type::Model(name),
+            "string" => PropertyType::Text,
+            "boolean" => PropertyType::Boolean,
+            "int32" => PropertyType::Int32,
+            "int64" => PropertyType::Int64,
+            "int64text" => PropertyType::Int64Text,
+            "double" => PropertyType::Double,
+            "date" => PropertyType::Date,
+            "duration" => PropertyType::Duration,
+            "any" => PropertyType::Any,
+            "map" => PropertyType::Map,
+            name if self.enums.contains_key(name) => PropertyType::Enum(name),
+            name => PropertyType::Model(name),
         }
     }
 
     /// Returns the properties of a model.
-    pub fn model(&self, name: &str) -> Option<&BTreeMap<&'static str, Field>> {
+    pub fn model(&self, name: &str) -> Option<&BTreeMap<&'static str, SchemaField>> {
         self.models.get(name)
     }
 
@@ -128,75 +128,79 @@ impl Schema {
 
     /// Checks a request body against `model` and normalises its values.
     pub fn normalise(&self, model: &'static str, body: Value) -> Result<Map<String, Value>, Error> {
-        let Value::Object(mut members) = body else {
+        let Value::Object(mut properties) = body else {
             return Err(wrong_type("", "an object"));
         };
-        self.normalise_members(model, &mut members, &Path::Root)?;
-        Ok(members)
+        self.normalise_properties(model, &mut properties, &JsonPath::Root)?;
+        Ok(properties)
     }
 
-    fn normalise_members(
+    fn normalise_properties(
         &self,
         model: &'static str,
-        members: &mut Map<String, Value>,
-        path: &Path,
+        properties: &mut Map<String, Value>,
+        path: &JsonPath,
     ) -> Result<(), Error> {
         let Some(fields) = self.models.get(model) else {
             return Err(Code::InternalError.into());
         };
 
-        members.retain(|name, value| !value.is_null() && !name.starts_with("odata."));
-        for (name, value) in members.iter_mut() {
-            let here = Path::Member(path, name);
+        properties.retain(|name, value| !value.is_null() && !name.starts_with("odata."));
+        for (name, value) in properties.iter_mut() {
+            let property_path = JsonPath::Property(path, name);
             let Some(field) = fields.get(name.as_str()) else {
-                return Err(
-                    Error::new(Code::UnsupportedProperty).with("PropertyName", here.to_string())
-                );
+                return Err(Error::new(Code::UnsupportedProperty)
+                    .with("PropertyName", property_path.to_string()));
             };
-            self.normalise_value(&field.kind, value, &here)?;
+            self.normalise_value(&field.kind, value, &property_path)?;
         }
 
         for (name, field) in fields {
-            if field.presence == Presence::Required && !members.contains_key(*name) {
-                return Err(Error::missing(&Path::Member(path, name).to_string()));
+            if field.presence == Presence::Required && !properties.contains_key(*name) {
+                return Err(Error::missing(&JsonPath::Property(path, name).to_string()));
             }
         }
 
         Ok(())
     }
 
-    fn normalise_value(&self, kind: &Type, value: &mut Value, path: &Path) -> Result<(), Error> {
+    fn normalise_value(
+        &self,
+        kind: &PropertyType,
+        value: &mut Value,
+        path: &JsonPath,
+    ) -> Result<(), Error> {
         match kind {
-            Type::Any => {}
-            Type::Text => {
+            PropertyType::Any => {}
+            PropertyType::Text => {
                 value.as_str().ok_or_else(|| wrong_type(&path.to_string(), "a string"))?;
             }
-            Type::Boolean => {
-                let read = match &*value {
+            PropertyType::Boolean => {
+                let parsed = match &*value {
                     Value::Bool(value) => Some(*value),
                     Value::String(text) if text.eq_ignore_ascii_case("true") => Some(true),
                     Value::String(text) if text.eq_ignore_ascii_case("false") => Some(false),
                     _ => None,
                 };
-                *value = read.ok_or_else(|| wrong_type(&path.to_string(), "a boolean"))?.into();
+                *value = parsed.ok_or_else(|| wrong_type(&path.to_string(), "a boolean"))?.into();
             }
-            Type::Int32 | Type::Int64 | Type::Int64Text => {
-                let number =
-                    integer(value).ok_or_else(|| wrong_type(&path.to_string(), "an integer"))?;
-                if *kind == Type::Int32 && i32::try_from(number).is_err() {
+            PropertyType::Int32 | PropertyType::Int64 | PropertyType::Int64Text => {
+                let number = parse_integer(value)
+                    .ok_or_else(|| wrong_type(&path.to_string(), "an integer"))?;
+                if *kind == PropertyType::Int32 && i32::try_from(number).is_err() {
                     let reason = "it does not fit into 32 bits";
                     return Err(Error::property(&path.to_string(), &number.to_string(), reason));
                 }
                 *value = number.into();
             }
-            Type::Double => {
+            PropertyType::Double => {
                 let number = match &*value {
                     Value::String(text) => text.trim().parse().ok(),
                     other => other.as_f64(),
                 };
                 *value = number.ok_or_else(|| wrong_type(&path.to_string(), "a number"))?.into();
             }
-            Type::Date => {
+            PropertyType::Date => {
                 let text = value.as_str().ok_or_else(|| wrong_type(&path.to_string(), "a date"))?;
                 if Timestamp::parse(text).is_none() {
                     return Err(Error::property(
@@ -206,7 +210,7 @@ impl Schema {
                     ));
                 }
             }
-            Type::Duration => {
+            PropertyType::Duration => {
                 let text =
                     value.as_str().ok_or_else(|| wrong_type(&path.to_string(), "a duration"))?;
                 if Span::parse(text).is_none() {
@@ -217,40 +221,40 @@ impl Schema {
                     ));
                 }
             }
-            Type::Enum(name) => {
+            PropertyType::Enum(name) => {
                 let text =
                     value.as_str().ok_or_else(|| wrong_type(&path.to_string(), "a string"))?;
                 let values = self.values(name);
                 let exact = values.iter().find(|value| **value == text);
-                let found =
+                let canonical =
                     exact.or_else(|| values.iter().find(|value| value.eq_ignore_ascii_case(text)));
-                let Some(found) = found else {
+                let Some(canonical) = canonical else {
                     let reason = format!("it must be one of {}", values.join(", "));
                     return Err(Error::property(&path.to_string(), text, reason));
                 };
-                if *found != text {
-                    *value = (*found).into();
+                if *canonical != text {
+                    *value = (*canonical).into();
                 }
             }
-            Type::Map => {
-                let members =
+            PropertyType::Map => {
+                let properties =
                     value.as_object().ok_or_else(|| wrong_type(&path.to_string(), "an object"))?;
-                if !members.values().all(Value::is_string) {
+                if !properties.values().all(Value::is_string) {
                     return Err(wrong_type(&path.to_string(), "an object of strings"));
                 }
             }
-            Type::List(inner) => {
+            PropertyType::List(inner) => {
                 let items =
                     value.as_array_mut().ok_or_else(|| wrong_type(&path.to_string(), "a list"))?;
                 for (index, item) in items.iter_mut().enumerate() {
-                    self.normalise_value(inner, item, &Path::Item(path, index))?;
+                    self.normalise_value(inner, item, &JsonPath::Item(path, index))?;
                 }
             }
-            Type::Model(name) => {
-                let members = value
+            PropertyType::Model(name) => {
+                let properties = value
                     .as_object_mut()
                     .ok_or_else(|| wrong_type(&path.to_string(), "an object"))?;
-                self.normalise_members(name, members, path)?;
+                self.normalise_properties(name, properties, path)?;
             }
         }
 
@@ -259,7 +263,7 @@ impl Schema {
 }
 
 /// Parses an integer in any of the forms `3`, `3.0` and `"3"`.
-fn integer(value: &Value) -> Option<i64> {
+fn parse_integer(value: &Value) -> Option<i64> {
     match value {
         Value::Number(number) => number.as_i64().or_else(|| {
             let float = number.as_f64()?;
@@ -273,27 +277,27 @@ fn integer(value: &Value) -> Option<i64> {
 }
 
 fn wrong_type(path: &str, expected: &str) -> Error {
-    let place = if path.is_empty() { "The body".to_owned() } else { format!("`{path}`") };
+    let subject = if path.is_empty() { "The body".to_owned() } else { format!("`{path}`") };
     Error::new(Code::InvalidRequestBody)
-        .because(format!("{place} must be {expected}."))
+        .because(format!("{subject} must be {expected}."))
         .with("PropertyName", path)
         .with("Reason", format!("it must be {expected}"))
 }
 
 /// A position in a body. It is formatted only for an error message.
-enum Path<'a> {
+enum JsonPath<'a> {
     Root,
-    Member(&'a Path<'a>, &'a str),
-    Item(&'a Path<'a>, usize),
+    Property(&'a JsonPath<'a>, &'a str),
+    Item(&'a JsonPath<'a>, usize),
 }
 
-impl std::fmt::Display for Path<'_> {
+impl std::fmt::Display for JsonPath<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Path::Root => Ok(()),
-            Path::Member(Path::Root, name) => f.write_str(name),
-            Path::Member(parent, name) => write!(f, "{parent}.{name}"),
-            Path::Item(parent, index) => write!(f, "{parent}[{index}]"),
+            JsonPath::Root => Ok(()),
+            JsonPath::Property(JsonPath::Root, name) => f.write_str(name),
+            JsonPath::Property(parent, name) => write!(f, "{parent}.{name}"),
+            JsonPath::Item(parent, index) => write!(f, "{parent}[{index}]"),
         }
     }
 }
@@ -308,15 +312,15 @@ mod tests {
 
     #[test]
     fn every_type_named_in_the_tables_is_defined() {
-        fn inner(kind: &Type) -> &Type {
-            if let Type::List(kind) = kind { inner(kind) } else { kind }
+        fn inner(kind: &PropertyType) -> &PropertyType {
+            if let PropertyType::List(kind) = kind { inner(kind) } else { kind }
         }
         let schema = schema();
         assert!(schema.models.len() > 80 && schema.enums.len() > 30);
         for (model, fields) in &schema.models {
             assert!(!fields.is_empty(), "{model}");
             for (name, field) in fields {
-                if let Type::Model(other) = inner(&field.kind) {
+                if let PropertyType::Model(other) = inner(&field.kind) {
                     assert!(schema.models.contains_key(other), "{model}.{name}: {other}");
                 }
             }

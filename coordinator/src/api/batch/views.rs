@@ -4,17 +4,19 @@
 use lote_core::state::autoscale::ScalingRecord;
 use lote_core::state::{
     ChoreRecord, JobRecord, NodeRecord, PoolRecord, ScheduleRecord, SubtaskRecord, TaskRecord,
-    Times,
+    TaskTimes,
 };
-use lote_types::model::{JobId, NodeKey, PoolId, TaskId, TaskState, TaskTies, Timestamp, Usage};
+use lote_types::model::{
+    JobId, NodeKey, PoolId, TaskDependencyRules, TaskId, TaskState, Timestamp, Usage,
+};
 use lote_types::spec::{PoolSpec, TaskSpec};
 use std::sync::Arc;
 
 /// How long tasks took, and how they ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Stats {
+pub struct BatchStats {
     pub since: Timestamp,
-    pub times: Times,
+    pub times: TaskTimes,
     /// Resource usage. A task's usage is read from disk only on request.
     pub used: Usage,
     /// The numbers of succeeded and failed tasks; `None` in the statistics of a single task.
@@ -23,7 +25,7 @@ pub struct Stats {
 
 /// The pool data for list and GET responses.
 #[derive(Debug, Clone)]
-pub struct PoolView {
+pub struct BatchPoolView {
     pub record: PoolRecord,
     pub scaling: ScalingRecord,
     pub current_dedicated: u32,
@@ -32,14 +34,14 @@ pub struct PoolView {
 }
 
 #[derive(Debug, Clone)]
-pub struct JobView {
+pub struct BatchJobView {
     pub record: JobRecord,
-    pub stats: Stats,
+    pub stats: BatchStats,
 }
 
 /// A job preparation or release task on a node.
 #[derive(Debug, Clone)]
-pub struct ChoreView {
+pub struct PrepareReleaseView {
     pub record: ChoreRecord,
     pub task: TaskId,
     /// The container id of the latest attempt.
@@ -50,8 +52,8 @@ pub struct ChoreView {
 #[derive(Debug, Clone)]
 pub struct PreparationStatusView {
     pub job: JobId,
-    pub preparation: ChoreView,
-    pub release: Option<ChoreView>,
+    pub preparation: PrepareReleaseView,
+    pub release: Option<PrepareReleaseView>,
 }
 
 #[derive(Debug, Clone)]
@@ -60,7 +62,7 @@ pub struct ScheduleView {
     pub next_run: Option<Timestamp>,
     /// The schedule's statistics. Filled only on request, because computing them reads every job of
     /// the schedule.
-    pub stats: Option<Stats>,
+    pub stats: Option<BatchStats>,
 }
 
 /// Where a task ran last.
@@ -74,21 +76,21 @@ pub struct LastNode {
 
 /// A task's in-memory data, without the spec that is stored on disk.
 #[derive(Debug, Clone)]
-pub struct TaskView {
+pub struct BatchTaskView {
     /// The job's id as its user wrote it.
     pub job: JobId,
     pub record: TaskRecord,
     pub place: Option<LastNode>,
     /// The task's dependencies and exit conditions.
-    pub ties: Option<Arc<TaskTies>>,
+    pub ties: Option<Arc<TaskDependencyRules>>,
     pub container: Option<String>,
-    pub stats: Stats,
+    pub stats: BatchStats,
 }
 
 /// A task with its spec from disk. `spec` is `None` if no selected property needs it.
 #[derive(Debug, Clone)]
 pub struct TaskWithSpec {
-    pub task: TaskView,
+    pub task: BatchTaskView,
     pub spec: Option<TaskSpec>,
 }
 
@@ -102,7 +104,7 @@ pub struct SubtaskView {
 
 /// One entry in a node's list of recent tasks.
 #[derive(Debug, Clone)]
-pub struct RecentView {
+pub struct RecentTaskView {
     pub job: JobId,
     pub record: TaskRecord,
     /// The subtask's number, for a multi-node task; `None` on the primary.
@@ -117,7 +119,7 @@ pub struct NodeView {
     pub pool_spec: Arc<PoolSpec>,
     pub running: u32,
     pub running_slots: u32,
-    pub recent: Vec<RecentView>,
+    pub recent: Vec<RecentTaskView>,
     /// The IP address of the node's host.
     pub address: String,
     pub software: String,
@@ -127,7 +129,7 @@ pub struct NodeView {
     pub sends_logs: bool,
 }
 
-impl TaskView {
+impl BatchTaskView {
     pub fn state(&self) -> TaskState {
         self.record.state()
     }

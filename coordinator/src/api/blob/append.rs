@@ -4,17 +4,17 @@
 //! serialises its appends to one blob. If another coordinator appends first, the state machine
 //! refuses this append, and the content is composed again.
 
-use super::blobs::{check_target, version_of};
-use super::body::{Body, Stored};
-use super::call::Call;
+use super::blobs::{check_target, outcome_version};
+use super::body::{BodyStream, StoredBody};
+use super::call::BlobCall;
+use super::checksums::BlobChecksums;
 use super::error::{Code, Error};
-use super::sums::Sums;
 use super::{copy, respond};
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use lote_core::state::blobs::{BlobAction, BlobExtra};
 use lote_shared::chunks::Manifest;
-use lote_shared::chunks::compose::{Part, compose};
+use lote_shared::chunks::compose::{FilePart, compose};
 
 /// Largest block: 100 MiB.
 const BLOCK_MAX: u64 = 100 * 1024 * 1024;
@@ -22,13 +22,13 @@ const BLOCKS_MAX: u32 = 50_000;
 /// Maximum number of tries to append a block; after that, the client has to retry.
 const ATTEMPTS_MAX: usize = 5;
 
-pub async fn create(call: &Call<'_>, body: &mut Body) -> Result<HttpResponse, Error> {
+pub async fn create(call: &BlobCall<'_>, body: &mut BodyStream) -> Result<HttpResponse, Error> {
     let condition = call.write_condition()?;
     let headers = call.stored_headers(true)?;
     let metadata = call.stored_metadata()?;
     if !body.read(0).await.is_ok_and(|body| body.is_empty()) {
-        let why = "An append blob is made without content.";
-        return Err(Error::new(Code::InvalidHeaderValue).because(why));
+        let reason = "An append blob is made without content.";
+        return Err(Error::new(Code::InvalidHeaderValue).because(reason));
     }
 
     check_target(call, Some(&condition)).await?;
@@ -43,24 +43,25 @@ pub async fn create(call: &Call<'_>, body: &mut Body) -> Result<HttpResponse, Er
     };
 
     let outcome = call.propose(action).await?;
-    Ok(respond::written(StatusCode::CREATED, version_of(&outcome)))
+    Ok(respond::changed_response(StatusCode::CREATED, outcome_version(&outcome)))
 }
 
-pub async fn append(call: &Call<'_>, body: &mut Body) -> Result<HttpResponse, Error> {
-    let expected = Sums::of_body(call)?;
+pub async fn append(call: &BlobCall<'_>, body: &mut BodyStream) -> Result<HttpResponse, Error> {
+    let expected = BlobChecksums::expected_for_body(call)?;
     call.api.storage.backend.linearize().await?;
-    look(call)?;
+    find_target(call)?;
 
-    let stored = body.store(call, call.content_length(), BLOCK_MAX, expected.wanted()).await?;
-    expected.check(&stored.sums)?;
-    grow(call, stored).await
+    let stored =
+        body.store(call, call.content_length(), BLOCK_MAX, expected.kinds_to_compute()).await?;
+    expected.check(&stored.checksums)?;
+    append_block(call, stored).await
 }
 
-pub async fn append_from_url(call: &Call<'_>) -> Result<HttpResponse, Error> {
+pub async fn append_from_url(call: &BlobCall<'_>) -> Result<HttpResponse, Error> {
     call.api.storage.backend.linearize().await?;
-    look(call)?;
-    let source = copy::bring(call, call.header("x-ms-source-range"), BLOCK_MAX).await?;
-    grow(call, source.stored).await
+    find_target(call)?;
+    let source = copy::load_source(call, call.header("x-ms-source-range"), BLOCK_MAX).await?;
+    append_block(call, source.stored).await
 }
 
 /// The current state of the blob to append to.
@@ -70,44 +71,44 @@ struct AppendTarget {
     blocks: u32,
 }
 
-fn look(call: &Call) -> Result<AppendTarget, Error> {
+fn find_target(call: &BlobCall) -> Result<AppendTarget, Error> {
     let condition = call.condition()?;
-    let found = call.api.storage.backend.read(|blobs| {
+    let result = call.api.storage.backend.read(|blobs| {
         let blob = blobs.blob(call.account.id, &call.container, &call.blob)?;
         let blocks = blob.appended().ok_or(Code::InvalidBlobType)?;
         condition.judge(Some(blob.version)).map_err(|_| Code::ConditionNotMet)?;
         Ok(AppendTarget { etag: blob.version.etag, content: blob.content, blocks })
     });
-    found.unwrap_or_else(|| Err(Code::InternalError.into()))
+    result.unwrap_or_else(|| Err(Code::InternalError.into()))
 }
 
 /// Adds a block.
-async fn grow(call: &Call<'_>, block: Stored) -> Result<HttpResponse, Error> {
+async fn append_block(call: &BlobCall<'_>, block: StoredBody) -> Result<HttpResponse, Error> {
     let length = block.content.length;
     if length == 0 {
         return Err(Error::new(Code::InvalidHeaderValue).because("A block has at least one byte."));
     }
 
-    let position = number(call, "x-ms-blob-condition-appendpos")?;
-    let size_max = number(call, "x-ms-blob-condition-maxsize")?;
+    let position = numeric_header(call, "x-ms-blob-condition-appendpos")?;
+    let size_max = numeric_header(call, "x-ms-blob-condition-maxsize")?;
 
     let key = (call.account.id, call.container.clone(), call.blob.clone());
-    let _turn = call.api.appending.of(key).lock_owned().await;
+    let _lock = call.api.append_locks.of(key).lock_owned().await;
     for _ in 0..ATTEMPTS_MAX {
-        let known = look(call)?;
-        let offset = known.content.length;
+        let target = find_target(call)?;
+        let offset = target.content.length;
         if position.is_some_and(|position| position != offset) {
             return Err(Code::AppendPositionConditionNotMet.into());
         }
         if size_max.is_some_and(|max| offset.saturating_add(length) > max) {
             return Err(Code::MaxBlobSizeConditionNotMet.into());
         }
-        if known.blocks >= BLOCKS_MAX {
+        if target.blocks >= BLOCKS_MAX {
             return Err(Code::BlockCountExceedsLimit.into());
         }
 
         let chunks = call.api.storage.chunks.clone();
-        let parts = [known.content, block.content].map(Part::whole);
+        let parts = [target.content, block.content].map(FilePart::whole);
         let composed = tokio::task::spawn_blocking(move || compose(&chunks, &parts)).await;
         let content = composed.map_err(|_| Error::new(Code::InternalError))??;
 
@@ -115,16 +116,17 @@ async fn grow(call: &Call<'_>, block: Stored) -> Result<HttpResponse, Error> {
             container: call.container.clone(),
             blob: call.blob.clone(),
             condition: call.condition()?,
-            base: known.etag,
+            base: target.etag,
             content,
         };
         if let Some(outcome) = call.propose_composed(action).await? {
-            let mut response = respond::written(StatusCode::CREATED, version_of(&outcome));
+            let mut response =
+                respond::changed_response(StatusCode::CREATED, outcome_version(&outcome));
             let headers = response.headers_mut();
-            block.sums.write(headers);
-            respond::set(headers, "x-ms-blob-append-offset", &offset.to_string());
-            let blocks = known.blocks.saturating_add(1);
-            respond::set(headers, "x-ms-blob-committed-block-count", &blocks.to_string());
+            block.checksums.write_headers(headers);
+            respond::set_header(headers, "x-ms-blob-append-offset", &offset.to_string());
+            let blocks = target.blocks.saturating_add(1);
+            respond::set_header(headers, "x-ms-blob-committed-block-count", &blocks.to_string());
             return Ok(response);
         }
 
@@ -135,7 +137,7 @@ async fn grow(call: &Call<'_>, block: Stored) -> Result<HttpResponse, Error> {
     Err(Error::new(Code::ServerBusy).because("The blob grew during every attempt to append to it."))
 }
 
-fn number(call: &Call, name: &str) -> Result<Option<u64>, Error> {
+fn numeric_header(call: &BlobCall, name: &str) -> Result<Option<u64>, Error> {
     let Some(value) = call.header(name) else { return Ok(None) };
     value.parse().map(Some).map_err(|_| {
         Error::new(Code::InvalidHeaderValue)

@@ -4,22 +4,22 @@
 //! blob was written in between, the commit is refused and composed again
 //! (`docs/development/decisions/0003-blob-extents.md`).
 
-use super::blobs::{check_target, version_of};
-use super::body::{Body, Stored};
-use super::call::Call;
-use super::containers::xml_body;
+use super::blobs::{check_target, outcome_version};
+use super::body::{BodyStream, StoredBody};
+use super::call::BlobCall;
+use super::checksums::{BlobChecksums, ChecksumKinds};
+use super::containers::xml_response;
 use super::error::{Code, Error};
-use super::sums::{SumKinds, Sums};
-use super::xml::{self, Source};
+use super::xml::{self, BlockSource};
 use super::{BlobApi, copy, respond};
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use lote_core::state::blobs::{BlobAction, Composed, Headers, Metadata};
-use lote_core::state::reply::Version;
-use lote_core::state::{Condition, RefusalCode};
-use lote_shared::chunks::compose::{Part, compose};
+use lote_core::state::blobs::{BlobAction, BlockListBasis, Headers, Metadata};
+use lote_core::state::reply::RecordVersion;
+use lote_core::state::{Precondition, RefusalCode};
+use lote_shared::chunks::compose::{FilePart, compose};
 use lote_shared::chunks::{ChunkStore, FileWriter, Manifest, read};
 use lote_types::model::AccountId;
 use lote_types::protocol::codec;
@@ -30,7 +30,7 @@ pub const BLOCK_MAX: u64 = 4_000 * 1024 * 1024;
 /// Maximum size of a Put Block List body, in bytes.
 const LIST_BODY_MAX: usize = 16 * 1024 * 1024;
 /// Maximum size of a stored list of committed blocks, in bytes.
-const LIST_MAX: u64 = 16 * 1024 * 1024;
+const STORED_LIST_MAX: u64 = 16 * 1024 * 1024;
 /// The encoding version of stored block lists.
 const LIST_VERSION: u8 = 1;
 /// Block ids have at most 64 bytes before base64.
@@ -41,39 +41,40 @@ const ATTEMPTS_MAX: usize = 5;
 /// The id and length of each block, in content order.
 type BlockLengths = Vec<(String, u64)>;
 
-pub async fn put(call: &Call<'_>, body: &mut Body) -> Result<HttpResponse, Error> {
+pub async fn put(call: &BlobCall<'_>, body: &mut BodyStream) -> Result<HttpResponse, Error> {
     let id = block_id(call)?;
-    let expected = Sums::of_body(call)?;
+    let expected = BlobChecksums::expected_for_body(call)?;
     check_target(call, None).await?;
 
-    let stored = body.store(call, call.content_length(), BLOCK_MAX, expected.wanted()).await?;
-    expected.check(&stored.sums)?;
+    let stored =
+        body.store(call, call.content_length(), BLOCK_MAX, expected.kinds_to_compute()).await?;
+    expected.check(&stored.checksums)?;
     stage(call, id, stored).await
 }
 
-pub async fn put_from_url(call: &Call<'_>) -> Result<HttpResponse, Error> {
+pub async fn put_from_url(call: &BlobCall<'_>) -> Result<HttpResponse, Error> {
     let id = block_id(call)?;
     check_target(call, None).await?;
-    let source = copy::bring(call, call.header("x-ms-source-range"), BLOCK_MAX).await?;
+    let source = copy::load_source(call, call.header("x-ms-source-range"), BLOCK_MAX).await?;
     stage(call, id, source.stored).await
 }
 
-fn block_id(call: &Call) -> Result<String, Error> {
+fn block_id(call: &BlobCall) -> Result<String, Error> {
     let id = call.query("blockid").unwrap_or_default();
     if !STANDARD.decode(id).is_ok_and(|bytes| (1..=ID_MAX).contains(&bytes.len())) {
-        let why = "blockid must be base64 of 1 to 64 bytes.";
-        return Err(Error::new(Code::InvalidQueryParameterValue).because(why));
+        let reason = "blockid must be base64 of 1 to 64 bytes.";
+        return Err(Error::new(Code::InvalidQueryParameterValue).because(reason));
     }
     Ok(id.to_owned())
 }
 
-async fn stage(call: &Call<'_>, id: String, stored: Stored) -> Result<HttpResponse, Error> {
+async fn stage(call: &BlobCall<'_>, id: String, stored: StoredBody) -> Result<HttpResponse, Error> {
     let container = call.container.clone();
     let blob = call.blob.clone();
     call.propose(BlobAction::Stage { container, blob, id, content: stored.content }).await?;
 
-    let mut response = respond::written(StatusCode::CREATED, None);
-    stored.sums.write(response.headers_mut());
+    let mut response = respond::changed_response(StatusCode::CREATED, None);
+    stored.checksums.write_headers(response.headers_mut());
     Ok(response)
 }
 
@@ -82,31 +83,31 @@ struct CommitSources {
     generation: u64,
     /// Staged blocks that the list names.
     staged: BTreeMap<String, Manifest>,
-    committed: Option<Committed>,
+    committed: Option<CommittedBlob>,
 }
 
 /// The blob's currently committed version.
-struct Committed {
-    version: Version,
+struct CommittedBlob {
+    version: RecordVersion,
     content: Manifest,
     /// The file that holds the blob's block list, if the blob was committed from blocks.
     list: Option<Manifest>,
 }
 
-pub async fn commit(call: &Call<'_>, body: &mut Body) -> Result<HttpResponse, Error> {
+pub async fn commit(call: &BlobCall<'_>, body: &mut BodyStream) -> Result<HttpResponse, Error> {
     let condition = call.write_condition()?;
     let headers = call.stored_headers(false)?;
     let metadata = call.stored_metadata()?;
 
-    let expected = Sums::of_body(call)?;
+    let expected = BlobChecksums::expected_for_body(call)?;
     let text = body.read(LIST_BODY_MAX).await?;
-    expected.check(&Sums::of(&text, expected.wanted()))?;
-    let wanted = xml::parse_block_list(&text)?;
+    expected.check(&BlobChecksums::compute(&text, expected.kinds_to_compute()))?;
+    let block_list = xml::parse_block_list(&text)?;
 
     check_target(call, Some(&condition)).await?;
     for _ in 0..ATTEMPTS_MAX {
-        let to = (call.account.id, &*call.container, &*call.blob);
-        let (content, composed) = compose_now(call.api, to, &wanted).await?;
+        let target = (call.account.id, &*call.container, &*call.blob);
+        let (content, composed) = compose_current(call.api, target, &block_list).await?;
         let action = BlobAction::Put {
             container: call.container.clone(),
             blob: call.blob.clone(),
@@ -117,27 +118,27 @@ pub async fn commit(call: &Call<'_>, body: &mut Body) -> Result<HttpResponse, Er
             composed: Some(composed),
         };
         if let Some(outcome) = call.propose_composed(action).await? {
-            return Ok(respond::written(StatusCode::CREATED, version_of(&outcome)));
+            return Ok(respond::changed_response(StatusCode::CREATED, outcome_version(&outcome)));
         }
     }
 
-    Err(changed())
+    Err(blocks_changed_error())
 }
 
-fn changed() -> Error {
+fn blocks_changed_error() -> Error {
     Error::new(Code::ServerBusy)
         .because("The blob's blocks changed during every attempt to commit them.")
 }
 
 /// Stages a block outside a Blob request. The caller must have checked the right to write the blob.
-pub async fn put_for(
+pub async fn put_part(
     api: &BlobApi,
     (account, container, blob): (AccountId, &str, &str),
     id: String,
-    (body, length): (&mut Body, Option<u64>),
+    (body, length): (&mut BodyStream, Option<u64>),
 ) -> Result<(), Error> {
-    let Stored { content, .. } = body
-        .store_for(api, (account, container, blob), length, BLOCK_MAX, SumKinds::default())
+    let StoredBody { content, .. } = body
+        .store_for(api, (account, container, blob), length, BLOCK_MAX, ChecksumKinds::default())
         .await?;
     let container = container.to_owned();
     let blob = blob.to_owned();
@@ -147,103 +148,107 @@ pub async fn put_for(
     Ok(())
 }
 
-/// Commits the blocks from [`put_for`] as a blob, without checking rights.
-pub async fn commit_for(
+/// Commits the blocks from [`put_part`] as a blob, without checking rights.
+pub async fn commit_parts(
     api: &BlobApi,
-    to: (AccountId, &str, &str),
+    target: (AccountId, &str, &str),
     ids: Vec<String>,
     content_type: Option<String>,
 ) -> Result<(), Error> {
-    let wanted: Vec<_> = ids.into_iter().map(|id| (Source::Uncommitted, id)).collect();
+    let block_list: Vec<_> = ids.into_iter().map(|id| (BlockSource::Uncommitted, id)).collect();
     api.storage.backend.linearize().await?;
 
     for _ in 0..ATTEMPTS_MAX {
-        let (content, composed) = compose_now(api, to, &wanted).await?;
+        let (content, composed) = compose_current(api, target, &block_list).await?;
         let action = BlobAction::Put {
-            container: to.1.to_owned(),
-            blob: to.2.to_owned(),
-            condition: Condition::default(),
+            container: target.1.to_owned(),
+            blob: target.2.to_owned(),
+            condition: Precondition::default(),
             content,
             headers: Headers { content_type: content_type.clone(), ..Headers::default() },
             metadata: Metadata::default(),
             composed: Some(composed),
         };
-        match api.storage.propose(to.0, action, None).await? {
+        match api.storage.propose(target.0, action, None).await? {
             Err(refusal) if refusal.code == RefusalCode::Fenced => {}
             reply => return reply.map(drop).map_err(Error::from),
         }
     }
 
-    Err(changed())
+    Err(blocks_changed_error())
 }
 
 /// Composes a blob's content from the current versions of these blocks.
-async fn compose_now(
+async fn compose_current(
     api: &BlobApi,
-    to: (AccountId, &str, &str),
-    wanted: &[(Source, String)],
-) -> Result<(Manifest, Composed), Error> {
-    let known = look(api, to, wanted)?;
-    let generation = known.generation;
+    target: (AccountId, &str, &str),
+    block_list: &[(BlockSource, String)],
+) -> Result<(Manifest, BlockListBasis), Error> {
+    let sources = read_commit_sources(api, target, block_list)?;
+    let generation = sources.generation;
 
     let chunks = api.storage.chunks.clone();
-    let list = wanted.to_vec();
-    let composed = tokio::task::spawn_blocking(move || compose_list(&chunks, &list, known)).await;
+    let list = block_list.to_vec();
+    let composed = tokio::task::spawn_blocking(move || compose_list(&chunks, &list, sources)).await;
     let (content, list, base) = composed.map_err(|_| Error::new(Code::InternalError))??;
-    Ok((content, Composed { generation, base, list }))
+    Ok((content, BlockListBasis { generation, base, list }))
 }
 
-fn look(
+fn read_commit_sources(
     api: &BlobApi,
     (account, container, blob): (AccountId, &str, &str),
-    wanted: &[(Source, String)],
+    block_list: &[(BlockSource, String)],
 ) -> Result<CommitSources, Error> {
-    let found = api.storage.backend.read(|blobs| {
-        let set = blobs.staged(account, container, blob)?;
+    let result = api.storage.backend.read(|blobs| {
+        let staged_set = blobs.staged(account, container, blob)?;
         let mut staged = BTreeMap::new();
-        if let Some(set) = set {
-            for (_, id) in wanted {
-                if let Some(block) = set.blocks.get(id.as_str()) {
+        if let Some(staged_set) = staged_set {
+            for (_, id) in block_list {
+                if let Some(block) = staged_set.blocks.get(id.as_str()) {
                     staged.insert(id.clone(), block.content);
                 }
             }
         }
 
-        let committed = blobs.blob(account, container, blob).ok().map(|blob| Committed {
+        let committed = blobs.blob(account, container, blob).ok().map(|blob| CommittedBlob {
             version: blob.version,
             content: blob.content,
             list: blob.blocks.as_deref().copied(),
         });
 
-        Ok(CommitSources { generation: set.map_or(0, |set| set.generation), staged, committed })
+        Ok(CommitSources {
+            generation: staged_set.map_or(0, |staged_set| staged_set.generation),
+            staged,
+            committed,
+        })
     });
-    found.unwrap_or_else(|| Err(Code::InternalError.into()))
+    result.unwrap_or_else(|| Err(Code::InternalError.into()))
 }
 
 /// Returns the blob's new content, the file with its block list, and the ETag on which the commit
 /// depends.
 fn compose_list(
     chunks: &ChunkStore,
-    wanted: &[(Source, String)],
-    known: CommitSources,
+    block_list: &[(BlockSource, String)],
+    sources: CommitSources,
 ) -> Result<(Manifest, Manifest, Option<u64>), Error> {
     let mut base = None;
     let mut ranges = None;
-    let mut parts = Vec::with_capacity(wanted.len());
-    let mut lengths = BlockLengths::with_capacity(wanted.len());
+    let mut parts = Vec::with_capacity(block_list.len());
+    let mut lengths = BlockLengths::with_capacity(block_list.len());
 
-    for (source, id) in wanted {
-        let staged = known.staged.get(id).filter(|_| *source != Source::Committed);
-        let part = match (staged, &known.committed) {
-            (Some(content), _) => Part::whole(*content),
-            (None, Some(committed)) if *source != Source::Uncommitted => {
+    for (source, id) in block_list {
+        let staged = sources.staged.get(id).filter(|_| *source != BlockSource::Committed);
+        let part = match (staged, &sources.committed) {
+            (Some(content), _) => FilePart::whole(*content),
+            (None, Some(committed)) if *source != BlockSource::Uncommitted => {
                 base = Some(committed.version.etag);
                 let ranges = match &ranges {
                     Some(ranges) => ranges,
                     None => ranges.insert(committed_ranges(chunks, committed)?),
                 };
                 let range = ranges.get(id).cloned().ok_or_else(|| unknown_block(id))?;
-                Part { manifest: committed.content, range }
+                FilePart { manifest: committed.content, range }
             }
             _ => return Err(unknown_block(id)),
         };
@@ -265,7 +270,7 @@ fn unknown_block(id: &str) -> Error {
 /// The byte range of each committed block. A repeated id maps to its last range.
 fn committed_ranges(
     chunks: &ChunkStore,
-    committed: &Committed,
+    committed: &CommittedBlob,
 ) -> Result<BTreeMap<String, std::ops::Range<u64>>, Error> {
     let mut start = 0;
     let lengths = committed_lengths(chunks, committed.list.as_ref())?;
@@ -281,14 +286,14 @@ fn committed_ranges(
 
 fn committed_lengths(chunks: &ChunkStore, list: Option<&Manifest>) -> Result<BlockLengths, Error> {
     let Some(list) = list else { return Ok(BlockLengths::new()) };
-    let bytes = read::read_all(chunks, list, LIST_MAX)?;
-    codec::decode(LIST_VERSION, &bytes, LIST_MAX).map_err(|error| {
+    let bytes = read::read_all(chunks, list, STORED_LIST_MAX)?;
+    codec::decode(LIST_VERSION, &bytes, STORED_LIST_MAX).map_err(|error| {
         tracing::error!(%error, "could not read a committed block list; the request fails");
         Code::InternalError.into()
     })
 }
 
-pub async fn list(call: &Call<'_>) -> Result<HttpResponse, Error> {
+pub async fn list(call: &BlobCall<'_>) -> Result<HttpResponse, Error> {
     let kind = call.query("blocklisttype").unwrap_or("committed").to_ascii_lowercase();
     let (want_committed, want_staged) = match kind.as_str() {
         "committed" => (true, false),
@@ -302,20 +307,24 @@ pub async fn list(call: &Call<'_>) -> Result<HttpResponse, Error> {
     };
 
     call.api.storage.backend.linearize().await?;
-    let found = call.api.storage.backend.read(|blobs| {
+    let result = call.api.storage.backend.read(|blobs| {
         let account = call.account.id;
         let container = &call.container;
         let blob = &call.blob;
-        let set = blobs.staged(account, container, blob)?;
+        let staged_set = blobs.staged(account, container, blob)?;
         let blob = match blobs.blob(account, container, blob) {
-            Err(missing) if set.is_none() => return Err(Error::from(missing)),
+            Err(missing) if staged_set.is_none() => return Err(Error::from(missing)),
             other => other.ok(),
         };
 
-        let staged: BlockLengths = set
+        let staged: BlockLengths = staged_set
             .filter(|_| want_staged)
-            .map(|set| {
-                set.blocks.iter().map(|(id, b)| (id.to_string(), b.content.length)).collect()
+            .map(|staged_set| {
+                staged_set
+                    .blocks
+                    .iter()
+                    .map(|(id, block)| (id.to_string(), block.content.length))
+                    .collect()
             })
             .unwrap_or_default();
         Ok((
@@ -323,22 +332,22 @@ pub async fn list(call: &Call<'_>) -> Result<HttpResponse, Error> {
             staged,
         ))
     });
-    let (blob, staged) = found.unwrap_or_else(|| Err(Code::InternalError.into()))?;
+    let (blob, staged) = result.unwrap_or_else(|| Err(Code::InternalError.into()))?;
 
     let list = blob.and_then(|(_, _, list)| list).filter(|_| want_committed);
     let chunks = call.api.storage.chunks.clone();
-    let read = tokio::task::spawn_blocking(move || committed_lengths(&chunks, list.as_ref()));
-    let committed = read.await.map_err(|_| Error::new(Code::InternalError))??;
+    let reading = tokio::task::spawn_blocking(move || committed_lengths(&chunks, list.as_ref()));
+    let committed = reading.await.map_err(|_| Error::new(Code::InternalError))??;
 
-    let mut response = xml_body(xml::block_list(
+    let mut response = xml_response(xml::block_list(
         want_committed.then_some(committed.as_slice()),
         want_staged.then_some(staged.as_slice()),
     ));
     let headers = response.headers_mut();
     if let Some((version, _, _)) = blob {
-        respond::version_headers(headers, version);
+        respond::set_version_headers(headers, version);
     }
     let length = blob.map_or(0, |(_, length, _)| length);
-    respond::set(headers, "x-ms-blob-content-length", &length.to_string());
+    respond::set_header(headers, "x-ms-blob-content-length", &length.to_string());
     Ok(response)
 }

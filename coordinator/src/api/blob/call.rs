@@ -1,27 +1,27 @@
-//! [`Call`]: a parsed and authorized request.
+//! [`BlobCall`]: a parsed and authorized request.
 
-use super::conditions::Expression;
 use super::error::{Code, Error};
-use super::labels::Labels;
-use super::named::Named;
-use super::operation::{Operation, Shape};
-use super::{BlobApi, respond, structured, unusable, xml};
+use super::operation::{BlobOperation, RequestShape};
+use super::resolve_target::ResolvedTarget;
+use super::tag_expression::TagExpression;
+use super::tier_and_tags::TierAndTags;
+use super::{BlobApi, respond, structured_body, unsupported_headers, xml};
 use crate::api::is_secure;
 use crate::audit;
 use crate::auth::blob::sas::Overrides;
-use crate::auth::blob::{self as auth, Access, Verdict};
+use crate::auth::blob::{self as auth, AccessVerdict, BlobAccess};
 use crate::auth::query_pairs;
 use crate::auth::rights::Right;
-use crate::data::backend::AccountAccess;
-use crate::data::{address, container_rights};
+use crate::chunks::backend::AccountAccess;
+use crate::chunks::{blob_address, container_rights};
 use actix_web::HttpRequest;
 use actix_web::http::header::HeaderMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use lote_core::state::audit::Agent;
+use lote_core::state::audit::AuditActor;
 use lote_core::state::blobs::{BlobAction, Headers, Metadata};
-use lote_core::state::reply::Version;
-use lote_core::state::{Condition, Outcome, Refusal, RefusalCode, Reply};
+use lote_core::state::reply::RecordVersion;
+use lote_core::state::{CommandOutcome, Precondition, Refusal, RefusalCode, Reply};
 use lote_types::model::{Owner, Timestamp};
 use std::net::IpAddr;
 
@@ -32,7 +32,7 @@ pub const HEADER_MAX: usize = 1024;
 
 /// The request line and headers of a request, or of one part of a batch.
 #[derive(Clone, Copy)]
-pub struct Head<'a> {
+pub struct BlobRequestHead<'a> {
     pub method: &'a str,
     /// Raw path, percent-encoding untouched.
     pub path: &'a str,
@@ -44,77 +44,79 @@ pub struct Head<'a> {
     pub peer: Option<IpAddr>,
 }
 
-impl<'a> Head<'a> {
-    pub fn of(request: &'a HttpRequest) -> Head<'a> {
-        Head {
+impl<'a> BlobRequestHead<'a> {
+    pub fn from_request(request: &'a HttpRequest) -> BlobRequestHead<'a> {
+        BlobRequestHead {
             method: request.method().as_str(),
             path: request.uri().path(),
             query: request.query_string(),
             headers: request.headers(),
-            host: text(request.headers(), "host").or(request.uri().host()),
+            host: header_text(request.headers(), "host").or(request.uri().host()),
             secure: is_secure(request),
             peer: request.peer_addr().map(|address| address.ip()),
         }
     }
 }
 
-pub struct Call<'a> {
+pub struct BlobCall<'a> {
     pub api: &'a BlobApi,
-    pub head: Head<'a>,
+    pub head: BlobRequestHead<'a>,
     pub account: AccountAccess,
     /// The container's name; empty if the request addresses the service itself.
     pub container: String,
     /// The blob's name; empty if the request addresses a container or the service.
     pub blob: String,
-    verdict: Verdict,
-    access: Access,
+    verdict: AccessVerdict,
+    access: BlobAccess,
     /// The number of the caller's access token; 0 without a token.
     pub token: u64,
     /// The caller's identity in the audit log.
-    pub agent: Agent,
+    pub agent: AuditActor,
     person: Option<Owner>,
     query: Vec<(String, String)>,
     /// The blob's ETag at the time when its tags met the request's tag condition.
-    judged: Option<String>,
+    tags_etag: Option<String>,
 }
 
-impl<'a> Call<'a> {
+impl<'a> BlobCall<'a> {
     /// Identifies the requested operation and authorizes the caller.
-    pub async fn open(head: Head<'a>, api: &'a BlobApi) -> Result<(Operation, Call<'a>), Error> {
+    pub async fn open(
+        head: BlobRequestHead<'a>,
+        api: &'a BlobApi,
+    ) -> Result<(BlobOperation, BlobCall<'a>), Error> {
         let headers = head.headers;
-        let named = Named::of(head, api).await?;
-        let level = named.level();
-        let Named { account, container, blob, access, token, agent, person } = named;
+        let target = ResolvedTarget::resolve(head, api).await?;
+        let level = target.level();
+        let ResolvedTarget { account, container, blob, access, token, agent, person } = target;
         let access = access?;
 
         let query = auth::query_pairs_literal(head.query);
-        let find =
-            |name: &str| query.iter().find(|(found, _)| found == name).map(|(_, v)| v.as_str());
-        let operation = Operation::of(Shape {
+        let find = |name: &str| query.iter().find(|(key, _)| key == name).map(|(_, v)| v.as_str());
+        let operation = BlobOperation::from_shape(RequestShape {
             method: head.method,
             level,
             restype: find("restype"),
             comp: find("comp"),
-            blob_type: text(headers, "x-ms-blob-type"),
+            blob_type: header_text(headers, "x-ms-blob-type"),
             copy_source: headers.contains_key("x-ms-copy-source"),
-            is_synchronous: text(headers, "x-ms-requires-sync")
+            is_synchronous: header_text(headers, "x-ms-requires-sync")
                 .is_some_and(|value| value.eq_ignore_ascii_case("true")),
             past: find("snapshot").is_some() || find("versionid").is_some(),
             has_directories: find("action").is_some() || find("resource").is_some(),
         })?;
 
-        let verdict = access.check(operation.needs(level))?;
-        if container.as_deref().is_some_and(|name| !address::is_container_name(name)) {
+        let verdict = access.check(operation.required_permissions(level))?;
+        if container.as_deref().is_some_and(|name| !blob_address::is_container_name(name)) {
             return Err(
                 Error::new(Code::InvalidResourceName).because("This is no name of a container.")
             );
         }
-        if blob.as_deref().is_some_and(|name| !address::is_blob_name(name)) {
+        if blob.as_deref().is_some_and(|name| !blob_address::is_blob_name(name)) {
             return Err(Error::new(Code::InvalidResourceName).because("This is no name of a blob."));
         }
-        unusable::refuse(headers, operation)?;
+        unsupported_headers::check(headers, operation)?;
 
-        let mut call = Call {
+        let mut call = BlobCall {
             api,
             head,
             account,
@@ -126,20 +128,20 @@ impl<'a> Call<'a> {
             agent,
             person,
             query,
-            judged: None,
+            tags_etag: None,
         };
 
-        call.judged = call.judge_tags().await?;
+        call.tags_etag = call.check_tag_condition().await?;
         Ok((operation, call))
     }
 
     pub fn header(&self, name: &str) -> Option<&str> {
-        text(self.head.headers, name)
+        header_text(self.head.headers, name)
     }
 
     /// A percent-decoded query value. `+` is not decoded as a space.
     pub fn query(&self, name: &str) -> Option<&str> {
-        self.query.iter().find(|(found, _)| found == name).map(|(_, value)| value.as_str())
+        self.query.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
     }
 
     /// A free-text query value. Some clients encode its spaces as `+`.
@@ -147,13 +149,13 @@ impl<'a> Call<'a> {
         let pairs = query_pairs(self.head.query);
         pairs
             .into_iter()
-            .find(|(found, value)| found == name && !value.is_empty())
+            .find(|(key, value)| key == name && !value.is_empty())
             .map(|(_, value)| value)
     }
 
     /// Whether the caller has the account's key.
     pub fn is_owner(&self) -> bool {
-        self.access == Access::Owner
+        self.access == BlobAccess::Owner
     }
 
     /// The operating-system user who sent the request, if the caller is a person.
@@ -175,7 +177,7 @@ impl<'a> Call<'a> {
         self.is_owner() || self.person().is_some_and(has_right)
     }
 
-    pub fn sees_tags(&self) -> bool {
+    pub fn may_see_tags(&self) -> bool {
         self.access.sees_tags()
     }
 
@@ -203,18 +205,18 @@ impl<'a> Call<'a> {
 
     /// Parses the conditional headers. A tag condition was checked earlier, so the blob must not
     /// have changed since.
-    pub fn condition(&self) -> Result<Condition, Error> {
+    pub fn condition(&self) -> Result<Precondition, Error> {
         // Tag operations put the prefix `x-ms-blob-` on their conditional headers.
-        let plain = self.condition_of("")?;
-        let prefixed = self.condition_of("x-ms-blob-")?;
-        let mut condition = Condition {
+        let plain = self.condition_with_prefix("")?;
+        let prefixed = self.condition_with_prefix("x-ms-blob-")?;
+        let mut condition = Precondition {
             if_match: plain.if_match.or(prefixed.if_match),
             if_none_match: plain.if_none_match.or(prefixed.if_none_match),
             if_modified_since: plain.if_modified_since.or(prefixed.if_modified_since),
             if_unmodified_since: plain.if_unmodified_since.or(prefixed.if_unmodified_since),
         };
 
-        if let Some(etag) = &self.judged {
+        if let Some(etag) = &self.tags_etag {
             let is_met = |tags: &Vec<String>| tags.iter().any(|tag| tag == "*" || tag == etag);
             if condition.if_match.as_ref().is_none_or(is_met) {
                 condition.if_match = Some(vec![etag.clone()]);
@@ -224,29 +226,29 @@ impl<'a> Call<'a> {
         Ok(condition)
     }
 
-    async fn judge_tags(&self) -> Result<Option<String>, Error> {
+    async fn check_tag_condition(&self) -> Result<Option<String>, Error> {
         let Some(text) = self.header("x-ms-if-tags") else { return Ok(None) };
-        if !self.sees_tags() {
-            let why = "A condition on tags needs the permission `t`.";
-            return Err(Error::new(Code::AuthorizationPermissionMismatch).because(why));
+        if !self.may_see_tags() {
+            let reason = "A condition on tags needs the permission `t`.";
+            return Err(Error::new(Code::AuthorizationPermissionMismatch).because(reason));
         }
 
-        let expression = Expression::parse(text, Code::InvalidHeaderValue)?;
+        let expression = TagExpression::parse(text, Code::InvalidHeaderValue)?;
         self.api.storage.backend.linearize().await?;
-        let judged = self.api.storage.backend.read(|blobs| {
+        let result = self.api.storage.backend.read(|blobs| {
             let blob = blobs.blob(self.account.id, &self.container, &self.blob)?;
-            let holds = expression.holds(&self.container, &Labels::tags(&blob.metadata));
+            let holds = expression.holds(&self.container, &TierAndTags::tags(&blob.metadata));
             holds.then(|| blob.version.etag_text()).ok_or_else(|| Error::new(Code::ConditionNotMet))
         });
-        judged.unwrap_or_else(|| Err(Code::InternalError.into())).map(Some)
+        result.unwrap_or_else(|| Err(Code::InternalError.into())).map(Some)
     }
 
-    /// As [`Call::condition`], on the source of a copy.
-    pub fn source_condition(&self) -> Result<Condition, Error> {
-        self.condition_of("x-ms-source-")
+    /// As [`BlobCall::condition`], on the source of a copy.
+    pub fn source_condition(&self) -> Result<Precondition, Error> {
+        self.condition_with_prefix("x-ms-source-")
     }
 
-    fn condition_of(&self, prefix: &str) -> Result<Condition, Error> {
+    fn condition_with_prefix(&self, prefix: &str) -> Result<Precondition, Error> {
         let header = |name: &str| self.header(&format!("{prefix}{name}"));
         let tags = |name: &str| {
             header(name).map(|value| {
@@ -266,7 +268,7 @@ impl<'a> Call<'a> {
             }),
         };
 
-        Ok(Condition {
+        Ok(Precondition {
             if_match: tags("if-match"),
             if_none_match: tags("if-none-match"),
             if_modified_since: time("if-modified-since")?,
@@ -274,11 +276,11 @@ impl<'a> Call<'a> {
         })
     }
 
-    /// As [`Call::condition`], for a write of a whole blob. A create-only signature adds the
+    /// As [`BlobCall::condition`], for a write of a whole blob. A create-only signature adds the
     /// condition that the blob is new.
-    pub fn write_condition(&self) -> Result<Condition, Error> {
+    pub fn write_condition(&self) -> Result<Precondition, Error> {
         let mut condition = self.condition()?;
-        if self.verdict == Verdict::OnlyIfNew {
+        if self.verdict == AccessVerdict::OnlyIfNew {
             condition.if_none_match = Some(vec!["*".to_owned()]);
         } else if self.header("x-ms-lease-id").is_some()
             && condition.if_none_match.as_ref().is_some_and(|tags| *tags == ["*"])
@@ -295,19 +297,19 @@ impl<'a> Call<'a> {
         let mut metadata = Metadata::new();
         for (name, value) in self.head.headers {
             let Some(name) = name.as_str().strip_prefix("x-ms-meta-") else { continue };
-            let mut letters = name.bytes();
-            let first = letters.next().is_some_and(|b| b.is_ascii_alphabetic() || b == b'_');
-            if !first || !letters.all(|b| b.is_ascii_alphanumeric() || b == b'_') {
-                let why = format!(
+            let mut bytes = name.bytes();
+            let starts_validly = bytes.next().is_some_and(|b| b.is_ascii_alphabetic() || b == b'_');
+            if !starts_validly || !bytes.all(|b| b.is_ascii_alphanumeric() || b == b'_') {
+                let reason = format!(
                     "`{name}` must be letters, digits and `_`, and not begin with a digit."
                 );
-                return Err(Error::new(Code::InvalidMetadata).because(why));
+                return Err(Error::new(Code::InvalidMetadata).because(reason));
             }
 
             let value = String::from_utf8_lossy(value.as_bytes()).trim().to_owned();
-            if value.contains(xml::IMPOSSIBLE) {
-                let why = format!("The value of `{name}` has a character that XML cannot hold.");
-                return Err(Error::new(Code::InvalidMetadata).because(why));
+            if value.contains(xml::FORBIDDEN_CHARACTERS) {
+                let reason = format!("The value of `{name}` has a character that XML cannot hold.");
+                return Err(Error::new(Code::InvalidMetadata).because(reason));
             }
             metadata.push((name.to_owned(), value));
         }
@@ -323,18 +325,20 @@ impl<'a> Call<'a> {
 
     /// The metadata to store with a new blob.
     pub fn stored_metadata(&self) -> Result<Metadata, Error> {
-        Ok(Labels::of(self)?.join(self.metadata()?))
+        Ok(TierAndTags::from_request(self)?.join(self.metadata()?))
     }
 
-    /// Reads the `x-ms-blob-…` headers to store with a blob. With `plain_too` (Put Blob), falls
-    /// back to the standard HTTP headers.
-    pub fn stored_headers(&self, plain_too: bool) -> Result<Headers, Error> {
-        let find = |special: &str, plain: &str| {
-            let value = self.header(special).or_else(|| self.header(plain).filter(|_| plain_too));
+    /// Reads the `x-ms-blob-…` headers to store with a blob. With `use_standard_headers` (Put
+    /// Blob), falls back to the standard HTTP headers.
+    pub fn stored_headers(&self, use_standard_headers: bool) -> Result<Headers, Error> {
+        let find = |blob_header: &str, standard_header: &str| {
+            let value = self
+                .header(blob_header)
+                .or_else(|| self.header(standard_header).filter(|_| use_standard_headers));
             match value {
                 Some(value) if value.len() > HEADER_MAX => {
                     Err(Error::new(Code::InvalidHeaderValue)
-                        .because(format!("{special} is too long.")))
+                        .because(format!("{blob_header} is too long.")))
                 }
                 value => Ok(value.map(str::to_owned)),
             }
@@ -342,7 +346,7 @@ impl<'a> Call<'a> {
 
         let content_type = find("x-ms-blob-content-type", "content-type")?;
         Ok(Headers {
-            content_type: content_type.filter(|value| value != respond::DEFAULT_TYPE),
+            content_type: content_type.filter(|value| value != respond::DEFAULT_CONTENT_TYPE),
             content_encoding: find("x-ms-blob-content-encoding", "content-encoding")?,
             content_language: find("x-ms-blob-content-language", "content-language")?,
             content_disposition: find("x-ms-blob-content-disposition", "content-disposition")?,
@@ -370,27 +374,31 @@ impl<'a> Call<'a> {
 
     /// Whether the request body, or the response body of a read, is structured (sent in segments
     /// with checksums).
-    pub fn is_structured(&self, operation: Operation) -> Result<bool, Error> {
-        let Some(value) = self.header(structured::HEADER) else { return Ok(false) };
+    pub fn is_structured(&self, operation: BlobOperation) -> Result<bool, Error> {
+        let Some(value) = self.header(structured_body::HEADER) else { return Ok(false) };
         if !matches!(
             operation,
-            Operation::GetBlob | Operation::PutBlob | Operation::PutBlock | Operation::AppendBlock
+            BlobOperation::GetBlob
+                | BlobOperation::PutBlob
+                | BlobOperation::PutBlock
+                | BlobOperation::AppendBlock
         ) {
             return Err(Error::not_implemented("a structured body of this operation"));
         }
 
-        if value.eq_ignore_ascii_case(structured::VALUE) {
+        if value.eq_ignore_ascii_case(structured_body::VALUE) {
             Ok(true)
         } else {
-            let why = format!("{} must be `{}`.", structured::HEADER, structured::VALUE);
-            Err(Error::new(Code::InvalidHeaderValue).because(why))
+            let reason =
+                format!("{} must be `{}`.", structured_body::HEADER, structured_body::VALUE);
+            Err(Error::new(Code::InvalidHeaderValue).because(reason))
         }
     }
 
     /// The announced length of the body's content; `None` with chunked encoding.
     pub fn content_length(&self) -> Option<u64> {
-        let name = match self.header(structured::HEADER) {
-            Some(_) => structured::LENGTH_HEADER,
+        let name = match self.header(structured_body::HEADER) {
+            Some(_) => structured_body::LENGTH_HEADER,
             None => "content-length",
         };
         self.header(name)?.parse().ok()
@@ -398,44 +406,47 @@ impl<'a> Call<'a> {
 
     /// Proposes an action. If the blob exists, a create-only signature gets a permission error
     /// instead of "already exists".
-    pub async fn propose(&self, action: BlobAction) -> Result<Outcome, Error> {
-        self.propose_plain(self.holding(action)?).await
+    pub async fn propose(&self, action: BlobAction) -> Result<CommandOutcome, Error> {
+        self.propose_without_lease(self.with_lease_id(action)?).await
     }
 
-    /// As [`Call::propose`], but ignores the request's lease id.
-    pub async fn propose_plain(&self, action: BlobAction) -> Result<Outcome, Error> {
+    /// As [`BlobCall::propose`], but ignores the request's lease id.
+    pub async fn propose_without_lease(&self, action: BlobAction) -> Result<CommandOutcome, Error> {
         let propose = self.api.storage.propose(self.account.id, action, None);
-        let reply = audit::on_behalf(self.agent.clone(), propose).await?;
-        self.outcome(reply)
+        let reply = audit::on_behalf_of(self.agent.clone(), propose).await?;
+        self.to_outcome(reply)
     }
 
-    /// As [`Call::propose`], for an action built from an earlier read of the state. Returns `None`
-    /// if that state has changed. Only then is it certain that nothing was applied, so that the
-    /// action may be built again.
-    pub async fn propose_composed(&self, action: BlobAction) -> Result<Option<Outcome>, Error> {
-        let action = self.holding(action)?;
+    /// As [`BlobCall::propose`], for an action built from an earlier read of the state. Returns
+    /// `None` if that state has changed. Only then is it certain that nothing was applied, so that
+    /// the action may be built again.
+    pub async fn propose_composed(
+        &self,
+        action: BlobAction,
+    ) -> Result<Option<CommandOutcome>, Error> {
+        let action = self.with_lease_id(action)?;
         match self.api.storage.propose(self.account.id, action, None).await? {
             Err(refusal) if refusal.code == RefusalCode::Fenced => Ok(None),
-            reply => self.outcome(reply).map(Some),
+            reply => self.to_outcome(reply).map(Some),
         }
     }
 
     /// Refuses a write early if the blob's current version does not meet its condition.
     pub fn check_write(
         &self,
-        condition: &Condition,
-        version: Option<Version>,
+        condition: &Precondition,
+        version: Option<RecordVersion>,
     ) -> Result<(), Error> {
-        condition.check_blob(version).map_err(|code| self.refused(code.into()))
+        condition.check_blob(version).map_err(|code| self.refusal_error(code.into()))
     }
 
-    fn outcome(&self, reply: Reply) -> Result<Outcome, Error> {
-        reply.map_err(|refusal| self.refused(refusal))
+    fn to_outcome(&self, reply: Reply) -> Result<CommandOutcome, Error> {
+        reply.map_err(|refusal| self.refusal_error(refusal))
     }
 
-    fn refused(&self, refusal: Refusal) -> Error {
+    fn refusal_error(&self, refusal: Refusal) -> Error {
         match refusal.code {
-            RefusalCode::BlobAlreadyExists if self.verdict == Verdict::OnlyIfNew => {
+            RefusalCode::BlobAlreadyExists if self.verdict == AccessVerdict::OnlyIfNew => {
                 Code::AuthorizationPermissionMismatch.into()
             }
             _ => refusal.into(),
@@ -444,6 +455,6 @@ impl<'a> Call<'a> {
 }
 
 /// Returns a header's value; `None` if the header is missing, empty or not ASCII.
-pub fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+pub fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name)?.to_str().ok().filter(|value| !value.is_empty())
 }

@@ -1,20 +1,20 @@
 //! Operations on the account and on containers.
 
-use super::blobs::version_of;
-use super::call::Call;
+use super::blobs::outcome_version;
+use super::call::BlobCall;
 use super::error::{Code, Error};
 use super::lease;
-use super::respond::{self, BlobFacts};
-use super::xml::{self, ContainerEntry, ListQuery};
+use super::respond::{self, BlobInfo};
+use super::xml::{self, BlobListQuery, ContainerEntry};
 use crate::auth::rights::Right;
-use crate::data::container_rights;
+use crate::chunks::container_rights;
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use lote_core::state::Outcome;
-use lote_core::state::blobs::{BlobAction, Container, Item, owners};
-use lote_core::state::reply::Version;
+use lote_core::state::CommandOutcome;
+use lote_core::state::blobs::{BlobAction, BlobContainer, BlobListEntry, owners};
+use lote_core::state::reply::RecordVersion;
 
 /// Maximum number of entries per page.
 const PAGE_MAX: usize = 5_000;
@@ -22,25 +22,25 @@ const PAGE_MAX: usize = 5_000;
 pub fn account_info() -> Result<HttpResponse, Error> {
     let mut response = HttpResponse::Ok().finish();
     let headers = response.headers_mut();
-    respond::set(headers, "x-ms-sku-name", "Standard_LRS");
-    respond::set(headers, "x-ms-account-kind", "StorageV2");
-    respond::set(headers, "x-ms-is-hns-enabled", "false");
+    respond::set_header(headers, "x-ms-sku-name", "Standard_LRS");
+    respond::set_header(headers, "x-ms-account-kind", "StorageV2");
+    respond::set_header(headers, "x-ms-is-hns-enabled", "false");
     Ok(response)
 }
 
-pub async fn create(call: &Call<'_>) -> Result<HttpResponse, Error> {
-    let metadata = owners::own(call.metadata()?, call.person());
+pub async fn create(call: &BlobCall<'_>) -> Result<HttpResponse, Error> {
+    let metadata = owners::with_owner(call.metadata()?, call.person());
     let action = BlobAction::ContainerCreate { name: call.container.clone(), metadata };
-    answer(StatusCode::CREATED, call.propose(action).await?)
+    outcome_response(StatusCode::CREATED, call.propose(action).await?)
 }
 
-pub async fn delete(call: &Call<'_>) -> Result<HttpResponse, Error> {
+pub async fn delete(call: &BlobCall<'_>) -> Result<HttpResponse, Error> {
     let condition = call.condition()?;
     let action = BlobAction::ContainerDelete { name: call.container.clone(), condition };
-    answer(StatusCode::ACCEPTED, call.propose(action).await?)
+    outcome_response(StatusCode::ACCEPTED, call.propose(action).await?)
 }
 
-pub async fn set_metadata(call: &Call<'_>) -> Result<HttpResponse, Error> {
+pub async fn set_metadata(call: &BlobCall<'_>) -> Result<HttpResponse, Error> {
     let name = call.container.clone();
     let mut condition = call.condition()?;
     let metadata = call.metadata()?;
@@ -52,98 +52,104 @@ pub async fn set_metadata(call: &Call<'_>) -> Result<HttpResponse, Error> {
         condition.if_match = Some(vec![version.etag_text()]);
     }
 
-    let metadata = owners::own(metadata, owner.as_ref());
+    let metadata = owners::with_owner(metadata, owner.as_ref());
     let action = BlobAction::ContainerMetadata { name, condition, metadata };
-    answer(StatusCode::OK, call.propose(action).await?)
+    outcome_response(StatusCode::OK, call.propose(action).await?)
 }
 
-pub fn answer(status: StatusCode, outcome: Outcome) -> Result<HttpResponse, Error> {
-    Ok(respond::written(status, version_of(&outcome)))
+pub fn outcome_response(
+    status: StatusCode,
+    outcome: CommandOutcome,
+) -> Result<HttpResponse, Error> {
+    Ok(respond::changed_response(status, outcome_version(&outcome)))
 }
 
-/// Returns the container's version and the result of calling `look` on the container.
+/// Returns the container's version and the result of calling `reader` on the container.
 pub async fn find<T>(
-    call: &Call<'_>,
-    look: impl FnOnce(&Container) -> T,
-) -> Result<(Version, T), Error> {
+    call: &BlobCall<'_>,
+    reader: impl FnOnce(&BlobContainer) -> T,
+) -> Result<(RecordVersion, T), Error> {
     call.api.storage.backend.linearize().await?;
-    let found = call.api.storage.backend.read(|blobs| {
+    let result = call.api.storage.backend.read(|blobs| {
         let container = blobs.container(call.account.id, &call.container)?;
-        Ok::<_, Error>((container.version, look(container)))
+        Ok::<_, Error>((container.version, reader(container)))
     });
-    found.unwrap_or_else(|| Err(Code::InternalError.into()))
+    result.unwrap_or_else(|| Err(Code::InternalError.into()))
 }
 
-pub async fn properties(call: &Call<'_>) -> Result<HttpResponse, Error> {
+pub async fn properties(call: &BlobCall<'_>) -> Result<HttpResponse, Error> {
     let (version, (metadata, lease)) =
-        find(call, |container| (owners::shown(&container.metadata), container.lease)).await?;
+        find(call, |container| (owners::user_metadata(&container.metadata), container.lease))
+            .await?;
 
     let mut response = HttpResponse::Ok().finish();
     let headers = response.headers_mut();
-    respond::version_headers(headers, version);
-    respond::metadata_headers(headers, &metadata);
+    respond::set_version_headers(headers, version);
+    respond::set_metadata_headers(headers, &metadata);
 
-    let fixed = [
+    let fixed_headers = [
         ("x-ms-has-immutability-policy", "false"),
         ("x-ms-has-legal-hold", "false"),
         ("x-ms-immutable-storage-with-versioning-enabled", "false"),
         ("x-ms-default-encryption-scope", "$account-encryption-key"),
         ("x-ms-deny-encryption-scope-override", "false"),
     ];
-    fixed.into_iter().for_each(|(name, value)| respond::set(headers, name, value));
+    fixed_headers.into_iter().for_each(|(name, value)| respond::set_header(headers, name, value));
     lease::headers(headers, lease.as_ref());
     Ok(response)
 }
 
-pub async fn list(call: &Call<'_>) -> Result<HttpResponse, Error> {
+pub async fn list(call: &BlobCall<'_>) -> Result<HttpResponse, Error> {
     let query = list_query(call)?;
-    let (prefix, marker, max) = page_of(&query)?;
+    let (prefix, marker, max) = page_parameters(&query)?;
 
     call.api.storage.backend.linearize().await?;
-    let found = call.api.storage.backend.read(|blobs| {
+    let result = call.api.storage.backend.read(|blobs| {
         let page = blobs.list_containers(call.account.id, prefix, &marker, max);
-        let entry = |container: &&Container| ContainerEntry {
+        let entry = |container: &&BlobContainer| ContainerEntry {
             name: container.name.to_string(),
             version: container.version,
-            metadata: owners::shown(&container.metadata),
+            metadata: owners::user_metadata(&container.metadata),
             lease: container.lease,
         };
-        let is_seen = |container: &&&Container| {
+        let is_visible = |container: &&&BlobContainer| {
             call.person()
                 .is_none_or(|person| container_rights::allows(container, Right::Read, person))
         };
-        (page.items.iter().filter(is_seen).map(entry).collect::<Vec<_>>(), page.next)
+        (page.items.iter().filter(is_visible).map(entry).collect::<Vec<_>>(), page.next)
     });
 
-    let (entries, next) = found.ok_or(Code::InternalError)?;
+    let (entries, next) = result.ok_or(Code::InternalError)?;
     let next = next.map(|name| URL_SAFE_NO_PAD.encode(name)).unwrap_or_default();
-    Ok(xml_body(xml::containers(&call.account_url(), &query, &entries, &next)))
+    Ok(xml_response(xml::containers(&call.account_url(), &query, &entries, &next)))
 }
 
-pub async fn list_blobs(call: &Call<'_>) -> Result<HttpResponse, Error> {
+pub async fn list_blobs(call: &BlobCall<'_>) -> Result<HttpResponse, Error> {
     let query = list_query(call)?;
-    let (prefix, marker, max) = page_of(&query)?;
+    let (prefix, marker, max) = page_parameters(&query)?;
     // Clients also send `startFrom` with the marker of a later page, so take the later position.
     let marker = marker.max(call.query_text("startFrom").unwrap_or_default());
 
     call.api.storage.backend.linearize().await?;
-    let found = call.api.storage.backend.read(|blobs| {
+    let result = call.api.storage.backend.read(|blobs| {
         let delimiter = query.delimiter.as_deref();
         let page =
             blobs.list_blobs(call.account.id, &call.container, prefix, delimiter, &marker, max)?;
-        let entry = |item: &Item| match item {
-            Item::Blob(name, blob) => ((*name).to_owned(), Some(BlobFacts::of(blob))),
-            Item::Prefix(name) => ((*name).to_owned(), None),
+        let entry = |item: &BlobListEntry| match item {
+            BlobListEntry::Blob(name, blob) => {
+                ((*name).to_owned(), Some(BlobInfo::from_blob(blob)))
+            }
+            BlobListEntry::Prefix(name) => ((*name).to_owned(), None),
         };
         Ok::<_, Error>((page.items.iter().map(entry).collect::<Vec<_>>(), page.next))
     });
 
-    let (entries, next) = found.unwrap_or_else(|| Err(Code::InternalError.into()))?;
+    let (entries, next) = result.unwrap_or_else(|| Err(Code::InternalError.into()))?;
     let next = next.map(|name| URL_SAFE_NO_PAD.encode(name)).unwrap_or_default();
-    Ok(xml_body(xml::blobs(&call.account_url(), &call.container, &query, &entries, &next)))
+    Ok(xml_response(xml::blobs(&call.account_url(), &call.container, &query, &entries, &next)))
 }
 
-pub fn list_query(call: &Call) -> Result<ListQuery, Error> {
+pub fn list_query(call: &BlobCall) -> Result<BlobListQuery, Error> {
     let max_results = match call.query("maxresults").filter(|text| !text.is_empty()) {
         None => None,
         Some(text) => match text.parse::<usize>() {
@@ -158,21 +164,21 @@ pub fn list_query(call: &Call) -> Result<ListQuery, Error> {
 
     let include = call.query("include").unwrap_or_default();
     let include: Vec<String> =
-        include.split(',').map(|what| what.trim().to_ascii_lowercase()).collect();
-    if include.iter().any(|what| what == "uncommittedblobs") {
+        include.split(',').map(|value| value.trim().to_ascii_lowercase()).collect();
+    if include.iter().any(|value| value == "uncommittedblobs") {
         return Err(Error::not_implemented("a listing of uncommitted blobs"));
     }
 
     // Refuse this option: clients use it to detect whether the account has a hierarchical
     // namespace.
-    if include.iter().any(|what| what == "permissions") {
-        let why = "include=permissions is for accounts with a hierarchical namespace.";
-        return Err(Error::new(Code::InvalidQueryParameterValue).because(why));
+    if include.iter().any(|value| value == "permissions") {
+        let reason = "include=permissions is for accounts with a hierarchical namespace.";
+        return Err(Error::new(Code::InvalidQueryParameterValue).because(reason));
     }
 
     // Other `include` values (snapshots, versions …) add nothing, because no blob has such data.
-    let includes = |what: &str| include.iter().any(|included| included == what);
-    Ok(ListQuery {
+    let includes = |value: &str| include.iter().any(|included| included == value);
+    Ok(BlobListQuery {
         prefix: call.query_text("prefix"),
         marker: call.query("marker").filter(|marker| !marker.is_empty()).map(str::to_owned),
         delimiter: call.query_text("delimiter"),
@@ -181,12 +187,12 @@ pub fn list_query(call: &Call) -> Result<ListQuery, Error> {
         with_copy: includes("copy"),
         // If the caller may not see tags, omit them instead of refusing: releases without tags
         // accepted such a request.
-        with_tags: includes("tags") && call.sees_tags(),
+        with_tags: includes("tags") && call.may_see_tags(),
     })
 }
 
 /// Returns the prefix, the name to start at, and the page size.
-pub fn page_of(query: &ListQuery) -> Result<(&str, String, usize), Error> {
+pub fn page_parameters(query: &BlobListQuery) -> Result<(&str, String, usize), Error> {
     let start = match &query.marker {
         None => String::new(),
         Some(marker) => URL_SAFE_NO_PAD
@@ -202,6 +208,6 @@ pub fn page_of(query: &ListQuery) -> Result<(&str, String, usize), Error> {
     Ok((query.prefix.as_deref().unwrap_or_default(), start, max))
 }
 
-pub fn xml_body(body: Vec<u8>) -> HttpResponse {
+pub fn xml_response(body: Vec<u8>) -> HttpResponse {
     HttpResponse::Ok().content_type("application/xml").body(body)
 }

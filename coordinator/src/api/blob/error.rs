@@ -1,8 +1,8 @@
 //! Errors of the Blob interface. One table defines each error's status, code and message.
 
-use super::named::Unnamed;
+use super::resolve_target::TargetError;
 use crate::auth::blob::Denied;
-use crate::data::storage;
+use crate::chunks::storage;
 use crate::engine::Unavailable;
 use actix_web::http::StatusCode;
 use lote_core::state::blobs::leases::LeaseCode;
@@ -132,9 +132,9 @@ impl Error {
         self
     }
 
-    pub fn not_implemented(what: &str) -> Error {
+    pub fn not_implemented(feature: &str) -> Error {
         Error::new(Code::NotImplemented)
-            .because(format!("{what} is not implemented by this server."))
+            .because(format!("{feature} is not implemented by this server."))
     }
 }
 
@@ -197,20 +197,20 @@ impl From<Unavailable> for Error {
             Unavailable::NotYet { .. } => {
                 Error::new(Code::NotImplemented).because(unavailable.to_string())
             }
-            Unavailable::Full(why) => Error::new(Code::ServerBusy).because(why),
+            Unavailable::Full(reason) => Error::new(Code::ServerBusy).because(reason),
             Unavailable::Busy | Unavailable::NoQuorum => Code::ServerBusy.into(),
         }
     }
 }
 
-impl From<Unnamed> for Error {
-    fn from(unnamed: Unnamed) -> Error {
-        match unnamed {
-            Unnamed::NotText => Error::new(Code::InvalidUri).because("The path is not UTF-8."),
-            Unnamed::NoAccount(_) => {
-                Error::new(Code::AuthenticationFailed).because(unnamed.to_string())
+impl From<TargetError> for Error {
+    fn from(error: TargetError) -> Error {
+        match error {
+            TargetError::NotText => Error::new(Code::InvalidUri).because("The path is not UTF-8."),
+            TargetError::NoAccount(_) => {
+                Error::new(Code::AuthenticationFailed).because(error.to_string())
             }
-            Unnamed::Unavailable(unavailable) => unavailable.into(),
+            TargetError::Unavailable(unavailable) => unavailable.into(),
         }
     }
 }

@@ -13,7 +13,7 @@ const HEADERS_MAX: usize = 96;
 
 /// One request of a batch.
 #[derive(Debug)]
-pub struct Part {
+pub struct Subrequest {
     pub content_id: Option<String>,
     pub method: String,
     pub path: String,
@@ -23,7 +23,7 @@ pub struct Part {
 
 /// Extracts the boundary from a content type. Accepts only characters that need no escaping in a
 /// response.
-pub fn boundary(content_type: &str) -> Option<String> {
+pub fn parse_boundary(content_type: &str) -> Option<String> {
     let (kind, parameters) = content_type.split_once(';')?;
     if !kind.trim().eq_ignore_ascii_case("multipart/mixed") {
         return None;
@@ -44,7 +44,7 @@ enum Delimiter {
 }
 
 /// A delimiter must be a whole line, because a blob's name may contain the same characters.
-fn delimiter(line: &str, boundary: &str) -> Option<Delimiter> {
+fn parse_delimiter(line: &str, boundary: &str) -> Option<Delimiter> {
     match line.strip_prefix("--")?.strip_prefix(boundary)?.trim_end() {
         "" => Some(Delimiter::Next),
         "--" => Some(Delimiter::Last),
@@ -52,67 +52,68 @@ fn delimiter(line: &str, boundary: &str) -> Option<Delimiter> {
     }
 }
 
-pub fn parse(boundary: &str, body: &[u8]) -> Result<Vec<Part>, Error> {
-    let bad = |why: &str| Error::new(Code::InvalidInput).because(why);
-    let text = std::str::from_utf8(body).map_err(|_| bad("The body is not UTF-8."))?;
+pub fn parse(boundary: &str, body: &[u8]) -> Result<Vec<Subrequest>, Error> {
+    let invalid = |reason: &str| Error::new(Code::InvalidInput).because(reason);
+    let text = std::str::from_utf8(body).map_err(|_| invalid("The body is not UTF-8."))?;
     let mut lines = text.lines();
 
     // Ignore the text before the first delimiter.
-    let mut found = lines.find_map(|line| delimiter(line, boundary));
+    let mut last_delimiter = lines.find_map(|line| parse_delimiter(line, boundary));
     let mut parts = Vec::new();
-    while found == Some(Delimiter::Next) {
+    while last_delimiter == Some(Delimiter::Next) {
         if parts.len() == PARTS_MAX {
-            return Err(bad("The batch has more than 256 parts."));
+            return Err(invalid("The batch has more than 256 parts."));
         }
 
-        found = None;
+        last_delimiter = None;
         let mut bytes = 0;
         let section = lines.by_ref().take_while(|line| {
-            found = delimiter(line, boundary);
+            last_delimiter = parse_delimiter(line, boundary);
             bytes += line.len() + 1;
-            found.is_none() && bytes <= PART_BYTES_MAX
+            last_delimiter.is_none() && bytes <= PART_BYTES_MAX
         });
         let section: Vec<&str> = section.collect();
         if bytes > PART_BYTES_MAX {
-            return Err(bad("A part is longer than 128 KiB."));
+            return Err(invalid("A part is longer than 128 KiB."));
         }
 
         parts.push(
             parse_part(&mut section.into_iter())
-                .ok_or_else(|| bad("A part is no request, or has more than 96 headers."))?,
+                .ok_or_else(|| invalid("A part is no request, or has more than 96 headers."))?,
         );
     }
 
-    match found {
-        None => Err(bad("The last delimiter is missing.")),
-        Some(_) if parts.is_empty() => Err(bad("The batch has no parts.")),
+    match last_delimiter {
+        None => Err(invalid("The last delimiter is missing.")),
+        Some(_) if parts.is_empty() => Err(invalid("The batch has no parts.")),
         Some(_) => Ok(parts),
     }
 }
 
-fn parse_part<'a>(lines: &mut impl Iterator<Item = &'a str>) -> Option<Part> {
-    let outer = headers(lines)?;
-    let content_id = outer.get("content-id").and_then(|id| id.to_str().ok()).map(str::to_owned);
+fn parse_part<'a>(lines: &mut impl Iterator<Item = &'a str>) -> Option<Subrequest> {
+    let part_headers = parse_headers(lines)?;
+    let content_id =
+        part_headers.get("content-id").and_then(|id| id.to_str().ok()).map(str::to_owned);
 
-    let mut words = lines.next()?.split_ascii_whitespace();
-    let method = words.next()?;
-    let target = words.next()?;
-    if !words.next()?.starts_with("HTTP/") || !target.starts_with('/') {
+    let mut request_line = lines.next()?.split_ascii_whitespace();
+    let method = request_line.next()?;
+    let target = request_line.next()?;
+    if !request_line.next()?.starts_with("HTTP/") || !target.starts_with('/') {
         return None;
     }
 
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
-    Some(Part {
+    Some(Subrequest {
         content_id,
         method: method.to_owned(),
         path: path.to_owned(),
         query: query.to_owned(),
-        headers: headers(lines)?,
+        headers: parse_headers(lines)?,
     })
 }
 
 /// Parses headers up to an empty line or the end of the input.
-fn headers<'a>(lines: &mut impl Iterator<Item = &'a str>) -> Option<HeaderMap> {
+fn parse_headers<'a>(lines: &mut impl Iterator<Item = &'a str>) -> Option<HeaderMap> {
     let mut headers = HeaderMap::new();
     for (count, line) in lines.take_while(|line| !line.is_empty()).enumerate() {
         let (name, value) = line.split_once(':').filter(|_| count < HEADERS_MAX)?;
@@ -129,12 +130,15 @@ mod tests {
 
     #[test]
     fn boundaries() {
-        assert_eq!(boundary("multipart/mixed; boundary=batch_1-2"), Some("batch_1-2".to_owned()));
-        assert_eq!(boundary("Multipart/Mixed; x=y; Boundary=\"a b\""), None);
-        assert_eq!(boundary("multipart/mixed;boundary=\"ab\""), Some("ab".to_owned()));
-        assert_eq!(boundary("multipart/mixed; boundary = ab "), Some("ab".to_owned()));
+        assert_eq!(
+            parse_boundary("multipart/mixed; boundary=batch_1-2"),
+            Some("batch_1-2".to_owned())
+        );
+        assert_eq!(parse_boundary("Multipart/Mixed; x=y; Boundary=\"a b\""), None);
+        assert_eq!(parse_boundary("multipart/mixed;boundary=\"ab\""), Some("ab".to_owned()));
+        assert_eq!(parse_boundary("multipart/mixed; boundary = ab "), Some("ab".to_owned()));
         for bad in ["multipart/mixed", "text/plain; boundary=a", "multipart/mixed; boundary="] {
-            assert_eq!(boundary(bad), None, "{bad}");
+            assert_eq!(parse_boundary(bad), None, "{bad}");
         }
     }
 

@@ -2,10 +2,10 @@
 //! (`blob-wire.md` §6, §7). Pure.
 
 use super::error::{Code, Error};
-use crate::auth::blob::{Level, Needs};
+use crate::auth::blob::{Level, RequiredPermissions};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Operation {
+pub enum BlobOperation {
     ListContainers,
     AccountInfo,
     CreateContainer,
@@ -45,11 +45,11 @@ pub enum Operation {
 }
 
 /// All permission letters; every valid signature has at least one of them.
-const ANY: &str = "racwdxyltfmeopi";
+const ANY_PERMISSION: &str = "racwdxyltfmeopi";
 
 /// The parts of a request that determine its operation.
 #[derive(Debug, Clone, Copy)]
-pub struct Shape<'a> {
+pub struct RequestShape<'a> {
     pub method: &'a str,
     pub level: Level,
     pub restype: Option<&'a str>,
@@ -66,13 +66,13 @@ pub struct Shape<'a> {
     pub has_directories: bool,
 }
 
-impl Operation {
+impl BlobOperation {
     /// Whether the operation creates a whole blob, and so may set tags.
-    pub fn makes_blob(self) -> bool {
-        self.needs(Level::Blob).create_if_new
+    pub fn creates_blob(self) -> bool {
+        self.required_permissions(Level::Blob).create_if_new
     }
 
-    pub fn of(shape: Shape) -> Result<Operation, Error> {
+    pub fn from_shape(shape: RequestShape) -> Result<BlobOperation, Error> {
         let restype = shape.restype.unwrap_or_default();
         let comp = shape.comp.unwrap_or_default();
 
@@ -88,34 +88,34 @@ impl Operation {
 
         match shape.level {
             Level::Service => match (shape.method, restype, comp) {
-                ("GET", "", "list") => Ok(Operation::ListContainers),
-                ("GET" | "HEAD", "account", "properties") => Ok(Operation::AccountInfo),
-                ("GET", "service", "properties") => Ok(Operation::ServiceProperties),
-                ("PUT", "service", "properties") => Ok(Operation::SetServiceProperties),
-                ("GET", "", "blobs") => Ok(Operation::FindBlobs),
-                ("POST", "service", "userdelegationkey") => Ok(Operation::UserDelegationKey),
+                ("GET", "", "list") => Ok(BlobOperation::ListContainers),
+                ("GET" | "HEAD", "account", "properties") => Ok(BlobOperation::AccountInfo),
+                ("GET", "service", "properties") => Ok(BlobOperation::ServiceProperties),
+                ("PUT", "service", "properties") => Ok(BlobOperation::SetServiceProperties),
+                ("GET", "", "blobs") => Ok(BlobOperation::FindBlobs),
+                ("POST", "service", "userdelegationkey") => Ok(BlobOperation::UserDelegationKey),
                 // Also accept `restype=container`: the JavaScript SDK mistakes the account in a
                 // path for a container.
-                ("POST", "" | "container", "batch") => Ok(Operation::Batch),
+                ("POST", "" | "container", "batch") => Ok(BlobOperation::Batch),
                 (_, _, "") => Err(Code::InvalidQueryParameterValue.into()),
                 _ => {
                     Err(Error::not_implemented(&format!("service operation `{restype}` `{comp}`")))
                 }
             },
             Level::Container => match (shape.method, restype, comp) {
-                ("PUT", "container", "") => Ok(Operation::CreateContainer),
-                ("DELETE", "container", "") => Ok(Operation::DeleteContainer),
+                ("PUT", "container", "") => Ok(BlobOperation::CreateContainer),
+                ("DELETE", "container", "") => Ok(BlobOperation::DeleteContainer),
                 ("GET" | "HEAD", "container", "" | "metadata") => {
-                    Ok(Operation::ContainerProperties)
+                    Ok(BlobOperation::ContainerProperties)
                 }
-                ("PUT", "container", "metadata") => Ok(Operation::SetContainerMetadata),
-                ("GET", "container", "list") => Ok(Operation::ListBlobs),
-                ("GET", "container", "blobs") => Ok(Operation::FindBlobs),
-                ("GET" | "HEAD", "container", "acl") => Ok(Operation::GetContainerAcl),
-                ("PUT", "container", "lease") => Ok(Operation::LeaseContainer),
-                ("PUT", "container", "acl") => Ok(Operation::SetContainerAcl),
-                ("POST", "container", "batch") => Ok(Operation::Batch),
-                (_, "account", "properties") => Ok(Operation::AccountInfo),
+                ("PUT", "container", "metadata") => Ok(BlobOperation::SetContainerMetadata),
+                ("GET", "container", "list") => Ok(BlobOperation::ListBlobs),
+                ("GET", "container", "blobs") => Ok(BlobOperation::FindBlobs),
+                ("GET" | "HEAD", "container", "acl") => Ok(BlobOperation::GetContainerAcl),
+                ("PUT", "container", "lease") => Ok(BlobOperation::LeaseContainer),
+                ("PUT", "container", "acl") => Ok(BlobOperation::SetContainerAcl),
+                ("POST", "container", "batch") => Ok(BlobOperation::Batch),
+                (_, "account", "properties") => Ok(BlobOperation::AccountInfo),
                 (_, "container", comp) => {
                     Err(Error::not_implemented(&format!("container operation `{comp}`")))
                 }
@@ -124,102 +124,113 @@ impl Operation {
                 _ => Err(Error::not_implemented("the root container")),
             },
             Level::Blob if restype == "account" && comp == "properties" => {
-                Ok(Operation::AccountInfo)
+                Ok(BlobOperation::AccountInfo)
             }
-            Level::Blob => Operation::of_blob(shape, comp),
+            Level::Blob => BlobOperation::for_blob(shape, comp),
         }
     }
 
-    fn of_blob(shape: Shape, comp: &str) -> Result<Operation, Error> {
+    fn for_blob(shape: RequestShape, comp: &str) -> Result<BlobOperation, Error> {
         match (shape.method, comp) {
-            ("PUT", "") => match shape.blob_type {
-                Some("BlockBlob") if shape.copy_source => Ok(Operation::PutBlobFromUrl),
-                Some("BlockBlob") => Ok(Operation::PutBlob),
-                Some("AppendBlob") if !shape.copy_source => Ok(Operation::PutAppendBlob),
-                Some("PageBlob") => Err(Error::not_implemented("blob type PageBlob")),
-                Some(_) => {
-                    let why = "x-ms-blob-type must be BlockBlob or AppendBlob, and BlockBlob with \
+            ("PUT", "") => {
+                match shape.blob_type {
+                    Some("BlockBlob") if shape.copy_source => Ok(BlobOperation::PutBlobFromUrl),
+                    Some("BlockBlob") => Ok(BlobOperation::PutBlob),
+                    Some("AppendBlob") if !shape.copy_source => Ok(BlobOperation::PutAppendBlob),
+                    Some("PageBlob") => Err(Error::not_implemented("blob type PageBlob")),
+                    Some(_) => {
+                        let reason = "x-ms-blob-type must be BlockBlob or AppendBlob, and BlockBlob with \
                                a source.";
-                    Err(Error::new(Code::InvalidHeaderValue).because(why))
+                        Err(Error::new(Code::InvalidHeaderValue).because(reason))
+                    }
+                    None if shape.copy_source && shape.is_synchronous => {
+                        Ok(BlobOperation::CopyBlobFromUrl)
+                    }
+                    None if shape.copy_source => Ok(BlobOperation::CopyBlob),
+                    None => Err(Error::new(Code::MissingRequiredHeader)
+                        .because("x-ms-blob-type is missing.")),
                 }
-                None if shape.copy_source && shape.is_synchronous => Ok(Operation::CopyBlobFromUrl),
-                None if shape.copy_source => Ok(Operation::CopyBlob),
-                None => {
-                    Err(Error::new(Code::MissingRequiredHeader)
-                        .because("x-ms-blob-type is missing."))
-                }
-            },
-            ("PUT", "block") if shape.copy_source => Ok(Operation::PutBlockFromUrl),
-            ("PUT", "block") => Ok(Operation::PutBlock),
-            ("PUT", "appendblock") if shape.copy_source => Ok(Operation::AppendBlockFromUrl),
-            ("PUT", "appendblock") => Ok(Operation::AppendBlock),
-            ("PUT", "lease") => Ok(Operation::LeaseBlob),
-            ("PUT", "copy") => Ok(Operation::AbortCopy),
-            ("PUT", "blocklist") => Ok(Operation::PutBlockList),
-            ("PUT", "metadata") => Ok(Operation::SetBlobMetadata),
-            ("PUT", "properties") => Ok(Operation::SetBlobProperties),
-            ("PUT", "tags") => Ok(Operation::SetBlobTags),
-            ("PUT", "tier") => Ok(Operation::SetBlobTier),
-            ("GET", "tags") => Ok(Operation::GetBlobTags),
-            ("GET", "") => Ok(Operation::GetBlob),
-            ("GET", "blocklist") => Ok(Operation::GetBlockList),
-            ("HEAD", "") | ("GET" | "HEAD", "metadata") => Ok(Operation::BlobProperties),
-            ("DELETE", "") => Ok(Operation::DeleteBlob),
+            }
+            ("PUT", "block") if shape.copy_source => Ok(BlobOperation::PutBlockFromUrl),
+            ("PUT", "block") => Ok(BlobOperation::PutBlock),
+            ("PUT", "appendblock") if shape.copy_source => Ok(BlobOperation::AppendBlockFromUrl),
+            ("PUT", "appendblock") => Ok(BlobOperation::AppendBlock),
+            ("PUT", "lease") => Ok(BlobOperation::LeaseBlob),
+            ("PUT", "copy") => Ok(BlobOperation::AbortCopy),
+            ("PUT", "blocklist") => Ok(BlobOperation::PutBlockList),
+            ("PUT", "metadata") => Ok(BlobOperation::SetBlobMetadata),
+            ("PUT", "properties") => Ok(BlobOperation::SetBlobProperties),
+            ("PUT", "tags") => Ok(BlobOperation::SetBlobTags),
+            ("PUT", "tier") => Ok(BlobOperation::SetBlobTier),
+            ("GET", "tags") => Ok(BlobOperation::GetBlobTags),
+            ("GET", "") => Ok(BlobOperation::GetBlob),
+            ("GET", "blocklist") => Ok(BlobOperation::GetBlockList),
+            ("HEAD", "") | ("GET" | "HEAD", "metadata") => Ok(BlobOperation::BlobProperties),
+            ("DELETE", "") => Ok(BlobOperation::DeleteBlob),
             (_, "") => Err(Code::UnsupportedHttpVerb.into()),
             (_, comp) => Err(Error::not_implemented(&format!("blob operation `{comp}`"))),
         }
     }
 
     /// The permissions that the operation needs. `level` is the level that the request addresses.
-    pub fn needs(self, level: Level) -> Needs {
-        let needs =
-            |level, letters| Needs { level, letters, create_if_new: false, account_only: false };
-        let account = |needs| Needs { account_only: true, ..needs };
+    pub fn required_permissions(self, level: Level) -> RequiredPermissions {
+        let needs = |level, letters| RequiredPermissions {
+            level,
+            letters,
+            create_if_new: false,
+            account_only: false,
+        };
+        let account_only = |needs| RequiredPermissions { account_only: true, ..needs };
 
         match self {
-            Operation::ListContainers => account(needs(Level::Service, "l")),
+            BlobOperation::ListContainers => account_only(needs(Level::Service, "l")),
             // Any permission is enough.
-            Operation::AccountInfo => {
-                Needs { account_only: level == Level::Service, ..needs(level, ANY) }
-            }
-            Operation::ServiceProperties => account(needs(Level::Service, "r")),
-            Operation::SetServiceProperties => account(needs(Level::Service, "w")),
-            Operation::FindBlobs => {
-                Needs { account_only: level == Level::Service, ..needs(level, "f") }
+            BlobOperation::AccountInfo => RequiredPermissions {
+                account_only: level == Level::Service,
+                ..needs(level, ANY_PERMISSION)
+            },
+            BlobOperation::ServiceProperties => account_only(needs(Level::Service, "r")),
+            BlobOperation::SetServiceProperties => account_only(needs(Level::Service, "w")),
+            BlobOperation::FindBlobs => {
+                RequiredPermissions { account_only: level == Level::Service, ..needs(level, "f") }
             }
             // A signature must not be able to create further signatures.
-            Operation::UserDelegationKey => account(needs(Level::Service, "")),
+            BlobOperation::UserDelegationKey => account_only(needs(Level::Service, "")),
             // Each part of the batch is authorized separately.
-            Operation::Batch => needs(level, ANY),
-            Operation::CreateContainer => account(needs(Level::Container, "cw")),
-            Operation::DeleteContainer => account(needs(Level::Container, "d")),
-            Operation::ContainerProperties => account(needs(Level::Container, "r")),
-            Operation::SetContainerMetadata => account(needs(Level::Container, "w")),
+            BlobOperation::Batch => needs(level, ANY_PERMISSION),
+            BlobOperation::CreateContainer => account_only(needs(Level::Container, "cw")),
+            BlobOperation::DeleteContainer => account_only(needs(Level::Container, "d")),
+            BlobOperation::ContainerProperties => account_only(needs(Level::Container, "r")),
+            BlobOperation::SetContainerMetadata => account_only(needs(Level::Container, "w")),
             // The delete permission also counts, because a client breaks a lease before a deletion.
-            Operation::LeaseContainer => account(needs(Level::Container, "wd")),
-            Operation::LeaseBlob => needs(Level::Blob, "wd"),
+            BlobOperation::LeaseContainer => account_only(needs(Level::Container, "wd")),
+            BlobOperation::LeaseBlob => needs(Level::Blob, "wd"),
             // Only the account's key allows these operations.
-            Operation::GetContainerAcl | Operation::SetContainerAcl => {
-                account(needs(Level::Container, ""))
+            BlobOperation::GetContainerAcl | BlobOperation::SetContainerAcl => {
+                account_only(needs(Level::Container, ""))
             }
-            Operation::ListBlobs => needs(Level::Container, "l"),
-            Operation::PutBlob
-            | Operation::PutBlockList
-            | Operation::PutAppendBlob
-            | Operation::CopyBlob
-            | Operation::CopyBlobFromUrl
-            | Operation::PutBlobFromUrl => Needs { create_if_new: true, ..needs(Level::Blob, "w") },
-            Operation::PutBlock | Operation::PutBlockFromUrl => needs(Level::Blob, "cw"),
-            Operation::AppendBlock | Operation::AppendBlockFromUrl => needs(Level::Blob, "aw"),
-            Operation::GetBlob | Operation::BlobProperties | Operation::GetBlockList => {
-                needs(Level::Blob, "r")
+            BlobOperation::ListBlobs => needs(Level::Container, "l"),
+            BlobOperation::PutBlob
+            | BlobOperation::PutBlockList
+            | BlobOperation::PutAppendBlob
+            | BlobOperation::CopyBlob
+            | BlobOperation::CopyBlobFromUrl
+            | BlobOperation::PutBlobFromUrl => {
+                RequiredPermissions { create_if_new: true, ..needs(Level::Blob, "w") }
             }
-            Operation::DeleteBlob => needs(Level::Blob, "d"),
-            Operation::SetBlobMetadata
-            | Operation::SetBlobProperties
-            | Operation::SetBlobTier
-            | Operation::AbortCopy => needs(Level::Blob, "w"),
-            Operation::GetBlobTags | Operation::SetBlobTags => needs(Level::Blob, "t"),
+            BlobOperation::PutBlock | BlobOperation::PutBlockFromUrl => needs(Level::Blob, "cw"),
+            BlobOperation::AppendBlock | BlobOperation::AppendBlockFromUrl => {
+                needs(Level::Blob, "aw")
+            }
+            BlobOperation::GetBlob
+            | BlobOperation::BlobProperties
+            | BlobOperation::GetBlockList => needs(Level::Blob, "r"),
+            BlobOperation::DeleteBlob => needs(Level::Blob, "d"),
+            BlobOperation::SetBlobMetadata
+            | BlobOperation::SetBlobProperties
+            | BlobOperation::SetBlobTier
+            | BlobOperation::AbortCopy => needs(Level::Blob, "w"),
+            BlobOperation::GetBlobTags | BlobOperation::SetBlobTags => needs(Level::Blob, "t"),
         }
     }
 }
@@ -231,7 +242,7 @@ mod tests {
     #[test]
     fn table() {
         let of = |method, level, restype, comp| {
-            let shape = Shape {
+            let shape = RequestShape {
                 method,
                 level,
                 restype,
@@ -242,33 +253,39 @@ mod tests {
                 past: false,
                 has_directories: false,
             };
-            Operation::of(shape).map_err(|error| error.code)
+            BlobOperation::from_shape(shape).map_err(|error| error.code)
         };
         let container = Some("container");
         let cases = [
-            ("GET", Level::Service, None, Some("list"), Ok(Operation::ListContainers)),
-            ("POST", Level::Service, None, Some("batch"), Ok(Operation::Batch)),
-            ("POST", Level::Service, container, Some("batch"), Ok(Operation::Batch)),
+            ("GET", Level::Service, None, Some("list"), Ok(BlobOperation::ListContainers)),
+            ("POST", Level::Service, None, Some("batch"), Ok(BlobOperation::Batch)),
+            ("POST", Level::Service, container, Some("batch"), Ok(BlobOperation::Batch)),
             (
                 "PUT",
                 Level::Service,
                 Some("service"),
                 Some("properties"),
-                Ok(Operation::SetServiceProperties),
+                Ok(BlobOperation::SetServiceProperties),
             ),
-            ("GET", Level::Service, None, Some("blobs"), Ok(Operation::FindBlobs)),
-            ("PUT", Level::Container, container, None, Ok(Operation::CreateContainer)),
-            ("HEAD", Level::Container, container, None, Ok(Operation::ContainerProperties)),
-            ("GET", Level::Container, container, Some("acl"), Ok(Operation::GetContainerAcl)),
-            ("PUT", Level::Container, container, Some("lease"), Ok(Operation::LeaseContainer)),
-            ("PUT", Level::Blob, None, None, Ok(Operation::PutBlob)),
-            ("PUT", Level::Blob, None, Some("appendblock"), Ok(Operation::AppendBlock)),
+            ("GET", Level::Service, None, Some("blobs"), Ok(BlobOperation::FindBlobs)),
+            ("PUT", Level::Container, container, None, Ok(BlobOperation::CreateContainer)),
+            ("HEAD", Level::Container, container, None, Ok(BlobOperation::ContainerProperties)),
+            ("GET", Level::Container, container, Some("acl"), Ok(BlobOperation::GetContainerAcl)),
+            ("PUT", Level::Container, container, Some("lease"), Ok(BlobOperation::LeaseContainer)),
+            ("PUT", Level::Blob, None, None, Ok(BlobOperation::PutBlob)),
+            ("PUT", Level::Blob, None, Some("appendblock"), Ok(BlobOperation::AppendBlock)),
             ("PUT", Level::Blob, None, Some("snapshot"), Err(Code::NotImplemented)),
-            ("PUT", Level::Blob, None, Some("tags"), Ok(Operation::SetBlobTags)),
+            ("PUT", Level::Blob, None, Some("tags"), Ok(BlobOperation::SetBlobTags)),
             ("POST", Level::Blob, None, None, Err(Code::UnsupportedHttpVerb)),
             ("PATCH", Level::Blob, None, None, Err(Code::UnsupportedHttpVerb)),
-            ("HEAD", Level::Blob, None, None, Ok(Operation::BlobProperties)),
-            ("GET", Level::Blob, Some("account"), Some("properties"), Ok(Operation::AccountInfo)),
+            ("HEAD", Level::Blob, None, None, Ok(BlobOperation::BlobProperties)),
+            (
+                "GET",
+                Level::Blob,
+                Some("account"),
+                Some("properties"),
+                Ok(BlobOperation::AccountInfo),
+            ),
         ];
         for (method, level, restype, comp, expected) in cases {
             assert_eq!(

@@ -1,8 +1,8 @@
 //! Stored access policies of a container, to which signatures can refer.
 
-use super::body::Body;
-use super::call::Call;
-use super::containers::{answer, find, xml_body};
+use super::body::BodyStream;
+use super::call::BlobCall;
+use super::containers::{find, outcome_response, xml_response};
 use super::error::{Code, Error};
 use super::{respond, xml};
 use actix_web::HttpResponse;
@@ -18,47 +18,47 @@ const BODY_MAX: usize = 64 * 1024;
 /// The permission letters that a container signature can have.
 const PERMISSIONS: &str = "racwdxyltfmeopi";
 
-pub async fn get(call: &Call<'_>) -> Result<HttpResponse, Error> {
+pub async fn get(call: &BlobCall<'_>) -> Result<HttpResponse, Error> {
     let (version, policies) = find(call, |container| container.policies.clone()).await?;
-    let mut response = xml_body(xml::policies(&policies));
-    respond::version_headers(response.headers_mut(), version);
+    let mut response = xml_response(xml::policies(&policies));
+    respond::set_version_headers(response.headers_mut(), version);
     Ok(response)
 }
 
-pub async fn set(call: &Call<'_>, body: &mut Body) -> Result<HttpResponse, Error> {
+pub async fn set(call: &BlobCall<'_>, body: &mut BodyStream) -> Result<HttpResponse, Error> {
     let condition = call.condition()?;
     let policies = xml::parse_policies(&body.read(BODY_MAX).await?)?;
     check(&policies)?;
     let action =
         BlobAction::ContainerPolicies { name: call.container.clone(), condition, policies };
-    answer(StatusCode::OK, call.propose(action).await?)
+    outcome_response(StatusCode::OK, call.propose(action).await?)
 }
 
-pub(crate) fn check_count(policies: usize) -> Result<(), String> {
-    if policies > POLICIES_MAX {
-        Err(format!("{policies} policies; a container can have {POLICIES_MAX}."))
+pub(crate) fn check_count(count: usize) -> Result<(), String> {
+    if count > POLICIES_MAX {
+        Err(format!("{count} policies; a container can have {POLICIES_MAX}."))
     } else {
         Ok(())
     }
 }
 
 fn check(policies: &[AccessPolicy]) -> Result<(), Error> {
-    let bad = |why: String| Err(Error::new(Code::InvalidXmlDocument).because(why));
-    check_count(policies.len()).or_else(bad)?;
+    let invalid = |reason: String| Err(Error::new(Code::InvalidXmlDocument).because(reason));
+    check_count(policies.len()).or_else(invalid)?;
 
     let mut ids = BTreeSet::new();
     for policy in policies {
         let id = &policy.id;
         if !(1..=ID_MAX).contains(&id.chars().count()) {
-            return bad(format!("The Id `{id}` must have 1 to {ID_MAX} characters."));
+            return invalid(format!("The Id `{id}` must have 1 to {ID_MAX} characters."));
         }
         if !ids.insert(id) {
-            return bad(format!("The Id `{id}` is there twice."));
+            return invalid(format!("The Id `{id}` is there twice."));
         }
 
         let permissions = policy.permissions.as_deref().unwrap_or_default();
         if let Some(letter) = permissions.chars().find(|letter| !PERMISSIONS.contains(*letter)) {
-            return bad(format!("Policy `{id}`: there is no permission `{letter}`."));
+            return invalid(format!("Policy `{id}`: there is no permission `{letter}`."));
         }
     }
 

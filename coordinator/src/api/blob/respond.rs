@@ -1,7 +1,7 @@
 //! Builds responses: the common headers (`blob-wire.md` §2), blob headers, and errors.
 
 use super::error::Error;
-use super::labels::Labels;
+use super::tier_and_tags::TierAndTags;
 use super::{lease, xml};
 use crate::auth::blob::query_pairs_literal;
 use crate::auth::blob::sas::Overrides;
@@ -10,33 +10,33 @@ use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use lote_core::state::blobs::leases::Lease;
-use lote_core::state::blobs::{Blob, Copied, Metadata};
-use lote_core::state::reply::Version;
+use lote_core::state::blobs::leases::StorageLease;
+use lote_core::state::blobs::{BlobRecord, CompletedCopy, Metadata};
+use lote_core::state::reply::RecordVersion;
 use lote_types::model::Timestamp;
 
-pub const DEFAULT_TYPE: &str = "application/octet-stream";
+pub const DEFAULT_CONTENT_TYPE: &str = "application/octet-stream";
 pub const DEFAULT_TIER: &str = "Hot";
 /// The API version reported to clients that name no version.
 const DEFAULT_VERSION: &str = "2021-12-02";
 
 /// The header values that every response carries.
-pub struct Common {
+pub struct CommonHeaders {
     request_id: String,
     version: HeaderValue,
     client_request_id: Option<HeaderValue>,
 }
 
-impl Common {
-    pub fn of(request: &HttpRequest) -> Common {
-        let sv = || {
+impl CommonHeaders {
+    pub fn for_request(request: &HttpRequest) -> CommonHeaders {
+        let signed_version = || {
             let query = query_pairs_literal(request.query_string());
             let (_, value) = query.into_iter().find(|(name, _)| name == "sv")?;
             HeaderValue::from_str(&value).ok()
         };
-        let version = request.headers().get("x-ms-version").cloned().or_else(sv);
+        let version = request.headers().get("x-ms-version").cloned().or_else(signed_version);
 
-        Common {
+        CommonHeaders {
             request_id: uuid::Uuid::new_v4().to_string(),
             version: version.unwrap_or(HeaderValue::from_static(DEFAULT_VERSION)),
             client_request_id: request.headers().get("x-ms-client-request-id").cloned(),
@@ -46,7 +46,7 @@ impl Common {
     /// Adds the common headers to a response.
     pub fn finish(self, mut response: HttpResponse) -> HttpResponse {
         let headers = response.headers_mut();
-        set(headers, "x-ms-request-id", &self.request_id);
+        set_header(headers, "x-ms-request-id", &self.request_id);
         headers.insert(HeaderName::from_static("x-ms-version"), self.version);
         if let Some(id) = self.client_request_id {
             headers.insert(HeaderName::from_static("x-ms-client-request-id"), id);
@@ -68,8 +68,8 @@ impl Common {
             builder.force_close();
         }
 
-        let empty = request.method() == Method::HEAD || status == StatusCode::NOT_MODIFIED;
-        let response = if empty {
+        let omits_body = request.method() == Method::HEAD || status == StatusCode::NOT_MODIFIED;
+        let response = if omits_body {
             builder.finish()
         } else {
             let body = error_body(error, &self.request_id, now);
@@ -91,7 +91,7 @@ pub fn error_body(error: &Error, request_id: &str, now: Timestamp) -> Vec<u8> {
 }
 
 /// Sets a header, unless the value is not a valid header value.
-pub fn set(headers: &mut HeaderMap, name: &str, value: &str) {
+pub fn set_header(headers: &mut HeaderMap, name: &str, value: &str) {
     if let (Ok(name), Ok(value)) =
         (HeaderName::from_bytes(name.as_bytes()), HeaderValue::from_str(value))
     {
@@ -100,23 +100,23 @@ pub fn set(headers: &mut HeaderMap, name: &str, value: &str) {
 }
 
 /// Sets `ETag` and `Last-Modified`.
-pub fn version_headers(headers: &mut HeaderMap, version: Version) {
-    set(headers, "etag", &format!("\"{}\"", version.etag_text()));
-    set(headers, "last-modified", &version.modified.to_http_date());
+pub fn set_version_headers(headers: &mut HeaderMap, version: RecordVersion) {
+    set_header(headers, "etag", &format!("\"{}\"", version.etag_text()));
+    set_header(headers, "last-modified", &version.modified.to_http_date());
 }
 
 /// Builds the response to a write.
-pub fn written(status: StatusCode, version: Option<Version>) -> HttpResponse {
+pub fn changed_response(status: StatusCode, version: Option<RecordVersion>) -> HttpResponse {
     let mut response = HttpResponseBuilder::new(status).finish();
     let headers = response.headers_mut();
-    set(headers, "x-ms-request-server-encrypted", "true");
+    set_header(headers, "x-ms-request-server-encrypted", "true");
     if let Some(version) = version {
-        version_headers(headers, version);
+        set_version_headers(headers, version);
     }
     response
 }
 
-pub fn metadata_headers(headers: &mut HeaderMap, metadata: &[(String, String)]) {
+pub fn set_metadata_headers(headers: &mut HeaderMap, metadata: &[(String, String)]) {
     for (name, value) in metadata {
         let name = HeaderName::from_bytes(format!("x-ms-meta-{name}").as_bytes());
         // Use `from_bytes`, because a value may contain any bytes except control characters.
@@ -127,29 +127,29 @@ pub fn metadata_headers(headers: &mut HeaderMap, metadata: &[(String, String)]) 
 }
 
 /// Formats the progress of a completed copy: copied bytes out of total bytes.
-pub fn progress(copied: &Copied) -> String {
+pub fn copy_progress(copied: &CompletedCopy) -> String {
     format!("{0}/{0}", copied.bytes)
 }
 
 /// The blob data for responses: a copy of the blob's record without its name.
 #[derive(Debug, Clone)]
-pub struct BlobFacts {
+pub struct BlobInfo {
     pub created: Timestamp,
-    pub version: Version,
+    pub version: RecordVersion,
     pub length: u64,
     pub headers: lote_core::state::blobs::Headers,
     pub metadata: Metadata,
-    pub labels: Labels,
+    pub labels: TierAndTags,
     /// The number of blocks, if this is an append blob.
     pub appended: Option<u32>,
-    pub copied: Option<Copied>,
-    pub lease: Option<Lease>,
+    pub copied: Option<CompletedCopy>,
+    pub lease: Option<StorageLease>,
 }
 
-impl BlobFacts {
-    pub fn of(blob: &Blob) -> BlobFacts {
-        let (metadata, labels) = Labels::split(&blob.metadata);
-        BlobFacts {
+impl BlobInfo {
+    pub fn from_blob(blob: &BlobRecord) -> BlobInfo {
+        let (metadata, labels) = TierAndTags::split(&blob.metadata);
+        BlobInfo {
             created: blob.created,
             version: blob.version,
             length: blob.content.length,
@@ -170,54 +170,59 @@ impl BlobFacts {
         }
     }
 
-    /// Writes the headers of GET and HEAD. With `part`, only a range is sent, so the whole blob's
-    /// MD5 goes into a different header.
-    pub fn write(&self, headers: &mut HeaderMap, overrides: Option<&Overrides>, part: bool) {
-        version_headers(headers, self.version);
-        set(headers, "accept-ranges", "bytes");
-        set(headers, "x-ms-blob-type", self.blob_type());
+    /// Writes the headers of GET and HEAD. With `is_partial`, only a range is sent, so the whole
+    /// blob's MD5 goes into a different header.
+    pub fn write_headers(
+        &self,
+        headers: &mut HeaderMap,
+        overrides: Option<&Overrides>,
+        is_partial: bool,
+    ) {
+        set_version_headers(headers, self.version);
+        set_header(headers, "accept-ranges", "bytes");
+        set_header(headers, "x-ms-blob-type", self.blob_type());
         if let Some(blocks) = self.appended {
-            set(headers, "x-ms-blob-committed-block-count", &blocks.to_string());
+            set_header(headers, "x-ms-blob-committed-block-count", &blocks.to_string());
         }
 
         if let Some(copied) = &self.copied {
-            set(headers, "x-ms-copy-id", &copied.id);
-            set(headers, "x-ms-copy-source", &copied.source);
-            set(headers, "x-ms-copy-status", "success");
-            set(headers, "x-ms-copy-progress", &progress(copied));
-            set(headers, "x-ms-copy-completion-time", &copied.completed.to_http_date());
+            set_header(headers, "x-ms-copy-id", &copied.id);
+            set_header(headers, "x-ms-copy-source", &copied.source);
+            set_header(headers, "x-ms-copy-status", "success");
+            set_header(headers, "x-ms-copy-progress", &copy_progress(copied));
+            set_header(headers, "x-ms-copy-completion-time", &copied.completed.to_http_date());
         }
 
-        set(headers, "x-ms-creation-time", &self.created.to_http_date());
+        set_header(headers, "x-ms-creation-time", &self.created.to_http_date());
         lease::headers(headers, self.lease.as_ref());
-        set(headers, "x-ms-server-encrypted", "true");
-        metadata_headers(headers, &self.metadata);
+        set_header(headers, "x-ms-server-encrypted", "true");
+        set_metadata_headers(headers, &self.metadata);
         if !self.labels.tags.is_empty() {
-            set(headers, "x-ms-tag-count", &self.labels.tags.len().to_string());
+            set_header(headers, "x-ms-tag-count", &self.labels.tags.len().to_string());
         }
 
-        let none = Overrides::default();
-        let over = overrides.unwrap_or(&none);
+        let no_overrides = Overrides::default();
+        let overridden = overrides.unwrap_or(&no_overrides);
         let stored = &self.headers;
-        let content_type = over.content_type.as_deref().or(stored.content_type.as_deref());
-        set(headers, "content-type", content_type.unwrap_or(DEFAULT_TYPE));
+        let content_type = overridden.content_type.as_deref().or(stored.content_type.as_deref());
+        set_header(headers, "content-type", content_type.unwrap_or(DEFAULT_CONTENT_TYPE));
 
-        let others = [
-            ("content-encoding", &over.content_encoding, &stored.content_encoding),
-            ("content-language", &over.content_language, &stored.content_language),
-            ("content-disposition", &over.content_disposition, &stored.content_disposition),
-            ("cache-control", &over.cache_control, &stored.cache_control),
+        let content_headers = [
+            ("content-encoding", &overridden.content_encoding, &stored.content_encoding),
+            ("content-language", &overridden.content_language, &stored.content_language),
+            ("content-disposition", &overridden.content_disposition, &stored.content_disposition),
+            ("cache-control", &overridden.cache_control, &stored.cache_control),
         ];
-        for (name, over, stored) in others {
-            if let Some(value) = over.as_deref().or(stored.as_deref()) {
-                set(headers, name, value);
+        for (name, overridden, stored) in content_headers {
+            if let Some(value) = overridden.as_deref().or(stored.as_deref()) {
+                set_header(headers, name, value);
             }
         }
 
         if let Some(md5) = stored.content_md5 {
-            set(
+            set_header(
                 headers,
-                if part { "x-ms-blob-content-md5" } else { "content-md5" },
+                if is_partial { "x-ms-blob-content-md5" } else { "content-md5" },
                 &STANDARD.encode(md5),
             );
         }

@@ -5,35 +5,35 @@ use super::lease;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use lote_core::state::blobs::AccessPolicy;
-use lote_core::state::blobs::leases::Lease;
-use lote_core::state::reply::Version;
+use lote_core::state::blobs::leases::StorageLease;
+use lote_core::state::reply::RecordVersion;
 use lote_types::model::Timestamp;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use quick_xml::events::{BytesDecl, BytesEnd, BytesStart, BytesText, Event};
 use quick_xml::{Reader, Writer};
 
-use super::labels::Labels;
-use super::respond::{BlobFacts, DEFAULT_TIER, DEFAULT_TYPE, progress};
+use super::respond::{BlobInfo, DEFAULT_CONTENT_TYPE, DEFAULT_TIER, copy_progress};
 use super::search::TaggedBlob;
+use super::tier_and_tags::TierAndTags;
 
 /// Maximum number of blocks in a blob.
 pub const BLOCKS_MAX: usize = 50_000;
 
 /// The characters that are percent-encoded in a name.
-const NAME: &AsciiSet =
+const NAME_ENCODE_SET: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
 
 /// Characters that a header can contain but XML cannot, even when escaped.
-pub const IMPOSSIBLE: [char; 2] = ['\u{FFFE}', '\u{FFFF}'];
+pub const FORBIDDEN_CHARACTERS: [char; 2] = ['\u{FFFE}', '\u{FFFF}'];
 
 /// Writes elements into memory, which cannot fail.
-pub struct Document {
+pub struct XmlWriter {
     writer: Writer<Vec<u8>>,
 }
 
-impl Document {
-    pub fn new() -> Document {
-        let mut document = Document { writer: Writer::new(Vec::new()) };
+impl XmlWriter {
+    pub fn new() -> XmlWriter {
+        let mut document = XmlWriter { writer: Writer::new(Vec::new()) };
         document.event(Event::Decl(BytesDecl::new("1.0", Some("utf-8"), None)));
         document
     }
@@ -55,17 +55,18 @@ impl Document {
     /// Writes an element with text. Characters that XML cannot hold are replaced, or no client
     /// could read the document.
     pub fn leaf(&mut self, name: &str, text: &str) {
-        let impossible =
-            |c: char| (c < ' ' && !matches!(c, '\t' | '\n' | '\r')) || IMPOSSIBLE.contains(&c);
-        let replaced = text.contains(impossible).then(|| text.replace(impossible, "\u{FFFD}"));
+        let is_forbidden = |c: char| {
+            (c < ' ' && !matches!(c, '\t' | '\n' | '\r')) || FORBIDDEN_CHARACTERS.contains(&c)
+        };
+        let replaced = text.contains(is_forbidden).then(|| text.replace(is_forbidden, "\u{FFFD}"));
 
         self.open(name, &[]);
         self.event(Event::Text(BytesText::new(replaced.as_deref().unwrap_or(text))));
         self.close(name);
     }
 
-    pub fn lease(&mut self, lease: Option<&Lease>) {
-        let (status, state, duration) = lease::words(lease);
+    pub fn lease(&mut self, lease: Option<&StorageLease>) {
+        let (status, state, duration) = lease::describe(lease);
         self.leaf("LeaseStatus", status);
         self.leaf("LeaseState", state);
         if let Some(duration) = duration {
@@ -75,11 +76,14 @@ impl Document {
 
     /// Writes a name. If XML cannot hold the name, percent-encodes it and marks it as encoded.
     pub fn name(&mut self, element: &str, name: &str) {
-        let impossible =
-            |c: char| c < ' ' || matches!(c, '\u{7F}'..='\u{9F}') || IMPOSSIBLE.contains(&c);
-        if name.contains(impossible) {
+        let is_forbidden = |c: char| {
+            c < ' ' || matches!(c, '\u{7F}'..='\u{9F}') || FORBIDDEN_CHARACTERS.contains(&c)
+        };
+        if name.contains(is_forbidden) {
             self.open(element, &[("Encoded", "true")]);
-            self.event(Event::Text(BytesText::new(&utf8_percent_encode(name, NAME).to_string())));
+            self.event(Event::Text(BytesText::new(
+                &utf8_percent_encode(name, NAME_ENCODE_SET).to_string(),
+            )));
             self.close(element);
         } else {
             self.leaf(element, name);
@@ -115,7 +119,7 @@ impl Document {
 }
 
 pub fn error(code: &str, message: &str) -> Vec<u8> {
-    let mut document = Document::new();
+    let mut document = XmlWriter::new();
     document.open("Error", &[]);
     document.leaf("Code", code);
     document.leaf("Message", message);
@@ -124,7 +128,7 @@ pub fn error(code: &str, message: &str) -> Vec<u8> {
 }
 
 pub fn policies(policies: &[AccessPolicy]) -> Vec<u8> {
-    let mut document = Document::new();
+    let mut document = XmlWriter::new();
     document.open("SignedIdentifiers", &[]);
 
     for policy in policies {
@@ -195,15 +199,15 @@ struct GivenTag {
 }
 
 pub fn parse_tags(body: &[u8]) -> Result<Vec<(String, String)>, Error> {
-    let bad = |why: String| Error::new(Code::InvalidXmlDocument).because(why);
-    let text = std::str::from_utf8(body).map_err(|error| bad(error.to_string()))?;
-    let given: GivenTags = quick_xml::de::from_str(text.trim_start_matches('\u{feff}'))
-        .map_err(|error| bad(error.to_string()))?;
-    Ok(given.tag_set.tag.into_iter().map(|tag| (tag.key, tag.value)).collect())
+    let invalid = |reason: String| Error::new(Code::InvalidXmlDocument).because(reason);
+    let text = std::str::from_utf8(body).map_err(|error| invalid(error.to_string()))?;
+    let parsed: GivenTags = quick_xml::de::from_str(text.trim_start_matches('\u{feff}'))
+        .map_err(|error| invalid(error.to_string()))?;
+    Ok(parsed.tag_set.tag.into_iter().map(|tag| (tag.key, tag.value)).collect())
 }
 
 pub fn tags(tags: &[(String, String)]) -> Vec<u8> {
-    let mut document = Document::new();
+    let mut document = XmlWriter::new();
     document.tags(tags);
     document.finish()
 }
@@ -218,21 +222,21 @@ struct KeyInfo {
 
 /// Parses the key's start and expiry times.
 pub fn parse_key_info(body: &[u8]) -> Result<(Option<Timestamp>, Timestamp), Error> {
-    let bad = |why: String| Error::new(Code::InvalidXmlDocument).because(why);
-    let text = std::str::from_utf8(body).map_err(|error| bad(error.to_string()))?;
-    let given: KeyInfo = quick_xml::de::from_str(text.trim_start_matches('\u{feff}'))
-        .map_err(|error| bad(error.to_string()))?;
+    let invalid = |reason: String| Error::new(Code::InvalidXmlDocument).because(reason);
+    let text = std::str::from_utf8(body).map_err(|error| invalid(error.to_string()))?;
+    let parsed: KeyInfo = quick_xml::de::from_str(text.trim_start_matches('\u{feff}'))
+        .map_err(|error| invalid(error.to_string()))?;
 
     let time =
-        |text: &str| Timestamp::parse(text).ok_or_else(|| bad(format!("`{text}` is no time.")));
-    let start = given.start.filter(|text| !text.is_empty());
-    Ok((start.map(|text| time(&text)).transpose()?, time(&given.expiry)?))
+        |text: &str| Timestamp::parse(text).ok_or_else(|| invalid(format!("`{text}` is no time.")));
+    let start = parsed.start.filter(|text| !text.is_empty());
+    Ok((start.map(|text| time(&text)).transpose()?, time(&parsed.expiry)?))
 }
 
 pub fn delegation_key(parts: &[String; 6], value: &str) -> Vec<u8> {
     const NAMES: [&str; 6] =
         ["SignedOid", "SignedTid", "SignedStart", "SignedExpiry", "SignedService", "SignedVersion"];
-    let mut document = Document::new();
+    let mut document = XmlWriter::new();
     document.open("UserDelegationKey", &[]);
     NAMES.iter().zip(parts).for_each(|(name, part)| document.leaf(name, part));
     document.leaf("Value", value);
@@ -241,7 +245,7 @@ pub fn delegation_key(parts: &[String; 6], value: &str) -> Vec<u8> {
 }
 
 /// The name of a document's first element.
-fn root(text: &str) -> Option<String> {
+fn root_element_name(text: &str) -> Option<String> {
     let mut reader = Reader::from_str(text);
     loop {
         match reader.read_event().ok()? {
@@ -256,8 +260,8 @@ fn root(text: &str) -> Option<String> {
 
 /// Reads the body of Set Container ACL.
 pub fn parse_policies(body: &[u8]) -> Result<Vec<AccessPolicy>, Error> {
-    let bad = |why: String| Error::new(Code::InvalidXmlDocument).because(why);
-    let text = std::str::from_utf8(body).map_err(|error| bad(error.to_string()))?;
+    let invalid = |reason: String| Error::new(Code::InvalidXmlDocument).because(reason);
+    let text = std::str::from_utf8(body).map_err(|error| invalid(error.to_string()))?;
     let text = text.trim_start_matches('\u{feff}');
     if text.trim().is_empty() {
         return Ok(Vec::new());
@@ -265,44 +269,44 @@ pub fn parse_policies(body: &[u8]) -> Result<Vec<AccessPolicy>, Error> {
 
     // Check the root element: any other document would parse as an empty list and remove all
     // policies.
-    if root(text).is_none_or(|root| root != "SignedIdentifiers") {
-        return Err(bad("It is no SignedIdentifiers.".to_owned()));
+    if root_element_name(text).is_none_or(|root| root != "SignedIdentifiers") {
+        return Err(invalid("It is no SignedIdentifiers.".to_owned()));
     }
-    let given: SignedIdentifiers =
-        quick_xml::de::from_str(text).map_err(|error| bad(error.to_string()))?;
+    let identifier: SignedIdentifiers =
+        quick_xml::de::from_str(text).map_err(|error| invalid(error.to_string()))?;
 
     let time = |name: &str, text: Option<String>| match text.filter(|text| !text.is_empty()) {
         None => Ok(None),
         Some(text) => Timestamp::parse(&text)
             .map(Some)
-            .ok_or_else(|| bad(format!("{name} `{text}` is no time."))),
+            .ok_or_else(|| invalid(format!("{name} `{text}` is no time."))),
     };
 
-    let policy = |given: SignedIdentifier| {
-        let policy = given.access_policy.unwrap_or_default();
+    let policy = |identifier: SignedIdentifier| {
+        let policy = identifier.access_policy.unwrap_or_default();
         Ok(AccessPolicy {
-            id: given.id,
+            id: identifier.id,
             start: time("Start", policy.start)?,
             expiry: time("Expiry", policy.expiry)?,
             permissions: policy.permission.filter(|text| !text.is_empty()),
         })
     };
 
-    given.signed_identifier.into_iter().map(policy).collect()
+    identifier.signed_identifier.into_iter().map(policy).collect()
 }
 
 /// One container of a listing.
 #[derive(Debug, Clone)]
 pub struct ContainerEntry {
     pub name: String,
-    pub version: Version,
-    pub lease: Option<Lease>,
+    pub version: RecordVersion,
+    pub lease: Option<StorageLease>,
     pub metadata: Vec<(String, String)>,
 }
 
 /// The parameters of a list request, which the response echoes.
 #[derive(Debug, Clone, Default)]
-pub struct ListQuery {
+pub struct BlobListQuery {
     pub prefix: Option<String>,
     pub marker: Option<String>,
     pub delimiter: Option<String>,
@@ -312,8 +316,8 @@ pub struct ListQuery {
     pub with_tags: bool,
 }
 
-impl ListQuery {
-    fn echo(&self, document: &mut Document) {
+impl BlobListQuery {
+    fn echo(&self, document: &mut XmlWriter) {
         document.name("Prefix", self.prefix.as_deref().unwrap_or_default());
         document.leaf("Marker", self.marker.as_deref().unwrap_or_default());
         if let Some(max) = self.max_results {
@@ -325,8 +329,13 @@ impl ListQuery {
     }
 }
 
-pub fn containers(url: &str, query: &ListQuery, entries: &[ContainerEntry], next: &str) -> Vec<u8> {
-    let mut document = Document::new();
+pub fn containers(
+    url: &str,
+    query: &BlobListQuery,
+    entries: &[ContainerEntry],
+    next: &str,
+) -> Vec<u8> {
+    let mut document = XmlWriter::new();
     document.open("EnumerationResults", &[("ServiceEndpoint", url)]);
     query.echo(&mut document);
 
@@ -357,23 +366,23 @@ pub fn containers(url: &str, query: &ListQuery, entries: &[ContainerEntry], next
 }
 
 /// One entry of a blob listing: a blob with its properties, or a prefix (`None`).
-pub type BlobEntry = (String, Option<BlobFacts>);
+pub type BlobListingEntry = (String, Option<BlobInfo>);
 
 pub fn blobs(
     url: &str,
     container: &str,
-    query: &ListQuery,
-    entries: &[BlobEntry],
+    query: &BlobListQuery,
+    entries: &[BlobListingEntry],
     next: &str,
 ) -> Vec<u8> {
-    let mut document = Document::new();
+    let mut document = XmlWriter::new();
     document.open("EnumerationResults", &[("ServiceEndpoint", url), ("ContainerName", container)]);
     query.echo(&mut document);
 
     document.open("Blobs", &[]);
-    for (name, facts) in entries {
-        match facts {
-            Some(facts) => blob(&mut document, name, facts, query),
+    for (name, info) in entries {
+        match info {
+            Some(info) => write_blob(&mut document, name, info, query),
             None => {
                 document.open("BlobPrefix", &[]);
                 document.name("Name", name);
@@ -388,18 +397,18 @@ pub fn blobs(
     document.finish()
 }
 
-fn blob(document: &mut Document, name: &str, facts: &BlobFacts, query: &ListQuery) {
+fn write_blob(document: &mut XmlWriter, name: &str, info: &BlobInfo, query: &BlobListQuery) {
     document.open("Blob", &[]);
     document.name("Name", name);
 
     document.open("Properties", &[]);
-    document.leaf("Creation-Time", &facts.created.to_http_date());
-    document.leaf("Last-Modified", &facts.version.modified.to_http_date());
-    document.leaf("Etag", &facts.version.etag_text());
-    document.leaf("Content-Length", &facts.length.to_string());
+    document.leaf("Creation-Time", &info.created.to_http_date());
+    document.leaf("Last-Modified", &info.version.modified.to_http_date());
+    document.leaf("Etag", &info.version.etag_text());
+    document.leaf("Content-Length", &info.length.to_string());
 
-    let headers = &facts.headers;
-    document.leaf("Content-Type", headers.content_type.as_deref().unwrap_or(DEFAULT_TYPE));
+    let headers = &info.headers;
+    document.leaf("Content-Type", headers.content_type.as_deref().unwrap_or(DEFAULT_CONTENT_TYPE));
     document.leaf("Content-Encoding", headers.content_encoding.as_deref().unwrap_or_default());
     document.leaf("Content-Language", headers.content_language.as_deref().unwrap_or_default());
     let md5 = headers.content_md5.map(|md5| STANDARD.encode(md5));
@@ -408,8 +417,8 @@ fn blob(document: &mut Document, name: &str, facts: &BlobFacts, query: &ListQuer
     document
         .leaf("Content-Disposition", headers.content_disposition.as_deref().unwrap_or_default());
 
-    document.leaf("BlobType", facts.blob_type());
-    let Labels { tier, tier_changed, tags } = &facts.labels;
+    document.leaf("BlobType", info.blob_type());
+    let TierAndTags { tier, tier_changed, tags } = &info.labels;
     document.leaf("AccessTier", tier.as_deref().unwrap_or(DEFAULT_TIER));
     if tier.is_none() {
         document.leaf("AccessTierInferred", "true");
@@ -421,19 +430,19 @@ fn blob(document: &mut Document, name: &str, facts: &BlobFacts, query: &ListQuer
         document.leaf("TagCount", &tags.len().to_string());
     }
 
-    document.lease(facts.lease.as_ref());
+    document.lease(info.lease.as_ref());
     document.leaf("ServerEncrypted", "true");
-    if let Some(copied) = facts.copied.as_ref().filter(|_| query.with_copy) {
+    if let Some(copied) = info.copied.as_ref().filter(|_| query.with_copy) {
         document.leaf("CopyId", &copied.id);
         document.leaf("CopyStatus", "success");
         document.leaf("CopySource", &copied.source);
-        document.leaf("CopyProgress", &progress(copied));
+        document.leaf("CopyProgress", &copy_progress(copied));
         document.leaf("CopyCompletionTime", &copied.completed.to_http_date());
     }
 
     document.close("Properties");
     if query.with_metadata {
-        document.metadata(&facts.metadata);
+        document.metadata(&info.metadata);
     }
     if query.with_tags && !tags.is_empty() {
         document.tags(tags);
@@ -442,13 +451,13 @@ fn blob(document: &mut Document, name: &str, facts: &BlobFacts, query: &ListQuer
 }
 
 /// Writes the results of a tag search, and echoes its expression.
-pub fn found(url: &str, expression: &str, found: &[TaggedBlob], next: &str) -> Vec<u8> {
-    let mut document = Document::new();
+pub fn found(url: &str, expression: &str, blobs: &[TaggedBlob], next: &str) -> Vec<u8> {
+    let mut document = XmlWriter::new();
     document.open("EnumerationResults", &[("ServiceEndpoint", url)]);
     document.leaf("Where", expression);
 
     document.open("Blobs", &[]);
-    for blob in found {
+    for blob in blobs {
         document.open("Blob", &[]);
         document.name("Name", &blob.name);
         document.leaf("ContainerName", &blob.container);
@@ -466,7 +475,7 @@ pub fn block_list(
     committed: Option<&[(String, u64)]>,
     uncommitted: Option<&[(String, u64)]>,
 ) -> Vec<u8> {
-    let mut document = Document::new();
+    let mut document = XmlWriter::new();
     document.open("BlockList", &[]);
 
     for (element, blocks) in [("CommittedBlocks", committed), ("UncommittedBlocks", uncommitted)] {
@@ -487,7 +496,7 @@ pub fn block_list(
 
 /// Where a block of a commit is looked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Source {
+pub enum BlockSource {
     Committed,
     Uncommitted,
     /// Looks among the uncommitted blocks first.
@@ -495,38 +504,40 @@ pub enum Source {
 }
 
 /// Reads the body of Put Block List.
-pub fn parse_block_list(body: &[u8]) -> Result<Vec<(Source, String)>, Error> {
-    let bad = |why: &str| Error::new(Code::InvalidXmlDocument).because(why);
+pub fn parse_block_list(body: &[u8]) -> Result<Vec<(BlockSource, String)>, Error> {
+    let invalid = |reason: &str| Error::new(Code::InvalidXmlDocument).because(reason);
     let mut reader = Reader::from_reader(body);
     reader.config_mut().trim_text(true);
 
     let mut blocks = Vec::new();
     let mut depth = 0;
-    let mut rooted = false;
+    let mut has_root = false;
     let mut source = None;
     let mut id = String::new();
 
     loop {
-        match reader.read_event().map_err(|error| bad(&error.to_string()))? {
+        match reader.read_event().map_err(|error| invalid(&error.to_string()))? {
             Event::Start(start) => {
                 depth += 1;
                 source = match (depth, start.name().as_ref()) {
-                    (1, "BlockList") if !rooted => {
-                        rooted = true;
+                    (1, "BlockList") if !has_root => {
+                        has_root = true;
                         None
                     }
-                    (2, "Committed") => Some(Source::Committed),
-                    (2, "Uncommitted") => Some(Source::Uncommitted),
-                    (2, "Latest") => Some(Source::Latest),
-                    _ => return Err(bad("This element does not belong there.")),
+                    (2, "Committed") => Some(BlockSource::Committed),
+                    (2, "Uncommitted") => Some(BlockSource::Uncommitted),
+                    (2, "Latest") => Some(BlockSource::Latest),
+                    _ => return Err(invalid("This element does not belong there.")),
                 };
                 id.clear();
             }
             Event::Text(_) if depth == 1 => {
-                return Err(bad("A block id belongs in Latest, Committed or Uncommitted."));
+                return Err(invalid("A block id belongs in Latest, Committed or Uncommitted."));
             }
             Event::Text(text) => id.push_str(&text),
-            Event::GeneralRef(_) => return Err(bad("A block id is base64 and has no references.")),
+            Event::GeneralRef(_) => {
+                return Err(invalid("A block id is base64 and has no references."));
+            }
             Event::End(_) => {
                 depth -= 1;
                 if let Some(source) = source.take() {
@@ -537,19 +548,19 @@ pub fn parse_block_list(body: &[u8]) -> Result<Vec<(Source, String)>, Error> {
                 }
             }
             Event::Empty(element)
-                if depth == 0 && !rooted && element.name().as_ref() == "BlockList" =>
+                if depth == 0 && !has_root && element.name().as_ref() == "BlockList" =>
             {
-                rooted = true
+                has_root = true
             }
-            Event::Empty(_) | Event::CData(_) => return Err(bad("A block id is missing.")),
+            Event::Empty(_) | Event::CData(_) => return Err(invalid("A block id is missing.")),
             Event::Eof => break,
             Event::Decl(_) | Event::Comment(_) | Event::PI(_) | Event::DocType(_) => {}
         }
     }
 
     match depth {
-        0 if rooted => Ok(blocks),
-        _ => Err(bad("The document ends too early.")),
+        0 if has_root => Ok(blocks),
+        _ => Err(invalid("The document ends too early.")),
     }
 }
 
@@ -569,14 +580,14 @@ mod tests {
         let body = b"<?xml version='1.0' encoding='utf-8'?>\n<BlockList>\n <Latest>QUE=</Latest>\
             <Committed>QUI=</Committed>\n<Uncommitted>QUM+</Uncommitted></BlockList>";
         let expected = [
-            (Source::Latest, "QUE=".to_owned()),
-            (Source::Committed, "QUI=".to_owned()),
-            (Source::Uncommitted, "QUM+".to_owned()),
+            (BlockSource::Latest, "QUE=".to_owned()),
+            (BlockSource::Committed, "QUI=".to_owned()),
+            (BlockSource::Uncommitted, "QUM+".to_owned()),
         ];
         assert_eq!(parse_block_list(body).unwrap(), expected);
         assert_eq!(parse_block_list(b"<BlockList/>").unwrap(), []);
         assert_eq!(parse_block_list(b"\xEF\xBB\xBF<BlockList></BlockList>").unwrap(), []);
-        for bad in [
+        for invalid in [
             "",
             "<BlockList/><BlockList/>",
             "<BlockList>",
@@ -586,9 +597,9 @@ mod tests {
             "<BlockList>QUE=</BlockList>",
         ] {
             assert_eq!(
-                parse_block_list(bad.as_bytes()).unwrap_err().code,
+                parse_block_list(invalid.as_bytes()).unwrap_err().code,
                 Code::InvalidXmlDocument,
-                "{bad}"
+                "{invalid}"
             );
         }
         let many =
@@ -598,7 +609,7 @@ mod tests {
 
     #[test]
     fn names_that_xml_cannot_hold_are_encoded() {
-        let mut document = Document::new();
+        let mut document = XmlWriter::new();
         document.name("Name", "a<b>&\"c\" +%41 ä");
         document.name("Name", "a\u{1}b/c%\n");
         let text = String::from_utf8(document.finish()).unwrap();

@@ -5,7 +5,7 @@ use actix_web::{HttpRequest, HttpResponse, web};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-const NONE: &str = "00000000-0000-0000-0000-000000000000";
+const PLACEHOLDER_ID: &str = "00000000-0000-0000-0000-000000000000";
 
 /// Handles `GET /metadata/endpoints`. The response format depends on the client's generation.
 pub async fn get(
@@ -13,8 +13,8 @@ pub async fn get(
     api: web::Data<BatchApi>,
     query: web::Query<BTreeMap<String, String>>,
 ) -> HttpResponse {
-    let base = batch::base(&request);
-    let storage = super::storage(&request, &api).unwrap_or_default();
+    let base = batch::base_url(&request);
+    let storage = super::blob_endpoint(&request, &api).unwrap_or_default();
     let storage = storage_suffix(&storage, api.domain.as_deref());
 
     let authentication = json!({
@@ -41,10 +41,10 @@ pub async fn get(
 
 /// The domain that follows `ACCOUNT.blob.` in an account's host name.
 fn storage_suffix(endpoint: &str, domain: Option<&str>) -> String {
-    let place = endpoint.split_once("://").map_or(endpoint, |(_, place)| place);
-    let port = place.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
+    let authority = endpoint.split_once("://").map_or(endpoint, |(_, authority)| authority);
+    let port = authority.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
     match (domain, port) {
-        (None, _) => place.to_owned(),
+        (None, _) => authority.to_owned(),
         (Some(domain), None) => domain.to_owned(),
         (Some(domain), Some((_, port))) => format!("{domain}:{port}"),
     }
@@ -52,7 +52,7 @@ fn storage_suffix(endpoint: &str, domain: Option<&str>) -> String {
 
 pub async fn tenants() -> HttpResponse {
     HttpResponse::Ok()
-        .json(json!({ "value": [{ "id": format!("/tenants/{NONE}"), "tenantId": NONE }] }))
+        .json(json!({ "value": [{ "id": format!("/tenants/{PLACEHOLDER_ID}"), "tenantId": PLACEHOLDER_ID }] }))
 }
 
 #[cfg(test)]

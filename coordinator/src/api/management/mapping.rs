@@ -3,11 +3,11 @@
 
 use crate::api::batch::errors::Error;
 use crate::api::batch::requests::remove_secrets;
-use crate::api::batch::schema::{Type, schema};
+use crate::api::batch::schema::{PropertyType, schema};
 use serde_json::{Map, Value, json};
 
 /// Properties that have the same position in both interfaces.
-const SAME: [&str; 13] = [
+const SHARED_PROPERTIES: [&str; 13] = [
     "applicationLicenses",
     "displayName",
     "metadata",
@@ -23,7 +23,7 @@ const SAME: [&str; 13] = [
     "vmSize",
 ];
 /// Read-only properties, which clients may send back.
-const SAID: [&str; 10] = [
+const READ_ONLY_PROPERTIES: [&str; 10] = [
     "allocationState",
     "allocationStateTransitionTime",
     "autoScaleRun",
@@ -37,7 +37,7 @@ const SAID: [&str; 10] = [
 ];
 /// Properties that are spelled differently: their model, their Batch name, and their management
 /// name.
-const NAMES: [(&str, &str, &str); 6] = [
+const RENAMED_PROPERTIES: [(&str, &str, &str); 6] = [
     ("BatchPoolEndpointConfiguration", "inboundNATPools", "inboundNatPools"),
     ("BatchVmImageReference", "virtualMachineImageId", "id"),
     ("CifsMountConfiguration", "username", "userName"),
@@ -46,7 +46,7 @@ const NAMES: [(&str, &str, &str); 6] = [
     ("VirtualMachineConfiguration", "nodeAgentSKUId", "nodeAgentSkuId"),
 ];
 /// Enum values that are capitalised differently in the Azure Batch API.
-const WORDS: [&str; 41] = [
+const MANAGEMENT_ENUM_VALUES: [&str; 41] = [
     "Admin",
     "Allow",
     "Batch",
@@ -90,84 +90,92 @@ const WORDS: [&str; 41] = [
     "Zonal",
 ];
 /// The only enum whose values are lower case in the management interface too.
-const SMALL: &str = "DynamicVNetAssignmentScope";
+const LOWERCASE_ENUM: &str = "DynamicVNetAssignmentScope";
 /// Properties whose values Azure compares case-insensitively.
-const ANY_CASE: [&str; 5] = ["nodeAgentSKUId", "offer", "publisher", "sku", "vmSize"];
+const CASE_INSENSITIVE_PROPERTIES: [&str; 5] =
+    ["nodeAgentSKUId", "offer", "publisher", "sku", "vmSize"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum To {
+enum TargetInterface {
     Batch,
     Management,
 }
 
-/// Converts the property names and enum values in `value` to the spelling of the interface `to`.
-/// Leaves user-provided text unchanged.
-fn spell(value: &mut Value, kind: &Type, to: To) {
+/// Converts the property names and enum values in `value` to the spelling of the interface
+/// `target`. Leaves user-provided text unchanged.
+fn convert_spelling(value: &mut Value, kind: &PropertyType, target: TargetInterface) {
     match (kind, value) {
-        (Type::Model(model), Value::Object(members)) => {
-            let renamed = || NAMES.iter().filter(|(of, ..)| of == model);
-            if to == To::Batch {
-                renamed().for_each(|(_, there, here)| rename(members, here, there));
+        (PropertyType::Model(model), Value::Object(object)) => {
+            let renames = || RENAMED_PROPERTIES.iter().filter(|(owner, ..)| owner == model);
+            if target == TargetInterface::Batch {
+                renames().for_each(|(_, batch_name, management_name)| {
+                    rename(object, management_name, batch_name)
+                });
             }
 
             let fields = schema().model(model);
-            for (name, value) in members.iter_mut() {
+            for (name, value) in object.iter_mut() {
                 if let Some(field) = fields.and_then(|fields| fields.get(name.as_str())) {
-                    spell(value, &field.kind, to);
+                    convert_spelling(value, &field.kind, target);
                 }
             }
 
-            if to == To::Management {
-                renamed().for_each(|(_, there, here)| rename(members, there, here));
+            if target == TargetInterface::Management {
+                renames().for_each(|(_, batch_name, management_name)| {
+                    rename(object, batch_name, management_name)
+                });
             }
         }
-        (Type::List(kind), Value::Array(items)) => {
-            items.iter_mut().for_each(|item| spell(item, kind, to))
+        (PropertyType::List(kind), Value::Array(items)) => {
+            items.iter_mut().for_each(|item| convert_spelling(item, kind, target))
         }
-        (Type::Enum(name), Value::String(text)) => {
-            let words: &[&str] = match to {
-                To::Batch => schema().values(name),
-                To::Management if *name == SMALL => &[],
-                To::Management => &WORDS[..],
+        (PropertyType::Enum(name), Value::String(text)) => {
+            let spellings: &[&str] = match target {
+                TargetInterface::Batch => schema().values(name),
+                TargetInterface::Management if *name == LOWERCASE_ENUM => &[],
+                TargetInterface::Management => &MANAGEMENT_ENUM_VALUES[..],
             };
 
-            if !words.contains(&text.as_str())
-                && let Some(word) = words.iter().find(|word| word.eq_ignore_ascii_case(text))
+            if !spellings.contains(&text.as_str())
+                && let Some(spelling) =
+                    spellings.iter().find(|spelling| spelling.eq_ignore_ascii_case(text))
             {
-                *text = (*word).to_owned();
+                *text = (*spelling).to_owned();
             }
         }
         _ => {}
     }
 }
 
-fn rename(members: &mut Map<String, Value>, from: &str, to: &str) {
-    if let Some(value) = members.remove(from) {
-        members.insert(to.to_owned(), value);
+fn rename(object: &mut Map<String, Value>, from: &str, to: &str) {
+    if let Some(value) = object.remove(from) {
+        object.insert(to.to_owned(), value);
     }
 }
 
 /// Converts a management body into a Batch body. Unknown properties are passed on, so that the
 /// Batch API names them in its error.
 pub fn to_batch(body: &Value) -> Result<Value, Error> {
-    let mut given = match &body["properties"] {
-        Value::Object(given) => given.clone(),
+    let mut properties = match &body["properties"] {
+        Value::Object(properties) => properties.clone(),
         Value::Null => Map::new(),
         _ => return Err(Error::property("properties", "", "it is no object")),
     };
 
-    let mut out = Map::new();
-    given.retain(|name, value| {
-        !value.is_null() && !SAID.contains(&name.as_str()) && name != "resizeOperationStatus"
+    let mut batch_body = Map::new();
+    properties.retain(|name, value| {
+        !value.is_null()
+            && !READ_ONLY_PROPERTIES.contains(&name.as_str())
+            && name != "resizeOperationStatus"
     });
 
     // Newer clients put a pool's tags at the top level, as for every other resource.
     if body["tags"].is_object() {
-        out.insert("resourceTags".to_owned(), body["tags"].clone());
+        batch_body.insert("resourceTags".to_owned(), body["tags"].clone());
     }
-    for name in SAME {
-        if let Some(value) = given.remove(name) {
-            out.insert(name.to_owned(), value);
+    for name in SHARED_PROPERTIES {
+        if let Some(value) = properties.remove(name) {
+            batch_body.insert(name.to_owned(), value);
         }
     }
 
@@ -179,46 +187,47 @@ pub fn to_batch(body: &Value) -> Result<Value, Error> {
         if !assigned.is_empty() {
             identity["userAssignedIdentities"] = assigned.into();
         }
-        out.insert("identity".to_owned(), identity);
+        batch_body.insert("identity".to_owned(), identity);
     }
 
-    if let Some(deployment) = given.remove("deploymentConfiguration") {
+    if let Some(deployment) = properties.remove("deploymentConfiguration") {
         let machine = deployment["virtualMachineConfiguration"].clone();
-        out.insert("virtualMachineConfiguration".to_owned(), machine);
+        batch_body.insert("virtualMachineConfiguration".to_owned(), machine);
     }
 
-    if let Some(between) = given.remove("interNodeCommunication") {
-        let is_on = between.as_str().is_some_and(|text| text.eq_ignore_ascii_case("enabled"));
-        out.insert("enableInterNodeCommunication".to_owned(), is_on.into());
+    if let Some(communication) = properties.remove("interNodeCommunication") {
+        let is_enabled =
+            communication.as_str().is_some_and(|text| text.eq_ignore_ascii_case("enabled"));
+        batch_body.insert("enableInterNodeCommunication".to_owned(), is_enabled.into());
     }
 
-    if let Some(scale) = given.remove("scaleSettings") {
-        let mut take = |from: &Value, name: &str, to: &str| {
+    if let Some(scale) = properties.remove("scaleSettings") {
+        let mut copy_property = |from: &Value, name: &str, to: &str| {
             if !from[name].is_null() {
-                out.insert(to.to_owned(), from[name].clone());
+                batch_body.insert(to.to_owned(), from[name].clone());
             }
         };
 
         let fixed = &scale["fixedScale"];
-        let formula = &scale["autoScale"];
+        let auto_scale = &scale["autoScale"];
         for name in [
             "targetDedicatedNodes",
             "targetLowPriorityNodes",
             "resizeTimeout",
             "nodeDeallocationOption",
         ] {
-            take(fixed, name, name);
+            copy_property(fixed, name, name);
         }
-        take(formula, "formula", "autoScaleFormula");
-        take(formula, "evaluationInterval", "autoScaleEvaluationInterval");
-        out.insert("enableAutoScale".to_owned(), formula.is_object().into());
+        copy_property(auto_scale, "formula", "autoScaleFormula");
+        copy_property(auto_scale, "evaluationInterval", "autoScaleEvaluationInterval");
+        batch_body.insert("enableAutoScale".to_owned(), auto_scale.is_object().into());
     }
 
-    if let Some(Value::Array(packages)) = given.remove("applicationPackages") {
+    if let Some(Value::Array(packages)) = properties.remove("applicationPackages") {
         let package = |mut package: Value| {
-            if let Some(members) = package.as_object_mut() {
-                rename(members, "id", "applicationId");
-                if let Some(Value::String(id)) = members.get_mut("applicationId")
+            if let Some(object) = package.as_object_mut() {
+                rename(object, "id", "applicationId");
+                if let Some(Value::String(id)) = object.get_mut("applicationId")
                     && let Some((_, name)) = id.rsplit_once("/applications/")
                 {
                     *id = name.to_owned();
@@ -228,19 +237,23 @@ pub fn to_batch(body: &Value) -> Result<Value, Error> {
         };
 
         let packages: Vec<Value> = packages.into_iter().map(package).collect();
-        out.insert("applicationPackageReferences".to_owned(), packages.into());
+        batch_body.insert("applicationPackageReferences".to_owned(), packages.into());
     }
 
-    out.extend(given);
-    let mut out = Value::from(out);
-    spell(&mut out, &Type::Model("BatchPoolCreateOptions"), To::Batch);
-    Ok(out)
+    batch_body.extend(properties);
+    let mut batch_body = Value::from(batch_body);
+    convert_spelling(
+        &mut batch_body,
+        &PropertyType::Model("BatchPoolCreateOptions"),
+        TargetInterface::Batch,
+    );
+    Ok(batch_body)
 }
 
 /// Converts a pool from Batch JSON to management JSON. `scope` is the resource id of its account.
 pub fn from_batch(scope: &str, pool: &Value) -> Value {
     let mut pool = pool.clone();
-    spell(&mut pool, &Type::Model("BatchPool"), To::Management);
+    convert_spelling(&mut pool, &PropertyType::Model("BatchPool"), TargetInterface::Management);
 
     let mut properties = Map::new();
     let mut set = |name: &str, value: Value| {
@@ -249,15 +262,15 @@ pub fn from_batch(scope: &str, pool: &Value) -> Value {
         }
     };
 
-    for name in SAME {
+    for name in SHARED_PROPERTIES {
         set(name, pool[name].clone());
     }
-    for name in SAID {
+    for name in READ_ONLY_PROPERTIES {
         set(name, pool[name].clone());
     }
 
-    let provisioned = if pool["state"] == "deleting" { "Deleting" } else { "Succeeded" };
-    set("provisioningState", provisioned.into());
+    let provisioning_state = if pool["state"] == "deleting" { "Deleting" } else { "Succeeded" };
+    set("provisioningState", provisioning_state.into());
     set("provisioningStateTransitionTime", pool["stateTransitionTime"].clone());
 
     let machine = &pool["virtualMachineConfiguration"];
@@ -265,8 +278,9 @@ pub fn from_batch(scope: &str, pool: &Value) -> Value {
         set("deploymentConfiguration", json!({ "virtualMachineConfiguration": machine }));
     }
 
-    let between = if pool["enableInterNodeCommunication"] == true { "Enabled" } else { "Disabled" };
-    set("interNodeCommunication", between.into());
+    let communication =
+        if pool["enableInterNodeCommunication"] == true { "Enabled" } else { "Disabled" };
+    set("interNodeCommunication", communication.into());
 
     let scale = if pool["enableAutoScale"] == true {
         json!({ "autoScale": {
@@ -281,7 +295,7 @@ pub fn from_batch(scope: &str, pool: &Value) -> Value {
     set("scaleSettings", scale);
 
     if let Some(run) = pool["autoScaleRun"].as_object() {
-        let error = run.get("error").map(error_shown);
+        let error = run.get("error").map(render_error);
         set(
             "autoScaleRun",
             json!({ "evaluationTime": run["timestamp"], "results": run["results"], "error": error }),
@@ -290,7 +304,7 @@ pub fn from_batch(scope: &str, pool: &Value) -> Value {
 
     if pool["allocationState"] == "Resizing" || pool["resizeErrors"].is_array() {
         let errors: Vec<Value> =
-            pool["resizeErrors"].as_array().into_iter().flatten().map(error_shown).collect();
+            pool["resizeErrors"].as_array().into_iter().flatten().map(render_error).collect();
         set(
             "resizeOperationStatus",
             json!({
@@ -311,65 +325,68 @@ pub fn from_batch(scope: &str, pool: &Value) -> Value {
     }
 
     let name = &pool["id"];
-    let mut shown = json!({
+    let mut resource = json!({
         "id": format!("{scope}/pools/{}", name.as_str().unwrap_or_default()), "name": name,
         "type": "Microsoft.Batch/batchAccounts/pools", "properties": properties,
         "etag": format!("W/\"{}\"", pool["eTag"].as_str().unwrap_or_default()),
     });
     if pool["resourceTags"].is_object() {
-        shown["tags"] = pool["resourceTags"].clone();
+        resource["tags"] = pool["resourceTags"].clone();
     }
 
     if pool["identity"].is_object() {
         let assigned = pool["identity"]["userAssignedIdentities"].as_array().into_iter().flatten();
-        let assigned =
-            assigned.filter_map(|one| Some((one["resourceId"].as_str()?.to_owned(), json!({}))));
+        let assigned = assigned
+            .filter_map(|identity| Some((identity["resourceId"].as_str()?.to_owned(), json!({}))));
         let assigned: Map<String, Value> = assigned.collect();
-        shown["identity"] = json!({ "type": pool["identity"]["type"] });
+        resource["identity"] = json!({ "type": pool["identity"]["type"] });
         if !assigned.is_empty() {
-            shown["identity"]["userAssignedIdentities"] = assigned.into();
+            resource["identity"]["userAssignedIdentities"] = assigned.into();
         }
     }
-    shown
+    resource
 }
 
-fn error_shown(error: &Value) -> Value {
+fn render_error(error: &Value) -> Value {
     json!({ "code": error["code"], "message": error["message"], "details": [] })
 }
 
 /// Whether a pool property needs an update. Both values are in the Azure Batch API's format.
-pub fn differs(name: &str, wanted: &Value, known: &Value) -> bool {
+pub fn differs(name: &str, requested: &Value, current: &Value) -> bool {
     match name {
         // Compare these properties without their passwords, which are not stored.
         "userAccounts" | "mountConfiguration" => {
-            let mut wanted = wanted.clone();
-            remove_secrets(&mut wanted);
-            !says_the_same(name, &wanted, known)
+            let mut requested = requested.clone();
+            remove_secrets(&mut requested);
+            !is_satisfied(name, &requested, current)
         }
-        "identity" if known.is_null() => wanted["type"] != "None",
-        _ => !says_the_same(name, wanted, known),
+        "identity" if current.is_null() => requested["type"] != "None",
+        _ => !is_satisfied(name, requested, current),
     }
 }
 
-/// Whether `known` already matches `wanted`. A property that `wanted` omits may have any value.
-fn says_the_same(name: &str, wanted: &Value, known: &Value) -> bool {
-    match (wanted, known) {
-        (Value::Object(wanted), _) => {
-            wanted.iter().all(|(name, value)| says_the_same(name, value, &known[name]))
+/// Whether `current` already matches `requested`. A property that `requested` omits may have any
+/// value.
+fn is_satisfied(name: &str, requested: &Value, current: &Value) -> bool {
+    match (requested, current) {
+        (Value::Object(requested), _) => {
+            requested.iter().all(|(name, value)| is_satisfied(name, value, &current[name]))
         }
-        (Value::Array(wanted), Value::Array(known)) => {
-            wanted.len() == known.len()
-                && wanted
+        (Value::Array(requested), Value::Array(current)) => {
+            requested.len() == current.len()
+                && requested
                     .iter()
-                    .zip(known)
-                    .all(|(wanted, known)| says_the_same(name, wanted, known))
+                    .zip(current)
+                    .all(|(requested, current)| is_satisfied(name, requested, current))
         }
-        (Value::Array(wanted), Value::Null) => wanted.is_empty(),
-        (Value::String(wanted), Value::String(known)) if ANY_CASE.contains(&name) => {
-            wanted.eq_ignore_ascii_case(known)
+        (Value::Array(requested), Value::Null) => requested.is_empty(),
+        (Value::String(requested), Value::String(current))
+            if CASE_INSENSITIVE_PROPERTIES.contains(&name) =>
+        {
+            requested.eq_ignore_ascii_case(current)
         }
         (Value::Bool(false) | Value::Null, Value::Null) => true,
-        _ => wanted == known,
+        _ => requested == current,
     }
 }
 
@@ -454,7 +471,8 @@ mod tests {
 
     #[test]
     fn only_what_differs_is_to_be_changed() {
-        let same = |name: &str, wanted: Value, known: Value| !differs(name, &wanted, &known);
+        let same =
+            |name: &str, requested: Value, current: Value| !differs(name, &requested, &current);
         let accounts = json!([{ "name": "kim", "password": "p" }]);
         assert!(same(
             "userAccounts",

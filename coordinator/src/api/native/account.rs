@@ -3,7 +3,7 @@
 
 use super::refuse;
 use crate::api::batch::errors::Error;
-use crate::api::batch::{BatchApi, Caller, For, Pages};
+use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use base64::Engine as _;
@@ -24,65 +24,80 @@ const KEY_BYTES: usize = 64;
 /// Registers the routes; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
     config
-        .page(For::KeyHolders, Method::GET, "/lote/account/keys", list)
-        .page(For::KeyHolders, Method::POST, "/lote/account/keys", add)
-        .page(For::KeyHolders, Method::DELETE, "/lote/account/keys/{id}", remove)
-        .page(For::Operator, Method::GET, "/lote/accounts", accounts)
-        .page(For::Operator, Method::POST, "/lote/accounts/{name}", add_account)
-        .page(For::Operator, Method::DELETE, "/lote/accounts/{name}", remove_account)
-        .page(For::Operator, Method::POST, "/lote/accounts/{name}/users/{user}", allow)
-        .page(For::Operator, Method::DELETE, "/lote/accounts/{name}/users/{user}", disallow);
+        .page(RouteAccess::KeyHolders, Method::GET, "/lote/account/keys", list_keys)
+        .page(RouteAccess::KeyHolders, Method::POST, "/lote/account/keys", add_key)
+        .page(RouteAccess::KeyHolders, Method::DELETE, "/lote/account/keys/{id}", remove_key)
+        .page(RouteAccess::Operator, Method::GET, "/lote/accounts", list_accounts)
+        .page(RouteAccess::Operator, Method::POST, "/lote/accounts/{name}", add_account)
+        .page(RouteAccess::Operator, Method::DELETE, "/lote/accounts/{name}", remove_account)
+        .page(RouteAccess::Operator, Method::POST, "/lote/accounts/{name}/users/{user}", allow_user)
+        .page(
+            RouteAccess::Operator,
+            Method::DELETE,
+            "/lote/accounts/{name}/users/{user}",
+            disallow_user,
+        );
 }
 
 /// An id by which users tell keys apart without revealing them.
-fn id_of(key: &[u8]) -> String {
+fn key_id(key: &[u8]) -> String {
     blake3::hash(key).to_hex()[..8].to_owned()
 }
 
-fn keys_of(api: &BatchApi, account: AccountId) -> Vec<Vec<u8>> {
+fn account_keys(api: &BatchApi, account: AccountId) -> Vec<Vec<u8>> {
     api.engine
         .read(|cluster| cluster.account(account).map(|account| account.keys.clone()))
         .unwrap_or_default()
 }
 
-fn shown(api: &BatchApi, account: AccountId) -> AccountKeys {
-    let keys = keys_of(api, account);
-    let keys =
-        keys.iter().enumerate().map(|(at, key)| KeySummary { id: id_of(key), is_newest: at == 0 });
+fn key_summaries(api: &BatchApi, account: AccountId) -> AccountKeys {
+    let keys = account_keys(api, account);
+    let keys = keys
+        .iter()
+        .enumerate()
+        .map(|(index, key)| KeySummary { id: key_id(key), is_newest: index == 0 });
     AccountKeys { keys: keys.collect() }
 }
 
-async fn change(
+async fn change_keys(
     api: &BatchApi,
     account: AccountId,
     change: KeyChange,
-    good: Value,
+    success_body: Value,
 ) -> HttpResponse {
     match api.engine.propose(account, Action::AccountKeys { change }).await {
-        Ok(Ok(_)) => HttpResponse::Ok().json(good),
+        Ok(Ok(_)) => HttpResponse::Ok().json(success_body),
         Ok(Err(refusal)) => refuse(&refusal.into()),
         Err(error) => refuse(&error.into()),
     }
 }
 
-async fn list(Caller { account, .. }: Caller, api: web::Data<BatchApi>) -> HttpResponse {
-    HttpResponse::Ok().json(shown(&api, account))
+async fn list_keys(
+    BatchCaller { account, .. }: BatchCaller,
+    api: web::Data<BatchApi>,
+) -> HttpResponse {
+    HttpResponse::Ok().json(key_summaries(&api, account))
 }
 
 /// Creates a further key; the existing key stays valid.
-async fn add(Caller { account, .. }: Caller, api: web::Data<BatchApi>) -> HttpResponse {
+async fn add_key(
+    BatchCaller { account, .. }: BatchCaller,
+    api: web::Data<BatchApi>,
+) -> HttpResponse {
     let key = new_key();
-    let made = NewKey { id: id_of(&key), key: STANDARD.encode(&key) };
-    change(&api, account, KeyChange::Add(key), json!(made)).await
+    let created = NewKey { id: key_id(&key), key: STANDARD.encode(&key) };
+    change_keys(&api, account, KeyChange::Add(key), json!(created)).await
 }
 
-async fn remove(
-    Caller { account, .. }: Caller,
+async fn remove_key(
+    BatchCaller { account, .. }: BatchCaller,
     id: web::Path<String>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    match keys_of(&api, account).into_iter().find(|key| id_of(key) == *id) {
-        Some(key) => change(&api, account, KeyChange::Remove(key), json!({ "removed": *id })).await,
+    match account_keys(&api, account).into_iter().find(|key| key_id(key) == *id) {
+        Some(key) => {
+            change_keys(&api, account, KeyChange::Remove(key), json!({ "removed": *id })).await
+        }
         None => refuse(&Error::property(
             "id",
             &id,
@@ -97,24 +112,24 @@ fn new_key() -> Vec<u8> {
     key
 }
 
-async fn accounts(api: web::Data<BatchApi>) -> HttpResponse {
+async fn list_accounts(api: web::Data<BatchApi>) -> HttpResponse {
     let accounts = api.engine.read(|cluster| {
-        let shown = |(id, account): (AccountId, &AccountRecord)| AccountSummary {
+        let summarize = |(id, account): (AccountId, &AccountRecord)| AccountSummary {
             name: account.name.clone(),
             is_operator: cluster.operator() == Some(id),
             pools: cluster.pools(id, None).count(),
             jobs: cluster.job_count(id),
             users: cluster.account_users(id).map(str::to_owned).collect(),
         };
-        cluster.accounts().map(shown).collect()
+        cluster.accounts().map(summarize).collect()
     });
     HttpResponse::Ok().json(AccountList { accounts })
 }
 
 /// Applies Azure's rules for account names, which become parts of host names.
 fn check_account_name(name: &str) -> Result<(), Error> {
-    let is_good = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
-    if (3..=24).contains(&name.len()) && name.bytes().all(is_good) {
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
+    if (3..=24).contains(&name.len()) && name.bytes().all(is_allowed) {
         Ok(())
     } else {
         Err(Error::property("name", name, "an account has 3 to 24 small letters and digits"))
@@ -159,11 +174,14 @@ async fn remove_account(name: web::Path<String>, api: web::Data<BatchApi>) -> Ht
     }
 }
 
-async fn allow(names: web::Path<(String, String)>, api: web::Data<BatchApi>) -> HttpResponse {
+async fn allow_user(names: web::Path<(String, String)>, api: web::Data<BatchApi>) -> HttpResponse {
     change_users(&names, &api, AccessChange::Allow(names.1.clone())).await
 }
 
-async fn disallow(names: web::Path<(String, String)>, api: web::Data<BatchApi>) -> HttpResponse {
+async fn disallow_user(
+    names: web::Path<(String, String)>,
+    api: web::Data<BatchApi>,
+) -> HttpResponse {
     change_users(&names, &api, AccessChange::Disallow(names.1.clone())).await
 }
 

@@ -5,9 +5,9 @@
 use super::refuse;
 use crate::api::batch::access::{self, AccessProperties};
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{self, BatchApi, Caller, For, Pages};
-use crate::api::blob::reserved;
-use crate::auth::rights::{Right, Thing};
+use crate::api::batch::{self, BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
+use crate::api::blob::reserved_containers;
+use crate::auth::rights::{ResourceRef, Right};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::applications::{ApplicationList, ApplicationSummary, PackageSummary};
@@ -20,8 +20,8 @@ use serde_json::json;
 pub use lote_types::model::application::blob_name;
 
 /// The container for this caller's package zips.
-fn container_of(caller: &Caller) -> String {
-    reserved::applications_of(caller.rights.user().map(|user| user.id))
+fn package_container(caller: &BatchCaller) -> String {
+    reserved_containers::applications_container(caller.rights.user().map(|user| user.id))
 }
 
 /// The user who owns an application: the owner of the container that holds its first package.
@@ -33,47 +33,59 @@ fn owner(cluster: &Cluster, account: AccountId, record: &ApplicationRecord) -> O
 /// Registers the routes. Call this before registering a catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
     config
-        .page(For::May(Right::See), Method::GET, "/lote/applications", list)
-        .page(For::May(Right::Add), Method::POST, "/lote/applications/{id}", settings)
-        .page(For::May(Right::Add), Method::DELETE, "/lote/applications/{id}", remove)
+        .page(RouteAccess::May(Right::See), Method::GET, "/lote/applications", list)
         .page(
-            For::May(Right::Add),
+            RouteAccess::May(Right::Add),
+            Method::POST,
+            "/lote/applications/{id}",
+            update_settings,
+        )
+        .page(
+            RouteAccess::May(Right::Add),
+            Method::DELETE,
+            "/lote/applications/{id}",
+            remove_application,
+        )
+        .page(
+            RouteAccess::May(Right::Add),
             Method::POST,
             "/lote/applications/{id}/versions/{version}",
             activate,
         )
         .page(
-            For::May(Right::Add),
+            RouteAccess::May(Right::Add),
             Method::DELETE,
             "/lote/applications/{id}/versions/{version}",
-            delete,
+            delete_version,
         );
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct Activation {
+struct ActivationRequest {
     #[serde(default)]
     is_default: bool,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct Settings {
+struct ApplicationSettingsRequest {
     display_name: Option<String>,
     allow_updates: Option<bool>,
     default_version: Option<String>,
 }
 
-fn named(text: &str) -> Result<ApplicationId, Error> {
-    ApplicationId::new(text).map_err(|error| Error::property("id", text, error.to_string()))
+fn parse_id(version_text: &str) -> Result<ApplicationId, Error> {
+    ApplicationId::new(version_text)
+        .map_err(|error| Error::property("id", version_text, error.to_string()))
 }
 
-fn version(text: &str) -> Result<PackageVersion, Error> {
-    PackageVersion::new(text).map_err(|error| Error::property("version", text, error.to_string()))
+fn parse_version(version_text: &str) -> Result<PackageVersion, Error> {
+    PackageVersion::new(version_text)
+        .map_err(|error| Error::property("version", version_text, error.to_string()))
 }
 
-fn shown(record: &ApplicationRecord, owner: Option<&str>) -> ApplicationSummary {
+fn summarize(record: &ApplicationRecord, owner: Option<&str>) -> ApplicationSummary {
     let package = |package: &lote_core::state::PackageRecord| PackageSummary {
         version: package.version.to_string(),
         last_activation_time: package.activated.to_string(),
@@ -90,43 +102,45 @@ fn shown(record: &ApplicationRecord, owner: Option<&str>) -> ApplicationSummary 
     }
 }
 
-async fn list(caller: Caller, api: web::Data<BatchApi>) -> HttpResponse {
+async fn list(caller: BatchCaller, api: web::Data<BatchApi>) -> HttpResponse {
     let account = caller.account;
-    let all = api.engine.read(|cluster| {
-        let shown = |record| {
-            shown(record, owner(cluster, account, record).map(|owner| owner.name).as_deref())
+    let applications = api.engine.read(|cluster| {
+        let to_summary = |record| {
+            summarize(record, owner(cluster, account, record).map(|owner| owner.name).as_deref())
         };
-        cluster.applications(account).map(shown).collect()
+        cluster.applications(account).map(to_summary).collect()
     });
 
-    HttpResponse::Ok()
-        .json(ApplicationList { applications: all, container: Some(container_of(&caller)) })
+    HttpResponse::Ok().json(ApplicationList {
+        applications: applications,
+        container: Some(package_container(&caller)),
+    })
 }
 
-async fn change(
-    caller: Caller,
+async fn propose_change(
+    caller: BatchCaller,
     api: &BatchApi,
     id: &str,
-    make: impl FnOnce(&Caller, &ApplicationId) -> Result<PackageChange, Error>,
+    build_change: impl FnOnce(&BatchCaller, &ApplicationId) -> Result<PackageChange, Error>,
 ) -> HttpResponse {
     let account = caller.account;
-    let made = named(id).and_then(|application| {
+    let prepared = parse_id(id).and_then(|application| {
         api.engine.read(|cluster| {
             // An application without packages has no owner, so no ownership check applies.
             let record = cluster
                 .application(account, &application)
-                .filter(|known| !known.packages.is_empty());
+                .filter(|record| !record.packages.is_empty());
             record.map_or(Ok(()), |record| {
                 let owner = owner(cluster, account, record);
-                let who = caller.who(cluster);
+                let principal = caller.who(cluster);
                 let subject = AccessProperties { owner, ..AccessProperties::default() };
-                access::check(&who, Right::Change, Thing::Application(id), &subject)
+                access::check(&principal, Right::Change, ResourceRef::Application(id), &subject)
             })
         })?;
-        Ok((make(&caller, &application)?, application))
+        Ok((build_change(&caller, &application)?, application))
     });
-    let (change, application) = match made {
-        Ok(made) => made,
+    let (change, application) = match prepared {
+        Ok(prepared) => prepared,
         Err(error) => return refuse(&error),
     };
 
@@ -138,27 +152,29 @@ async fn change(
 }
 
 async fn activate(
-    caller: Caller,
+    caller: BatchCaller,
     path: web::Path<(String, String)>,
-    batch::SignedJson(body): batch::SignedJson<Activation>,
+    batch::SignedJson(body): batch::SignedJson<ActivationRequest>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    let (id, text) = path.into_inner();
-    change(caller, &api, &id, |caller, application| {
-        let version = version(&text)?;
-        let container = container_of(caller);
+    let (id, version_text) = path.into_inner();
+    propose_change(caller, &api, &id, |caller, application| {
+        let version = parse_version(&version_text)?;
+        let container = package_container(caller);
         let blob = blob_name(application, &version);
-        api.engine.read(|cluster| super::results::check_use(cluster, caller, &container))?;
+        api.engine.read(|cluster| {
+            super::results_container::check_container_access(cluster, caller, &container)
+        })?;
 
-        let is_there = api
+        let is_uploaded = api
             .engine
             .read(|cluster| cluster.blobs().blob(caller.account, &container, &blob).is_ok());
-        if !is_there {
-            let why = format!(
+        if !is_uploaded {
+            let reason = format!(
                 "Its zip has to be blob `{blob}` of container `{container}` first; `lote app \
                  package add` uploads it."
             );
-            return Err(Error::new(Code::OperationInvalidForCurrentState).because(why));
+            return Err(Error::new(Code::OperationInvalidForCurrentState).because(reason));
         }
 
         Ok(PackageChange::Activate { version, container, blob, is_default: body.is_default })
@@ -166,31 +182,43 @@ async fn activate(
     .await
 }
 
-async fn delete(
-    caller: Caller,
+async fn delete_version(
+    caller: BatchCaller,
     path: web::Path<(String, String)>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    let (id, text) = path.into_inner();
-    change(caller, &api, &id, |_, _| Ok(PackageChange::Delete { version: version(&text)? })).await
+    let (id, version_text) = path.into_inner();
+    propose_change(caller, &api, &id, |_, _| {
+        Ok(PackageChange::Delete { version: parse_version(&version_text)? })
+    })
+    .await
 }
 
-async fn settings(
-    caller: Caller,
+async fn update_settings(
+    caller: BatchCaller,
     path: web::Path<String>,
-    batch::SignedJson(body): batch::SignedJson<Settings>,
+    batch::SignedJson(body): batch::SignedJson<ApplicationSettingsRequest>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    change(caller, &api, &path, |_, _| {
+    propose_change(caller, &api, &path, |_, _| {
         Ok(PackageChange::Settings {
             display_name: body.display_name.map(Some),
             allow_updates: body.allow_updates,
-            default_version: body.default_version.as_deref().map(version).transpose()?.map(Some),
+            default_version: body
+                .default_version
+                .as_deref()
+                .map(parse_version)
+                .transpose()?
+                .map(Some),
         })
     })
     .await
 }
 
-async fn remove(caller: Caller, path: web::Path<String>, api: web::Data<BatchApi>) -> HttpResponse {
-    change(caller, &api, &path, |_, _| Ok(PackageChange::Remove)).await
+async fn remove_application(
+    caller: BatchCaller,
+    path: web::Path<String>,
+    api: web::Data<BatchApi>,
+) -> HttpResponse {
+    propose_change(caller, &api, &path, |_, _| Ok(PackageChange::Remove)).await
 }

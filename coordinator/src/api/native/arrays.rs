@@ -5,7 +5,7 @@
 use super::refuse;
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::requests::task;
-use crate::api::batch::{self, BatchApi, Caller, For, Pages, lookup};
+use crate::api::batch::{self, BatchApi, BatchCaller, GuardedRoutes, RouteAccess, lookup};
 use crate::auth::rights::Right;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
@@ -18,26 +18,26 @@ use serde_json::{Map, Value};
 
 /// Registers the routes; call this before any catch-all service is registered.
 pub fn service(config: &mut web::ServiceConfig) {
-    config.page(For::May(Right::Change), Method::POST, "/lote/jobs/{job}/array", add);
-    config.page(For::May(Right::See), Method::GET, "/lote/jobs/{job}/array", left);
+    config.page(RouteAccess::May(Right::Change), Method::POST, "/lote/jobs/{job}/array", add);
+    config.page(RouteAccess::May(Right::See), Method::GET, "/lote/jobs/{job}/array", get_progress);
 }
 
-fn one() -> u32 {
+fn default_step() -> u32 {
     1
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(in crate::api) struct Array {
+pub(in crate::api) struct AddArrayRequest {
     first: u32,
     last: u32,
-    #[serde(default = "one")]
+    #[serde(default = "default_step")]
     step: u32,
     /// As in `POST /jobs/{id}/tasks`, but without an id: each task's id is its number.
     task: Map<String, Value>,
 }
 
-impl Array {
+impl AddArrayRequest {
     pub(in crate::api) fn into_tasks(mut self) -> Result<TaskArray, Error> {
         let invalid =
             |name, value: u32, reason| Err(Error::property(name, &value.to_string(), reason));
@@ -61,7 +61,12 @@ impl Array {
     }
 }
 
-async fn propose(api: &BatchApi, account: AccountId, job: &str, array: Array) -> Result<(), Error> {
+async fn propose_array(
+    api: &BatchApi,
+    account: AccountId,
+    job: &str,
+    array: AddArrayRequest,
+) -> Result<(), Error> {
     let job = JobId::new(job).map_err(|_| Code::JobNotFound)?;
     let action = Action::ArrayAdd { job, array: Box::new(array.into_tasks()?) };
     api.engine.propose(account, action).await??;
@@ -69,37 +74,37 @@ async fn propose(api: &BatchApi, account: AccountId, job: &str, array: Array) ->
 }
 
 async fn add(
-    Caller { account, .. }: Caller,
+    BatchCaller { account, .. }: BatchCaller,
     job: web::Path<String>,
-    batch::SignedJson(body): batch::SignedJson<Array>,
+    batch::SignedJson(body): batch::SignedJson<AddArrayRequest>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    match propose(&api, account, &job, body).await {
-        Ok(()) => tasks_left(&api, account, &job).await,
+    match propose_array(&api, account, &job, body).await {
+        Ok(()) => progress_response(&api, account, &job).await,
         Err(error) => refuse(&error),
     }
 }
 
 /// Returns how many tasks of an array are still to be added to the job; they are added
 /// automatically.
-async fn left(
-    Caller { account, .. }: Caller,
+async fn get_progress(
+    BatchCaller { account, .. }: BatchCaller,
     job: web::Path<String>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    tasks_left(&api, account, &job).await
+    progress_response(&api, account, &job).await
 }
 
-async fn tasks_left(api: &BatchApi, account: AccountId, job: &str) -> HttpResponse {
+async fn progress_response(api: &BatchApi, account: AccountId, job: &str) -> HttpResponse {
     if let Err(error) = api.engine.linearize().await {
         return refuse(&error.into());
     }
 
-    let left = api
+    let remaining = api
         .engine
         .read(|cluster| lookup::job_key(cluster, account, job).map(|job| cluster.array_left(job)));
-    match left {
-        Ok(left) => HttpResponse::Ok().json(ArrayProgress { tasks_to_come: left }),
+    match remaining {
+        Ok(remaining) => HttpResponse::Ok().json(ArrayProgress { tasks_to_come: remaining }),
         Err(error) => refuse(&error),
     }
 }

@@ -6,10 +6,10 @@
 //! while a backup is fetching. The client can verify all data: the snapshot ends with a hash, and a
 //! chunk's name is derived from its content.
 
-use super::members::{Admin, change};
+use super::members::{AdminContext, propose_change};
 use super::status::StatusSources;
-use crate::api::batch::{For, Pages, SignedJson};
-use crate::data::upkeep::Upkeep;
+use crate::api::batch::{GuardedRoutes, RouteAccess, SignedJson};
+use crate::chunks::maintenance::ChunkMaintenance;
 use crate::replication::recover::newest_snapshot;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
@@ -23,104 +23,110 @@ use std::time::Duration;
 
 /// Number of polls after which the snapshot is requested again, in case Raft was busy with another
 /// snapshot.
-const ASK_AGAIN_AFTER: u32 = 50;
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLLS_PER_REQUEST: u32 = 50;
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Number of polls after which the wait for a snapshot times out.
-const LOOKS_MAX: u32 = 30_000;
-const PIECE: usize = 256 * 1024;
+const POLLS_MAX: u32 = 30_000;
+const READ_BUFFER_BYTES: usize = 256 * 1024;
 
 /// The sources of a backup's data.
 #[derive(Debug, Clone)]
-pub struct Sources {
+pub struct BackupSources {
     /// The coordinator's data folder.
     pub folder: PathBuf,
     /// The chunk store. Reads fall back to other coordinators, because each coordinator stores only
     /// some chunks.
     pub chunks: ChunkStore,
     /// Used to defer the removal of chunks during a backup.
-    pub upkeep: Upkeep,
+    pub upkeep: ChunkMaintenance,
 }
 
 /// Registers the routes. They also need the app data that [`super::status::service`] registers.
-pub fn service(config: &mut web::ServiceConfig, sources: Sources) {
+pub fn service(config: &mut web::ServiceConfig, sources: BackupSources) {
     config
         .app_data(web::Data::new(sources))
-        .page(For::Operator, Method::GET, "/lote/backup/snapshot", snapshot)
-        .page(For::Operator, Method::POST, BACKUP_TAKEN_PATH, taken)
-        .page(For::Operator, Method::GET, "/lote/backup/chunks/{id}", chunk);
+        .page(RouteAccess::Operator, Method::GET, "/lote/backup/snapshot", get_snapshot)
+        .page(RouteAccess::Operator, Method::POST, BACKUP_TAKEN_PATH, record_backup)
+        .page(RouteAccess::Operator, Method::GET, "/lote/backup/chunks/{id}", get_chunk);
 }
 
-fn failed(why: impl std::fmt::Display) -> HttpResponse {
+fn failure_response(reason: impl std::fmt::Display) -> HttpResponse {
     let body =
-        serde_json::json!({ "code": "BackupFailed", "message": { "value": why.to_string() } });
+        serde_json::json!({ "code": "BackupFailed", "message": { "value": reason.to_string() } });
     HttpResponse::ServiceUnavailable().json(body)
 }
 
 /// Records a complete backup, and answers whether the cluster's version can do so.
-async fn taken(_: SignedJson<serde_json::Value>, admin: web::Data<Admin>) -> HttpResponse {
+async fn record_backup(
+    _: SignedJson<serde_json::Value>,
+    admin: web::Data<AdminContext>,
+) -> HttpResponse {
     if admin.engine.version() < ClusterVersion::V12 {
         return HttpResponse::Ok().json(false);
     }
 
-    change(&admin, Action::BackupTaken, || true).await
+    propose_change(&admin, Action::BackupTaken, || true).await
 }
 
 /// Streams a snapshot that contains every write acknowledged before the call.
-async fn snapshot(watch: web::Data<StatusSources>, sources: web::Data<Sources>) -> HttpResponse {
+async fn get_snapshot(
+    status_sources: web::Data<StatusSources>,
+    sources: web::Data<BackupSources>,
+) -> HttpResponse {
     sources.upkeep.defer().await;
-    if let Err(error) = watch.engine.linearize().await {
-        return failed(error);
+    if let Err(error) = status_sources.engine.linearize().await {
+        return failure_response(error);
     }
 
-    let wanted = watch.replica.status().applied;
-    for look in 0..LOOKS_MAX {
-        let status = watch.replica.status();
-        if let Some(why) = status.stopped {
-            return failed(why);
+    let required_index = status_sources.replica.status().applied;
+    for poll in 0..POLLS_MAX {
+        let status = status_sources.replica.status();
+        if let Some(reason) = status.stopped {
+            return failure_response(reason);
         }
 
-        if status.snapshot >= wanted {
+        if status.snapshot >= required_index {
             let Some(path) = newest_snapshot(&sources.folder) else { continue };
             // A newer snapshot may have just replaced this file; the next iteration finds it.
             let Ok(file) = std::fs::File::open(&path) else { continue };
             return HttpResponse::Ok()
                 .content_type("application/octet-stream")
-                .streaming(pieces(file));
+                .streaming(stream_file(file));
         }
 
-        if let Some(why) = status.snapshot_trouble {
-            return failed(why);
+        if let Some(reason) = status.snapshot_trouble {
+            return failure_response(reason);
         }
 
-        if look % ASK_AGAIN_AFTER == 0
-            && let Err(error) = watch.replica.snapshot().await
+        if poll % POLLS_PER_REQUEST == 0
+            && let Err(error) = status_sources.replica.snapshot().await
         {
-            return failed(error);
+            return failure_response(error);
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 
-    failed("no snapshot was made in time")
+    failure_response("no snapshot was made in time")
 }
 
 /// Streams a file, reading it on the blocking pool. The open file stays readable even if it is
 /// deleted during the transfer.
-fn pieces(file: std::fs::File) -> impl futures::Stream<Item = Result<Bytes, std::io::Error>> {
+fn stream_file(file: std::fs::File) -> impl futures::Stream<Item = Result<Bytes, std::io::Error>> {
     futures::stream::try_unfold(file, |mut file| async move {
         let read = move || {
-            let mut piece = vec![0; PIECE];
-            let length = file.read(&mut piece)?;
-            piece.truncate(length);
-            Ok::<_, std::io::Error>((piece, file))
+            let mut buffer = vec![0; READ_BUFFER_BYTES];
+            let length = file.read(&mut buffer)?;
+            buffer.truncate(length);
+            Ok::<_, std::io::Error>((buffer, file))
         };
-        let (piece, file) =
+        let (buffer, file) =
             tokio::task::spawn_blocking(read).await.map_err(std::io::Error::other)??;
-        Ok((!piece.is_empty()).then(|| (Bytes::from(piece), file)))
+        Ok((!buffer.is_empty()).then(|| (Bytes::from(buffer), file)))
     })
 }
 
 /// Returns a chunk in its on-disk format, trailer included.
-async fn chunk(path: web::Path<String>, sources: web::Data<Sources>) -> HttpResponse {
+async fn get_chunk(path: web::Path<String>, sources: web::Data<BackupSources>) -> HttpResponse {
     let Ok(id) = path.parse::<ChunkId>() else {
         return HttpResponse::BadRequest()
             .content_type("text/plain")
@@ -135,7 +141,7 @@ async fn chunk(path: web::Path<String>, sources: web::Data<Sources>) -> HttpResp
             bytes.extend_from_slice(&seal.encode());
             HttpResponse::Ok().content_type("application/octet-stream").body(bytes)
         }
-        Ok(Err(error)) => failed(format!("chunk {id}: {error}")),
-        Err(error) => failed(error),
+        Ok(Err(error)) => failure_response(format!("chunk {id}: {error}")),
+        Err(error) => failure_response(error),
     }
 }

@@ -6,7 +6,7 @@
 //! are not persisted, so the buffer is empty after a start. A client whose position is older than
 //! the buffer gets `missed: true`.
 
-use crate::api::batch::{BatchApi, Caller, For, Pages};
+use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
 use crate::auth::rights::Right;
 use crate::engine::Engine;
 use actix_web::http::Method;
@@ -15,7 +15,7 @@ use lote_api::events::{
     DiagnosticEvent, EventConstraints, EventExecution, EventFailure, EventInstances, EventNode,
     EventPage, EventProperties,
 };
-use lote_core::state::{Event, TaskEvent, TaskEventKind, TaskKind};
+use lote_core::state::{StateEvent, TaskEventKind, TaskKind, TaskLifecycleEvent};
 use lote_types::model::{AccountId, FailureCategory, FailureInfo, JobId};
 use parking_lot::Mutex;
 use serde::Deserialize;
@@ -29,9 +29,9 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::watch;
 
 /// Maximum number of events in the buffer.
-const KEPT_MAX: usize = 10_000;
+const BUFFERED_MAX: usize = 10_000;
 /// Maximum number of events in one response.
-const ANSWER_MAX: usize = 1_000;
+const RESPONSE_EVENTS_MAX: usize = 1_000;
 /// Longest time that a request waits for new events.
 const WAIT_MAX_S: u64 = 25;
 
@@ -59,7 +59,7 @@ impl FromStr for EventId {
 
 #[derive(Debug, Default)]
 struct RecentEvents {
-    events: VecDeque<(EventId, TaskEvent)>,
+    events: VecDeque<(EventId, TaskLifecycleEvent)>,
     /// The id of the last event that may be missing from the buffer.
     forgotten: EventId,
     /// Whether the next event directly follows the buffered ones. False after the start, and after
@@ -69,30 +69,30 @@ struct RecentEvents {
 
 impl RecentEvents {
     /// Buffers the task events of one log entry. Returns whether there were any.
-    fn take(&mut self, events: &[Event]) -> bool {
-        let tasks = events.iter().filter_map(|event| match event {
-            Event::Task(event) => Some(&**event),
+    fn append(&mut self, events: &[StateEvent]) -> bool {
+        let task_events = events.iter().filter_map(|event| match event {
+            StateEvent::Task(event) => Some(&**event),
             _ => None,
         });
 
-        let before = self.events.len();
-        for (event, number) in tasks.zip(0..) {
-            let place = EventId { index: event.index, number };
+        let previous_length = self.events.len();
+        for (event, number) in task_events.zip(0..) {
+            let id = EventId { index: event.index, number };
             if !std::mem::replace(&mut self.is_gapless, true) {
                 self.forgotten = EventId { index: event.index.saturating_sub(1), number: u32::MAX };
             }
-            self.events.push_back((place, event.clone()));
+            self.events.push_back((id, event.clone()));
         }
-        let has_news = self.events.len() > before;
+        let has_new_events = self.events.len() > previous_length;
 
-        while self.events.len() > KEPT_MAX {
-            self.forgotten = self.events.pop_front().map_or(self.forgotten, |(place, _)| place);
+        while self.events.len() > BUFFERED_MAX {
+            self.forgotten = self.events.pop_front().map_or(self.forgotten, |(id, _)| id);
         }
-        has_news
+        has_new_events
     }
 
     /// Clears the buffer after the subscription lagged and skipped events.
-    fn lose(&mut self) {
+    fn mark_gap(&mut self) {
         // Mark the gap with an unused id after the last event, so that clients that have seen that
         // event learn of the gap at once.
         let last = self.events.back().map_or(self.forgotten, |(last, _)| *last);
@@ -104,54 +104,54 @@ impl RecentEvents {
 
 /// The latest events of this coordinator.
 #[derive(Debug, Clone)]
-pub struct TaskEvents {
-    kept: Arc<Mutex<RecentEvents>>,
-    news: watch::Receiver<()>,
+pub struct TaskEventBuffer {
+    recent: Arc<Mutex<RecentEvents>>,
+    changes: watch::Receiver<()>,
 }
 
-impl TaskEvents {
+impl TaskEventBuffer {
     /// Buffers events from now on, until the engine is dropped.
-    pub fn start(engine: &Engine) -> TaskEvents {
-        let (tell, news) = watch::channel(());
-        let kept = Arc::new(Mutex::new(RecentEvents::default()));
+    pub fn start(engine: &Engine) -> TaskEventBuffer {
+        let (notifier, changes) = watch::channel(());
+        let recent = Arc::new(Mutex::new(RecentEvents::default()));
         let mut events = engine.events();
 
-        let ours = Arc::clone(&kept);
+        let buffer = Arc::clone(&recent);
         tokio::spawn(async move {
             loop {
-                let has_news = match events.recv().await {
-                    Ok(events) => ours.lock().take(&events),
+                let has_new_events = match events.recv().await {
+                    Ok(events) => buffer.lock().append(&events),
                     Err(RecvError::Lagged(_)) => {
-                        ours.lock().lose();
+                        buffer.lock().mark_gap();
                         true
                     }
                     Err(RecvError::Closed) => return,
                 };
-                if has_news {
-                    tell.send_replace(());
+                if has_new_events {
+                    notifier.send_replace(());
                 }
             }
         });
 
-        TaskEvents { kept, news }
+        TaskEventBuffer { recent, changes }
     }
 
-    /// Up to `most` task events of a job, newest first.
-    pub fn latest(&self, account: AccountId, job: &JobId, most: usize) -> Vec<TaskEvent> {
-        let kept = self.kept.lock();
-        let found = kept.events.iter().rev().map(|(_, event)| event);
-        found
+    /// Up to `limit` task events of a job, newest first.
+    pub fn latest(&self, account: AccountId, job: &JobId, limit: usize) -> Vec<TaskLifecycleEvent> {
+        let recent = self.recent.lock();
+        let newest_first = recent.events.iter().rev().map(|(_, event)| event);
+        newest_first
             .filter(|event| event.account == account && event.job == *job)
-            .take(most)
+            .take(limit)
             .cloned()
             .collect()
     }
 }
 
 /// Registers the route. Call this before registering a catch-all route.
-pub fn service(config: &mut web::ServiceConfig, events: TaskEvents) {
+pub fn service(config: &mut web::ServiceConfig, events: TaskEventBuffer) {
     config.app_data(web::Data::new(events)).page(
-        For::May(Right::See),
+        RouteAccess::May(Right::See),
         Method::GET,
         "/lote/events",
         list,
@@ -169,13 +169,13 @@ struct EventsQuery {
 }
 
 async fn list(
-    caller: Caller,
-    asked: web::Query<EventsQuery>,
-    events: web::Data<TaskEvents>,
+    caller: BatchCaller,
+    query: web::Query<EventsQuery>,
+    events: web::Data<TaskEventBuffer>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
     let account = caller.account;
-    let after = match asked.after.as_deref().map(str::parse::<EventId>).transpose() {
+    let after = match query.after.as_deref().map(str::parse::<EventId>).transpose() {
         Ok(after) => after,
         Err(_) => {
             let message = "`after` is not the id of an event";
@@ -185,76 +185,79 @@ async fn list(
         }
     };
 
-    let is_wanted = |event: &TaskEvent| {
+    let is_selected = |event: &TaskLifecycleEvent| {
         event.account == account
-            && asked.job.as_ref().is_none_or(|job| event.job.as_str().eq_ignore_ascii_case(job))
+            && query.job.as_ref().is_none_or(|job| event.job.as_str().eq_ignore_ascii_case(job))
     };
 
-    let look = || {
-        let kept = events.kept.lock();
-        let from =
-            kept.events.partition_point(|(place, _)| after.is_some_and(|after| *place <= after));
-        let found =
-            kept.events.range(from..).filter(|(_, event)| is_wanted(event)).take(ANSWER_MAX);
-        let found: Vec<(EventId, TaskEvent)> = found.cloned().collect();
+    let poll = || {
+        let recent = events.recent.lock();
+        let start =
+            recent.events.partition_point(|(id, _)| after.is_some_and(|after| *id <= after));
+        let found = recent
+            .events
+            .range(start..)
+            .filter(|(_, event)| is_selected(event))
+            .take(RESPONSE_EVENTS_MAX);
+        let found: Vec<(EventId, TaskLifecycleEvent)> = found.cloned().collect();
 
         let last = match found.len() {
             // The response is full, so the client must resume after its last event.
-            ANSWER_MAX => found.last().map(|(place, _)| *place),
-            _ => kept.events.back().map(|(place, _)| *place),
+            RESPONSE_EVENTS_MAX => found.last().map(|(id, _)| *id),
+            _ => recent.events.back().map(|(id, _)| *id),
         };
-        let is_missing = after.is_some_and(|after| after < kept.forgotten);
+        let has_gap = after.is_some_and(|after| after < recent.forgotten);
         // Move the client's position past the gap, so that the client gets `missed` only once.
-        let next = last.max(after).max(is_missing.then_some(kept.forgotten));
-        (found, next, is_missing)
+        let next = last.max(after).max(has_gap.then_some(recent.forgotten));
+        (found, next, has_gap)
     };
 
-    let mut news = events.news.clone();
+    let mut changes = events.changes.clone();
     let wait = async {
         loop {
-            news.mark_unchanged();
-            let (found, next, is_missing) = look();
-            if !found.is_empty() || is_missing || news.changed().await.is_err() {
-                return (found, next, is_missing);
+            changes.mark_unchanged();
+            let (found, next, has_gap) = poll();
+            if !found.is_empty() || has_gap || changes.changed().await.is_err() {
+                return (found, next, has_gap);
             }
         }
     };
-    let wait = tokio::time::timeout(Duration::from_secs(asked.wait.min(WAIT_MAX_S)), wait).await;
-    let (found, next, is_missing) = wait.unwrap_or_else(|_| look());
+    let wait = tokio::time::timeout(Duration::from_secs(query.wait.min(WAIT_MAX_S)), wait).await;
+    let (found, next, has_gap) = wait.unwrap_or_else(|_| poll());
 
-    let told = api.engine.read(|cluster| {
-        let told = found.iter().map(|(place, event)| {
-            let mut told = shown(*place, event);
+    let rendered = api.engine.read(|cluster| {
+        let rendered = found.iter().map(|(id, event)| {
+            let mut rendered = render_event(*id, event);
             if event.failure.is_some() && !caller.may_read(cluster, event.job.as_str()) {
-                told.properties.execution_info.scheduling_error = Some(None);
+                rendered.properties.execution_info.scheduling_error = Some(None);
             }
-            told
+            rendered
         });
-        told.collect::<Vec<_>>()
+        rendered.collect::<Vec<_>>()
     });
 
     HttpResponse::Ok().json(EventPage {
-        events: told,
+        events: rendered,
         next: next.map(|next| next.to_string()),
-        missed: is_missing,
+        missed: has_gap,
     })
 }
 
-fn failure(failure: &FailureInfo) -> EventFailure {
-    let category = match failure.category {
+fn failure(render_failure: &FailureInfo) -> EventFailure {
+    let category = match render_failure.category {
         FailureCategory::UserError => "UserError",
         FailureCategory::ServerError => "ServerError",
     };
 
     EventFailure {
         category: category.to_owned(),
-        code: failure.code.clone(),
-        message: failure.message.clone(),
+        code: render_failure.code.clone(),
+        message: render_failure.message.clone(),
     }
 }
 
 /// Formats an event like Azure's diagnostic events (`pools-and-nodes.md` §17.1), with an added id.
-fn shown(place: EventId, event: &TaskEvent) -> DiagnosticEvent {
+fn render_event(id: EventId, event: &TaskLifecycleEvent) -> DiagnosticEvent {
     let name = match event.happened {
         TaskEventKind::Start => "TaskStartEvent",
         TaskEventKind::Complete => "TaskCompleteEvent",
@@ -283,14 +286,14 @@ fn shown(place: EventId, event: &TaskEvent) -> DiagnosticEvent {
             node_id: event.node.clone(),
         },
         constraints: EventConstraints { max_task_retry_count: event.max_retry_count },
-        execution_info: execution(event),
+        execution_info: execution_info(event),
         multi_instance_settings: event
             .instances
             .map(|number_of_instances| EventInstances { number_of_instances }),
     };
 
     DiagnosticEvent {
-        id: place.to_string(),
+        id: id.to_string(),
         time: event.at.to_string(),
         category: "ServiceLog".to_owned(),
         operation_name: name.to_owned(),
@@ -299,7 +302,7 @@ fn shown(place: EventId, event: &TaskEvent) -> DiagnosticEvent {
     }
 }
 
-fn execution(event: &TaskEvent) -> EventExecution {
+fn execution_info(event: &TaskLifecycleEvent) -> EventExecution {
     let at_start = EventExecution {
         retry_count: event.retry_count,
         requeue_count: event.requeue_count,
@@ -316,7 +319,7 @@ fn execution(event: &TaskEvent) -> EventExecution {
         end_time: event.ended.map(|at| at.to_string()),
         result: event.ended.is_some().then(|| result.to_owned()),
         exit_code: event.exit_code,
-        scheduling_error: event.failure.as_ref().map(|why| Some(failure(why))),
+        scheduling_error: event.failure.as_ref().map(|info| Some(failure(info))),
         ..at_start
     }
 }
@@ -326,10 +329,10 @@ mod tests {
     use super::*;
     use lote_core::state::testing::*;
 
-    fn names(events: &[Event]) -> Vec<TaskEventKind> {
-        let mut kept = RecentEvents::default();
-        kept.take(events);
-        kept.events.iter().map(|(_, event)| event.happened).collect()
+    fn names(events: &[StateEvent]) -> Vec<TaskEventKind> {
+        let mut recent = RecentEvents::default();
+        recent.append(events);
+        recent.events.iter().map(|(_, event)| event.happened).collect()
     }
 
     #[test]
@@ -361,7 +364,7 @@ mod tests {
         w.gang("j", task_add("t"), 3);
         w.terminate_task("j", "t").unwrap();
         let told = w.take_events().into_iter().find_map(|event| match event {
-            Event::Task(event) => Some(json!(shown(EventId::default(), &event))),
+            StateEvent::Task(event) => Some(json!(render_event(EventId::default(), &event))),
             _ => None,
         });
         let settings = &told.expect("an event")["properties"]["multiInstanceSettings"];
@@ -379,15 +382,15 @@ mod tests {
             w.run(node, tasks[task]);
             let events = w.take_events();
             let mut alone = RecentEvents::default();
-            alone.take(&events);
+            alone.append(&events);
             (alone.events[0].0, events)
         });
-        let mut kept = RecentEvents::default();
-        kept.take(&seen.1);
-        kept.lose();
-        assert!(seen.0 < kept.forgotten && kept.forgotten < skipped.0);
-        kept.take(&later.1);
-        assert!(skipped.0 <= kept.forgotten && kept.forgotten < later.0);
+        let mut recent = RecentEvents::default();
+        recent.append(&seen.1);
+        recent.mark_gap();
+        assert!(seen.0 < recent.forgotten && recent.forgotten < skipped.0);
+        recent.append(&later.1);
+        assert!(skipped.0 <= recent.forgotten && recent.forgotten < later.0);
     }
 
     #[test]
@@ -399,16 +402,16 @@ mod tests {
         let a = w.task("j", "a");
         w.run(node, a);
         let events = w.take_events();
-        let mut kept = RecentEvents::default();
-        for _ in 0..KEPT_MAX + 2 {
-            kept.take(&events);
+        let mut recent = RecentEvents::default();
+        for _ in 0..BUFFERED_MAX + 2 {
+            recent.append(&events);
         }
-        assert_eq!(kept.events.len(), KEPT_MAX);
-        assert_eq!(kept.forgotten, kept.events[0].0);
-        kept.lose();
-        assert!(kept.events.is_empty() && kept.forgotten > EventId::default());
-        let place: EventId = "12.3".parse().unwrap();
-        assert_eq!((place, place.to_string().as_str()), (EventId { index: 12, number: 3 }, "12.3"));
+        assert_eq!(recent.events.len(), BUFFERED_MAX);
+        assert_eq!(recent.forgotten, recent.events[0].0);
+        recent.mark_gap();
+        assert!(recent.events.is_empty() && recent.forgotten > EventId::default());
+        let id: EventId = "12.3".parse().unwrap();
+        assert_eq!((id, id.to_string().as_str()), (EventId { index: 12, number: 3 }, "12.3"));
         assert!("x".parse::<EventId>().is_err());
     }
 }

@@ -1,27 +1,27 @@
 //! Cluster health: the current problems, the effect of losing one more coordinator, and whether the
 //! next maintenance step is safe.
 //!
-//! The pure function [`judge`] finds the problems. `lote status`, `/metrics`, `/readyz` and the
-//! console all rely on this module.
+//! The pure function [`find_problems`] finds the problems. `lote status`, `/metrics`, `/readyz` and
+//! the console all rely on this module.
 
 mod held_jobs;
 
-use super::members::handle;
-use super::status::{StatusSources, Viewer};
-use crate::conditions::refuses_clients;
-use crate::data::copies;
-use crate::data::others::keepers;
+use super::members::unique_name;
+use super::status::{StatusSources, StatusViewer};
+use crate::chunks::copies_status;
+use crate::chunks::peer_coordinators::holders_hash;
+use crate::health_exchange::refuses_clients;
 use crate::replication::{CLOCK_OFF_MS, MemberId, MemberStatus};
 use crate::versions::CoordinatorBuild;
-use lote_api::status::Health;
+use lote_api::status::ClusterHealth;
 use lote_core::state::blobs::COPIES_DEFAULT;
 use lote_core::state::{Cluster, HostRecord, HostState, PoolRecord};
-use lote_types::protocol::condition::{Condition, Copies};
+use lote_types::protocol::coordinator_health::{CoordinatorCondition, CopiesHealth};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Timeout for confirming with the leader that the local state is current.
-const CURRENT_WITHIN: Duration = Duration::from_secs(2);
+const LINEARIZE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Report an unresponsive worker only after this time, because every change of leader causes a
 /// short silence.
 const SILENT_AFTER_MS: u64 = 10_000;
@@ -30,7 +30,7 @@ const AHEAD_MAX_MS: u64 = 60_000;
 
 /// Kinds of problems. `/metrics` uses them as labels, and `docs/monitoring.md` explains them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum ProblemKind {
     SilentCoordinator,
     FullDisk,
     FewVoters,
@@ -46,50 +46,50 @@ pub enum Kind {
     HeldJobs,
 }
 
-impl Kind {
-    pub const ALL: [Kind; 13] = [
-        Kind::SilentCoordinator,
-        Kind::FullDisk,
-        Kind::FewVoters,
-        Kind::Behind,
-        Kind::WrongClock,
-        Kind::RefusedUploads,
-        Kind::MissingCopies,
-        Kind::SingleCopy,
-        Kind::LostFiles,
-        Kind::LostWorker,
-        Kind::UnusableNodes,
-        Kind::UnfitWorker,
-        Kind::HeldJobs,
+impl ProblemKind {
+    pub const ALL: [ProblemKind; 13] = [
+        ProblemKind::SilentCoordinator,
+        ProblemKind::FullDisk,
+        ProblemKind::FewVoters,
+        ProblemKind::Behind,
+        ProblemKind::WrongClock,
+        ProblemKind::RefusedUploads,
+        ProblemKind::MissingCopies,
+        ProblemKind::SingleCopy,
+        ProblemKind::LostFiles,
+        ProblemKind::LostWorker,
+        ProblemKind::UnusableNodes,
+        ProblemKind::UnfitWorker,
+        ProblemKind::HeldJobs,
     ];
 
     pub fn label(self) -> &'static str {
         match self {
-            Kind::SilentCoordinator => "silent_coordinator",
-            Kind::FullDisk => "full_disk",
-            Kind::FewVoters => "few_voters",
-            Kind::Behind => "behind",
-            Kind::WrongClock => "wrong_clock",
-            Kind::RefusedUploads => "refused_uploads",
-            Kind::MissingCopies => "missing_copies",
-            Kind::SingleCopy => "single_copy",
-            Kind::LostFiles => "lost_files",
-            Kind::LostWorker => "lost_worker",
-            Kind::UnusableNodes => "unusable_nodes",
-            Kind::UnfitWorker => "unfit_worker",
-            Kind::HeldJobs => "held_jobs",
+            ProblemKind::SilentCoordinator => "silent_coordinator",
+            ProblemKind::FullDisk => "full_disk",
+            ProblemKind::FewVoters => "few_voters",
+            ProblemKind::Behind => "behind",
+            ProblemKind::WrongClock => "wrong_clock",
+            ProblemKind::RefusedUploads => "refused_uploads",
+            ProblemKind::MissingCopies => "missing_copies",
+            ProblemKind::SingleCopy => "single_copy",
+            ProblemKind::LostFiles => "lost_files",
+            ProblemKind::LostWorker => "lost_worker",
+            ProblemKind::UnusableNodes => "unusable_nodes",
+            ProblemKind::UnfitWorker => "unfit_worker",
+            ProblemKind::HeldJobs => "held_jobs",
         }
     }
 
     /// Whether the problem persists until an operator acts.
-    pub fn needs_a_person(self) -> bool {
-        !matches!(self, Kind::Behind | Kind::MissingCopies)
+    pub fn needs_operator(self) -> bool {
+        !matches!(self, ProblemKind::Behind | ProblemKind::MissingCopies)
     }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
-    pub kind: Kind,
+    pub kind: ProblemKind,
     /// The problem's description, as a sentence without the final full stop.
     pub text: String,
     /// Whether this problem must be resolved before maintenance takes down anything that the
@@ -99,331 +99,344 @@ pub struct Problem {
 
 /// The health-related facts about one coordinator.
 #[derive(Debug, Clone, Default)]
-struct Coordinator {
+struct CoordinatorHealth {
     name: String,
-    votes: bool,
+    is_voter: bool,
     /// Whether the coordinator remains in the cluster and keeps storing chunks.
-    stays: bool,
+    is_staying: bool,
     /// The coordinator's self-reported condition; `None` if it does not answer.
-    condition: Option<Condition>,
+    condition: Option<CoordinatorCondition>,
 }
 
-impl Coordinator {
+impl CoordinatorHealth {
     /// Whether the coordinator answers and has disk space, and so can help to commit writes.
-    fn works(&self) -> bool {
+    fn is_operational(&self) -> bool {
         self.condition.as_ref().is_some_and(|condition| condition.full.is_none())
     }
 }
 
-/// The input of [`judge`].
+/// The input of [`find_problems`].
 #[derive(Debug, Clone, Default)]
-struct Facts {
-    coordinators: Vec<Coordinator>,
+struct HealthInputs {
+    coordinators: Vec<CoordinatorHealth>,
     /// Whether this coordinator has the newest state.
     is_current: bool,
     /// How far the cluster's time is ahead of this coordinator's clock, if that clock agrees with
     /// the others.
     ahead_ms: u64,
     /// Replication status of files, combined from all coordinators.
-    copies: Copies,
+    copies: CopiesHealth,
     /// Number of coordinators that should store each file: the highest among the accounts that the
     /// viewer may see.
     copies_wanted: u8,
     /// The accounts visible to the viewer that have containers and keep only one copy of each file.
-    with_one_copy: Vec<String>,
+    single_copy_accounts: Vec<String>,
     /// Names of the member workers whose lease has expired.
-    lost: Vec<String>,
+    lost_workers: Vec<String>,
     /// The name or peer id that identifies the first lost worker in a CLI command.
     first_lost: Option<String>,
     /// The viewer's pools with unusable nodes, and the node counts. Nodes of other accounts are
     /// only summed, in `unusable_elsewhere`.
-    unusable: Vec<(String, usize)>,
+    unusable_nodes: Vec<(String, usize)>,
     unusable_elsewhere: usize,
     /// Names of the workers whose nodes take no tasks for lack of disk space.
-    full: Vec<String>,
+    full_disk_workers: Vec<String>,
     /// Names of the workers that do not answer, and are not lost yet.
-    awaited: Vec<String>,
+    unresponsive_workers: Vec<String>,
     /// Names of the workers that have not returned from a reboot in time.
-    not_rebooted: Vec<String>,
+    overdue_reboots: Vec<String>,
     /// Names of the workers that were drained because they failed, with the reasons.
-    failed: Vec<(String, String)>,
+    failed_workers: Vec<(String, String)>,
     /// The fatal faults that workers have found on their machines, each after its worker's name.
     machine_faults: Vec<(String, String)>,
     /// Names of the workers that fail to start tasks which other workers can start, each with one
     /// such job and, for operators, the reason.
-    unfit: BTreeMap<String, (u32, Option<String>)>,
+    unfit_workers: BTreeMap<String, (u32, Option<String>)>,
     /// A sentence for each reason for which the cluster holds jobs.
-    held: Vec<String>,
+    hold_descriptions: Vec<String>,
     /// Whether the viewer is an operator and so may see file system paths.
     is_operator: bool,
 }
 
 /// How many more voters can fail before the quorum is lost; `None` if it is lost already.
-fn spare(coordinators: &[Coordinator]) -> Option<usize> {
-    let voters = || coordinators.iter().filter(|coordinator| coordinator.votes);
-    voters().filter(|voter| voter.works()).count().checked_sub(voters().count() / 2 + 1)
+fn spare_voters(coordinators: &[CoordinatorHealth]) -> Option<usize> {
+    let voters = || coordinators.iter().filter(|coordinator| coordinator.is_voter);
+    voters().filter(|voter| voter.is_operational()).count().checked_sub(voters().count() / 2 + 1)
 }
 
 /// Lists the problems, each with one sentence. Empty if the cluster is healthy.
-fn judge(facts: &Facts) -> Vec<Problem> {
-    let mut wrong = Vec::new();
-    let mut tell = |kind, is_risky, text: String| wrong.push(Problem { kind, text, is_risky });
+fn find_problems(inputs: &HealthInputs) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    let mut report = |kind, is_risky, text: String| problems.push(Problem { kind, text, is_risky });
 
-    let spare = spare(&facts.coordinators);
-    let staying = facts.coordinators.iter().filter(|coordinator| coordinator.stays).count();
-    let cost = match spare {
-        None if facts.coordinators.len() == 1 => "nothing can be written".to_owned(),
+    let spare = spare_voters(&inputs.coordinators);
+    let staying = inputs.coordinators.iter().filter(|coordinator| coordinator.is_staying).count();
+    let consequence = match spare {
+        None if inputs.coordinators.len() == 1 => "nothing can be written".to_owned(),
         None => "no majority is left".to_owned(),
         Some(0) => "one more loss stops the cluster".to_owned(),
         Some(spare) => format!("{spare} more can be lost"),
     };
 
     // Do not name a sole coordinator: users of `lote up` do not know its name.
-    let called = |coordinator: &Coordinator| match facts.coordinators.len() {
+    let display_name = |coordinator: &CoordinatorHealth| match inputs.coordinators.len() {
         1 => "the coordinator".to_owned(),
         _ => format!("coordinator {}", coordinator.name),
     };
     let conditions = || {
-        facts
+        inputs
             .coordinators
             .iter()
             .filter_map(|coordinator| Some((coordinator, coordinator.condition.as_ref()?)))
     };
 
-    let silent = facts.coordinators.iter().filter(|coordinator| coordinator.condition.is_none());
+    let silent = inputs.coordinators.iter().filter(|coordinator| coordinator.condition.is_none());
     let silent: Vec<&str> = silent.map(|coordinator| coordinator.name.as_str()).collect();
     if !silent.is_empty() {
         let names = silent.join(", ");
         let verb = if silent.len() == 1 { "does" } else { "do" };
-        let text = format!("coordinator {names} {verb} not answer, and {cost}");
-        tell(Kind::SilentCoordinator, true, text);
+        let text = format!("coordinator {names} {verb} not answer, and {consequence}");
+        report(ProblemKind::SilentCoordinator, true, text);
     }
 
     for (coordinator, full) in
-        conditions().filter_map(|(one, told)| Some((one, told.full.as_ref()?)))
+        conditions().filter_map(|(member, condition)| Some((member, condition.full.as_ref()?)))
     {
         let details =
-            if facts.is_operator { format!(" ({})", full.details()) } else { String::new() };
-        let text = format!("the disk of {} is full, and {cost}{details}", called(coordinator));
-        tell(Kind::FullDisk, true, text);
+            if inputs.is_operator { format!(" ({})", full.details()) } else { String::new() };
+        let text = format!(
+            "the disk of {} is full, and {consequence}{details}",
+            display_name(coordinator)
+        );
+        report(ProblemKind::FullDisk, true, text);
     }
 
-    let voters = facts.coordinators.iter().filter(|coordinator| coordinator.votes);
-    if spare == Some(0) && staying > 1 && voters.clone().all(Coordinator::works) {
+    let voters = inputs.coordinators.iter().filter(|coordinator| coordinator.is_voter);
+    if spare == Some(0) && staying > 1 && voters.clone().all(CoordinatorHealth::is_operational) {
         let text = format!(
-            "only {} of {staying} coordinators can vote, and {cost}; of three any one can be lost",
+            "only {} of {staying} coordinators can vote, and {consequence}; of three any one can be lost",
             voters.count()
         );
-        tell(Kind::FewVoters, true, text);
+        report(ProblemKind::FewVoters, true, text);
     }
 
-    if !facts.is_current && spare.is_some() {
+    if !inputs.is_current && spare.is_some() {
         let text = "this coordinator does not know the newest state: it has to catch up, or no \
                     leader is found";
-        tell(Kind::Behind, true, text.to_owned());
+        report(ProblemKind::Behind, true, text.to_owned());
     }
 
-    for (coordinator, told) in conditions() {
-        let off_ms = told.clock_off_ms;
-        if off_ms.unsigned_abs() > CLOCK_OFF_MS {
-            let refuses = refuses_clients(off_ms);
-            let seconds = off_ms.unsigned_abs() / 1_000;
-            let side = if off_ms > 0 { "ahead" } else { "behind" };
-            let cost = if refuses { ", and it refuses clients" } else { "" };
-            let text = format!("the clock of {} is {seconds} s {side}{cost}", called(coordinator));
-            tell(Kind::WrongClock, refuses, text);
+    for (coordinator, condition) in conditions() {
+        let offset_ms = condition.clock_off_ms;
+        if offset_ms.unsigned_abs() > CLOCK_OFF_MS {
+            let refuses = refuses_clients(offset_ms);
+            let seconds = offset_ms.unsigned_abs() / 1_000;
+            let direction = if offset_ms > 0 { "ahead" } else { "behind" };
+            let consequence = if refuses { ", and it refuses clients" } else { "" };
+            let text = format!(
+                "the clock of {} is {seconds} s {direction}{consequence}",
+                display_name(coordinator)
+            );
+            report(ProblemKind::WrongClock, refuses, text);
         }
     }
 
-    if facts.ahead_ms > AHEAD_MAX_MS {
+    if inputs.ahead_ms > AHEAD_MAX_MS {
         let text = format!(
             "the cluster's time is {} ahead of the clock; if the clock is right, `lote host clock \
              --set` sets it back",
-            lote_types::words::age(facts.ahead_ms)
+            lote_types::format::age(inputs.ahead_ms)
         );
-        tell(Kind::WrongClock, false, text);
+        report(ProblemKind::WrongClock, false, text);
     }
 
     // Without a majority all writes fail, so refused uploads are not a separate problem.
     if spare.is_some() {
-        let takes = |one: &&Coordinator| {
-            one.stays
-                && one.works()
-                && one.condition.as_ref().is_some_and(|told| !told.refuses_content)
+        let accepts_uploads = |member: &&CoordinatorHealth| {
+            member.is_staying
+                && member.is_operational()
+                && member.condition.as_ref().is_some_and(|condition| !condition.refuses_content)
         };
-        let taking = facts.coordinators.iter().filter(takes).count();
-        let wanted = staying.min(usize::from(facts.copies_wanted));
+        let accepting = inputs.coordinators.iter().filter(accepts_uploads).count();
+        let wanted_copies = staying.min(usize::from(inputs.copies_wanted));
 
-        let without_room =
-            conditions().filter(|(_, told)| told.refuses_content && told.full.is_none());
-        let names: Vec<String> = without_room.map(|(coordinator, _)| called(coordinator)).collect();
-        if taking < wanted && staying > 1 {
+        let low_on_space = conditions()
+            .filter(|(_, condition)| condition.refuses_content && condition.full.is_none());
+        let names: Vec<String> =
+            low_on_space.map(|(coordinator, _)| display_name(coordinator)).collect();
+        if accepting < wanted_copies && staying > 1 {
             let text = format!(
-                "uploads are refused: a file is to lie on {wanted} coordinators, and {taking} of \
+                "uploads are refused: a file is to lie on {wanted_copies} coordinators, and {accepting} of \
                  {staying} answer and have room"
             );
-            tell(Kind::RefusedUploads, true, text);
+            report(ProblemKind::RefusedUploads, true, text);
         } else if !names.is_empty() {
             let text = format!(
                 "uploads to {} are refused: too little is free on the disk",
                 names.join(", ")
             );
-            tell(Kind::RefusedUploads, true, text);
+            report(ProblemKind::RefusedUploads, true, text);
         }
     }
 
-    let Copies { are_whole, missing, lost, .. } = facts.copies;
+    let CopiesHealth { are_whole, missing, lost, .. } = inputs.copies;
     if lost > 0 {
         let text = format!("{lost} chunks of files lie on no coordinator (`lote storage status`)");
-        tell(Kind::LostFiles, true, text);
+        report(ProblemKind::LostFiles, true, text);
     }
     if missing > 0 {
         let text = format!(
             "{missing} chunks of files have too few copies, and one more loss may cost files; \
              copies are being made"
         );
-        tell(Kind::MissingCopies, true, text);
+        report(ProblemKind::MissingCopies, true, text);
     } else if !are_whole && lost == 0 && staying > 1 {
         let text = "the copies of files are not checked yet since their number or the \
                     coordinators changed, or since an upgrade; this is being done";
-        tell(Kind::MissingCopies, true, text.to_owned());
+        report(ProblemKind::MissingCopies, true, text.to_owned());
     }
 
-    for account in facts.with_one_copy.iter().filter(|_| staying > 1) {
+    for account in inputs.single_copy_accounts.iter().filter(|_| staying > 1) {
         let text = format!(
             "account {account} keeps one copy of each file, and the loss of any coordinator costs \
              files (`lote storage copies 2`)"
         );
-        tell(Kind::SingleCopy, true, text);
+        report(ProblemKind::SingleCopy, true, text);
     }
 
-    if let Some(first) = &facts.first_lost {
-        let (verb, which) = if facts.lost.len() == 1 { ("is", "it") } else { ("are", "the first") };
-        let names = facts.lost.join(", ");
+    if let Some(first) = &inputs.first_lost {
+        let (verb, which) =
+            if inputs.lost_workers.len() == 1 { ("is", "it") } else { ("are", "the first") };
+        let names = inputs.lost_workers.join(", ");
         let text = format!(
             "worker {names} {verb} lost (`lote host remove {first}` forgets {which} for good)"
         );
-        tell(Kind::LostWorker, false, text);
+        report(ProblemKind::LostWorker, false, text);
     }
-    if !facts.awaited.is_empty() {
-        let names = facts.awaited.join(", ");
-        let verb = if facts.awaited.len() == 1 { "does" } else { "do" };
-        tell(
-            Kind::LostWorker,
+    if !inputs.unresponsive_workers.is_empty() {
+        let names = inputs.unresponsive_workers.join(", ");
+        let verb = if inputs.unresponsive_workers.len() == 1 { "does" } else { "do" };
+        report(
+            ProblemKind::LostWorker,
             false,
             format!("worker {names} {verb} not answer; tasks may still run there"),
         );
     }
 
-    for name in &facts.not_rebooted {
+    for name in &inputs.overdue_reboots {
         let text =
             format!("worker {name} has not finished its reboot in time (`lote host show {name}`)");
-        tell(Kind::LostWorker, false, text);
+        report(ProblemKind::LostWorker, false, text);
     }
 
-    for (name, reason) in &facts.failed {
+    for (name, reason) in &inputs.failed_workers {
         let text = format!(
             "worker {name} is drained, as {reason} (`lote host resume {name}` after the repair)"
         );
-        tell(Kind::UnfitWorker, false, text);
+        report(ProblemKind::UnfitWorker, false, text);
     }
-    for (name, message) in &facts.machine_faults {
-        tell(Kind::UnfitWorker, false, format!("worker {name}: {message}"));
+    for (name, message) in &inputs.machine_faults {
+        report(ProblemKind::UnfitWorker, false, format!("worker {name}: {message}"));
     }
-    for (name, (job, reason)) in &facts.unfit {
+    for (name, (job, reason)) in &inputs.unfit_workers {
         let reason = reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
         let text = format!(
             "tasks of job {job} start elsewhere, but not on worker {name}{reason} (`lote host \
              resume {name}` after the repair)"
         );
-        tell(Kind::UnfitWorker, false, text);
+        report(ProblemKind::UnfitWorker, false, text);
     }
 
-    for text in &facts.held {
-        tell(Kind::HeldJobs, false, text.clone());
+    for text in &inputs.hold_descriptions {
+        report(ProblemKind::HeldJobs, false, text.clone());
     }
 
-    for name in &facts.full {
+    for name in &inputs.full_disk_workers {
         let text = format!(
             "worker {name} takes no tasks, as its disk is full (`lote disk show` on that machine)"
         );
-        tell(Kind::UnusableNodes, false, text);
+        report(ProblemKind::UnusableNodes, false, text);
     }
 
-    for (pool, nodes) in &facts.unusable {
+    for (pool, nodes) in &inputs.unusable_nodes {
         let text =
             format!("{nodes} node(s) of pool {pool} cannot be used (`lote node list {pool}`)");
-        tell(Kind::UnusableNodes, false, text);
+        report(ProblemKind::UnusableNodes, false, text);
     }
-    if facts.unusable_elsewhere > 0 {
-        let text =
-            format!("{} node(s) of other accounts' pools cannot be used", facts.unusable_elsewhere);
-        tell(Kind::UnusableNodes, false, text);
+    if inputs.unusable_elsewhere > 0 {
+        let text = format!(
+            "{} node(s) of other accounts' pools cannot be used",
+            inputs.unusable_elsewhere
+        );
+        report(ProblemKind::UnusableNodes, false, text);
     }
 
-    wrong
+    problems
 }
 
 /// The current problems, limited to the details that `viewer` may see.
-pub async fn problems(watch: &StatusSources, viewer: Viewer) -> Vec<Problem> {
+pub async fn problems(sources: &StatusSources, viewer: StatusViewer) -> Vec<Problem> {
     // Refresh first, so that a call right after a loss or a replacement does not report stale
     // health.
-    let ((), is_current) = tokio::join!(watch.versions.refresh(), is_current(watch));
+    let ((), is_current) = tokio::join!(sources.versions.refresh(), is_current(sources));
     // A coordinator with a full disk always falls behind; do not report that as a second problem.
-    let is_current = is_current || watch.own.condition().full.is_some();
-    judge(&Facts { is_current, ..look(watch, viewer) })
+    let is_current = is_current || sources.own.condition().full.is_some();
+    find_problems(&HealthInputs { is_current, ..gather_inputs(sources, viewer) })
 }
 
 /// Like [`problems`], but from cached reports only, for console pages that are rendered repeatedly.
-pub fn known(watch: &StatusSources, viewer: Viewer) -> Vec<Problem> {
-    judge(&look(watch, viewer))
+pub fn cached_problems(sources: &StatusSources, viewer: StatusViewer) -> Vec<Problem> {
+    find_problems(&gather_inputs(sources, viewer))
 }
 
-async fn is_current(watch: &StatusSources) -> bool {
-    let leadership = watch.tree.leadership();
-    let is_led = leadership.is_ours || leadership.leader.is_some();
-    is_led
+async fn is_current(sources: &StatusSources) -> bool {
+    let leadership = sources.tree.leadership();
+    let has_leader = leadership.is_ours || leadership.leader.is_some();
+    has_leader
         && matches!(
-            tokio::time::timeout(CURRENT_WITHIN, watch.engine.linearize()).await,
+            tokio::time::timeout(LINEARIZE_TIMEOUT, sources.engine.linearize()).await,
             Ok(Ok(()))
         )
 }
 
 /// The reason why this coordinator should get no client traffic, if any. Applies to both leaders
 /// and followers.
-pub fn obstacle(watch: &StatusSources) -> Option<String> {
-    let heard = CoordinatorReports::now(watch);
-    if let Some(full) = heard.own.full {
+pub fn unready_reason(sources: &StatusSources) -> Option<String> {
+    let reports = CoordinatorReports::now(sources);
+    if let Some(full) = reports.own.full {
         return Some(full.to_string());
     }
-    if refuses_clients(heard.own.clock_off_ms) {
+    if refuses_clients(reports.own.clock_off_ms) {
         return Some("the clock of this coordinator is wrong, and it refuses clients".to_owned());
     }
 
-    let coordinators = watch.engine.read(|cluster| heard.coordinators(cluster));
-    let is_full =
-        |one: &Coordinator| one.condition.as_ref().is_some_and(|told| told.full.is_some());
+    let coordinators = sources.engine.read(|cluster| reports.coordinators(cluster));
+    let is_full = |coordinator: &CoordinatorHealth| {
+        coordinator.condition.as_ref().is_some_and(|condition| condition.full.is_some())
+    };
     // A coordinator with a full disk answers but cannot write. Raft itself detects a majority that
     // does not answer.
-    let is_stuck = coordinators.iter().any(is_full) && spare(&coordinators).is_none();
+    let is_stuck = coordinators.iter().any(is_full) && spare_voters(&coordinators).is_none();
     is_stuck.then(|| "no majority of the coordinators has room on its disk".to_owned())
 }
 
-fn look(watch: &StatusSources, viewer: Viewer) -> Facts {
-    let heard = CoordinatorReports::now(watch);
-    watch.engine.read(|cluster| {
-        let coordinators = heard.coordinators(cluster);
-        let known = coordinators.iter().filter_map(|one| Some(one.condition.as_ref()?.copies));
-        let copies = copies::together(known, keepers(cluster));
+fn gather_inputs(sources: &StatusSources, viewer: StatusViewer) -> HealthInputs {
+    let reports = CoordinatorReports::now(sources);
+    sources.engine.read(|cluster| {
+        let coordinators = reports.coordinators(cluster);
+        let reported_copies = coordinators
+            .iter()
+            .filter_map(|coordinator| Some(coordinator.condition.as_ref()?.copies));
+        let copies = copies_status::combine(reported_copies, holders_hash(cluster));
         let now = crate::clock::wall();
 
         let members = || cluster.hosts().filter(|host| cluster.member(&host.peer).is_some());
         // Do not report drained machines as lost: they may have been switched off on purpose.
-        let (off, lost): (Vec<&HostRecord>, Vec<&HostRecord>) = members()
+        let (switched_off, lost): (Vec<&HostRecord>, Vec<&HostRecord>) = members()
             .filter(|host| host.state == HostState::Lost)
             .partition(|host| cluster.is_in_maintenance(host.key));
-        let failed = |pool: &PoolRecord| {
-            let nodes = off.iter().flat_map(|host| cluster.nodes_on_host(host.key));
+        let failed_nodes = |pool: &PoolRecord| {
+            let nodes = switched_off.iter().flat_map(|host| cluster.nodes_on_host(host.key));
             cluster
                 .nodes_failed(pool.key)
                 .saturating_sub(nodes.filter(|node| node.pool == pool.key).count())
@@ -458,20 +471,20 @@ fn look(watch: &StatusSources, viewer: Viewer) -> Facts {
 
         let (own, others): (Vec<_>, Vec<_>) = cluster
             .all_pools()
-            .filter(|pool| failed(pool) > 0)
+            .filter(|pool| failed_nodes(pool) > 0)
             .partition(|pool| Some(pool.account) == viewer.account);
 
         // `/metrics` has no account, and covers all accounts like the operator's status.
-        let sees = |id| viewer.is_operator || viewer.account.is_none_or(|own| own == id);
+        let is_visible = |id| viewer.is_operator || viewer.account.is_none_or(|own| own == id);
         let blobs = cluster.blobs();
-        let accounts = || cluster.accounts().filter(|(id, _)| sees(*id));
-        let with_one_copy =
+        let accounts = || cluster.accounts().filter(|(id, _)| is_visible(*id));
+        let single_copy_accounts =
             accounts().filter(|(id, _)| blobs.copies(*id) == 1 && blobs.has_containers(*id));
 
-        Facts {
+        HealthInputs {
             coordinators,
             is_current: true,
-            ahead_ms: if heard.own.clock_off_ms.unsigned_abs() > CLOCK_OFF_MS {
+            ahead_ms: if reports.own.clock_off_ms.unsigned_abs() > CLOCK_OFF_MS {
                 0
             } else {
                 cluster.clock().since_ms(now)
@@ -481,25 +494,33 @@ fn look(watch: &StatusSources, viewer: Viewer) -> Facts {
                 .map(|(id, _)| blobs.copies(id))
                 .max()
                 .unwrap_or(COPIES_DEFAULT),
-            with_one_copy: with_one_copy.map(|(_, account)| account.name.clone()).collect(),
-            first_lost: lost.first().map(|host| handle(cluster, &host.peer).to_owned()),
-            lost: lost.iter().map(|host| host.name.clone()).collect(),
-            unusable: own.into_iter().map(|pool| (pool.id.to_string(), failed(pool))).collect(),
-            unusable_elsewhere: others.into_iter().map(failed).sum(),
-            awaited: members().filter(is_awaited).map(|host| host.name.clone()).collect(),
-            full: members()
+            single_copy_accounts: single_copy_accounts
+                .map(|(_, account)| account.name.clone())
+                .collect(),
+            first_lost: lost.first().map(|host| unique_name(cluster, &host.peer).to_owned()),
+            lost_workers: lost.iter().map(|host| host.name.clone()).collect(),
+            unusable_nodes: own
+                .into_iter()
+                .map(|pool| (pool.id.to_string(), failed_nodes(pool)))
+                .collect(),
+            unusable_elsewhere: others.into_iter().map(failed_nodes).sum(),
+            unresponsive_workers: members()
+                .filter(is_awaited)
+                .map(|host| host.name.clone())
+                .collect(),
+            full_disk_workers: members()
                 .filter(|host| cluster.full_since(host).is_some())
                 .map(|host| host.name.clone())
                 .collect(),
-            not_rebooted: cluster
+            overdue_reboots: cluster
                 .pending_reboots()
                 .filter(|(_, reboot)| reboot.is_overdue(now))
                 .filter_map(|(host, _)| Some(cluster.host(host)?.name.clone()))
                 .collect(),
-            failed: drained.collect(),
+            failed_workers: drained.collect(),
             machine_faults: machine_faults.collect(),
-            unfit: unfit.collect(),
-            held: held_jobs::sentences(cluster, sees),
+            unfit_workers: unfit.collect(),
+            hold_descriptions: held_jobs::describe(cluster, is_visible),
             is_operator: viewer.is_operator,
         }
     })
@@ -507,69 +528,74 @@ fn look(watch: &StatusSources, viewer: Viewer) -> Facts {
 
 /// The information that this coordinator has about all coordinators, itself included.
 struct CoordinatorReports {
-    number: MemberId,
-    own: Condition,
-    told: BTreeMap<String, CoordinatorBuild>,
+    own_id: MemberId,
+    own: CoordinatorCondition,
+    peers: BTreeMap<String, CoordinatorBuild>,
     raft: BTreeMap<MemberId, MemberStatus>,
 }
 
 impl CoordinatorReports {
-    fn now(watch: &StatusSources) -> CoordinatorReports {
+    fn now(sources: &StatusSources) -> CoordinatorReports {
         CoordinatorReports {
-            number: watch.replica.status().member,
-            own: watch.own.condition(),
-            told: watch.versions.told(),
-            raft: watch.replica.members(),
+            own_id: sources.replica.status().member,
+            own: sources.own.condition(),
+            peers: sources.versions.builds(),
+            raft: sources.replica.members(),
         }
     }
 
     /// The coordinators in the cluster state that are not leaving, plus all voters: a replaced
     /// coordinator may keep its vote for a moment.
-    fn coordinators(&self, cluster: &Cluster) -> Vec<Coordinator> {
-        let condition = |number: MemberId, peer: &str| {
-            if number == self.number {
+    fn coordinators(&self, cluster: &Cluster) -> Vec<CoordinatorHealth> {
+        let condition = |member_id: MemberId, peer: &str| {
+            if member_id == self.own_id {
                 Some(self.own.clone())
             } else {
-                self.told.get(peer).map(|told| told.condition.clone())
+                self.peers.get(peer).map(|report| report.condition.clone())
             }
         };
 
         let mut voters: BTreeSet<MemberId> = self
             .raft
             .iter()
-            .filter(|(_, known)| known.is_voter)
-            .map(|(number, _)| *number)
+            .filter(|(_, status)| status.is_voter)
+            .map(|(member_id, _)| *member_id)
             .collect();
 
-        let mut all = Vec::new();
+        let mut coordinators = Vec::new();
         for record in cluster.coordinators() {
-            let number = record.member.unwrap_or_default();
-            let votes = voters.remove(&number);
-            let stays = !cluster.is_leaving(&record.peer);
-            if votes || stays {
-                let condition = condition(number, &record.peer);
-                all.push(Coordinator { name: record.name.clone(), votes, stays, condition });
+            let member_id = record.member.unwrap_or_default();
+            let is_voter = voters.remove(&member_id);
+            let is_staying = !cluster.is_leaving(&record.peer);
+            if is_voter || is_staying {
+                let condition = condition(member_id, &record.peer);
+                coordinators.push(CoordinatorHealth {
+                    name: record.name.clone(),
+                    is_voter,
+                    is_staying,
+                    condition,
+                });
             }
         }
 
         // Add the voters that the cluster state does not list yet, or no longer lists.
-        all.extend(voters.into_iter().map(|number| Coordinator {
-            name: format!("{number}, which is no member,"),
-            votes: true,
-            stays: false,
-            condition: condition(number, ""),
+        coordinators.extend(voters.into_iter().map(|member_id| CoordinatorHealth {
+            name: format!("{member_id}, which is no member,"),
+            is_voter: true,
+            is_staying: false,
+            condition: condition(member_id, ""),
         }));
-        all
+        coordinators
     }
 }
 
-pub fn shown(problems: &[Problem]) -> Health {
+pub fn render(problems: &[Problem]) -> ClusterHealth {
     let texts = |only_risky: bool| -> Vec<String> {
-        let shown = problems.iter().filter(|problem| problem.is_risky || !only_risky);
-        shown.map(|problem| problem.text.clone()).collect()
+        let selected = problems.iter().filter(|problem| problem.is_risky || !only_risky);
+        selected.map(|problem| problem.text.clone()).collect()
     };
 
-    Health {
+    ClusterHealth {
         is_good: Some(problems.is_empty()),
         problems: texts(false),
         kinds: problems.iter().map(|problem| problem.kind.label().to_owned()).collect(),
@@ -580,41 +606,41 @@ pub fn shown(problems: &[Problem]) -> Health {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_types::protocol::condition::FullDisk;
+    use lote_types::protocol::coordinator_health::FullDisk;
 
-    const WHOLE: Copies = Copies { keepers: 7, are_whole: true, missing: 0, lost: 0 };
+    const WHOLE: CopiesHealth = CopiesHealth { keepers: 7, are_whole: true, missing: 0, lost: 0 };
 
-    fn cluster(names: &str) -> Facts {
-        let coordinators = names.chars().map(|name| Coordinator {
+    fn cluster(names: &str) -> HealthInputs {
+        let coordinators = names.chars().map(|name| CoordinatorHealth {
             name: name.to_string(),
-            votes: true,
-            stays: true,
-            condition: Some(Condition::default()),
+            is_voter: true,
+            is_staying: true,
+            condition: Some(CoordinatorCondition::default()),
         });
         let coordinators = coordinators.collect();
-        Facts {
+        HealthInputs {
             coordinators,
             is_current: true,
             copies: WHOLE,
             copies_wanted: 2,
-            ..Facts::default()
+            ..HealthInputs::default()
         }
     }
 
-    fn texts(facts: &Facts) -> String {
-        judge(facts).into_iter().map(|problem| problem.text).collect::<Vec<_>>().join("; ")
+    fn texts(inputs: &HealthInputs) -> String {
+        find_problems(inputs).into_iter().map(|problem| problem.text).collect::<Vec<_>>().join("; ")
     }
 
-    fn condition(facts: &mut Facts, at: usize) -> &mut Condition {
-        facts.coordinators[at].condition.as_mut().unwrap()
+    fn condition(inputs: &mut HealthInputs, at: usize) -> &mut CoordinatorCondition {
+        inputs.coordinators[at].condition.as_mut().unwrap()
     }
 
     #[test]
     fn what_one_more_loss_would_cost_is_said() {
         let without = |names: &str, silent: &[usize]| {
-            let mut facts = cluster(names);
-            silent.iter().for_each(|at| facts.coordinators[*at].condition = None);
-            texts(&facts)
+            let mut inputs = cluster(names);
+            silent.iter().for_each(|at| inputs.coordinators[*at].condition = None);
+            texts(&inputs)
         };
         assert_eq!(without("abc", &[]), "");
         assert_eq!(
@@ -631,9 +657,9 @@ mod tests {
 
     #[test]
     fn one_voter_beside_others_is_no_safety() {
-        let mut facts = cluster("ab");
-        facts.coordinators[1].votes = false;
-        let [problem] = &judge(&facts)[..] else { panic!("{:?}", judge(&facts)) };
+        let mut inputs = cluster("ab");
+        inputs.coordinators[1].is_voter = false;
+        let [problem] = &find_problems(&inputs)[..] else { panic!("{:?}", find_problems(&inputs)) };
         assert_eq!(
             problem.text,
             "only 1 of 2 coordinators can vote, and one more loss stops the cluster; of three any \
@@ -641,35 +667,38 @@ mod tests {
         );
         assert!(problem.is_risky);
         // A fourth coordinator is a learner, which is normal.
-        let mut facts = cluster("abcd");
-        facts.coordinators[3].votes = false;
-        assert_eq!(texts(&facts), "");
+        let mut inputs = cluster("abcd");
+        inputs.coordinators[3].is_voter = false;
+        assert_eq!(texts(&inputs), "");
         // A coordinator that is being replaced votes until its replacement becomes a voter.
-        facts.coordinators[2] =
-            Coordinator { name: "c".to_owned(), votes: true, ..Coordinator::default() };
+        inputs.coordinators[2] = CoordinatorHealth {
+            name: "c".to_owned(),
+            is_voter: true,
+            ..CoordinatorHealth::default()
+        };
         assert_eq!(
-            texts(&facts),
+            texts(&inputs),
             "coordinator c does not answer, and one more loss stops the cluster"
         );
     }
 
     #[test]
     fn a_full_disk_of_any_coordinator_counts_as_a_loss_and_only_the_operator_sees_its_path() {
-        let mut facts = cluster("abc");
+        let mut inputs = cluster("abc");
         let largest = Some("`/data/b/workers/0/out.bin` (9 MiB)".to_owned());
-        condition(&mut facts, 1).full =
+        condition(&mut inputs, 1).full =
             Some(FullDisk { folder: "/data/b".to_owned(), free_mib: 3, largest });
         let said = "the disk of coordinator b is full, and one more loss stops the cluster";
-        assert_eq!(texts(&facts), said);
-        facts.is_operator = true;
-        let told = texts(&facts);
+        assert_eq!(texts(&inputs), said);
+        inputs.is_operator = true;
+        let told = texts(&inputs);
         assert!(
             told.starts_with(said) && told.contains("out.bin") && told.contains("3 MiB are free"),
             "{told}"
         );
-        facts.coordinators[2].condition = None;
+        inputs.coordinators[2].condition = None;
         assert!(
-            texts(&facts)
+            texts(&inputs)
                 .contains("c does not answer, and no majority is left; the disk of coordinator b")
         );
 
@@ -684,57 +713,65 @@ mod tests {
 
     #[test]
     fn clocks_and_uploads_of_all_coordinators_are_judged() {
-        let mut facts = cluster("abc");
-        condition(&mut facts, 2).clock_off_ms = -60_000;
-        let problems = judge(&facts);
+        let mut inputs = cluster("abc");
+        condition(&mut inputs, 2).clock_off_ms = -60_000;
+        let problems = find_problems(&inputs);
         assert_eq!(problems[0].text, "the clock of coordinator c is 60 s behind");
         assert!(!problems[0].is_risky, "it serves clients, and the others lead");
-        condition(&mut facts, 2).clock_off_ms = 20 * 60_000;
-        let problems = judge(&facts);
+        condition(&mut inputs, 2).clock_off_ms = 20 * 60_000;
+        let problems = find_problems(&inputs);
         assert_eq!(
             problems[0].text,
             "the clock of coordinator c is 1200 s ahead, and it refuses clients"
         );
         assert!(problems[0].is_risky);
 
-        let mut facts = cluster("abc");
-        condition(&mut facts, 0).refuses_content = true;
+        let mut inputs = cluster("abc");
+        condition(&mut inputs, 0).refuses_content = true;
         assert_eq!(
-            texts(&facts),
+            texts(&inputs),
             "uploads to coordinator a are refused: too little is free on the disk"
         );
-        condition(&mut facts, 1).refuses_content = true;
+        condition(&mut inputs, 1).refuses_content = true;
         assert_eq!(
-            texts(&facts),
+            texts(&inputs),
             "uploads are refused: a file is to lie on 2 coordinators, and 1 of 3 answer and have \
              room"
         );
-        facts.copies_wanted = 1;
-        assert!(texts(&facts).starts_with("uploads to coordinator a, coordinator b are refused"));
+        inputs.copies_wanted = 1;
+        assert!(texts(&inputs).starts_with("uploads to coordinator a, coordinator b are refused"));
     }
 
     #[test]
     fn files_without_their_copies_and_unchecked_files_are_no_safety() {
-        let with = |copies: Copies| judge(&Facts { copies, ..cluster("abc") });
-        let unknown = Copies { are_whole: false, ..WHOLE };
+        let with = |copies: CopiesHealth| find_problems(&HealthInputs { copies, ..cluster("abc") });
+        let unknown = CopiesHealth { are_whole: false, ..WHOLE };
         for (copies, kind) in [
-            (unknown, Kind::MissingCopies),
-            (Copies { missing: 4, ..unknown }, Kind::MissingCopies),
-            (Copies { lost: 4, ..unknown }, Kind::LostFiles),
+            (unknown, ProblemKind::MissingCopies),
+            (CopiesHealth { missing: 4, ..unknown }, ProblemKind::MissingCopies),
+            (CopiesHealth { lost: 4, ..unknown }, ProblemKind::LostFiles),
         ] {
             let [problem] = &with(copies)[..] else { panic!("{copies:?}: {:?}", with(copies)) };
             assert_eq!((problem.kind, problem.is_risky), (kind, true), "{copies:?}");
         }
         assert_eq!(with(WHOLE), []);
-        assert_eq!(texts(&Facts { copies: unknown, ..cluster("a") }), "", "there can be no copies");
+        assert_eq!(
+            texts(&HealthInputs { copies: unknown, ..cluster("a") }),
+            "",
+            "there can be no copies"
+        );
     }
 
     #[test]
     fn one_copy_of_each_file_is_no_safety() {
-        let with =
-            |names: &str| judge(&Facts { with_one_copy: vec!["lab".to_owned()], ..cluster(names) });
+        let with = |names: &str| {
+            find_problems(&HealthInputs {
+                single_copy_accounts: vec!["lab".to_owned()],
+                ..cluster(names)
+            })
+        };
         let [problem] = &with("abc")[..] else { panic!("{:?}", with("abc")) };
-        assert_eq!((problem.kind, problem.is_risky), (Kind::SingleCopy, true));
+        assert_eq!((problem.kind, problem.is_risky), (ProblemKind::SingleCopy, true));
         assert!(problem.text.starts_with("account lab keeps one copy"), "{}", problem.text);
         assert_eq!(with("a"), [], "there can be no copies");
     }
@@ -744,11 +781,17 @@ mod tests {
         let lost = vec!["w".to_owned()];
         let unusable = vec![("own".to_owned(), 1)];
         let first_lost = Some("w".to_owned());
-        let facts = Facts { lost, first_lost, unusable, unusable_elsewhere: 2, ..cluster("abc") };
-        let problems = judge(&facts);
+        let inputs = HealthInputs {
+            lost_workers: lost,
+            first_lost,
+            unusable_nodes: unusable,
+            unusable_elsewhere: 2,
+            ..cluster("abc")
+        };
+        let problems = find_problems(&inputs);
         assert_eq!(problems.len(), 3);
         assert!(problems.iter().all(|problem| !problem.is_risky));
         assert_eq!(problems[2].text, "2 node(s) of other accounts' pools cannot be used");
-        assert_eq!(shown(&problems).waits_for, Some(Vec::new()));
+        assert_eq!(render(&problems).waits_for, Some(Vec::new()));
     }
 }

@@ -9,8 +9,8 @@
 
 use super::refuse;
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{self, BatchApi, Caller, For, Pages, access};
-use crate::auth::bearer::{self, Door, signed_token};
+use crate::api::batch::{self, BatchApi, BatchCaller, GuardedRoutes, RouteAccess, access};
+use crate::auth::bearer::{self, TokenAudience, signed_token};
 use crate::auth::rights::Right;
 use actix_web::http::Method;
 use actix_web::{HttpRequest, HttpResponse, web};
@@ -32,13 +32,13 @@ const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// Registers the routes. Call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
     config
-        .route("/lote/identity/token", web::get().to(managed))
-        .route("/{tenant:.*}/.well-known/openid-configuration", web::get().to(directory))
-        .route("/{tenant:.*}/oauth2/token", web::post().to(client))
-        .route("/{tenant:.*}/oauth2/v2.0/token", web::post().to(client))
-        .page(For::KeyHolders, Method::GET, "/lote/access", list)
-        .page(For::KeyHolders, Method::POST, "/lote/access", issue)
-        .page(For::KeyHolders, Method::DELETE, "/lote/access/{name}", revoke);
+        .route("/lote/identity/token", web::get().to(managed_identity_token))
+        .route("/{tenant:.*}/.well-known/openid-configuration", web::get().to(openid_configuration))
+        .route("/{tenant:.*}/oauth2/token", web::post().to(client_credentials_token))
+        .route("/{tenant:.*}/oauth2/v2.0/token", web::post().to(client_credentials_token))
+        .page(RouteAccess::KeyHolders, Method::GET, "/lote/access", list)
+        .page(RouteAccess::KeyHolders, Method::POST, "/lote/access", issue)
+        .page(RouteAccess::KeyHolders, Method::DELETE, "/lote/access/{name}", revoke);
 }
 
 /// Exchanges a valid secret for a token and its expiry in seconds since 1970.
@@ -47,17 +47,17 @@ fn exchange(api: &BatchApi, secret: &str) -> Option<(String, u64)> {
     api.engine.read(|cluster| bearer::exchange(secret, cluster, now))
 }
 
-async fn managed(
+async fn managed_identity_token(
     request: HttpRequest,
     query: web::Query<BTreeMap<String, String>>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
     let secret = request.headers().get(SECRET_HEADER).and_then(|secret| secret.to_str().ok());
     let Some((token, expires)) = secret.and_then(|secret| exchange(&api, secret)) else {
-        let why = "X-IDENTITY-HEADER is no secret of this cluster, or not good any more; lote.env \
+        let reason = "X-IDENTITY-HEADER is no secret of this cluster, or not good any more; lote.env \
                    has the one of today as IDENTITY_HEADER";
         return HttpResponse::Unauthorized().json(
-            json!({ "statusCode": 401, "message": why, "error": "invalid_client", "error_description": why }),
+            json!({ "statusCode": 401, "message": reason, "error": "invalid_client", "error_description": reason }),
         );
     };
 
@@ -72,14 +72,14 @@ async fn managed(
 
 /// Serves the OpenID discovery document, which lists the directory service's endpoints. Clients
 /// fetch it first.
-async fn directory(request: HttpRequest, tenant: web::Path<String>) -> HttpResponse {
+async fn openid_configuration(request: HttpRequest, tenant: web::Path<String>) -> HttpResponse {
     // Clients of the v2.0 protocol use paths with `v2.0`, both for discovery and for sign-in.
     let (tenant, generation) = match tenant.strip_suffix("/v2.0") {
         Some(tenant) => (tenant, "/v2.0"),
         None => (tenant.as_str(), ""),
     };
 
-    let base = format!("{}/{tenant}", batch::base(&request));
+    let base = format!("{}/{tenant}", batch::base_url(&request));
     HttpResponse::Ok().json(json!({
         "issuer": format!("{base}{generation}"),
         "authorization_endpoint": format!("{base}/oauth2{generation}/authorize"),
@@ -89,133 +89,133 @@ async fn directory(request: HttpRequest, tenant: web::Path<String>) -> HttpRespo
 }
 
 #[derive(Debug, Deserialize)]
-struct Credentials {
+struct ClientCredentialsForm {
     grant_type: String,
     #[serde(default)]
     client_secret: String,
 }
 
-async fn client(
-    web::Form(wanted): web::Form<Credentials>,
+async fn client_credentials_token(
+    web::Form(form): web::Form<ClientCredentialsForm>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    let refused = |error: &str, why: &str| {
-        HttpResponse::BadRequest().json(json!({ "error": error, "error_description": why }))
+    let reject = |error: &str, reason: &str| {
+        HttpResponse::BadRequest().json(json!({ "error": error, "error_description": reason }))
     };
 
-    if wanted.grant_type != "client_credentials" {
-        return refused(
+    if form.grant_type != "client_credentials" {
+        return reject(
             "unsupported_grant_type",
             "Only programs sign in here, with a client's secret (grant_type=client_credentials).",
         );
     }
 
-    let Some((token, expires)) = exchange(&api, &wanted.client_secret) else {
-        return refused(
+    let Some((token, expires)) = exchange(&api, &form.client_secret) else {
+        return reject(
             "invalid_client",
             "AZURE_CLIENT_SECRET is no token of this cluster, or not good any more; `lote account \
              token issue` makes one.",
         );
     };
 
-    let lasts = expires.saturating_sub((api.clock)().0 / 1000);
+    let expires_in = expires.saturating_sub((api.clock)().0 / 1000);
     HttpResponse::Ok().json(json!({
-        "token_type": "Bearer", "expires_in": lasts, "ext_expires_in": lasts, "access_token": token,
+        "token_type": "Bearer", "expires_in": expires_in, "ext_expires_in": expires_in, "access_token": token,
     }))
 }
 
-fn lasts_ms(wanted: &AccessTokenRequest) -> Result<u64, Error> {
-    let (name, given, unit_ms) = match (wanted.days, wanted.seconds) {
+fn requested_lifetime_ms(request: &AccessTokenRequest) -> Result<u64, Error> {
+    let (name, value, unit_ms) = match (request.days, request.seconds) {
         (Some(days), None) => ("days", days, DAY_MS),
         (None, Some(seconds)) => ("seconds", seconds, 1_000),
         _ => return Err(Error::property("days", "", "either days or seconds must be given")),
     };
 
-    let most = DAYS_MAX * DAY_MS / unit_ms;
-    if (1..=most).contains(&given) {
-        Ok(given * unit_ms)
+    let limit = DAYS_MAX * DAY_MS / unit_ms;
+    if (1..=limit).contains(&value) {
+        Ok(value * unit_ms)
     } else {
-        Err(Error::property(name, &given.to_string(), format!("must be 1 to {most}")))
+        Err(Error::property(name, &value.to_string(), format!("must be 1 to {limit}")))
     }
 }
 
 async fn granted_rights(
-    wanted: &AccessTokenRequest,
+    request: &AccessTokenRequest,
     api: &BatchApi,
-    caller: &Caller,
+    caller: &BatchCaller,
 ) -> Result<Rights, Error> {
     let account = caller.account;
-    match (wanted.rights.known(), &wanted.job) {
+    match (request.rights.known(), &request.job) {
         (Some(RightsKind::All), None) => Ok(Rights::All),
         (Some(RightsKind::Read), None) => Ok(Rights::Read),
         (Some(RightsKind::Job), Some(job)) => {
-            let unknown =
+            let not_found =
                 || Error::new(Code::JobNotFound).because(format!("There is no job `{job}`."));
-            let id = JobId::new(job).map_err(|_| unknown())?;
+            let id = JobId::new(job).map_err(|_| not_found())?;
             let key = api.engine.read(|cluster| cluster.job_by_id(account, &id).map(|job| job.key));
-            let key = key.ok_or_else(unknown)?;
+            let key = key.ok_or_else(not_found)?;
 
             // The token acts as the job's owner, so only a caller who may change the job may issue
             // it.
-            let who = api.engine.read(|cluster| caller.who(cluster));
-            access::judge_job(api, (&who, account), Right::Change, job).await?;
+            let principal = api.engine.read(|cluster| caller.who(cluster));
+            access::authorize_job(api, (&principal, account), Right::Change, job).await?;
             Ok(Rights::Job(key))
         }
         _ => Err(Error::property(
             "rights",
-            wanted.rights.as_str(),
+            request.rights.as_str(),
             "all, read, or job with the job's id",
         )),
     }
 }
 
 async fn issue(
-    caller: Caller,
-    batch::SignedJson(wanted): batch::SignedJson<AccessTokenRequest>,
+    caller: BatchCaller,
+    batch::SignedJson(request): batch::SignedJson<AccessTokenRequest>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    let lasts_ms = match lasts_ms(&wanted) {
-        Ok(lasts_ms) => lasts_ms,
+    let lifetime_ms = match requested_lifetime_ms(&request) {
+        Ok(lifetime_ms) => lifetime_ms,
         Err(error) => return refuse(&error),
     };
 
     let account = caller.account;
-    let rights = match granted_rights(&wanted, &api, &caller).await {
+    let rights = match granted_rights(&request, &api, &caller).await {
         Ok(rights) => rights,
         Err(error) => return refuse(&error),
     };
 
-    let expires = Timestamp((api.clock)().plus_ms(lasts_ms).0 / 1000 * 1000);
+    let expires = Timestamp((api.clock)().plus_ms(lifetime_ms).0 / 1000 * 1000);
     // Number 0 is reserved for the holder of the account's key.
     let number = rand::rng().next_u64().max(1);
-    let token = AccessToken { number, name: wanted.name.clone(), rights, expires };
+    let token = AccessToken { number, name: request.name.clone(), rights, expires };
     let text = api.engine.read(|cluster| signed_token(cluster, account, number, expires));
     let Some(text) = text else { return refuse(&Code::InternalError.into()) };
 
     let change = AccessChange::Issue(token);
-    let made = NewAccessToken { name: wanted.name, token: text, expires: expires.to_string() };
-    propose(&api, account, change, json!(made)).await
+    let issued = NewAccessToken { name: request.name, token: text, expires: expires.to_string() };
+    propose(&api, account, change, json!(issued)).await
 }
 
 async fn propose(
     api: &BatchApi,
     account: AccountId,
     change: AccessChange,
-    good: Value,
+    success_body: Value,
 ) -> HttpResponse {
     match api.engine.propose(account, Action::AccessChange { change }).await {
-        Ok(Ok(_)) => HttpResponse::Ok().json(good),
+        Ok(Ok(_)) => HttpResponse::Ok().json(success_body),
         Ok(Err(refusal)) => refuse(&refusal.into()),
         Err(error) => refuse(&error.into()),
     }
 }
 
-async fn list(Caller { account, .. }: Caller, api: web::Data<BatchApi>) -> HttpResponse {
+async fn list(BatchCaller { account, .. }: BatchCaller, api: web::Data<BatchApi>) -> HttpResponse {
     let now = (api.clock)();
     let tokens = api.engine.read(|cluster| {
-        let shown = |token: &AccessToken| AccessTokenSummary {
+        let summarize = |token: &AccessToken| AccessTokenSummary {
             name: token.name.clone(),
-            rights: kind_of(&token.rights).into(),
+            rights: rights_kind(&token.rights).into(),
             job: match token.rights {
                 Rights::Job(job) => cluster.job(job).map(|job| job.id.to_string()),
                 _ => None,
@@ -225,22 +225,24 @@ async fn list(Caller { account, .. }: Caller, api: web::Data<BatchApi>) -> HttpR
         };
 
         // Omit console sign-in links: users do not keep these single-use tokens.
-        let kept = |token: &&AccessToken| now < token.expires && Door::of(token) != Door::Link;
-        cluster.access_tokens(account).filter(kept).map(shown).collect()
+        let is_listed = |token: &&AccessToken| {
+            now < token.expires && TokenAudience::from_token(token) != TokenAudience::Link
+        };
+        cluster.access_tokens(account).filter(is_listed).map(summarize).collect()
     });
 
     HttpResponse::Ok().json(AccessTokens { tokens })
 }
 
 async fn revoke(
-    Caller { account, .. }: Caller,
+    BatchCaller { account, .. }: BatchCaller,
     name: web::Path<String>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
     propose(&api, account, AccessChange::Revoke(name.clone()), json!({ "revoked": *name })).await
 }
 
-pub(super) fn kind_of(rights: &Rights) -> RightsKind {
+pub(super) fn rights_kind(rights: &Rights) -> RightsKind {
     match rights {
         Rights::All => RightsKind::All,
         Rights::Read => RightsKind::Read,

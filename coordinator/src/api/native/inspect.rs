@@ -6,29 +6,29 @@
 
 use super::node_failures;
 use super::status::StatusSources;
-use crate::api::batch::{Caller, For, Pages};
+use crate::api::batch::{BatchCaller, GuardedRoutes, RouteAccess};
 use crate::auth::rights::Right;
 use crate::engine::Engine;
-use crate::{clock, store};
+use crate::{clock, sled_store};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::inspect::{
-    AttemptDetails, HeldInput, JobDetails, LargeInput, TaskDetails, WaitingTasks,
+    AttemptDetails, HeldInput, JobDetails, LargeInput, TaskDetails, WaitingTaskGroup,
 };
 use lote_api::jobs::JobSummary;
 use lote_api::nodes::{
     ActorGroup, AttemptOnNode, FormulaRun, NodeDetails, NodeSummary, PoolDetails,
 };
-use lote_core::scheduling::near::Held;
-use lote_core::scheduling::{Forecast, explain_turn, no_room};
+use lote_core::scheduling::locality_rank::NodeLocality;
+use lote_core::scheduling::{Forecast, explain_no_capacity, explain_queue_position};
 use lote_core::state::query::WaitReason;
 use lote_core::state::{
-    Cluster, Ending, JobRecord, NodeRecord, PAST_ATTEMPTS_MAX, PastAttempt, PastOutcome,
+    AwaitedEnd, Cluster, JobRecord, NodeRecord, PAST_ATTEMPTS_MAX, PastAttempt, PastOutcome,
     PoolRecord, ROW_VERSION, TaskPlace, TaskRecord, keys,
 };
 use lote_types::model::{
-    Attempt, JobId, JobState, Mib, NodeKey, Others, PoolId, PoolKey, ResizeError, TaskId, TaskKey,
-    TaskResult,
+    Attempt, ExtraProperties, JobId, JobState, Mib, NodeKey, PoolId, PoolKey, ResizeError, TaskId,
+    TaskKey, TaskResult,
 };
 use lote_types::protocol::codec;
 use lote_types::protocol::delivery::ResultsReport;
@@ -36,33 +36,43 @@ use serde_json::{Value, json};
 use std::ops::ControlFlow;
 
 /// Maximum number of attempts shown for a node.
-const HELD_MAX: usize = 100;
+const NODE_ATTEMPTS_MAX: usize = 100;
 /// Maximum number of nodes listed as holding a task's input.
-const NEAR_SHOWN_MAX: usize = 8;
+const INPUT_HOLDERS_MAX: usize = 8;
 /// Maximum accepted size of a past attempt's row, in bytes.
-const PAST_BYTES_MAX: u64 = 64 * 1024;
+const ATTEMPT_ROW_BYTES_MAX: u64 = 64 * 1024;
 
 /// Registers the routes. They need the app data that [`super::status::service`] registers.
 pub fn service(config: &mut web::ServiceConfig) {
     config
-        .page(For::May(Right::See), Method::GET, "/lote/inspect/jobs/{job}", job)
-        .page(For::May(Right::See), Method::GET, "/lote/inspect/tasks/{job}/{task}", task)
-        .page(For::May(Right::See), Method::GET, "/lote/inspect/pools/{pool}", pool)
-        .page(For::May(Right::See), Method::GET, "/lote/inspect/nodes/{pool}/{node}", node);
+        .page(RouteAccess::May(Right::See), Method::GET, "/lote/inspect/jobs/{job}", get_job)
+        .page(
+            RouteAccess::May(Right::See),
+            Method::GET,
+            "/lote/inspect/tasks/{job}/{task}",
+            get_task,
+        )
+        .page(RouteAccess::May(Right::See), Method::GET, "/lote/inspect/pools/{pool}", get_pool)
+        .page(
+            RouteAccess::May(Right::See),
+            Method::GET,
+            "/lote/inspect/nodes/{pool}/{node}",
+            get_node,
+        );
 }
 
-fn not_found(what: &str, name: &str) -> HttpResponse {
-    let message = format!("there is no {what} `{name}`");
+fn not_found(kind: &str, name: &str) -> HttpResponse {
+    let message = format!("there is no {kind} `{name}`");
     HttpResponse::NotFound().json(json!({ "code": "NotFound", "message": { "value": message } }))
 }
 
-async fn task(
-    caller: Caller,
+async fn get_task(
+    caller: BatchCaller,
     path: web::Path<(String, String)>,
-    watch: web::Data<StatusSources>,
+    sources: web::Data<StatusSources>,
 ) -> HttpResponse {
     let (job, task) = path.into_inner();
-    match whole_task(&watch, &caller, &job, &task).await {
+    match task_details(&sources, &caller, &job, &task).await {
         Ok(Some(body)) => HttpResponse::Ok().json(body),
         Ok(None) => not_found("task", &format!("{job}/{task}")),
         Err(error) => HttpResponse::InternalServerError()
@@ -72,18 +82,23 @@ async fn task(
 }
 
 /// Returns why a task waits and how its attempts ended; `None` if the task does not exist.
-pub async fn whole_task(
-    watch: &StatusSources,
-    caller: &Caller,
+pub async fn task_details(
+    sources: &StatusSources,
+    caller: &BatchCaller,
     job: &str,
     task: &str,
-) -> Result<Option<TaskDetails>, store::Error> {
+) -> Result<Option<TaskDetails>, sled_store::Error> {
     let account = caller.account;
-    let may_read = watch.engine.read(|cluster| caller.may_read(cluster, job));
-    let found = watch.engine.read(|cluster| {
+    let may_read = sources.engine.read(|cluster| caller.may_read(cluster, job));
+    let found = sources.engine.read(|cluster| {
         let job = cluster.job_by_id(account, &JobId::new(job).ok()?)?;
         let task = cluster.task_by_id(job.key, &TaskId::new(task).ok()?)?;
-        Some((of_task(cluster, caller, job, task), latest(cluster, task), task.key, task.attempt))
+        Some((
+            describe_task(cluster, caller, job, task),
+            latest_attempt(cluster, task),
+            task.key,
+            task.attempt,
+        ))
     });
     let Some((body, latest, key, attempt)) = found else { return Ok(None) };
 
@@ -92,56 +107,62 @@ pub async fn whole_task(
     for number in first..attempt.0 {
         // An attempt that was recalled before it started has no stored row. Rows are reused, so
         // check the attempt number.
-        let row = watch.engine.cold(&keys::past_attempt(account, key, Attempt(number)))?;
-        let past = row
-            .and_then(|row| codec::decode::<PastAttempt>(ROW_VERSION, &row, PAST_BYTES_MAX).ok());
+        let row = sources.engine.cold(&keys::past_attempt(account, key, Attempt(number)))?;
+        let past = row.and_then(|row| {
+            codec::decode::<PastAttempt>(ROW_VERSION, &row, ATTEMPT_ROW_BYTES_MAX).ok()
+        });
         attempts.extend(
-            past.filter(|past| past.attempt.0 == number).map(|past| of_past(&past, may_read)),
+            past.filter(|past| past.attempt.0 == number).map(|past| past_attempt(&past, may_read)),
         );
     }
     attempts.extend(latest);
 
-    for told in &mut attempts {
-        let number = told.attempt;
-        let row = watch.engine.cold(&keys::peak(account, key, Attempt(number)))?;
+    for details in &mut attempts {
+        let number = details.attempt;
+        let row = sources.engine.cold(&keys::peak(account, key, Attempt(number)))?;
         let peak = row.and_then(|row| {
-            codec::decode::<(Attempt, u32)>(ROW_VERSION, &row, PAST_BYTES_MAX).ok()
+            codec::decode::<(Attempt, u32)>(ROW_VERSION, &row, ATTEMPT_ROW_BYTES_MAX).ok()
         });
-        told.peak_memory =
-            peak.filter(|(of, _)| of.0 == number).map(|(_, mib)| Mib(mib.into()).to_string());
+        details.peak_memory = peak
+            .filter(|(stored_attempt, _)| stored_attempt.0 == number)
+            .map(|(_, mib)| Mib(mib.into()).to_string());
 
-        let row = watch.engine.cold(&keys::result(account, key, Attempt(number)))?;
+        let row = sources.engine.cold(&keys::result(account, key, Attempt(number)))?;
         let result = row.and_then(|row| {
-            codec::decode::<(Attempt, Others)>(ROW_VERSION, &row, PAST_BYTES_MAX).ok()
+            codec::decode::<(Attempt, ExtraProperties)>(ROW_VERSION, &row, ATTEMPT_ROW_BYTES_MAX)
+                .ok()
         });
-        if let Some((_, mut others)) = result.filter(|(of, _)| of.0 == number) {
+        if let Some((_, mut properties)) =
+            result.filter(|(stored_attempt, _)| stored_attempt.0 == number)
+        {
             // Hide the Slurm steps: everyone may call this route, and step names reveal the job's
             // programs.
-            others.set(lote_types::spec::slurm::steps::ReportedSteps::MEMBER, Value::Null);
-            add_result(told, &others);
+            properties.set(lote_types::spec::slurm::steps::ReportedSteps::MEMBER, Value::Null);
+            add_result(details, &properties);
         }
     }
 
-    Ok(Some(TaskDetails { attempts, input: of_input(watch, key).await, ..body }))
+    Ok(Some(TaskDetails { attempts, input: large_input(sources, key).await, ..body }))
 }
 
 /// Adds the additional properties of an attempt's result, such as `signal`.
-fn add_result(attempt: &mut AttemptDetails, result: &Others) {
+fn add_result(attempt: &mut AttemptDetails, result: &ExtraProperties) {
     if let Some(signal) = result.get::<i32>("signal") {
         attempt.outcome = format!("{} (killed by signal {signal})", attempt.outcome);
     }
 
     // A worker chooses the result's property names, so drop names that would duplicate the
     // attempt's own JSON fields.
-    let own = json!(attempt);
+    let own_fields = json!(attempt);
     attempt.result = result.members();
-    attempt.result.retain(|name, _| own.get(name).is_none());
+    attempt.result.retain(|name, _| own_fields.get(name).is_none());
 }
 
 /// The name of a node, even if the node is gone.
 pub fn node_name(cluster: &Cluster, key: NodeKey) -> String {
-    let here = cluster.node(key).map(|node| node.id.clone());
-    here.or_else(|| cluster.departed_node(key).map(|node| node.id.clone()))
+    let current = cluster.node(key).map(|node| node.id.clone());
+    current
+        .or_else(|| cluster.departed_node(key).map(|node| node.id.clone()))
         .unwrap_or_else(|| key.to_string())
 }
 
@@ -150,32 +171,34 @@ pub fn machine_name(cluster: &Cluster, node: NodeKey) -> String {
     cluster.host_of_node(node).map_or_else(|| node_name(cluster, node), |host| host.name.clone())
 }
 
-fn said(error: &ResizeError) -> String {
+fn format_resize_error(error: &ResizeError) -> String {
     format!("{}: {}", error.code, error.message)
 }
 
 /// Formats a wait reason with the node's name instead of its number, and adds why a pool has no
 /// nodes or no working ones.
-pub fn reason(
+pub fn describe_wait(
     cluster: &Cluster,
-    caller: &Caller,
+    caller: &BatchCaller,
     job: Option<&JobRecord>,
     reason: &WaitReason,
 ) -> String {
     match reason {
         WaitReason::NoReadyNode { nodes: 0, .. } => {
             let pool = job.and_then(|job| cluster.pool_by_id(job.account, &job.spec.pool));
-            let error = pool.and_then(|pool| pool.resize_errors.first().map(said));
-            let why = error.or_else(|| no_room(cluster, pool?));
-            why.map_or_else(|| reason.to_string(), |why| format!("{reason} ({why})"))
+            let error = pool.and_then(|pool| pool.resize_errors.first().map(format_resize_error));
+            let detail = error.or_else(|| explain_no_capacity(cluster, pool?));
+            detail.map_or_else(|| reason.to_string(), |detail| format!("{reason} ({detail})"))
         }
         WaitReason::NoReadyNode { failed: 1.., .. } => {
-            let why = job.and_then(|job| node_failures::in_pool_of(cluster, caller, job));
-            why.map_or_else(|| reason.to_string(), |why| format!("{reason}; {why}"))
+            let detail =
+                job.and_then(|job| node_failures::first_pool_failure(cluster, caller, job));
+            detail.map_or_else(|| reason.to_string(), |detail| format!("{reason}; {detail}"))
         }
         WaitReason::PreparationFailed { .. } => {
-            let why = job.and_then(|job| node_failures::of_preparation(cluster, caller, job));
-            why.map_or_else(|| reason.to_string(), |why| format!("{reason}; {why}"))
+            let detail =
+                job.and_then(|job| node_failures::preparation_failure(cluster, caller, job));
+            detail.map_or_else(|| reason.to_string(), |detail| format!("{reason}; {detail}"))
         }
         WaitReason::Assigned { node } => {
             format!("node {} has it and will start it", node_name(cluster, *node))
@@ -189,13 +212,18 @@ pub fn reason(
         }
         WaitReason::JobNotActive { state: JobState::Completed } => "its job has ended".to_owned(),
         _ if let Some(job) = job.filter(|_| Forecast::explains(reason)) => {
-            Forecast::of(cluster, clock::wall()).explain(cluster, job.key, reason)
+            Forecast::compute(cluster, clock::wall()).explain(cluster, job.key, reason)
         }
         other => other.to_string(),
     }
 }
 
-fn of_task(cluster: &Cluster, caller: &Caller, job: &JobRecord, task: &TaskRecord) -> TaskDetails {
+fn describe_task(
+    cluster: &Cluster,
+    caller: &BatchCaller,
+    job: &JobRecord,
+    task: &TaskRecord,
+) -> TaskDetails {
     let failure = task.failure.as_ref().filter(|_| caller.may_read(cluster, job.id.as_str()));
     TaskDetails {
         job: job.id.to_string(),
@@ -203,11 +231,11 @@ fn of_task(cluster: &Cluster, caller: &Caller, job: &JobRecord, task: &TaskRecor
         pool: job.spec.pool.to_string(),
         task: task.id.to_string(),
         state: task.state().into(),
-        standing: Some(super::task_table::status(cluster, task)),
+        standing: Some(super::task_table::task_status(cluster, task)),
         waits_because: cluster
             .explain_task(task.key)
-            .map(|why| reason(cluster, caller, Some(job), &why)),
-        waits_for_ever: cluster.never(task.key).map(|never| never.to_string()),
+            .map(|reason| describe_wait(cluster, caller, Some(job), &reason)),
+        waits_for_ever: cluster.never_starts(task.key).map(|never| never.to_string()),
         required_slots: task.slots,
         created: task.created.to_string(),
         state_changed: task.state_changed.to_string(),
@@ -227,23 +255,23 @@ fn of_task(cluster: &Cluster, caller: &Caller, job: &JobRecord, task: &TaskRecor
     }
 }
 
-async fn job(
-    caller: Caller,
+async fn get_job(
+    caller: BatchCaller,
     path: web::Path<String>,
-    watch: web::Data<StatusSources>,
+    sources: web::Data<StatusSources>,
 ) -> HttpResponse {
-    let found = watch.engine.read(|cluster| {
+    let found = sources.engine.read(|cluster| {
         let job = cluster.job_by_id(caller.account, &JobId::new(&path).ok()?)?;
-        Some(of_job(cluster, &caller, job))
+        Some(job_details(cluster, &caller, job))
     });
     found.map_or_else(|| not_found("job", &path), |body| HttpResponse::Ok().json(body))
 }
 
-fn of_job(cluster: &Cluster, caller: &Caller, job: &JobRecord) -> JobDetails {
-    let waiting = cluster.waiting(job.key).map(|waiting| WaitingTasks {
+fn job_details(cluster: &Cluster, caller: &BatchCaller, job: &JobRecord) -> JobDetails {
+    let waiting = cluster.waiting(job.key).map(|waiting| WaitingTaskGroup {
         tasks: waiting.tasks as u64,
         example: waiting.example.to_string(),
-        because: reason(cluster, caller, Some(job), &waiting.reason),
+        because: describe_wait(cluster, caller, Some(job), &waiting.reason),
         for_ever: waiting.never.as_ref().map(ToString::to_string),
     });
 
@@ -253,21 +281,21 @@ fn of_job(cluster: &Cluster, caller: &Caller, job: &JobRecord) -> JobDetails {
         state: job.state.into(),
         pool: job.spec.pool.to_string(),
         priority: job.spec.priority,
-        counts: super::jobs::counts(job),
+        counts: super::jobs::task_counts(job),
         waiting: waiting.collect(),
         awaits: cluster.awaited_jobs(job).iter().map(|other| other.id.to_string()).collect(),
         start: Some(cluster.start_conditions(job).into_owned()),
         results: results_report(cluster, caller, job),
         skipped_by: job.is_skipped().then(|| skipped_by(cluster, job)),
-        with_retries: Some(super::jobs::shown(cluster, job)),
-        turn: explain_turn(cluster, job.key, clock::wall(), caller.person_name()),
+        with_retries: Some(super::jobs::job_summary(cluster, job)),
+        turn: explain_queue_position(cluster, job.key, clock::wall(), caller.person_name()),
     }
 }
 
 /// The report names files, so only a caller who may read the job gets it.
 pub fn results_report(
     cluster: &Cluster,
-    caller: &Caller,
+    caller: &BatchCaller,
     job: &JobRecord,
 ) -> Option<ResultsReport> {
     if !caller.may_read(cluster, job.id.as_str()) {
@@ -283,31 +311,37 @@ fn skipped_by(cluster: &Cluster, job: &JobRecord) -> Vec<JobSummary> {
     let others = unmet.filter_map(|dependency| cluster.job(dependency.found?));
     others
         .filter(|other| other.takes_tasks().is_err())
-        .map(|other| super::jobs::shown(cluster, other))
+        .map(|other| super::jobs::job_summary(cluster, other))
         .collect()
 }
 
 /// Summarises the task's large input files in Lote's own storage, and how many of their bytes each
 /// node holds.
-async fn of_input(watch: &StatusSources, task: TaskKey) -> Option<LargeInput> {
-    let inputs = watch.inputs.clone();
-    let pool = watch.engine.read(|cluster| {
+async fn large_input(sources: &StatusSources, task: TaskKey) -> Option<LargeInput> {
+    let inputs = sources.inputs.clone();
+    let pool = sources.engine.read(|cluster| {
         let job = cluster.job(cluster.task(task)?.job)?;
         cluster.pool_by_id(job.account, &job.spec.pool).map(|pool| pool.key)
     });
 
     let found = web::block(move || {
-        let files =
-            inputs.of(&[task]).into_iter().next().map(|(_, files)| files).unwrap_or_default();
+        let files = inputs
+            .find_inputs(&[task])
+            .into_iter()
+            .next()
+            .map(|(_, files)| files)
+            .unwrap_or_default();
         let held = pool.map(|pool| inputs.held(pool, &files)).unwrap_or_default();
         (files, held)
     });
     let (files, held) = found.await.ok().filter(|(files, _)| !files.is_empty())?;
 
-    let held_by = watch.engine.read(|cluster| {
-        let of_node =
-            |held: &Held| HeldInput { node: node_name(cluster, held.node), bytes: held.bytes };
-        held.iter().take(NEAR_SHOWN_MAX).map(of_node).collect()
+    let held_by = sources.engine.read(|cluster| {
+        let to_holder = |held: &NodeLocality| HeldInput {
+            node: node_name(cluster, held.node),
+            bytes: held.bytes,
+        };
+        held.iter().take(INPUT_HOLDERS_MAX).map(to_holder).collect()
     });
     Some(LargeInput {
         files: files.len(),
@@ -318,11 +352,11 @@ async fn of_input(watch: &StatusSources, task: TaskKey) -> Option<LargeInput> {
 
 /// Describes the latest attempt, if it is unfinished or completed the task. Other attempts are read
 /// from their stored rows.
-fn latest(cluster: &Cluster, task: &TaskRecord) -> Option<AttemptDetails> {
+fn latest_attempt(cluster: &Cluster, task: &TaskRecord) -> Option<AttemptDetails> {
     let outcome = match (task.place, task.ending) {
         (
             TaskPlace::Ready | TaskPlace::Waiting { .. } | TaskPlace::Dependent,
-            Some(Ending::Closed),
+            Some(AwaitedEnd::Closed),
         ) => "its end is not confirmed",
         (TaskPlace::Ready | TaskPlace::Waiting { .. } | TaskPlace::Dependent, _) => return None,
         (TaskPlace::Assigned { .. } | TaskPlace::Preparing { launched: true, .. }, _) => {
@@ -341,19 +375,20 @@ fn latest(cluster: &Cluster, task: &TaskRecord) -> Option<AttemptDetails> {
     };
 
     let node = task.last_node?;
-    let started = !matches!(task.place, TaskPlace::Assigned { .. } | TaskPlace::Preparing { .. });
+    let has_started =
+        !matches!(task.place, TaskPlace::Assigned { .. } | TaskPlace::Preparing { .. });
     Some(AttemptDetails {
         attempt: task.attempt.0,
         node: node_name(cluster, node),
-        started: task.started.filter(|_| started).map(|at| at.to_string()),
-        ended: task.ended.filter(|_| started).map(|at| at.to_string()),
+        started: task.started.filter(|_| has_started).map(|at| at.to_string()),
+        ended: task.ended.filter(|_| has_started).map(|at| at.to_string()),
         outcome: outcome.to_owned(),
         exit_code: task.exit_code,
         ..AttemptDetails::default()
     })
 }
 
-fn of_past(past: &PastAttempt, may_read: bool) -> AttemptDetails {
+fn past_attempt(past: &PastAttempt, may_read: bool) -> AttemptDetails {
     let (outcome, exit_code) = match &past.outcome {
         PastOutcome::Exited { exit_code } => {
             ("ended by itself, retried".to_owned(), Some(*exit_code))
@@ -381,13 +416,13 @@ fn of_past(past: &PastAttempt, may_read: bool) -> AttemptDetails {
     }
 }
 
-async fn pool(
-    caller: Caller,
+async fn get_pool(
+    caller: BatchCaller,
     path: web::Path<String>,
-    watch: web::Data<StatusSources>,
+    sources: web::Data<StatusSources>,
 ) -> HttpResponse {
-    let groups = watch.tree.inspect().await;
-    let Some((key, mut body)) = whole_pool(&watch.engine, &caller, &path).await else {
+    let groups = sources.tree.inspect().await;
+    let Some((key, mut body)) = pool_details(&sources.engine, &caller, &path).await else {
         return not_found("pool", &path);
     };
 
@@ -407,7 +442,7 @@ async fn pool(
 
 /// The last result of a pool's autoscale formula and the time of its next evaluation; `None` if the
 /// pool has no formula.
-fn scaling(cluster: &Cluster, pool: PoolKey) -> Option<FormulaRun> {
+fn formula_run(cluster: &Cluster, pool: PoolKey) -> Option<FormulaRun> {
     let scaling = cluster.pool_scaling(pool).filter(|scaling| scaling.settings.is_some());
     scaling.map(|scaling| {
         let run = scaling.last_run.as_ref();
@@ -422,24 +457,24 @@ fn scaling(cluster: &Cluster, pool: PoolKey) -> Option<FormulaRun> {
 }
 
 /// Returns a pool with all its nodes; `None` if the pool does not exist.
-pub async fn whole_pool(
+pub async fn pool_details(
     engine: &Engine,
-    caller: &Caller,
+    caller: &BatchCaller,
     id: &str,
 ) -> Option<(PoolKey, PoolDetails)> {
     let id = PoolId::new(id).ok()?;
     let (pool, mut body) = engine.read(|cluster| {
         let pool = cluster.pool_by_id(caller.account, &id)?;
-        Some((pool.key, of_pool(cluster, pool)))
+        Some((pool.key, describe_pool(cluster, pool)))
     })?;
 
     let mut nodes = Vec::new();
-    let mut seen = None;
-    let listing = engine.by_turns(|cluster, turn| {
-        for node in cluster.nodes_of(pool, seen.take()) {
-            nodes.push(in_pool(cluster, caller, node));
-            if turn.is_over() {
-                seen = Some((node.allocated, node.id.clone()));
+    let mut cursor = None;
+    let listing = engine.read_in_batches(|cluster, budget| {
+        for node in cluster.nodes_of(pool, cursor.take()) {
+            nodes.push(node_summary(cluster, caller, node));
+            if budget.is_over() {
+                cursor = Some((node.allocated, node.id.clone()));
                 return ControlFlow::Continue(());
             }
         }
@@ -451,7 +486,7 @@ pub async fn whole_pool(
     Some((pool, body))
 }
 
-fn in_pool(cluster: &Cluster, caller: &Caller, node: &NodeRecord) -> NodeSummary {
+fn node_summary(cluster: &Cluster, caller: &BatchCaller, node: &NodeRecord) -> NodeSummary {
     let load = cluster.node_load(node.key);
     NodeSummary {
         node: node.id.clone(),
@@ -465,11 +500,11 @@ fn in_pool(cluster: &Cluster, caller: &Caller, node: &NodeRecord) -> NodeSummary
         ending: load.closing,
         scheduling: node.scheduling.into(),
         takes_tasks: cluster.node_accepts(node.key),
-        failure: node_failures::of_node(cluster, caller, node),
+        failure: node_failures::node_failure(cluster, caller, node),
     }
 }
 
-fn of_pool(cluster: &Cluster, pool: &PoolRecord) -> PoolDetails {
+fn describe_pool(cluster: &Cluster, pool: &PoolRecord) -> PoolDetails {
     let ready = cluster.pool_ready(pool.key);
     let ready = ready.map(|view| {
         view.jobs_by_use()
@@ -482,22 +517,22 @@ fn of_pool(cluster: &Cluster, pool: &PoolRecord) -> PoolDetails {
         state: pool.state.into(),
         allocation: pool.allocation.into(),
         target: pool.spec.target_dedicated.saturating_add(pool.spec.target_low_priority),
-        resize_errors: pool.resize_errors.iter().map(said).collect(),
-        no_room: no_room(cluster, pool),
-        scaled_by_formula: scaling(cluster, pool.key),
+        resize_errors: pool.resize_errors.iter().map(format_resize_error).collect(),
+        no_room: explain_no_capacity(cluster, pool),
+        scaled_by_formula: formula_run(cluster, pool.key),
         tasks_ready: ready,
         group: None,
         nodes: Vec::new(),
     }
 }
 
-async fn node(
-    caller: Caller,
+async fn get_node(
+    caller: BatchCaller,
     path: web::Path<(String, String)>,
-    watch: web::Data<StatusSources>,
+    sources: web::Data<StatusSources>,
 ) -> HttpResponse {
     let (pool, name) = path.into_inner();
-    match watch.engine.read(|cluster| of_node(cluster, &caller, &pool, &name)) {
+    match sources.engine.read(|cluster| node_details(cluster, &caller, &pool, &name)) {
         Some(body) => HttpResponse::Ok().json(body),
         None => not_found("node", &format!("{pool}/{name}")),
     }
@@ -512,13 +547,18 @@ fn only_node_on<'a>(cluster: &'a Cluster, pool: PoolKey, worker: &str) -> Option
     if nodes.next().is_some() { None } else { first }
 }
 
-pub fn of_node(cluster: &Cluster, caller: &Caller, pool: &str, name: &str) -> Option<NodeDetails> {
+pub fn node_details(
+    cluster: &Cluster,
+    caller: &BatchCaller,
+    pool: &str,
+    name: &str,
+) -> Option<NodeDetails> {
     let pool = cluster.pool_by_id(caller.account, &PoolId::new(pool).ok()?)?;
     let node =
         cluster.node_by_id(pool.key, name).or_else(|| only_node_on(cluster, pool.key, name))?;
     let host = cluster.host(node.host);
 
-    let held = cluster.attempts_on(node.key).take(HELD_MAX).filter_map(|held| {
+    let held = cluster.attempts_on(node.key).take(NODE_ATTEMPTS_MAX).filter_map(|held| {
         let subtask = cluster.subtask(held.attempt.task);
         let task = cluster.task(subtask.map_or(held.attempt.task, |subtask| subtask.task))?;
         let name = match subtask {
@@ -546,8 +586,8 @@ pub fn of_node(cluster: &Cluster, caller: &Caller, pool: &str, name: &str) -> Op
         slots: node.slots,
         takes_tasks: cluster.node_accepts(node.key),
         scheduling: node.scheduling.into(),
-        failure: node_failures::of_node(cluster, caller, node),
-        leaving: node.leaving.is_some() && !cluster.is_renewed(node.key),
+        failure: node_failures::node_failure(cluster, caller, node),
+        leaving: node.leaving.is_some() && !cluster.has_transition(node.key),
         errors: node
             .errors
             .iter()

@@ -3,14 +3,14 @@
 //!
 //! The console's job list and `lote status` also use this module.
 
-use super::{overview, queue, refuse, turn};
+use super::{overview, queue, queue_position, refuse};
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{BatchApi, Caller, For, Pages};
+use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
 use crate::auth::rights::Right;
 use crate::engine::Engine;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
-use lote_api::jobs::{JobSummary, NewestJobs, TaskCounts};
+use lote_api::jobs::{JobSummary, NewestJobs, ReportedTaskCounts};
 pub use lote_api::views::JobStatus;
 use lote_core::state::{Cluster, JobRecord};
 use lote_types::model::{AccountId, JobKey, JobState, Timestamp};
@@ -18,19 +18,19 @@ use serde::Deserialize;
 use std::iter;
 use std::ops::ControlFlow;
 
-pub use lote_api::jobs::{JobStatusInputs, SHOWN_MAX};
+pub use lote_api::jobs::{JobStatusInputs, LISTED_JOBS_MAX};
 
 /// Names the unfinished jobs that this job waits for: `align`, `align and 3 more`.
-fn awaited(cluster: &Cluster, job: &JobRecord) -> Option<String> {
-    let mut open = cluster.awaited_jobs(job).into_iter();
-    let first = open.next()?;
-    Some(match open.count() {
+fn describe_awaited_jobs(cluster: &Cluster, job: &JobRecord) -> Option<String> {
+    let mut unfinished = cluster.awaited_jobs(job).into_iter();
+    let first = unfinished.next()?;
+    Some(match unfinished.count() {
         0 => first.id.to_string(),
         more => format!("{} and {more} more", first.id),
     })
 }
 
-pub fn standing(cluster: &Cluster, job: &JobRecord) -> JobStatus {
+pub fn job_status(cluster: &Cluster, job: &JobRecord) -> JobStatus {
     let job = &*cluster.with_retries(job);
     if cluster.start_conditions(job).cluster_hold.is_some() {
         return JobStatus::Disabled;
@@ -39,8 +39,8 @@ pub fn standing(cluster: &Cluster, job: &JobRecord) -> JobStatus {
     let counts = job.counts;
     // Tasks that failed on their own are in failure groups; the remaining failed tasks were
     // terminated.
-    let explained = || cluster.failure_groups(job.key).map(|(.., tasks)| tasks).sum::<u64>();
-    let may_be_ended = job.state == JobState::Completed && counts.failed > 0;
+    let failed_in_groups = || cluster.failure_groups(job.key).map(|(.., tasks)| tasks).sum::<u64>();
+    let may_have_terminated = job.state == JobState::Completed && counts.failed > 0;
     JobStatusInputs {
         state: job.state,
         terminate_reason: job.terminate_reason.as_deref().unwrap_or_default(),
@@ -48,14 +48,18 @@ pub fn standing(cluster: &Cluster, job: &JobRecord) -> JobStatus {
         active: counts.active,
         running: counts.running,
         failed: counts.failed,
-        ended: if may_be_ended { counts.failed.saturating_sub(explained()) } else { 0 },
+        ended: if may_have_terminated {
+            counts.failed.saturating_sub(failed_in_groups())
+        } else {
+            0
+        },
     }
-    .standing()
+    .status()
 }
 
-pub(super) fn counts(job: &JobRecord) -> TaskCounts {
+pub(super) fn task_counts(job: &JobRecord) -> ReportedTaskCounts {
     let counts = job.counts;
-    TaskCounts {
+    ReportedTaskCounts {
         active: counts.active,
         running: counts.running,
         succeeded: counts.succeeded,
@@ -64,7 +68,7 @@ pub(super) fn counts(job: &JobRecord) -> TaskCounts {
 }
 
 /// Summarises a job for job lists.
-pub fn shown(cluster: &Cluster, job: &JobRecord) -> JobSummary {
+pub fn job_summary(cluster: &Cluster, job: &JobRecord) -> JobSummary {
     let is_retry = cluster.is_part_of_another(job);
     let job = &*cluster.with_retries(job);
     JobSummary {
@@ -73,11 +77,11 @@ pub fn shown(cluster: &Cluster, job: &JobRecord) -> JobSummary {
         is_retry,
         owner: cluster.owner(job.key).map(str::to_owned),
         state: job.state.into(),
-        standing: Some(standing(cluster, job).into()),
+        standing: Some(job_status(cluster, job).into()),
         results_wait: cluster.results_delay(job.key, None, crate::clock::wall()).is_some(),
-        waits_for: awaited(cluster, job),
+        waits_for: describe_awaited_jobs(cluster, job),
         pool: job.spec.pool.to_string(),
-        counts: Some(counts(job)),
+        counts: Some(task_counts(job)),
         created: Some(job.created.to_string()),
         ended: job.ended.map(|ended| ended.to_string()),
         queue: None,
@@ -87,7 +91,7 @@ pub fn shown(cluster: &Cluster, job: &JobRecord) -> JobSummary {
 
 /// The order in which jobs are listed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Order {
+pub enum JobListOrder {
     Newest,
     /// Jobs that are not completed come first.
     OpenFirst,
@@ -96,72 +100,80 @@ pub enum Order {
 /// A position in a job list: whether the preceding job is completed, and its key.
 pub type JobCursor = (bool, JobKey);
 
-/// The jobs of an account after the list position `place`, the newest first.
-pub fn after(
+/// The jobs of an account after `cursor`, the newest first.
+pub fn jobs_after(
     cluster: &Cluster,
     account: AccountId,
-    order: Order,
-    place: Option<JobCursor>,
+    order: JobListOrder,
+    cursor: Option<JobCursor>,
 ) -> Box<dyn Iterator<Item = &JobRecord> + '_> {
-    let before =
-        |are_over| place.filter(|(is_over, _)| *is_over == are_over || order == Order::Newest);
-    let jobs =
-        |are_over| cluster.newest_jobs(account, are_over, before(are_over).map(|(_, job)| job));
+    let before = |are_completed| {
+        cursor.filter(|(is_completed, _)| {
+            *is_completed == are_completed || order == JobListOrder::Newest
+        })
+    };
+    let jobs = |are_completed| {
+        cluster.newest_jobs(account, are_completed, before(are_completed).map(|(_, job)| job))
+    };
 
     match order {
-        Order::OpenFirst if place.is_some_and(|(is_over, _)| is_over) => Box::new(jobs(true)),
-        Order::OpenFirst => Box::new(jobs(false).chain(jobs(true))),
-        Order::Newest => {
+        JobListOrder::OpenFirst if cursor.is_some_and(|(is_completed, _)| is_completed) => {
+            Box::new(jobs(true))
+        }
+        JobListOrder::OpenFirst => Box::new(jobs(false).chain(jobs(true))),
+        JobListOrder::Newest => {
             let mut open = jobs(false).peekable();
-            let mut over = jobs(true).peekable();
-            Box::new(iter::from_fn(move || match (open.peek(), over.peek()) {
-                (Some(one), Some(other)) if one.key < other.key => over.next(),
-                (None, _) => over.next(),
+            let mut completed = jobs(true).peekable();
+            Box::new(iter::from_fn(move || match (open.peek(), completed.peek()) {
+                (Some(open_job), Some(completed_job)) if open_job.key < completed_job.key => {
+                    completed.next()
+                }
+                (None, _) => completed.next(),
                 _ => open.next(),
             }))
         }
     }
 }
 
-/// Returns up to `most` matching jobs after the list position `place`. If more may follow, also
-/// returns the last position examined.
+/// Returns up to `limit` matching jobs after `cursor`. If more may follow, also returns the last
+/// position examined.
 pub async fn find(
     engine: &Engine,
     account: AccountId,
-    (order, place): (Order, Option<JobCursor>),
-    passes: impl Fn(&Cluster, &JobRecord) -> bool,
-    most: usize,
-    looked_at_max: usize,
+    (order, cursor): (JobListOrder, Option<JobCursor>),
+    matches: impl Fn(&Cluster, &JobRecord) -> bool,
+    limit: usize,
+    scan_limit: usize,
 ) -> (Vec<JobKey>, Option<JobCursor>) {
     let mut found = Vec::new();
-    let mut seen = place;
-    let mut looked_at = 0;
+    let mut position = cursor;
+    let mut scanned = 0;
 
-    let looking = engine.by_turns(|cluster, turn| {
-        for job in after(cluster, account, order, seen) {
-            if found.len() == most || looked_at == looked_at_max {
+    let scan = engine.read_in_batches(|cluster, budget| {
+        for job in jobs_after(cluster, account, order, position) {
+            if found.len() == limit || scanned == scan_limit {
                 return ControlFlow::Break(true);
             }
 
-            (seen, looked_at) = (Some((job.state == JobState::Completed, job.key)), looked_at + 1);
-            if passes(cluster, job) {
+            (position, scanned) = (Some((job.state == JobState::Completed, job.key)), scanned + 1);
+            if matches(cluster, job) {
                 found.push(job.key);
             }
 
-            if turn.is_over() {
+            if budget.is_over() {
                 return ControlFlow::Continue(());
             }
         }
         ControlFlow::Break(false)
     });
 
-    let has_more = looking.await;
-    (found, seen.filter(|_| has_more))
+    let has_more = scan.await;
+    (found, position.filter(|_| has_more))
 }
 
 /// Registers the route; call this before any catch-all service is registered.
 pub fn service(config: &mut web::ServiceConfig) {
-    config.page(For::May(Right::See), Method::GET, "/lote/inspect/jobs", list);
+    config.page(RouteAccess::May(Right::See), Method::GET, "/lote/inspect/jobs", list);
 }
 
 /// The query parameters of the job list; an absent parameter filters nothing.
@@ -185,8 +197,8 @@ struct JobsQuery {
 
 /// Selects the jobs of a list.
 #[derive(Debug, Default)]
-struct Filter {
-    standing: Vec<JobStatus>,
+struct JobsQueryFilter {
+    statuses: Vec<JobStatus>,
     /// The owner whose jobs are selected. `Some(None)` selects the jobs that the account itself
     /// owns.
     owner: Option<Option<String>>,
@@ -194,46 +206,47 @@ struct Filter {
     name: String,
 }
 
-impl Filter {
-    fn new(wanted: &JobsQuery, caller: &Caller) -> Result<Filter, Error> {
-        let text = &wanted.standing;
-        let named = text.split(',').filter(|one| !one.is_empty()).map(str::parse);
-        let standing = named.collect::<Result<Vec<JobStatus>, String>>();
-        let standing = standing
-            .map_err(|why| Error::query(Code::InvalidQueryParameterValue, "standing", text, why))?;
+impl JobsQueryFilter {
+    fn new(query: &JobsQuery, caller: &BatchCaller) -> Result<JobsQueryFilter, Error> {
+        let text = &query.standing;
+        let parsed = text.split(',').filter(|one| !one.is_empty()).map(str::parse);
+        let statuses = parsed.collect::<Result<Vec<JobStatus>, String>>();
+        let statuses = statuses.map_err(|reason| {
+            Error::query(Code::InvalidQueryParameterValue, "standing", text, reason)
+        })?;
 
-        let of_other = (!wanted.owner.is_empty()).then(|| Some(wanted.owner.clone()));
+        let named_owner = (!query.owner.is_empty()).then(|| Some(query.owner.clone()));
         let owner =
-            if wanted.mine { Some(caller.person_name().map(str::to_owned)) } else { of_other };
+            if query.mine { Some(caller.person_name().map(str::to_owned)) } else { named_owner };
 
-        Ok(Filter {
-            standing,
+        Ok(JobsQueryFilter {
+            statuses,
             owner,
-            since: Timestamp(wanted.since),
-            name: wanted.name.to_lowercase(),
+            since: Timestamp(query.since),
+            name: query.name.to_lowercase(),
         })
     }
 
-    fn passes(&self, cluster: &Cluster, caller: &Caller, job: &JobRecord) -> bool {
-        let is_named = || {
-            [job.id.as_str(), queue::name_for(cluster, caller, job)]
+    fn matches(&self, cluster: &Cluster, caller: &BatchCaller, job: &JobRecord) -> bool {
+        let matches_name = || {
+            [job.id.as_str(), queue::visible_name(cluster, caller, job)]
                 .into_iter()
                 .any(|name| name.to_lowercase().contains(&self.name))
         };
 
         job.created >= self.since
             && self.owner.as_ref().is_none_or(|owner| owner.as_deref() == cluster.owner(job.key))
-            && (self.name.is_empty() || is_named())
-            && (self.standing.is_empty() || self.standing.contains(&standing(cluster, job)))
+            && (self.name.is_empty() || matches_name())
+            && (self.statuses.is_empty() || self.statuses.contains(&job_status(cluster, job)))
     }
 }
 
 async fn list(
-    caller: Caller,
-    wanted: web::Query<JobsQuery>,
+    caller: BatchCaller,
+    query: web::Query<JobsQuery>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    let filter = match Filter::new(&wanted, &caller) {
+    let filter = match JobsQueryFilter::new(&query, &caller) {
         Ok(filter) => filter,
         Err(error) => return refuse(&error),
     };
@@ -243,12 +256,12 @@ async fn list(
         return refuse(&error.into());
     }
 
-    let most = wanted.most.unwrap_or(SHOWN_MAX);
-    let mut list = listed(&api.engine, &caller, &filter, most).await;
+    let limit = query.most.unwrap_or(LISTED_JOBS_MAX);
+    let mut list = newest_jobs(&api.engine, &caller, &filter, limit).await;
 
-    if wanted.overview {
+    if query.overview {
         for job in &mut list.jobs {
-            match overview::of_job(&api.engine, &caller, JobKey(job.number)) {
+            match overview::job_overview(&api.engine, &caller, JobKey(job.number)) {
                 Ok(overview) => job.overview = Some(Box::new(overview)),
                 Err(error) if error.code == Code::JobNotFound => {}
                 Err(error) => return refuse(&error),
@@ -260,37 +273,47 @@ async fn list(
     HttpResponse::Ok().json(list)
 }
 
-async fn listed(engine: &Engine, caller: &Caller, filter: &Filter, most: usize) -> NewestJobs {
+async fn newest_jobs(
+    engine: &Engine,
+    caller: &BatchCaller,
+    filter: &JobsQueryFilter,
+    limit: usize,
+) -> NewestJobs {
     let account = caller.account;
-    let passes = |cluster: &Cluster, job: &JobRecord| filter.passes(cluster, caller, job);
-    let most = most.min(SHOWN_MAX);
+    let matches = |cluster: &Cluster, job: &JobRecord| filter.matches(cluster, caller, job);
+    let limit = limit.min(LISTED_JOBS_MAX);
     let (found, next) =
-        find(engine, account, (Order::Newest, None), passes, most, usize::MAX).await;
+        find(engine, account, (JobListOrder::Newest, None), matches, limit, usize::MAX).await;
 
     let more = match next {
-        Some(_) => find(engine, account, (Order::Newest, next), passes, usize::MAX, usize::MAX)
-            .await
-            .0
-            .len(),
+        Some(_) => {
+            find(engine, account, (JobListOrder::Newest, next), matches, usize::MAX, usize::MAX)
+                .await
+                .0
+                .len()
+        }
         None => 0,
     };
 
-    let turns = turn::of_jobs(engine, account, &found).await;
+    let positions = queue_position::estimate_positions(engine, account, &found).await;
     let mut jobs = Vec::with_capacity(found.len());
-    let mut rest = found.into_iter();
+    let mut remaining = found.into_iter();
 
-    let showing = engine.by_turns(|cluster, turn| {
-        for key in rest.by_ref() {
+    let summarizing = engine.read_in_batches(|cluster, budget| {
+        for key in remaining.by_ref() {
             // Skip a job that was deleted in the meantime.
             let Some(job) = cluster.job(key) else { continue };
-            jobs.push(JobSummary { queue: turns.get(&key).copied(), ..shown(cluster, job) });
-            if turn.is_over() {
+            jobs.push(JobSummary {
+                queue: positions.get(&key).copied(),
+                ..job_summary(cluster, job)
+            });
+            if budget.is_over() {
                 return ControlFlow::Continue(());
             }
         }
         ControlFlow::Break(())
     });
-    showing.await;
+    summarizing.await;
 
     NewestJobs { jobs, more: more as u64 }
 }
@@ -311,7 +334,7 @@ mod tests {
                 failed,
                 ended,
             };
-            facts.standing().as_str()
+            facts.status().as_str()
         };
         assert_eq!(job(JobState::Active, "", [5, 1, 1, 0]), "running");
         assert_eq!(job(JobState::Active, "", [5, 0, 0, 0]), "waiting");
@@ -322,7 +345,7 @@ mod tests {
             waits_for_jobs: true,
             ..JobStatusInputs::default()
         };
-        assert_eq!(awaits.standing(), JobStatus::Waiting);
+        assert_eq!(awaits.status(), JobStatus::Waiting);
         assert_eq!(job(JobState::Completed, "AllTasksCompleted", [0, 0, 0, 0]), "done");
         assert_eq!(job(JobState::Completed, "AllTasksCompleted", [0, 0, 3, 1]), "failed");
         assert_eq!(job(JobState::Completed, "UserTerminate", [99_972, 0, 0, 0]), "cancelled");

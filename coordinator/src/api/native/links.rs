@@ -8,28 +8,28 @@
 use super::refuse;
 use crate::api::batch::access::{self, AccessProperties};
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{self, BatchApi, Caller, For, Pages};
+use crate::api::batch::{self, BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
 use crate::auth::blob::sas::{self, ContainerSas};
-use crate::auth::rights::{Right, Thing};
+use crate::auth::rights::{ResourceRef, Right};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::storage::SignedLink;
 use lote_core::state::blobs::{AccessPolicy, BlobAction};
-use lote_core::state::{Action, Condition};
+use lote_core::state::{Action, Precondition};
 use lote_types::model::AccountId;
 use serde::Deserialize;
 use serde_json::Value;
 
 /// Id of the access policy that links refer to.
-const POLICY: &str = "lote-links";
+const LINK_POLICY_ID: &str = "lote-links";
 
 /// Registers the routes. Call this before registering a catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
-    config.page(For::May(Right::Add), Method::POST, "/lote/storage/links", make).page(
-        For::May(Right::Add),
+    config.page(RouteAccess::May(Right::Add), Method::POST, "/lote/storage/links", create).page(
+        RouteAccess::May(Right::Add),
         Method::DELETE,
         "/lote/storage/links/{container}",
-        remove,
+        revoke_all,
     );
 }
 
@@ -41,35 +41,39 @@ struct LinkRequest {
     expires_in_seconds: u64,
 }
 
-async fn make(
-    caller: Caller,
+async fn create(
+    caller: BatchCaller,
     api: web::Data<BatchApi>,
-    batch::SignedJson(wanted): batch::SignedJson<LinkRequest>,
+    batch::SignedJson(request): batch::SignedJson<LinkRequest>,
 ) -> HttpResponse {
-    match link(&api, &caller, &wanted).await {
+    match create_link(&api, &caller, &request).await {
         Ok(query) => HttpResponse::Ok().json(SignedLink { query }),
         Err(error) => refuse(&error),
     }
 }
 
-async fn link(api: &BatchApi, caller: &Caller, wanted: &LinkRequest) -> Result<String, Error> {
-    let LinkRequest { container, blob, expires_in_seconds } = wanted;
+async fn create_link(
+    api: &BatchApi,
+    caller: &BatchCaller,
+    request: &LinkRequest,
+) -> Result<String, Error> {
+    let LinkRequest { container, blob, expires_in_seconds } = request;
     let account = caller.account;
 
-    let mut policies = policies(api, caller, container).await?;
+    let mut policies = read_policies(api, caller, container).await?;
     if api.engine.read(|cluster| cluster.blobs().blob(account, container, blob).is_err()) {
-        let why = format!("There is no file `{blob}` in `{container}`.");
-        return Err(Error::new(Code::InvalidRequestBody).because(why));
+        let reason = format!("There is no file `{blob}` in `{container}`.");
+        return Err(Error::new(Code::InvalidRequestBody).because(reason));
     }
 
-    if !policies.iter().any(|policy| policy.id == POLICY) {
+    if !policies.iter().any(|policy| policy.id == LINK_POLICY_ID) {
         policies.push(AccessPolicy {
-            id: POLICY.to_owned(),
+            id: LINK_POLICY_ID.to_owned(),
             start: None,
             expiry: None,
             permissions: None,
         });
-        set(api, account, container, policies).await?;
+        set_policies(api, account, container, policies).await?;
     }
 
     let record =
@@ -82,18 +86,18 @@ async fn link(api: &BatchApi, caller: &Caller, wanted: &LinkRequest) -> Result<S
         expiry: (api.clock)().plus_ms(expires_in_seconds.saturating_mul(1_000)),
         protocol: None,
     };
-    Ok(sas::sign_link(&sas, blob, POLICY))
+    Ok(sas::sign_link(&sas, blob, LINK_POLICY_ID))
 }
 
-async fn remove(
-    caller: Caller,
+async fn revoke_all(
+    caller: BatchCaller,
     container: web::Path<String>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
     let removed = async {
-        let mut policies = policies(&api, &caller, &container).await?;
-        policies.retain(|policy| policy.id != POLICY);
-        set(&api, caller.account, &container, policies).await
+        let mut policies = read_policies(&api, &caller, &container).await?;
+        policies.retain(|policy| policy.id != LINK_POLICY_ID);
+        set_policies(&api, caller.account, &container, policies).await
     };
 
     match removed.await {
@@ -103,7 +107,11 @@ async fn remove(
 }
 
 /// Returns a container's access policies, after checking that the caller may change its links.
-async fn policies(api: &BatchApi, caller: &Caller, name: &str) -> Result<Vec<AccessPolicy>, Error> {
+async fn read_policies(
+    api: &BatchApi,
+    caller: &BatchCaller,
+    name: &str,
+) -> Result<Vec<AccessPolicy>, Error> {
     // Refuse tokens that belong to neither a key holder nor a user: the link would outlive the
     // token.
     if !caller.holds_key && caller.person.is_none() {
@@ -113,31 +121,36 @@ async fn policies(api: &BatchApi, caller: &Caller, name: &str) -> Result<Vec<Acc
     api.engine.linearize().await?;
     api.engine.read(|cluster| {
         let Ok(container) = cluster.blobs().container(caller.account, name) else {
-            let why = format!("There is no container `{name}`.");
-            return Err(Error::new(Code::InvalidRequestBody).because(why));
+            let reason = format!("There is no container `{name}`.");
+            return Err(Error::new(Code::InvalidRequestBody).because(reason));
         };
 
         if caller.person.is_some() {
             let owner = container.owner();
             let subject = AccessProperties { owner, ..AccessProperties::default() };
-            access::check(&caller.who(cluster), Right::Change, Thing::Container(name), &subject)?;
+            access::check(
+                &caller.who(cluster),
+                Right::Change,
+                ResourceRef::Container(name),
+                &subject,
+            )?;
         }
         Ok(container.policies.clone())
     })
 }
 
-async fn set(
+async fn set_policies(
     api: &BatchApi,
     account: AccountId,
     container: &str,
     policies: Vec<AccessPolicy>,
 ) -> Result<(), Error> {
     crate::api::blob::policies::check_count(policies.len())
-        .map_err(|why| Error::new(Code::InvalidRequestBody).because(why))?;
+        .map_err(|reason| Error::new(Code::InvalidRequestBody).because(reason))?;
 
     let change = BlobAction::ContainerPolicies {
         name: container.to_owned(),
-        condition: Condition::default(),
+        condition: Precondition::default(),
         policies,
     };
     api.engine.propose(account, Action::Blob(Box::new(change))).await??;

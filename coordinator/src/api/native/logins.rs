@@ -3,29 +3,29 @@
 
 use super::refuse;
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{self, BatchApi, Caller, For, Pages};
-use crate::auth::rights::Who;
-use crate::passes::Passes;
+use crate::api::batch::{self, BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
+use crate::auth::rights::Principal;
+use crate::sign_in::PassIssuer;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::accounts::CallerIdentity;
-use lote_core::state::access::User;
+use lote_core::state::access::OsUser;
 use serde::Deserialize;
 
 /// Registers the routes; call this before registering any catch-all route.
-pub fn service(config: &mut web::ServiceConfig, passes: Passes) {
+pub fn service(config: &mut web::ServiceConfig, passes: PassIssuer) {
     config
         .app_data(web::Data::new(passes))
-        .page(For::Everyone, Method::GET, "/lote/whoami", whoami)
-        .page(For::Operator, Method::POST, "/lote/logins", make);
+        .page(RouteAccess::Everyone, Method::GET, "/lote/whoami", whoami)
+        .page(RouteAccess::Operator, Method::POST, "/lote/logins", create_login);
 }
 
-async fn whoami(caller: Caller, api: web::Data<BatchApi>) -> HttpResponse {
-    let is_operator = api.engine.read(|cluster| caller.who(cluster) == Who::Operator);
+async fn whoami(caller: BatchCaller, api: web::Data<BatchApi>) -> HttpResponse {
+    let is_operator = api.engine.read(|cluster| caller.who(cluster) == Principal::Operator);
     HttpResponse::Ok().json(CallerIdentity {
         account: caller.name.to_string(),
         person: caller.person_name().map(str::to_owned),
-        rights: super::identity::kind_of(&caller.rights).into(),
+        rights: super::identity::rights_kind(&caller.rights).into(),
         is_operator,
     })
 }
@@ -40,13 +40,13 @@ struct LoginRequest {
     seconds: u64,
 }
 
-async fn make(
-    batch::SignedJson(wanted): batch::SignedJson<LoginRequest>,
-    passes: web::Data<Passes>,
+async fn create_login(
+    batch::SignedJson(request): batch::SignedJson<LoginRequest>,
+    passes: web::Data<PassIssuer>,
 ) -> HttpResponse {
-    let user = User { name: wanted.person, id: wanted.user, by: None };
-    match passes.login(user, wanted.account.as_deref(), wanted.seconds).await {
+    let user = OsUser { name: request.person, id: request.user, by: None };
+    match passes.login(user, request.account.as_deref(), request.seconds).await {
         Ok(pass) => HttpResponse::Ok().content_type("application/json").body(pass),
-        Err(why) => refuse(&Error::new(Code::InvalidRequestBody).because(why)),
+        Err(reason) => refuse(&Error::new(Code::InvalidRequestBody).because(reason)),
     }
 }

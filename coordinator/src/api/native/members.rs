@@ -2,22 +2,23 @@
 //! commands. Signed like a Batch request; the caller must hold a key of the cluster's first
 //! account.
 
-use super::status::{busy_nodes, drain, host_state, sharing_hosts};
-use crate::api::batch::{self, For, Pages};
+use super::status::{busy_nodes, drain_view, host_state, sharing_hosts};
+use crate::api::batch::{self, GuardedRoutes, RouteAccess};
 use crate::auth::rights::Right;
-use crate::data::others::Farewells;
+use crate::chunks::peer_coordinators::LeavingCoordinators;
 use crate::engine::{Engine, Unavailable};
 use crate::join::server::JoinPort;
-use crate::join::token::{self, Token};
+use crate::join::token::{self, JoinToken};
 use crate::{clock, members};
 use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpRequest, HttpResponse, web};
 use lote_api::members::{
-    ANY_SIZE, Clock, Endpoints, Lease, Load, Machine, MadeToken, Maintained, Maintenance, Member,
-    Members, NewToken, Removal, TokenView, Tokens,
+    ANY_SIZE, ClusterTimeStatus, CreatedJoinToken, JoinTokenList, JoinTokenRequest, LeaseStatus,
+    LoadSummary, MachineSummary, MaintenanceRequest, MaintenanceResponse, MemberDetails,
+    MemberEndpoints, MemberListing, MemberRemoval, TokenView,
 };
 use lote_api::states::{MemberState, Reported, TokenState};
-use lote_core::scheduling::{Forecast, room};
+use lote_core::scheduling::{Forecast, free_capacity_by_host};
 use lote_core::state::{Action, Cluster, MembershipCode, Refusal, RefusalCode, keys};
 use lote_types::model::{AccountId, MemberRole, Timestamp, TokenId};
 use rand::RngCore;
@@ -31,11 +32,11 @@ const LIFETIME_MAX_SECONDS: u64 = 366 * 24 * 60 * 60;
 const NOTE_MAX: usize = 200;
 /// How long a request waits for a coordinator's removal to finish. The removal continues after this
 /// timeout.
-const GONE_WITHIN: Duration = Duration::from_secs(10);
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Shared data of these routes.
 #[derive(Debug, Clone)]
-pub struct Admin {
+pub struct AdminContext {
     pub engine: Engine,
     /// The state of the port through which machines join; `None` in a single-machine cluster
     /// (`lote up`) that no machine can join.
@@ -43,28 +44,33 @@ pub struct Admin {
     /// This coordinator's peer id.
     pub peer: String,
     /// The number of chunks for which each leaving coordinator is still needed.
-    pub farewells: Farewells,
+    pub farewells: LeavingCoordinators,
     /// The duration of a worker's lease, according to this coordinator's settings.
     pub lease_ms: u64,
 }
 
 /// Registers the routes. Call this before registering a catch-all route.
-pub fn service(config: &mut web::ServiceConfig, admin: Admin) {
+pub fn service(config: &mut web::ServiceConfig, admin: AdminContext) {
     config
         .app_data(web::Data::new(admin))
         .app_data(web::PayloadConfig::new(BODY_MAX))
-        .page(For::Operator, Method::GET, "/lote/tokens", list_tokens)
-        .page(For::Operator, Method::POST, "/lote/tokens", create_token)
-        .page(For::Operator, Method::DELETE, "/lote/tokens/{token}", revoke_token)
-        .page(For::Operator, Method::GET, "/lote/members", list_members)
-        .page(For::May(Right::See), Method::GET, "/lote/machines", list_machines)
-        .page(For::Operator, Method::DELETE, "/lote/members/{peer}", remove_member)
-        .page(For::Operator, Method::POST, "/lote/members/{peer}/maintenance", maintain)
-        .page(For::Operator, Method::POST, "/lote/members/{peer}/trust", trust)
-        .page(For::Operator, Method::GET, "/lote/lease", lease)
-        .page(For::Operator, Method::POST, "/lote/lease", set_lease)
-        .page(For::Operator, Method::GET, "/lote/clock", time)
-        .page(For::Operator, Method::POST, "/lote/clock", set_time);
+        .page(RouteAccess::Operator, Method::GET, "/lote/tokens", list_tokens)
+        .page(RouteAccess::Operator, Method::POST, "/lote/tokens", create_token)
+        .page(RouteAccess::Operator, Method::DELETE, "/lote/tokens/{token}", revoke_token)
+        .page(RouteAccess::Operator, Method::GET, "/lote/members", list_members)
+        .page(RouteAccess::May(Right::See), Method::GET, "/lote/machines", list_machines)
+        .page(RouteAccess::Operator, Method::DELETE, "/lote/members/{peer}", remove_member)
+        .page(
+            RouteAccess::Operator,
+            Method::POST,
+            "/lote/members/{peer}/maintenance",
+            set_maintenance,
+        )
+        .page(RouteAccess::Operator, Method::POST, "/lote/members/{peer}/trust", set_trust)
+        .page(RouteAccess::Operator, Method::GET, "/lote/lease", get_lease)
+        .page(RouteAccess::Operator, Method::POST, "/lote/lease", set_lease)
+        .page(RouteAccess::Operator, Method::GET, "/lote/clock", get_clock)
+        .page(RouteAccess::Operator, Method::POST, "/lote/clock", set_clock);
 }
 
 /// An error response in the Azure Batch API's format, which our client parses.
@@ -77,35 +83,36 @@ pub(super) fn unavailable(error: &Unavailable) -> HttpResponse {
     refuse(StatusCode::SERVICE_UNAVAILABLE, "ServerBusy", &error.to_string())
 }
 
-/// Proposes a cluster-level action. Responds with `good()` on success, otherwise with the error.
-pub(super) async fn change<T: Serialize>(
-    admin: &Admin,
+/// Proposes a cluster-level action. Responds with `success_body()` on success, otherwise with the
+/// error.
+pub(super) async fn propose_change<T: Serialize>(
+    admin: &AdminContext,
     action: Action,
-    good: impl FnOnce() -> T,
+    success_body: impl FnOnce() -> T,
 ) -> HttpResponse {
-    change_of(admin, keys::CLUSTER, action, good).await
+    propose_account_change(admin, keys::CLUSTER, action, success_body).await
 }
 
-/// Like [`change`], for an action of one account.
-pub(super) async fn change_of<T: Serialize>(
-    admin: &Admin,
+/// Like [`propose_change`], for an action of one account.
+pub(super) async fn propose_account_change<T: Serialize>(
+    admin: &AdminContext,
     account: AccountId,
     action: Action,
-    good: impl FnOnce() -> T,
+    success_body: impl FnOnce() -> T,
 ) -> HttpResponse {
     match admin.engine.propose(account, action).await {
-        Ok(Ok(_)) => HttpResponse::Ok().json(good()),
-        Ok(Err(refusal)) => refused(&refusal),
+        Ok(Ok(_)) => HttpResponse::Ok().json(success_body()),
+        Ok(Err(refusal)) => refusal_response(&refusal),
         Err(error) => unavailable(&error),
     }
 }
 
-fn refused(refusal: &Refusal) -> HttpResponse {
+fn refusal_response(refusal: &Refusal) -> HttpResponse {
     let (status, code) = match refusal.code {
         RefusalCode::Membership(
             code @ (MembershipCode::TokenNotFound | MembershipCode::MemberNotFound),
         ) => (StatusCode::NOT_FOUND, format!("{code:?}")),
-        RefusalCode::Membership(_) if members::waits(refusal.code) => {
+        RefusalCode::Membership(_) if members::is_transient(refusal.code) => {
             (StatusCode::SERVICE_UNAVAILABLE, "ServerBusy".to_owned())
         }
         RefusalCode::Membership(code) => (StatusCode::CONFLICT, format!("{code:?}")),
@@ -122,40 +129,40 @@ fn refused(refusal: &Refusal) -> HttpResponse {
 }
 
 async fn create_token(
-    batch::SignedJson(wanted): batch::SignedJson<NewToken>,
-    admin: web::Data<Admin>,
+    batch::SignedJson(request): batch::SignedJson<JoinTokenRequest>,
+    admin: web::Data<AdminContext>,
 ) -> HttpResponse {
-    make_token(&admin, wanted).await
+    issue_token(&admin, request).await
 }
 
-pub async fn make_token(admin: &Admin, wanted: NewToken) -> HttpResponse {
-    let Some(doors) = &admin.doors else {
+pub async fn issue_token(admin: &AdminContext, request: JoinTokenRequest) -> HttpResponse {
+    let Some(join_port) = &admin.doors else {
         let message = "this `lote up` has no join port; start it with --allow-join, or make a \
                        cluster with `lote init`";
         return refuse(StatusCode::CONFLICT, "NotJoinable", message);
     };
-    if doors.is_embedded && wanted.role == MemberRole::Coordinator {
+    if join_port.is_embedded && request.role == MemberRole::Coordinator {
         return refuse(StatusCode::CONFLICT, "NotJoinable", crate::join::server::ONLY_WORKERS);
     }
 
-    let good = (1..=USES_MAX).contains(&wanted.uses)
-        && (1..=LIFETIME_MAX_SECONDS).contains(&wanted.expires_seconds)
-        && wanted.note.len() <= NOTE_MAX;
-    if !good {
+    let is_valid = (1..=USES_MAX).contains(&request.uses)
+        && (1..=LIFETIME_MAX_SECONDS).contains(&request.expires_seconds)
+        && request.note.len() <= NOTE_MAX;
+    if !is_valid {
         let message = format!(
             "uses must be 1 to {USES_MAX}, expiry 1 s to a year, the note at most {NOTE_MAX} \
-             bytes; got {wanted:?}"
+             bytes; got {request:?}"
         );
         return refuse(StatusCode::BAD_REQUEST, "InvalidPropertyValue", &message);
     }
 
-    if wanted.grants_trust && (wanted.role != MemberRole::Worker || wanted.uses != 1) {
+    if request.grants_trust && (request.role != MemberRole::Worker || request.uses != 1) {
         let message =
             "a token that grants trust admits exactly one worker; create one for each machine";
         return refuse(StatusCode::BAD_REQUEST, "InvalidPropertyValue", message);
     }
 
-    let authority = match doors.authority.fingerprint() {
+    let authority = match join_port.authority.fingerprint() {
         Ok(authority) => authority,
         Err(error) => {
             return refuse(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", &error.to_string());
@@ -165,60 +172,67 @@ pub async fn make_token(admin: &Admin, wanted: NewToken) -> HttpResponse {
     let mut secret = [0; 32];
     rand::rng().fill_bytes(&mut secret);
     let id = TokenId(rand::rng().next_u64());
-    let made = Token { id, role: wanted.role, secret, authority, addresses: doors.addresses() };
-    let text = match made.text() {
+    let join_token =
+        JoinToken { id, role: request.role, secret, authority, addresses: join_port.addresses() };
+    let text = match join_token.text() {
         Ok(text) => text,
         Err(error) => {
             return refuse(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", &error.to_string());
         }
     };
 
-    let expires = clock::wall().plus_ms(wanted.expires_seconds.saturating_mul(1000));
+    let expires = clock::wall().plus_ms(request.expires_seconds.saturating_mul(1000));
     let secret_hash = token::hash(&secret);
-    let action = if wanted.grants_trust {
-        Action::TrustTokenAdd { token: id, secret_hash, expires, note: wanted.note }
+    let action = if request.grants_trust {
+        Action::TrustTokenAdd { token: id, secret_hash, expires, note: request.note }
     } else {
         Action::TokenAdd {
             token: id,
             secret_hash,
-            role: wanted.role,
+            role: request.role,
             expires,
-            uses: wanted.uses,
-            note: wanted.note,
+            uses: request.uses,
+            note: request.note,
         }
     };
 
-    let shown = MadeToken {
+    let response = CreatedJoinToken {
         id: id.to_string(),
         token: text,
-        role: wanted.role,
-        uses: wanted.uses,
+        role: request.role,
+        uses: request.uses,
         expires: expires.to_string(),
     };
-    change(admin, action, || shown).await
+    propose_change(admin, action, || response).await
 }
 
-async fn list_tokens(admin: web::Data<Admin>) -> HttpResponse {
-    list(&admin, |cluster| Tokens { tokens: tokens(cluster) }).await
+async fn list_tokens(admin: web::Data<AdminContext>) -> HttpResponse {
+    respond_from_state(&admin, |cluster| JoinTokenList { tokens: tokens(cluster) }).await
 }
 
-async fn list_members(admin: web::Data<Admin>) -> HttpResponse {
-    list(&admin, |cluster| Members { members: members_of(cluster, &admin.farewells) }).await
-}
-
-/// Lists the members for any caller: their resources and load, without addresses, ids and tokens.
-async fn list_machines(admin: web::Data<Admin>) -> HttpResponse {
-    list(&admin, |cluster| {
-        let members = members_of(cluster, &admin.farewells);
-        Members { members: members.into_iter().map(|member| member.public).collect() }
+async fn list_members(admin: web::Data<AdminContext>) -> HttpResponse {
+    respond_from_state(&admin, |cluster| MemberListing {
+        members: member_views(cluster, &admin.farewells),
     })
     .await
 }
 
-/// Responds with `look` applied to the state, after a linearizable read.
-async fn list<T: Serialize>(admin: &Admin, look: impl FnOnce(&Cluster) -> T) -> HttpResponse {
+/// Lists the members for any caller: their resources and load, without addresses, ids and tokens.
+async fn list_machines(admin: web::Data<AdminContext>) -> HttpResponse {
+    respond_from_state(&admin, |cluster| {
+        let members = member_views(cluster, &admin.farewells);
+        MemberListing { members: members.into_iter().map(|member| member.public).collect() }
+    })
+    .await
+}
+
+/// Responds with `read` applied to the state, after a linearizable read.
+async fn respond_from_state<T: Serialize>(
+    admin: &AdminContext,
+    read: impl FnOnce(&Cluster) -> T,
+) -> HttpResponse {
     match admin.engine.linearize().await {
-        Ok(()) => HttpResponse::Ok().json(admin.engine.read(look)),
+        Ok(()) => HttpResponse::Ok().json(admin.engine.read(read)),
         Err(error) => unavailable(&error),
     }
 }
@@ -234,7 +248,7 @@ pub fn tokens(cluster: &Cluster) -> Vec<TokenView> {
         _ => TokenState::Valid,
     };
 
-    let shown = cluster.tokens().map(|token| TokenView {
+    let views = cluster.tokens().map(|token| TokenView {
         id: token.id.to_string(),
         role: token.role.into(),
         state: state(token).into(),
@@ -244,13 +258,13 @@ pub fn tokens(cluster: &Cluster) -> Vec<TokenView> {
         note: token.note.clone(),
         grants_trust: cluster.grants_trust(token.id),
     });
-    shown.collect()
+    views.collect()
 }
 
-async fn revoke_token(path: web::Path<String>, admin: web::Data<Admin>) -> HttpResponse {
+async fn revoke_token(path: web::Path<String>, admin: web::Data<AdminContext>) -> HttpResponse {
     match path.parse::<TokenId>() {
         Ok(token) => {
-            change(
+            propose_change(
                 &admin,
                 Action::TokenRevoke { token },
                 || json!({ "revoked": token.to_string() }),
@@ -261,12 +275,12 @@ async fn revoke_token(path: web::Path<String>, admin: web::Data<Admin>) -> HttpR
     }
 }
 
-pub(super) fn members_of(cluster: &Cluster, farewells: &Farewells) -> Vec<Member> {
-    let room = room(cluster);
+pub(super) fn member_views(cluster: &Cluster, leaving: &LeavingCoordinators) -> Vec<MemberDetails> {
+    let node_capacity = free_capacity_by_host(cluster);
     let sharing = sharing_hosts(cluster);
-    let forecast = Forecast::of(cluster, clock::wall());
+    let forecast = Forecast::compute(cluster, clock::wall());
 
-    let shown = cluster.members().map(|member| {
+    let members = cluster.members().map(|member| {
         let host = cluster.host_by_peer(&member.peer);
         let machine = host.and_then(|host| cluster.machine_of(host.key));
         let condition = host.and_then(|host| cluster.host_condition(host.key));
@@ -277,55 +291,59 @@ pub(super) fn members_of(cluster: &Cluster, farewells: &Farewells) -> Vec<Member
             host.map(|host| host_state(cluster, host))
         };
 
-        let public = Machine {
+        let public = MachineSummary {
             role: member.role.into(),
             name: member.name.clone(),
             state: state.map(Reported::Known),
             cores: host.map(|host| host.capacity.real_cores()),
-            machine: machine.map(|(has, _)| has.to_string()),
+            machine: machine.map(|(total, _)| total.to_string()),
             free: machine.map(|(_, free)| free.to_string()),
             is_reserved: host.is_some_and(|host| forecast.is_reserved(host.key)),
             shares_machine: host.is_some_and(|host| sharing.contains(&host.key)),
             gpu_type: host.and_then(|host| host.capacity.gpu_type()).map(str::to_owned),
-            labels: host.map(|host| host.capacity.said().collect::<Vec<_>>()),
-            drain: host.and_then(|host| drain(cluster, host)),
+            labels: host.map(|host| host.capacity.operator_labels().collect::<Vec<_>>()),
+            drain: host.and_then(|host| drain_view(cluster, host)),
             nodes: host.map(|host| cluster.nodes_on_host(host.key).count()),
             room_for_nodes: host.and_then(|host| {
-                let room = room.get(&host.key)?;
+                let node_capacity = node_capacity.get(&host.key)?;
                 let is_real = host.capacity.real_cores() == host.capacity.cores;
-                let says_it = is_real || room.is_nothing();
-                Some(if says_it { room.to_string() } else { format!("{ANY_SIZE}up to {room}") })
+                let is_exact = is_real || node_capacity.is_nothing();
+                Some(if is_exact {
+                    node_capacity.to_string()
+                } else {
+                    format!("{ANY_SIZE}up to {node_capacity}")
+                })
             }),
             kernel_limits: condition.map(|condition| condition.has_kernel_limits),
             gpu_filter: condition.map(|condition| condition.has_gpu_filter),
             faults: host.map(|host| cluster.machine_faults(host.key).to_vec()).unwrap_or_default(),
             no_snapshots: host.and_then(|host| host.capacity.mount_obstacle()).map(str::to_owned),
-            load: host.and_then(|host| cluster.machine_load(host.key)).map(Load::from),
+            load: host.and_then(|host| cluster.machine_load(host.key)).map(LoadSummary::from),
         };
 
-        Member {
+        MemberDetails {
             public,
             peer: member.peer.clone(),
             addresses: member.addresses.clone(),
-            endpoints: member.endpoints.clone().map(|at| Endpoints {
-                batch: at.batch,
-                blob: at.blob,
-                join: at.join,
+            endpoints: member.endpoints.clone().map(|endpoints| MemberEndpoints {
+                batch: endpoints.batch,
+                blob: endpoints.blob,
+                join: endpoints.join,
             }),
             member: member.member,
             admitted: member.admitted.to_string(),
             token: member.token.map(|token| token.to_string()),
             is_trusted: (member.role == MemberRole::Worker)
                 .then(|| cluster.is_trusted(&member.peer)),
-            needed_for_chunks: is_leaving.then(|| needed(farewells, &member.peer)).flatten(),
+            needed_for_chunks: is_leaving.then(|| chunks_needed(leaving, &member.peer)).flatten(),
         }
     });
-    shown.collect()
+    members.collect()
 }
 
 /// Identifies a member uniquely in `lote host` commands: its name, or its peer id if another member
 /// has the same name.
-pub(super) fn handle<'a>(cluster: &'a Cluster, peer: &'a str) -> &'a str {
+pub(super) fn unique_name<'a>(cluster: &'a Cluster, peer: &'a str) -> &'a str {
     let Some(member) = cluster.member(peer) else { return peer };
     let namesakes = cluster.members().filter(|other| other.name == member.name).count();
     if namesakes == 1 { &member.name } else { peer }
@@ -333,14 +351,14 @@ pub(super) fn handle<'a>(cluster: &'a Cluster, peer: &'a str) -> &'a str {
 
 /// The number of chunks for which a leaving coordinator is still needed; `None` if this coordinator
 /// has not checked yet.
-fn needed(farewells: &Farewells, peer: &str) -> Option<u64> {
-    farewells.needed(peer.parse().ok()?)
+fn chunks_needed(leaving: &LeavingCoordinators, peer: &str) -> Option<u64> {
+    leaving.needed(peer.parse().ok()?)
 }
 
 async fn remove_member(
     request: HttpRequest,
     path: web::Path<String>,
-    admin: web::Data<Admin>,
+    admin: web::Data<AdminContext>,
 ) -> HttpResponse {
     let peer = path.into_inner();
     let forced =
@@ -364,7 +382,7 @@ async fn remove_member(
 }
 
 /// Removes a member. `forced` applies only to workers.
-pub async fn remove(admin: &Admin, peer: String, forced: bool) -> HttpResponse {
+pub async fn remove(admin: &AdminContext, peer: String, forced: bool) -> HttpResponse {
     let role = admin.engine.read(|cluster| cluster.member(&peer).map(|member| member.role));
     match role {
         Some(MemberRole::Coordinator) => remove_coordinator(admin, peer).await,
@@ -373,25 +391,33 @@ pub async fn remove(admin: &Admin, peer: String, forced: bool) -> HttpResponse {
 }
 
 /// Begins or ends a worker's maintenance. A worker in maintenance gets no new tasks.
-async fn maintain(
+async fn set_maintenance(
     path: web::Path<String>,
-    batch::SignedJson(wanted): batch::SignedJson<Maintenance>,
-    admin: web::Data<Admin>,
+    batch::SignedJson(request): batch::SignedJson<MaintenanceRequest>,
+    admin: web::Data<AdminContext>,
 ) -> HttpResponse {
     let peer = path.into_inner();
-    let at = Timestamp(wanted.at.unwrap_or(0)).min(Timestamp::MAX);
-    let action = if wanted.begins && (wanted.at.is_some() || wanted.reason.is_some()) {
-        Action::HostDrainAt { peer: peer.clone(), at, reason: wanted.reason.unwrap_or_default() }
+    let starts_at = Timestamp(request.at.unwrap_or(0)).min(Timestamp::MAX);
+    let action = if request.begins && (request.at.is_some() || request.reason.is_some()) {
+        Action::HostDrainAt {
+            peer: peer.clone(),
+            at: starts_at,
+            reason: request.reason.unwrap_or_default(),
+        }
     } else {
-        Action::HostMaintain { peer: peer.clone(), begins: wanted.begins }
+        Action::HostMaintain { peer: peer.clone(), begins: request.begins }
     };
 
-    change(&admin, action, || {
+    propose_change(&admin, action, || {
         let nodes = admin.engine.read(|cluster| {
             let host = cluster.host_by_peer(&peer);
             host.map_or(0, |host| busy_nodes(cluster, host.key))
         });
-        Maintained { peer, in_maintenance: wanted.begins && at <= clock::wall(), busy_nodes: nodes }
+        MaintenanceResponse {
+            peer,
+            in_maintenance: request.begins && starts_at <= clock::wall(),
+            busy_nodes: nodes,
+        }
     })
     .await
 }
@@ -402,68 +428,69 @@ struct NewLease {
     lease_ms: u64,
 }
 
-fn shown_lease(admin: &Admin) -> Lease {
+fn current_lease(admin: &AdminContext) -> LeaseStatus {
     let terms = admin.engine.read(|cluster| cluster.lease_terms(admin.lease_ms));
-    Lease { lease_ms: terms.lease_ms, longest_ms: terms.longest_ms }
+    LeaseStatus { lease_ms: terms.lease_ms, longest_ms: terms.longest_ms }
 }
 
-async fn lease(_: batch::Caller, admin: web::Data<Admin>) -> HttpResponse {
-    HttpResponse::Ok().json(shown_lease(&admin))
+async fn get_lease(_: batch::BatchCaller, admin: web::Data<AdminContext>) -> HttpResponse {
+    HttpResponse::Ok().json(current_lease(&admin))
 }
 
 async fn set_lease(
     batch::SignedJson(NewLease { lease_ms }): batch::SignedJson<NewLease>,
-    admin: web::Data<Admin>,
+    admin: web::Data<AdminContext>,
 ) -> HttpResponse {
-    if admin.doors.as_ref().is_none_or(|doors| doors.is_embedded) {
+    if admin.doors.as_ref().is_none_or(|join_port| join_port.is_embedded) {
         let message = "The lease of `lote up` is a setting: start it with --lease-seconds.";
         return refuse(StatusCode::BAD_REQUEST, "InvalidPropertyValue", message);
     }
 
-    change(&admin, Action::LeaseSet { lease_ms }, || shown_lease(&admin)).await
+    propose_change(&admin, Action::LeaseSet { lease_ms }, || current_lease(&admin)).await
 }
 
-fn shown_time(admin: &Admin) -> Clock {
+fn current_clock(admin: &AdminContext) -> ClusterTimeStatus {
     let now = clock::wall();
     let latest = admin.engine.read(Cluster::clock);
-    Clock { clock: now.to_string(), ahead_ms: latest.since_ms(now) }
+    ClusterTimeStatus { clock: now.to_string(), ahead_ms: latest.since_ms(now) }
 }
 
-async fn time(_: batch::Caller, admin: web::Data<Admin>) -> HttpResponse {
-    HttpResponse::Ok().json(shown_time(&admin))
+async fn get_clock(_: batch::BatchCaller, admin: web::Data<AdminContext>) -> HttpResponse {
+    HttpResponse::Ok().json(current_clock(&admin))
 }
 
 /// Sets the cluster's time back to this coordinator's clock.
-async fn set_time(_: batch::SignedJson<Value>, admin: web::Data<Admin>) -> HttpResponse {
-    change(&admin, Action::ClockSet { to: clock::wall() }, || shown_time(&admin)).await
+async fn set_clock(_: batch::SignedJson<Value>, admin: web::Data<AdminContext>) -> HttpResponse {
+    propose_change(&admin, Action::ClockSet { to: clock::wall() }, || current_clock(&admin)).await
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct Trust {
+struct TrustRequest {
     is_trusted: bool,
 }
 
 /// Sets whether a worker may vouch for the identity of its machine's users.
-async fn trust(
+async fn set_trust(
     path: web::Path<String>,
-    batch::SignedJson(wanted): batch::SignedJson<Trust>,
-    admin: web::Data<Admin>,
+    batch::SignedJson(request): batch::SignedJson<TrustRequest>,
+    admin: web::Data<AdminContext>,
 ) -> HttpResponse {
     let peer = path.into_inner();
-    let action = Action::HostTrust { peer: peer.clone(), is_trusted: wanted.is_trusted };
-    change(&admin, action, || json!({ "peer": peer, "isTrusted": wanted.is_trusted })).await
+    let action = Action::HostTrust { peer: peer.clone(), is_trusted: request.is_trusted };
+    propose_change(&admin, action, || json!({ "peer": peer, "isTrusted": request.is_trusted }))
+        .await
 }
 
 /// Starts draining a worker. The host and the state machine finish the removal, even if no client
 /// waits for the result.
-async fn remove_worker(admin: &Admin, peer: String, forced: bool) -> HttpResponse {
+async fn remove_worker(admin: &AdminContext, peer: String, forced: bool) -> HttpResponse {
     // Revoke the worker's join token if it is still valid; otherwise the worker could rejoin with
     // it.
     let token = admin.engine.read(|cluster| {
         let token = cluster.member(&peer)?.token?;
         let now = cluster.clock();
-        cluster.tokens().any(|known| known.id == token && known.is_good(now)).then_some(token)
+        cluster.tokens().any(|record| record.id == token && record.is_usable(now)).then_some(token)
     });
     if let Some(token) = token
         && let Err(error) = admin.engine.propose(keys::CLUSTER, Action::TokenRevoke { token }).await
@@ -471,12 +498,14 @@ async fn remove_worker(admin: &Admin, peer: String, forced: bool) -> HttpRespons
         return unavailable(&error);
     }
 
-    let answer =
-        Removal { revoked_token: token.map(|token| token.to_string()), ..Removal::default() };
+    let removal = MemberRemoval {
+        revoked_token: token.map(|token| token.to_string()),
+        ..MemberRemoval::default()
+    };
     let drain = Action::HostDrain { peer: peer.clone(), forced };
     match admin.engine.propose(keys::CLUSTER, drain).await {
         Ok(Ok(_)) => {}
-        Ok(Err(refusal)) => return refused(&refusal),
+        Ok(Err(refusal)) => return refusal_response(&refusal),
         Err(error) => return unavailable(&error),
     }
 
@@ -488,41 +517,42 @@ async fn remove_worker(admin: &Admin, peer: String, forced: bool) -> HttpRespons
         )
     });
     if is_member {
-        return HttpResponse::Accepted().json(Removal {
+        return HttpResponse::Accepted().json(MemberRemoval {
             draining: Some(peer),
             nodes: Some(nodes),
-            ..answer
+            ..removal
         });
     }
-    HttpResponse::Ok().json(Removal {
+    HttpResponse::Ok().json(MemberRemoval {
         removed: Some(peer),
         nodes_until_lease_ends: Some(nodes),
-        ..answer
+        ..removal
     })
 }
 
 /// Marks a coordinator as leaving. The leader then removes that coordinator in a second step, even
 /// if no client is waiting.
-async fn remove_coordinator(admin: &Admin, peer: String) -> HttpResponse {
+async fn remove_coordinator(admin: &AdminContext, peer: String) -> HttpResponse {
     let leave = Action::CoordinatorLeave { peer: peer.clone() };
-    match members::take_out(&admin.engine, leave).await {
+    match members::propose_removal(&admin.engine, leave).await {
         Ok(Ok(_)) => {}
-        Ok(Err(refusal)) => return refused(&refusal),
+        Ok(Err(refusal)) => return refusal_response(&refusal),
         Err(error) => return unavailable(&error),
     }
 
     // A coordinator cannot wait for its own removal, because it never receives that log entry.
     let is_own = peer == admin.peer;
     let is_gone = |cluster: &Cluster| cluster.member(&peer).is_none();
-    let is_removed = !is_own && members::until(&admin.engine, GONE_WITHIN, is_gone).await;
+    let is_removed = !is_own && members::wait_until(&admin.engine, REMOVAL_TIMEOUT, is_gone).await;
     if is_removed {
-        return HttpResponse::Ok().json(Removal { removed: Some(peer), ..Removal::default() });
+        return HttpResponse::Ok()
+            .json(MemberRemoval { removed: Some(peer), ..MemberRemoval::default() });
     }
 
-    let chunks = needed(&admin.farewells, &peer);
-    HttpResponse::Accepted().json(Removal {
+    let chunks = chunks_needed(&admin.farewells, &peer);
+    HttpResponse::Accepted().json(MemberRemoval {
         leaving: Some(peer),
         needed_for_chunks: Some(chunks),
-        ..Removal::default()
+        ..MemberRemoval::default()
     })
 }

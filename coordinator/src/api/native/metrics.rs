@@ -1,8 +1,8 @@
 //! The Prometheus metrics (`docs/monitoring.md`).
 
-mod lab;
+mod cluster_gauges;
 
-use super::health::{self, Kind};
+use super::health::{self, ProblemKind};
 use super::status::{self, StatusSources};
 use crate::api::batch::lookup;
 use crate::engine::Engine;
@@ -19,7 +19,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 /// Bounds of the request histogram, in seconds: half a millisecond to sixteen seconds.
-const SECONDS: [f64; 8] = [0.000_5, 0.002, 0.008, 0.032, 0.128, 0.512, 2.0, 16.0];
+const REQUEST_SECONDS_BUCKETS: [f64; 8] = [0.000_5, 0.002, 0.008, 0.032, 0.128, 0.512, 2.0, 16.0];
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct RequestLabels {
@@ -55,10 +55,10 @@ struct AnswerLabels {
 
 /// The Prometheus metrics. One instance per process, shared by the interfaces.
 #[derive(Debug)]
-pub struct Metrics {
+pub struct PrometheusMetrics {
     registry: Registry,
     requests: Family<RequestLabels, Counter>,
-    seconds: Histogram,
+    request_seconds: Histogram,
     proposals: Family<ProposalLabels, Counter>,
     tasks: Family<StateLabels, Gauge>,
     problems: Gauge,
@@ -68,24 +68,24 @@ pub struct Metrics {
     nodes: Family<StateLabels, Gauge>,
     loads: Family<LoadLabels, Gauge<f64, AtomicU64>>,
     disk_free: Gauge,
-    behind: Gauge,
+    log_entries_behind: Gauge,
 }
 
-impl Default for Metrics {
-    fn default() -> Metrics {
+impl Default for PrometheusMetrics {
+    fn default() -> PrometheusMetrics {
         let mut registry = Registry::with_prefix("lote");
         let requests =
             register(&mut registry, "batch_requests", "Batch requests by operation and status");
-        let seconds = Histogram::new(SECONDS);
+        let request_seconds = Histogram::new(REQUEST_SECONDS_BUCKETS);
         registry.register(
             "batch_request_seconds",
             "Time to answer a Batch request",
-            seconds.clone(),
+            request_seconds.clone(),
         );
 
-        Metrics {
+        PrometheusMetrics {
             requests,
-            seconds,
+            request_seconds,
             proposals: register(
                 &mut registry,
                 "proposals",
@@ -119,7 +119,7 @@ impl Default for Metrics {
                 "disk_free_bytes",
                 "Free space on the disk of this coordinator",
             ),
-            behind: register(
+            log_entries_behind: register(
                 &mut registry,
                 "log_entries_behind",
                 "Log entries that the coordinator lacks which is furthest behind; the leader \
@@ -136,12 +136,12 @@ fn register<M: Metric + Default + Clone>(registry: &mut Registry, name: &str, he
     metric
 }
 
-impl Metrics {
+impl PrometheusMetrics {
     /// Records an answered Batch request. `operation` comes from the operation table, which keeps
     /// label cardinality low.
-    pub fn answered(&self, operation: &'static str, status: u16, took: Duration) {
+    pub fn answered(&self, operation: &'static str, status: u16, elapsed: Duration) {
         self.requests.get_or_create(&RequestLabels { operation, status }).inc();
-        self.seconds.observe(took.as_secs_f64());
+        self.request_seconds.observe(elapsed.as_secs_f64());
     }
 
     /// Records a proposed command and whether it was applied.
@@ -152,9 +152,9 @@ impl Metrics {
 
     /// Updates the gauges that describe the cluster.
     pub(super) async fn update_gauges(&self, sources: &StatusSources) {
-        let problems = health::problems(sources, status::Viewer::default()).await;
+        let problems = health::problems(sources, status::StatusViewer::default()).await;
         self.problems.set(gauge_value(problems.len()));
-        for kind in Kind::ALL {
+        for kind in ProblemKind::ALL {
             let count = problems.iter().filter(|problem| problem.kind == kind).count();
             self.problems_by_kind
                 .get_or_create(&ProblemLabels { kind: kind.label() })
@@ -175,12 +175,12 @@ impl Metrics {
 
         self.loads.clear();
         for (host, load) in loads {
-            let parts = [
+            let resources = [
                 ("cpu", load.cpu_percent.min(100)),
                 ("memory", load.memory.percent()),
                 ("disk", load.disk.percent()),
             ];
-            for (resource, percent) in parts {
+            for (resource, percent) in resources {
                 self.loads
                     .get_or_create(&LoadLabels { host, resource })
                     .set(f64::from(percent) / 100.0);
@@ -189,33 +189,37 @@ impl Metrics {
     }
 
     fn update_coordinators(&self, sources: &StatusSources) {
-        let answering = sources.versions.told().len();
-        let all = sources.engine.read(|cluster| cluster.coordinators().count());
-        for (answers, count) in [(true, answering), (false, all.saturating_sub(answering))] {
+        let answering = sources.versions.builds().len();
+        let total = sources.engine.read(|cluster| cluster.coordinators().count());
+        for (answers, count) in [(true, answering), (false, total.saturating_sub(answering))] {
             let labels = AnswerLabels { answers: answers.to_string() };
             self.coordinators.get_or_create(&labels).set(gauge_value(count));
         }
 
-        let last = sources.replica.status().last_log.unwrap_or_default();
+        let last_index = sources.replica.status().last_log.unwrap_or_default();
         let matched =
             sources.replica.members().into_values().filter_map(|member| member.matched).min();
-        self.behind.set(gauge_value(matched.map_or(0, |matched| last.saturating_sub(matched))));
+        self.log_entries_behind
+            .set(gauge_value(matched.map_or(0, |matched| last_index.saturating_sub(matched))));
 
         if let Some(free) = sources.replica.disk_free() {
             self.disk_free.set(gauge_value(free));
         }
     }
 
-    pub(super) async fn text(&self, engine: &Engine) -> Result<String, std::fmt::Error> {
+    pub(super) async fn render(&self, engine: &Engine) -> Result<String, std::fmt::Error> {
         let totals = lookup::task_totals(engine).await;
         for (state, total) in ["active", "running", "succeeded", "failed"].into_iter().zip(totals) {
             self.tasks.get_or_create(&StateLabels { state }).set(gauge_value(total));
         }
 
-        let mut out = String::new();
-        text::encode_registry(&mut out, &self.registry)?;
-        text::encode(&mut out, &engine.read(|cluster| lab::gauges(cluster, crate::clock::wall())))?;
-        Ok(out)
+        let mut output = String::new();
+        text::encode_registry(&mut output, &self.registry)?;
+        text::encode(
+            &mut output,
+            &engine.read(|cluster| cluster_gauges::gauges(cluster, crate::clock::wall())),
+        )?;
+        Ok(output)
     }
 }
 
@@ -243,7 +247,7 @@ fn nodes_by_state(cluster: &Cluster) -> BTreeMap<&'static str, i64> {
     let mut nodes = BTreeMap::new();
     for counts in cluster.all_pools().map(|pool| cluster.node_counts(pool.key)) {
         for state in NodeState::ALL {
-            let count = counts.of(true, state) + counts.of(false, state);
+            let count = counts.count(true, state) + counts.count(false, state);
             if count > 0 {
                 *nodes.entry(state.as_str()).or_insert(0) += i64::from(count);
             }
@@ -265,7 +269,7 @@ mod tests {
             include_str!("../../../../deploy/grafana.json"),
             include_str!("../../../../deploy/alerts.yml"),
         ];
-        let metrics = Metrics::default();
+        let metrics = PrometheusMetrics::default();
         metrics.answered("Job_List", 200, Duration::ZERO);
         metrics.proposed(true);
         // A family without samples is left out of the output, so add one sample to each.
@@ -277,7 +281,7 @@ mod tests {
         drop(metrics.loads.get_or_create(&LoadLabels { host: 1, resource: "cpu" }));
         let mut text = String::new();
         text::encode(&mut text, &metrics.registry).unwrap();
-        text += &lab::tests::sample();
+        text += &cluster_gauges::tests::sample();
         let names: Vec<&str> = text
             .lines()
             .filter_map(|line| line.strip_prefix("# HELP ")?.split(' ').next())
@@ -291,7 +295,7 @@ mod tests {
         for name in names
             .iter()
             .map(|name| shown(name))
-            .chain(Kind::ALL.map(|kind| kind.label().to_owned()))
+            .chain(ProblemKind::ALL.map(|kind| kind.label().to_owned()))
         {
             assert!(MANUAL.contains(&format!("`{name}`")), "{name}");
         }

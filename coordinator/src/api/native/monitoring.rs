@@ -1,7 +1,7 @@
 //! `/healthz`, `/readyz` and `/metrics`. These three need no signature, and reveal no job or file
 //! names.
 
-use super::metrics::Metrics;
+use super::metrics::PrometheusMetrics;
 use super::{health, status};
 use crate::engine::Engine;
 use crate::leadership::Leadership;
@@ -11,13 +11,13 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// How long `/readyz` waits for a quorum.
-const READY_WAIT: Duration = Duration::from_secs(2);
+const READY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Shared data of these routes.
 #[derive(Debug, Clone)]
 pub struct Monitoring {
     pub engine: Engine,
-    pub metrics: Arc<Metrics>,
+    pub metrics: Arc<PrometheusMetrics>,
     pub leadership: watch::Receiver<Leadership>,
 }
 
@@ -41,21 +41,21 @@ async fn healthz() -> HttpResponse {
 /// do not count; otherwise a load balancer would take all coordinators out of service together.
 async fn readyz(
     monitoring: web::Data<Monitoring>,
-    watch: Option<web::Data<status::StatusSources>>,
+    sources: Option<web::Data<status::StatusSources>>,
 ) -> HttpResponse {
-    if let Some(why) = watch.and_then(|watch| health::obstacle(&watch)) {
+    if let Some(reason) = sources.and_then(|sources| health::unready_reason(&sources)) {
         return HttpResponse::ServiceUnavailable()
             .content_type("text/plain")
-            .body(format!("{why}\n"));
+            .body(format!("{reason}\n"));
     }
 
     let Leadership { term, leader, is_ours } = monitoring.leadership.borrow().clone();
     if !is_ours && leader.is_none() {
-        let why = format!("no leader is known (term {term})\n");
-        return HttpResponse::ServiceUnavailable().content_type("text/plain").body(why);
+        let reason = format!("no leader is known (term {term})\n");
+        return HttpResponse::ServiceUnavailable().content_type("text/plain").body(reason);
     }
 
-    match tokio::time::timeout(READY_WAIT, monitoring.engine.linearize()).await {
+    match tokio::time::timeout(READY_TIMEOUT, monitoring.engine.linearize()).await {
         Ok(Ok(())) => {
             let role = if is_ours { "leads" } else { "follows" };
             HttpResponse::Ok().content_type("text/plain").body(format!("ready, {role}\n"))
@@ -64,23 +64,24 @@ async fn readyz(
             HttpResponse::ServiceUnavailable().content_type("text/plain").body(format!("{error}\n"))
         }
         Err(_) => {
-            let why = "no quorum answered in time, or this coordinator is far behind the leader\n";
-            HttpResponse::ServiceUnavailable().content_type("text/plain").body(why)
+            let reason =
+                "no quorum answered in time, or this coordinator is far behind the leader\n";
+            HttpResponse::ServiceUnavailable().content_type("text/plain").body(reason)
         }
     }
 }
 
 async fn metrics(
     monitoring: web::Data<Monitoring>,
-    watch: Option<web::Data<status::StatusSources>>,
+    sources: Option<web::Data<status::StatusSources>>,
 ) -> HttpResponse {
     const TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-    if let Some(watch) = &watch {
-        monitoring.metrics.update_gauges(watch).await;
+    if let Some(sources) = &sources {
+        monitoring.metrics.update_gauges(sources).await;
     }
 
-    match monitoring.metrics.text(&monitoring.engine).await {
+    match monitoring.metrics.render(&monitoring.engine).await {
         Ok(text) => HttpResponse::Ok().content_type(TYPE).body(text),
         Err(error) => HttpResponse::InternalServerError()
             .content_type("text/plain")

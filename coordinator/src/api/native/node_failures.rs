@@ -1,59 +1,80 @@
 //! Explains failures that keep nodes from running tasks: gives the reason, or the command that
 //! shows it.
 
-use crate::api::batch::Caller;
+use crate::api::batch::BatchCaller;
 use lote_core::state::{Cluster, JobRecord, NodeRecord};
 use lote_types::model::{FailureInfo, NodeState, task_directory};
 
 /// Why a node cannot run tasks, if something has failed there.
-pub(crate) fn of_node(cluster: &Cluster, caller: &Caller, node: &NodeRecord) -> Option<String> {
+pub(crate) fn node_failure(
+    cluster: &Cluster,
+    caller: &BatchCaller,
+    node: &NodeRecord,
+) -> Option<String> {
     let pool = &cluster.pool(node.pool)?.id;
     let info = node.start_task.as_ref().filter(|_| node.state == NodeState::StartTaskFailed);
     if let Some(failure) = info.and_then(|info| info.failure.as_ref()) {
         let exit_code = info.and_then(|info| info.exit_code);
-        let end =
-            end(exit_code, failure, &format!("{pool} {}", node.id), caller.may_read_pools(cluster));
-        return Some(format!("its start task failed: {end}"));
+        let detail = describe_failure(
+            exit_code,
+            failure,
+            &format!("{pool} {}", node.id),
+            caller.may_read_pools(cluster),
+        );
+        return Some(format!("its start task failed: {detail}"));
     }
 
-    let failed = [NodeState::StartTaskFailed, NodeState::Unusable].contains(&node.state);
-    node.errors.first().filter(|_| failed).map(|error| format!("{}: {}", error.code, error.message))
+    let has_failed = [NodeState::StartTaskFailed, NodeState::Unusable].contains(&node.state);
+    node.errors
+        .first()
+        .filter(|_| has_failed)
+        .map(|error| format!("{}: {}", error.code, error.message))
 }
 
 /// The first node failure in a job's pool.
-pub(crate) fn in_pool_of(cluster: &Cluster, caller: &Caller, job: &JobRecord) -> Option<String> {
+pub(crate) fn first_pool_failure(
+    cluster: &Cluster,
+    caller: &BatchCaller,
+    job: &JobRecord,
+) -> Option<String> {
     let pool = cluster.pool_by_id(job.account, &job.spec.pool)?;
-    let of_node =
-        |node: &NodeRecord| Some(format!("node {}: {}", node.id, of_node(cluster, caller, node)?));
-    cluster.nodes_of(pool.key, None).find_map(of_node)
+    let describe = |node: &NodeRecord| {
+        Some(format!("node {}: {}", node.id, node_failure(cluster, caller, node)?))
+    };
+    cluster.nodes_of(pool.key, None).find_map(describe)
 }
 
 /// Describes how a job's preparation task failed, on the first node where it failed.
-pub(crate) fn of_preparation(
+pub(crate) fn preparation_failure(
     cluster: &Cluster,
-    caller: &Caller,
+    caller: &BatchCaller,
     job: &JobRecord,
 ) -> Option<String> {
     let task = &job.spec.preparation.as_deref()?.spec.id;
-    cluster.prepared_nodes(job.key, None).find_map(|(chore, _)| {
+    cluster.prepared_nodes(job.key, None).find_map(|(preparation, _)| {
         let file = format!(
             "{} {} {}/stderr.txt",
-            chore.pool,
-            chore.node_id,
+            preparation.pool,
+            preparation.node_id,
             task_directory(&job.id, task)
         );
-        let end = end(
-            chore.exit_code,
-            chore.failure.as_deref()?,
+        let detail = describe_failure(
+            preparation.exit_code,
+            preparation.failure.as_deref()?,
             &file,
             caller.may_read(cluster, job.id.as_str()),
         );
-        Some(format!("node {}: {end}", chore.node_id))
+        Some(format!("node {}: {detail}", preparation.node_id))
     })
 }
 
 /// Describes how a command failed. `file` locates its stderr, as arguments for `lote node cat`.
-fn end(exit_code: Option<i32>, failure: &FailureInfo, file: &str, may_read: bool) -> String {
+fn describe_failure(
+    exit_code: Option<i32>,
+    failure: &FailureInfo,
+    file: &str,
+    may_read: bool,
+) -> String {
     match exit_code {
         // Show only the failure code: the message and the path can reveal programs, files and
         // containers.

@@ -3,7 +3,7 @@
 
 use super::refuse;
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{self, BatchApi, Caller, For, Pages};
+use crate::api::batch::{self, BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_core::state::Action;
@@ -14,56 +14,56 @@ use serde_json::json;
 
 /// Registers the routes; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
-    config.page(For::Operator, Method::POST, "/lote/nodes/reimage", allow);
-    config.page(For::KeyHolders, Method::POST, "/lote/nodes/{pool}/{node}", change);
+    config.page(RouteAccess::Operator, Method::POST, "/lote/nodes/reimage", allow_reimage);
+    config.page(RouteAccess::KeyHolders, Method::POST, "/lote/nodes/{pool}/{node}", change_node);
 }
 
 /// How a node's running tasks are treated.
 #[derive(Debug, Clone, Copy, Default, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum Tasks {
+enum NodeTaskHandling {
     #[default]
     Requeue,
     Terminate,
     TaskCompletion,
 }
 
-impl From<Tasks> for DeallocationOption {
-    fn from(tasks: Tasks) -> DeallocationOption {
+impl From<NodeTaskHandling> for DeallocationOption {
+    fn from(tasks: NodeTaskHandling) -> DeallocationOption {
         match tasks {
-            Tasks::Requeue => DeallocationOption::Requeue,
-            Tasks::Terminate => DeallocationOption::Terminate,
-            Tasks::TaskCompletion => DeallocationOption::TaskCompletion,
+            NodeTaskHandling::Requeue => DeallocationOption::Requeue,
+            NodeTaskHandling::Terminate => DeallocationOption::Terminate,
+            NodeTaskHandling::TaskCompletion => DeallocationOption::TaskCompletion,
         }
     }
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(tag = "change", rename_all = "lowercase", deny_unknown_fields)]
-enum Change {
+enum NodeChangeRequest {
     Disable {
         #[serde(default)]
-        tasks: Tasks,
+        tasks: NodeTaskHandling,
     },
     Enable,
     Reimage {
         #[serde(default)]
-        tasks: Tasks,
+        tasks: NodeTaskHandling,
     },
     Reboot {
         #[serde(default)]
-        tasks: Tasks,
+        tasks: NodeTaskHandling,
     },
     Deallocate {
         #[serde(default)]
-        tasks: Tasks,
+        tasks: NodeTaskHandling,
     },
     Start,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct Allowance {
+struct AllowReimageRequest {
     is_allowed: bool,
 }
 
@@ -84,20 +84,20 @@ async fn propose(
     }
 }
 
-async fn change(
-    Caller { account, .. }: Caller,
+async fn change_node(
+    BatchCaller { account, .. }: BatchCaller,
     path: web::Path<(String, String)>,
-    batch::SignedJson(body): batch::SignedJson<Change>,
+    batch::SignedJson(body): batch::SignedJson<NodeChangeRequest>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
     let (pool, node) = path.into_inner();
     let change = match body {
-        Change::Disable { tasks } => NodeChange::DisableScheduling(tasks.into()),
-        Change::Enable => NodeChange::EnableScheduling,
-        Change::Reimage { tasks } => NodeChange::Reimage(tasks.into()),
-        Change::Reboot { tasks } => NodeChange::Reboot(tasks.into()),
-        Change::Deallocate { tasks } => NodeChange::Deallocate(tasks.into()),
-        Change::Start => NodeChange::Start,
+        NodeChangeRequest::Disable { tasks } => NodeChange::DisableScheduling(tasks.into()),
+        NodeChangeRequest::Enable => NodeChange::EnableScheduling,
+        NodeChangeRequest::Reimage { tasks } => NodeChange::Reimage(tasks.into()),
+        NodeChangeRequest::Reboot { tasks } => NodeChange::Reboot(tasks.into()),
+        NodeChangeRequest::Deallocate { tasks } => NodeChange::Deallocate(tasks.into()),
+        NodeChangeRequest::Start => NodeChange::Start,
     };
 
     let pool = PoolId::new(&pool).map_err(|_| Code::PoolNotFound.into());
@@ -105,9 +105,9 @@ async fn change(
 }
 
 /// Sets whether users may reimage nodes.
-async fn allow(
-    Caller { account, .. }: Caller,
-    batch::SignedJson(body): batch::SignedJson<Allowance>,
+async fn allow_reimage(
+    BatchCaller { account, .. }: BatchCaller,
+    batch::SignedJson(body): batch::SignedJson<AllowReimageRequest>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
     propose(account, &api, Ok(Action::ReimageAllow { is_allowed: body.is_allowed })).await

@@ -3,13 +3,13 @@
 
 use super::{inspect, queue, refuse};
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{BatchApi, Caller, For, Pages, lookup};
+use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess, lookup};
 use crate::auth::rights::Right;
 use crate::clock;
 use crate::engine::Engine;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
-use lote_api::overview::{JobOverview, path};
+use lote_api::job_overview::{JobOverview, path};
 use lote_api::wording;
 use lote_core::state::{Cluster, JobRecord, TaskRecord};
 use lote_types::model::{FailureInfo, JobKey, TaskKey, TaskState, Timestamp};
@@ -17,39 +17,47 @@ use lote_types::spec::TaskSpec;
 use std::collections::BTreeSet;
 
 /// Maximum length of a command, in characters.
-const COMMAND_MAX: usize = 2_000;
+const COMMAND_CHARS_MAX: usize = 2_000;
 /// A run's start is taken from this many of its first tasks, so that a large job costs no more than
 /// a small one.
-const FIRST_TASKS: usize = 16;
+const FIRST_TASKS_MAX: usize = 16;
 /// Maximum number of tasks on nodes, or of failed tasks, that are examined.
 const EXAMINED_MAX: usize = 1_000;
 
 /// Registers the route; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
-    config.page(For::May(Right::See), Method::GET, &path("{job}"), get);
+    config.page(RouteAccess::May(Right::See), Method::GET, &path("{job}"), get);
 }
 
-async fn get(caller: Caller, job: web::Path<String>, api: web::Data<BatchApi>) -> HttpResponse {
+async fn get(
+    caller: BatchCaller,
+    job: web::Path<String>,
+    api: web::Data<BatchApi>,
+) -> HttpResponse {
     let key = api.engine.read(|cluster| lookup::job_key(cluster, caller.account, &job));
-    match key.and_then(|key| of_job(&api.engine, &caller, key)) {
+    match key.and_then(|key| job_overview(&api.engine, &caller, key)) {
         Ok(overview) => HttpResponse::Ok().json(overview),
         Err(error) => refuse(&error),
     }
 }
 
 /// Describes a job as far as the caller may see it. Reads one task's spec from disk.
-pub fn of_job(engine: &Engine, caller: &Caller, key: JobKey) -> Result<JobOverview, Error> {
+pub fn job_overview(
+    engine: &Engine,
+    caller: &BatchCaller,
+    key: JobKey,
+) -> Result<JobOverview, Error> {
     let (mut overview, readable_task) = engine.read(|cluster| {
         let job = cluster.job(key).ok_or(Code::JobNotFound)?;
-        let mut overview = public_facts(cluster, job, clock::wall());
-        overview.name = name(cluster, caller, job).map(str::to_owned);
+        let mut overview = public_overview(cluster, job, clock::wall());
+        overview.name = display_name(cluster, caller, job).map(str::to_owned);
         if !caller.may_read(cluster, job.id.as_str()) {
             return Ok::<_, Error>((overview, None));
         }
 
         if let Some(task) = last_failed(cluster, job) {
             overview.exit_code = task.exit_code;
-            overview.last_error = error_of(cluster, job, task);
+            overview.last_error = last_error(cluster, job, task);
         }
 
         Ok((overview, first_tasks(cluster, key).next().map(|task| task.key)))
@@ -58,7 +66,7 @@ pub fn of_job(engine: &Engine, caller: &Caller, key: JobKey) -> Result<JobOvervi
     if let Some(task) = readable_task
         && let Some(spec) = engine.task_spec(caller.account, task)?
     {
-        overview.command = Some(command(&spec));
+        overview.command = Some(command_text(&spec));
         overview.folder = spec.process.and_then(|process| process.folder);
     }
 
@@ -66,32 +74,36 @@ pub fn of_job(engine: &Engine, caller: &Caller, key: JobKey) -> Result<JobOvervi
 }
 
 /// The job's name or id; `None` for an id such as `job-9fe937c9`, which tells a person nothing.
-pub fn name<'a>(cluster: &'a Cluster, caller: &Caller, job: &'a JobRecord) -> Option<&'a str> {
-    let name = queue::name_for(cluster, caller, job);
+pub fn display_name<'a>(
+    cluster: &'a Cluster,
+    caller: &BatchCaller,
+    job: &'a JobRecord,
+) -> Option<&'a str> {
+    let name = queue::visible_name(cluster, caller, job);
     let is_random =
         |digits: &str| digits.len() == 8 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
     if name.strip_prefix("job-").is_some_and(is_random) { None } else { Some(name) }
 }
 
-fn command(spec: &TaskSpec) -> String {
-    let order = spec.process.as_ref().and_then(|process| process.slurm.as_ref());
-    let whole = order
-        .map(|order| &order.command)
+fn command_text(spec: &TaskSpec) -> String {
+    let options = spec.process.as_ref().and_then(|process| process.slurm.as_ref());
+    let full_command = options
+        .map(|options| &options.command)
         .filter(|text| !text.is_empty())
         .unwrap_or(&spec.command_line);
 
-    match whole.char_indices().nth(COMMAND_MAX) {
-        Some((end, _)) => format!("{}…", &whole[..end]),
-        None => whole.clone(),
+    match full_command.char_indices().nth(COMMAND_CHARS_MAX) {
+        Some((end, _)) => format!("{}…", &full_command[..end]),
+        None => full_command.clone(),
     }
 }
 
-fn public_facts(cluster: &Cluster, job: &JobRecord, now: Timestamp) -> JobOverview {
+fn public_overview(cluster: &Cluster, job: &JobRecord, now: Timestamp) -> JobOverview {
     let run = cluster.current_run(job);
     let mut overview = JobOverview {
-        resources: run.spec.request.as_ref().map(|demand| demand.resources).unwrap_or_default(),
+        resources: run.spec.request.as_ref().map(|request| request.resources).unwrap_or_default(),
         time_limit_ms: time_limit_ms(cluster, job),
-        machines: machines(cluster, run),
+        machines: machine_names(cluster, run),
         ..JobOverview::default()
     };
 
@@ -139,7 +151,7 @@ pub(super) fn time_limit_ms(cluster: &Cluster, job: &JobRecord) -> Option<u64> {
 }
 
 fn first_tasks(cluster: &Cluster, run: JobKey) -> impl Iterator<Item = &TaskRecord> {
-    cluster.tasks_of(run, None).take(FIRST_TASKS)
+    cluster.tasks_of(run, None).take(FIRST_TASKS_MAX)
 }
 
 fn running_tasks(cluster: &Cluster, run: JobKey) -> impl Iterator<Item = &TaskRecord> {
@@ -156,9 +168,9 @@ fn run_ms(cluster: &Cluster, run: &JobRecord, now: Timestamp) -> Option<u64> {
     Some(run.ended.or(is_busy.then_some(now))?.since_ms(start))
 }
 
-fn machines(cluster: &Cluster, run: &JobRecord) -> Vec<String> {
+fn machine_names(cluster: &Cluster, run: &JobRecord) -> Vec<String> {
     let mut tasks: Vec<&TaskRecord> = running_tasks(cluster, run.key).collect();
-    if tasks.is_empty() && cluster.task_count(run.key) <= FIRST_TASKS {
+    if tasks.is_empty() && cluster.task_count(run.key) <= FIRST_TASKS_MAX {
         tasks.extend(
             first_tasks(cluster, run.key)
                 .filter(|task| task.started.is_some() && task.state() == TaskState::Completed),
@@ -184,7 +196,7 @@ fn last_failed<'a>(cluster: &'a Cluster, job: &JobRecord) -> Option<&'a TaskReco
 }
 
 /// The last output of a task that exited with an error, and otherwise the reason why it failed.
-fn error_of(cluster: &Cluster, job: &JobRecord, task: &TaskRecord) -> Option<String> {
+fn last_error(cluster: &Cluster, job: &JobRecord, task: &TaskRecord) -> Option<String> {
     let failure = task.failure.as_deref()?;
     if failure.message == FailureInfo::wall_clock().message {
         return Some("the task reached its time limit".to_owned());

@@ -2,13 +2,13 @@
 //! Slurm commands. Signed like a Batch request.
 
 use super::status::{host_state, machine_cores};
-use crate::api::batch::{BatchApi, Caller, For, Pages};
+use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
 use crate::auth::rights::Right;
-use crate::engine::{Engine, Turn};
+use crate::engine::{Engine, ReadBudget};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
-use lote_api::partitions::{Host, Outage, PATH, Partition, Partitions, PersonLimits};
-use lote_core::state::people::shares::{CORES, GPUS, MEMORY};
+use lote_api::partitions::{Outage, PATH, Partition, PartitionHost, Partitions, PersonLimits};
+use lote_core::state::people::user_limits::{CORES, GPUS, MEMORY};
 use lote_core::state::{Cluster, ClusterVersion, HostRecord, HostState, NodeRecord};
 use lote_types::model::{HostKey, PoolKey, RANKS_PROTOCOL, Timestamp};
 use std::collections::BTreeMap;
@@ -16,30 +16,33 @@ use std::ops::ControlFlow;
 
 /// Registers the route; call this before any catch-all service is registered.
 pub fn service(config: &mut web::ServiceConfig) {
-    config.page(For::May(Right::See), Method::GET, PATH, partitions);
+    config.page(RouteAccess::May(Right::See), Method::GET, PATH, list);
 }
 
-async fn partitions(Caller { account, .. }: Caller, api: web::Data<BatchApi>) -> HttpResponse {
+async fn list(BatchCaller { account, .. }: BatchCaller, api: web::Data<BatchApi>) -> HttpResponse {
     let pools = api
         .engine
         .read(|cluster| cluster.pools(account, None).map(|pool| pool.key).collect::<Vec<_>>());
-    let mut shown = Vec::new();
+    let mut partitions = Vec::new();
     for pool in pools {
-        shown.extend(of_pool(&api.engine, pool).await);
+        partitions.extend(describe_partition(&api.engine, pool).await);
     }
 
-    let each = api.engine.read(|cluster| {
-        let each = |name: &str| {
-            cluster.shares().find(|(known, _)| *known == name).map(|(_, each)| u64::from(each))
+    let limits = api.engine.read(|cluster| {
+        let limits = |name: &str| {
+            cluster
+                .shares()
+                .find(|(limit_name, _)| *limit_name == name)
+                .map(|(_, limits)| u64::from(limits))
         };
         PersonLimits {
-            cores: each(CORES),
-            gpus: each(GPUS),
-            memory_mib: each(MEMORY).filter(|_| cluster.is_memory_limit(MEMORY)),
+            cores: limits(CORES),
+            gpus: limits(GPUS),
+            memory_mib: limits(MEMORY).filter(|_| cluster.is_memory_limit(MEMORY)),
         }
     });
 
-    HttpResponse::Ok().json(Partitions { partitions: shown, each })
+    HttpResponse::Ok().json(Partitions { partitions: partitions, each: limits })
 }
 
 /// Totals of a pool's nodes on one machine.
@@ -64,15 +67,15 @@ impl HostTotals {
 }
 
 /// Describes a pool and its machines; `None` if the pool has been deleted.
-async fn of_pool(engine: &Engine, pool: PoolKey) -> Option<Partition> {
-    let (shown, totals) = engine.read(|cluster| {
+async fn describe_partition(engine: &Engine, pool: PoolKey) -> Option<Partition> {
+    let (partition, totals) = engine.read(|cluster| {
         let pool = cluster.pool(pool)?;
         let mut totals: BTreeMap<HostKey, HostTotals> = BTreeMap::new();
         for node in cluster.nodes_of(pool.key, None) {
             totals.entry(node.host).or_default().add(cluster, node);
         }
 
-        let shown = Partition {
+        let partition = Partition {
             pool: pool.id.to_string(),
             state: pool.state.into(),
             slots_per_node: pool.spec.task_slots_per_node.into(),
@@ -90,44 +93,44 @@ async fn of_pool(engine: &Engine, pool: PoolKey) -> Option<Partition> {
             preemptible_qos: pool.spec.rules.preemptible_qos.clone(),
             hosts: Vec::new(),
         };
-        Some((shown, totals))
+        Some((partition, totals))
     })?;
 
     // A pool may have thousands of hosts, so read them in batches and release the lock between
     // batches.
-    let mut left = totals.into_iter();
+    let mut remaining = totals.into_iter();
     let mut hosts = Vec::new();
-    let some = |cluster: &Cluster, turn: &mut Turn| {
-        for (host, on) in left.by_ref() {
-            hosts.extend(of_host(cluster, host, &on));
-            if turn.is_over() {
+    let read_batch = |cluster: &Cluster, budget: &mut ReadBudget| {
+        for (host, host_totals) in remaining.by_ref() {
+            hosts.extend(describe_host(cluster, host, &host_totals));
+            if budget.is_over() {
                 return ControlFlow::Continue(());
             }
         }
         ControlFlow::Break(())
     };
-    engine.by_turns(some).await;
+    engine.read_in_batches(read_batch).await;
 
-    Some(Partition { hosts, ..shown })
+    Some(Partition { hosts, ..partition })
 }
 
-fn of_host(cluster: &Cluster, key: HostKey, on: &HostTotals) -> Option<Host> {
+fn describe_host(cluster: &Cluster, key: HostKey, totals: &HostTotals) -> Option<PartitionHost> {
     let host = cluster.host(key)?;
-    let (has, free) = cluster.machine_of(key).unwrap_or_default();
+    let (capacity, free) = cluster.machine_of(key).unwrap_or_default();
 
-    Some(Host {
+    Some(PartitionHost {
         host: host.name.clone(),
         address: host.address.clone(),
         state: host_state(cluster, host).into(),
-        nodes: on.nodes,
-        usable: on.usable,
-        slots: on.slots,
-        taken_slots: on.taken_slots,
-        tasks: on.tasks,
+        nodes: totals.nodes,
+        usable: totals.usable,
+        slots: totals.slots,
+        taken_slots: totals.taken_slots,
+        tasks: totals.tasks,
         cores: machine_cores(cluster, host),
-        memory_mib: has.memory_mib,
-        gpus: has.gpus,
-        gpu_type: host.capacity.gpu_type().filter(|_| has.gpus > 0).map(str::to_owned),
+        memory_mib: capacity.memory_mib,
+        gpus: capacity.gpus,
+        gpu_type: host.capacity.gpu_type().filter(|_| capacity.gpus > 0).map(str::to_owned),
         free_cores: free.cores,
         free_memory_mib: free.memory_mib,
         free_gpus: free.gpus,
@@ -135,8 +138,8 @@ fn of_host(cluster: &Cluster, key: HostKey, on: &HostTotals) -> Option<Host> {
             .capacity
             .labels
             .iter()
-            .any(|(name, _)| name == lote_types::spec::slurm::mail::LABEL),
-        labels: host.capacity.said().collect(),
+            .any(|(name, _)| name == lote_types::spec::slurm::mail::MAIL_LABEL),
+        labels: host.capacity.operator_labels().collect(),
         load: cluster.machine_load(key).map(Into::into),
         kernel: cluster.boot_of(key).map(|record| record.boot.kernel.clone()),
         booted: cluster.boot_of(key).map(|record| record.boot.since.0),

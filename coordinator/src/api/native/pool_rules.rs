@@ -3,54 +3,60 @@
 
 use super::refuse;
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{BatchApi, Caller, For, Pages, SignedJson};
+use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess, SignedJson};
 use crate::auth::rights::Right;
 use crate::clock;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
-use lote_api::pools::{PATH, PoolView, may_idle_path};
+use lote_api::pools::{PATH, PoolRulesView, may_idle_path};
 use lote_core::scheduling::Forecast;
-use lote_core::state::{Action, Cluster, Condition, PoolRecord, TaskRecord};
+use lote_core::state::{Action, Cluster, PoolRecord, Precondition, TaskRecord};
+use lote_types::format::duration;
 use lote_types::model::{PoolId, PoolKey, Span};
 use lote_types::spec::{JobPatch, PoolRulesPatch};
-use lote_types::words::duration;
 use std::cell::OnceCell;
 
 /// Registers the routes; call this before any catch-all service is registered.
 pub fn service(config: &mut web::ServiceConfig) {
-    config.page(For::May(Right::See), Method::GET, PATH, list).page(
-        For::May(Right::Operate),
+    config.page(RouteAccess::May(Right::See), Method::GET, PATH, list).page(
+        RouteAccess::May(Right::Operate),
         Method::POST,
         "/lote/pools/{pool}/rules",
-        set,
+        set_rules,
     );
-    config.page(For::May(Right::Operate), Method::POST, &may_idle_path("{job}"), set_may_idle);
+    config.page(
+        RouteAccess::May(Right::Operate),
+        Method::POST,
+        &may_idle_path("{job}"),
+        set_may_idle,
+    );
 }
 
-fn view(pool: &PoolRecord, default: Option<PoolKey>) -> PoolView {
-    PoolView {
+fn view(pool: &PoolRecord, default: Option<PoolKey>) -> PoolRulesView {
+    PoolRulesView {
         pool: pool.id.to_string(),
         is_default: default == Some(pool.key),
         rules: pool.spec.rules.clone(),
     }
 }
 
-async fn list(Caller { account, .. }: Caller, api: web::Data<BatchApi>) -> HttpResponse {
+async fn list(BatchCaller { account, .. }: BatchCaller, api: web::Data<BatchApi>) -> HttpResponse {
     HttpResponse::Ok().json(api.engine.read(|cluster| {
         let default = cluster.default_pool(account).map(|pool| pool.key);
         cluster.pools(account, None).map(|pool| view(pool, default)).collect::<Vec<_>>()
     }))
 }
 
-async fn set(
-    Caller { account, .. }: Caller,
+async fn set_rules(
+    BatchCaller { account, .. }: BatchCaller,
     pool: web::Path<String>,
     SignedJson(patch): SignedJson<PoolRulesPatch>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    let missing = || Error::new(Code::PoolNotFound).because(format!("There is no pool `{pool}`."));
+    let not_found =
+        || Error::new(Code::PoolNotFound).because(format!("There is no pool `{pool}`."));
     let changed = async {
-        let id = PoolId::new(&pool).map_err(|_| missing())?;
+        let id = PoolId::new(&pool).map_err(|_| not_found())?;
         api.engine
             .propose(account, Action::PoolRulesSet { pool: id.clone(), patch: Box::new(patch) })
             .await??;
@@ -61,26 +67,28 @@ async fn set(
                 cluster.default_pool(account).map(|pool| pool.key),
             ))
         });
-        found.ok_or_else(missing)
+        found.ok_or_else(not_found)
     };
 
     changed.await.map_or_else(|error: Error| refuse(&error), |view| HttpResponse::Ok().json(view))
 }
 
 async fn set_may_idle(
-    Caller { account, .. }: Caller,
+    BatchCaller { account, .. }: BatchCaller,
     job: web::Path<String>,
     SignedJson(may_idle): SignedJson<bool>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
     let changed = async {
         api.engine.linearize().await?;
-        for run in api.engine.read(|cluster| super::needs::open_runs(cluster, account, &job))? {
+        for run in
+            api.engine.read(|cluster| super::change_resources::open_runs(cluster, account, &job))?
+        {
             let patch = Box::new(JobPatch { may_idle: Some(may_idle), ..JobPatch::default() });
             api.engine
                 .propose(
                     account,
-                    Action::JobPatch { job: run.id, condition: Condition::default(), patch },
+                    Action::JobPatch { job: run.id, condition: Precondition::default(), patch },
                 )
                 .await??;
         }
@@ -95,7 +103,7 @@ async fn set_may_idle(
 /// Says why only an operator may give a task the time limit `limit`: the limit would exceed the
 /// pool's maximum, or the task would then delay a reservation or a drain. `None` if everyone may.
 /// `forecast` keeps the plan between calls.
-pub fn needs_an_operator(
+pub fn operator_required_reason(
     cluster: &Cluster,
     task: &TaskRecord,
     limit: Span,
@@ -119,7 +127,7 @@ pub fn needs_an_operator(
 
     let now = clock::wall();
     let end = task.running_since().unwrap_or(now).plus_ms(new_ms);
-    let forecast = forecast.get_or_init(|| Forecast::of(cluster, now));
+    let forecast = forecast.get_or_init(|| Forecast::compute(cluster, now));
     let reserved = forecast.reservations().iter().filter(|reservation| reservation.job != job.key);
     let reserved = reserved.flat_map(|reservation| {
         reservation.hosts.iter().map(|host| (*host, reservation.needed_from))
@@ -127,9 +135,9 @@ pub fn needs_an_operator(
     let drained =
         cluster.hosts().filter_map(|host| Some((host.key, cluster.planned_drain(host.key)?.at)));
 
-    let mut kept = reserved.chain(drained).filter(|(_, from)| end > *from);
-    let (host, from) = kept.find(|(host, _)| {
+    let mut conflicts = reserved.chain(drained).filter(|(_, needed_from)| end > *needed_from);
+    let (host, needed_from) = conflicts.find(|(host, _)| {
         cluster.claims_on_machine(*host).any(|(holder, _)| holder.key == task.key)
     })?;
-    Some(format!("its machine `{}` is needed from {from} on", cluster.host(host)?.name))
+    Some(format!("its machine `{}` is needed from {needed_from} on", cluster.host(host)?.name))
 }

@@ -7,23 +7,25 @@
 mod cancel;
 mod search;
 
-use super::measured::row;
+use super::resource_usage::read_row;
 use super::{inspect, refuse};
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{BatchApi, Caller, For, Pages};
+use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
 use crate::auth::rights::Right;
 use crate::clock;
 use crate::engine::Engine;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
-use lote_api::filter::{CANCEL_PATH, Cursor, JOBS_PATH, JobQuery, TaskDetail};
+use lote_api::job_filter::{CANCEL_PATH, JOBS_PATH, JobCursor, JobQuery, TaskDetail};
 use lote_api::views::{FailureCause, JobPage, JobView, TaskView, WaitCause, WaitingTasks};
 use lote_core::scheduling::Forecast;
 use lote_core::state::query::WaitReason;
-use lote_core::state::{Cluster, Ending, JobRecord, Obstacle, TaskPlace, TaskRecord, keys};
+use lote_core::state::{
+    AwaitedEnd, Cluster, JobRecord, StartObstacle, TaskPlace, TaskRecord, keys,
+};
 use lote_types::model::{
-    AccountId, Attempt, ENDING_SIGNAL, FailureInfo, JobKey, Others, TaskId, TaskKey, TaskState,
-    Usage,
+    AccountId, Attempt, ENDING_SIGNAL_PROPERTY, ExtraProperties, FailureInfo, JobKey, TaskId,
+    TaskKey, TaskState, Usage,
 };
 use lote_types::spec::slurm::steps::ReportedSteps;
 use serde::Deserialize;
@@ -43,20 +45,20 @@ const STEP_ROWS_MAX: usize = 50_000;
 
 /// Registers the routes; call this before any catch-all service is registered.
 pub fn service(config: &mut web::ServiceConfig) {
-    config.page(For::May(Right::See), Method::GET, JOBS_PATH, jobs);
+    config.page(RouteAccess::May(Right::See), Method::GET, JOBS_PATH, list_jobs);
     // The handler checks the caller's right to change each job.
-    config.page(For::May(Right::See), Method::POST, CANCEL_PATH, cancel::cancel);
+    config.page(RouteAccess::May(Right::See), Method::POST, CANCEL_PATH, cancel::cancel);
 }
 
 #[derive(Debug, Deserialize)]
-struct Parameters {
+struct QueueParameters {
     /// A [`JobQuery`] as JSON.
     query: Option<String>,
 }
 
-async fn jobs(
-    caller: Caller,
-    parameters: web::Query<Parameters>,
+async fn list_jobs(
+    caller: BatchCaller,
+    parameters: web::Query<QueueParameters>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
     let text = parameters.query.as_deref().unwrap_or("{}");
@@ -77,23 +79,23 @@ async fn jobs(
         return refuse(&error.into());
     }
 
-    HttpResponse::Ok().json(page(&api.engine, &caller, &query).await)
+    HttpResponse::Ok().json(build_page(&api.engine, &caller, &query).await)
 }
 
 /// Builds one page for a caller.
-pub(crate) async fn page(engine: &Engine, caller: &Caller, query: &JobQuery) -> JobPage {
+pub(crate) async fn build_page(engine: &Engine, caller: &BatchCaller, query: &JobQuery) -> JobPage {
     let after = query.after.as_ref();
     let (found, has_more) = search::find(engine, caller, &query.filter, after, JOBS_MAX).await;
     let unfinished = after.filter(|after| after.task.is_some()).cloned();
     let mut page =
         JobPage { next: found.last().filter(|_| has_more).cloned(), ..JobPage::default() };
 
-    let mut room = if query.tasks == TaskDetail::Usage { USAGE_ROWS_MAX } else { ROWS_MAX };
-    let mut places = unfinished.into_iter().chain(found).peekable();
+    let mut rows_left = if query.tasks == TaskDetail::Usage { USAGE_ROWS_MAX } else { ROWS_MAX };
+    let mut cursors = unfinished.into_iter().chain(found).peekable();
     let forecast = OnceLock::new();
-    while let Some(place) = places.next() {
-        let key = JobKey(place.job);
-        let look = |cluster: &Cluster| {
+    while let Some(cursor) = cursors.next() {
+        let key = JobKey(cursor.job);
+        let read_job = |cluster: &Cluster| {
             let job = cluster.job(key).filter(|job| job.account == caller.account)?;
             // A search finds a retry by the retry's own end time, but shows the original job.
             let is_named = !query.filter.numbers.is_empty() || !query.filter.ids.is_empty();
@@ -103,22 +105,28 @@ pub(crate) async fn page(engine: &Engine, caller: &Caller, query: &JobQuery) -> 
                 job
             };
 
-            let mut view = shown(cluster, caller, &cluster.with_retries(job));
+            let mut view = job_view(cluster, caller, &cluster.with_retries(job));
             if view.active > 0 {
-                let forecast = forecast.get_or_init(|| Forecast::of(cluster, clock::wall()));
+                let forecast = forecast.get_or_init(|| Forecast::compute(cluster, clock::wall()));
                 let start = forecast.reservation(job.key).and_then(|reservation| reservation.start);
                 view.starts_at = start.map(|at| at.0).or(view.starts_at);
                 view.is_behind = forecast.is_behind(cluster, job);
             }
             Some((job.key, view, caller.may_read(cluster, job.id.as_str())))
         };
-        let Some((key, mut job, may_read)) = engine.read(look) else { continue };
+        let Some((key, mut job, may_read)) = engine.read(read_job) else { continue };
 
-        page.continues |= place.task.is_some();
-        let mut seen = place.task.as_deref().and_then(|id| TaskId::new(id).ok());
+        page.continues |= cursor.task.is_some();
+        let mut last_task = cursor.task.as_deref().and_then(|id| TaskId::new(id).ok());
         if query.tasks != TaskDetail::Counts {
-            seen =
-                add_tasks(engine, (caller.account, key), &mut job, query.tasks, (seen, room)).await;
+            last_task = add_tasks(
+                engine,
+                (caller.account, key),
+                &mut job,
+                query.tasks,
+                (last_task, rows_left),
+            )
+            .await;
         }
 
         if !may_read {
@@ -128,13 +136,15 @@ pub(crate) async fn page(engine: &Engine, caller: &Caller, query: &JobQuery) -> 
             }
         }
 
-        room =
-            room.saturating_sub(job.tasks.iter().map(rows_of).sum::<usize>() + job.waiting.len());
+        rows_left = rows_left
+            .saturating_sub(job.tasks.iter().map(row_count).sum::<usize>() + job.waiting.len());
         page.jobs.push(job);
-        if seen.is_some() || (room == 0 && places.peek().is_some()) {
-            page.next = Some(Cursor {
-                task: seen.filter(|_| query.tasks != TaskDetail::Counts).map(|id| id.to_string()),
-                ..place
+        if last_task.is_some() || (rows_left == 0 && cursors.peek().is_some()) {
+            page.next = Some(JobCursor {
+                task: last_task
+                    .filter(|_| query.tasks != TaskDetail::Counts)
+                    .map(|id| id.to_string()),
+                ..cursor
             });
             break;
         }
@@ -144,22 +154,22 @@ pub(crate) async fn page(engine: &Engine, caller: &Caller, query: &JobQuery) -> 
 }
 
 /// Builds the view of a job without its tasks, limited to the fields that the caller may see.
-fn shown(cluster: &Cluster, caller: &Caller, job: &JobRecord) -> JobView {
+fn job_view(cluster: &Cluster, caller: &BatchCaller, job: &JobRecord) -> JobView {
     let may_read = caller.may_read(cluster, job.id.as_str());
     let request = job.spec.request.as_deref();
     let resources = request.map(|request| request.resources).unwrap_or_default();
     let metadata = job.spec.metadata.iter().filter(|_| may_read);
-    let order = job.spec.slurm_order();
+    let options = job.spec.slurm_options();
     let counts = cluster.task_counts(job);
 
     JobView {
         number: job.key.0.into(),
         id: job.id.to_string(),
-        name: name_for(cluster, caller, job).to_owned(),
+        name: visible_name(cluster, caller, job).to_owned(),
         owner: cluster.owner(job.key).map(str::to_owned),
         pool: job.spec.pool.to_string(),
         state: job.state,
-        standing: super::jobs::standing(cluster, job),
+        standing: super::jobs::job_status(cluster, job),
         priority: job.spec.priority.into(),
         created: job.created.0,
         ended: job.ended.map(|ended| ended.0),
@@ -181,8 +191,9 @@ fn shown(cluster: &Cluster, caller: &Caller, job: &JobRecord) -> JobView {
         hosts: job.spec.others.get("hosts"),
         after: cluster.awaited_jobs(job).iter().map(|other| other.key.0.into()).collect(),
         metadata: metadata.map(|item| (item.name.clone(), item.value.clone())).collect(),
-        array: order.as_ref().and_then(|order| order.array.as_deref().cloned()),
-        slurm: order.map(|order| if may_read { order.into_owned() } else { order.outline() }),
+        array: options.as_ref().and_then(|options| options.array.as_deref().cloned()),
+        slurm: options
+            .map(|options| if may_read { options.into_owned() } else { options.outline() }),
         active: counts.active,
         running: counts.running,
         succeeded: counts.succeeded,
@@ -196,50 +207,59 @@ fn shown(cluster: &Cluster, caller: &Caller, job: &JobRecord) -> JobView {
 
 /// Returns the job name that the caller may see. A caller without read access gets the id instead,
 /// except for a Slurm job, whose id contains the name anyway.
-pub(super) fn name_for<'a>(cluster: &'a Cluster, caller: &Caller, job: &'a JobRecord) -> &'a str {
-    let is_shown = job.spec.slurm_order().is_some() || caller.may_read(cluster, job.id.as_str());
-    cluster.job_name(job.key).filter(|_| is_shown).unwrap_or(job.id.as_str())
+pub(super) fn visible_name<'a>(
+    cluster: &'a Cluster,
+    caller: &BatchCaller,
+    job: &'a JobRecord,
+) -> &'a str {
+    let is_visible =
+        job.spec.slurm_options().is_some() || caller.may_read(cluster, job.id.as_str());
+    cluster.job_name(job.key).filter(|_| is_visible).unwrap_or(job.id.as_str())
 }
 
-fn number_of(task: &TaskRecord) -> Option<u32> {
+fn array_number(task: &TaskRecord) -> Option<u32> {
     task.id.as_str().parse().ok()
 }
 
-/// Adds the tasks after `seen` to a view, in up to `room` rows and ranges. If more follow, returns
-/// the last task examined.
+/// Adds the tasks after `last_task` to a view, in up to `row_limit` rows and ranges. If more
+/// follow, returns the last task examined.
 async fn add_tasks(
     engine: &Engine,
     (account, job): (AccountId, JobKey),
     view: &mut JobView,
     detail: TaskDetail,
-    (mut seen, room): (Option<TaskId>, usize),
+    (mut last_task, row_limit): (Option<TaskId>, usize),
 ) -> Option<TaskId> {
     let omits_ended =
         detail == TaskDetail::Open && view.active + view.running + view.succeeded + view.failed > 1;
     let mut attempts = Vec::new();
-    let mut waiting = Ranges::default();
+    let mut waiting = WaitingRanges::default();
 
-    let looking = engine.by_turns(|cluster, turn| {
-        let after = seen.take();
+    let scan = engine.read_in_batches(|cluster, budget| {
+        let after = last_task.take();
         // Cache the wait reason: it is the same for most tasks of a job, and slow to compute.
-        let mut why = None;
+        let mut cached_cause = None;
         let mut tasks = cluster.latest_tasks(job, after.as_ref()).peekable();
         while let Some(task) = tasks.next() {
             if matches!(task.place, TaskPlace::Assigned { .. } | TaskPlace::Coordinating { .. }) {
-                view.starting.extend(number_of(task).map(u64::from));
+                view.starting.extend(array_number(task).map(u64::from));
             }
 
-            match (number_of(task), task.state()) {
+            match (array_number(task), task.state()) {
                 (Some(number), TaskState::Active) if task.ending.is_none() => {
-                    let is_usual = task.place == TaskPlace::Ready;
-                    let of_this = || {
+                    let is_ready = task.place == TaskPlace::Ready;
+                    let find_cause = || {
                         cluster
                             .explain_task(task.key)
-                            .map_or(WaitCause::Resources, |why| word(&why))
+                            .map_or(WaitCause::Resources, |cached_cause| wait_cause(&cached_cause))
                     };
                     waiting.add(
                         number.into(),
-                        if is_usual { *why.get_or_insert_with(of_this) } else { of_this() },
+                        if is_ready {
+                            *cached_cause.get_or_insert_with(find_cause)
+                        } else {
+                            find_cause()
+                        },
                     );
                 }
                 (Some(_), TaskState::Completed) if omits_ended && !is_ending(cluster, task) => {
@@ -247,36 +267,36 @@ async fn add_tasks(
                 }
                 _ => {
                     attempts.push((task.key, task.attempt));
-                    view.tasks.push(of_task(cluster, task));
+                    view.tasks.push(task_view(cluster, task));
                 }
             }
 
-            let is_full = view.tasks.len() + waiting.0.len() >= room;
-            if (is_full || turn.is_over()) && tasks.peek().is_some() {
-                seen = Some(task.id.clone());
+            let is_full = view.tasks.len() + waiting.0.len() >= row_limit;
+            if (is_full || budget.is_over()) && tasks.peek().is_some() {
+                last_task = Some(task.id.clone());
                 return if is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) };
             }
         }
         ControlFlow::Break(())
     });
-    looking.await;
+    scan.await;
 
     view.waiting = waiting.0.into_values().collect();
     if detail == TaskDetail::Usage {
         let mut rows = 0;
         for (task, (key, attempt)) in view.tasks.iter_mut().zip(attempts) {
             add_usage(task, engine, account, key, attempt);
-            rows += rows_of(task);
+            rows += row_count(task);
             if rows > STEP_ROWS_MAX && task.steps.is_some() {
                 task.steps = Some(ReportedSteps::OnlyInLog);
             }
         }
     }
 
-    seen
+    last_task
 }
 
-fn rows_of(task: &TaskView) -> usize {
+fn row_count(task: &TaskView) -> usize {
     match &task.steps {
         Some(ReportedSteps::All(steps)) => 1 + steps.len(),
         _ => 1,
@@ -291,34 +311,36 @@ fn add_usage(
     task: TaskKey,
     attempt: Attempt,
 ) {
-    view.peak_mib = super::measured::peak_mib(engine, account, task, attempt);
-    let usage = row::<Usage>(engine, &keys::usage(account, task, attempt));
+    view.peak_mib = super::resource_usage::peak_mib(engine, account, task, attempt);
+    let usage = read_row::<Usage>(engine, &keys::usage(account, task, attempt));
     view.cpu_ms = usage.map(|usage| usage.user_ms.saturating_add(usage.kernel_ms));
     view.kernel_ms = usage.map(|usage| usage.kernel_ms);
 
-    let result = row::<(Attempt, Others)>(engine, &keys::result(account, task, attempt));
-    if let Some((_, result)) = result.filter(|(of, _)| *of == attempt) {
-        (view.signal, view.steps) = (result.get(ENDING_SIGNAL), result.get(ReportedSteps::MEMBER));
+    let result =
+        read_row::<(Attempt, ExtraProperties)>(engine, &keys::result(account, task, attempt));
+    if let Some((_, result)) = result.filter(|(stored_attempt, _)| *stored_attempt == attempt) {
+        (view.signal, view.steps) =
+            (result.get(ENDING_SIGNAL_PROPERTY), result.get(ReportedSteps::MEMBER));
     }
 }
 
 /// Ranges of waiting tasks, keyed by first number. Tasks arrive sorted as text (`10` before `2`)
 /// and are merged immediately, so a million tasks need little memory.
 #[derive(Debug, Default)]
-struct Ranges(BTreeMap<u64, WaitingTasks>);
+struct WaitingRanges(BTreeMap<u64, WaitingTasks>);
 
-impl Ranges {
-    fn add(&mut self, number: u64, why: WaitCause) {
-        let is_continued = self.0.get(&(number + 1)).is_some_and(|next| next.why == why);
+impl WaitingRanges {
+    fn add(&mut self, number: u64, cause: WaitCause) {
+        let is_continued = self.0.get(&(number + 1)).is_some_and(|next| next.why == cause);
         let next = is_continued.then(|| self.0.remove(&(number + 1))).flatten();
         let last = next.map_or(number, |next| next.last);
 
         match self.0.range_mut(..=number).next_back() {
-            Some((_, range)) if range.last + 1 == number && range.why == why => range.last = last,
+            Some((_, range)) if range.last + 1 == number && range.why == cause => range.last = last,
             // A range may already contain the number: the tasks `7` and `007` have the same number.
             Some((_, range)) if range.last >= number => range.last = range.last.max(last),
             _ => {
-                self.0.insert(number, WaitingTasks { first: number, last, why });
+                self.0.insert(number, WaitingTasks { first: number, last, why: cause });
             }
         }
     }
@@ -327,36 +349,37 @@ impl Ranges {
 /// Whether the task still counts as ending. It does so until its files are copied to the
 /// submitter's folder, because workflow tools read the files as soon as a task has ended.
 fn is_ending(cluster: &Cluster, task: &TaskRecord) -> bool {
-    task.ending == Some(Ending::Closed)
+    task.ending == Some(AwaitedEnd::Closed)
         || (task.state() == TaskState::Completed && cluster.is_delivering(task.job, Some(task)))
 }
 
-fn of_task(cluster: &Cluster, task: &TaskRecord) -> TaskView {
+fn task_view(cluster: &Cluster, task: &TaskRecord) -> TaskView {
     let node = task.last_node.filter(|_| task.state() != TaskState::Active);
     let host_name = |node| inspect::machine_name(cluster, node);
     let host = node.map(host_name);
     let job = cluster.job(task.job);
-    let others = cluster
+    let remote_subtasks = cluster
         .subtasks_of(task.key)
         .filter(|subtask| node.is_some_and(|first| first != subtask.node));
-    let nodes: Vec<_> = node.into_iter().chain(others.map(|subtask| subtask.node)).collect();
+    let nodes: Vec<_> =
+        node.into_iter().chain(remote_subtasks.map(|subtask| subtask.node)).collect();
 
     let is_exclusive =
-        job.and_then(|job| job.spec.request.as_ref()).is_some_and(|demand| demand.is_exclusive);
+        job.and_then(|job| job.spec.request.as_ref()).is_some_and(|request| request.is_exclusive);
     let cores_on = |node: &_| cluster.grant_of(task.key, Some(*node)).resources.cores;
-    let is_over = task.state() == TaskState::Completed;
+    let is_completed = task.state() == TaskState::Completed;
     let failure = task.failure.as_deref();
 
     TaskView {
         task: task.id.to_string(),
         state: task.state(),
         is_ending: is_ending(cluster, task),
-        result: failure.filter(|_| is_over).map(cause),
-        is_preempted: is_over && failure.is_some_and(FailureInfo::is_preemption),
-        exit_code: task.exit_code.filter(|_| is_over),
+        result: failure.filter(|_| is_completed).map(failure_cause),
+        is_preempted: is_completed && failure.is_some_and(FailureInfo::is_preemption),
+        exit_code: task.exit_code.filter(|_| is_completed),
         host,
         started: task.started.filter(|_| node.is_some()).map(|at| at.0),
-        ended: task.ended.filter(|_| is_over).map(|at| at.0),
+        ended: task.ended.filter(|_| is_completed).map(|at| at.0),
         requeues: cluster.restart_count(task),
         restart_cause: cluster.restart_cause(task.key),
         hosts: nodes.iter().filter(|_| nodes.len() > 1).map(|node| host_name(*node)).collect(),
@@ -375,7 +398,7 @@ fn of_task(cluster: &Cluster, task: &TaskRecord) -> TaskView {
 }
 
 /// Classifies a task's failure.
-fn cause(failure: &FailureInfo) -> FailureCause {
+fn failure_cause(failure: &FailureInfo) -> FailureCause {
     match failure.code.as_str() {
         "FailureExitCode" => FailureCause::ExitCode,
         "TaskOverMemory" => FailureCause::Memory,
@@ -389,15 +412,15 @@ fn cause(failure: &FailureInfo) -> FailureCause {
 }
 
 /// Classifies a task's wait reason.
-fn word(why: &WaitReason) -> WaitCause {
-    match why {
-        WaitReason::Start(Obstacle::Awaits { .. }) | WaitReason::Dependency { .. } => {
+fn wait_cause(reason: &WaitReason) -> WaitCause {
+    match reason {
+        WaitReason::Start(StartObstacle::Awaits { .. }) | WaitReason::Dependency { .. } => {
             WaitCause::Dependency
         }
-        WaitReason::Start(Obstacle::Never(_)) => WaitCause::Never,
-        WaitReason::Start(Obstacle::HeldByCluster(_)) => WaitCause::HeldByCluster,
-        WaitReason::JobNotActive { .. } | WaitReason::Start(Obstacle::Held) => WaitCause::Held,
-        WaitReason::Backoff { .. } | WaitReason::Start(Obstacle::NotBefore(_)) => {
+        WaitReason::Start(StartObstacle::Never(_)) => WaitCause::Never,
+        WaitReason::Start(StartObstacle::HeldByCluster(_)) => WaitCause::HeldByCluster,
+        WaitReason::JobNotActive { .. } | WaitReason::Start(StartObstacle::Held) => WaitCause::Held,
+        WaitReason::Backoff { .. } | WaitReason::Start(StartObstacle::NotBefore(_)) => {
             WaitCause::Backoff
         }
         WaitReason::ParallelLimit { .. } => WaitCause::Parallel,
@@ -415,7 +438,7 @@ mod tests {
 
     #[test]
     fn tasks_that_wait_for_the_same_reason_are_ranges() {
-        let mut ranges = Ranges::default();
+        let mut ranges = WaitingRanges::default();
         for number in [1, 10, 11, 3, 7, 9, 2, 2] {
             ranges.add(number, WaitCause::Resources);
         }
@@ -434,7 +457,7 @@ mod tests {
             (FailureInfo::over_memory(2, 1), FailureCause::Memory),
             (FailureInfo::user("CommandProgramNotFound", ""), FailureCause::Start),
         ] {
-            assert_eq!(cause(&failure), expected);
+            assert_eq!(failure_cause(&failure), expected);
         }
     }
 }

@@ -3,13 +3,13 @@
 
 use super::refuse;
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{self, BatchApi, Caller, For, Pages};
+use crate::api::batch::{self, BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
 use crate::auth::rights::Right;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
-use lote_api::usage::{LimitChange, LimitUse, Limits, PersonalLimit};
+use lote_api::usage::{LimitChange, LimitList, LimitUse, PersonalLimit};
 use lote_core::state::Action;
-use lote_types::model::{AccountId, Demand, JobId, Resources};
+use lote_types::model::{AccountId, JobId, Resources, TaskResources};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -17,11 +17,21 @@ use std::collections::BTreeMap;
 /// Registers the routes; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
     config
-        .page(For::May(Right::See), Method::GET, "/lote/jobs/{job}/resources", asked)
-        .page(For::May(Right::Change), Method::POST, "/lote/jobs/{job}/resources", ask)
-        .page(For::May(Right::See), Method::GET, "/lote/limits", list)
-        .page(For::Operator, Method::POST, "/lote/limits/{name}", set)
-        .page(For::Operator, Method::DELETE, "/lote/limits/{name}", remove);
+        .page(
+            RouteAccess::May(Right::See),
+            Method::GET,
+            "/lote/jobs/{job}/resources",
+            get_resources,
+        )
+        .page(
+            RouteAccess::May(Right::Change),
+            Method::POST,
+            "/lote/jobs/{job}/resources",
+            set_resources,
+        )
+        .page(RouteAccess::May(Right::See), Method::GET, "/lote/limits", list_limits)
+        .page(RouteAccess::Operator, Method::POST, "/lote/limits/{name}", set_limit)
+        .page(RouteAccess::Operator, Method::DELETE, "/lote/limits/{name}", remove_limit);
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -35,21 +45,21 @@ pub(crate) struct ResourcesBody {
     limits: Vec<String>,
 }
 
-impl From<ResourcesBody> for Demand {
-    fn from(asked: ResourcesBody) -> Demand {
-        let ResourcesBody { cores, memory_mib, gpus, memory_growth, limits } = asked;
-        Demand {
+impl From<ResourcesBody> for TaskResources {
+    fn from(body: ResourcesBody) -> TaskResources {
+        let ResourcesBody { cores, memory_mib, gpus, memory_growth, limits } = body;
+        TaskResources {
             resources: Resources { cores, memory_mib, gpus },
             memory_growth,
             limits,
-            ..Demand::default()
+            ..TaskResources::default()
         }
     }
 }
 
-impl From<&Demand> for ResourcesBody {
-    fn from(request: &Demand) -> ResourcesBody {
-        let Demand { resources, memory_growth, limits, .. } = request.clone();
+impl From<&TaskResources> for ResourcesBody {
+    fn from(request: &TaskResources) -> ResourcesBody {
+        let TaskResources { resources, memory_growth, limits, .. } = request.clone();
         let Resources { cores, memory_mib, gpus } = resources;
         ResourcesBody { cores, memory_mib, gpus, memory_growth, limits }
     }
@@ -59,10 +69,10 @@ pub(super) async fn propose(
     api: &BatchApi,
     account: AccountId,
     action: Action,
-    good: Value,
+    success_body: Value,
 ) -> HttpResponse {
     match api.engine.propose(account, action).await {
-        Ok(Ok(_)) => HttpResponse::Ok().json(good),
+        Ok(Ok(_)) => HttpResponse::Ok().json(success_body),
         Ok(Err(refusal)) => refuse(&refusal.into()),
         Err(error) => refuse(&error.into()),
     }
@@ -70,8 +80,8 @@ pub(super) async fn propose(
 
 /// Returns the job's resource request as a body that can be sent for another job, or `null` if the
 /// job requests only slots.
-async fn asked(
-    Caller { account, .. }: Caller,
+async fn get_resources(
+    BatchCaller { account, .. }: BatchCaller,
     job: web::Path<String>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
@@ -81,91 +91,95 @@ async fn asked(
     });
     match found {
         Some(body) => HttpResponse::Ok().json(body),
-        None => refuse(&no_job(&job)),
+        None => refuse(&job_not_found(&job)),
     }
 }
 
-fn no_job(id: &str) -> Error {
+fn job_not_found(id: &str) -> Error {
     Error::new(Code::JobNotFound).because(format!("There is no job `{id}`."))
 }
 
-async fn ask(
-    Caller { account, .. }: Caller,
+async fn set_resources(
+    BatchCaller { account, .. }: BatchCaller,
     job: web::Path<String>,
-    batch::SignedJson(asked): batch::SignedJson<ResourcesBody>,
+    batch::SignedJson(body): batch::SignedJson<ResourcesBody>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
     let Ok(id) = JobId::new(&job) else {
-        return refuse(&no_job(&job));
+        return refuse(&job_not_found(&job));
     };
-    let action = Action::JobRequest { job: id, request: Box::new(Demand::from(asked).into()) };
+    let action =
+        Action::JobRequest { job: id, request: Box::new(TaskResources::from(body).into()) };
     propose(&api, account, action, json!({ "job": *job })).await
 }
 
-async fn list(api: web::Data<BatchApi>) -> HttpResponse {
+async fn list_limits(api: web::Data<BatchApi>) -> HttpResponse {
     let limits = api.engine.read(|cluster| {
-        let each: BTreeMap<&str, u32> = cluster.shares().collect();
-        let shown = |name: &str, most, in_use| LimitUse {
+        let per_user: BTreeMap<&str, u32> = cluster.shares().collect();
+        let limit_use = |name: &str, total, in_use| LimitUse {
             name: name.to_owned(),
-            most,
+            most: total,
             in_use,
-            each: each.get(name).copied(),
+            each: per_user.get(name).copied(),
         };
 
-        let of_all =
-            cluster.limits().map(|(name, most, taken)| shown(name, Some(most), Some(taken)));
+        let shared_limits =
+            cluster.limits().map(|(name, total, taken)| limit_use(name, Some(total), Some(taken)));
         // Limits on machine resources have only a per-person value, and no total.
-        let is_alone =
-            |(name, _): &(&&str, &u32)| cluster.limits().all(|(known, ..)| known != **name);
-        let of_machines = each.iter().filter(is_alone).map(|(name, _)| shown(name, None, None));
-        of_all.chain(of_machines).collect()
+        let has_no_total = |(name, _): &(&&str, &u32)| {
+            cluster.limits().all(|(limit_name, ..)| limit_name != **name)
+        };
+        let resource_limits =
+            per_user.iter().filter(has_no_total).map(|(name, _)| limit_use(name, None, None));
+        shared_limits.chain(resource_limits).collect()
     });
 
-    HttpResponse::Ok().json(Limits { limits })
+    HttpResponse::Ok().json(LimitList { limits })
 }
 
-async fn set(
-    Caller { account, .. }: Caller,
+async fn set_limit(
+    BatchCaller { account, .. }: BatchCaller,
     name: web::Path<String>,
-    batch::SignedJson(LimitChange { most, each }): batch::SignedJson<LimitChange>,
+    batch::SignedJson(LimitChange { most: total, each: per_user }): batch::SignedJson<LimitChange>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    let good = json!({ "name": *name, "most": most });
-    let set_most = most.map(|most| Action::LimitSet { name: name.clone(), most: Some(most) });
-    let Some(each) = each else {
-        let Some(action) = set_most else {
+    let success_body = json!({ "name": *name, "most": total });
+    let set_total = total.map(|total| Action::LimitSet { name: name.clone(), most: Some(total) });
+    let Some(per_user) = per_user else {
+        let Some(action) = set_total else {
             return refuse(
                 &Error::new(Code::MissingRequiredProperty).because("Say `most`, `each` or both."),
             );
         };
-        return propose(&api, account, action, good).await;
+        return propose(&api, account, action, success_body).await;
     };
 
-    if let Some(action) = set_most {
-        let answer = propose(&api, account, action, Value::Null).await;
-        if !answer.status().is_success() {
-            return answer;
+    if let Some(action) = set_total {
+        let response = propose(&api, account, action, Value::Null).await;
+        if !response.status().is_success() {
+            return response;
         }
     }
 
-    let each = match each {
-        PersonalLimit::Number(each) => Some(each),
+    let per_user = match per_user {
+        PersonalLimit::Number(per_user) => Some(per_user),
         PersonalLimit::All => None,
     };
-    let good = json!({ "name": *name, "most": most, "each": each });
-    propose(&api, account, Action::LimitEach { name: name.clone(), each }, good).await
+    let success_body = json!({ "name": *name, "most": total, "each": per_user });
+    propose(&api, account, Action::LimitEach { name: name.clone(), each: per_user }, success_body)
+        .await
 }
 
-async fn remove(
-    Caller { account, .. }: Caller,
+async fn remove_limit(
+    BatchCaller { account, .. }: BatchCaller,
     name: web::Path<String>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    let is_of_machines = api.engine.read(|cluster| {
-        cluster.limits().all(|(known, ..)| known != *name)
-            && cluster.shares().any(|(known, _)| known == *name)
+    let is_resource_limit = api.engine.read(|cluster| {
+        cluster.limits().all(|(limit_name, ..)| limit_name != *name)
+            && cluster.shares().any(|(limit_name, _)| limit_name == *name)
     });
-    let action = if is_of_machines {
+    let action = if is_resource_limit {
         Action::LimitEach { name: name.clone(), each: None }
     } else {
         Action::LimitSet { name: name.clone(), most: None }

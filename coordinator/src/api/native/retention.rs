@@ -1,9 +1,9 @@
 //! `/lote/retention`: how long the jobs of an account are kept after their end. Signed like a Batch
 //! request.
 
-use crate::api::batch::{self, BatchApi, Caller, For, Pages};
+use crate::actors::job_retention::find_expired;
+use crate::api::batch::{self, BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
 use crate::auth::rights::Right;
-use crate::pools::old_jobs::outdated;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::jobs::{JobRetention, OutdatedJobs};
@@ -12,12 +12,12 @@ use serde::Deserialize;
 use serde_json::json;
 
 /// Maximum number of example jobs named in a preview of deletions.
-const NAMED_MAX: usize = 5;
+const EXAMPLE_JOBS_MAX: usize = 5;
 
 /// Registers the routes; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
-    config.page(For::May(Right::Operate), Method::GET, "/lote/retention", look).page(
-        For::May(Right::Operate),
+    config.page(RouteAccess::May(Right::Operate), Method::GET, "/lote/retention", get).page(
+        RouteAccess::May(Right::Operate),
         Method::POST,
         "/lote/retention",
         set,
@@ -38,28 +38,29 @@ struct RetentionBody {
     keep_ms: Option<u64>,
 }
 
-async fn look(
-    Caller { account, .. }: Caller,
-    asked: web::Query<RetentionQuery>,
+async fn get(
+    BatchCaller { account, .. }: BatchCaller,
+    query: web::Query<RetentionQuery>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    let is_own = |(of, _): &(_, u64)| *of == account;
-    let now =
+    let is_own = |(owner, _): &(_, u64)| *owner == account;
+    let current_ms =
         api.engine.read(|cluster| cluster.retentions().find(is_own)).map(|(_, keep_ms)| keep_ms);
 
-    let mut answer = JobRetention { keep_ms: now, would_go: None };
-    if let Some(keep_ms) = asked.keep_ms {
-        let gone = outdated(&api.engine, account, keep_ms, usize::MAX).await;
+    let mut retention = JobRetention { keep_ms: current_ms, would_go: None };
+    if let Some(keep_ms) = query.keep_ms {
+        let expired = find_expired(&api.engine, account, keep_ms, usize::MAX).await;
         // The oldest jobs are at the end of the list.
-        let oldest = gone.iter().rev().take(NAMED_MAX).map(|id| id.as_str().to_owned()).collect();
-        answer.would_go = Some(OutdatedJobs { jobs: gone.len(), oldest });
+        let oldest =
+            expired.iter().rev().take(EXAMPLE_JOBS_MAX).map(|id| id.as_str().to_owned()).collect();
+        retention.would_go = Some(OutdatedJobs { jobs: expired.len(), oldest });
     }
 
-    HttpResponse::Ok().json(answer)
+    HttpResponse::Ok().json(retention)
 }
 
 async fn set(
-    Caller { account, .. }: Caller,
+    BatchCaller { account, .. }: BatchCaller,
     batch::SignedJson(RetentionBody { keep_ms }): batch::SignedJson<RetentionBody>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {

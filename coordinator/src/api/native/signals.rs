@@ -2,23 +2,28 @@
 
 use super::refuse;
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{BatchApi, Caller, For, Pages, SignedJson, lookup};
+use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess, SignedJson, lookup};
 use crate::auth::rights::Right;
 use crate::node_files::HostFiles;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
-use lote_api::running::{Signal, Signalled, signal_path};
+use lote_api::running_tasks::{SignalRequest, SignalResponse, signal_path};
 use lote_core::state::{Cluster, TaskPlace, TaskRecord};
 use lote_types::model::{FAULTS_PROTOCOL, NodeKey, signal_number, task_directory};
-use lote_types::protocol::files::Operation;
+use lote_types::protocol::files::NodeFileOperation;
 
 /// Registers the route. It needs the app data that [`super::tunnels::service`] registers.
 pub fn service(config: &mut web::ServiceConfig) {
-    config.page(For::May(Right::Change), Method::POST, &signal_path("{job}", "{task}"), post);
+    config.page(
+        RouteAccess::May(Right::Change),
+        Method::POST,
+        &signal_path("{job}", "{task}"),
+        post,
+    );
 }
 
-fn not_now(why: impl Into<String>) -> Error {
-    Error::new(Code::OperationInvalidForCurrentState).because(why.into())
+fn invalid_state(reason: impl Into<String>) -> Error {
+    Error::new(Code::OperationInvalidForCurrentState).because(reason.into())
 }
 
 /// Returns the node of a running task, if its worker supports signals and starting extra processes
@@ -27,20 +32,20 @@ pub(super) fn reachable_node(cluster: &Cluster, task: &TaskRecord) -> Result<Nod
     let node = match task.place {
         TaskPlace::Running { node } => node,
         TaskPlace::Completed { .. } => return Err(Code::TaskCompleted.into()),
-        _ => return Err(not_now("The task does not run yet.")),
+        _ => return Err(invalid_state("The task does not run yet.")),
     };
 
     if cluster.node(node).is_some_and(|node| cluster.host_speaks(node.host, FAULTS_PROTOCOL)) {
         Ok(node)
     } else {
-        Err(not_now("The task's worker is of an earlier release; upgrade the worker."))
+        Err(invalid_state("The task's worker is of an earlier release; upgrade the worker."))
     }
 }
 
 async fn post(
-    caller: Caller,
+    caller: BatchCaller,
     path: web::Path<(String, String)>,
-    SignedJson(Signal { signal, to }): SignedJson<Signal>,
+    SignedJson(SignalRequest { signal, to }): SignedJson<SignalRequest>,
     api: web::Data<BatchApi>,
     hosts: web::Data<HostFiles>,
 ) -> HttpResponse {
@@ -55,18 +60,18 @@ async fn post(
             let directory =
                 task_directory(&cluster.job(task.job).ok_or(Code::JobNotFound)?.id, &task.id);
             let operation =
-                Operation::Signal { attempt: task.attempt_ref(), directory, signal, to };
+                NodeFileOperation::Signal { attempt: task.attempt_ref(), directory, signal, to };
             Ok::<_, Error>((reachable_node(cluster, &task)?, operation))
         })?;
 
         let sent = hosts.signal(node, operation).await;
         sent.map_err(|error| {
-            not_now(format!("The task's machine has not confirmed the signal: {error}."))
+            invalid_state(format!("The task's machine has not confirmed the signal: {error}."))
         })
     };
 
     sent.await.map_or_else(
         |error| refuse(&error),
-        |is_sent| HttpResponse::Ok().json(Signalled { is_sent }),
+        |is_sent| HttpResponse::Ok().json(SignalResponse { is_sent }),
     )
 }

@@ -2,23 +2,23 @@
 //! be signed like Batch API requests, because the answer names pools and jobs.
 
 use super::{health, jobs, upgrade};
-use crate::api::batch::{Caller, For, Pages};
-use crate::auth::rights::{Right, Who};
+use crate::actors::input_locator::InputLocator;
+use crate::actors::{LeaderActors, PoolActorStatus};
+use crate::api::batch::{BatchCaller, GuardedRoutes, RouteAccess};
+use crate::auth::rights::{Principal, Right};
 use crate::clock;
-use crate::conditions::Own;
 use crate::engine::Engine;
-use crate::pools::inputs::InputLocator;
-use crate::pools::{GroupStatus, LeaderTree};
+use crate::health_exchange::OwnHealth;
 use crate::replication::{MemberId, MemberStatus, Replica};
-use crate::versions::{CoordinatorBuild, Versions};
+use crate::versions::{CoordinatorBuild, VersionTracker};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
-use lote_api::members::{Drain, Load};
+use lote_api::members::{Drain, LoadSummary};
 use lote_api::states::MemberState;
-use lote_api::status::{self as view, PATH, Status};
+use lote_api::status::{self as view, ClusterStatus, PATH};
 use lote_core::leader::HostSessionStatus;
 use lote_core::scheduling::Forecast;
-use lote_core::state::{Cluster, HostRecord, HostState, MemberRecord, version};
+use lote_core::state::{Cluster, HostRecord, HostState, MemberRecord, cluster_version};
 use lote_types::model::{AccountId, CONTAINERS_LABEL, HostKey, USER_LABEL, USERS_LABEL};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -32,60 +32,77 @@ const JOBS_MAX: usize = 20;
 pub struct StatusSources {
     pub engine: Engine,
     pub replica: Arc<Replica>,
-    pub tree: Arc<LeaderTree>,
-    pub versions: Versions,
-    pub own: Own,
+    pub tree: Arc<LeaderActors>,
+    pub versions: VersionTracker,
+    pub own: OwnHealth,
     pub inputs: InputLocator,
 }
 
 /// The caller who reads the status: only an account sees the names of its pools, and only the
 /// operator sees paths.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Viewer {
+pub struct StatusViewer {
     /// The caller's account; `None` for a request without a key, such as `/metrics`.
     pub account: Option<AccountId>,
     pub is_operator: bool,
 }
 
 /// Registers the route; call this before registering any catch-all route.
-pub fn service(config: &mut web::ServiceConfig, watch: StatusSources) {
-    config.app_data(web::Data::new(watch)).page(For::May(Right::See), Method::GET, PATH, status);
+pub fn service(config: &mut web::ServiceConfig, sources: StatusSources) {
+    config.app_data(web::Data::new(sources)).page(
+        RouteAccess::May(Right::See),
+        Method::GET,
+        PATH,
+        get,
+    );
 }
 
-async fn status(caller: Caller, watch: web::Data<StatusSources>) -> HttpResponse {
-    let is_operator = watch.engine.read(|cluster| caller.who(cluster)) == Who::Operator;
-    let mut body = facts(&watch, caller.account, is_operator).await;
-    body.notes = watch.engine.read(|cluster| super::measured::notes(cluster, &caller));
+async fn get(caller: BatchCaller, sources: web::Data<StatusSources>) -> HttpResponse {
+    let is_operator = sources.engine.read(|cluster| caller.who(cluster)) == Principal::Operator;
+    let mut body = build_status(&sources, caller.account, is_operator).await;
+    body.notes =
+        sources.engine.read(|cluster| super::resource_usage::status_notes(cluster, &caller));
     HttpResponse::Ok().json(body)
 }
 
 /// Builds the status, without the notes for one caller.
-pub async fn facts(watch: &StatusSources, account: AccountId, is_operator: bool) -> Status {
-    let problems = health::problems(watch, Viewer { account: Some(account), is_operator }).await;
-    let groups = watch.tree.inspect().await;
-    let replica = watch.replica.status();
-    let facts = watch.tree.hosts().await;
-    let leadership = watch.tree.leadership();
+pub async fn build_status(
+    sources: &StatusSources,
+    account: AccountId,
+    is_operator: bool,
+) -> ClusterStatus {
+    let problems =
+        health::problems(sources, StatusViewer { account: Some(account), is_operator }).await;
+    let groups = sources.tree.inspect().await;
+    let replica = sources.replica.status();
+    let sessions = sources.tree.hosts().await;
+    let leadership = sources.tree.leadership();
     let disk_trouble = replica.disk_trouble.map(|full| {
         if is_operator { format!("the disk is full, {}", full.details()) } else { full.to_string() }
     });
 
-    let (pools, jobs) = watch.engine.read(|cluster| {
-        let newest = jobs::after(cluster, account, jobs::Order::Newest, None).take(JOBS_MAX);
-        (pools(cluster, account, &groups), newest.map(|job| jobs::shown(cluster, job)).collect())
+    let (pools, jobs) = sources.engine.read(|cluster| {
+        let newest =
+            jobs::jobs_after(cluster, account, jobs::JobListOrder::Newest, None).take(JOBS_MAX);
+        (
+            pool_views(cluster, account, &groups),
+            newest.map(|job| jobs::job_summary(cluster, job)).collect(),
+        )
     });
-    let hosts = hosts(&watch.engine, &facts).await;
-    let told = watch.versions.told();
-    let clocks = watch.replica.clocks();
+    let hosts = host_views(&sources.engine, &sessions).await;
+    let builds = sources.versions.builds();
+    let clocks = sources.replica.clocks();
 
-    Status {
-        health: health::shown(&problems),
-        software: version::software().to_owned(),
-        version: Some(upgrade::shown(&watch.engine, &watch.versions)),
+    ClusterStatus {
+        health: health::render(&problems),
+        software: cluster_version::software().to_owned(),
+        version: Some(upgrade::version_view(&sources.engine, &sources.versions)),
         // Cluster time advances only with commands, so no job of an idle cluster would become
         // overdue by it.
-        held_up: watch.engine.read(|cluster| Forecast::held_up(cluster, account, clock::wall())),
-        replica: view::Replica {
+        held_up: sources
+            .engine
+            .read(|cluster| Forecast::overdue_warnings(cluster, account, clock::wall())),
+        replica: view::ReplicaReport {
             member: replica.member,
             leader: replica.leader,
             role: format!("{:?}", replica.role).to_lowercase(),
@@ -101,16 +118,16 @@ pub async fn facts(watch: &StatusSources, account: AccountId, is_operator: bool)
             log_syncs: replica.log.syncs,
             log_bytes: replica.log.bytes,
         },
-        leadership: view::Leadership {
+        leadership: view::LeadershipReport {
             term: leadership.term,
             is_ours: leadership.is_ours,
-            leader: leadership.leader.map(|leader| view::Leader {
+            leader: leadership.leader.map(|leader| view::LeaderSummary {
                 member: leader.member,
                 peer: leader.peer,
                 addresses: leader.addresses,
             }),
         },
-        clocks: view::Clocks {
+        clocks: view::ClocksReport {
             off_ms: clocks
                 .off_ms
                 .iter()
@@ -118,37 +135,39 @@ pub async fn facts(watch: &StatusSources, account: AccountId, is_operator: bool)
                 .collect(),
             is_off: clocks.is_off,
         },
-        members: watch.engine.read(|cluster| members(cluster, &watch.replica.members(), &told)),
+        members: sources
+            .engine
+            .read(|cluster| member_views(cluster, &sources.replica.members(), &builds)),
         hosts,
         pools,
         jobs,
         notes: Vec::new(),
-        last_backup: watch.engine.read(Cluster::last_backup).map(|at| at.to_string()),
+        last_backup: sources.engine.read(Cluster::last_backup).map(|at| at.to_string()),
     }
 }
 
 /// Lists the admitted members, with the Raft status of each coordinator. Only the leader knows
 /// their replication progress.
-fn members(
+fn member_views(
     cluster: &Cluster,
     raft: &BTreeMap<MemberId, MemberStatus>,
     builds: &BTreeMap<String, CoordinatorBuild>,
-) -> Vec<view::Member> {
-    let member = |record: &MemberRecord| view::Member {
+) -> Vec<view::MemberReport> {
+    let member = |record: &MemberRecord| view::MemberReport {
         name: record.name.clone(),
         role: record.role.into(),
         peer: record.peer.clone(),
         addresses: record.addresses.clone(),
         coordinator: record.member.map(|member| {
-            let known = raft.get(&member);
+            let status = raft.get(&member);
             let build = builds.get(&record.peer);
-            view::Coordinator {
+            view::CoordinatorReport {
                 member,
                 leaving: cluster.is_leaving(&record.peer),
-                voter: known.is_some_and(|known| known.is_voter),
-                matched_index: known.and_then(|known| known.matched),
+                voter: status.is_some_and(|status| status.is_voter),
+                matched_index: status.and_then(|status| status.matched),
                 software: build.map(|build| build.software.clone()),
-                supports: build.map(|build| upgrade::range(&build.supported)),
+                supports: build.map(|build| upgrade::supported_range(&build.supported)),
             }
         }),
     };
@@ -163,8 +182,9 @@ pub fn busy_nodes(cluster: &Cluster, host: HostKey) -> usize {
 pub fn host_state(cluster: &Cluster, host: &HostRecord) -> MemberState {
     match host.state {
         HostState::Joined if cluster.is_draining(host.key) => {
-            let is_done = cluster.is_in_maintenance(host.key) && busy_nodes(cluster, host.key) == 0;
-            if is_done { MemberState::Drained } else { MemberState::Draining }
+            let is_drained =
+                cluster.is_in_maintenance(host.key) && busy_nodes(cluster, host.key) == 0;
+            if is_drained { MemberState::Drained } else { MemberState::Draining }
         }
         HostState::Joined => MemberState::Joined,
         HostState::Unknown => MemberState::Unknown,
@@ -172,63 +192,66 @@ pub fn host_state(cluster: &Cluster, host: &HostRecord) -> MemberState {
     }
 }
 
-async fn hosts(engine: &Engine, facts: &[HostSessionStatus]) -> Vec<view::Host> {
-    let facts: BTreeMap<u32, &HostSessionStatus> =
-        facts.iter().map(|facts| (facts.host, facts)).collect();
+async fn host_views(
+    engine: &Engine,
+    sessions: &[HostSessionStatus],
+) -> Vec<view::HostStatusReport> {
+    let sessions: BTreeMap<u32, &HostSessionStatus> =
+        sessions.iter().map(|sessions| (sessions.host, sessions)).collect();
     let mut hosts = Vec::new();
-    let mut seen = HostKey::default();
+    let mut cursor = HostKey::default();
     let sharing = engine.read(sharing_hosts);
 
-    let looking = engine.by_turns(|cluster, turn| {
-        for host in cluster.hosts_after(seen) {
+    let scan = engine.read_in_batches(|cluster, budget| {
+        for host in cluster.hosts_after(cursor) {
             if cluster.is_present(host) {
-                hosts.push(of_host(cluster, host, facts.get(&host.key.0).copied(), &sharing));
+                hosts.push(host_view(cluster, host, sessions.get(&host.key.0).copied(), &sharing));
             }
-            if turn.is_over() {
-                seen = host.key;
+            if budget.is_over() {
+                cursor = host.key;
                 return ControlFlow::Continue(());
             }
         }
         ControlFlow::Break(())
     });
-    looking.await;
+    scan.await;
 
     hosts
 }
 
-fn of_host(
+fn host_view(
     cluster: &Cluster,
     host: &HostRecord,
-    facts: Option<&HostSessionStatus>,
+    session: Option<&HostSessionStatus>,
     sharing: &BTreeSet<HostKey>,
-) -> view::Host {
-    let label = |wanted| {
-        host.capacity.labels.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.clone())
+) -> view::HostStatusReport {
+    let label = |key| {
+        host.capacity.labels.iter().find(|(name, _)| name == key).map(|(_, value)| value.clone())
     };
     let cores = host.capacity.real_cores();
 
-    view::Host {
+    view::HostStatusReport {
         host: host.key.0,
         peer: host.peer.clone(),
         name: host.name.clone(),
         state: host_state(cluster, host).into(),
         software: host.software.clone(),
         cores,
-        machine_cores: Some(machine_cores(cluster, host)).filter(|all| *all != cores),
+        machine_cores: Some(machine_cores(cluster, host)).filter(|total| *total != cores),
         shares_machine: sharing.contains(&host.key),
         containers: label(CONTAINERS_LABEL),
         task_users: label(USERS_LABEL),
         task_user: label(USER_LABEL),
         nodes: cluster.nodes_on_host(host.key).count(),
-        session: facts.and_then(|facts| facts.session),
-        silent_ms: facts.map(|facts| facts.silent_ms),
-        lost_in_ms: facts.map(|facts| facts.lost_in_ms),
-        load: cluster.machine_load(host.key).map(Load::from),
-        drain: drain(cluster, host),
+        session: session.and_then(|session| session.session),
+        silent_ms: session.map(|session| session.silent_ms),
+        lost_in_ms: session.map(|session| session.lost_in_ms),
+        load: cluster.machine_load(host.key).map(LoadSummary::from),
+        drain: drain_view(cluster, host),
     }
 }
 
-pub(super) fn drain(cluster: &Cluster, host: &HostRecord) -> Option<Drain> {
+pub(super) fn drain_view(cluster: &Cluster, host: &HostRecord) -> Option<Drain> {
     cluster
         .planned_drain(host.key)
         .map(|drain| Drain { at: drain.at.to_string(), reason: drain.reason.clone() })
@@ -236,7 +259,7 @@ pub(super) fn drain(cluster: &Cluster, host: &HostRecord) -> Option<Drain> {
 
 /// The cores that the host's tasks can claim. Older workers do not report their machine.
 pub(super) fn machine_cores(cluster: &Cluster, host: &HostRecord) -> u32 {
-    let reported = cluster.machine_of(host.key).map(|(has, _)| has.cores);
+    let reported = cluster.machine_of(host.key).map(|(capacity, _)| capacity.cores);
     reported.filter(|cores| *cores > 0).unwrap_or_else(|| host.capacity.real_cores())
 }
 
@@ -248,11 +271,15 @@ pub(super) fn sharing_hosts(cluster: &Cluster) -> BTreeSet<HostKey> {
     cluster.hosts_by_machine().map(live).filter(|hosts| hosts.len() > 1).flatten().collect()
 }
 
-fn pools(cluster: &Cluster, account: AccountId, groups: &[GroupStatus]) -> Vec<view::Pool> {
+fn pool_views(
+    cluster: &Cluster,
+    account: AccountId,
+    groups: &[PoolActorStatus],
+) -> Vec<view::PoolReport> {
     let pools = cluster.pools(account, None).map(|pool| {
         let group = groups.iter().find(|group| group.pool == pool.key.0);
         let nodes = cluster.node_counts(pool.key);
-        view::Pool {
+        view::PoolReport {
             pool: pool.id.to_string(),
             state: pool.state.into(),
             allocation: pool.allocation.into(),

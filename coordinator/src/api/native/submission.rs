@@ -13,49 +13,59 @@ pub mod specs;
 mod template;
 mod versions;
 
-use super::people::{self, VouchedRequest};
 use super::refuse;
+use super::vouched_tasks::{self, VouchedRequest};
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{self, BatchApi, Caller, For, Pages};
+use crate::api::batch::{self, BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
 use crate::api::retries;
 use crate::audit;
 use crate::auth::rights::Right;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use futures::{StreamExt, TryStreamExt, stream};
-use lote_api::submission::{PATH, Receipt, Submission};
-use lote_core::state::command::{FirstTasks, TaskAdd, TaskArray, WholeJob};
+use lote_api::submission::{PATH, Submission, SubmissionReceipt};
+use lote_core::state::command::{FirstTasks, JobWithTasks, TaskAdd, TaskArray};
 use lote_core::state::query::WaitReason;
 use lote_core::state::{
-    Action, Cluster, ClusterVersion, Command, Condition, IdempotencyKey, Outcome,
+    Action, Cluster, ClusterVersion, Command, CommandOutcome, IdempotencyKey, Precondition,
 };
 use lote_types::model::{AccountId, AllTasksAction, JobId, JobKey, Person};
 use lote_types::spec::process::TREE_FILE;
 use lote_types::spec::{JobPatch, JobSpec};
 use serde::Serialize;
 use serde_json::Value;
-use specs::Specs;
+use specs::SubmissionSpecs;
 use std::cell::Cell;
 use std::iter::Peekable;
 use std::time::Duration;
 
 /// Maximum bytes of specs in one command; this leaves a margin below the command size limit.
-pub(crate) const COMMAND_BYTES: usize = 240_000;
+pub(crate) const COMMAND_BYTES_MAX: usize = 240_000;
 pub(crate) const TASKS_PER_COMMAND: usize = batch::requests::task::COLLECTION_MAX;
-const COMMANDS_AT_ONCE: usize = 4;
-const KEY_MAX: usize = 128;
+const CONCURRENT_PROPOSALS_MAX: usize = 4;
+const KEY_BYTES_MAX: usize = 128;
 /// Interval for polling whether a job can accept its next array.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Registers the routes; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
-    config.page(For::May(Right::Add), Method::POST, PATH, post);
-    config.page(For::May(Right::Add), Method::POST, lote_api::schedule::PATH, schedule::post);
-    config.page(For::May(Right::See), Method::GET, "/lote/jobs/{job}/resume", resume::next_run);
+    config.page(RouteAccess::May(Right::Add), Method::POST, PATH, post);
+    config.page(
+        RouteAccess::May(Right::Add),
+        Method::POST,
+        lote_api::schedule::PATH,
+        schedule::post,
+    );
+    config.page(
+        RouteAccess::May(Right::See),
+        Method::GET,
+        "/lote/jobs/{job}/resume",
+        resume::next_run,
+    );
 }
 
 async fn post(
-    caller: Caller,
+    caller: BatchCaller,
     batch::SignedJson(body): batch::SignedJson<Value>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
@@ -66,7 +76,7 @@ async fn post(
     };
 
     // Spawn the work, so that it continues if the connection closes.
-    match actix_web::rt::spawn(audit::on_behalf(agent, work)).await {
+    match actix_web::rt::spawn(audit::on_behalf_of(agent, work)).await {
         Ok(Ok(receipt)) => HttpResponse::Ok().json(receipt),
         Ok(Err(error)) => refuse(&error),
         Err(_) => refuse(&Code::InternalError.into()),
@@ -77,23 +87,25 @@ async fn post(
 /// confirmed; the tasks run as that user.
 pub async fn submit(
     api: &BatchApi,
-    caller: &Caller,
+    caller: &BatchCaller,
     submission: &Submission,
     person: Option<&Person>,
-) -> Result<Receipt, Error> {
+) -> Result<SubmissionReceipt, Error> {
     check_key(submission)?;
-    let who = api.engine.read(|cluster| caller.who(cluster));
+    let principal = api.engine.read(|cluster| caller.who(cluster));
     let version = api.engine.version();
     let person = effective_person(submission, person, version);
 
-    let mut specs = Specs::of(submission, &who, person)?;
+    let mut specs = SubmissionSpecs::new(submission, &principal, person)?;
     specs.job.is_interactive = submission.terminal.is_some() && version >= ClusterVersion::V12;
-    if let Some(wanted) = &submission.snapshot {
-        specs.set_snapshot(super::folders::accept(api, caller, wanted, person).await?)?;
+    if let Some(snapshot) = &submission.snapshot {
+        specs.set_snapshot(super::snapshots::accept(api, caller, snapshot, person).await?)?;
     }
-    if let Some(sent) = &submission.sent {
+    if let Some(container) = &submission.sent {
         api.engine.linearize().await?;
-        if api.engine.read(|cluster| cluster.blobs().blob(caller.account, sent, TREE_FILE).is_ok())
+        if api
+            .engine
+            .read(|cluster| cluster.blobs().blob(caller.account, container, TREE_FILE).is_ok())
         {
             specs.set_tree()?;
         }
@@ -108,12 +120,14 @@ pub async fn submit(
     })?;
 
     // The idempotency key is scoped to one caller, and a dry run does not use up the key.
-    let key = format!("{:?} {who:?} {} {}", caller.account, submission.dry_run, submission.key);
+    let key =
+        format!("{:?} {principal:?} {} {}", caller.account, submission.dry_run, submission.key);
     let writer = JobWriter::new(api, caller.account, specs.job.id.clone(), key);
     if submission.continues {
-        people::may_add(api, (&who, caller.account), &submission.id, person).await?;
+        vouched_tasks::check_may_add(api, (&principal, caller.account), &submission.id, person)
+            .await?;
         if submission.dry_run {
-            return Ok(Receipt::default());
+            return Ok(SubmissionReceipt::default());
         }
     }
 
@@ -122,18 +136,18 @@ pub async fn submit(
     } else if submission.continues {
         writer.add(specs.arrays(), specs.singles().peekable(), !submission.has_more).await?;
     } else {
-        let pool = |cluster: &Cluster| {
+        let pool_rule = |cluster: &Cluster| {
             cluster.pool_by_id(caller.account, &specs.job.pool)?.spec.rules.if_cut_off
         };
-        specs.set_fault_rules(api.engine.read(pool));
+        specs.set_fault_rules(api.engine.read(pool_rule));
         writer.create(&specs).await?;
     }
     if submission.dry_run {
-        return Ok(Receipt::default());
+        return Ok(SubmissionReceipt::default());
     }
 
-    let job = writer.number()?;
-    let mut receipt = api.engine.read(|cluster| Receipt {
+    let job = writer.job_key()?;
+    let mut receipt = api.engine.read(|cluster| SubmissionReceipt {
         number: job.0.into(),
         tasks_to_come: cluster.array_left(job),
         warnings: if submission.has_more { Vec::new() } else { warnings(cluster, job) },
@@ -141,23 +155,23 @@ pub async fn submit(
 
     // Warn instead of refusing, because earlier releases accepted scripts with this option.
     if submission.no_requeue && !submission.has_more && version < ClusterVersion::V11 {
-        let why =
+        let warning =
             "--no-requeue is not followed until the cluster is upgraded (`lote upgrade status`)";
-        receipt.warnings.push(why.to_owned());
+        receipt.warnings.push(warning.to_owned());
     }
     if let Some(job) = resumed.filter(|_| !submission.has_more) {
-        receipt.warnings.extend(retries::revive(api, &who, &job, person).await.notes());
+        receipt.warnings.extend(retries::revive(api, &principal, &job, person).await.notes());
     }
 
     Ok(receipt)
 }
 
 fn check_key(submission: &Submission) -> Result<(), Error> {
-    if submission.key.is_empty() || submission.key.len() > KEY_MAX {
+    if submission.key.is_empty() || submission.key.len() > KEY_BYTES_MAX {
         return Err(Error::property(
             "key",
             &submission.key,
-            format!("it must have 1 to {KEY_MAX} bytes"),
+            format!("it must have 1 to {KEY_BYTES_MAX} bytes"),
         ));
     }
     Ok(())
@@ -201,7 +215,7 @@ fn check_image(
 /// Warns a new job's owner if no machine or limit allows the requested resources, or if the
 /// requested GPU type is ignored.
 pub(crate) fn warnings(cluster: &Cluster, key: JobKey) -> Vec<String> {
-    let Some((job, demand)) =
+    let Some((job, request)) =
         cluster.job(key).and_then(|job| Some((job, job.spec.request.as_deref()?)))
     else {
         return Vec::new();
@@ -210,23 +224,26 @@ pub(crate) fn warnings(cluster: &Cluster, key: JobKey) -> Vec<String> {
     let pool = cluster
         .pool_by_id(job.account, &job.spec.pool)
         .filter(|pool| !cluster.knows_gpu_types(pool.key));
-    let any_gpu = demand.gpu_type.as_ref().zip(pool).map(|(wanted, pool)| {
+    let gpu_warning = request.gpu_type.as_ref().zip(pool).map(|(gpu_type, pool)| {
         format!(
-            "no machine of `{}` knows the type of its GPUs, so any GPU will do for `{wanted}` \
+            "no machine of `{}` knows the type of its GPUs, so any GPU will do for `{gpu_type}` \
              (`lote worker --label gpu=TYPE`)",
             pool.id
         )
     });
 
-    let is_about_demand = |reason: &WaitReason| {
+    let is_about_request = |reason: &WaitReason| {
         use WaitReason::{MachineTooSmall, NoGpuType, Share, TooFewNodes};
         matches!(
             reason,
             MachineTooSmall { .. } | NoGpuType { .. } | Share { .. } | TooFewNodes { .. }
         ) && reason.needs_a_change()
     };
-    let never = cluster.waiting(key).map(|waiting| waiting.reason).find(is_about_demand);
-    any_gpu.into_iter().chain(never.map(|reason| format!("nothing runs: {reason}"))).collect()
+    let obstacle = cluster.waiting(key).map(|waiting| waiting.reason).find(is_about_request);
+    gpu_warning
+        .into_iter()
+        .chain(obstacle.map(|reason| format!("nothing runs: {reason}")))
+        .collect()
 }
 
 /// Proposes a command that is applied only once for each `key`.
@@ -235,13 +252,13 @@ async fn propose_once(
     account: AccountId,
     key: String,
     action: Action,
-) -> Result<Outcome, Error> {
+) -> Result<CommandOutcome, Error> {
     let hash = blake3::hash(key.as_bytes());
     let key = IdempotencyKey(
         hash.as_bytes().first_chunk().map_or(0, |bytes| u128::from_le_bytes(*bytes)),
     );
 
-    let action = audit::signed(action, || api.engine.version());
+    let action = audit::with_caller(action, || api.engine.version());
     Ok(api.engine.propose_command(Command { account, key, action }).await??)
 }
 
@@ -252,7 +269,7 @@ pub(crate) struct JobWriter<'a> {
     job: JobId,
     key: String,
     /// The number of commands so far.
-    count: Cell<u64>,
+    command_count: Cell<u64>,
 }
 
 impl JobWriter<'_> {
@@ -262,7 +279,7 @@ impl JobWriter<'_> {
         job: JobId,
         key: String,
     ) -> JobWriter<'_> {
-        JobWriter { api, account, job, key, count: Cell::new(0) }
+        JobWriter { api, account, job, key, command_count: Cell::new(0) }
     }
 
     /// Proposes a command. Assigns its idempotency key before the future runs, so concurrent
@@ -270,44 +287,44 @@ impl JobWriter<'_> {
     pub(crate) fn propose(
         &self,
         action: Action,
-    ) -> impl Future<Output = Result<Outcome, Error>> + use<'_> {
-        let number = self.count.replace(self.count.get() + 1);
+    ) -> impl Future<Output = Result<CommandOutcome, Error>> + use<'_> {
+        let number = self.command_count.replace(self.command_count.get() + 1);
         propose_once(self.api, self.account, format!("{number} {}", self.key), action)
     }
 
-    pub(crate) fn number(&self) -> Result<JobKey, Error> {
+    pub(crate) fn job_key(&self) -> Result<JobKey, Error> {
         let found =
             self.api.engine.read(|cluster| Some(cluster.job_by_id(self.account, &self.job)?.key));
         found.ok_or_else(|| {
-            let why = format!(
+            let reason = format!(
                 "The job `{}` has been deleted, or its key was used for another job.",
                 self.job
             );
-            Error::new(Code::JobNotFound).because(why)
+            Error::new(Code::JobNotFound).because(reason)
         })
     }
 
     /// Creates the job with as many tasks as fit into one command, and then adds the others.
-    async fn create(&self, specs: &Specs<'_>) -> Result<(), Error> {
+    async fn create(&self, specs: &SubmissionSpecs<'_>) -> Result<(), Error> {
         let mut arrays = specs.arrays().peekable();
         let mut singles = specs.singles().peekable();
 
-        let mut room = COMMAND_BYTES.saturating_sub(weigh(&specs.job));
+        let mut bytes_left = COMMAND_BYTES_MAX.saturating_sub(estimate_size(&specs.job));
         let mut notification = specs.notification.clone();
-        let together = notification.take_if(|job| weigh(job) <= room);
-        room -= together.as_ref().map_or(0, weigh);
-        let tasks = match arrays.next_if(|array| weigh(array) <= room) {
+        let bundled_notification = notification.take_if(|job| estimate_size(job) <= bytes_left);
+        bytes_left -= bundled_notification.as_ref().map_or(0, estimate_size);
+        let tasks = match arrays.next_if(|array| estimate_size(array) <= bytes_left) {
             Some(array) => FirstTasks::Array(Box::new(array)),
-            None => FirstTasks::Few(fitting(&mut singles, room, TASKS_PER_COMMAND)),
+            None => FirstTasks::Few(take_fitting(&mut singles, bytes_left, TASKS_PER_COMMAND)),
         };
         let (arrays_sent, singles_sent) = match &tasks {
             FirstTasks::Array(_) => (1, 0),
             FirstTasks::Few(tasks) => (0, tasks.len()),
         };
 
-        let is_whole = arrays.peek().is_none() && singles.peek().is_none();
-        let ends = !specs.submission.has_more;
-        let spec = if is_whole && ends {
+        let has_all_tasks = arrays.peek().is_none() && singles.peek().is_none();
+        let is_last = !specs.submission.has_more;
+        let spec = if has_all_tasks && is_last {
             JobSpec { on_all_tasks_complete: AllTasksAction::TerminateJob, ..specs.job.clone() }
         } else {
             JobSpec {
@@ -315,9 +332,9 @@ impl JobWriter<'_> {
                 ..specs.job.clone()
             }
         };
-        let jobs = [WholeJob { spec, after: specs.after.clone(), tasks }]
+        let jobs = [JobWithTasks { spec, after: specs.after.clone(), tasks }]
             .into_iter()
-            .chain(together)
+            .chain(bundled_notification)
             .collect();
 
         if specs.submission.dry_run {
@@ -329,12 +346,12 @@ impl JobWriter<'_> {
             if let Some(job) = notification {
                 self.propose(Action::JobsMake { jobs: vec![job] }).await?;
             }
-            if is_whole {
+            if has_all_tasks {
                 return Ok(());
             }
 
             let singles = specs.singles().skip(singles_sent).peekable();
-            match self.add(specs.arrays().skip(arrays_sent), singles, ends).await {
+            match self.add(specs.arrays().skip(arrays_sent), singles, is_last).await {
                 // Ignore the refusal: the job was just skipped or cancelled, so its remaining tasks
                 // would not run anyway.
                 Err(error)
@@ -346,12 +363,16 @@ impl JobWriter<'_> {
             }
         };
 
-        self.or_delete(rest.await, specs).await
+        self.delete_if_refused(rest.await, specs).await
     }
 
     /// Deletes the new job if the cluster has refused a part of it. After other failures the job
     /// stays for the repeated request.
-    async fn or_delete(&self, result: Result<(), Error>, specs: &Specs<'_>) -> Result<(), Error> {
+    async fn delete_if_refused(
+        &self,
+        result: Result<(), Error>,
+        specs: &SubmissionSpecs<'_>,
+    ) -> Result<(), Error> {
         if result.as_ref().is_err_and(|error| error.code != Code::ServerBusy) {
             let notification = specs.notification.iter().map(|job| &job.spec.id);
             let is_ours = |id: &&JobId| {
@@ -360,7 +381,7 @@ impl JobWriter<'_> {
             for job in notification.filter(is_ours).chain([&self.job]) {
                 let delete = Action::JobDelete {
                     job: job.clone(),
-                    condition: Condition::default(),
+                    condition: Precondition::default(),
                     force: false,
                 };
                 // Ignore a failed deletion, because the caller needs the original refusal.
@@ -370,21 +391,21 @@ impl JobWriter<'_> {
         result
     }
 
-    /// Adds tasks to the job. With `ends` they are the last tasks, and the job is set to end when
-    /// all its tasks are complete.
+    /// Adds tasks to the job. With `is_last`, the job is set to end when all its tasks are
+    /// complete.
     pub(crate) async fn add(
         &self,
         arrays: impl Iterator<Item = TaskArray>,
         mut singles: Peekable<impl Iterator<Item = TaskAdd>>,
-        ends: bool,
+        is_last: bool,
     ) -> Result<(), Error> {
         let job = &self.job;
-        let key = self.number()?;
+        let key = self.job_key()?;
 
         for array in arrays {
             // Wait until the previous array is added, because a job accepts one array at a time.
             while self.api.engine.read(|cluster| cluster.array_left(key)) > 0 {
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
                 self.api.engine.linearize().await?;
             }
             self.propose(Action::ArrayAdd { job: job.clone(), array: Box::new(array) }).await?;
@@ -392,9 +413,9 @@ impl JobWriter<'_> {
 
         let commands = std::iter::from_fn(|| {
             let first = singles.next()?;
-            let mut tasks = fitting(
+            let mut tasks = take_fitting(
                 &mut singles,
-                COMMAND_BYTES.saturating_sub(weigh(&first)),
+                COMMAND_BYTES_MAX.saturating_sub(estimate_size(&first)),
                 TASKS_PER_COMMAND - 1,
             );
             tasks.insert(0, first);
@@ -402,22 +423,22 @@ impl JobWriter<'_> {
         });
 
         let check = |outcome| async move {
-            let Outcome::TasksAdded(results) = outcome else { return Ok(()) };
+            let CommandOutcome::TasksAdded(results) = outcome else { return Ok(()) };
             let refused = results.into_iter().find_map(|(id, result)| Some((id, result.err()?)));
             refused.map_or(Ok(()), |(id, refusal)| {
                 Err(Error::from(refusal).with("TaskId", id.as_str()))
             })
         };
-        stream::iter(commands).buffered(COMMANDS_AT_ONCE).try_for_each(check).await?;
+        stream::iter(commands).buffered(CONCURRENT_PROPOSALS_MAX).try_for_each(check).await?;
 
-        if ends {
+        if is_last {
             let patch = JobPatch {
                 on_all_tasks_complete: Some(AllTasksAction::TerminateJob),
                 ..JobPatch::default()
             };
             self.propose(Action::JobPatch {
                 job: job.clone(),
-                condition: Condition::default(),
+                condition: Precondition::default(),
                 patch: Box::new(patch),
             })
             .await?;
@@ -428,16 +449,21 @@ impl JobWriter<'_> {
 }
 
 /// Estimates the bytes that a spec takes in a command.
-pub(crate) fn weigh(spec: &impl Serialize) -> usize {
+pub(crate) fn estimate_size(spec: &impl Serialize) -> usize {
     serde_json::to_vec(spec).map_or(0, |text| text.len())
 }
 
-/// Takes up to `most` of the next tasks that fit into `room` bytes.
-fn fitting(
+/// Takes up to `limit` of the next tasks that fit into `bytes_left`.
+fn take_fitting(
     tasks: &mut Peekable<impl Iterator<Item = TaskAdd>>,
-    mut room: usize,
-    most: usize,
+    mut bytes_left: usize,
+    limit: usize,
 ) -> Vec<TaskAdd> {
-    let mut fits = |task: &TaskAdd| room.checked_sub(weigh(task)).map(|left| room = left).is_some();
-    std::iter::from_fn(|| tasks.next_if(&mut fits)).take(most).collect()
+    let mut fits = |task: &TaskAdd| {
+        bytes_left
+            .checked_sub(estimate_size(task))
+            .map(|remaining| bytes_left = remaining)
+            .is_some()
+    };
+    std::iter::from_fn(|| tasks.next_if(&mut fits)).take(limit).collect()
 }

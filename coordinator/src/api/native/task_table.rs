@@ -1,12 +1,12 @@
 //! `/lote/jobs/{job}/table`: the input, command and result of each task of a job, by its latest
 //! run, in pages.
 
-use super::submission::specs::ENTRY;
-use super::{inspect, measured, refuse};
+use super::submission::specs::ENTRY_VARIABLE;
+use super::{inspect, refuse, resource_usage};
 use crate::api::batch::access::{self, AccessProperties};
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{BatchApi, Caller, For, Pages, lookup};
-use crate::auth::rights::{Right, Thing};
+use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess, lookup};
+use crate::auth::rights::{ResourceRef, Right};
 use crate::engine::Engine;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
@@ -22,58 +22,58 @@ const BYTES_MAX: usize = 1 << 20;
 
 /// Registers the route; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
-    config.page(For::May(Right::Read), Method::GET, "/lote/jobs/{job}/table", get);
+    config.page(RouteAccess::May(Right::Read), Method::GET, "/lote/jobs/{job}/table", get);
 }
 
 #[derive(Debug, Deserialize)]
-struct Position {
+struct TaskTableQuery {
     after: Option<String>,
 }
 
 async fn get(
-    caller: Caller,
+    caller: BatchCaller,
     job: web::Path<String>,
-    position: web::Query<Position>,
+    query: web::Query<TaskTableQuery>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    match web::block(move || page(&api.engine, &caller, &job, position.after.as_deref())).await {
+    match web::block(move || build_page(&api.engine, &caller, &job, query.after.as_deref())).await {
         Ok(Ok(page)) => HttpResponse::Ok().json(page),
         Ok(Err(error)) => refuse(&error),
         Err(_) => refuse(&Code::InternalError.into()),
     }
 }
 
-pub(super) fn status(cluster: &Cluster, task: &TaskRecord) -> TaskStatus {
+pub(super) fn task_status(cluster: &Cluster, task: &TaskRecord) -> TaskStatus {
     let has_failed = task.place == TaskPlace::Completed { result: TaskResult::Failure };
     let job_has_ended = cluster.job(task.job).is_none_or(|job| job.takes_tasks().is_err());
-    TaskStatus::of(task.state(), has_failed, job_has_ended)
+    TaskStatus::from_state(task.state(), has_failed, job_has_ended)
 }
 
 /// Builds one page of the table. Reads from disk.
-fn page(
+fn build_page(
     engine: &Engine,
-    caller: &Caller,
+    caller: &BatchCaller,
     job: &str,
     after: Option<&str>,
 ) -> Result<TaskPage, Error> {
-    let as_id =
+    let parse_id =
         |id| TaskId::new(id).map_err(|error| Error::property("after", id, error.to_string()));
-    let after = after.map(as_id).transpose()?;
+    let after = after.map(parse_id).transpose()?;
 
     let tasks: Vec<(TaskRecord, TaskRow)> = engine.read(|cluster| {
         let job = lookup::job_key(cluster, caller.account, job)?;
-        let who = caller.who(cluster);
+        let principal = caller.who(cluster);
         for run in cluster.runs(job) {
             access::check(
-                &who,
+                &principal,
                 Right::Read,
-                Thing::Job(run.id.as_str()),
+                ResourceRef::Job(run.id.as_str()),
                 &AccessProperties::of(&run.spec),
             )?;
         }
 
         let tasks = cluster.latest_tasks(job, after.as_ref()).take(TASKS_MAX + 1);
-        Ok::<_, Error>(tasks.map(|task| (task.clone(), of_record(cluster, task))).collect())
+        Ok::<_, Error>(tasks.map(|task| (task.clone(), task_row(cluster, task))).collect())
     })?;
 
     let mut page = TaskPage::default();
@@ -87,14 +87,14 @@ fn page(
         let spec = engine.task_spec(caller.account, task.key)?.ok_or(Code::TaskNotFound)?;
         // Skip container tasks: their figures measure only the container runtime.
         if row.run_ms.is_some() && spec.container.is_none() {
-            row.peak_mib = measured::peak_mib(engine, caller.account, task.key, task.attempt);
-            row.awaits_usage = row.peak_mib.is_none() && measured::has_just_ended(&task);
+            row.peak_mib = resource_usage::peak_mib(engine, caller.account, task.key, task.attempt);
+            row.awaits_usage = row.peak_mib.is_none() && resource_usage::has_just_ended(&task);
         }
 
         row.is_redirected = spec.output_to().is_some();
         // Prefer the input in the environment variable, because the display name truncates a long
         // input.
-        let entry = spec.environment.into_iter().rfind(|setting| setting.name == ENTRY);
+        let entry = spec.environment.into_iter().rfind(|setting| setting.name == ENTRY_VARIABLE);
         row.input = spec.display_name.map(|name| entry.map_or(name, |entry| entry.value));
         row.command = spec.command_line;
 
@@ -105,13 +105,13 @@ fn page(
     Ok(page)
 }
 
-fn of_record(cluster: &Cluster, task: &TaskRecord) -> TaskRow {
+fn task_row(cluster: &Cluster, task: &TaskRecord) -> TaskRow {
     let has_ended = task.state() == TaskState::Completed;
     let node = task.last_node.filter(|_| task.state() != TaskState::Active);
     TaskRow {
         id: task.id.to_string(),
         run: cluster.job(task.job).map(|run| run.id.to_string()).unwrap_or_default(),
-        status: status(cluster, task),
+        status: task_status(cluster, task),
         exit_code: task.exit_code.filter(|_| has_ended),
         run_ms: task
             .ended

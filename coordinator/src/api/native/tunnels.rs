@@ -11,10 +11,10 @@
 
 pub use crate::node_files::OpenTunnels;
 
-use super::people::VouchedRequest;
+use super::vouched_tasks::VouchedRequest;
 use super::{refuse, signals};
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{self, BatchApi, Caller, For, Pages, lookup};
+use crate::api::batch::{self, BatchApi, BatchCaller, GuardedRoutes, RouteAccess, lookup};
 use crate::auth::rights::Right;
 use crate::node_files::HostFiles;
 use actix_http::ws::{self, CloseCode, Message};
@@ -24,12 +24,12 @@ use actix_web::{HttpRequest, HttpResponse, web};
 use bytes::{Bytes, BytesMut};
 use futures::channel::mpsc;
 use futures::{SinkExt, StreamExt, TryStreamExt};
-use lote_api::running::{StreamStart, guest_path};
+use lote_api::running_tasks::{StreamStart, exec_path};
 use lote_core::state::people::quotas::Quota;
 use lote_core::state::{Cluster, TaskPlace};
-use lote_shared::network::Stream;
+use lote_shared::network::PeerStream;
 use lote_types::model::{AccountId, Terminal, TerminalSize, Timestamp, UserIdentity};
-use lote_types::protocol::tunnel::{BLOCK_MAX, Frame, Request, To};
+use lote_types::protocol::tunnel::{BLOCK_MAX, TunnelFrame, TunnelRequest, TunnelTarget};
 use serde::Deserialize;
 use serde_json::json;
 use std::convert::Infallible;
@@ -42,33 +42,38 @@ use tokio_util::codec::{Encoder, FramedRead};
 use tokio_util::io::StreamReader;
 
 /// Maximum number of messages queued for a slow client. When the queue is full, the task waits too.
-const WAITING_MAX: usize = 2;
+const QUEUED_MESSAGES_MAX: usize = 2;
 /// Keep-alive interval: both sides send a message at least this often.
-const SAY_EVERY: Duration = Duration::from_secs(15);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// A connection that is silent for this long counts as lost.
-const SILENT_MAX: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for the client to close the connection; the client may still have much output
 /// to display.
-const CLOSE_WITHIN: Duration = Duration::from_secs(60);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often an open connection checks that its key or token is not revoked.
-const CHECK_EVERY: Duration = Duration::from_secs(2);
+const REVOCATION_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Registers the routes; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig, hosts: Arc<HostFiles>) {
     config
         .app_data(web::Data::from(hosts))
         .page(
-            For::May(Right::Change),
+            RouteAccess::May(Right::Change),
             Method::GET,
             "/lote/jobs/{job}/tasks/{task}/terminal",
-            terminal,
+            open_terminal,
         )
-        .page(For::May(Right::Change), Method::GET, &guest_path("{job}", "{task}"), guest)
         .page(
-            For::May(Right::Change),
+            RouteAccess::May(Right::Change),
+            Method::GET,
+            &exec_path("{job}", "{task}"),
+            open_guest,
+        )
+        .page(
+            RouteAccess::May(Right::Change),
             Method::GET,
             "/lote/jobs/{job}/tasks/{task}/ports/{port}",
-            port,
+            open_port,
         );
 }
 
@@ -81,25 +86,27 @@ struct TerminalQuery {
     after: Option<u64>,
 }
 
-async fn terminal(
-    caller: Caller,
+async fn open_terminal(
+    caller: BatchCaller,
     request: HttpRequest,
     path: web::Path<(String, String)>,
-    asked: web::Query<TerminalQuery>,
+    query: web::Query<TerminalQuery>,
     payload: web::Payload,
     api: web::Data<BatchApi>,
     hosts: web::Data<HostFiles>,
 ) -> HttpResponse {
-    let TerminalQuery { rows, columns, after } = *asked;
+    let TerminalQuery { rows, columns, after } = *query;
     let side = |side: u16| side.clamp(1, Terminal::SIDE_MAX);
-    let to =
-        To::Terminal { size: TerminalSize { rows: side(rows), columns: side(columns) }, after };
+    let target = TunnelTarget::Terminal {
+        size: TerminalSize { rows: side(rows), columns: side(columns) },
+        after,
+    };
     let (job, task) = path.into_inner();
-    answer(&caller, &request, payload, (&api, &hosts), (&job, &task), to).await
+    respond(&caller, &request, payload, (&api, &hosts), (&job, &task), target).await
 }
 
-async fn port(
-    caller: Caller,
+async fn open_port(
+    caller: BatchCaller,
     request: HttpRequest,
     path: web::Path<(String, String, u16)>,
     payload: web::Payload,
@@ -107,18 +114,20 @@ async fn port(
     hosts: web::Data<HostFiles>,
 ) -> HttpResponse {
     let (job, task, port) = path.into_inner();
-    answer(&caller, &request, payload, (&api, &hosts), (&job, &task), To::Port(port)).await
+    respond(&caller, &request, payload, (&api, &hosts), (&job, &task), TunnelTarget::Port(port))
+        .await
 }
 
-async fn guest(
-    caller: Caller,
+async fn open_guest(
+    caller: BatchCaller,
     request: HttpRequest,
     path: web::Path<(String, String)>,
     payload: web::Payload,
     api: web::Data<BatchApi>,
     hosts: web::Data<HostFiles>,
 ) -> HttpResponse {
-    answer(&caller, &request, payload, (&api, &hosts), (&path.0, &path.1), To::Guest).await
+    respond(&caller, &request, payload, (&api, &hosts), (&path.0, &path.1), TunnelTarget::Guest)
+        .await
 }
 
 #[derive(Debug, Deserialize)]
@@ -131,9 +140,9 @@ struct GuestQuery {
 /// to run as the task's user.
 fn check_guest(
     api: &BatchApi,
-    caller: &Caller,
+    caller: &BatchCaller,
     request: &HttpRequest,
-    tunnel: &Request,
+    tunnel: &TunnelRequest,
 ) -> Result<(), Error> {
     let spec =
         api.engine.task_spec(caller.account, tunnel.attempt.task)?.ok_or(Code::TaskNotFound)?;
@@ -156,15 +165,15 @@ fn check_guest(
     )))
 }
 
-async fn answer(
-    caller: &Caller,
+async fn respond(
+    caller: &BatchCaller,
     request: &HttpRequest,
     payload: web::Payload,
     (api, hosts): (&web::Data<BatchApi>, &HostFiles),
     task: (&str, &str),
-    to: To,
+    target: TunnelTarget,
 ) -> HttpResponse {
-    match open(request, payload, (api, hosts), (caller, task), to).await {
+    match open(request, payload, (api, hosts), (caller, task), target).await {
         Ok(response) => response,
         Err(error) => refuse(&error),
     }
@@ -174,44 +183,46 @@ async fn open(
     request: &HttpRequest,
     payload: web::Payload,
     (api, hosts): (&web::Data<BatchApi>, &HostFiles),
-    (caller, task): (&Caller, (&str, &str)),
-    to: To,
+    (caller, task): (&BatchCaller, (&str, &str)),
+    target: TunnelTarget,
 ) -> Result<HttpResponse, Error> {
     let account = caller.account;
-    let quota = if matches!(to, To::Port(_)) { Quota::Connections } else { Quota::Shells };
-    let take = |person| api.engine.read(|cluster| hosts.tunnels.take(cluster, person, quota));
-    let counted = caller.person_name().map(take).transpose()?;
+    let quota =
+        if matches!(target, TunnelTarget::Port(_)) { Quota::Connections } else { Quota::Shells };
+    let acquire = |person| api.engine.read(|cluster| hosts.tunnels.take(cluster, person, quota));
+    let permit = caller.person_name().map(acquire).transpose()?;
 
-    let no_socket = |error: ws::HandshakeError| {
+    let handshake_error = |error: ws::HandshakeError| {
         Error::new(Code::InvalidHeaderValue).because(format!("This page is a WebSocket: {error}."))
     };
-    let mut response = ws::handshake(request.head()).map_err(no_socket)?;
-    let revoked = revoked(request.clone(), api.clone(), (api.clock)());
+    let mut response = ws::handshake(request.head()).map_err(handshake_error)?;
+    let revoked = wait_until_revoked(request.clone(), api.clone(), (api.clock)());
 
     api.engine.linearize().await?;
-    let tunnel = api.engine.read(|cluster| place(cluster, account, task, to))?;
-    if to == To::Guest {
+    let tunnel = api.engine.read(|cluster| tunnel_request(cluster, account, task, target))?;
+    if target == TunnelTarget::Guest {
         check_guest(api, caller, request, &tunnel)?;
     }
-    if let To::Terminal { .. } = to
+    if let TunnelTarget::Terminal { .. } = target
         && let Some(spec) = api.engine.task_spec(account, tunnel.attempt.task)?
         && Terminal::of(&spec.others).is_none()
     {
-        let why = "The task has no terminal; `lote job cat` shows what it writes.";
-        return Err(Error::new(Code::ResourceNotFound).because(why));
+        let reason = "The task has no terminal; `lote job cat` shows what it writes.";
+        return Err(Error::new(Code::ResourceNotFound).because(reason));
     }
 
-    let not_now =
-        |why: String| Error::new(Code::OperationInvalidForCurrentState).because(sentence(&why));
-    let (from, stream) = hosts.reach(&tunnel).await.map_err(not_now)?;
+    let invalid_state = |reason: String| {
+        Error::new(Code::OperationInvalidForCurrentState).because(as_sentence(&reason))
+    };
+    let (offset, stream) = hosts.open_tunnel(&tunnel).await.map_err(invalid_state)?;
 
-    let (sender, messages) = mpsc::channel(WAITING_MAX);
+    let (sender, messages) = mpsc::channel(QUEUED_MESSAGES_MAX);
     actix_web::rt::spawn(async move {
         tokio::select! {
-            () = carry(payload, sender, from, stream) => {}
+            () = relay(payload, sender, offset, stream) => {}
             () = revoked => {}
         }
-        drop(counted);
+        drop(permit);
     });
 
     let body = BoxBody::new(BodyStream::new(messages.map(Ok::<Bytes, Infallible>)));
@@ -223,44 +234,45 @@ async fn open(
 }
 
 /// Returns when the key or token of the request is revoked.
-async fn revoked(request: HttpRequest, api: web::Data<BatchApi>, admitted: Timestamp) {
+async fn wait_until_revoked(request: HttpRequest, api: web::Data<BatchApi>, admitted: Timestamp) {
     while !batch::is_revoked(&request, &api, admitted) {
-        tokio::time::sleep(CHECK_EVERY).await;
+        tokio::time::sleep(REVOCATION_CHECK_INTERVAL).await;
     }
 }
 
-fn sentence(why: &str) -> String {
-    let mut letters = why.chars();
-    letters
+fn as_sentence(reason: &str) -> String {
+    let mut characters = reason.chars();
+    characters
         .next()
-        .map(|first| first.to_uppercase().chain(letters).collect::<String>() + ".")
+        .map(|first| first.to_uppercase().chain(characters).collect::<String>() + ".")
         .unwrap_or_default()
 }
 
 /// Builds the tunnel request for the node where a task runs. A terminal's last output stays
 /// available briefly after the task ends.
-fn place(
+fn tunnel_request(
     cluster: &Cluster,
     account: AccountId,
     (job, id): (&str, &str),
-    to: To,
-) -> Result<Request, Error> {
+    target: TunnelTarget,
+) -> Result<TunnelRequest, Error> {
     let task = lookup::task(cluster, account, job, id)?;
-    if to == To::Guest {
+    if target == TunnelTarget::Guest {
         signals::reachable_node(cluster, &task.record)?;
     }
 
-    let is_over = matches!(task.record.place, TaskPlace::Completed { .. });
+    let is_completed = matches!(task.record.place, TaskPlace::Completed { .. });
     let node = task
         .place
         .and_then(|place| place.key)
-        .filter(|_| !is_over || matches!(to, To::Terminal { .. }));
+        .filter(|_| !is_completed || matches!(target, TunnelTarget::Terminal { .. }));
     let node = node.ok_or_else(|| {
-        let why = if is_over { "The task has ended." } else { "The task does not run yet." };
-        Error::new(Code::OperationInvalidForCurrentState).because(why)
+        let reason =
+            if is_completed { "The task has ended." } else { "The task does not run yet." };
+        Error::new(Code::OperationInvalidForCurrentState).because(reason)
     })?;
 
-    Ok(Request { node, attempt: task.record.attempt_ref(), to })
+    Ok(TunnelRequest { node, attempt: task.record.attempt_ref(), to: target })
 }
 
 /// Control messages that a client sends as WebSocket text.
@@ -271,7 +283,7 @@ enum ClientControl {
     Seen { seen: u64 },
 }
 
-fn encoded(message: Message) -> Bytes {
+fn encode(message: Message) -> Bytes {
     let mut bytes = BytesMut::new();
     // Encoding fails only for out-of-order fragments, and we send no fragments.
     let _ = ws::Codec::new().encode(message, &mut bytes);
@@ -279,42 +291,47 @@ fn encoded(message: Message) -> Bytes {
 }
 
 /// Relays bytes between the client's WebSocket and the task, until either side closes.
-async fn carry(payload: web::Payload, mut client: mpsc::Sender<Bytes>, from: u64, stream: Stream) {
+async fn relay(
+    payload: web::Payload,
+    mut client: mpsc::Sender<Bytes>,
+    offset: u64,
+    stream: PeerStream,
+) {
     let (mut to_task, mut from_task) = stream.split();
     let payload = StreamReader::new(payload.map_err(|error| io::Error::other(error.to_string())));
     let mut messages = Box::pin(FramedRead::new(payload, ws::Codec::new().max_size(BLOCK_MAX)));
     let mut pongs = client.clone();
 
     let writes = async {
-        let mut message = Message::Text(json!(StreamStart { from }).to_string().into());
+        let mut message = Message::Text(json!(StreamStart { from: offset }).to_string().into());
         let code = loop {
-            if client.send(encoded(message)).await.is_err() {
+            if client.send(encode(message)).await.is_err() {
                 return;
             }
-            message = match timeout(SAY_EVERY, from_task.receive::<Frame>()).await {
-                Ok(Ok(Some(Frame::Bytes(bytes)))) => Message::Binary(bytes.into()),
+            message = match timeout(KEEP_ALIVE_INTERVAL, from_task.receive::<TunnelFrame>()).await {
+                Ok(Ok(Some(TunnelFrame::Bytes(bytes)))) => Message::Binary(bytes.into()),
                 Ok(Ok(None)) => break CloseCode::Normal,
                 Ok(Err(_)) => break CloseCode::Away,
                 Ok(Ok(Some(_))) | Err(_) => Message::Ping(Bytes::new()),
             };
         };
-        let _ = client.send(encoded(Message::Close(Some(code.into())))).await;
+        let _ = client.send(encode(Message::Close(Some(code.into())))).await;
     };
 
     let reads = async {
-        let mut fragments = lote_api::fragments::Fragments::default();
-        while let Ok(Some(Ok(message))) = timeout(SILENT_MAX, messages.next()).await {
+        let mut fragments = lote_api::websocket_fragments::Fragments::default();
+        while let Ok(Some(Ok(message))) = timeout(IDLE_TIMEOUT, messages.next()).await {
             let Some(message) = fragments.join(message) else { continue };
             let frame = match message {
-                ws::Frame::Binary(bytes) if bytes.is_empty() => Frame::End,
-                ws::Frame::Binary(bytes) => Frame::Bytes(bytes.to_vec()),
+                ws::Frame::Binary(bytes) if bytes.is_empty() => TunnelFrame::End,
+                ws::Frame::Binary(bytes) => TunnelFrame::Bytes(bytes.to_vec()),
                 ws::Frame::Text(text) => match serde_json::from_slice(&text) {
-                    Ok(ClientControl::Size(size)) => Frame::Size(size),
-                    Ok(ClientControl::Seen { seen }) => Frame::Seen(seen),
+                    Ok(ClientControl::Size(size)) => TunnelFrame::Size(size),
+                    Ok(ClientControl::Seen { seen }) => TunnelFrame::Seen(seen),
                     Err(_) => return,
                 },
                 ws::Frame::Ping(bytes) => {
-                    let _ = pongs.send(encoded(Message::Pong(bytes))).await;
+                    let _ = pongs.send(encode(Message::Pong(bytes))).await;
                     continue;
                 }
                 ws::Frame::Pong(_) => continue,
@@ -331,7 +348,7 @@ async fn carry(payload: web::Payload, mut client: mpsc::Sender<Bytes>, from: u64
     tokio::select! {
         // Closing with unread input would lose data that is on its way to the client, so let the
         // client close first.
-        () = writes => drop(timeout(CLOSE_WITHIN, &mut reads).await),
+        () = writes => drop(timeout(CLOSE_TIMEOUT, &mut reads).await),
         () = &mut reads => {}
     }
 }

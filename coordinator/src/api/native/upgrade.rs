@@ -1,36 +1,38 @@
 //! `/lote/upgrade/hold` and `/lote/upgrade/release`, and the view of the cluster version. Signed
 //! like a Batch request.
 
-use super::members::{Admin, change};
-use crate::api::batch::{For, Pages};
+use super::members::{AdminContext, propose_change};
+use crate::api::batch::{GuardedRoutes, RouteAccess};
 use crate::engine::Engine;
-use crate::versions::Versions;
+use crate::versions::VersionTracker;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
-use lote_api::upgrade::{Awaited, CurrentVersion, Supported, Version};
-use lote_core::state::version::{SupportedVersions, UpgradePlan};
+use lote_api::upgrade::{
+    BlockingCoordinator, CurrentVersion, SupportedVersionRange, UpgradeStatus,
+};
+use lote_core::state::cluster_version::{SupportedVersions, UpgradePlan};
 use lote_core::state::{Action, Cluster};
 
-/// Registers the routes. They need the [`Admin`] that `members::service` registers.
+/// Registers the routes. They need the [`AdminContext`] that `members::service` registers.
 pub fn service(config: &mut web::ServiceConfig) {
-    config.page(For::Operator, Method::POST, "/lote/upgrade/hold", hold);
-    config.page(For::Operator, Method::POST, "/lote/upgrade/release", release);
+    config.page(RouteAccess::Operator, Method::POST, "/lote/upgrade/hold", hold);
+    config.page(RouteAccess::Operator, Method::POST, "/lote/upgrade/release", release);
 }
 
-async fn hold(admin: web::Data<Admin>) -> HttpResponse {
-    order(&admin, Action::VersionHold).await
+async fn hold(admin: web::Data<AdminContext>) -> HttpResponse {
+    propose(&admin, Action::VersionHold).await
 }
 
-async fn release(admin: web::Data<Admin>) -> HttpResponse {
-    order(&admin, Action::VersionRelease).await
+async fn release(admin: web::Data<AdminContext>) -> HttpResponse {
+    propose(&admin, Action::VersionRelease).await
 }
 
-async fn order(admin: &Admin, action: Action) -> HttpResponse {
-    change(admin, action, || admin.engine.read(facts)).await
+async fn propose(admin: &AdminContext, action: Action) -> HttpResponse {
+    propose_change(admin, action, || admin.engine.read(current_version)).await
 }
 
 /// The version facts that are in the replicated state.
-fn facts(cluster: &Cluster) -> CurrentVersion {
+fn current_version(cluster: &Cluster) -> CurrentVersion {
     CurrentVersion {
         cluster: cluster.version().0,
         held_since: cluster.version_held().map(|since| since.to_string()),
@@ -40,9 +42,9 @@ fn facts(cluster: &Cluster) -> CurrentVersion {
 
 /// The cluster version, whether it is held, the next version according to the coordinators' builds,
 /// and the coordinators that delay the upgrade.
-pub fn shown(engine: &Engine, versions: &Versions) -> Version {
-    let current = engine.read(facts);
-    let (next, waits) = match versions.prospect() {
+pub fn version_view(engine: &Engine, versions: &VersionTracker) -> UpgradeStatus {
+    let current = engine.read(current_version);
+    let (next, blockers) = match versions.upgrade_plan() {
         UpgradePlan::Newest => (None, Vec::new()),
         UpgradePlan::Held(to) | UpgradePlan::Raise { to, .. } => (Some(to), Vec::new()),
         UpgradePlan::Waits { to, until } => (Some(to), until),
@@ -50,14 +52,14 @@ pub fn shown(engine: &Engine, versions: &Versions) -> Version {
 
     let name =
         |peer: &str| engine.read(|cluster| cluster.member(peer).map(|member| member.name.clone()));
-    let waits = waits.iter().map(|(peer, supported)| Awaited {
+    let blockers = blockers.iter().map(|(peer, supported)| BlockingCoordinator {
         name: name(peer),
         peer: peer.clone(),
-        supports: supported.as_ref().map(range),
+        supports: supported.as_ref().map(supported_range),
     });
-    Version { current, next: next.map(|next| next.0), waits_for: waits.collect() }
+    UpgradeStatus { current, next: next.map(|next| next.0), waits_for: blockers.collect() }
 }
 
-pub fn range(supported: &SupportedVersions) -> Supported {
-    Supported { oldest: supported.oldest.0, newest: supported.newest.0 }
+pub fn supported_range(supported: &SupportedVersions) -> SupportedVersionRange {
+    SupportedVersionRange { oldest: supported.oldest.0, newest: supported.newest.0 }
 }

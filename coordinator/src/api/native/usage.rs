@@ -3,16 +3,18 @@
 
 use super::refuse;
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{self, BatchApi, Caller, For, Pages};
+use crate::api::batch::{self, BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
 use crate::auth::rights::Right;
 use crate::clock;
 use crate::engine::Engine;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
-use lote_api::usage::{FairShare, FairShareChange, Share, UsageGroup, UsageLine, UsageReport};
-use lote_core::state::people::ledger::{Day, Entry, Page, UsageTotals};
-use lote_core::state::people::recent::TurnRules;
-use lote_core::state::people::turns::PersonUsage;
+use lote_api::usage::{
+    FairShare, FairShareChange, PersonShare, UsageGroup, UsageLine, UsageReport,
+};
+use lote_core::state::people::fair_share::PersonUsage;
+use lote_core::state::people::ledger::{Day, UsageLedgerEntry, UsageLedgerPage, UsageTotals};
+use lote_core::state::people::recent_usage::FairShareRules;
 use lote_core::state::{Action, keys};
 use lote_types::model::{AccountId, JobKey, Timestamp};
 use serde::Deserialize;
@@ -22,18 +24,18 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Maximum number of lines in one response.
-const SHOWN_MAX: usize = 10_000;
+const LINES_MAX: usize = 10_000;
 /// Maximum number of attempts to read a page of stored usage entries. A new page reaches the disk a
 /// moment after the cluster state lists it.
-const PAGE_LOOKS: u32 = 200;
-const PAGE_PAUSE: Duration = Duration::from_millis(10);
+const PAGE_READ_ATTEMPTS_MAX: u32 = 200;
+const PAGE_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Registers the routes. Call this before registering a catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
     config
-        .page(For::May(Right::See), Method::GET, "/lote/usage", usage)
-        .page(For::May(Right::See), Method::GET, "/lote/turns", turns)
-        .page(For::Operator, Method::POST, "/lote/turns", change_turns);
+        .page(RouteAccess::May(Right::See), Method::GET, "/lote/usage", get_usage)
+        .page(RouteAccess::May(Right::See), Method::GET, "/lote/turns", get_fair_share)
+        .page(RouteAccess::Operator, Method::POST, "/lote/turns", set_fair_share);
 }
 
 /// The dimension by which usage is grouped.
@@ -59,7 +61,7 @@ impl GroupBy {
 }
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Key {
+enum UsageGroupKey {
     Person(Option<String>),
     Pool(String),
     Job(JobKey),
@@ -69,31 +71,31 @@ enum Key {
 
 /// One line of a report. When grouping by job, `job` holds the job's id, owner and pool.
 #[derive(Debug, Default)]
-struct Line {
+struct UsageGroupTotals {
     spent: UsageTotals,
     job: Option<(String, Option<String>, String)>,
 }
 
 #[derive(Debug)]
-struct Sums {
+struct UsageAggregator {
     by: GroupBy,
     since: Day,
-    lines: BTreeMap<Key, Line>,
+    lines: BTreeMap<UsageGroupKey, UsageGroupTotals>,
 }
 
-impl Sums {
-    fn add(&mut self, entry: Entry) {
+impl UsageAggregator {
+    fn add(&mut self, entry: UsageLedgerEntry) {
         if entry.day < self.since {
             return;
         }
 
-        let Entry { day, key, job, owner, pool, spent } = entry;
+        let UsageLedgerEntry { day, key, job, owner, pool, spent } = entry;
         let line = match self.by {
-            GroupBy::Person => self.lines.entry(Key::Person(owner)).or_default(),
-            GroupBy::Pool => self.lines.entry(Key::Pool(pool)).or_default(),
-            GroupBy::Day => self.lines.entry(Key::Day(Reverse(day))).or_default(),
+            GroupBy::Person => self.lines.entry(UsageGroupKey::Person(owner)).or_default(),
+            GroupBy::Pool => self.lines.entry(UsageGroupKey::Pool(pool)).or_default(),
+            GroupBy::Day => self.lines.entry(UsageGroupKey::Day(Reverse(day))).or_default(),
             GroupBy::Job => {
-                let line = self.lines.entry(Key::Job(key)).or_default();
+                let line = self.lines.entry(UsageGroupKey::Job(key)).or_default();
                 line.job = Some((job, owner, pool));
                 line
             }
@@ -102,25 +104,27 @@ impl Sums {
     }
 
     /// The lines, highest usage first (by day: newest first), and the number of lines left out.
-    fn shown(self) -> (Vec<UsageLine>, usize) {
-        let mut lines: Vec<(Key, Line)> = self.lines.into_iter().collect();
+    fn into_lines(self) -> (Vec<UsageLine>, usize) {
+        let mut lines: Vec<(UsageGroupKey, UsageGroupTotals)> = self.lines.into_iter().collect();
         if self.by != GroupBy::Day {
             lines.sort_by_key(|(_, line)| {
                 Reverse((line.spent.core_us, line.spent.gpu_ms, line.spent.tasks))
             });
         }
 
-        let left = lines.len().saturating_sub(SHOWN_MAX);
-        (lines.into_iter().take(SHOWN_MAX).map(shown).collect(), left)
+        let omitted = lines.len().saturating_sub(LINES_MAX);
+        (lines.into_iter().take(LINES_MAX).map(usage_line).collect(), omitted)
     }
 }
 
-fn shown((key, Line { spent, job }): (Key, Line)) -> UsageLine {
+fn usage_line(
+    (key, UsageGroupTotals { spent, job }): (UsageGroupKey, UsageGroupTotals),
+) -> UsageLine {
     let group = match key {
-        Key::Person(person) => UsageGroup::Person { person },
-        Key::Pool(pool) => UsageGroup::Pool { pool },
-        Key::Day(Reverse(day)) => UsageGroup::Day { day: date(day) },
-        Key::Job(number) => {
+        UsageGroupKey::Person(person) => UsageGroup::Person { person },
+        UsageGroupKey::Pool(pool) => UsageGroup::Pool { pool },
+        UsageGroupKey::Day(Reverse(day)) => UsageGroup::Day { day: format_day(day) },
+        UsageGroupKey::Job(number) => {
             let (job, person, pool) = job.unwrap_or_default();
             UsageGroup::Job { number: number.0, job, person, pool }
         }
@@ -138,8 +142,8 @@ fn shown((key, Line { spent, job }): (Key, Line)) -> UsageLine {
 }
 
 /// Formats a day like `2026-12-01`.
-fn date(day: Day) -> String {
-    day.begins().to_string().chars().take_while(|letter| *letter != 'T').collect()
+fn format_day(day: Day) -> String {
+    day.begins().to_string().chars().take_while(|character| *character != 'T').collect()
 }
 
 #[derive(Debug, Deserialize)]
@@ -151,15 +155,13 @@ struct UsageQuery {
 }
 
 impl UsageQuery {
-    fn read(&self, today: Day) -> Result<(GroupBy, Day), Error> {
-        let wrong = |why: String| Error::new(Code::InvalidQueryParameterValue).because(why);
+    fn parse(&self, today: Day) -> Result<(GroupBy, Day), Error> {
+        let invalid = |reason: String| Error::new(Code::InvalidQueryParameterValue).because(reason);
         let by = match self.by.as_str() {
             "" => GroupBy::Person,
-            by => {
-                GroupBy::ALL.iter().find(|(name, _)| *name == by).map(|(_, by)| *by).ok_or_else(
-                    || wrong(format!("`by={by}` is none of person, pool, job and day.")),
-                )?
-            }
+            by => GroupBy::ALL.iter().find(|(name, _)| *name == by).map(|(_, by)| *by).ok_or_else(
+                || invalid(format!("`by={by}` is none of person, pool, job and day.")),
+            )?,
         };
 
         let first = today.first_kept();
@@ -169,59 +171,64 @@ impl UsageQuery {
 
         let time = Timestamp::parse(&self.since)
             .or_else(|| Timestamp::parse(&format!("{}T00:00:00Z", self.since)));
-        let time =
-            time.ok_or_else(|| wrong(format!("`since={}` is no day as 2026-12-01.", self.since)))?;
+        let time = time
+            .ok_or_else(|| invalid(format!("`since={}` is no day as 2026-12-01.", self.since)))?;
         Ok((by, Day::of(time).max(first)))
     }
 }
 
-async fn usage(
-    Caller { account, .. }: Caller,
-    asked: web::Query<UsageQuery>,
+async fn get_usage(
+    BatchCaller { account, .. }: BatchCaller,
+    query: web::Query<UsageQuery>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    let (by, since) = match asked.read(Day::of((api.clock)())) {
-        Ok(asked) => asked,
+    let (by, since) = match query.parse(Day::of((api.clock)())) {
+        Ok(query) => query,
         Err(error) => return refuse(&error),
     };
 
     let engine = api.engine.clone();
-    let found = web::block(move || sums(&engine, account, by, since)).await;
-    let (lines, left) = match found {
-        Ok(Ok(sums)) => sums.shown(),
-        Ok(Err(why)) => return refuse(&Error::new(Code::InternalError).because(why)),
+    let found = web::block(move || aggregate(&engine, account, by, since)).await;
+    let (lines, omitted) = match found {
+        Ok(Ok(aggregator)) => aggregator.into_lines(),
+        Ok(Err(reason)) => return refuse(&Error::new(Code::InternalError).because(reason)),
         Err(error) => return refuse(&Error::new(Code::InternalError).because(error.to_string())),
     };
 
     HttpResponse::Ok().json(UsageReport {
         by: by.as_str().to_owned(),
-        since: date(since),
+        since: format_day(since),
         usage: lines,
-        left,
+        left: omitted,
     })
 }
 
 /// Sums all entries from day `since` on. May block, so call it on a blocking thread.
-fn sums(engine: &Engine, account: AccountId, by: GroupBy, since: Day) -> Result<Sums, String> {
-    let mut sums = Sums { by, since, lines: BTreeMap::new() };
-    each(engine, account, since, |entry| sums.add(entry))?;
-    Ok(sums)
+fn aggregate(
+    engine: &Engine,
+    account: AccountId,
+    by: GroupBy,
+    since: Day,
+) -> Result<UsageAggregator, String> {
+    let mut aggregator = UsageAggregator { by, since, lines: BTreeMap::new() };
+    for_each_entry(engine, account, since, |entry| aggregator.add(entry))?;
+    Ok(aggregator)
 }
 
-/// Calls `show` for the in-memory entries and for those on stored pages. A page may also hold
+/// Calls `visit` for the in-memory entries and for those on stored pages. A page may also hold
 /// entries from before `since`.
-fn each(
+fn for_each_entry(
     engine: &Engine,
     account: AccountId,
     since: Day,
-    mut show: impl FnMut(Entry),
+    mut visit: impl FnMut(UsageLedgerEntry),
 ) -> Result<(), String> {
     let (open, pages) = engine.read(|cluster| cluster.spent_since(account, since));
-    open.into_iter().for_each(&mut show);
+    open.into_iter().for_each(&mut visit);
     for number in pages {
         // A page that is gone by now has expired; skip it.
         let page = read_page(engine, account, number)?;
-        page.into_iter().flat_map(|page| page.0).for_each(&mut show);
+        page.into_iter().flat_map(|page| page.0).for_each(&mut visit);
     }
     Ok(())
 }
@@ -233,7 +240,7 @@ pub fn by_day(
     since: Day,
 ) -> Result<BTreeMap<(Day, Option<String>), UsageTotals>, String> {
     let mut days: BTreeMap<(Day, Option<String>), UsageTotals> = BTreeMap::new();
-    each(engine, account, since, |entry| {
+    for_each_entry(engine, account, since, |entry| {
         if entry.day >= since {
             days.entry((entry.day, entry.owner)).or_default().add(&entry.spent);
         }
@@ -241,65 +248,74 @@ pub fn by_day(
     Ok(days)
 }
 
-fn read_page(engine: &Engine, account: AccountId, number: u32) -> Result<Option<Page>, String> {
-    let key = keys::spent_entries(account, number);
-    for _ in 0..PAGE_LOOKS {
+fn read_page(
+    engine: &Engine,
+    account: AccountId,
+    number: u32,
+) -> Result<Option<UsageLedgerPage>, String> {
+    let key = keys::ledger_page_entries(account, number);
+    for _ in 0..PAGE_READ_ATTEMPTS_MAX {
         if let Some(row) = engine.cold(&key).map_err(|error| error.to_string())? {
-            return Page::decode(&row).map(Some).map_err(|error| error.to_string());
+            return UsageLedgerPage::decode(&row).map(Some).map_err(|error| error.to_string());
         }
-        if !engine.read(|cluster| cluster.has_spent_page(account, number)) {
+        if !engine.read(|cluster| cluster.has_ledger_page(account, number)) {
             return Ok(None);
         }
-        std::thread::sleep(PAGE_PAUSE);
+        std::thread::sleep(PAGE_RETRY_INTERVAL);
     }
     Err(format!("page {number} of the usage is not there"))
 }
 
-fn of_person(recently: &PersonUsage) -> Share {
-    Share {
-        person: recently.person.as_deref().map(str::to_owned),
-        core_seconds: recently.used / 1_000_000,
-        cores: recently.has.millicores as f64 / 1_000.0,
-        gpus: recently.has.gpus,
+fn person_share(usage: &PersonUsage) -> PersonShare {
+    PersonShare {
+        person: usage.person.as_deref().map(str::to_owned),
+        core_seconds: usage.used / 1_000_000,
+        cores: usage.has.millicores as f64 / 1_000.0,
+        gpus: usage.has.gpus,
     }
 }
 
-async fn turns(Caller { account, .. }: Caller, api: web::Data<BatchApi>) -> HttpResponse {
-    let (rules, people) =
-        api.engine.read(|cluster| (cluster.turn_rules(), cluster.people(account, clock::wall())));
+async fn get_fair_share(
+    BatchCaller { account, .. }: BatchCaller,
+    api: web::Data<BatchApi>,
+) -> HttpResponse {
+    let (rules, people) = api
+        .engine
+        .read(|cluster| (cluster.fair_share_rules(), cluster.people(account, clock::wall())));
     HttpResponse::Ok().json(FairShare {
         half_life_hours: rules.half_life_hours,
         gpu_cores: rules.gpu_cores,
-        people: people.iter().map(of_person).collect(),
+        people: people.iter().map(person_share).collect(),
     })
 }
 
-async fn change_turns(
-    Caller { account, .. }: Caller,
-    batch::SignedJson(asked): batch::SignedJson<FairShareChange>,
+async fn set_fair_share(
+    BatchCaller { account, .. }: BatchCaller,
+    batch::SignedJson(change): batch::SignedJson<FairShareChange>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    let old = api.engine.read(|cluster| cluster.turn_rules());
-    let rules = TurnRules {
-        half_life_hours: asked.half_life_hours.unwrap_or(old.half_life_hours),
-        gpu_cores: asked.gpu_cores.unwrap_or(old.gpu_cores),
+    let old = api.engine.read(|cluster| cluster.fair_share_rules());
+    let rules = FairShareRules {
+        half_life_hours: change.half_life_hours.unwrap_or(old.half_life_hours),
+        gpu_cores: change.gpu_cores.unwrap_or(old.gpu_cores),
     };
 
-    let good = json!({ "halfLifeHours": rules.half_life_hours, "gpuCores": rules.gpu_cores });
-    super::resources::propose(&api, account, Action::TurnsSet { rules }, good).await
+    let success_body =
+        json!({ "halfLifeHours": rules.half_life_hours, "gpuCores": rules.gpu_cores });
+    super::resources::propose(&api, account, Action::TurnsSet { rules }, success_body).await
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::{MemoryStore, Store};
+    use crate::sled_store::{MemoryStore, RowStore};
     use lote_core::state::testing::{ACCOUNT, World};
     use lote_core::state::{Cluster, ROW_VERSION};
     use lote_types::protocol::codec;
     use serde_json::Value;
     use std::sync::Arc;
 
-    fn entry(n: u32) -> Entry {
+    fn entry(n: u32) -> UsageLedgerEntry {
         let owner = ["anna", "ben"].get(n as usize % 3).map(|name| (*name).to_owned());
         let spent = UsageTotals {
             tasks: 2,
@@ -310,13 +326,20 @@ mod tests {
             peak_mib: n,
         };
         let pool = format!("p{}", n % 2);
-        Entry { day: Day(20_000 + n / 6), key: JobKey(n), job: format!("j{n}"), owner, pool, spent }
+        UsageLedgerEntry {
+            day: Day(20_000 + n / 6),
+            key: JobKey(n),
+            job: format!("j{n}"),
+            owner,
+            pool,
+            spent,
+        }
     }
 
     fn sum(by: GroupBy, since: Day) -> Vec<Value> {
-        let mut sums = Sums { by, since, lines: BTreeMap::new() };
+        let mut sums = UsageAggregator { by, since, lines: BTreeMap::new() };
         (0..12).for_each(|n| sums.add(entry(n)));
-        sums.shown().0.iter().map(|line| json!(line)).collect()
+        sums.into_lines().0.iter().map(|line| json!(line)).collect()
     }
 
     #[test]
@@ -349,24 +372,26 @@ mod tests {
         let mut rows = World::new().rows;
         let store = MemoryStore::new();
         for page in 0..pages {
-            let entries: Vec<Entry> = (page * OF_PAGE..(page + 1) * OF_PAGE)
-                .map(|n| Entry { day: Day(20_000 + page / 5), ..entry(n) })
+            let entries: Vec<UsageLedgerEntry> = (page * OF_PAGE..(page + 1) * OF_PAGE)
+                .map(|n| UsageLedgerEntry { day: Day(20_000 + page / 5), ..entry(n) })
                 .collect();
             let last = codec::encode(ROW_VERSION, &Day(20_000 + page / 5)).unwrap();
-            rows.insert(keys::spent_page(ACCOUNT, page).to_vec(), last);
-            let entries = codec::encode(ROW_VERSION, &Page(entries)).unwrap();
-            store.write(&[(keys::spent_entries(ACCOUNT, page).to_vec(), Some(entries))]).unwrap();
+            rows.insert(keys::ledger_page_date(ACCOUNT, page).to_vec(), last);
+            let entries = codec::encode(ROW_VERSION, &UsageLedgerPage(entries)).unwrap();
+            store
+                .write(&[(keys::ledger_page_entries(ACCOUNT, page).to_vec(), Some(entries))])
+                .unwrap();
         }
         let (engine, _queue) =
             Engine::new(Cluster::load(rows.into_iter()).unwrap(), Arc::new(store));
         for by in GroupBy::ALL.map(|(_, by)| by) {
             let began = clock::monotonic();
-            let all = sums(&engine, ACCOUNT, by, Day(0)).unwrap();
+            let all = aggregate(&engine, ACCOUNT, by, Day(0)).unwrap();
             println!("{by:?}: {:?}", clock::monotonic() - began);
             let tasks: u64 = all.lines.values().map(|line| line.spent.tasks).sum();
             assert_eq!(tasks, u64::from(2 * pages * OF_PAGE));
         }
-        let late = sums(&engine, ACCOUNT, GroupBy::Day, Day(20_000 + pages / 5 - 1)).unwrap();
+        let late = aggregate(&engine, ACCOUNT, GroupBy::Day, Day(20_000 + pages / 5 - 1)).unwrap();
         assert_eq!(late.lines.len(), 1);
     }
 
@@ -374,7 +399,7 @@ mod tests {
     fn what_is_asked_for_is_checked() {
         let today = Day(20_000);
         let read = |by: &str, since: &str| {
-            UsageQuery { by: by.to_owned(), since: since.to_owned() }.read(today)
+            UsageQuery { by: by.to_owned(), since: since.to_owned() }.parse(today)
         };
         assert_eq!(read("", "").unwrap(), (GroupBy::Person, Day(19_600)));
         for since in ["2024-10-01", "2024-10-01T12:00:00Z"] {

@@ -6,9 +6,9 @@
 //! op := eq|ne|gt|ge|lt|le ; literal := 'string' | integer | true | false | DateTime'…'
 //! ```
 //!
-//! Each list has a table of its filterable members and their operators ([`Field`]). Filters come
-//! from the network: length, depth and number of comparisons are bounded. For an absent member,
-//! `eq` is always false and `ne` is always true.
+//! Each list has a table of its filterable members and their operators ([`FilterField`]). Filters
+//! come from the network: length, depth and number of comparisons are bounded. For an absent
+//! member, `eq` is always false and `ne` is always true.
 
 use lote_types::model::Timestamp;
 use std::cmp::Ordering;
@@ -20,7 +20,7 @@ const COMPARISONS_MAX: usize = 512;
 
 /// The type of a filterable property.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum FilterFieldKind {
     /// Ids and enums, which are compared case-insensitively.
     Text,
     Number,
@@ -30,7 +30,7 @@ pub enum Kind {
 
 /// The operators that a property supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Operators {
+pub enum FilterOperators {
     /// `eq`
     Equal,
     /// `eq`, `ne`
@@ -45,16 +45,16 @@ pub enum Operators {
 
 /// A property by which a list can be filtered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Field {
+pub struct FilterField {
     /// The path as filters write it, such as `executionInfo/exitCode`.
     pub path: &'static str,
-    pub kind: Kind,
-    pub operators: Operators,
+    pub kind: FilterFieldKind,
+    pub operators: FilterOperators,
 }
 
 /// The value of a record's property during filter evaluation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Value<'a> {
+pub enum FilterValue<'a> {
     Absent,
     Text(&'a str),
     Number(i64),
@@ -62,17 +62,17 @@ pub enum Value<'a> {
     Time(Timestamp),
 }
 
-impl<'a> Value<'a> {
-    pub fn time(value: Option<Timestamp>) -> Value<'a> {
-        value.map_or(Value::Absent, Value::Time)
+impl<'a> FilterValue<'a> {
+    pub fn time(value: Option<Timestamp>) -> FilterValue<'a> {
+        value.map_or(FilterValue::Absent, FilterValue::Time)
     }
 
-    pub fn number(value: Option<i32>) -> Value<'a> {
-        value.map_or(Value::Absent, |value| Value::Number(value.into()))
+    pub fn number(value: Option<i32>) -> FilterValue<'a> {
+        value.map_or(FilterValue::Absent, |value| FilterValue::Number(value.into()))
     }
 
-    pub fn text(value: Option<&'a str>) -> Value<'a> {
-        value.map_or(Value::Absent, Value::Text)
+    pub fn text(value: Option<&'a str>) -> FilterValue<'a> {
+        value.map_or(FilterValue::Absent, FilterValue::Text)
     }
 }
 
@@ -86,7 +86,7 @@ pub struct Error {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Operator {
+enum ComparisonOperator {
     Eq,
     Ne,
     Gt,
@@ -95,15 +95,15 @@ enum Operator {
     Le,
 }
 
-impl Operator {
-    fn parse(word: &str) -> Option<Operator> {
-        const WORDS: [(&str, Operator); 6] = [
-            ("eq", Operator::Eq),
-            ("ne", Operator::Ne),
-            ("gt", Operator::Gt),
-            ("ge", Operator::Ge),
-            ("lt", Operator::Lt),
-            ("le", Operator::Le),
+impl ComparisonOperator {
+    fn parse(word: &str) -> Option<ComparisonOperator> {
+        const WORDS: [(&str, ComparisonOperator); 6] = [
+            ("eq", ComparisonOperator::Eq),
+            ("ne", ComparisonOperator::Ne),
+            ("gt", ComparisonOperator::Gt),
+            ("ge", ComparisonOperator::Ge),
+            ("lt", ComparisonOperator::Lt),
+            ("le", ComparisonOperator::Le),
         ];
         WORDS
             .iter()
@@ -113,14 +113,14 @@ impl Operator {
 
     fn holds(self, ordering: Option<Ordering>) -> bool {
         match (self, ordering) {
-            (Operator::Ne, None) => true,
+            (ComparisonOperator::Ne, None) => true,
             (_, None) => false,
-            (Operator::Eq, Some(o)) => o.is_eq(),
-            (Operator::Ne, Some(o)) => o.is_ne(),
-            (Operator::Gt, Some(o)) => o.is_gt(),
-            (Operator::Ge, Some(o)) => o.is_ge(),
-            (Operator::Lt, Some(o)) => o.is_lt(),
-            (Operator::Le, Some(o)) => o.is_le(),
+            (ComparisonOperator::Eq, Some(o)) => o.is_eq(),
+            (ComparisonOperator::Ne, Some(o)) => o.is_ne(),
+            (ComparisonOperator::Gt, Some(o)) => o.is_gt(),
+            (ComparisonOperator::Ge, Some(o)) => o.is_ge(),
+            (ComparisonOperator::Lt, Some(o)) => o.is_lt(),
+            (ComparisonOperator::Le, Some(o)) => o.is_le(),
         }
     }
 }
@@ -134,21 +134,23 @@ enum Literal {
 }
 
 impl Literal {
-    fn kind(&self) -> Kind {
+    fn kind(&self) -> FilterFieldKind {
         match self {
-            Literal::Text(_) => Kind::Text,
-            Literal::Number(_) => Kind::Number,
-            Literal::Boolean(_) => Kind::Boolean,
-            Literal::Time(_) => Kind::Time,
+            Literal::Text(_) => FilterFieldKind::Text,
+            Literal::Number(_) => FilterFieldKind::Number,
+            Literal::Boolean(_) => FilterFieldKind::Boolean,
+            Literal::Time(_) => FilterFieldKind::Time,
         }
     }
 
-    fn compare(&self, value: &Value) -> Option<Ordering> {
+    fn compare(&self, value: &FilterValue) -> Option<Ordering> {
         match (value, self) {
-            (Value::Text(value), Literal::Text(literal)) => Some(compare_texts(value, literal)),
-            (Value::Number(value), Literal::Number(literal)) => Some(value.cmp(literal)),
-            (Value::Boolean(value), Literal::Boolean(literal)) => Some(value.cmp(literal)),
-            (Value::Time(value), Literal::Time(literal)) => Some(value.cmp(literal)),
+            (FilterValue::Text(value), Literal::Text(literal)) => {
+                Some(compare_texts(value, literal))
+            }
+            (FilterValue::Number(value), Literal::Number(literal)) => Some(value.cmp(literal)),
+            (FilterValue::Boolean(value), Literal::Boolean(literal)) => Some(value.cmp(literal)),
+            (FilterValue::Time(value), Literal::Time(literal)) => Some(value.cmp(literal)),
             _ => None,
         }
     }
@@ -165,63 +167,73 @@ fn starts_with(text: &str, prefix: &str) -> bool {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Expression {
-    And(Vec<Expression>),
-    Or(Vec<Expression>),
-    Compare(&'static str, Operator, Literal),
+enum FilterExpression {
+    And(Vec<FilterExpression>),
+    Or(Vec<FilterExpression>),
+    Compare(&'static str, ComparisonOperator, Literal),
     StartsWith(&'static str, String),
 }
 
 /// A parsed filter, ready to evaluate.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Filter(Expression);
+pub struct ODataFilter(FilterExpression);
 
-impl Filter {
+impl ODataFilter {
     /// Parses a filter that may refer to `fields`.
-    pub fn parse(text: &str, fields: &[Field]) -> Result<Filter, Error> {
+    pub fn parse(text: &str, fields: &[FilterField]) -> Result<ODataFilter, Error> {
         if text.len() > LENGTH_MAX {
-            let what = format!("the filter has more than {LENGTH_MAX} characters");
-            return Err(Error { what, position: LENGTH_MAX });
+            let message = format!("the filter has more than {LENGTH_MAX} characters");
+            return Err(Error { what: message, position: LENGTH_MAX });
         }
 
-        let mut parser =
-            Parser { tokens: tokens(text)?, next: 0, end: text.len(), fields, comparisons: 0 };
-        let expression = parser.or(0)?;
+        let mut parser = FilterParser {
+            tokens: tokenize(text)?,
+            next: 0,
+            end: text.len(),
+            fields,
+            comparisons: 0,
+        };
+        let expression = parser.parse_or(0)?;
         match parser.peek() {
-            None => Ok(Filter(expression)),
+            None => Ok(ODataFilter(expression)),
             Some(_) => Err(parser.unexpected("`and`, `or` or the end")),
         }
     }
 
-    /// Whether a record passes the filter. `member` looks up the record's values.
-    pub fn matches<'a>(&self, member: &impl Fn(&str) -> Value<'a>) -> bool {
-        fn holds<'a>(expression: &Expression, member: &impl Fn(&str) -> Value<'a>) -> bool {
+    /// Whether a record passes the filter. `property` looks up the record's values.
+    pub fn matches<'a>(&self, property: &impl Fn(&str) -> FilterValue<'a>) -> bool {
+        fn holds<'a>(
+            expression: &FilterExpression,
+            property: &impl Fn(&str) -> FilterValue<'a>,
+        ) -> bool {
             match expression {
-                Expression::And(all) => all.iter().all(|inner| holds(inner, member)),
-                Expression::Or(any) => any.iter().any(|inner| holds(inner, member)),
-                Expression::Compare(path, operator, literal) => {
-                    operator.holds(literal.compare(&member(path)))
+                FilterExpression::And(all) => all.iter().all(|inner| holds(inner, property)),
+                FilterExpression::Or(any) => any.iter().any(|inner| holds(inner, property)),
+                FilterExpression::Compare(path, operator, literal) => {
+                    operator.holds(literal.compare(&property(path)))
                 }
-                Expression::StartsWith(path, prefix) => match member(path) {
-                    Value::Text(text) => starts_with(text, prefix),
+                FilterExpression::StartsWith(path, prefix) => match property(path) {
+                    FilterValue::Text(text) => starts_with(text, prefix),
                     _ => false,
                 },
             }
         }
 
-        holds(&self.0, member)
+        holds(&self.0, property)
     }
 
     /// If the filter restricts this member with `eq`, returns the only values that can pass, in
     /// lower case.
     pub fn pinned(&self, path: &str) -> Option<BTreeSet<String>> {
-        fn pinned(expression: &Expression, path: &str) -> Option<BTreeSet<String>> {
+        fn pinned(expression: &FilterExpression, path: &str) -> Option<BTreeSet<String>> {
             match expression {
-                Expression::Compare(found, Operator::Eq, Literal::Text(text)) if *found == path => {
+                FilterExpression::Compare(found, ComparisonOperator::Eq, Literal::Text(text))
+                    if *found == path =>
+                {
                     Some(BTreeSet::from([text.to_ascii_lowercase()]))
                 }
-                Expression::And(all) => all.iter().find_map(|inner| pinned(inner, path)),
-                Expression::Or(any) => {
+                FilterExpression::And(all) => all.iter().find_map(|inner| pinned(inner, path)),
+                FilterExpression::Or(any) => {
                     let sets: Option<Vec<_>> =
                         any.iter().map(|inner| pinned(inner, path)).collect();
                     Some(sets?.into_iter().flatten().collect())
@@ -236,14 +248,14 @@ impl Filter {
     /// Returns the prefix if the whole filter is `startswith(path, 'prefix')`.
     pub fn only_prefix(&self, path: &str) -> Option<&str> {
         match &self.0 {
-            Expression::StartsWith(found, prefix) if *found == path => Some(prefix),
+            FilterExpression::StartsWith(found, prefix) if *found == path => Some(prefix),
             _ => None,
         }
     }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Token {
+enum FilterToken {
     Open,
     Close,
     Comma,
@@ -254,15 +266,15 @@ enum Token {
 }
 
 /// Splits a filter into tokens, each with its byte offset.
-fn tokens(text: &str) -> Result<Vec<(Token, usize)>, Error> {
+fn tokenize(text: &str) -> Result<Vec<(FilterToken, usize)>, Error> {
     let mut tokens = Vec::new();
     let mut rest = text.char_indices().peekable();
-    while let Some((at, c)) = rest.next() {
+    while let Some((position, c)) = rest.next() {
         let token = match c {
             c if c.is_whitespace() => continue,
-            '(' => Token::Open,
-            ')' => Token::Close,
-            ',' => Token::Comma,
+            '(' => FilterToken::Open,
+            ')' => FilterToken::Close,
+            ',' => FilterToken::Comma,
             '\'' => {
                 let mut content = String::new();
                 loop {
@@ -270,7 +282,7 @@ fn tokens(text: &str) -> Result<Vec<(Token, usize)>, Error> {
                         None => {
                             return Err(Error {
                                 what: "a quoted text has no end".into(),
-                                position: at,
+                                position: position,
                             });
                         }
                         // A doubled quote inside a string stands for one quote.
@@ -281,7 +293,7 @@ fn tokens(text: &str) -> Result<Vec<(Token, usize)>, Error> {
                         Some((_, c)) => content.push(c),
                     }
                 }
-                time_or_text(&mut tokens, content, at)?
+                time_or_text(&mut tokens, content, position)?
             }
             first => {
                 let mut word = String::from(first);
@@ -290,10 +302,10 @@ fn tokens(text: &str) -> Result<Vec<(Token, usize)>, Error> {
                 {
                     word.push(c);
                 }
-                Token::Word(word)
+                FilterToken::Word(word)
             }
         };
-        tokens.push((token, at));
+        tokens.push((token, position));
     }
     Ok(tokens)
 }
@@ -301,45 +313,47 @@ fn tokens(text: &str) -> Result<Vec<(Token, usize)>, Error> {
 /// Makes a token from a quoted string: a time literal if the string directly follows `DateTime`,
 /// otherwise a text literal.
 fn time_or_text(
-    tokens: &mut Vec<(Token, usize)>,
+    tokens: &mut Vec<(FilterToken, usize)>,
     content: String,
-    at: usize,
-) -> Result<Token, Error> {
+    position: usize,
+) -> Result<FilterToken, Error> {
     const PREFIX: &str = "datetime";
-    let is_time = matches!(tokens.last(), Some((Token::Word(word), start))
-        if word.eq_ignore_ascii_case(PREFIX) && start + PREFIX.len() == at);
+    let is_time = matches!(tokens.last(), Some((FilterToken::Word(word), start))
+        if word.eq_ignore_ascii_case(PREFIX) && start + PREFIX.len() == position);
     if !is_time {
-        return Ok(Token::Text(content));
+        return Ok(FilterToken::Text(content));
     }
 
     tokens.pop();
-    let what = "a DateTime is neither ISO 8601 nor RFC 1123";
-    Timestamp::parse(&content).map(Token::Time).ok_or(Error { what: what.into(), position: at })
+    let message = "a DateTime is neither ISO 8601 nor RFC 1123";
+    Timestamp::parse(&content)
+        .map(FilterToken::Time)
+        .ok_or(Error { what: message.into(), position: position })
 }
 
-struct Parser<'f> {
-    tokens: Vec<(Token, usize)>,
+struct FilterParser<'f> {
+    tokens: Vec<(FilterToken, usize)>,
     next: usize,
     /// Length of the filter, for errors at its end.
     end: usize,
-    fields: &'f [Field],
+    fields: &'f [FilterField],
     comparisons: usize,
 }
 
-impl Parser<'_> {
-    fn peek(&self) -> Option<&Token> {
+impl FilterParser<'_> {
+    fn peek(&self) -> Option<&FilterToken> {
         self.tokens.get(self.next).map(|(token, _)| token)
     }
 
     fn position(&self) -> usize {
-        self.tokens.get(self.next).map_or(self.end, |(_, at)| *at)
+        self.tokens.get(self.next).map_or(self.end, |(_, position)| *position)
     }
 
     fn unexpected(&self, expected: &str) -> Error {
         Error { what: format!("expected {expected}"), position: self.position() }
     }
 
-    fn take(&mut self, token: &Token, name: &str) -> Result<(), Error> {
+    fn expect(&mut self, token: &FilterToken, name: &str) -> Result<(), Error> {
         if self.peek() != Some(token) {
             return Err(self.unexpected(name));
         }
@@ -348,38 +362,37 @@ impl Parser<'_> {
     }
 
     fn take_keyword(&mut self, keyword: &str) -> bool {
-        let found =
-            matches!(self.peek(), Some(Token::Word(word)) if word.eq_ignore_ascii_case(keyword));
+        let found = matches!(self.peek(), Some(FilterToken::Word(word)) if word.eq_ignore_ascii_case(keyword));
         self.next += usize::from(found);
         found
     }
 
-    fn or(&mut self, depth: usize) -> Result<Expression, Error> {
-        let mut any = vec![self.and(depth)?];
+    fn parse_or(&mut self, depth: usize) -> Result<FilterExpression, Error> {
+        let mut any = vec![self.parse_and(depth)?];
         while self.take_keyword("or") {
-            any.push(self.and(depth)?);
+            any.push(self.parse_and(depth)?);
         }
-        Ok(if any.len() == 1 { any.remove(0) } else { Expression::Or(any) })
+        Ok(if any.len() == 1 { any.remove(0) } else { FilterExpression::Or(any) })
     }
 
-    fn and(&mut self, depth: usize) -> Result<Expression, Error> {
-        let mut all = vec![self.primary(depth)?];
+    fn parse_and(&mut self, depth: usize) -> Result<FilterExpression, Error> {
+        let mut all = vec![self.parse_primary(depth)?];
         while self.take_keyword("and") {
-            all.push(self.primary(depth)?);
+            all.push(self.parse_primary(depth)?);
         }
-        Ok(if all.len() == 1 { all.remove(0) } else { Expression::And(all) })
+        Ok(if all.len() == 1 { all.remove(0) } else { FilterExpression::And(all) })
     }
 
-    fn primary(&mut self, depth: usize) -> Result<Expression, Error> {
-        let begin = self.position();
-        if self.peek() == Some(&Token::Open) {
+    fn parse_primary(&mut self, depth: usize) -> Result<FilterExpression, Error> {
+        let start = self.position();
+        if self.peek() == Some(&FilterToken::Open) {
             if depth >= DEPTH_MAX {
-                let what = format!("more than {DEPTH_MAX} nested parentheses");
-                return Err(Error { what, position: begin });
+                let message = format!("more than {DEPTH_MAX} nested parentheses");
+                return Err(Error { what: message, position: start });
             }
             self.next += 1;
-            let inner = self.or(depth + 1)?;
-            self.take(&Token::Close, "`)`")?;
+            let inner = self.parse_or(depth + 1)?;
+            self.expect(&FilterToken::Close, "`)`")?;
             return Ok(inner);
         }
 
@@ -387,37 +400,37 @@ impl Parser<'_> {
         if self.comparisons > COMPARISONS_MAX {
             return Err(Error {
                 what: format!("more than {COMPARISONS_MAX} comparisons"),
-                position: begin,
+                position: start,
             });
         }
 
-        let prefixed = matches!(self.peek(), Some(Token::Word(word)) if word.eq_ignore_ascii_case("startswith"))
-            && matches!(self.tokens.get(self.next + 1), Some((Token::Open, _)));
-        if prefixed { self.starts_with() } else { self.comparison() }
+        let is_starts_with = matches!(self.peek(), Some(FilterToken::Word(word)) if word.eq_ignore_ascii_case("startswith"))
+            && matches!(self.tokens.get(self.next + 1), Some((FilterToken::Open, _)));
+        if is_starts_with { self.parse_starts_with() } else { self.parse_comparison() }
     }
 
-    fn starts_with(&mut self) -> Result<Expression, Error> {
+    fn parse_starts_with(&mut self) -> Result<FilterExpression, Error> {
         self.next += 2;
-        let begin = self.position();
-        let field = self.field()?;
-        if !matches!(field.operators, Operators::OrderedAndPrefix | Operators::Prefix) {
+        let start = self.position();
+        let field = self.parse_field()?;
+        if !matches!(field.operators, FilterOperators::OrderedAndPrefix | FilterOperators::Prefix) {
             return Err(Error {
                 what: format!("`{}` cannot be used in startswith", field.path),
-                position: begin,
+                position: start,
             });
         }
 
-        self.take(&Token::Comma, "`,`")?;
-        let Some(Token::Text(prefix)) = self.peek().cloned() else {
+        self.expect(&FilterToken::Comma, "`,`")?;
+        let Some(FilterToken::Text(prefix)) = self.peek().cloned() else {
             return Err(self.unexpected("a quoted text"));
         };
         self.next += 1;
-        self.take(&Token::Close, "`)`")?;
-        Ok(Expression::StartsWith(field.path, prefix))
+        self.expect(&FilterToken::Close, "`)`")?;
+        Ok(FilterExpression::StartsWith(field.path, prefix))
     }
 
-    fn field(&mut self) -> Result<Field, Error> {
-        let Some(Token::Word(path)) = self.peek() else {
+    fn parse_field(&mut self) -> Result<FilterField, Error> {
+        let Some(FilterToken::Word(path)) = self.peek() else {
             return Err(self.unexpected("the name of a property"));
         };
 
@@ -430,52 +443,55 @@ impl Parser<'_> {
         Ok(field)
     }
 
-    fn comparison(&mut self) -> Result<Expression, Error> {
-        let field = self.field()?;
+    fn parse_comparison(&mut self) -> Result<FilterExpression, Error> {
+        let field = self.parse_field()?;
 
-        let at = self.position();
+        let position = self.position();
         let operator = match self.peek() {
-            Some(Token::Word(word)) => Operator::parse(word),
+            Some(FilterToken::Word(word)) => ComparisonOperator::parse(word),
             _ => None,
         };
         let Some(operator) = operator else {
             return Err(self.unexpected("one of eq, ne, gt, ge, lt, le"));
         };
 
-        let allowed = match field.operators {
-            Operators::Equal => operator == Operator::Eq,
-            Operators::Equality => matches!(operator, Operator::Eq | Operator::Ne),
-            Operators::Ordered | Operators::OrderedAndPrefix => true,
-            Operators::Prefix => false,
+        let is_allowed = match field.operators {
+            FilterOperators::Equal => operator == ComparisonOperator::Eq,
+            FilterOperators::Equality => {
+                matches!(operator, ComparisonOperator::Eq | ComparisonOperator::Ne)
+            }
+            FilterOperators::Ordered | FilterOperators::OrderedAndPrefix => true,
+            FilterOperators::Prefix => false,
         };
-        if !allowed {
-            let what = format!("`{}` does not take this operator", field.path);
-            return Err(Error { what, position: at });
+        if !is_allowed {
+            let message = format!("`{}` does not take this operator", field.path);
+            return Err(Error { what: message, position: position });
         }
         self.next += 1;
 
-        let at = self.position();
+        let position = self.position();
         let literal = match self.peek() {
-            Some(Token::Text(text)) => Some(Literal::Text(text.clone())),
-            Some(Token::Time(time)) => Some(Literal::Time(*time)),
-            Some(Token::Word(word)) if word.eq_ignore_ascii_case("true") => {
+            Some(FilterToken::Text(text)) => Some(Literal::Text(text.clone())),
+            Some(FilterToken::Time(time)) => Some(Literal::Time(*time)),
+            Some(FilterToken::Word(word)) if word.eq_ignore_ascii_case("true") => {
                 Some(Literal::Boolean(true))
             }
-            Some(Token::Word(word)) if word.eq_ignore_ascii_case("false") => {
+            Some(FilterToken::Word(word)) if word.eq_ignore_ascii_case("false") => {
                 Some(Literal::Boolean(false))
             }
-            Some(Token::Word(word)) => word.parse().ok().map(Literal::Number),
+            Some(FilterToken::Word(word)) => word.parse().ok().map(Literal::Number),
             _ => None,
         };
 
         match literal {
             Some(literal) if literal.kind() == field.kind => {
                 self.next += 1;
-                Ok(Expression::Compare(field.path, operator, literal))
+                Ok(FilterExpression::Compare(field.path, operator, literal))
             }
             Some(_) => {
-                let what = format!("`{}` cannot be compared with this kind of value", field.path);
-                Err(Error { what, position: at })
+                let message =
+                    format!("`{}` cannot be compared with this kind of value", field.path);
+                Err(Error { what: message, position: position })
             }
             None => Err(self.unexpected("a value")),
         }

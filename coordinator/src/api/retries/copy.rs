@@ -2,47 +2,52 @@
 //! differ.
 
 use super::Retrier;
-use super::choice::{Choice, Piece, Wanted};
+use super::task_selection::{CopyUnit, RetryScope, TasksToRetry};
 use crate::api::batch::access;
 use crate::api::batch::errors::{Code, Error};
-use crate::api::native::submission::{COMMAND_BYTES, TASKS_PER_COMMAND, weigh};
-use crate::api::native::{needs, people};
+use crate::api::native::submission::{COMMAND_BYTES_MAX, TASKS_PER_COMMAND, estimate_size};
+use crate::api::native::{change_resources, vouched_tasks};
 use lote_core::state::command::{TaskAdd, TaskArray};
 use lote_core::state::{ClusterVersion, JobRecord};
 use lote_types::model::{
     AFTER_VARIABLE, AllTasksAction, DependsOn, FILES_METADATA, JobId, ResourceFile, ResourceSource,
     TaskId, TaskIdRange, TaskKey, Terminal, UserIdentity,
 };
-use lote_types::spec::folder::Snapshot;
+use lote_types::spec::snapshot::Snapshot;
 use lote_types::spec::{
-    Hold, IfNever, JobDependency, JobSpec, OtherJob, StartConditions, TaskSpec, Until,
+    DependencyEvent, DependencyTarget, IfNever, JobDependency, JobSpec, StartConditions, TaskSpec,
+    UserHold,
 };
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-pub(super) struct Copier<'a> {
+pub(super) struct SpecCopier<'a> {
     retrier: &'a Retrier<'a>,
     old: &'a JobRecord,
-    choice: &'a Choice,
-    ids: Ids,
+    selected: &'a TasksToRetry,
+    ids: RetriedTaskIds,
 }
 
-impl<'a> Copier<'a> {
-    pub fn new(retrier: &'a Retrier<'a>, old: &'a JobRecord, choice: &'a Choice) -> Copier<'a> {
-        let tasks = choice.tasks.iter().filter(|_| old.spec.uses_task_dependencies);
-        Copier { retrier, old, choice, ids: tasks.map(|task| task.id.clone()).collect() }
+impl<'a> SpecCopier<'a> {
+    pub fn new(
+        retrier: &'a Retrier<'a>,
+        old: &'a JobRecord,
+        selected: &'a TasksToRetry,
+    ) -> SpecCopier<'a> {
+        let tasks = selected.tasks.iter().filter(|_| old.spec.uses_task_dependencies);
+        SpecCopier { retrier, old, selected, ids: tasks.map(|task| task.id.clone()).collect() }
     }
 
     /// Builds the new job's spec, which is not yet set to end when all tasks are complete.
-    pub fn job(&self, id: JobId, wanted: Wanted<'_>) -> Result<JobSpec, Error> {
-        let Retrier { api, who, request, person, belongs } = self.retrier;
-        let is_part = *belongs && api.engine.version() >= ClusterVersion::V11;
+    pub fn job_spec(&self, id: JobId, scope: RetryScope<'_>) -> Result<JobSpec, Error> {
+        let Retrier { api, principal, request, person, is_same_job } = self.retrier;
+        let is_part = *is_same_job && api.engine.version() >= ClusterVersion::V11;
         let mut spec = JobSpec {
             id,
             // A retry has no job manager. If the manager is retried, it runs as an ordinary task.
             manager: None,
             on_all_tasks_complete: AllTasksAction::NoAction,
-            start: self.conditions(wanted),
+            start: self.start_conditions(scope),
             is_partial: false,
             is_resumed: false,
             retry_of: is_part.then(|| self.old.first_run()),
@@ -50,31 +55,30 @@ impl<'a> Copier<'a> {
         };
         spec.others.set("enableAt", Value::Null);
         if request.is_held {
-            spec.start.get_or_insert_default().hold = Hold::of_job(true);
+            spec.start.get_or_insert_default().hold = UserHold::of_job(true);
         }
 
-        let labels = needs::labels(&request.needs, &spec);
-        if let Some(patch) = api
-            .engine
-            .read(|cluster| needs::size_patch(cluster, self.old.account, &spec, &labels))?
-        {
+        let changes = change_resources::slurm_changes(&request.needs, &spec);
+        if let Some(patch) = api.engine.read(|cluster| {
+            change_resources::size_patch(cluster, self.old.account, &spec, &changes)
+        })? {
             spec = spec.patched(&patch);
         }
 
         // If tasks run as the caller, no other person may own the job, because an owner can start
         // the job's tasks.
-        let runs_as = person.filter(|_| !self.choice.people.is_empty());
+        let runs_as = person.filter(|_| !self.selected.people.is_empty());
         let runs_as = runs_as
             .map(|person| api.engine.read(|cluster| cluster.as_owner(&person.name, person.user)));
         if !is_part || (runs_as.is_some() && runs_as != spec.owner()) {
             spec.set_owner(None);
         }
-        access::take(who, &mut spec)?;
+        access::authorize_new_job(principal, &mut spec)?;
 
         if let Some(old) = spec.snapshot.take() {
             spec.snapshot = Some(Box::new(self.snapshot(*old, &spec)?));
         }
-        if let Wanted::Skipped(_) = wanted {
+        if let RetryScope::Skipped(_) = scope {
             self.forget_outcomes(&mut spec);
         }
         if let Some(files) = &request.files {
@@ -94,42 +98,44 @@ impl<'a> Copier<'a> {
             .person
             .as_ref()
             .is_none_or(|old| person.is_some_and(|person| person.user == old.user));
-        let wanted = request.snapshot.clone().unwrap_or_else(|| old.clone());
+        let requested = request.snapshot.clone().unwrap_or_else(|| old.clone());
         if !is_same_user
             || new.owner() != self.old.spec.owner()
-            || wanted.folder.path != old.folder.path
+            || requested.folder.path != old.folder.path
         {
-            let why = "The job runs in a snapshot of its submitter's folder, so only that user \
+            let reason = "The job runs in a snapshot of its submitter's folder, so only that user \
                        can run it again.";
-            return Err(Error::new(Code::OperationInvalidForCurrentState).because(why));
+            return Err(Error::new(Code::OperationInvalidForCurrentState).because(reason));
         }
 
-        Ok(Snapshot { person: old.person.and(person.cloned()), sync: old.sync, ..wanted })
+        Ok(Snapshot { person: old.person.and(person.cloned()), sync: old.sync, ..requested })
     }
 
     /// A skipped job keeps its unmet start conditions. Any other retry starts now, and keeps only
     /// its task-by-task dependencies.
-    fn conditions(&self, wanted: Wanted<'_>) -> Option<Box<StartConditions>> {
-        let by_number = |on: &JobDependency| match on.found.filter(|_| on.on != OtherJob::Singleton)
+    fn start_conditions(&self, scope: RetryScope<'_>) -> Option<Box<StartConditions>> {
+        let by_number = |dependency: &JobDependency| match dependency
+            .found
+            .filter(|_| dependency.on != DependencyTarget::Singleton)
         {
-            Some(job) => JobDependency { on: OtherJob::Number(job), ..on.clone() },
-            None => on.clone(),
+            Some(job) => JobDependency { on: DependencyTarget::Number(job), ..dependency.clone() },
+            None => dependency.clone(),
         };
-        let is_there = |on: &&JobDependency| {
+        let exists = |dependency: &&JobDependency| {
             self.retrier
                 .api
                 .engine
-                .read(|cluster| on.found.and_then(|job| cluster.job(job)).is_some())
+                .read(|cluster| dependency.found.and_then(|job| cluster.job(job)).is_some())
         };
 
-        match wanted {
-            Wanted::Skipped(run) => {
+        match scope {
+            RetryScope::Skipped(run) => {
                 let start = run.spec.start.as_deref()?;
                 // If any one dependency is enough (`after_any`), drop the dependencies on deleted
                 // jobs.
-                let unmet = start
-                    .unmet()
-                    .filter(|on| !start.after_any || on.found.is_none() || is_there(on));
+                let unmet = start.unmet().filter(|dependency| {
+                    !start.after_any || dependency.found.is_none() || exists(dependency)
+                });
                 StartConditions {
                     after: unmet.map(by_number).collect(),
                     if_never: IfNever::Refuse,
@@ -137,17 +143,17 @@ impl<'a> Copier<'a> {
                 }
                 .for_spec()
             }
-            Wanted::Asked(_) | Wanted::All => {
-                let each = self
+            RetryScope::Requested(_) | RetryScope::All => {
+                let per_task = self
                     .old
                     .spec
                     .start
                     .as_deref()?
                     .unmet()
-                    .filter(|on| on.until == Until::Each)
-                    .filter(is_there);
+                    .filter(|dependency| dependency.until == DependencyEvent::Each)
+                    .filter(exists);
                 StartConditions {
-                    after: each.map(by_number).collect(),
+                    after: per_task.map(by_number).collect(),
                     ..StartConditions::default()
                 }
                 .for_spec()
@@ -160,44 +166,46 @@ impl<'a> Copier<'a> {
     fn forget_outcomes(&self, spec: &mut JobSpec) {
         let unmet = self.old.spec.start.iter().flat_map(|start| start.unmet());
         let ids: Vec<&str> = unmet
-            .filter_map(|on| if let OtherJob::Id(id) = &on.on { Some(id.as_str()) } else { None })
+            .filter_map(|dependency| {
+                if let DependencyTarget::Id(id) = &dependency.on { Some(id.as_str()) } else { None }
+            })
             .collect();
 
         spec.environment.retain_mut(|setting| {
             if setting.name != AFTER_VARIABLE {
                 return true;
             }
-            let stays =
+            let is_kept =
                 |line: &&str| line.split_once(": ").is_none_or(|(id, _)| !ids.contains(&id));
-            setting.value = setting.value.lines().filter(stays).collect::<Vec<_>>().join("\n");
+            setting.value = setting.value.lines().filter(is_kept).collect::<Vec<_>>().join("\n");
             !setting.value.is_empty()
         });
     }
 
     /// Returns all tasks if they fit into one command together with the job.
-    pub fn few(&self, job: &JobSpec) -> Result<Option<Vec<TaskAdd>>, Error> {
-        if self.choice.tasks.len() > TASKS_PER_COMMAND {
+    pub fn tasks_for_one_command(&self, job: &JobSpec) -> Result<Option<Vec<TaskAdd>>, Error> {
+        if self.selected.tasks.len() > TASKS_PER_COMMAND {
             return Ok(None);
         }
 
         let tasks = self.singles().collect::<Result<Vec<_>, _>>()?;
-        Ok((weigh(&tasks) + weigh(job) <= COMMAND_BYTES).then_some(tasks))
+        Ok((estimate_size(&tasks) + estimate_size(job) <= COMMAND_BYTES_MAX).then_some(tasks))
     }
 
     /// Returns the tasks that are stored individually, not as an array.
     pub fn singles(&self) -> impl Iterator<Item = Result<TaskAdd, Error>> {
-        self.choice.pieces.iter().filter_map(move |piece| {
-            let Piece::One(key) = *piece else { return None };
+        self.selected.units.iter().filter_map(move |unit| {
+            let CopyUnit::One(key) = *unit else { return None };
             let spec =
                 self.retrier.api.engine.task_spec(self.old.account, key).map_err(Error::from);
-            Some(spec.and_then(|spec| self.task(key, spec.ok_or(Code::TaskNotFound)?)))
+            Some(spec.and_then(|spec| self.copy_task(key, spec.ok_or(Code::TaskNotFound)?)))
         })
     }
 
     pub fn arrays(&self) -> Result<Vec<TaskArray>, Error> {
         let mut arrays = Vec::new();
-        for piece in &self.choice.pieces {
-            let Piece::Array(key, numbers) = *piece else { continue };
+        for unit in &self.selected.units {
+            let CopyUnit::Array(key, numbers) = *unit else { continue };
             let template = self
                 .retrier
                 .api
@@ -205,14 +213,14 @@ impl<'a> Copier<'a> {
                 .read(|cluster| Some(cluster.array_of(key)?.1.task.spec.clone()));
             arrays.push(TaskArray {
                 numbers,
-                task: self.task(key, template.ok_or(Code::TaskNotFound)?)?,
+                task: self.copy_task(key, template.ok_or(Code::TaskNotFound)?)?,
             });
         }
         Ok(arrays)
     }
 
-    fn task(&self, key: TaskKey, spec: TaskSpec) -> Result<TaskAdd, Error> {
-        let Retrier { api, who, request, person, .. } = self.retrier;
+    fn copy_task(&self, key: TaskKey, spec: TaskSpec) -> Result<TaskAdd, Error> {
+        let Retrier { api, principal, request, person, .. } = self.retrier;
         let stored = api.engine.read(|cluster| {
             let task = cluster.task(key)?;
             Some((
@@ -221,17 +229,18 @@ impl<'a> Copier<'a> {
                 cluster.task_ties(task).map(|ties| (**ties).clone()),
             ))
         });
-        let (slots, limits, ties) = stored.ok_or(Code::TaskNotFound)?;
+        let (slots, constraints, ties) = stored.ok_or(Code::TaskNotFound)?;
 
         let mut task = TaskAdd {
             spec,
             slots,
-            max_wall_clock: needs::time_limit(&request.needs).unwrap_or(limits.max_wall_clock),
-            retention: limits.retention,
-            max_retry_count: Some(limits.max_retry_count),
+            max_wall_clock: change_resources::time_limit(&request.needs)
+                .unwrap_or(constraints.max_wall_clock),
+            retention: constraints.retention,
+            max_retry_count: Some(constraints.max_retry_count),
             ties: ties.unwrap_or_default(),
         };
-        task.ties.depends_on = self.ids.among(&task.ties.depends_on);
+        task.ties.depends_on = self.ids.filter_dependencies(&task.ties.depends_on);
         // Remove the terminal setting: no terminal is connected to a retry.
         task.spec.others.set(Terminal::MEMBER, Value::Null);
 
@@ -241,11 +250,11 @@ impl<'a> Copier<'a> {
             let person =
                 person.filter(|person| !task.spec.is_person_optional || person.user == stored.user);
             task.spec.user_identity = UserIdentity::default();
-            person.map_or(Ok(()), |person| people::run_as(&mut task, person, who))?;
+            person.map_or(Ok(()), |person| vouched_tasks::run_as(&mut task, person, principal))?;
         }
 
         if let Some(files) = &request.files {
-            let before = self
+            let old_container = self
                 .old
                 .spec
                 .metadata
@@ -254,7 +263,7 @@ impl<'a> Copier<'a> {
                 .map(|item| &item.value);
             for ResourceFile { source, .. } in &mut task.spec.resource_files {
                 if let ResourceSource::AutoStorage { container, .. } = source
-                    && Some(&*container) == before
+                    && Some(&*container) == old_container
                 {
                     container.clone_from(&files.container);
                 }
@@ -267,7 +276,7 @@ impl<'a> Copier<'a> {
                 .filter(|process| process.sums.is_some() && files.sums.is_some())
             {
                 process.sums.clone_from(&files.sums);
-                process.check().map_err(|why| Error::property("files", "", why))?;
+                process.check().map_err(|reason| Error::property("files", "", reason))?;
             }
         }
 
@@ -277,24 +286,24 @@ impl<'a> Copier<'a> {
 
 /// The ids of all tasks that run again.
 #[derive(Debug, Default)]
-struct Ids {
+struct RetriedTaskIds {
     ids: BTreeSet<TaskId>,
     numbers: BTreeSet<i32>,
 }
 
-impl FromIterator<TaskId> for Ids {
-    fn from_iter<I: IntoIterator<Item = TaskId>>(ids: I) -> Ids {
+impl FromIterator<TaskId> for RetriedTaskIds {
+    fn from_iter<I: IntoIterator<Item = TaskId>>(ids: I) -> RetriedTaskIds {
         let ids: BTreeSet<TaskId> = ids.into_iter().collect();
-        Ids { numbers: ids.iter().filter_map(TaskId::number).collect(), ids }
+        RetriedTaskIds { numbers: ids.iter().filter_map(TaskId::number).collect(), ids }
     }
 }
 
-impl Ids {
+impl RetriedTaskIds {
     /// Keeps only the dependencies that are retried too. The other dependencies are not in the new
     /// job, so a task cannot wait for them.
-    fn among(&self, on: &DependsOn) -> DependsOn {
+    fn filter_dependencies(&self, depends_on: &DependsOn) -> DependsOn {
         let mut ranges: Vec<TaskIdRange> = Vec::new();
-        for range in on.ranges.iter().filter(|range| range.start <= range.end) {
+        for range in depends_on.ranges.iter().filter(|range| range.start <= range.end) {
             for number in self.numbers.range(range.start..=range.end).copied() {
                 match ranges.last_mut() {
                     Some(last) if last.end.checked_add(1) == Some(number) => last.end = number,
@@ -304,7 +313,7 @@ impl Ids {
         }
 
         DependsOn {
-            ids: on.ids.iter().filter(|id| self.ids.contains(*id)).cloned().collect(),
+            ids: depends_on.ids.iter().filter(|id| self.ids.contains(*id)).cloned().collect(),
             ranges,
         }
     }
@@ -320,10 +329,10 @@ mod tests {
         let ranges = |ends: &[(i32, i32)]| {
             ends.iter().map(|&(start, end)| TaskIdRange { start, end }).collect()
         };
-        let again: Ids = ids(&["1", "2", "4", "b"]).into_iter().collect();
+        let again: RetriedTaskIds = ids(&["1", "2", "4", "b"]).into_iter().collect();
         let before = DependsOn { ids: ids(&["a", "B"]), ranges: ranges(&[(0, 9), (9, 3)]) };
         assert_eq!(
-            again.among(&before),
+            again.filter_dependencies(&before),
             DependsOn { ids: ids(&["b"]), ranges: ranges(&[(1, 2), (4, 4)]) }
         );
     }

@@ -2,17 +2,19 @@
 //! retry.
 
 use super::Retrier;
-use super::choice::{Choice, Wanted};
-use super::copy::Copier;
+use super::copy::SpecCopier;
+use super::task_selection::{RetryScope, TasksToRetry};
 use crate::api::batch::errors::{Code, Error};
 use crate::api::native::submission::specs::notified_end;
-use crate::auth::rights::{Right, may};
-use lote_api::retry::Retry;
+use crate::auth::rights::{Right, is_allowed};
+use lote_api::retry::RetryRequest;
 use lote_api::submission::Notification;
 use lote_core::state::{Cluster, JobRecord};
 use lote_types::model::{AFTER_VARIABLE, JobId, NOTIFY_METADATA};
-use lote_types::spec::folder::Awaited;
-use lote_types::spec::{JobDependency, JobSpec, OtherJob, StartConditions, Until};
+use lote_types::spec::snapshot::AwaitedResults;
+use lote_types::spec::{
+    DependencyEvent, DependencyTarget, JobDependency, JobSpec, StartConditions,
+};
 
 impl Retrier<'_> {
     /// Arranges the notification for `retry`, a new job that runs tasks of `job`.
@@ -24,26 +26,27 @@ impl Retrier<'_> {
         };
 
         // The retry's other options, such as its size, do not apply to the notification.
-        let request = Retry {
-            id: (!self.belongs).then(|| Notification::id(retry.as_str())),
+        let request = RetryRequest {
+            id: (!self.is_same_job).then(|| Notification::id(retry.as_str())),
             user: self.request.user,
             snapshot: self.request.snapshot.clone(),
-            ..Retry::default()
+            ..RetryRequest::default()
         };
         let retrier = Retrier { request: &request, ..*self };
-        let choice = Choice::of(engine, &notifier, notifier.key, Wanted::All).await?;
-        retrier.check_authors(&notifier, &choice)?;
+        let selected =
+            TasksToRetry::select(engine, &notifier, notifier.key, RetryScope::All).await?;
+        retrier.check_authors(&notifier, &selected)?;
 
-        let task = choice.tasks.first().ok_or(Code::TaskNotFound)?;
+        let task = selected.tasks.first().ok_or(Code::TaskNotFound)?;
         let process = engine.task_spec(job.account, task.key)?.and_then(|spec| spec.process);
         let end = notified_end(process.and_then(|process| process.mails_about).as_deref());
-        let whole = engine.read(|cluster| {
+        let original_id = engine.read(|cluster| {
             Some(cluster.job(cluster.job_by_id(job.account, retry)?.first_run())?.id.clone())
         });
 
-        let copier = Copier::new(&retrier, &notifier, &choice);
-        let mut spec = copier.job(retrier.new_id(&notifier)?, Wanted::All)?;
-        report_on(&mut spec, whole.as_ref().unwrap_or(retry), end.into());
+        let copier = SpecCopier::new(&retrier, &notifier, &selected);
+        let mut spec = copier.job_spec(retrier.new_id(&notifier)?, RetryScope::All)?;
+        report_on(&mut spec, original_id.as_ref().unwrap_or(retry), end.into());
         retrier.create(&notifier, spec, &copier).await
     }
 
@@ -58,25 +61,25 @@ impl Retrier<'_> {
         let owner = notifier.spec.owner();
 
         // Another user may have taken the id, or it may be left from a deleted job of the same id.
-        let is_of_job = notifier.key > submitted.key
+        let belongs_to_job = notifier.key > submitted.key
             && owner == submitted.spec.owner()
             && notifier.spec.metadata.iter().any(|item| item.name == NOTIFY_METADATA);
 
         // A notification that still waits for the job also waits for its retries.
         let run = cluster.current_run(notifier);
         let covers_retry =
-            self.belongs && run.takes_tasks().is_ok() && !cluster.awaited_jobs(run).is_empty();
+            self.is_same_job && run.takes_tasks().is_ok() && !cluster.awaited_jobs(run).is_empty();
 
         // The address is its owner's secret, even if the job is shared.
-        let is_allowed = may(self.who, Right::Change, owner.as_ref(), false);
+        let is_allowed = is_allowed(self.principal, Right::Change, owner.as_ref(), false);
 
-        (is_of_job && is_allowed && !covers_retry).then_some(notifier)
+        (belongs_to_job && is_allowed && !covers_retry).then_some(notifier)
     }
 }
 
 /// Makes the copy of a notification job wait for `job`.
-fn report_on(spec: &mut JobSpec, job: &JobId, until: Until) {
-    let after = vec![JobDependency::new(OtherJob::Id(job.clone()), until)];
+fn report_on(spec: &mut JobSpec, job: &JobId, until: DependencyEvent) {
+    let after = vec![JobDependency::new(DependencyTarget::Id(job.clone()), until)];
     spec.start = StartConditions { after, ..StartConditions::default() }.for_spec();
     spec.environment.retain(|variable| variable.name != AFTER_VARIABLE);
 
@@ -84,6 +87,6 @@ fn report_on(spec: &mut JobSpec, job: &JobId, until: Until) {
         item.value = job.to_string();
     }
     if let Some(snapshot) = &mut spec.snapshot {
-        snapshot.after = vec![Awaited { job: job.clone(), is_each: false }];
+        snapshot.after = vec![AwaitedResults { job: job.clone(), is_each: false }];
     }
 }

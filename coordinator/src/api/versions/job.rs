@@ -9,10 +9,10 @@ use lote_types::versions::slurm::{METADATA, metadata_item};
 /// The spec with the job's options in its metadata, and with the variables that its only task
 /// holds. `None` if the stored spec already has this form.
 pub fn as_released(engine: &Engine, job: &JobRecord) -> Option<JobSpec> {
-    let order = job.spec.slurm.as_ref().and_then(|_| job.spec.slurm_order())?;
+    let options = job.spec.slurm.as_ref().and_then(|_| job.spec.slurm_options())?;
     let mut spec = JobSpec::clone(&job.spec);
     spec.metadata.retain(|item| item.name != METADATA);
-    spec.metadata.push(metadata_item(&order));
+    spec.metadata.push(metadata_item(&options));
 
     match engine.slurm_variables(job.key) {
         Ok(variables) => drop(spec.environment.splice(..0, variables)),

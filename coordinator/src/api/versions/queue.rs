@@ -1,11 +1,11 @@
 //! `/lote/queue` of release 8974e15: combines the pages of `/lote/queue/jobs` into one response.
 
-use crate::api::batch::{BatchApi, Caller, For, Pages};
+use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
 use crate::api::native::{queue, refuse};
 use crate::auth::rights::Right;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
-use lote_api::filter::{JobFilter, TaskDetail};
+use lote_api::job_filter::{QueueFilter, TaskDetail};
 use lote_api::views::{JobList, JobStatus, JobView, WaitCause};
 use lote_types::model::JobState;
 use lote_types::versions::slurm::metadata_item;
@@ -20,7 +20,7 @@ const TASKS_MAX: usize = 100_000;
 
 /// Registers the route; call this before any catch-all service is registered.
 pub fn service(config: &mut web::ServiceConfig) {
-    config.page(For::May(Right::See), Method::GET, "/lote/queue", whole_queue);
+    config.page(RouteAccess::May(Right::See), Method::GET, "/lote/queue", get_queue);
 }
 
 /// The query of `/lote/queue` in 8974e15.
@@ -40,32 +40,35 @@ struct QueueQuery {
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Queue {
+struct LegacyQueueResponse {
     now: u64,
     jobs: Vec<JobView>,
     /// Whether the response is truncated. `/lote/queue/jobs` returns all jobs and tasks.
     is_cut: bool,
 }
 
-async fn whole_queue(
-    caller: Caller,
-    wanted: web::Query<QueueQuery>,
+async fn get_queue(
+    caller: BatchCaller,
+    parameters: web::Query<QueueQuery>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    let QueueQuery { numbers, ids, owner, name, open, since, used } = wanted.into_inner();
-    let words = |text: &str| {
-        text.split(',').filter(|word| !word.is_empty()).map(str::to_owned).collect::<Vec<_>>()
+    let QueueQuery { numbers, ids, owner, name, open, since, used } = parameters.into_inner();
+    let split_list = |text: &str| {
+        text.split(',').filter(|item| !item.is_empty()).map(str::to_owned).collect::<Vec<_>>()
     };
-    let filter = JobFilter {
+    let filter = QueueFilter {
         // An entry that is not a number matches no job.
-        numbers: words(&numbers).iter().map(|number| number.parse().unwrap_or(u64::MAX)).collect(),
-        ids: words(&ids),
+        numbers: split_list(&numbers)
+            .iter()
+            .map(|number| number.parse().unwrap_or(u64::MAX))
+            .collect(),
+        ids: split_list(&ids),
         users: owner.into_iter().collect(),
         with_unowned: true,
         names: name.into_iter().collect(),
         open,
         since,
-        ..JobFilter::default()
+        ..QueueFilter::default()
     };
 
     if let Err(error) = api.engine.linearize().await {
@@ -74,30 +77,30 @@ async fn whole_queue(
 
     let mut query = filter.with(if used { TaskDetail::Usage } else { TaskDetail::All });
     let mut list = JobList::default();
-    let mut jobs = 0;
-    let mut tasks = 0;
+    let mut job_count = 0;
+    let mut task_count = 0;
     let mut is_cut = false;
     loop {
-        let page = queue::page(&api.engine, &caller, &query).await;
-        jobs += page.jobs.len();
-        tasks += page.jobs.iter().map(|job| job.tasks.len()).sum::<usize>();
+        let page = queue::build_page(&api.engine, &caller, &query).await;
+        job_count += page.jobs.len();
+        task_count += page.jobs.iter().map(|job| job.tasks.len()).sum::<usize>();
         query.after = list.add(page);
 
         let Some(after) = query.after.as_mut() else { break };
-        if jobs >= JOBS_MAX {
+        if job_count >= JOBS_MAX {
             is_cut = true;
             break;
         }
         // Keep listing jobs after reaching the task limit, as release 8974e15 did.
-        if tasks >= TASKS_MAX {
+        if task_count >= TASKS_MAX {
             (is_cut, after.task, query.tasks) = (true, None, TaskDetail::Open);
         }
-        if tasks >= 2 * TASKS_MAX {
+        if task_count >= 2 * TASKS_MAX {
             break;
         }
     }
 
-    HttpResponse::Ok().json(Queue {
+    HttpResponse::Ok().json(LegacyQueueResponse {
         now: list.now,
         jobs: list.into_jobs().map(as_released).collect(),
         is_cut,
@@ -121,7 +124,7 @@ fn as_released(mut job: JobView) -> JobView {
             WaitCause::HeldByCluster => WaitCause::Held,
             WaitCause::Backoff if is_disabled => WaitCause::Held,
             WaitCause::Never => WaitCause::Dependency,
-            why => why,
+            cause => cause,
         };
     }
     job

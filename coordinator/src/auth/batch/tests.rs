@@ -25,8 +25,8 @@ fn headers(pairs: &[(&str, &str)]) -> HeaderMap {
 fn verify_at_noon(method: &str, target: &str, pairs: &[(&str, &str)]) -> Result<(), Error> {
     let headers = headers(pairs);
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
-    let request = Request { method, path, query, headers: &headers };
-    let claim = claim(&request)?;
+    let request = BatchSignedRequest { method, path, query, headers: &headers };
+    let claim = parse_authorization(&request)?;
     verify(&request, &claim, &[vec![9; 64], key()], Timestamp::parse(DATE).unwrap())
 }
 
@@ -98,9 +98,10 @@ fn the_first_example_is_written_down_as_documented() {
     let headers = headers(&[("ocp-date", DATE)]);
     let query = "api-version=2024-02-01.19.0&$filter=state%20eq%20%27active%27&$select=id%2Cstate&\
                  maxresults=10&timeout=30";
-    let request = Request { method: "GET", path: "/jobs/job1/tasks", query, headers: &headers };
+    let request =
+        BatchSignedRequest { method: "GET", path: "/jobs/job1/tasks", query, headers: &headers };
     assert_eq!(
-        string_to_sign(&request, &Form::first(&request, "contosobatch")),
+        string_to_sign(&request, &SigningVariant::common(&request, "contosobatch")),
         "GET\n\n\n\n\n\n\n\n\n\n\n\nocp-date:Tue, 15 Jul 2025 12:00:00 \
          GMT\n/contosobatch/jobs/job1/tasks\n$filter:state eq \
          'active'\n$select:id,state\napi-version:2024-02-01.19.0\nmaxresults:10\ntimeout:30"

@@ -8,14 +8,14 @@
 
 use super::super::sign;
 use super::Denied;
-use super::sas::Fields;
+use super::sas::QueryFields;
 use lote_types::model::Timestamp;
 use uuid::Uuid;
 
 /// The version of the key's format, which clients send back as `skv`.
 pub const VERSION: &str = "2021-12-02";
 /// The key's parameters that a signed URL repeats, in order.
-const PARTS: [&str; 6] = ["skoid", "sktid", "skt", "ske", "sks", "skv"];
+const KEY_PARAMETERS: [&str; 6] = ["skoid", "sktid", "skt", "ske", "sks", "skv"];
 
 /// The parameters of a user delegation key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,24 +44,24 @@ impl Delegation {
 }
 
 /// Derives the delegation key for these parameters from one of the account's keys.
-pub fn key(account_key: &[u8], parts: &[String; 6]) -> [u8; 32] {
+pub fn derive_key(account_key: &[u8], parts: &[String; 6]) -> [u8; 32] {
     sign(account_key, &format!("user delegation\n{}", parts.join("\n")))
 }
 
 /// Returns the key's parameters from a signed URL. `None`: the URL is signed with the account's
 /// key.
-pub(super) fn parts(fields: &Fields) -> Option<[String; 6]> {
+pub(super) fn key_parameters(fields: &QueryFields) -> Option<[String; 6]> {
     fields.find("skoid")?;
-    Some(PARTS.map(|name| fields.get(name).to_owned()))
+    Some(KEY_PARAMETERS.map(|name| fields.get(name).to_owned()))
 }
 
 /// Returns the number of the access token on whose behalf a URL is signed.
-pub(super) fn number(parts: &[String; 6]) -> Option<u64> {
+pub(super) fn token_number(parts: &[String; 6]) -> Option<u64> {
     u64::try_from(Uuid::parse_str(&parts[0]).ok()?.as_u128()).ok()
 }
 
 pub(super) fn check_times(parts: &[String; 6], now: Timestamp) -> Result<(), Denied> {
-    let time = |at: usize| Timestamp::parse(&parts[at]);
+    let time = |index: usize| Timestamp::parse(&parts[index]);
     match (time(2), time(3)) {
         (Some(start), Some(expiry)) if start <= now && now < expiry => Ok(()),
         _ => Err(Denied::Failed("the user delegation key is not good at this time".to_owned())),

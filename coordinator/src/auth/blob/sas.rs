@@ -4,8 +4,8 @@
 //! The string to sign is always a list of query values, joined in an order that depends on `sv`.
 //! Values are signed as sent, after percent-decoding; absent values are empty.
 
-use super::super::{decode_signature, encode_signature, sign, verifies};
-use super::{Denied, Level, Needs, Request, Verdict, delegation};
+use super::super::{decode_signature, encode_signature, is_valid_signature, sign};
+use super::{AccessVerdict, BlobSignedRequest, Denied, Level, RequiredPermissions, delegation};
 use lote_core::state::blobs::AccessPolicy;
 use lote_types::model::Timestamp;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -15,7 +15,8 @@ use std::net::IpAddr;
 const VERSION: &str = "2021-12-02";
 
 /// The characters to percent-encode in a query value: all except letters, digits and `-._~`.
-const QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+const QUERY_ENCODE_SET: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// Response headers that a service signature sets on GET and HEAD.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -29,7 +30,7 @@ pub struct Overrides {
 
 /// The permissions and scope of a verified signature.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Grant {
+pub struct SasGrant {
     pub permissions: String,
     pub scope: Scope,
     pub overrides: Overrides,
@@ -46,7 +47,7 @@ pub enum Scope {
 }
 
 impl Scope {
-    fn is_of_service(&self) -> bool {
+    fn is_service_sas(&self) -> bool {
         match self {
             Scope::Account { .. } => false,
             Scope::Container | Scope::Blob => true,
@@ -54,11 +55,11 @@ impl Scope {
     }
 }
 
-impl Grant {
-    pub(super) fn check(&self, needs: Needs) -> Result<Verdict, Denied> {
+impl SasGrant {
+    pub(super) fn check(&self, required: RequiredPermissions) -> Result<AccessVerdict, Denied> {
         match &self.scope {
             Scope::Account { resource_types } => {
-                let letter = match needs.level {
+                let letter = match required.level {
                     Level::Service => 's',
                     Level::Container => 'c',
                     Level::Blob => 'o',
@@ -67,27 +68,27 @@ impl Grant {
                     return Err(Denied::ResourceType);
                 }
             }
-            Scope::Container | Scope::Blob if needs.account_only => {
+            Scope::Container | Scope::Blob if required.account_only => {
                 return Err(Denied::AccountOnly);
             }
-            Scope::Blob if needs.level != Level::Blob => return Err(Denied::Permission),
+            Scope::Blob if required.level != Level::Blob => return Err(Denied::Permission),
             Scope::Container | Scope::Blob => {}
         }
 
-        if self.permissions.chars().any(|letter| needs.letters.contains(letter)) {
-            return Ok(Verdict::Allowed);
+        if self.permissions.chars().any(|letter| required.letters.contains(letter)) {
+            return Ok(AccessVerdict::Allowed);
         }
-        if needs.create_if_new && self.permissions.contains('c') {
-            return Ok(Verdict::OnlyIfNew);
+        if required.create_if_new && self.permissions.contains('c') {
+            return Ok(AccessVerdict::OnlyIfNew);
         }
         Err(Denied::Permission)
     }
 }
 
 /// Values of a query by name.
-pub(super) struct Fields<'a>(&'a [(String, String)]);
+pub(super) struct QueryFields<'a>(&'a [(String, String)]);
 
-impl<'a> Fields<'a> {
+impl<'a> QueryFields<'a> {
     pub fn find(&self, name: &str) -> Option<&'a str> {
         self.0.iter().find(|(found, _)| found == name).map(|(_, value)| value.as_str())
     }
@@ -104,12 +105,12 @@ impl<'a> Fields<'a> {
 /// Checks that the query's signature was made with one of `keys`, or with a delegation key derived
 /// from one. Returns its scope.
 pub(super) fn check_signature(
-    request: &Request,
+    request: &BlobSignedRequest,
     query: &[(String, String)],
     keys: &[Vec<u8>],
 ) -> Result<Scope, Denied> {
-    let fields = Fields(query);
-    let failed = |why: &str| Denied::Failed(why.to_owned());
+    let fields = QueryFields(query);
+    let failed = |reason: &str| Denied::Failed(reason.to_owned());
     if fields.find("srh").or(fields.find("srq")).is_some() {
         return Err(failed(
             "signatures that name headers or parameters of the request are not known here",
@@ -126,18 +127,18 @@ pub(super) fn check_signature(
     let (scope, texts) = match fields.find("sr") {
         None => {
             let scope = Scope::Account { resource_types: fields.get("srt").to_owned() };
-            (scope, vec![account_text(request.account, &fields)])
+            (scope, vec![account_string_to_sign(request.account, &fields)])
         }
-        Some(kind) => service_texts(request, &fields, kind)?,
+        Some(kind) => service_strings_to_sign(request, &fields, kind)?,
     };
 
-    let is_signed = |key: &[u8]| texts.iter().any(|text| verifies(key, text, &signature));
-    let is_good = match delegation::parts(&fields) {
+    let is_signed = |key: &[u8]| texts.iter().any(|text| is_valid_signature(key, text, &signature));
+    let is_valid = match delegation::key_parameters(&fields) {
         None => keys.iter().any(|key| is_signed(key)),
-        Some(parts) => keys.iter().any(|key| is_signed(&delegation::key(key, &parts))),
+        Some(parts) => keys.iter().any(|key| is_signed(&delegation::derive_key(key, &parts))),
     };
 
-    if is_good {
+    if is_valid {
         Ok(scope)
     } else {
         let text = texts.first().map(String::as_str).unwrap_or_default();
@@ -147,27 +148,27 @@ pub(super) fn check_signature(
 
 /// Returns the number of the access token behind a URL's user delegation key. `None`: the URL uses
 /// no delegation key.
-pub(super) fn delegate(query: &[(String, String)]) -> Option<Result<u64, Denied>> {
-    let parts = delegation::parts(&Fields(query))?;
+pub(super) fn delegating_token(query: &[(String, String)]) -> Option<Result<u64, Denied>> {
+    let parts = delegation::key_parameters(&QueryFields(query))?;
     let unknown =
         || Denied::Failed("skoid is of no user delegation key of this cluster".to_owned());
-    Some(delegation::number(&parts).ok_or_else(unknown))
+    Some(delegation::token_number(&parts).ok_or_else(unknown))
 }
 
 /// Verifies the query's signature and its restrictions (times, protocol, source address, service),
 /// and returns the grant.
 pub(super) fn verify(
-    request: &Request,
+    request: &BlobSignedRequest,
     query: &[(String, String)],
     keys: &[Vec<u8>],
     policy: Option<&AccessPolicy>,
     now: Timestamp,
-) -> Result<Grant, Denied> {
+) -> Result<SasGrant, Denied> {
     let scope = check_signature(request, query, keys)?;
-    let fields = Fields(query);
+    let fields = QueryFields(query);
 
     // An account SAS does not sign `si`, so ignore that parameter there.
-    let name = Some(fields.get("si")).filter(|name| !name.is_empty() && scope.is_of_service());
+    let name = Some(fields.get("si")).filter(|name| !name.is_empty() && scope.is_service_sas());
     let policy = match name {
         None => None,
         Some(name) => Some(policy.ok_or_else(|| {
@@ -176,7 +177,7 @@ pub(super) fn verify(
     };
 
     check_times(&fields, policy, now)?;
-    if let Some(parts) = delegation::parts(&fields) {
+    if let Some(parts) = delegation::key_parameters(&fields) {
         delegation::check_times(&parts, now)?;
     }
     check_source(request, &fields)?;
@@ -186,7 +187,7 @@ pub(super) fn verify(
 
     // Ignore header overrides in an account SAS, which does not sign them. Otherwise the
     // signature's holder could serve a stored file as a web page with `rsct=text/html`.
-    let signed = |name: &str| fields.owned(name).filter(|_| scope.is_of_service());
+    let signed = |name: &str| fields.owned(name).filter(|_| scope.is_service_sas());
     let overrides = Overrides {
         cache_control: signed("rscc"),
         content_disposition: signed("rscd"),
@@ -196,8 +197,9 @@ pub(super) fn verify(
     };
 
     let stored = policy.and_then(|policy| policy.permissions.as_deref());
-    let permissions = once("sp", Some(fields.get("sp")).filter(|text| !text.is_empty()), stored)?;
-    Ok(Grant { permissions: permissions.unwrap_or_default().to_owned(), scope, overrides })
+    let permissions =
+        signed_or_stored("sp", Some(fields.get("sp")).filter(|text| !text.is_empty()), stored)?;
+    Ok(SasGrant { permissions: permissions.unwrap_or_default().to_owned(), scope, overrides })
 }
 
 fn is_version(text: &str) -> bool {
@@ -210,7 +212,11 @@ fn is_version(text: &str) -> bool {
 
 /// Returns the value from the signature or from the stored access policy. Fails if both set the
 /// value.
-fn once<T>(name: &str, signed: Option<T>, stored: Option<T>) -> Result<Option<T>, Denied> {
+fn signed_or_stored<T>(
+    name: &str,
+    signed: Option<T>,
+    stored: Option<T>,
+) -> Result<Option<T>, Denied> {
     match (&signed, &stored) {
         (Some(_), Some(_)) => Err(Denied::Failed(format!(
             "{name} is in the signature and in its stored access policy"
@@ -220,7 +226,7 @@ fn once<T>(name: &str, signed: Option<T>, stored: Option<T>) -> Result<Option<T>
 }
 
 fn check_times(
-    fields: &Fields,
+    fields: &QueryFields,
     policy: Option<&AccessPolicy>,
     now: Timestamp,
 ) -> Result<(), Denied> {
@@ -230,8 +236,8 @@ fn check_times(
             .map(Some)
             .ok_or_else(|| Denied::Failed(format!("{name} is not a time"))),
     };
-    let expiry = once("se", parse("se")?, policy.and_then(|policy| policy.expiry))?;
-    let start = once("st", parse("st")?, policy.and_then(|policy| policy.start))?;
+    let expiry = signed_or_stored("se", parse("se")?, policy.and_then(|policy| policy.expiry))?;
+    let start = signed_or_stored("st", parse("st")?, policy.and_then(|policy| policy.start))?;
     let expiry = expiry.ok_or_else(|| Denied::Failed("se is missing".to_owned()))?;
 
     if now >= expiry {
@@ -243,7 +249,7 @@ fn check_times(
     Ok(())
 }
 
-fn check_source(request: &Request, fields: &Fields) -> Result<(), Denied> {
+fn check_source(request: &BlobSignedRequest, fields: &QueryFields) -> Result<(), Denied> {
     let protocols = fields.get("spr");
     let protocol = if request.secure { "https" } else { "http" };
     if !protocols.is_empty() && !protocols.split(',').any(|allowed| allowed == protocol) {
@@ -263,7 +269,7 @@ fn check_source(request: &Request, fields: &Fields) -> Result<(), Denied> {
     }
 }
 
-fn account_text(account: &str, fields: &Fields) -> String {
+fn account_string_to_sign(account: &str, fields: &QueryFields) -> String {
     let mut text = String::new();
     let values = ["sp", "ss", "srt", "st", "se", "sip", "spr", "sv"].map(|name| fields.get(name));
     for value in std::iter::once(account).chain(values) {
@@ -280,9 +286,9 @@ fn account_text(account: &str, fields: &Fields) -> String {
 
 /// Returns the scope of a service SAS and the candidate strings to sign. There are several if
 /// clients differ in the fields they sign.
-fn service_texts(
-    request: &Request,
-    fields: &Fields,
+fn service_strings_to_sign(
+    request: &BlobSignedRequest,
+    fields: &QueryFields,
     kind: &str,
 ) -> Result<(Scope, Vec<String>), Denied> {
     let account = request.account;
@@ -305,28 +311,28 @@ fn service_texts(
 /// Returns the candidate strings to sign for a user delegation SAS, newest format first. Each newer
 /// format has more lines. The format depends on the client's build and not on `sv`, so all formats
 /// are tried.
-fn join_delegated(fields: &Fields, canonical: &str) -> Vec<String> {
+fn join_delegated(fields: &QueryFields, canonical: &str) -> Vec<String> {
     const KEY: [&str; 6] = ["skoid", "sktid", "skt", "ske", "sks", "skv"];
     const USERS: [&str; 5] = ["saoid", "suoid", "scid", "skdutid", "sduoid"];
-    let form = |users: usize, of_request: usize| {
+    let join = |user_lines: usize, request_lines: usize| {
         let mut parts = vec![fields.get("sp"), fields.get("st"), fields.get("se"), canonical];
-        parts.extend(KEY.iter().chain(&USERS[..users]).map(|name| fields.get(name)));
+        parts.extend(KEY.iter().chain(&USERS[..user_lines]).map(|name| fields.get(name)));
         parts.extend(["sip", "spr", "sv", "sr"].map(|name| fields.get(name)));
         // The snapshot time, which is always empty here.
         parts.push("");
         if fields.get("sv") >= "2020-12-06" {
             parts.push(fields.get("ses"));
         }
-        parts.extend(vec![""; of_request]);
+        parts.extend(vec![""; request_lines]);
         parts.extend(["rscc", "rscd", "rsce", "rscl", "rsct"].map(|name| fields.get(name)));
         parts.join("\n")
     };
 
-    vec![form(5, 2), form(5, 0), form(3, 0), form(0, 0)]
+    vec![join(5, 2), join(5, 0), join(3, 0), join(0, 0)]
 }
 
 /// Joins the values in the order of the signature's version.
-fn join_service(fields: &Fields, canonical: &str) -> String {
+fn join_service(fields: &QueryFields, canonical: &str) -> String {
     let version = fields.get("sv");
     let mut parts = vec![fields.get("sp"), fields.get("st"), fields.get("se"), canonical];
     parts.extend(["si", "sip", "spr", "sv"].map(|name| fields.get(name)));
@@ -378,7 +384,7 @@ pub fn sign_under_policy(sas: &ContainerSas, policy: &str) -> String {
     sign_with(sas, None, &[("si", policy)])
 }
 
-fn sign_with(sas: &ContainerSas, blob: Option<&str>, more: &[(&str, &str)]) -> String {
+fn sign_with(sas: &ContainerSas, blob: Option<&str>, extra_fields: &[(&str, &str)]) -> String {
     // Whole seconds are precise enough, and every client can parse them.
     let expiry = Timestamp(sas.expiry.0 / 1000 * 1000).to_string();
     let mut query: Vec<(String, String)> = vec![
@@ -388,16 +394,17 @@ fn sign_with(sas: &ContainerSas, blob: Option<&str>, more: &[(&str, &str)]) -> S
         ("se".into(), expiry),
     ];
     query.extend(sas.protocol.map(|protocol| ("spr".into(), protocol.to_owned())));
-    query.extend(more.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())));
+    query
+        .extend(extra_fields.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())));
 
     let mut canonical = format!("/blob/{}/{}", sas.account, sas.container);
     canonical.extend(blob.into_iter().flat_map(|blob| ["/", blob]));
-    let signature = sign(sas.key, &join_service(&Fields(&query), &canonical));
+    let signature = sign(sas.key, &join_service(&QueryFields(&query), &canonical));
     query.push(("sig".into(), encode_signature(&signature)));
 
     let pairs: Vec<_> = query
         .iter()
-        .map(|(name, value)| format!("{name}={}", utf8_percent_encode(value, QUERY)))
+        .map(|(name, value)| format!("{name}={}", utf8_percent_encode(value, QUERY_ENCODE_SET)))
         .collect();
     pairs.join("&")
 }

@@ -4,14 +4,14 @@
 //! a query means a space. The signature is compared with every form that a client may have used
 //! before the request is rejected.
 
-use super::super::{decode_signature, query_pairs, verifies};
-use super::{Denied, Request, header, query_pairs_literal};
+use super::super::{decode_signature, is_valid_signature, query_pairs};
+use super::{BlobSignedRequest, Denied, header, query_pairs_literal};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 /// Headers whose values are signed, in this order, after the HTTP method. `Date` is signed as empty
 /// if `x-ms-date` is present.
-const SIGNED: [&str; 11] = [
+const SIGNED_HEADERS: [&str; 11] = [
     "content-encoding",
     "content-language",
     "content-length",
@@ -27,15 +27,15 @@ const SIGNED: [&str; 11] = [
 
 /// In which order `x-ms-` headers are signed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Order {
+pub enum HeaderOrder {
     /// The collation order of .NET.
     Collated,
     Bytes,
 }
 
 /// Checks the `Authorization` header with the account's keys.
-pub fn verify(request: &Request, keys: &[Vec<u8>]) -> Result<(), Denied> {
-    let failed = |why: &str| Denied::Failed(why.to_owned());
+pub fn verify(request: &BlobSignedRequest, keys: &[Vec<u8>]) -> Result<(), Denied> {
+    let failed = |reason: &str| Denied::Failed(reason.to_owned());
     let text = header(request.headers, "authorization").unwrap_or_default();
     let (scheme, rest) =
         text.split_once(' ').ok_or_else(|| failed("the Authorization header has no scheme"))?;
@@ -56,10 +56,10 @@ pub fn verify(request: &Request, keys: &[Vec<u8>]) -> Result<(), Denied> {
     let signature = decode_signature(signature)
         .ok_or_else(|| failed("the signature is not base64 of 32 bytes"))?;
 
-    for order in [Order::Collated, Order::Bytes] {
+    for order in [HeaderOrder::Collated, HeaderOrder::Bytes] {
         for plus_is_space in [false, true] {
             let text = string_to_sign(request, order, plus_is_space);
-            if keys.iter().any(|key| verifies(key, &text, &signature)) {
+            if keys.iter().any(|key| is_valid_signature(key, &text, &signature)) {
                 return Ok(());
             }
             if !request.query.contains('+') {
@@ -68,7 +68,7 @@ pub fn verify(request: &Request, keys: &[Vec<u8>]) -> Result<(), Denied> {
         }
     }
 
-    let expected = string_to_sign(request, Order::Collated, false);
+    let expected = string_to_sign(request, HeaderOrder::Collated, false);
     Err(Denied::Failed(format!("the signature does not match; the server signed `{expected}`")))
 }
 
@@ -77,17 +77,21 @@ fn shorten(text: &str) -> String {
 }
 
 /// The text that is signed.
-pub fn string_to_sign(request: &Request, order: Order, plus_is_space: bool) -> String {
+pub fn string_to_sign(
+    request: &BlobSignedRequest,
+    order: HeaderOrder,
+    plus_is_space: bool,
+) -> String {
     let mut text = String::from(request.method);
     text.push('\n');
-    for name in SIGNED {
+    for name in SIGNED_HEADERS {
         let value = header(request.headers, name).unwrap_or_default();
-        let empty = match name {
+        let is_signed_as_empty = match name {
             "content-length" => value == "0",
             "date" => request.headers.contains_key("x-ms-date"),
             _ => false,
         };
-        if !empty {
+        if !is_signed_as_empty {
             text.push_str(value);
         }
         text.push('\n');
@@ -121,22 +125,22 @@ pub fn string_to_sign(request: &Request, order: Order, plus_is_space: bool) -> S
     text
 }
 
-fn ms_headers(request: &Request, order: Order) -> Vec<(String, String)> {
-    let mut found: BTreeMap<String, Vec<String>> = BTreeMap::new();
+fn ms_headers(request: &BlobSignedRequest, order: HeaderOrder) -> Vec<(String, String)> {
+    let mut by_name: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (name, value) in request.headers {
         let name = name.as_str().to_ascii_lowercase();
         if name.starts_with("x-ms-") {
             let value = String::from_utf8_lossy(value.as_bytes()).trim().to_owned();
-            found.entry(name).or_default().push(value);
+            by_name.entry(name).or_default().push(value);
         }
     }
 
-    let mut list: Vec<_> =
-        found.into_iter().map(|(name, values)| (name, values.join(","))).collect();
-    if order == Order::Collated {
-        list.sort_by(|(a, _), (b, _)| collate(a, b));
+    let mut headers: Vec<_> =
+        by_name.into_iter().map(|(name, values)| (name, values.join(","))).collect();
+    if order == HeaderOrder::Collated {
+        headers.sort_by(|(a, _), (b, _)| collate(a, b));
     }
-    list
+    headers
 }
 
 /// Compares header names as .NET does: `-` only breaks ties between otherwise equal names; `_`

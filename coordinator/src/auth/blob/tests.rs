@@ -31,8 +31,8 @@ fn request<'a>(
     path: &'a str,
     query: &'a str,
     headers: &'a HeaderMap,
-) -> Request<'a> {
-    Request {
+) -> BlobSignedRequest<'a> {
+    BlobSignedRequest {
         method,
         path,
         query,
@@ -85,24 +85,27 @@ fn shared_key_signs_this_text() {
         "{head}{first}x-ms-meta-a1:1\nx-ms-meta-a_b:2\nx-ms-meta-ab:spaced\nx-ms-version:\
          2025-07-05\n{tail}"
     );
-    assert_eq!(shared_key::string_to_sign(&request, shared_key::Order::Collated, false), collated);
-    assert_eq!(shared_key::string_to_sign(&request, shared_key::Order::Bytes, false), bytes);
+    assert_eq!(
+        shared_key::string_to_sign(&request, shared_key::HeaderOrder::Collated, false),
+        collated
+    );
+    assert_eq!(shared_key::string_to_sign(&request, shared_key::HeaderOrder::Bytes, false), bytes);
     // Either order is accepted, with either key.
     for text in [collated, bytes] {
         for signer in [key(), b"second".to_vec()] {
             let mut map = map.clone();
             let value = format!("SharedKey acct:{}", encode_signature(&sign(&signer, &text)));
             map.insert(HeaderName::from_static("authorization"), value.parse().unwrap());
-            let request = Request { headers: &map, ..request };
+            let request = BlobSignedRequest { headers: &map, ..request };
             let keys = [key(), b"second".to_vec()];
-            assert_eq!(authorise(&request, &keys, None, now()), Ok(Access::Owner));
+            assert_eq!(authorise(&request, &keys, None, now()), Ok(BlobAccess::Owner));
             assert!(matches!(
                 authorise(&request, &[b"third".to_vec()], None, now()),
                 Err(Denied::Failed(_))
             ));
             let late = now().plus_ms(16 * 60 * 1000);
             assert!(matches!(authorise(&request, &keys, None, late), Err(Denied::Failed(_))));
-            let other = Request { account: "other", ..request };
+            let other = BlobSignedRequest { account: "other", ..request };
             assert!(matches!(authorise(&other, &keys, None, now()), Err(Denied::Failed(_))));
         }
     }
@@ -113,7 +116,7 @@ fn a_zero_length_and_a_plain_date() {
     let map = headers(&[("Content-Length", "0"), ("Date", DATE)]);
     let text = shared_key::string_to_sign(
         &request("DELETE", "/acct/cont", "restype=container", &map),
-        shared_key::Order::Collated,
+        shared_key::HeaderOrder::Collated,
         false,
     );
     assert_eq!(
@@ -171,14 +174,14 @@ fn encode(text: &str) -> String {
     percent_encoding::utf8_percent_encode(text, percent_encoding::NON_ALPHANUMERIC).to_string()
 }
 
-fn grant(query: &str) -> Result<sas::Grant, Denied> {
-    grant_of(Request { ..request("GET", "/acct/cont/x", query, &HeaderMap::new()) })
+fn grant(query: &str) -> Result<sas::SasGrant, Denied> {
+    grant_of(BlobSignedRequest { ..request("GET", "/acct/cont/x", query, &HeaderMap::new()) })
 }
 
-fn grant_of(request: Request) -> Result<sas::Grant, Denied> {
+fn grant_of(request: BlobSignedRequest) -> Result<sas::SasGrant, Denied> {
     match authorise(&request, &[b"other".to_vec(), key()], None, now())? {
-        Access::Signature(grant) => Ok(grant),
-        Access::Owner | Access::Container => panic!("not by key"),
+        BlobAccess::Signature(grant) => Ok(grant),
+        BlobAccess::Owner | BlobAccess::Container => panic!("not by key"),
     }
 }
 
@@ -245,7 +248,8 @@ fn limits_of_a_signature() {
     tampered = tampered.replace("sp=r", "sp=rw");
     assert!(matches!(grant(&tampered), Err(Denied::Failed(_))));
     let nothing = HeaderMap::new();
-    let at_service = Request { container: None, blob: None, ..request("GET", "/", "", &nothing) };
+    let at_service =
+        BlobSignedRequest { container: None, blob: None, ..request("GET", "/", "", &nothing) };
     assert_eq!(authorise(&at_service, &[], None, now()), Err(Denied::Missing));
 }
 
@@ -291,7 +295,7 @@ fn the_token_of_a_delegation_key_is_found_however_its_name_is_encoded() {
     for name in ["skoid", "%73koid"] {
         let query = format!("{name}={}&sig=x", uuid::Uuid::from_u128(7));
         assert_eq!(
-            delegate(&request("GET", "/acct/cont/x", &query, &HeaderMap::new())),
+            delegating_token(&request("GET", "/acct/cont/x", &query, &HeaderMap::new())),
             Some(Ok(7))
         );
     }
@@ -316,17 +320,21 @@ fn our_own_container_signature_is_accepted() {
 
 #[test]
 fn permission_table() {
-    let needs =
-        |level, letters| Needs { level, letters, create_if_new: false, account_only: false };
+    let needs = |level, letters| RequiredPermissions {
+        level,
+        letters,
+        create_if_new: false,
+        account_only: false,
+    };
     let read = needs(Level::Blob, "r");
-    let put = Needs { create_if_new: true, ..needs(Level::Blob, "w") };
+    let put = RequiredPermissions { create_if_new: true, ..needs(Level::Blob, "w") };
     let set = needs(Level::Blob, "w");
     let delete = needs(Level::Blob, "d");
     let list = needs(Level::Container, "l");
-    let create = Needs { account_only: true, ..needs(Level::Container, "cw") };
-    let containers = Needs { account_only: true, ..needs(Level::Service, "l") };
-    let ok = Ok(Verdict::Allowed);
-    let new = Ok(Verdict::OnlyIfNew);
+    let create = RequiredPermissions { account_only: true, ..needs(Level::Container, "cw") };
+    let containers = RequiredPermissions { account_only: true, ..needs(Level::Service, "l") };
+    let ok = Ok(AccessVerdict::Allowed);
+    let new = Ok(AccessVerdict::OnlyIfNew);
     let no = Err(Denied::Permission);
     let only = Err(Denied::AccountOnly);
     let kind = Err(Denied::ResourceType);
@@ -348,8 +356,11 @@ fn permission_table() {
     ];
     for (scope, permissions, expected) in table {
         let overrides = sas::Overrides::default();
-        let access =
-            Access::Signature(sas::Grant { permissions: permissions.into(), scope, overrides });
+        let access = BlobAccess::Signature(sas::SasGrant {
+            permissions: permissions.into(),
+            scope,
+            overrides,
+        });
         let found =
             [read, put, set, delete, list, create, containers].map(|needs| access.check(needs));
         assert_eq!(found.each_ref(), expected, "{access:?}");
@@ -366,11 +377,11 @@ proptest! {
         value in "[ -~]{0,12}",
     ) {
         let mut map = headers(&[("x-ms-date", DATE), ("x-ms-meta-a", &value)]);
-        let text = shared_key::string_to_sign(&request("GET", &path, &query, &map), shared_key::Order::Collated, false);
+        let text = shared_key::string_to_sign(&request("GET", &path, &query, &map), shared_key::HeaderOrder::Collated, false);
         let signature = format!("SharedKey acct:{}", encode_signature(&sign(&key(), &text)));
         map.insert(HeaderName::from_static("authorization"), HeaderValue::from_str(&signature).unwrap());
         let signed = request("GET", &path, &query, &map);
-        prop_assert_eq!(authorise(&signed, &[key()], None, now()), Ok(Access::Owner));
+        prop_assert_eq!(authorise(&signed, &[key()], None, now()), Ok(BlobAccess::Owner));
         prop_assert!(authorise(&signed, &[b"other".to_vec()], None, now()).is_err());
     }
 }

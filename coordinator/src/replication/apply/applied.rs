@@ -1,9 +1,11 @@
 //! The state's applied position in the log. It is stored in the same batch as the rows of each
 //! applied entry.
 
-use crate::replication::folder::log::EntryId;
-use crate::replication::types::{Member, MemberId, MembershipRow, from_id, stored_membership};
-use lote_core::state::{Batch, keys};
+use crate::replication::data_dir::log::EntryId;
+use crate::replication::types::{
+    MemberId, MembershipRow, RaftMember, from_entry_id, stored_membership,
+};
+use lote_core::state::{WriteBatch, keys};
 use lote_types::model::Timestamp;
 use lote_types::protocol::codec;
 use openraft::{LogId, SnapshotMeta, StoredMembership};
@@ -28,7 +30,7 @@ pub struct Applied {
 
 /// The stored form of the position.
 #[derive(Serialize, Deserialize)]
-struct Row {
+struct AppliedRow {
     id: Option<(u64, u64, u64)>,
     now_ms: u64,
     membership_id: Option<(u64, u64, u64)>,
@@ -36,25 +38,25 @@ struct Row {
     hash: [u8; 32],
 }
 
-fn parts(id: EntryId) -> (u64, u64, u64) {
+fn id_to_tuple(id: EntryId) -> (u64, u64, u64) {
     (id.term, id.node, id.index)
 }
 
-fn whole((term, node, index): (u64, u64, u64)) -> EntryId {
+fn id_from_tuple((term, node, index): (u64, u64, u64)) -> EntryId {
     EntryId { term, node, index }
 }
 
 impl Applied {
     /// The key of the row that stores the applied position.
     pub fn key() -> Vec<u8> {
-        keys::key(keys::CLUSTER, keys::Table::Applied, b"position").into_vec()
+        keys::key(keys::CLUSTER, keys::StoreTable::Applied, b"position").into_vec()
     }
 
     pub fn encode(&self) -> Result<Vec<u8>, codec::Error> {
-        let row = Row {
-            id: self.id.map(parts),
+        let row = AppliedRow {
+            id: self.id.map(id_to_tuple),
             now_ms: self.now.0,
-            membership_id: self.membership_id.map(parts),
+            membership_id: self.membership_id.map(id_to_tuple),
             membership: self.membership.clone(),
             hash: self.hash,
         };
@@ -62,11 +64,11 @@ impl Applied {
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Applied, codec::Error> {
-        let row: Row = codec::decode(VERSION, bytes, SIZE_MAX)?;
+        let row: AppliedRow = codec::decode(VERSION, bytes, SIZE_MAX)?;
         Ok(Applied {
-            id: row.id.map(whole),
+            id: row.id.map(id_from_tuple),
             now: Timestamp(row.now_ms),
-            membership_id: row.membership_id.map(whole),
+            membership_id: row.membership_id.map(id_from_tuple),
             membership: row.membership,
             hash: row.hash,
         })
@@ -77,15 +79,15 @@ impl Applied {
     }
 
     pub fn log_id(&self) -> Option<LogId<MemberId>> {
-        self.id.map(from_id)
+        self.id.map(from_entry_id)
     }
 
-    pub fn stored_membership(&self) -> StoredMembership<MemberId, Member> {
+    pub fn stored_membership(&self) -> StoredMembership<MemberId, RaftMember> {
         stored_membership(self.membership_id, &self.membership)
     }
 
     /// The hash after an entry that wrote these rows.
-    pub fn hash_after(&self, index: u64, batch: &Batch) -> [u8; 32] {
+    pub fn hash_after(&self, index: u64, batch: &WriteBatch) -> [u8; 32] {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&self.hash);
         hasher.update(&index.to_le_bytes());
@@ -108,7 +110,7 @@ impl Applied {
         }
     }
 
-    pub fn snapshot_meta(&self) -> SnapshotMeta<MemberId, Member> {
+    pub fn snapshot_meta(&self) -> SnapshotMeta<MemberId, RaftMember> {
         SnapshotMeta {
             last_log_id: self.log_id(),
             last_membership: self.stored_membership(),
@@ -148,7 +150,7 @@ mod tests {
     #[test]
     fn the_hash_tells_rows_positions_and_their_order_apart() {
         let batch = |writes: &[(&str, Option<&str>)]| {
-            let mut batch = Batch::default();
+            let mut batch = WriteBatch::default();
             let rows = writes.iter().map(|(key, value)| {
                 (key.as_bytes().to_vec(), value.map(|v| v.as_bytes().to_vec()))
             });

@@ -6,13 +6,13 @@
 //! Skipping it would make the replicas differ.
 
 use super::applied::Applied;
-use super::build::Build;
-use super::machine::Machine;
+use super::build::RunningBuild;
+use super::command_machine::CommandMachine;
 use super::snapshot::{self, SnapshotFile, Snapshots};
-use crate::replication::folder::log::EntryId;
-use crate::replication::types::{self, Member, MemberId, Replies, Types};
-use crate::store::{self, Store, Write};
-use lote_core::state::{Batch, LoadError, Stamp};
+use crate::replication::data_dir::log::EntryId;
+use crate::replication::types::{self, MemberId, RaftMember, RaftTypes, Replies};
+use crate::sled_store::{self, RowStore, RowWrite};
+use lote_core::state::{LoadError, LogStamp, WriteBatch};
 use lote_types::model::Timestamp;
 use lote_types::protocol::codec;
 use openraft::{EntryPayload, SnapshotMeta};
@@ -27,7 +27,7 @@ pub enum Error {
     #[error("entry {index} cannot be applied: {why}")]
     Entry { index: u64, why: String },
     #[error(transparent)]
-    Store(#[from] store::Error),
+    Store(#[from] sled_store::Error),
     #[error(transparent)]
     Snapshot(#[from] snapshot::Error),
     #[error("the snapshot cannot be loaded: {0}")]
@@ -45,9 +45,9 @@ pub enum Error {
 }
 
 /// Creates the empty stores into which snapshots are loaded.
-pub trait Home: Send + 'static {
+pub trait StoreFactory: Send + 'static {
     /// Creates an empty store that is not in use yet.
-    fn fresh(&mut self) -> Result<Arc<dyn Store>, Error>;
+    fn fresh(&mut self) -> Result<Arc<dyn RowStore>, Error>;
     /// Makes the store from the last call of `fresh` the current store, which a restart opens.
     fn adopt(&mut self) -> Result<(), Error>;
     /// Deletes the store from the last call of `fresh`, unless `adopt` was called. All handles to
@@ -57,11 +57,11 @@ pub trait Home: Send + 'static {
 
 /// Creates in-memory stores, for tests and the simulator.
 #[derive(Debug, Default)]
-pub struct MemoryHome;
+pub struct MemoryStoreFactory;
 
-impl Home for MemoryHome {
-    fn fresh(&mut self) -> Result<Arc<dyn Store>, Error> {
-        Ok(Arc::new(store::MemoryStore::new()))
+impl StoreFactory for MemoryStoreFactory {
+    fn fresh(&mut self) -> Result<Arc<dyn RowStore>, Error> {
+        Ok(Arc::new(sled_store::MemoryStore::new()))
     }
 
     fn adopt(&mut self) -> Result<(), Error> {
@@ -73,21 +73,21 @@ impl Home for MemoryHome {
 
 /// The applier's status, which other threads may read at any time.
 #[derive(Debug, Default)]
-pub struct View {
-    inner: Mutex<ViewInner>,
-    position: watch::Sender<Position>,
+pub struct ApplierStatus {
+    inner: Mutex<ApplierStatusInner>,
+    position: watch::Sender<AppliedPosition>,
     /// Whether entries should wait for the build of a snapshot.
-    pressed: watch::Sender<bool>,
+    backpressure: watch::Sender<bool>,
 }
 
 /// The last entry that was applied, and its time.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Position {
+pub struct AppliedPosition {
     pub id: Option<EntryId>,
     pub now: Timestamp,
 }
 
-impl Position {
+impl AppliedPosition {
     /// Whether the entry at `index` and everything before it is applied.
     pub fn has_reached(&self, index: u64) -> bool {
         self.id.is_some_and(|id| id.index >= index)
@@ -95,51 +95,52 @@ impl Position {
 }
 
 #[derive(Debug, Default)]
-struct ViewInner {
+struct ApplierStatusInner {
     applied: Applied,
     stopped: Option<String>,
     /// The error of the last snapshot build, if it failed.
-    trouble: Option<String>,
+    snapshot_error: Option<String>,
     /// The number of failed builds since the last success.
     failures: u32,
 }
 
-impl View {
+impl ApplierStatus {
     pub fn applied(&self) -> Applied {
         self.inner.lock().applied.clone()
     }
 
     /// Watches the applied position.
-    pub fn position(&self) -> watch::Receiver<Position> {
+    pub fn position(&self) -> watch::Receiver<AppliedPosition> {
         self.position.subscribe()
     }
 
     fn set_applied(&self, applied: Applied) {
-        let position = Position { id: applied.id, now: applied.now };
+        let position = AppliedPosition { id: applied.id, now: applied.now };
         self.inner.lock().applied = applied;
         self.position.send_replace(position);
     }
 
     /// Waits until no snapshot build blocks the applying of entries.
-    pub async fn unpressed(&self) {
+    pub async fn wait_until_unblocked(&self) {
         // `self` owns the sender, so the wait cannot fail.
-        let _ = self.pressed.subscribe().wait_for(|pressed| !*pressed).await;
+        let _ = self.backpressure.subscribe().wait_for(|is_blocked| !*is_blocked).await;
     }
 
-    pub(in crate::replication) fn set_pressed(&self, pressed: bool) {
-        self.pressed.send_if_modified(|current| std::mem::replace(current, pressed) != pressed);
+    pub(in crate::replication) fn set_backpressure(&self, is_blocked: bool) {
+        self.backpressure
+            .send_if_modified(|current| std::mem::replace(current, is_blocked) != is_blocked);
     }
 
     /// The error of the last snapshot build, if it failed. Failed builds are retried.
     pub fn snapshot_trouble(&self) -> Option<String> {
-        self.inner.lock().trouble.clone()
+        self.inner.lock().snapshot_error.clone()
     }
 
     /// Records the result of a build, and returns the number of failures since the last success.
-    pub(in crate::replication) fn set_trouble(&self, trouble: Option<String>) -> u32 {
+    pub(in crate::replication) fn set_snapshot_error(&self, error: Option<String>) -> u32 {
         let mut inner = self.inner.lock();
-        inner.failures = if trouble.is_some() { inner.failures.saturating_add(1) } else { 0 };
-        inner.trouble = trouble;
+        inner.failures = if error.is_some() { inner.failures.saturating_add(1) } else { 0 };
+        inner.snapshot_error = error;
         inner.failures
     }
 
@@ -149,50 +150,50 @@ impl View {
     }
 
     /// Marks the applier as stopped: it applies no more entries.
-    pub fn stop(&self, why: String) {
-        self.inner.lock().stopped.get_or_insert(why);
+    pub fn stop(&self, reason: String) {
+        self.inner.lock().stopped.get_or_insert(reason);
     }
 }
 
 pub struct Applier<M> {
     machine: Arc<M>,
-    home: Box<dyn Home>,
+    store_factory: Box<dyn StoreFactory>,
     snapshots: Snapshots,
     applied: Applied,
-    view: Arc<View>,
+    status: Arc<ApplierStatus>,
     /// The snapshot that is being built.
-    build: Option<Build>,
+    build: Option<RunningBuild>,
     /// The number of snapshot builds started so far.
     builds: u64,
     /// A received snapshot that is loaded into a fresh store but not installed yet.
-    prepared: Option<(Applied, Arc<dyn Store>)>,
+    prepared: Option<(Applied, Arc<dyn RowStore>)>,
 }
 
-impl<M: Machine> Applier<M> {
+impl<M: CommandMachine> Applier<M> {
     /// Creates the applier. `machine` must already have loaded the state from its store.
     pub fn open(
         machine: Arc<M>,
-        home: Box<dyn Home>,
+        store_factory: Box<dyn StoreFactory>,
         snapshots: Snapshots,
     ) -> Result<Applier<M>, Error> {
         let applied = read_applied(&*machine.store())?;
-        let view = Arc::new(View::default());
-        view.set_applied(applied.clone());
+        let status = Arc::new(ApplierStatus::default());
+        status.set_applied(applied.clone());
         machine.set_voters(applied.membership.voters());
         Ok(Applier {
             machine,
-            home,
+            store_factory,
             snapshots,
             applied,
-            view,
+            status,
             build: None,
             builds: 0,
             prepared: None,
         })
     }
 
-    pub fn view(&self) -> Arc<View> {
-        self.view.clone()
+    pub fn view(&self) -> Arc<ApplierStatus> {
+        self.status.clone()
     }
 
     pub fn applied(&self) -> &Applied {
@@ -200,26 +201,26 @@ impl<M: Machine> Applier<M> {
     }
 
     /// Applies an entry, unless it was applied before. After an error nothing is applied any more.
-    pub fn apply<C: Types>(&mut self, entry: &openraft::Entry<C>) -> Result<Replies, Error> {
+    pub fn apply<C: RaftTypes>(&mut self, entry: &openraft::Entry<C>) -> Result<Replies, Error> {
         self.check_running()?;
         self.try_apply(entry).inspect_err(|error| {
             tracing::error!(%error, "could not apply a log entry; this coordinator stops");
-            self.view.inner.lock().stopped = Some(error.to_string());
+            self.status.inner.lock().stopped = Some(error.to_string());
         })
     }
 
     pub(in crate::replication) fn check_running(&self) -> Result<(), Error> {
-        self.view.stopped().map_or(Ok(()), |why| Err(Error::Stopped(why)))
+        self.status.stopped().map_or(Ok(()), |reason| Err(Error::Stopped(reason)))
     }
 
-    fn try_apply<C: Types>(&mut self, entry: &openraft::Entry<C>) -> Result<Replies, Error> {
-        let id = types::to_id(&entry.log_id);
+    fn try_apply<C: RaftTypes>(&mut self, entry: &openraft::Entry<C>) -> Result<Replies, Error> {
+        let id = types::to_entry_id(&entry.log_id);
         let index = id.index;
         if self.applied.index().is_some_and(|applied| index <= applied) {
             return Ok(Replies::new());
         }
 
-        let failed = |why: String| Error::Entry { index, why };
+        let failed = |reason: String| Error::Entry { index, why: reason };
         let mut next = Applied { id: Some(id), ..self.applied.clone() };
         let mut content = None;
         match &entry.payload {
@@ -236,38 +237,39 @@ impl<M: Machine> Applier<M> {
             }
         }
 
-        let stamp = Stamp { index, now: next.now };
-        let mut unstorable = None;
+        let stamp = LogStamp { index, now: next.now };
+        let mut write_error = None;
         let build = &mut self.build;
-        let view = &self.view;
-        let mut position = |batch: &Batch| {
+        let status = &self.status;
+        let mut position_writes = |batch: &WriteBatch| {
             next.hash = self.applied.hash_after(index, batch);
-            let more = position_write(&next).unwrap_or_else(|error| {
-                unstorable = Some(error.into());
+            let writes = position_write(&next).unwrap_or_else(|error| {
+                write_error = Some(error.into());
                 Vec::new()
             });
 
             if let Some(build) = build {
-                let keys = batch.writes.iter().chain(&more).map(|(key, _)| key.as_slice());
-                match build.before_write(keys, view) {
+                let keys = batch.writes.iter().chain(&writes).map(|(key, _)| key.as_slice());
+                match build.before_write(keys, status) {
                     // A full disk fails only the snapshot build; the entry is still applied.
-                    Ok(()) | Err(store::Error::Full(_)) => {}
-                    Err(error) => unstorable = Some(Error::Store(error)),
+                    Ok(()) | Err(sled_store::Error::Full(_)) => {}
+                    Err(error) => write_error = Some(Error::Store(error)),
                 }
             }
-            more
+            writes
         };
 
         let commands = content.as_ref().map_or(&[][..], |content| &content.commands);
-        let apply = || self.machine.apply(stamp, commands, &mut position);
+        let apply = || self.machine.apply(stamp, commands, &mut position_writes);
         let replies = catch_unwind(AssertUnwindSafe(apply))
-            .map_err(|panic| failed(format!("it panicked: {}", panic_text(&*panic))))??;
-        if let Some(error) = unstorable {
+            .map_err(|panic| failed(format!("it panicked: {}", panic_message(&*panic))))??;
+        if let Some(error) = write_error {
             return Err(error);
         }
 
         let count = replies.len();
-        let answers = content.map_or(Some(Replies::new()), |content| content.answers(replies));
+        let answers =
+            content.map_or(Some(Replies::new()), |content| content.merge_replies(replies));
         let answers = answers
             .ok_or_else(|| failed(format!("{count} replies are not one to each command")))?;
         self.set_applied(next);
@@ -278,7 +280,7 @@ impl<M: Machine> Applier<M> {
         if applied.membership_id != self.applied.membership_id {
             self.machine.set_voters(applied.membership.voters());
         }
-        self.view.set_applied(applied.clone());
+        self.status.set_applied(applied.clone());
         self.applied = applied;
     }
 
@@ -291,16 +293,16 @@ impl<M: Machine> Applier<M> {
         &mut self.snapshots
     }
 
-    pub(in crate::replication) fn build_mut(&mut self) -> Option<&mut Build> {
+    pub(in crate::replication) fn build_mut(&mut self) -> Option<&mut RunningBuild> {
         self.build.as_mut()
     }
 
     /// Starts a snapshot build: from now on, the old values of changed rows are saved. Returns the
     /// build's number and the store to read.
-    pub(in crate::replication) fn start_build(&mut self) -> (u64, Arc<dyn Store>) {
+    pub(in crate::replication) fn start_build(&mut self) -> (u64, Arc<dyn RowStore>) {
         let store = self.machine.store();
         self.builds += 1;
-        self.build = Some(Build::new(self.builds, store.clone()));
+        self.build = Some(RunningBuild::new(self.builds, store.clone()));
         (self.builds, store)
     }
 
@@ -308,7 +310,7 @@ impl<M: Machine> Applier<M> {
         self.build.take_if(|build| build.number() == number);
     }
 
-    pub fn current_snapshot(&self) -> Option<(SnapshotMeta<MemberId, Member>, SnapshotFile)> {
+    pub fn current_snapshot(&self) -> Option<(SnapshotMeta<MemberId, RaftMember>, SnapshotFile)> {
         self.snapshots.current().map(|(applied, file)| (applied.snapshot_meta(), file))
     }
 
@@ -318,20 +320,20 @@ impl<M: Machine> Applier<M> {
 
     /// Creates an empty store for a received snapshot. The caller passes the store to
     /// [`Applier::prepared`] or discards it.
-    pub fn fresh(&mut self) -> Result<Arc<dyn Store>, Error> {
+    pub fn fresh(&mut self) -> Result<Arc<dyn RowStore>, Error> {
         self.check_running()?;
-        self.home.fresh()
+        self.store_factory.fresh()
     }
 
     /// Records that the fresh store holds a snapshot, which may be installed next.
-    pub fn prepared(&mut self, position: Applied, store: Arc<dyn Store>) {
+    pub fn prepared(&mut self, position: Applied, store: Arc<dyn RowStore>) {
         self.prepared = Some((position, store));
     }
 
     /// Drops a received snapshot that was loaded into a new store but not installed.
     pub fn discard(&mut self) {
         self.prepared = None;
-        self.home.discard();
+        self.store_factory.discard();
     }
 
     /// Replaces the state with a snapshot's, using the prepared store or filling a fresh one.
@@ -339,11 +341,11 @@ impl<M: Machine> Applier<M> {
     pub fn install(&mut self, expected: &str, file: &SnapshotFile) -> Result<(), Error> {
         self.check_running()?;
         let prepared = self.prepared.take().filter(|(position, _)| position.name() == expected);
-        let (position, fresh) = match prepared {
+        let (position, store) = match prepared {
             Some(prepared) => prepared,
             None => {
-                let fresh = self.home.fresh()?;
-                (snapshot::load(file, &*fresh)?, fresh)
+                let store = self.store_factory.fresh()?;
+                (snapshot::load(file, &*store)?, store)
             }
         };
 
@@ -353,13 +355,13 @@ impl<M: Machine> Applier<M> {
                 expected: expected.to_owned(),
             });
         }
-        check_position(&*fresh, &position)?;
+        check_position(&*store, &position)?;
 
         self.snapshots.adopt(position.clone(), file)?;
         self.build = None;
-        self.view.set_pressed(false);
-        self.machine.load(fresh)?;
-        self.home.adopt()?;
+        self.status.set_backpressure(false);
+        self.machine.load(store)?;
+        self.store_factory.adopt()?;
 
         // Pass the voters to the newly loaded state, which does not know them yet.
         self.machine.set_voters(position.membership.voters());
@@ -369,7 +371,7 @@ impl<M: Machine> Applier<M> {
 }
 
 /// Checks that a snapshot's rows record the same position as its header.
-pub fn check_position(store: &dyn Store, position: &Applied) -> Result<(), Error> {
+pub fn check_position(store: &dyn RowStore, position: &Applied) -> Result<(), Error> {
     let found = read_applied(store)?;
     if found == *position {
         Ok(())
@@ -379,20 +381,20 @@ pub fn check_position(store: &dyn Store, position: &Applied) -> Result<(), Error
 }
 
 /// Reads a store's applied position. An unreadable row counts as damage.
-pub fn read_applied(store: &dyn Store) -> Result<Applied, store::Error> {
+pub fn read_applied(store: &dyn RowStore) -> Result<Applied, sled_store::Error> {
     match store.get(&Applied::key())? {
         None => Ok(Applied::default()),
         Some(bytes) => Applied::decode(&bytes).map_err(|error| {
-            store::Error::Damaged(format!("the applied position is unreadable: {error}"))
+            sled_store::Error::Damaged(format!("the applied position is unreadable: {error}"))
         }),
     }
 }
 
-fn position_write(applied: &Applied) -> Result<Vec<Write>, codec::Error> {
+fn position_write(applied: &Applied) -> Result<Vec<RowWrite>, codec::Error> {
     Ok(vec![(Applied::key(), Some(applied.encode()?))])
 }
 
-fn panic_text(panic: &(dyn std::any::Any + Send)) -> &str {
+fn panic_message(panic: &(dyn std::any::Any + Send)) -> &str {
     panic
         .downcast_ref::<String>()
         .map(String::as_str)

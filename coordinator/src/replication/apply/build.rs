@@ -13,7 +13,7 @@
 //! An entry waits for at most one slice (a batch of rows, see [`SLICE`]), and the apply thread
 //! never waits for the disk between entries. The saved old value of a changed row takes memory
 //! until the build has read that row, so slices grow with the saved rows, up to [`SLICE_GROWTH`]
-//! times. If the saved rows still reach [`KEPT_BYTES_MAX`], entries wait until a slice frees
+//! times. If the saved rows still reach [`SAVED_BYTES_MAX`], entries wait until a slice frees
 //! memory. The build is not aborted, because under constant load it would never succeed, and the
 //! log would grow for ever.
 //!
@@ -23,12 +23,12 @@
 //! if it got the old snapshot.
 
 use super::applied::Applied;
-use super::applier::{Applier, Error, View};
-use super::machine::Machine;
-use super::snapshot::{self, SnapshotFile, Writer};
+use super::applier::{Applier, ApplierStatus, Error};
+use super::command_machine::CommandMachine;
+use super::snapshot::{self, SnapshotFile, SnapshotWriter};
 use super::state_machine::StateMachine;
-use crate::replication::types::{Member, MemberId};
-use crate::store::{self, Frozen, Row, SliceMax, Store};
+use crate::replication::types::{MemberId, RaftMember};
+use crate::sled_store::{self, ReadView, Row, RowSliceLimits, RowStore};
 use openraft::SnapshotMeta;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -36,42 +36,42 @@ use std::time::Duration;
 
 /// The amount of rows that a snapshot build reads in one step, which takes a millisecond or two.
 /// The amount grows while the build holds copies of changed rows.
-const SLICE: SliceMax = SliceMax { rows: 1_024, bytes: 256 * 1024 };
+const SLICE: RowSliceLimits = RowSliceLimits { rows: 1_024, bytes: 256 * 1024 };
 const SLICE_GROWTH: usize = 8;
 /// Applying pauses while the build's copies of changed rows exceed this many bytes. One batch can
 /// overshoot the limit.
-const KEPT_BYTES_MAX: usize = 64 * 1024 * 1024;
+const SAVED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The first pause after a build failed on a full disk. It doubles with each failure.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// The applier's state for a running snapshot build.
 #[derive(Debug)]
-pub struct Build {
+pub struct RunningBuild {
     number: u64,
-    frozen: Frozen,
+    read_view: ReadView,
 }
 
 /// The view of the rows that [`Applier::begin_build`] froze.
 pub struct SnapshotBuild {
     number: u64,
     position: Applied,
-    store: Arc<dyn Store>,
-    create: Box<dyn FnOnce() -> Result<Writer, snapshot::Error> + Send>,
+    store: Arc<dyn RowStore>,
+    create: Box<dyn FnOnce() -> Result<SnapshotWriter, snapshot::Error> + Send>,
 }
 
 /// The result of reading one batch of rows for a snapshot.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Slice {
+pub enum SnapshotSlice {
     Rows(Vec<Row>),
     Last,
     /// An installed snapshot has replaced the frozen state.
     Superseded,
 }
 
-impl Build {
-    pub fn new(number: u64, store: Arc<dyn Store>) -> Build {
-        Build { number, frozen: Frozen::new(store) }
+impl RunningBuild {
+    pub fn new(number: u64, store: Arc<dyn RowStore>) -> RunningBuild {
+        RunningBuild { number, read_view: ReadView::new(store) }
     }
 
     pub fn number(&self) -> u64 {
@@ -82,30 +82,30 @@ impl Build {
     pub fn before_write<'a>(
         &mut self,
         keys: impl Iterator<Item = &'a [u8]>,
-        view: &View,
-    ) -> Result<(), store::Error> {
-        self.frozen.before_write(keys)?;
-        view.set_pressed(self.frozen.kept_bytes() > KEPT_BYTES_MAX);
+        status: &ApplierStatus,
+    ) -> Result<(), sled_store::Error> {
+        self.read_view.before_write(keys)?;
+        status.set_backpressure(self.read_view.kept_bytes() > SAVED_BYTES_MAX);
         Ok(())
     }
 
-    fn next_slice(&mut self, view: &View) -> Result<Slice, store::Error> {
-        let slice = self.frozen.next_slice(slice_max(self.frozen.kept_bytes()))?;
-        view.set_pressed(self.frozen.kept_bytes() > KEPT_BYTES_MAX);
-        Ok(slice.map_or(Slice::Last, Slice::Rows))
+    fn next_slice(&mut self, status: &ApplierStatus) -> Result<SnapshotSlice, sled_store::Error> {
+        let slice = self.read_view.next_slice(slice_max(self.read_view.kept_bytes()))?;
+        status.set_backpressure(self.read_view.kept_bytes() > SAVED_BYTES_MAX);
+        Ok(slice.map_or(SnapshotSlice::Last, SnapshotSlice::Rows))
     }
 }
 
 /// The size limit of the next batch of rows to read. The limit grows with `kept_bytes`, the size of
 /// the saved old row values.
-fn slice_max(kept_bytes: usize) -> SliceMax {
+fn slice_max(kept_bytes: usize) -> RowSliceLimits {
     let grow = |base: usize| {
-        base + base * (SLICE_GROWTH - 1) * kept_bytes.min(KEPT_BYTES_MAX) / KEPT_BYTES_MAX
+        base + base * (SLICE_GROWTH - 1) * kept_bytes.min(SAVED_BYTES_MAX) / SAVED_BYTES_MAX
     };
-    SliceMax { rows: grow(SLICE.rows), bytes: grow(SLICE.bytes) }
+    RowSliceLimits { rows: grow(SLICE.rows), bytes: grow(SLICE.bytes) }
 }
 
-impl<M: Machine> Applier<M> {
+impl<M: CommandMachine> Applier<M> {
     /// Takes a point-in-time view of the rows for a new snapshot. Returns `None` if the current
     /// snapshot is already at this position.
     pub fn begin_build(&mut self) -> Result<Option<SnapshotBuild>, Error> {
@@ -123,11 +123,11 @@ impl<M: Machine> Applier<M> {
     }
 
     /// Reads the next batch of rows for the snapshot build `number`.
-    pub fn next_slice(&mut self, number: u64) -> Result<Slice, Error> {
-        let view = self.view();
+    pub fn next_slice(&mut self, number: u64) -> Result<SnapshotSlice, Error> {
+        let status = self.view();
         match self.build_mut().filter(|build| build.number == number) {
-            Some(build) => Ok(build.next_slice(&view)?),
-            None => Ok(Slice::Superseded),
+            Some(build) => Ok(build.next_slice(&status)?),
+            None => Ok(SnapshotSlice::Superseded),
         }
     }
 
@@ -140,27 +140,27 @@ impl<M: Machine> Applier<M> {
 }
 
 /// A drop guard that unblocks waiting entries, however the build ends.
-struct Release(Arc<View>);
+struct BackpressureGuard(Arc<ApplierStatus>);
 
-impl Drop for Release {
+impl Drop for BackpressureGuard {
     fn drop(&mut self) {
-        self.0.set_pressed(false);
+        self.0.set_backpressure(false);
     }
 }
 
-type Current = Option<(SnapshotMeta<MemberId, Member>, SnapshotFile)>;
+type CurrentSnapshot = Option<(SnapshotMeta<MemberId, RaftMember>, SnapshotFile)>;
 
 /// Builds a snapshot, waiting for disk space if necessary, and returns the newest snapshot. A state
 /// machine without its own thread cannot wait, so on a full disk it returns the old snapshot.
-pub async fn build<M: Machine>(machine: &StateMachine<M>) -> Result<Current, Error> {
+pub async fn build<M: CommandMachine>(machine: &StateMachine<M>) -> Result<CurrentSnapshot, Error> {
     loop {
         match try_build(machine).await {
             Ok(()) => {
-                machine.view().set_trouble(None);
+                machine.view().set_snapshot_error(None);
                 break;
             }
-            Err(error) if is_passing(&error) => {
-                let failures = machine.view().set_trouble(Some(error.to_string()));
+            Err(error) if is_transient(&error) => {
+                let failures = machine.view().set_snapshot_error(Some(error.to_string()));
                 let pause =
                     PAUSE_MIN.saturating_mul(1 << failures.saturating_sub(1).min(6)).min(PAUSE_MAX);
                 let again_in_s = pause.as_secs();
@@ -177,16 +177,16 @@ pub async fn build<M: Machine>(machine: &StateMachine<M>) -> Result<Current, Err
 }
 
 /// Whether the error is temporary and has damaged nothing.
-fn is_passing(error: &Error) -> bool {
+fn is_transient(error: &Error) -> bool {
     // The store reports a full disk as `Unflushed`; corruption gives a different error.
     matches!(error, Error::Snapshot(snapshot::Error::NoRoom { .. }) | Error::Unflushed(_))
 }
 
-async fn try_build<M: Machine>(machine: &StateMachine<M>) -> Result<(), Error> {
-    let Some(begun) = machine.call(Applier::begin_build).await? else { return Ok(()) };
-    let SnapshotBuild { number, position, store, create } = begun;
+async fn try_build<M: CommandMachine>(machine: &StateMachine<M>) -> Result<(), Error> {
+    let Some(started) = machine.call(Applier::begin_build).await? else { return Ok(()) };
+    let SnapshotBuild { number, position, store, create } = started;
 
-    let release = Release(machine.view());
+    let guard = BackpressureGuard(machine.view());
     let written = write_slices(machine, number, store, create).await;
     let path = match written {
         Ok(path) => path,
@@ -195,7 +195,7 @@ async fn try_build<M: Machine>(machine: &StateMachine<M>) -> Result<(), Error> {
             return Err(error);
         }
     };
-    drop(release);
+    drop(guard);
 
     let built = path.map(|path| (position, path));
     let old = machine.call(move |applier| Ok(applier.end_build(number, built))).await?;
@@ -208,18 +208,18 @@ async fn try_build<M: Machine>(machine: &StateMachine<M>) -> Result<(), Error> {
 
 /// Writes the snapshot file in batches of rows. Returns the path, or `None` if an installed
 /// snapshot superseded the build.
-async fn write_slices<M: Machine>(
+async fn write_slices<M: CommandMachine>(
     machine: &StateMachine<M>,
     number: u64,
-    store: Arc<dyn Store>,
-    create: Box<dyn FnOnce() -> Result<Writer, snapshot::Error> + Send>,
+    store: Arc<dyn RowStore>,
+    create: Box<dyn FnOnce() -> Result<SnapshotWriter, snapshot::Error> + Send>,
 ) -> Result<Option<PathBuf>, Error> {
     let mut writer = machine.blocking(create).await??;
     loop {
         let rows = match machine.call(move |applier| applier.next_slice(number)).await? {
-            Slice::Rows(rows) => rows,
-            Slice::Last => break,
-            Slice::Superseded => {
+            SnapshotSlice::Rows(rows) => rows,
+            SnapshotSlice::Last => break,
+            SnapshotSlice::Superseded => {
                 machine.blocking(move || drop(writer)).await?;
                 return Ok(None);
             }
@@ -232,7 +232,9 @@ async fn write_slices<M: Machine>(
     let finish = move || -> Result<PathBuf, Error> {
         // The log may be purged next, so the store must be durable first.
         store.flush().map_err(|error| match error {
-            store::Error::Io(why) | store::Error::Full(why) => Error::Unflushed(why),
+            sled_store::Error::Io(reason) | sled_store::Error::Full(reason) => {
+                Error::Unflushed(reason)
+            }
             damaged => damaged.into(),
         })?;
         Ok(writer.finish()?)

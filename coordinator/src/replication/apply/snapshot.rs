@@ -15,18 +15,18 @@ mod writer;
 mod tests;
 
 pub use folder::{SnapshotFile, Snapshots};
-pub use writer::Writer;
+pub use writer::SnapshotWriter;
 
 use super::applied::Applied;
-use crate::replication::folder::room::Room;
-use crate::store::{self, Row, Store, Write as StoreWrite};
+use crate::replication::data_dir::disk_space::DiskSpaceCheck;
+use crate::sled_store::{self, Row, RowStore, RowWrite};
 use std::fs::File;
 use std::io::{self, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 
 const MAGIC: [u8; 8] = *b"LOTESNP\n";
 const VERSION: u32 = 1;
-const END: u32 = u32::MAX;
+const END_MARKER: u32 = u32::MAX;
 /// Maximum length of a key. A greater length means that the file is damaged.
 const KEY_MAX: u32 = 64 * 1024;
 /// Maximum length of a value. A greater length means that the file is damaged.
@@ -45,7 +45,7 @@ pub enum Error {
     #[error("snapshot `{path}` has format version {found}; this build reads up to {VERSION}")]
     NewerFormat { path: PathBuf, found: u32 },
     #[error(transparent)]
-    Store(#[from] store::Error),
+    Store(#[from] sled_store::Error),
     /// The disk is too full. Existing snapshots are unchanged, and the caller may retry.
     #[error("there is no room on the disk for snapshot `{path}`")]
     NoRoom { path: PathBuf },
@@ -66,8 +66,8 @@ impl Error {
 /// Verifies a snapshot's hash and returns its position. This runs at every start, so it does not
 /// parse the rows.
 pub fn verify(file: &SnapshotFile) -> Result<Applied, Error> {
-    let Reader { path, mut input, position, .. } = Reader::open(&file.path)?;
-    let mut is_whole = || -> io::Result<bool> {
+    let SnapshotReader { path, mut input, position, .. } = SnapshotReader::open(&file.path)?;
+    let mut hash_matches = || -> io::Result<bool> {
         let length = input.inner.get_ref().metadata()?.len();
         let rest = length.saturating_sub(input.hasher.count() + HASH_SIZE as u64);
         input.hasher.update_reader(input.inner.by_ref().take(rest))?;
@@ -76,7 +76,7 @@ pub fn verify(file: &SnapshotFile) -> Result<Applied, Error> {
         Ok(input.hasher.finalize() == hash)
     };
 
-    if is_whole().map_err(|error| short(&path, error))? {
+    if hash_matches().map_err(|error| read_error(&path, error))? {
         Ok(position)
     } else {
         Err(Error::Damaged { path, why: "its hash does not match".to_owned() })
@@ -84,49 +84,53 @@ pub fn verify(file: &SnapshotFile) -> Result<Applied, Error> {
 }
 
 /// Fills an empty store with a snapshot's rows. After a failure the store must be discarded.
-pub fn load(file: &SnapshotFile, into: &dyn Store) -> Result<Applied, Error> {
-    load_while(file, into, &Room::boundless())
+pub fn load(file: &SnapshotFile, store: &dyn RowStore) -> Result<Applied, Error> {
+    load_with_space_check(file, store, &DiskSpaceCheck::unlimited())
 }
 
 /// Like [`load`], but fails when disk space runs low.
-pub fn load_while(file: &SnapshotFile, into: &dyn Store, room: &Room) -> Result<Applied, Error> {
-    let mut reader = Reader::open(&file.path)?;
-    let mut batch: Vec<StoreWrite> = Vec::new();
+pub fn load_with_space_check(
+    file: &SnapshotFile,
+    store: &dyn RowStore,
+    disk_space: &DiskSpaceCheck,
+) -> Result<Applied, Error> {
+    let mut reader = SnapshotReader::open(&file.path)?;
+    let mut batch: Vec<RowWrite> = Vec::new();
     let mut bytes = 0;
     while let Some((key, value)) = reader.next_row()? {
         bytes += key.len() + value.len();
         batch.push((key, Some(value)));
         if bytes > BATCH_BYTES {
-            if !room.has(bytes as u64) {
+            if !disk_space.has_space_for(bytes as u64) {
                 return Err(Error::NoRoom { path: file.path.clone() });
             }
-            into.write(&batch)?;
+            store.write(&batch)?;
             batch.clear();
             bytes = 0;
         }
     }
 
-    into.write(&batch)?;
-    into.flush()?;
+    store.write(&batch)?;
+    store.flush()?;
     Ok(reader.position)
 }
 
-struct Hashing<T> {
+struct HashingStream<T> {
     inner: T,
     hasher: blake3::Hasher,
 }
 
-impl<T: Write> Hashing<T> {
+impl<T: Write> HashingStream<T> {
     fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.hasher.update(bytes);
         self.inner.write_all(bytes)
     }
 }
 
-impl<T: Read> Hashing<T> {
-    fn read_exact(&mut self, into: &mut [u8]) -> io::Result<()> {
-        self.inner.read_exact(into)?;
-        self.hasher.update(into);
+impl<T: Read> HashingStream<T> {
+    fn read_exact(&mut self, buffer: &mut [u8]) -> io::Result<()> {
+        self.inner.read_exact(buffer)?;
+        self.hasher.update(buffer);
         Ok(())
     }
 
@@ -137,30 +141,30 @@ impl<T: Read> Hashing<T> {
     }
 }
 
-struct Reader {
+struct SnapshotReader {
     path: PathBuf,
-    input: Hashing<BufReader<File>>,
+    input: HashingStream<BufReader<File>>,
     position: Applied,
     rows: u64,
 }
 
-impl Reader {
-    fn open(path: &Path) -> Result<Reader, Error> {
+impl SnapshotReader {
+    fn open(path: &Path) -> Result<SnapshotReader, Error> {
         let path = path.to_owned();
         let file = File::open(&path).map_err(|source| Error::Io { path: path.clone(), source })?;
-        let mut input = Hashing {
+        let mut input = HashingStream {
             inner: BufReader::with_capacity(1 << 20, file),
             hasher: blake3::Hasher::new(),
         };
 
         let mut magic = [0; 8];
-        let mut head = || -> io::Result<(u32, u32)> {
+        let mut read_header = || -> io::Result<(u32, u32)> {
             input.read_exact(&mut magic)?;
             Ok((input.read_u32()?, input.read_u32()?))
         };
-        let (version, length) = head().map_err(|error| short(&path, error))?;
+        let (version, length) = read_header().map_err(|error| read_error(&path, error))?;
 
-        let damaged = |why: &str| Error::Damaged { path: path.clone(), why: why.to_owned() };
+        let damaged = |reason: &str| Error::Damaged { path: path.clone(), why: reason.to_owned() };
         if magic != MAGIC {
             return Err(damaged("it does not start like a snapshot"));
         }
@@ -172,20 +176,20 @@ impl Reader {
         }
 
         let mut position = vec![0; length as usize];
-        input.read_exact(&mut position).map_err(|error| short(&path, error))?;
+        input.read_exact(&mut position).map_err(|error| read_error(&path, error))?;
         let position = Applied::decode(&position).map_err(|error| damaged(&error.to_string()))?;
-        Ok(Reader { path, input, position, rows: 0 })
+        Ok(SnapshotReader { path, input, position, rows: 0 })
     }
 
     /// Returns the next row, or `None` at the end once the trailer is verified.
     fn next_row(&mut self) -> Result<Option<Row>, Error> {
         let path = self.path.clone();
-        let key_length = self.input.read_u32().map_err(|error| short(&path, error))?;
-        if key_length == END {
+        let key_length = self.input.read_u32().map_err(|error| read_error(&path, error))?;
+        if key_length == END_MARKER {
             return self.check_trailer().map(|()| None);
         }
 
-        let value_length = self.input.read_u32().map_err(|error| short(&path, error))?;
+        let value_length = self.input.read_u32().map_err(|error| read_error(&path, error))?;
         if key_length > KEY_MAX || value_length > VALUE_MAX {
             return Err(Error::Damaged {
                 path,
@@ -198,33 +202,33 @@ impl Reader {
         self.input
             .read_exact(&mut key)
             .and_then(|()| self.input.read_exact(&mut value))
-            .map_err(|error| short(&path, error))?;
+            .map_err(|error| read_error(&path, error))?;
         self.rows += 1;
         Ok(Some((key, value)))
     }
 
     fn check_trailer(&mut self) -> Result<(), Error> {
-        let short = |error| short(&self.path, error);
+        let to_error = |error| read_error(&self.path, error);
         let mut rows = [0; 8];
-        self.input.read_exact(&mut rows).map_err(short)?;
+        self.input.read_exact(&mut rows).map_err(to_error)?;
         let expected = self.input.hasher.finalize();
         let mut hash = [0; HASH_SIZE];
-        self.input.inner.read_exact(&mut hash).map_err(short)?;
-        let more = self.input.inner.read(&mut [0]).map_err(short)?;
+        self.input.inner.read_exact(&mut hash).map_err(to_error)?;
+        let trailing_bytes = self.input.inner.read(&mut [0]).map_err(to_error)?;
 
         let damaged =
-            |why: &str| Err(Error::Damaged { path: self.path.clone(), why: why.to_owned() });
+            |reason: &str| Err(Error::Damaged { path: self.path.clone(), why: reason.to_owned() });
         if hash != *expected.as_bytes() {
             return damaged("its hash does not match");
         }
-        if u64::from_le_bytes(rows) != self.rows || more > 0 {
+        if u64::from_le_bytes(rows) != self.rows || trailing_bytes > 0 {
             return damaged("its rows do not add up");
         }
         Ok(())
     }
 }
 
-fn short(path: &Path, source: io::Error) -> Error {
+fn read_error(path: &Path, source: io::Error) -> Error {
     if source.kind() == io::ErrorKind::UnexpectedEof {
         Error::Damaged { path: path.to_owned(), why: "it ends too early".to_owned() }
     } else {

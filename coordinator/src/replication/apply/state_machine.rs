@@ -5,13 +5,13 @@
 //! run concurrently.
 
 use super::applied::Applied;
-use super::applier::{self, Applier, Error, View};
+use super::applier::{self, Applier, ApplierStatus, Error};
 use super::build;
-use super::machine::Machine;
+use super::command_machine::CommandMachine;
 use super::snapshot::{self, SnapshotFile};
-use crate::replication::folder::blocking::Blocking;
-use crate::replication::folder::room::Room;
-use crate::replication::types::{Member, MemberId, Replies, Types};
+use crate::replication::data_dir::blocking::BlockingMode;
+use crate::replication::data_dir::disk_space::DiskSpaceCheck;
+use crate::replication::types::{MemberId, RaftMember, RaftTypes, Replies};
 use openraft::storage::RaftStateMachine;
 use openraft::{
     AnyError, LogId, OptionalSend, RaftSnapshotBuilder, Snapshot, SnapshotMeta, StorageError,
@@ -28,42 +28,46 @@ use tokio::sync::oneshot;
 /// snapshot builder each wait for an answer before they ask again.
 const JOBS_MAX: usize = 64;
 
-type Job<M> = Box<dyn FnOnce(&mut Applier<M>) + Send>;
+type ApplierJob<M> = Box<dyn FnOnce(&mut Applier<M>) + Send>;
 
-enum Way<M> {
+enum ApplierMode<M> {
     /// The applier runs on its own thread, which ends when the last handle is dropped.
-    Thread(mpsc::SyncSender<Job<M>>),
+    Thread(mpsc::SyncSender<ApplierJob<M>>),
     Inline(Arc<Mutex<Applier<M>>>),
 }
 
-impl<M> Clone for Way<M> {
-    fn clone(&self) -> Way<M> {
+impl<M> Clone for ApplierMode<M> {
+    fn clone(&self) -> ApplierMode<M> {
         match self {
-            Way::Thread(queue) => Way::Thread(queue.clone()),
-            Way::Inline(applier) => Way::Inline(applier.clone()),
+            ApplierMode::Thread(queue) => ApplierMode::Thread(queue.clone()),
+            ApplierMode::Inline(applier) => ApplierMode::Inline(applier.clone()),
         }
     }
 }
 
 /// A handle to the applier. It also serves as openraft's snapshot builder.
 pub struct StateMachine<M> {
-    way: Way<M>,
-    view: Arc<View>,
-    room: Room,
+    mode: ApplierMode<M>,
+    status: Arc<ApplierStatus>,
+    disk_space: DiskSpaceCheck,
 }
 
 impl<M> Clone for StateMachine<M> {
     fn clone(&self) -> StateMachine<M> {
-        StateMachine { way: self.way.clone(), view: self.view.clone(), room: self.room.clone() }
+        StateMachine {
+            mode: self.mode.clone(),
+            status: self.status.clone(),
+            disk_space: self.disk_space.clone(),
+        }
     }
 }
 
-impl<M: Machine> StateMachine<M> {
+impl<M: CommandMachine> StateMachine<M> {
     /// Starts the applying thread; it gives the applier back when all handles are dropped.
     pub fn on_thread(applier: Applier<M>) -> io::Result<(StateMachine<M>, JoinHandle<Applier<M>>)> {
-        let view = applier.view();
-        let room = applier.snapshots().room();
-        let (queue, jobs) = mpsc::sync_channel::<Job<M>>(JOBS_MAX);
+        let status = applier.view();
+        let disk_space = applier.snapshots().room();
+        let (queue, jobs) = mpsc::sync_channel::<ApplierJob<M>>(JOBS_MAX);
 
         let work = move || {
             let mut applier = applier;
@@ -74,35 +78,39 @@ impl<M: Machine> StateMachine<M> {
         };
 
         let thread = std::thread::Builder::new().name("lote-apply".to_owned()).spawn(work)?;
-        Ok((StateMachine { way: Way::Thread(queue), view, room }, thread))
+        Ok((StateMachine { mode: ApplierMode::Thread(queue), status, disk_space }, thread))
     }
 
     /// Applies entries on the caller's thread, which blocks but is deterministic.
     pub fn inline(applier: Applier<M>) -> StateMachine<M> {
-        let view = applier.view();
-        let room = applier.snapshots().room();
-        StateMachine { way: Way::Inline(Arc::new(Mutex::new(applier))), view, room }
+        let status = applier.view();
+        let disk_space = applier.snapshots().room();
+        StateMachine {
+            mode: ApplierMode::Inline(Arc::new(Mutex::new(applier))),
+            status,
+            disk_space,
+        }
     }
 
     /// Returns the applier's status for other threads.
-    pub fn view(&self) -> Arc<View> {
-        self.view.clone()
+    pub fn view(&self) -> Arc<ApplierStatus> {
+        self.status.clone()
     }
 
     /// Returns the check for free disk space.
-    pub fn room(&self) -> &Room {
-        &self.room
+    pub fn room(&self) -> &DiskSpaceCheck {
+        &self.disk_space
     }
 
     /// Loads a received, verified snapshot into a fresh store, so that the install is quick and
     /// cannot run out of space. openraft treats a failed install as fatal.
     pub async fn prepare(&self, file: SnapshotFile) -> Result<Applied, Error> {
-        let fresh = self.call(Applier::fresh).await?;
+        let fresh_store = self.call(Applier::fresh).await?;
 
-        let store = fresh.clone();
-        let room = self.room.clone();
+        let store = fresh_store.clone();
+        let disk_space = self.disk_space.clone();
         let filled = move || -> Result<Applied, Error> {
-            let position = snapshot::load_while(&file, &*store, &room)?;
+            let position = snapshot::load_with_space_check(&file, &*store, &disk_space)?;
             applier::check_position(&*store, &position)?;
             // The snapshot must be durable before it is installed.
             file.sync()?;
@@ -115,18 +123,18 @@ impl<M: Machine> StateMachine<M> {
             Err(error) => (None, Some(error)),
         };
 
-        let given = position.clone();
-        let give = move |applier: &mut Applier<M>| {
-            match given {
-                Some(position) => applier.prepared(position, fresh),
+        let prepared_position = position.clone();
+        let hand_over = move |applier: &mut Applier<M>| {
+            match prepared_position {
+                Some(position) => applier.prepared(position, fresh_store),
                 None => {
-                    drop(fresh);
+                    drop(fresh_store);
                     applier.discard();
                 }
             }
             Ok(())
         };
-        self.call(give).await?;
+        self.call(hand_over).await?;
 
         match (position, failure) {
             (Some(position), _) => Ok(position),
@@ -146,10 +154,10 @@ impl<M: Machine> StateMachine<M> {
     }
 
     /// Returns where this state machine runs its blocking disk work.
-    pub fn place(&self) -> Blocking {
-        match self.way {
-            Way::Thread(_) => Blocking::OnThreads,
-            Way::Inline(_) => Blocking::InPlace,
+    pub fn place(&self) -> BlockingMode {
+        match self.mode {
+            ApplierMode::Thread(_) => BlockingMode::OnThreads,
+            ApplierMode::Inline(_) => BlockingMode::InPlace,
         }
     }
 
@@ -163,7 +171,7 @@ impl<M: Machine> StateMachine<M> {
 
     /// Sleeps for `pause`. An inline state machine has no timer, and returns false.
     pub(in crate::replication) async fn pause(&self, pause: Duration) -> bool {
-        let has_clock = matches!(self.way, Way::Thread(_));
+        let has_clock = matches!(self.mode, ApplierMode::Thread(_));
         if has_clock {
             tokio::time::sleep(pause).await;
         }
@@ -174,17 +182,17 @@ impl<M: Machine> StateMachine<M> {
         &self,
         job: impl FnOnce(&mut Applier<M>) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
-        match &self.way {
-            Way::Inline(applier) => job(&mut applier.lock()),
-            Way::Thread(queue) => {
-                let (answer, wait) = oneshot::channel();
-                let job: Job<M> = Box::new(move |applier| {
+        match &self.mode {
+            ApplierMode::Inline(applier) => job(&mut applier.lock()),
+            ApplierMode::Thread(queue) => {
+                let (answer, receiver) = oneshot::channel();
+                let job: ApplierJob<M> = Box::new(move |applier| {
                     let _ = answer.send(job(applier));
                 });
 
                 let stopped = || Error::Stopped("the applying thread has ended".to_owned());
                 queue.send(job).map_err(|_| stopped())?;
-                wait.await.map_err(|_| stopped())?
+                receiver.await.map_err(|_| stopped())?
             }
         }
     }
@@ -198,7 +206,7 @@ fn write_error(error: Error) -> StorageError<MemberId> {
     StorageIOError::write_state_machine(AnyError::new(&error)).into()
 }
 
-impl<C: Types, M: Machine> RaftSnapshotBuilder<C> for StateMachine<M> {
+impl<C: RaftTypes, M: CommandMachine> RaftSnapshotBuilder<C> for StateMachine<M> {
     async fn build_snapshot(&mut self) -> Result<Snapshot<C>, StorageError<MemberId>> {
         let built = build::build(self).await.map_err(write_error)?;
         // Without a snapshot, empty metadata is enough, because openraft reads only the position.
@@ -207,14 +215,16 @@ impl<C: Types, M: Machine> RaftSnapshotBuilder<C> for StateMachine<M> {
     }
 }
 
-impl<C: Types, M: Machine> RaftStateMachine<C> for StateMachine<M> {
+impl<C: RaftTypes, M: CommandMachine> RaftStateMachine<C> for StateMachine<M> {
     type SnapshotBuilder = StateMachine<M>;
 
     async fn applied_state(
         &mut self,
-    ) -> Result<(Option<LogId<MemberId>>, StoredMembership<MemberId, Member>), StorageError<MemberId>>
-    {
-        let applied = self.view.applied();
+    ) -> Result<
+        (Option<LogId<MemberId>>, StoredMembership<MemberId, RaftMember>),
+        StorageError<MemberId>,
+    > {
+        let applied = self.status.applied();
         Ok((applied.log_id(), applied.stored_membership()))
     }
 
@@ -224,7 +234,7 @@ impl<C: Types, M: Machine> RaftStateMachine<C> for StateMachine<M> {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<openraft::Entry<C>> = entries.into_iter().collect();
-        self.view.unpressed().await;
+        self.status.wait_until_unblocked().await;
         let apply = move |applier: &mut Applier<M>| {
             entries.iter().map(|entry| applier.apply(entry)).collect()
         };
@@ -244,7 +254,7 @@ impl<C: Types, M: Machine> RaftStateMachine<C> for StateMachine<M> {
 
     async fn install_snapshot(
         &mut self,
-        meta: &SnapshotMeta<MemberId, Member>,
+        meta: &SnapshotMeta<MemberId, RaftMember>,
         snapshot: Box<SnapshotFile>,
     ) -> Result<(), StorageError<MemberId>> {
         let expected = meta.snapshot_id.clone();

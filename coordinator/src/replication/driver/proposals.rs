@@ -1,12 +1,12 @@
 //! Batches of commands: takes them from the queue, writes them to the log or forwards them to the
 //! leader, and answers the callers.
 
-use super::{DUE_MAX, Destination, Driver, Metrics, RETRY_AFTER};
-use crate::replication::due::Due;
+use super::{Metrics, PENDING_REPLIES_MAX, RETRY_DELAY, RaftDriver, RequestTarget};
 use crate::replication::payload::Payload;
-use crate::replication::peers::forward::{EngineAnswer, EngineQuestion};
-use crate::replication::types::Types;
-use crate::replication::waiting::QueuedProposal;
+use crate::replication::peers::forward::{EngineRequest, EngineResponse};
+use crate::replication::pending_replies::PendingReplies;
+use crate::replication::proposal_queue::QueuedProposal;
+use crate::replication::types::RaftTypes;
 use futures::future::BoxFuture;
 use lote_core::state::Reply;
 use lote_types::model::Timestamp;
@@ -18,30 +18,33 @@ pub(super) type BatchResult = Option<(u64, Vec<Reply>)>;
 
 /// A batch in flight.
 pub(super) struct BatchInFlight {
-    pub place: Destination,
+    pub target: RequestTarget,
     pub items: Vec<QueuedProposal>,
-    pub landing: BoxFuture<'static, BatchResult>,
+    pub result: BoxFuture<'static, BatchResult>,
 }
 
-impl<C: Types> Driver<C> {
-    pub(super) fn take_off(
+impl<C: RaftTypes> RaftDriver<C> {
+    pub(super) fn send_batch(
         &mut self,
-        place: Destination,
+        target: RequestTarget,
         metrics: &Metrics,
     ) -> Option<BatchInFlight> {
-        if place == Destination::Nowhere || self.waiting.is_empty() || self.due.len() >= DUE_MAX {
+        if target == RequestTarget::NoLeader
+            || self.proposals.is_empty()
+            || self.pending_replies.len() >= PENDING_REPLIES_MAX
+        {
             return None;
         }
 
-        let items = self.waiting.take();
+        let items = self.proposals.take_batch();
         if items.is_empty() {
             return None;
         }
 
-        let landing: BoxFuture<'static, BatchResult> = match place {
-            Destination::Here(_) => {
+        let result: BoxFuture<'static, BatchResult> = match target {
+            RequestTarget::Local(_) => {
                 let stamp = self.stamp();
-                let payload = entry_of(&items, stamp);
+                let payload = build_payload(&items, stamp);
                 let raft = self.parts.raft.clone();
                 Box::pin(async move {
                     let written = raft.client_write(payload).await;
@@ -52,51 +55,58 @@ impl<C: Types> Driver<C> {
             }
             _ => {
                 let commands = items.iter().flat_map(QueuedProposal::commands).cloned().collect();
-                let asked = self.ask_leader(metrics, EngineQuestion::Propose(commands));
+                let response = self.send_to_leader(metrics, EngineRequest::Propose(commands));
                 Box::pin(async move {
-                    match asked.await {
-                        Some(EngineAnswer::Replies { index, replies }) => Some((index, replies)),
+                    match response.await {
+                        Some(EngineResponse::Replies { index, replies }) => Some((index, replies)),
                         _ => None,
                     }
                 })
             }
         };
 
-        Some(BatchInFlight { place, items, landing })
+        Some(BatchInFlight { target, items, result })
     }
 
-    pub(super) fn on_landed(&mut self, landed: BatchResult) {
-        let Some(BatchInFlight { items, place, .. }) = self.flight.take() else { return };
+    pub(super) fn on_batch_result(&mut self, result: BatchResult) {
+        let Some(BatchInFlight { items, target, .. }) = self.batch_in_flight.take() else { return };
 
         let count: usize = items.iter().map(|item| item.commands().len()).sum();
-        let landed = landed.filter(|(_, replies)| replies.len() == count);
-        let Some((index, replies)) = landed else {
-            self.retry_at = Some(Instant::now() + RETRY_AFTER);
-            self.waiting.put_back(items);
-            if !matches!(place, Destination::Here(_)) || self.settled.is_none() {
-                self.waiting.turn_away_forwarded();
+        let result = result.filter(|(_, replies)| replies.len() == count);
+        let Some((index, replies)) = result else {
+            self.retry_at = Some(Instant::now() + RETRY_DELAY);
+            self.proposals.put_back(items);
+            if !matches!(target, RequestTarget::Local(_)) || self.announced.is_none() {
+                self.proposals.reject_forwarded();
             }
             return;
         };
 
         let mut replies = replies.into_iter();
-        let mut own = Vec::new();
+        let mut local_replies = Vec::new();
         for item in items {
             match item {
-                QueuedProposal::Own { answer, .. } => own.extend(answer.zip(replies.next())),
+                QueuedProposal::Local { answer, .. } => {
+                    local_replies.extend(answer.zip(replies.next()))
+                }
                 QueuedProposal::Forwarded { commands, answer } => {
                     let replies = replies.by_ref().take(commands.len()).collect();
-                    let _ = answer.send(EngineAnswer::Replies { index, replies });
+                    let _ = answer.send(EngineResponse::Replies { index, replies });
                 }
             }
         }
 
-        self.push_due(Due { index, deadline: self.give_up_at(), replies: own, reads: Vec::new() });
+        self.push_pending(PendingReplies {
+            index,
+            deadline: self.new_deadline(),
+            replies: local_replies,
+            reads: Vec::new(),
+        });
     }
 }
 
 /// Builds one log entry from the commands of these items.
-fn entry_of(items: &[QueuedProposal], now: Timestamp) -> Payload {
+fn build_payload(items: &[QueuedProposal], now: Timestamp) -> Payload {
     let term = items.iter().find_map(QueuedProposal::term);
     let commands =
         items.iter().flat_map(|item| item.commands().iter().map(|command| (command, item.term())));

@@ -1,74 +1,90 @@
 //! Read-index requests, which find the log index that a read must wait for. One request serves all
 //! reads that arrived before it was sent.
 
-use super::leading::reign_led;
-use super::{Destination, Driver, Metrics, RETRY_AFTER};
-use crate::replication::due::{Due, Read};
-use crate::replication::peers::forward::{EngineAnswer, EngineQuestion};
-use crate::replication::types::Types;
+use super::takeover::elected_term;
+use super::{Metrics, RETRY_DELAY, RaftDriver, RequestTarget};
+use crate::replication::peers::forward::{EngineRequest, EngineResponse};
+use crate::replication::pending_replies::{PendingReplies, WaitingRead};
+use crate::replication::types::RaftTypes;
 use futures::future::BoxFuture;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 /// A read-index request in flight, with the reads that wait for it.
-pub(super) struct Question {
-    pub place: Destination,
-    pub own: Vec<Read>,
-    pub forwarded: Vec<oneshot::Sender<EngineAnswer>>,
-    pub answer: BoxFuture<'static, Option<u64>>,
+pub(super) struct ReadIndexInFlight {
+    pub target: RequestTarget,
+    pub local: Vec<WaitingRead>,
+    pub forwarded: Vec<oneshot::Sender<EngineResponse>>,
+    pub result: BoxFuture<'static, Option<u64>>,
 }
 
-impl<C: Types> Driver<C> {
-    pub(super) fn ask(&mut self, place: Destination, metrics: &Metrics) -> Option<Question> {
-        if place == Destination::Nowhere
+impl<C: RaftTypes> RaftDriver<C> {
+    pub(super) fn request_read_index(
+        &mut self,
+        target: RequestTarget,
+        metrics: &Metrics,
+    ) -> Option<ReadIndexInFlight> {
+        if target == RequestTarget::NoLeader
             || (self.reads.is_empty() && self.forwarded_reads.is_empty())
         {
             return None;
         }
 
-        let answer: BoxFuture<'static, Option<u64>> = match place {
-            Destination::Here(reign) => {
+        let result: BoxFuture<'static, Option<u64>> = match target {
+            RequestTarget::Local(leadership) => {
                 let raft = self.parts.raft.clone();
                 Box::pin(async move {
-                    let asked = raft.get_read_log_id().await;
+                    let response = raft.get_read_log_id().await;
                     // Terms only grow, so an unchanged term proves that the quorum answered in that
                     // term.
-                    let same = reign_led(&raft.server_metrics().borrow()) == Some(reign);
-                    asked.ok().filter(|_| same).map(|(read, _)| read.map_or(0, |id| id.index))
+                    let is_same_term =
+                        elected_term(&raft.server_metrics().borrow()) == Some(leadership);
+                    response
+                        .ok()
+                        .filter(|_| is_same_term)
+                        .map(|(read, _)| read.map_or(0, |id| id.index))
                 })
             }
             _ => {
-                let asked = self.ask_leader(metrics, EngineQuestion::ReadIndex);
+                let response = self.send_to_leader(metrics, EngineRequest::ReadIndex);
                 Box::pin(async move {
-                    match asked.await {
-                        Some(EngineAnswer::Index(index)) => Some(index),
+                    match response.await {
+                        Some(EngineResponse::Index(index)) => Some(index),
                         _ => None,
                     }
                 })
             }
         };
 
-        let own = std::mem::take(&mut self.reads);
+        let local = std::mem::take(&mut self.reads);
         let forwarded = std::mem::take(&mut self.forwarded_reads);
-        Some(Question { place, own, forwarded, answer })
+        Some(ReadIndexInFlight { target, local, forwarded, result })
     }
 
-    pub(super) fn on_index(&mut self, index: Option<u64>) {
-        let Some(Question { mut own, forwarded, .. }) = self.question.take() else { return };
+    pub(super) fn on_read_index(&mut self, index: Option<u64>) {
+        let Some(ReadIndexInFlight { mut local, forwarded, .. }) = self.read_in_flight.take()
+        else {
+            return;
+        };
         match index {
             Some(index) => {
                 for answer in forwarded {
-                    let _ = answer.send(EngineAnswer::Index(index));
+                    let _ = answer.send(EngineResponse::Index(index));
                 }
 
                 let deadline =
-                    own.iter().map(|read| read.deadline).max().unwrap_or_else(Instant::now);
-                self.push_due(Due { index, deadline, replies: Vec::new(), reads: own });
+                    local.iter().map(|read| read.deadline).max().unwrap_or_else(Instant::now);
+                self.push_pending(PendingReplies {
+                    index,
+                    deadline,
+                    replies: Vec::new(),
+                    reads: local,
+                });
             }
             None => {
-                self.retry_at = Some(Instant::now() + RETRY_AFTER);
-                own.append(&mut self.reads);
-                self.reads = own;
+                self.retry_at = Some(Instant::now() + RETRY_DELAY);
+                local.append(&mut self.reads);
+                self.reads = local;
             }
         }
     }

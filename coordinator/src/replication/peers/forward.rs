@@ -6,19 +6,19 @@
 use super::wire::{WireBytes, WireId};
 use crate::replication::types::{COMMAND_BYTES_MAX, COMMANDS_MAX, MemberId};
 use lote_core::state::{Command, Reply};
-use lote_shared::network::Stream;
+use lote_shared::network::PeerStream;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
 /// Maximum number of one peer's requests that are handled concurrently.
-const AT_ONCE_MAX: usize = 16;
+const CONCURRENCY_MAX: usize = 16;
 /// Maximum number of requests, from all peers together, that wait for the driver.
 pub const FORWARDED_MAX: usize = 64;
 
 /// A request from another coordinator. Add new variants only at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum EngineQuestion {
+pub enum EngineRequest {
     /// Encoded commands, to be applied in this order.
     Propose(Vec<WireBytes>),
     /// Asks for the log index up to which the sender must apply entries to see every write
@@ -28,9 +28,9 @@ pub enum EngineQuestion {
     HasLost(MemberId),
 }
 
-/// The answer to an [`EngineQuestion`]. Add new variants only at the end.
+/// The answer to an [`EngineRequest`]. Add new variants only at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum EngineAnswer {
+pub enum EngineResponse {
     /// All commands were applied. `index` is the log entry that holds the last command.
     Replies {
         index: u64,
@@ -52,26 +52,26 @@ pub enum EngineAnswer {
 
 /// A request from another coordinator, queued for the Raft driver.
 #[derive(Debug)]
-pub enum Forwarded {
-    Propose { commands: Vec<WireBytes>, answer: oneshot::Sender<EngineAnswer> },
-    ReadIndex(oneshot::Sender<EngineAnswer>),
+pub enum ForwardedRequest {
+    Propose { commands: Vec<WireBytes>, answer: oneshot::Sender<EngineResponse> },
+    ReadIndex(oneshot::Sender<EngineResponse>),
 }
 
-/// Answers [`EngineQuestion::HasLost`].
-pub type HasLost = Arc<dyn Fn(MemberId) -> EngineAnswer + Send + Sync>;
+/// Answers [`EngineRequest::HasLost`].
+pub type HasLost = Arc<dyn Fn(MemberId) -> EngineResponse + Send + Sync>;
 
 /// Serves one peer's stream until it ends.
-pub async fn serve(stream: Stream, driver: mpsc::Sender<Forwarded>, has_lost: HasLost) {
+pub async fn serve(stream: PeerStream, driver: mpsc::Sender<ForwardedRequest>, has_lost: HasLost) {
     let peer = stream.peer();
-    let answer = |question: EngineQuestion| {
-        let (answer, wait) = oneshot::channel();
-        let forwarded = match question {
-            EngineQuestion::Propose(commands) => match check(&commands) {
-                Ok(()) => Ok(Forwarded::Propose { commands, answer }),
-                Err(why) => Err(EngineAnswer::Refused(why)),
+    let answer = |request: EngineRequest| {
+        let (answer, response) = oneshot::channel();
+        let forwarded = match request {
+            EngineRequest::Propose(commands) => match validate_commands(&commands) {
+                Ok(()) => Ok(ForwardedRequest::Propose { commands, answer }),
+                Err(reason) => Err(EngineResponse::Refused(reason)),
             },
-            EngineQuestion::ReadIndex => Ok(Forwarded::ReadIndex(answer)),
-            EngineQuestion::HasLost(member) => Err(has_lost(member)),
+            EngineRequest::ReadIndex => Ok(ForwardedRequest::ReadIndex(answer)),
+            EngineRequest::HasLost(member) => Err(has_lost(member)),
         };
 
         // Send to the driver here and not in the future, to preserve the order of a peer's
@@ -79,23 +79,23 @@ pub async fn serve(stream: Stream, driver: mpsc::Sender<Forwarded>, has_lost: Ha
         let forwarded = forwarded.and_then(|forwarded| {
             driver
                 .try_send(forwarded)
-                .map_err(|_| EngineAnswer::Refused("too much is waiting".to_owned()))
+                .map_err(|_| EngineResponse::Refused("too much is waiting".to_owned()))
         });
 
         async move {
             match forwarded {
-                Ok(()) => wait.await.unwrap_or(EngineAnswer::NotLeading),
+                Ok(()) => response.await.unwrap_or(EngineResponse::NotLeading),
                 Err(answer) => answer,
             }
         }
     };
 
-    if let Err(error) = super::link::answer_all(stream, AT_ONCE_MAX, answer).await {
+    if let Err(error) = super::link::serve_requests(stream, CONCURRENCY_MAX, answer).await {
         tracing::debug!(%peer, %error, "the stream of forwarded requests from a coordinator ended");
     }
 }
 
-fn check(commands: &[WireBytes]) -> Result<(), String> {
+fn validate_commands(commands: &[WireBytes]) -> Result<(), String> {
     let bytes: usize = commands.iter().map(|command| command.0.len()).sum();
     if commands.is_empty() || commands.len() > COMMANDS_MAX || bytes > COMMAND_BYTES_MAX {
         return Err(format!("{} commands of {bytes} bytes at once", commands.len()));
@@ -110,13 +110,13 @@ fn check(commands: &[WireBytes]) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_core::state::version::NEWEST;
+    use lote_core::state::cluster_version::NEWEST;
 
     #[test]
     fn what_must_not_get_into_the_log_is_refused() {
         let good =
             WireBytes(crate::replication::tests::toy::command("a").encode(NEWEST).unwrap().into());
-        assert_eq!(check(std::slice::from_ref(&good)), Ok(()));
+        assert_eq!(validate_commands(std::slice::from_ref(&good)), Ok(()));
         for (what, commands) in [
             ("none", vec![]),
             ("too many", vec![good.clone(); COMMANDS_MAX + 1]),
@@ -130,7 +130,7 @@ mod tests {
             ),
             ("an empty one", vec![WireBytes::default()]),
         ] {
-            assert!(check(&commands).is_err(), "{what}");
+            assert!(validate_commands(&commands).is_err(), "{what}");
         }
     }
 }

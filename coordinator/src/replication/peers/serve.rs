@@ -5,73 +5,77 @@
 //! may have joined since, and a new member knows no others. A member without a peer id is accepted
 //! too, because a recovered cluster may name that peer in an entry after the snapshot.
 
-use super::forward::{self, Forwarded, HasLost};
-use super::transport::Links;
-use super::wire::{self, RaftAnswer, RaftQuestion};
-use super::{link, transfer};
-use crate::replication::apply::machine::Machine;
+use super::forward::{self, ForwardedRequest, HasLost};
+use super::transport::PeerLinks;
+use super::wire::{self, RaftRequest, RaftResponse};
+use super::{link, snapshot_transfer};
+use crate::replication::apply::command_machine::CommandMachine;
 use crate::replication::apply::state_machine::StateMachine;
-use crate::replication::clock::Time;
-use crate::replication::folder::room::Gate;
-use crate::replication::types::{MemberId, Types};
-use crate::replication::witness::{LeaderTestimony, Standing};
-use lote_shared::network::{self, Incoming, PeerId, Protocol};
+use crate::replication::clock::TimeSource;
+use crate::replication::data_dir::disk_space::WriteGate;
+use crate::replication::stale_disk::{DurablePosition, LeaderReport};
+use crate::replication::types::{MemberId, RaftTypes};
+use lote_shared::network::{self, IncomingStreams, PeerId, Protocol};
 use openraft::Raft;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc, watch};
 
 /// Maximum number of one stream's requests that Raft handles concurrently.
-const AT_ONCE_MAX: usize = 32;
+const CONCURRENCY_MAX: usize = 32;
 
 /// The checks that a request passes before it reaches Raft.
 #[derive(Clone)]
-pub struct Guard {
-    pub gate: Gate,
-    pub links: Arc<Links>,
+pub struct RequestGuard {
+    pub gate: WriteGate,
+    pub links: Arc<PeerLinks>,
     /// Whether this member has passed its startup check and takes part in Raft (see
-    /// [`crate::replication::witness`]).
-    pub takes_part: watch::Receiver<bool>,
+    /// [`crate::replication::stale_disk`]).
+    pub is_participating: watch::Receiver<bool>,
     /// The channel for leaders' reports of the last log entry that this member has acknowledged.
-    pub told: mpsc::Sender<LeaderTestimony>,
-    pub time: Arc<dyn Time>,
+    pub leader_reports: mpsc::Sender<LeaderReport>,
+    pub time: Arc<dyn TimeSource>,
 }
 
 /// Serves the other members on the current runtime until the network ends.
-pub fn start<C: Types, M: Machine>(
+pub fn start<C: RaftTypes, M: CommandMachine>(
     raft: &Raft<C>,
     machine: StateMachine<M>,
-    driver: mpsc::Sender<Forwarded>,
+    driver: mpsc::Sender<ForwardedRequest>,
     has_lost: HasLost,
-    guard: Guard,
+    guard: RequestGuard,
 ) -> Result<(), network::Error> {
     let network = guard.links.network().clone();
-    let takes_part = guard.takes_part.clone();
+    let is_participating = guard.is_participating.clone();
     tokio::spawn(accept_raft(network.accept(Protocol::Raft)?, raft.clone(), guard));
     tokio::spawn(accept_snapshots(
         network.accept(Protocol::Snapshot)?,
         raft.clone(),
         machine,
-        takes_part,
+        is_participating,
     ));
     tokio::spawn(accept_engine(network.accept(Protocol::Engine)?, driver, has_lost));
     Ok(())
 }
 
 /// Whether `peer` may send requests under this member number.
-fn is_speaker<C: Types>(raft: &Raft<C>, peer: PeerId, member: MemberId) -> bool {
+fn peer_matches_member<C: RaftTypes>(raft: &Raft<C>, peer: PeerId, member: MemberId) -> bool {
     let metrics = raft.metrics();
     let metrics = metrics.borrow();
     let known = metrics.membership_config.membership().get_node(&member);
     known.is_none_or(|known| known.peer.is_empty() || known.peer == peer.to_string())
 }
 
-async fn accept_raft<C: Types>(mut incoming: Incoming, raft: Raft<C>, guard: Guard) {
+async fn accept_raft<C: RaftTypes>(
+    mut incoming: IncomingStreams,
+    raft: Raft<C>,
+    guard: RequestGuard,
+) {
     while let Some((peer, stream)) = incoming.next().await {
         let raft = raft.clone();
         let guard = guard.clone();
         let serving = async move {
-            let answer = |question: RaftQuestion| answer(raft.clone(), peer, question, &guard);
-            if let Err(error) = link::answer_all(stream, AT_ONCE_MAX, answer).await {
+            let handle = |request: RaftRequest| handle_request(raft.clone(), peer, request, &guard);
+            if let Err(error) = link::serve_requests(stream, CONCURRENCY_MAX, handle).await {
                 tracing::debug!(
                     %peer,
                     %error,
@@ -83,72 +87,72 @@ async fn accept_raft<C: Types>(mut incoming: Incoming, raft: Raft<C>, guard: Gua
     }
 }
 
-async fn answer<C: Types>(
+async fn handle_request<C: RaftTypes>(
     raft: Raft<C>,
     peer: PeerId,
-    question: RaftQuestion,
-    guard: &Guard,
-) -> RaftAnswer {
-    let from = question.from();
-    if !is_speaker(&raft, peer, from) {
+    message: RaftRequest,
+    guard: &RequestGuard,
+) -> RaftResponse {
+    let from = message.sender();
+    if !peer_matches_member(&raft, peer, from) {
         tracing::warn!(%peer, member = from, "ignored a message in which one coordinator claimed to be another");
-        return RaftAnswer::Refused(format!("peer `{peer}` is not member {from}"));
+        return RaftResponse::Refused(format!("peer `{peer}` is not member {from}"));
     }
 
-    if !*guard.takes_part.borrow() && !matches!(question, RaftQuestion::Remembered { .. }) {
-        return RaftAnswer::Refused(
+    if !*guard.is_participating.borrow() && !matches!(message, RaftRequest::Remembered { .. }) {
+        return RaftResponse::Refused(
             "it has just started and asks the others what they know of it".to_owned(),
         );
     }
 
-    if matches!(&question, RaftQuestion::Append { entries, .. } if !entries.is_empty())
+    if matches!(&message, RaftRequest::Append { entries, .. } if !entries.is_empty())
         && !guard.gate.is_open()
     {
-        return RaftAnswer::Refused("its disk is full".to_owned());
+        return RaftResponse::Refused("its disk is full".to_owned());
     }
 
-    let answered = match question {
-        RaftQuestion::Append { vote, prev, committed, entries } => {
+    let result = match message {
+        RaftRequest::Append { vote, prev, committed, entries } => {
             match wire::append_request::<C>(vote, prev, committed, entries) {
-                Ok(request) => raft.append_entries(request).await.map(RaftAnswer::from),
-                Err(error) => return RaftAnswer::Refused(error.to_string()),
+                Ok(request) => raft.append_entries(request).await.map(RaftResponse::from),
+                Err(error) => return RaftResponse::Refused(error.to_string()),
             }
         }
-        RaftQuestion::Vote { vote, last } => {
+        RaftRequest::Vote { vote, last } => {
             let request = openraft::raft::VoteRequest::new(vote.into(), last.map(Into::into));
-            raft.vote(request).await.map(RaftAnswer::from)
+            raft.vote(request).await.map(RaftResponse::from)
         }
-        RaftQuestion::Clock { .. } => {
-            return RaftAnswer::Clock { wall_ms: guard.time.read().wall.0 };
+        RaftRequest::Clock { .. } => {
+            return RaftResponse::Clock { wall_ms: guard.time.read().wall.0 };
         }
-        RaftQuestion::Remembered { member } => {
-            return Standing::answer(guard.links.memory.of(member));
+        RaftRequest::Remembered { member } => {
+            return DurablePosition::to_response(guard.links.memory.get(member));
         }
-        RaftQuestion::Confirmed { vote, last } => {
-            let known = Standing::new((vote.term, vote.member), last.map(Into::into));
+        RaftRequest::Confirmed { vote, last } => {
+            let confirmed = DurablePosition::new((vote.term, vote.member), last.map(Into::into));
             // If a report is already queued, drop this report; the leader sends it again.
-            let _ = guard.told.try_send((from, known));
-            return RaftAnswer::Appended;
+            let _ = guard.leader_reports.try_send((from, confirmed));
+            return RaftResponse::Appended;
         }
     };
 
-    answered.unwrap_or_else(|error| RaftAnswer::Refused(error.to_string()))
+    result.unwrap_or_else(|error| RaftResponse::Refused(error.to_string()))
 }
 
-async fn accept_snapshots<C: Types, M: Machine>(
-    mut incoming: Incoming,
+async fn accept_snapshots<C: RaftTypes, M: CommandMachine>(
+    mut incoming: IncomingStreams,
     raft: Raft<C>,
     machine: StateMachine<M>,
-    takes_part: watch::Receiver<bool>,
+    is_participating: watch::Receiver<bool>,
 ) {
     // Receive one snapshot at a time. The sender of a dropped stream retries later.
-    let turn = Arc::new(Semaphore::new(1));
+    let permit = Arc::new(Semaphore::new(1));
     while let Some((peer, mut stream)) = incoming.next().await {
-        if !*takes_part.borrow() {
+        if !*is_participating.borrow() {
             continue;
         }
 
-        let Ok(turn) = turn.clone().try_acquire_owned() else {
+        let Ok(permit) = permit.clone().try_acquire_owned() else {
             tracing::debug!(%peer, "refused a snapshot because another one is still being received");
             continue;
         };
@@ -156,19 +160,23 @@ async fn accept_snapshots<C: Types, M: Machine>(
         let raft = raft.clone();
         let machine = machine.clone();
         tokio::spawn(async move {
-            let speaks = |member| is_speaker(&raft, peer, member);
-            match transfer::receive(&raft, &machine, &mut stream, speaks).await {
+            let is_sender = |member| peer_matches_member(&raft, peer, member);
+            match snapshot_transfer::receive(&raft, &machine, &mut stream, is_sender).await {
                 Ok(()) => tracing::info!(%peer, "a snapshot arrived"),
                 Err(error) => {
                     tracing::warn!(%peer, %error, "could not install a snapshot from the leader")
                 }
             }
-            drop(turn);
+            drop(permit);
         });
     }
 }
 
-async fn accept_engine(mut incoming: Incoming, driver: mpsc::Sender<Forwarded>, has_lost: HasLost) {
+async fn accept_engine(
+    mut incoming: IncomingStreams,
+    driver: mpsc::Sender<ForwardedRequest>,
+    has_lost: HasLost,
+) {
     while let Some((_, stream)) = incoming.next().await {
         tokio::spawn(forward::serve(stream, driver.clone(), has_lost.clone()));
     }

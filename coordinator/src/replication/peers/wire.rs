@@ -4,8 +4,8 @@
 //! openraft. The network's codec prefixes each message with its format and schema version, and
 //! checks every length.
 
-use crate::replication::folder::log::{self, EntryId};
-use crate::replication::types::{self, MemberId, Types};
+use crate::replication::data_dir::log::{self, EntryId};
+use crate::replication::types::{self, MemberId, RaftTypes};
 use bytes::Bytes;
 use lote_types::protocol::codec;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
@@ -107,7 +107,7 @@ impl From<WireId> for EntryId {
 
 impl From<WireId> for LogId<MemberId> {
     fn from(id: WireId) -> LogId<MemberId> {
-        types::from_id(EntryId { term: id.0, node: id.1, index: id.2 })
+        types::from_entry_id(EntryId { term: id.0, node: id.1, index: id.2 })
     }
 }
 
@@ -120,7 +120,7 @@ pub struct WireEntry {
 
 /// A request on a Raft stream. Add new variants only at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RaftQuestion {
+pub enum RaftRequest {
     Append {
         vote: WireVote,
         prev: Option<WireId>,
@@ -146,9 +146,9 @@ pub enum RaftQuestion {
     },
 }
 
-/// The answer to a [`RaftQuestion`]. Add new variants only at the end.
+/// The answer to a [`RaftRequest`]. Add new variants only at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RaftAnswer {
+pub enum RaftResponse {
     Appended,
     AppendedUpTo(Option<WireId>),
     Conflict,
@@ -180,57 +180,54 @@ pub enum Error {
     Order(u64),
 }
 
-impl RaftQuestion {
+impl RaftRequest {
     /// The member that sent the request.
-    pub fn from(&self) -> MemberId {
+    pub fn sender(&self) -> MemberId {
         match self {
-            RaftQuestion::Append { vote, .. }
-            | RaftQuestion::Vote { vote, .. }
-            | RaftQuestion::Confirmed { vote, .. } => vote.member,
-            RaftQuestion::Remembered { member } => *member,
-            RaftQuestion::Clock { member } => *member,
+            RaftRequest::Append { vote, .. }
+            | RaftRequest::Vote { vote, .. }
+            | RaftRequest::Confirmed { vote, .. } => vote.member,
+            RaftRequest::Remembered { member } => *member,
+            RaftRequest::Clock { member } => *member,
         }
     }
 
     /// Encodes as many of the request's entries as fit. If some are left out, also returns the last
     /// one that fits.
-    pub fn append<C: Types>(
+    pub fn append<C: RaftTypes>(
         request: AppendEntriesRequest<C>,
-    ) -> Result<(RaftQuestion, Option<LogId<MemberId>>), codec::Error> {
+    ) -> Result<(RaftRequest, Option<LogId<MemberId>>), codec::Error> {
         let mut entries = Vec::with_capacity(request.entries.len());
         let mut bytes = 0;
-        let mut cut = None;
+        let mut last_included = None;
         for entry in &request.entries {
-            let log::Entry { body, .. } = types::to_log::<C>(entry)?;
+            let log::LogEntry { body, .. } = types::to_log_entry::<C>(entry)?;
             bytes += body.len();
             if !entries.is_empty()
                 && (bytes > APPEND_BYTES_MAX || entries.len() >= APPEND_ENTRIES_MAX)
             {
-                cut = entries.last().map(|last: &WireEntry| last.id.into());
+                last_included = entries.last().map(|last: &WireEntry| last.id.into());
                 break;
             }
             entries.push(WireEntry { id: entry.log_id.into(), body: WireBytes(body) });
         }
 
-        let question = RaftQuestion::Append {
+        let message = RaftRequest::Append {
             vote: request.vote.into(),
             prev: request.prev_log_id.map(WireId::from),
             committed: request.leader_commit.map(WireId::from),
             entries,
         };
-        Ok((question, cut))
+        Ok((message, last_included))
     }
 
-    pub fn vote(request: &VoteRequest<MemberId>) -> RaftQuestion {
-        RaftQuestion::Vote {
-            vote: request.vote.into(),
-            last: request.last_log_id.map(WireId::from),
-        }
+    pub fn vote(request: &VoteRequest<MemberId>) -> RaftRequest {
+        RaftRequest::Vote { vote: request.vote.into(), last: request.last_log_id.map(WireId::from) }
     }
 }
 
 /// Builds the request for openraft, and checks the conditions that openraft would assert.
-pub fn append_request<C: Types>(
+pub fn append_request<C: RaftTypes>(
     vote: WireVote,
     prev: Option<WireId>,
     committed: Option<WireId>,
@@ -241,7 +238,7 @@ pub fn append_request<C: Types>(
     }
 
     let mut next = prev.map_or(0, |prev| prev.2.saturating_add(1));
-    let mut whole = Vec::with_capacity(entries.len());
+    let mut decoded = Vec::with_capacity(entries.len());
     for WireEntry { id, body } in entries {
         if id.2 != next {
             return Err(Error::Order(id.2));
@@ -249,34 +246,37 @@ pub fn append_request<C: Types>(
         next = next.saturating_add(1);
 
         let entry =
-            log::Entry { id: EntryId { term: id.0, node: id.1, index: id.2 }, body: body.0 };
-        whole.push(types::from_log::<C>(&entry).map_err(|why| Error::Entry { index: id.2, why })?);
+            log::LogEntry { id: EntryId { term: id.0, node: id.1, index: id.2 }, body: body.0 };
+        decoded.push(
+            types::from_log_entry::<C>(&entry)
+                .map_err(|error| Error::Entry { index: id.2, why: error })?,
+        );
     }
 
     Ok(AppendEntriesRequest {
         vote: vote.into(),
         prev_log_id: prev.map(LogId::from),
-        entries: whole,
+        entries: decoded,
         leader_commit: committed.map(LogId::from),
     })
 }
 
-impl From<AppendEntriesResponse<MemberId>> for RaftAnswer {
-    fn from(response: AppendEntriesResponse<MemberId>) -> RaftAnswer {
+impl From<AppendEntriesResponse<MemberId>> for RaftResponse {
+    fn from(response: AppendEntriesResponse<MemberId>) -> RaftResponse {
         match response {
-            AppendEntriesResponse::Success => RaftAnswer::Appended,
+            AppendEntriesResponse::Success => RaftResponse::Appended,
             AppendEntriesResponse::PartialSuccess(upto) => {
-                RaftAnswer::AppendedUpTo(upto.map(WireId::from))
+                RaftResponse::AppendedUpTo(upto.map(WireId::from))
             }
-            AppendEntriesResponse::Conflict => RaftAnswer::Conflict,
-            AppendEntriesResponse::HigherVote(vote) => RaftAnswer::HigherVote(vote.into()),
+            AppendEntriesResponse::Conflict => RaftResponse::Conflict,
+            AppendEntriesResponse::HigherVote(vote) => RaftResponse::HigherVote(vote.into()),
         }
     }
 }
 
-impl From<VoteResponse<MemberId>> for RaftAnswer {
-    fn from(response: VoteResponse<MemberId>) -> RaftAnswer {
-        RaftAnswer::Voted {
+impl From<VoteResponse<MemberId>> for RaftResponse {
+    fn from(response: VoteResponse<MemberId>) -> RaftResponse {
+        RaftResponse::Voted {
             vote: response.vote.into(),
             granted: response.vote_granted,
             last: response.last_log_id.map(WireId::from),
@@ -287,7 +287,7 @@ impl From<VoteResponse<MemberId>> for RaftAnswer {
 /// The first frame on a snapshot stream. The unchanged snapshot file follows as `size_bytes` raw
 /// bytes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SnapshotHead {
+pub struct SnapshotTransferHeader {
     pub vote: WireVote,
     /// Names the snapshot's position, which must match the position in the file.
     pub name: String,
@@ -296,7 +296,7 @@ pub struct SnapshotHead {
 
 /// The receiver's answer after it has installed or refused a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum SnapshotAnswer {
+pub enum SnapshotTransferResponse {
     /// The snapshot is installed, and this is the receiver's vote.
     Done(WireVote),
     Refused(String),
@@ -313,22 +313,22 @@ mod tests {
     fn entry(index: u64, size: usize) -> openraft::Entry<TypeConfig> {
         let command = vec![7; size];
         let payload = Payload::new(Timestamp(1), std::iter::once(command.as_slice()));
-        let log_id = types::from_id(EntryId { term: 2, node: 1, index });
+        let log_id = types::from_entry_id(EntryId { term: 2, node: 1, index });
         openraft::Entry { log_id, payload: EntryPayload::Normal(payload) }
     }
 
     fn request(entries: Vec<openraft::Entry<TypeConfig>>) -> AppendEntriesRequest<TypeConfig> {
         AppendEntriesRequest {
             vote: Vote::new_committed(2, 1),
-            prev_log_id: Some(types::from_id(EntryId { term: 1, node: 3, index: 9 })),
+            prev_log_id: Some(types::from_entry_id(EntryId { term: 1, node: 3, index: 9 })),
             entries,
             leader_commit: None,
         }
     }
 
-    fn taken(question: RaftQuestion) -> Result<AppendEntriesRequest<TypeConfig>, Error> {
+    fn taken(question: RaftRequest) -> Result<AppendEntriesRequest<TypeConfig>, Error> {
         match question {
-            RaftQuestion::Append { vote, prev, committed, entries } => {
+            RaftRequest::Append { vote, prev, committed, entries } => {
                 append_request(vote, prev, committed, entries)
             }
             _ => panic!("an append was made"),
@@ -348,8 +348,8 @@ mod tests {
         for (sizes, sent) in cases {
             let entries: Vec<_> =
                 (10..).zip(&sizes).map(|(index, size)| entry(index, *size)).collect();
-            let (question, cut) = RaftQuestion::append(request(entries.clone())).unwrap();
-            assert_eq!(question.from(), 1);
+            let (question, cut) = RaftRequest::append(request(entries.clone())).unwrap();
+            assert_eq!(question.sender(), 1);
             let expected_cut = (sent < sizes.len()).then(|| entries[sent - 1].log_id);
             assert_eq!(cut, expected_cut, "{sizes:?}");
             let bytes = codec::encode(1, &question).unwrap();
@@ -364,35 +364,35 @@ mod tests {
     /// frames.
     #[test]
     fn the_bytes_on_the_wire_stay() {
-        use crate::replication::{EngineAnswer, EngineQuestion};
+        use crate::replication::{EngineRequest, EngineResponse};
         let vote = WireVote { term: 2, member: 1, committed: true };
         let last = Some(WireId(1, 3, 9));
         let entries =
             vec![WireEntry { id: WireId(2, 1, 10), body: WireBytes(Bytes::from_static(b"\0")) }];
-        let propose = EngineQuestion::Propose(vec![WireBytes(Bytes::from_static(b"ab"))]);
+        let propose = EngineRequest::Propose(vec![WireBytes(Bytes::from_static(b"ab"))]);
         let encoded = [
-            codec::encode(1, &RaftQuestion::Vote { vote, last }),
-            codec::encode(1, &RaftQuestion::Append { vote, prev: last, committed: None, entries }),
-            codec::encode(1, &RaftAnswer::Voted { vote, granted: false, last: None }),
-            codec::encode(1, &RaftAnswer::AppendedUpTo(last)),
-            codec::encode(1, &RaftAnswer::Refused("no".to_owned())),
+            codec::encode(1, &RaftRequest::Vote { vote, last }),
+            codec::encode(1, &RaftRequest::Append { vote, prev: last, committed: None, entries }),
+            codec::encode(1, &RaftResponse::Voted { vote, granted: false, last: None }),
+            codec::encode(1, &RaftResponse::AppendedUpTo(last)),
+            codec::encode(1, &RaftResponse::Refused("no".to_owned())),
             codec::encode(1, &propose),
-            codec::encode(1, &EngineQuestion::HasLost(3)),
+            codec::encode(1, &EngineRequest::HasLost(3)),
             codec::encode(
                 1,
-                &EngineAnswer::Replies {
+                &EngineResponse::Replies {
                     index: 7,
-                    replies: vec![Ok(lote_core::state::Outcome::Done)],
+                    replies: vec![Ok(lote_core::state::CommandOutcome::Done)],
                 },
             ),
-            codec::encode(1, &EngineAnswer::Lost { is_lost: true, last }),
-            codec::encode(1, &SnapshotHead { vote, name: "n".to_owned(), size_bytes: 5 }),
-            codec::encode(1, &SnapshotAnswer::Done(vote)),
-            codec::encode(1, &RaftQuestion::Remembered { member: 2 }),
-            codec::encode(1, &RaftQuestion::Confirmed { vote, last }),
-            codec::encode(1, &RaftAnswer::Remembered(Some((vote, last)))),
-            codec::encode(1, &RaftQuestion::Clock { member: 3 }),
-            codec::encode(1, &RaftAnswer::Clock { wall_ms: 5 }),
+            codec::encode(1, &EngineResponse::Lost { is_lost: true, last }),
+            codec::encode(1, &SnapshotTransferHeader { vote, name: "n".to_owned(), size_bytes: 5 }),
+            codec::encode(1, &SnapshotTransferResponse::Done(vote)),
+            codec::encode(1, &RaftRequest::Remembered { member: 2 }),
+            codec::encode(1, &RaftRequest::Confirmed { vote, last }),
+            codec::encode(1, &RaftResponse::Remembered(Some((vote, last)))),
+            codec::encode(1, &RaftRequest::Clock { member: 3 }),
+            codec::encode(1, &RaftResponse::Clock { wall_ms: 5 }),
         ];
         let expected: [&[u8]; 16] = [
             &[1, 1, 1, 2, 1, 1, 1, 1, 3, 9],
@@ -422,7 +422,7 @@ mod tests {
         for entries in
             [vec![entry(11, 1)], vec![entry(10, 1), entry(12, 1)], vec![entry(10, 1), entry(10, 1)]]
         {
-            let (question, _) = RaftQuestion::append(request(entries)).unwrap();
+            let (question, _) = RaftRequest::append(request(entries)).unwrap();
             assert!(matches!(taken(question), Err(Error::Order(_))));
         }
         let vote = WireVote { term: 1, member: 1, committed: true };

@@ -5,12 +5,13 @@ use super::toy::{Toy, command};
 use crate::engine::{Engine, Unavailable};
 use crate::leadership::Leadership;
 use crate::replication::log::simulated::SimulatedDisk;
-use crate::replication::log::{Log, Options};
+use crate::replication::log::{LogOptions, RaftLog};
 use crate::replication::{
-    Applier, ClockCore, Driver, GIVE_UP_AFTER, LogStore, Member, MemberId, MemoryHome, Parts,
-    Snapshots, StateMachine, SystemTime, Transport, TypeConfig, View,
+    Applier, ApplierStatus, ClockCore, DriverParts, LogStore, MemberId, MemoryStoreFactory,
+    NO_LEADER_TIMEOUT, RaftDriver, RaftMember, RaftTransport, Snapshots, StateMachine,
+    SystemClocks, TypeConfig,
 };
-use crate::store::MemoryStore;
+use crate::sled_store::MemoryStore;
 use lote_core::state::Cluster;
 use lote_types::model::Timestamp;
 use openraft::error::{
@@ -43,7 +44,7 @@ struct NetOf(Net, MemberId);
 
 impl RaftNetworkFactory<TypeConfig> for NetOf {
     type Network = Connection;
-    async fn new_client(&mut self, to: MemberId, _: &Member) -> Connection {
+    async fn new_client(&mut self, to: MemberId, _: &RaftMember) -> Connection {
         Connection { net: self.0.clone(), from: self.1, to }
     }
 }
@@ -59,7 +60,7 @@ impl Connection {
     }
 }
 
-type RpcError = RPCError<MemberId, Member, RaftError<MemberId>>;
+type RpcError = RPCError<MemberId, RaftMember, RaftError<MemberId>>;
 
 impl RaftNetwork<TypeConfig> for Connection {
     async fn append_entries(
@@ -102,7 +103,7 @@ impl RaftNetwork<TypeConfig> for Connection {
 struct Node {
     raft: Raft<TypeConfig>,
     toy: Arc<Toy>,
-    view: Arc<View>,
+    view: Arc<ApplierStatus>,
     _folder: tempfile::TempDir,
 }
 
@@ -127,11 +128,11 @@ async fn node(
     disk: SimulatedDisk,
 ) -> Node {
     let folder = tempfile::tempdir().unwrap();
-    let options = Options { segment_bytes: 20_000, cache_bytes: 2_000, ..Options::default() };
-    let log = Arc::new(Log::open(Arc::new(disk), &options).unwrap());
+    let options = LogOptions { segment_bytes: 20_000, cache_bytes: 2_000, ..LogOptions::default() };
+    let log = Arc::new(RaftLog::open(Arc::new(disk), &options).unwrap());
     let toy = Arc::new(Toy::new());
     let snapshots = Snapshots::open(folder.path()).unwrap();
-    let applier = Applier::open(toy.clone(), Box::new(MemoryHome), snapshots).unwrap();
+    let applier = Applier::open(toy.clone(), Box::new(MemoryStoreFactory), snapshots).unwrap();
     let view = applier.view();
     let (machine, _thread) = StateMachine::on_thread(applier).unwrap();
     let raft = Raft::new(id, settings(), network, LogStore::new(log), machine).await.unwrap();
@@ -142,16 +143,16 @@ async fn node(
 fn serve(node: &Node) -> (Engine, watch::Sender<bool>) {
     let (engine, queue) = Engine::new(Cluster::new(), Arc::new(MemoryStore::new()));
     let (stop, stopping) = watch::channel(false);
-    let driver = Driver::new(Parts {
+    let driver = RaftDriver::new(DriverParts {
         raft: node.raft.clone(),
         clock: ClockCore::new(Timestamp(0)),
-        time: Arc::new(SystemTime::default()),
+        time: Arc::new(SystemClocks::default()),
         position: node.view.position(),
         replayed: 0,
         links: None,
         forwarded: mpsc::channel(1).1,
         leadership: watch::channel(Leadership::default()).0,
-        give_up_after: GIVE_UP_AFTER,
+        give_up_after: NO_LEADER_TIMEOUT,
     });
     tokio::spawn(driver.run(queue, stopping));
     (engine, stop)
@@ -191,7 +192,8 @@ async fn members_agree_through_failover_conflict_and_snapshot() {
         net.0.lock().insert(id, node.raft.clone());
         nodes.insert(id, node);
     }
-    let members: BTreeMap<MemberId, Member> = (1..=3).map(|id| (id, Member::default())).collect();
+    let members: BTreeMap<MemberId, RaftMember> =
+        (1..=3).map(|id| (id, RaftMember::default())).collect();
     nodes[&1].raft.initialize(members).await.unwrap();
     let all = BTreeSet::from([1, 2, 3]);
     let first = leader(&nodes, &all).await;
@@ -247,8 +249,8 @@ async fn members_agree_through_failover_conflict_and_snapshot() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_disk_makes_the_member_unavailable_and_loses_nothing() {
     let disk = SimulatedDisk::new();
-    let node = node(1, Transport::new(1, None), disk.clone()).await;
-    node.raft.initialize(BTreeMap::from([(1, Member::default())])).await.unwrap();
+    let node = node(1, RaftTransport::new(1, None), disk.clone()).await;
+    node.raft.initialize(BTreeMap::from([(1, RaftMember::default())])).await.unwrap();
     node.raft.wait(None).state(ServerState::Leader, "lead").await.unwrap();
     let (engine, _stop) = serve(&node);
     disk.run_full_at(30_000);
@@ -270,7 +272,7 @@ async fn a_full_disk_makes_the_member_unavailable_and_loses_nothing() {
         "{acknowledged}: {}",
         counts.len()
     );
-    let log = Log::open(Arc::new(disk.kill()), &Options::default()).unwrap();
+    let log = RaftLog::open(Arc::new(disk.kill()), &LogOptions::default()).unwrap();
     // The log has two extra entries: the membership at index 0, and the leader's blank entry at
     // index 1.
     assert!(log.state().last.unwrap().index > acknowledged as u64);
@@ -288,7 +290,8 @@ async fn a_leader_that_was_deposed_is_not_confirmed_and_proposes_nothing() {
         net.0.lock().insert(id, node.raft.clone());
         nodes.insert(id, node);
     }
-    let members: BTreeMap<MemberId, Member> = (1..=3).map(|id| (id, Member::default())).collect();
+    let members: BTreeMap<MemberId, RaftMember> =
+        (1..=3).map(|id| (id, RaftMember::default())).collect();
     nodes[&1].raft.initialize(members).await.unwrap();
     let all = BTreeSet::from([1, 2, 3]);
     let first = leader(&nodes, &all).await;
@@ -313,8 +316,9 @@ async fn a_leader_that_was_deposed_is_not_confirmed_and_proposes_nothing() {
     let rest: BTreeSet<MemberId> = all.iter().copied().filter(|id| *id != first).collect();
     let second = leader(&nodes, &rest).await;
     net.0.lock().insert(first, nodes[&first].raft.clone());
-    let heard =
-        |metrics: &openraft::RaftMetrics<MemberId, Member>| metrics.current_leader == Some(second);
+    let heard = |metrics: &openraft::RaftMetrics<MemberId, RaftMember>| {
+        metrics.current_leader == Some(second)
+    };
     nodes[&first].raft.wait(Some(Duration::from_secs(20))).metrics(heard, "follow").await.unwrap();
     assert_eq!(
         fenced(term).linearize().await,

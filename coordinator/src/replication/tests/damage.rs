@@ -13,7 +13,7 @@
 use super::faults::{Dice, copy, damage, number};
 use super::members::{Desired, Node, Stopped, introduce, leader, same_state, three, until, voters};
 use crate::replication::recover::force_single;
-use crate::replication::{MemberId, Role};
+use crate::replication::{MemberId, RaftRole};
 use lote_core::state::Cluster;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -88,7 +88,7 @@ impl Round {
     fn note_leaders(&mut self) {
         for node in &self.nodes {
             let status = node.replica.status();
-            if status.role == Role::Leader {
+            if status.role == RaftRole::Leader {
                 let first = *self.leaders.entry(status.term).or_insert(status.member);
                 assert_eq!(first, status.member, "two members led term {}", status.term);
             }

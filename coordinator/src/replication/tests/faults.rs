@@ -8,8 +8,10 @@
 
 use crate::engine::Engine;
 use crate::replication::recover::{force_single, read_snapshot, restore};
-use crate::replication::{self, Config, EngineMachine, Error, Reading, Replica, Start, Time};
-use crate::store::{MemoryStore, SwitchStore};
+use crate::replication::{
+    self, EngineMachine, Error, Replica, ReplicationConfig, StartMode, TimeReading, TimeSource,
+};
+use crate::sled_store::{MemoryStore, SwitchStore};
 use lote_core::state::command::TaskAdd;
 use lote_core::state::testing::*;
 use lote_core::state::{Action, Cluster, Command};
@@ -23,9 +25,9 @@ use std::time::Duration;
 /// A clock that stands still, so that two starts of one folder write the same entries.
 struct Still;
 
-impl Time for Still {
-    fn read(&self) -> Reading {
-        Reading { wall: Timestamp(START.0 + 3_600_000), monotonic_us: 0 }
+impl TimeSource for Still {
+    fn read(&self) -> TimeReading {
+        TimeReading { wall: Timestamp(START.0 + 3_600_000), monotonic_us: 0 }
     }
 }
 
@@ -39,17 +41,17 @@ type Seen = (Option<u64>, String, [u8; 32]);
 
 impl Member {
     async fn start(folder: &Path) -> Result<Member, Error> {
-        let config = Config {
+        let config = ReplicationConfig {
             snapshot_entries: Some(60),
             keep_entries: 20,
             segment_bytes: 20_000,
             store_cache_bytes: 4 * 1024 * 1024,
-            ..Config::new(folder)
+            ..ReplicationConfig::new(folder)
         };
         let store = Arc::new(SwitchStore::new(Arc::new(MemoryStore::new())));
         let (engine, queue) = Engine::new(Cluster::new(), store.clone());
         let machine = Arc::new(EngineMachine::new(&engine, store));
-        let start = Start::Found { me: replication::Member::default() };
+        let start = StartMode::Found { me: replication::RaftMember::default() };
         let replica = Replica::start(config, start, None, machine, queue, Arc::new(Still)).await?;
         Ok(Member { engine, replica })
     }

@@ -18,24 +18,27 @@
 mod version_12;
 
 use crate::engine::Engine;
-use crate::replication::apply::applier::{Applier, MemoryHome};
-use crate::replication::apply::machine::{EngineMachine, load_cluster};
+use crate::replication::apply::applier::{Applier, MemoryStoreFactory};
+use crate::replication::apply::command_machine::{EngineMachine, load_cluster};
 use crate::replication::apply::snapshot::Snapshots;
-use crate::replication::log::{EntryId, FolderDisk, Log, Options};
+use crate::replication::log::{EntryId, FolderDisk, LogOptions, RaftLog};
 use crate::replication::types::{self, TypeConfig};
-use crate::replication::{Config, Payload, open};
-use crate::store::{self, MemoryStore, SwitchStore};
+use crate::replication::{Payload, ReplicationConfig, open};
+use crate::sled_store::{self, MemoryStore, SwitchStore};
 use lote_core::state::access::{AccessChange, AccessToken, Rights};
-use lote_core::state::blobs::{AccessPolicy, BlobAction, BlobExtra, Copied, Headers};
+use lote_core::state::blobs::{AccessPolicy, BlobAction, BlobExtra, CompletedCopy, Headers};
 use lote_core::state::certificates::CertificateChange;
+use lote_core::state::cluster_version::OLDEST;
 use lote_core::state::command::{CursorKey, KeyChange, PackageChange, SteppedRange, TaskArray};
-use lote_core::state::keys::Table;
+use lote_core::state::keys::StoreTable;
 use lote_core::state::testing::{ACCOUNT, World, job_id, job_spec, random, task_add, task_id};
-use lote_core::state::version::OLDEST;
-use lote_core::state::{Action, Cluster, ClusterVersion, Command, Condition, IdempotencyKey, keys};
-use lote_shared::chunks::{Manifest, Position, Tree, tree};
+use lote_core::state::{
+    Action, Cluster, ClusterVersion, Command, IdempotencyKey, Precondition, keys,
+};
+use lote_shared::chunks::{ChunkLayout, ChunkPosition, Manifest, hash_tree};
 use lote_types::model::{
-    ApplicationId, Attempt, AttemptFacts, AttemptRef, JobEnd, JobKey, Resources, TaskKey, Timestamp,
+    ApplicationId, Attempt, AttemptRef, JobEnd, JobKey, ReportedAttemptDetails, Resources, TaskKey,
+    Timestamp,
 };
 use lote_types::versions::job::ResourceRequest;
 use openraft::EntryPayload;
@@ -75,13 +78,13 @@ fn replay_to_store(golden: &Path, until: Option<u64>) -> (String, Arc<SwitchStor
     let scratch = tempfile::tempdir().unwrap();
     let path = scratch.path().join("log");
     copy(&golden.join("log"), &path);
-    let options = Options { inline: true, may_create: false, ..Options::default() };
-    let log = Log::open(Arc::new(FolderDisk::open(&path).unwrap()), &options).unwrap();
+    let options = LogOptions { inline: true, may_create: false, ..LogOptions::default() };
+    let log = RaftLog::open(Arc::new(FolderDisk::open(&path).unwrap()), &options).unwrap();
     let store = Arc::new(SwitchStore::new(Arc::new(MemoryStore::new())));
     let (engine, _queue) = Engine::new(Cluster::new(), store.clone());
     let machine = Arc::new(EngineMachine::new(&engine, store.clone()));
     let snapshots = Snapshots::open(&scratch.path().join("snapshots")).unwrap();
-    let mut applier = Applier::open(machine, Box::new(MemoryHome), snapshots).unwrap();
+    let mut applier = Applier::open(machine, Box::new(MemoryStoreFactory), snapshots).unwrap();
     let end = until.unwrap_or(log.state().last.unwrap().index) + 1;
     let mut next = 0;
     while next < end {
@@ -89,7 +92,7 @@ fn replay_to_store(golden: &Path, until: Option<u64>) -> (String, Arc<SwitchStor
         assert!(!entries.is_empty(), "entry {next} is not there");
         for entry in entries {
             next = entry.id.index + 1;
-            applier.apply(&types::from_log::<TypeConfig>(&entry).unwrap()).unwrap();
+            applier.apply(&types::from_log_entry::<TypeConfig>(&entry).unwrap()).unwrap();
         }
     }
     let applied = applier.applied();
@@ -100,11 +103,11 @@ fn replay_to_store(golden: &Path, until: Option<u64>) -> (String, Arc<SwitchStor
 /// Returns commands that create and delete files, which random histories lack.
 fn files() -> Vec<Command> {
     let manifest = |n: u64| {
-        let root = tree::chunk_id(&n.to_le_bytes(), Position::Whole);
-        Manifest { length: n + 1, root, tree: Tree::Chunk }
+        let root = hash_tree::chunk_id(&n.to_le_bytes(), ChunkPosition::Whole);
+        Manifest { length: n + 1, root, tree: ChunkLayout::Chunk }
     };
     let container = "data".to_owned();
-    let any = Condition::default();
+    let any = Precondition::default();
     let put = |name: &str, n| BlobAction::Put {
         container: container.clone(),
         blob: name.to_owned(),
@@ -149,7 +152,7 @@ fn files() -> Vec<Command> {
         metadata: Vec::new(),
         extras: vec![extra],
     };
-    let copied = Copied {
+    let copied = CompletedCopy {
         id: "copy".to_owned(),
         source: "http://host/account/container/blob".to_owned(),
         completed: Timestamp(1),
@@ -197,7 +200,7 @@ fn files() -> Vec<Command> {
 /// rarely do that.
 fn arrays() -> Vec<Command> {
     let job = job_id("array");
-    let condition = Condition::default();
+    let condition = Precondition::default();
     let numbers = SteppedRange { first: 10, step: 3, count: 2_500 };
     let named = |number: u32| (job.clone(), task_id(&number.to_string()), condition.clone());
     let terminate = |number| {
@@ -270,11 +273,15 @@ fn since_version_9() -> Vec<Command> {
         Action::JobFollow { job, others: vec![(job_id("array"), JobEnd::Succeeded)] },
         Action::Facts {
             attempts: attempts(1)
-                .map(|attempt| (attempt, AttemptFacts::of_failure("no such file".to_owned())))
+                .map(|attempt| {
+                    (attempt, ReportedAttemptDetails::of_failure("no such file".to_owned()))
+                })
                 .collect(),
         },
         Action::Facts {
-            attempts: attempts(1).map(|attempt| (attempt, AttemptFacts::of_peak(77))).collect(),
+            attempts: attempts(1)
+                .map(|attempt| (attempt, ReportedAttemptDetails::of_peak(77)))
+                .collect(),
         },
     ];
     let command = |(number, action)| Command {
@@ -289,7 +296,7 @@ async fn record(version: u32) {
     record_history(&version_12::history(), &folder(version).join("new"));
 
     let scratch = tempfile::tempdir().unwrap();
-    let (engine, replica) = open(Config::new(scratch.path())).await.unwrap();
+    let (engine, replica) = open(ReplicationConfig::new(scratch.path())).await.unwrap();
     // The version is raised first. A cluster without coordinators needs no agreement for that.
     let raise = Command {
         account: ACCOUNT,
@@ -315,8 +322,8 @@ async fn record(version: u32) {
 /// and no timed rule would apply.
 fn record_history(world: &World, golden: &Path) {
     let entry = |index, payload| {
-        let log_id = types::from_id(EntryId { term: 1, node: 1, index });
-        types::to_log::<TypeConfig>(&openraft::Entry { log_id, payload }).unwrap()
+        let log_id = types::from_entry_id(EntryId { term: 1, node: 1, index });
+        types::to_log_entry::<TypeConfig>(&openraft::Entry { log_id, payload }).unwrap()
     };
     let mut entries = vec![entry(0, EntryPayload::Blank)];
     for (stamp, command) in &world.log {
@@ -327,16 +334,16 @@ fn record_history(world: &World, golden: &Path) {
     let scratch = tempfile::tempdir().unwrap();
     let path = scratch.path().join("raft/log");
     fs::create_dir_all(&path).unwrap();
-    let options = Options { inline: true, may_create: true, ..Options::default() };
-    let log = Log::open(Arc::new(FolderDisk::open(&path).unwrap()), &options).unwrap();
+    let options = LogOptions { inline: true, may_create: true, ..LogOptions::default() };
+    let log = RaftLog::open(Arc::new(FolderDisk::open(&path).unwrap()), &options).unwrap();
     log.append(entries, Box::new(Result::unwrap)).unwrap();
     drop(log);
     keep(scratch.path(), golden);
 
     // The script's assertions hold for the log only if both lead to the same rows.
     let (_, store) = replay_to_store(golden, None);
-    let mut rows: BTreeMap<_, _> = store::rows(&*store).map(Result::unwrap).collect();
-    rows.retain(|key, _| !matches!(keys::split(key), Some((_, Table::Applied, _))));
+    let mut rows: BTreeMap<_, _> = sled_store::rows(&*store).map(Result::unwrap).collect();
+    rows.retain(|key, _| !matches!(keys::split(key), Some((_, StoreTable::Applied, _))));
     for key in rows.keys().chain(world.rows.keys()) {
         assert_eq!(rows.get(key), world.rows.get(key), "row {:?}", keys::split(key));
     }

@@ -2,10 +2,12 @@
 //! a removed coordinator.
 
 use super::members::{Node, introduce, leader, until, voters, voting};
-use crate::members::{CoordinatorRoster, take_out};
+use crate::members::{CoordinatorRoster, propose_removal};
 use crate::replication::MemberId;
-use lote_core::state::{Action, Admission, MembershipCode, Outcome, RefusalCode, Replacing, keys};
-use lote_shared::network::{PeerId, Role};
+use lote_core::state::{
+    Action, AdmissionRequest, CommandOutcome, MembershipCode, RefusalCode, ReplacementMode, keys,
+};
+use lote_shared::network::{PeerId, PeerRole};
 use lote_types::model::MemberRole;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 async fn cluster(count: u64) -> Vec<Node> {
     let (nodes, desired) = voting(count).await;
     for node in &nodes {
-        let admission = Admission {
+        let admission = AdmissionRequest {
             peer: node.network.peer().to_string(),
             role: MemberRole::Coordinator,
             name: format!("c{}", node.id),
@@ -26,10 +28,10 @@ async fn cluster(count: u64) -> Vec<Node> {
         let admit = Action::MemberAdmit {
             token: None,
             admission: Box::new(admission),
-            replacing: Replacing::AtOnce,
+            replacing: ReplacementMode::AtOnce,
         };
         let admitted = nodes[0].engine.propose(keys::CLUSTER, admit).await.unwrap().unwrap();
-        assert_eq!(admitted, Outcome::MemberAdmitted { member: Some(node.id) });
+        assert_eq!(admitted, CommandOutcome::MemberAdmitted { member: Some(node.id) });
     }
     // Clear the test's list of desired members, which disables the membership tasks that followed
     // it.
@@ -44,9 +46,9 @@ async fn cluster(count: u64) -> Vec<Node> {
         tokio::spawn(async move {
             let mut known = BTreeMap::new();
             loop {
-                let allowed: BTreeMap<PeerId, Role> = engine.read(|cluster| {
+                let allowed: BTreeMap<PeerId, PeerRole> = engine.read(|cluster| {
                     let peers = cluster.coordinators().map(|member| member.peer.parse().unwrap());
-                    peers.map(|peer| (peer, Role::Coordinator)).collect()
+                    peers.map(|peer| (peer, PeerRole::Coordinator)).collect()
                 });
                 // A lagging member has no coordinators in its state yet; keep its allowed peers
                 // until it does.
@@ -96,7 +98,10 @@ async fn two_are_taken_out_at_once(count: u64, voters_left: usize) {
     // Do not ask a coordinator to remove itself, because it gets no more entries once removed.
     // `one` may be removed before `two`.
     let asking = async {
-        tokio::join!(take_out(&leads.engine, leave(one)), take_out(&one.engine, leave(two)))
+        tokio::join!(
+            propose_removal(&leads.engine, leave(one)),
+            propose_removal(&one.engine, leave(two))
+        )
     };
     let (first_said, second_said) = tokio::select! {
         said = asking => said,
@@ -106,7 +111,7 @@ async fn two_are_taken_out_at_once(count: u64, voters_left: usize) {
     // `one` may have been removed before it got the answer; then ask again through a coordinator
     // that stays.
     if !matches!(second_said, Ok(Ok(_)))
-        && let Err(refusal) = take_out(&leads.engine, leave(two)).await.unwrap()
+        && let Err(refusal) = propose_removal(&leads.engine, leave(two)).await.unwrap()
     {
         // `two` was removed anyway; only the answer to `one` was lost.
         let out_already = RefusalCode::Membership(MembershipCode::MemberNotFound);
@@ -143,7 +148,7 @@ async fn a_leader_that_dies_leaves_a_removal_that_goes_on() {
     let mut leads = nodes.remove(place);
     let leaving = nodes.pop().unwrap();
     let stays = nodes.pop().unwrap();
-    take_out(&stays.engine, leave(&leaving)).await.unwrap().unwrap();
+    propose_removal(&stays.engine, leave(&leaving)).await.unwrap().unwrap();
     leads.kill();
     let expected = BTreeSet::from([leads.id, stays.id]);
     until("it is out", || (known(&stays) == expected).then_some(())).await;

@@ -2,8 +2,8 @@
 
 use super::toy::{self, PANIC, Running, config, start};
 use crate::engine::Unavailable;
-use crate::replication::{Error, Role, log};
-use lote_core::state::Outcome;
+use crate::replication::{Error, RaftRole, log};
+use lote_core::state::CommandOutcome;
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -13,7 +13,7 @@ use std::process::{Command as Process, Stdio};
 async fn add_many(running: &Running, prefix: &str, count: usize) {
     let all = (0..count).map(|n| {
         let name = format!("{prefix}{n}");
-        async move { assert_eq!(running.add(&name).await, Ok(Ok(Outcome::Done))) }
+        async move { assert_eq!(running.add(&name).await, Ok(Ok(CommandOutcome::Done))) }
     });
     futures::future::join_all(all).await;
 }
@@ -28,13 +28,16 @@ async fn writes_are_there_after_a_restart_and_applied_once() {
         assert_eq!(counts.len(), round * 30);
         assert!(counts.values().all(|count| *count == 1), "{counts:?}");
         let status = running.replica.status();
-        assert_eq!((status.role, status.member, status.stopped.clone()), (Role::Leader, 1, None));
+        assert_eq!(
+            (status.role, status.member, status.stopped.clone()),
+            (RaftRole::Leader, 1, None)
+        );
         assert_eq!(status.applied, status.last_log);
         if let Some((applied, now)) = last {
             assert!(status.applied > Some(applied) && status.now >= now);
         }
         for n in 0..30 {
-            assert_eq!(running.add(&format!("{round}-{n}")).await, Ok(Ok(Outcome::Done)));
+            assert_eq!(running.add(&format!("{round}-{n}")).await, Ok(Ok(CommandOutcome::Done)));
             running.engine.linearize().await.unwrap();
         }
         let status = running.replica.status();
@@ -98,10 +101,10 @@ async fn snapshots_let_the_log_go_and_bring_the_state_back() {
 #[tokio::test]
 async fn a_log_of_few_large_entries_is_shortened_too() {
     let folder = tempfile::tempdir().unwrap();
-    let config = crate::replication::Config {
+    let config = crate::replication::ReplicationConfig {
         log_bytes: 200_000..=200_000,
         segment_bytes: 30_000,
-        ..crate::replication::Config::new(folder.path())
+        ..crate::replication::ReplicationConfig::new(folder.path())
     };
     let running = start(config.clone()).await.unwrap();
     let large = "x".repeat(40_000);
@@ -119,7 +122,7 @@ async fn a_log_of_few_large_entries_is_shortened_too() {
 #[tokio::test]
 async fn without_a_snapshot_the_state_comes_back_from_the_log_alone() {
     let folder = tempfile::tempdir().unwrap();
-    let config = crate::replication::Config::new(folder.path());
+    let config = crate::replication::ReplicationConfig::new(folder.path());
     let running = start(config.clone()).await.unwrap();
     add_many(&running, "n", 100).await;
     let counts = running.shutdown().await;
@@ -131,8 +134,8 @@ async fn without_a_snapshot_the_state_comes_back_from_the_log_alone() {
 
 async fn wait_until(
     running: &Running,
-    done: impl Fn(&crate::replication::Status) -> bool,
-) -> crate::replication::Status {
+    done: impl Fn(&crate::replication::ReplicaStatus) -> bool,
+) -> crate::replication::ReplicaStatus {
     for _ in 0..1_000 {
         let status = running.replica.status();
         if done(&status) {
@@ -171,7 +174,7 @@ async fn a_panic_in_apply_stops_this_member_and_names_the_entry() {
     assert_eq!(running.add(PANIC).await, Err(Unavailable::NoQuorum));
     let why = running.replica.stopped().await;
     assert!(why.contains(&format!("entry {index} ")) && why.contains("told to panic"), "{why}");
-    assert_eq!(running.replica.status().role, Role::Stopped);
+    assert_eq!(running.replica.status().role, RaftRole::Stopped);
     assert_eq!(running.add("after").await, Err(Unavailable::NoQuorum));
     running.shutdown().await;
     // The entry is never skipped, even after a restart.

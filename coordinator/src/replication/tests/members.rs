@@ -4,18 +4,20 @@
 //! to the others. `life.rs` tests the disk of a killed process.
 
 use crate::engine::{Engine, Unavailable};
-use crate::replication::peers::link::Link;
+use crate::replication::peers::link::PeerLink;
 use crate::replication::peers::wire::{
-    RaftAnswer, RaftQuestion, SnapshotAnswer, SnapshotHead, WireVote,
+    RaftRequest, RaftResponse, SnapshotTransferHeader, SnapshotTransferResponse, WireVote,
 };
 use crate::replication::{
-    Config, Error, Member, MemberId, Reading, Replica, Role as RaftRole, Start, SystemTime, Time,
-    open_member, open_member_at,
+    Error, MemberId, RaftMember, RaftRole, Replica, ReplicationConfig, StartMode, SystemClocks,
+    TimeReading, TimeSource, open_member, open_member_with_clock,
 };
+use lote_core::state::cluster_version::NEWEST;
 use lote_core::state::testing::{ACCOUNT, job_id, job_spec, pool_id, pool_spec, task_add, task_id};
-use lote_core::state::version::NEWEST;
-use lote_core::state::{Action, Command, IdempotencyKey, Outcome, keys};
-use lote_shared::network::{self as net, Identity, Multiaddr, Network, PeerId, Protocol, Role};
+use lote_core::state::{Action, Command, CommandOutcome, IdempotencyKey, keys};
+use lote_shared::network::{
+    self as net, Multiaddr, Network, PeerId, PeerIdentity, PeerRole, Protocol,
+};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,7 +29,7 @@ use tokio::runtime::Runtime;
 const PATIENCE: Duration = Duration::from_secs(90);
 
 /// The desired coordinators. In production, this list comes from the state.
-pub(super) type Desired = Arc<Mutex<BTreeMap<MemberId, Member>>>;
+pub(super) type Desired = Arc<Mutex<BTreeMap<MemberId, RaftMember>>>;
 
 pub(super) struct Node {
     pub id: MemberId,
@@ -35,7 +37,7 @@ pub(super) struct Node {
     pub replica: Replica,
     pub network: Network,
     runtime: Background,
-    identity: Identity,
+    identity: PeerIdentity,
     address: Multiaddr,
     folder: tempfile::TempDir,
 }
@@ -43,7 +45,7 @@ pub(super) struct Node {
 /// The data needed to restart a stopped node.
 pub(super) struct Stopped {
     pub id: MemberId,
-    identity: Identity,
+    identity: PeerIdentity,
     address: Multiaddr,
     pub folder: tempfile::TempDir,
 }
@@ -52,7 +54,7 @@ impl Stopped {
     /// Starts the node from its existing folder.
     pub async fn start(self, desired: &Desired) -> Result<Node, (Stopped, Error)> {
         let (network, runtime) = network(&self.identity, &self.address).await;
-        match open_member(config(&self.folder), Start::Resume, Some(network.clone())).await {
+        match open_member(config(&self.folder), StartMode::Resume, Some(network.clone())).await {
             Ok((engine, replica)) => {
                 let Stopped { identity, address, folder, .. } = self;
                 // A recovered member has a new number.
@@ -85,12 +87,12 @@ impl Drop for Background {
 }
 
 /// A network with a runtime of its own, on a given address.
-async fn network(identity: &Identity, listen: &Multiaddr) -> (Network, Background) {
+async fn network(identity: &PeerIdentity, listen: &Multiaddr) -> (Network, Background) {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let runtime = Background(Some(runtime));
     for _ in 0..1_000 {
-        let config = net::Config::new(identity.clone(), vec![listen.clone()]);
+        let config = net::NetworkConfig::new(identity.clone(), vec![listen.clone()]);
         match runtime.0.as_ref().unwrap().spawn(Network::start(config)).await.unwrap() {
             Ok(network) => return (network, runtime),
             // Retry: the killed node's socket may not be closed yet.
@@ -100,29 +102,32 @@ async fn network(identity: &Identity, listen: &Multiaddr) -> (Network, Backgroun
     panic!("cannot listen on {listen}");
 }
 
-pub(super) fn config(folder: &tempfile::TempDir) -> Config {
-    Config {
+pub(super) fn config(folder: &tempfile::TempDir) -> ReplicationConfig {
+    ReplicationConfig {
         snapshot_entries: Some(60),
         keep_entries: 5,
         segment_bytes: 30_000,
-        ..Config::new(folder.path())
+        ..ReplicationConfig::new(folder.path())
     }
 }
 
 impl Node {
     pub async fn start(id: MemberId, desired: &Desired) -> Node {
-        Node::start_at(id, desired, Arc::new(SystemTime::default())).await
+        Node::start_at(id, desired, Arc::new(SystemClocks::default())).await
     }
 
-    async fn start_at(id: MemberId, desired: &Desired, time: Arc<dyn Time>) -> Node {
-        let identity = Identity::ephemeral();
+    async fn start_at(id: MemberId, desired: &Desired, time: Arc<dyn TimeSource>) -> Node {
+        let identity = PeerIdentity::ephemeral();
         let folder = tempfile::tempdir().unwrap();
         let (network, runtime) = network(&identity, &"/ip4/127.0.0.1/tcp/0".parse().unwrap()).await;
         let address = network.addresses()[0].clone();
-        let me = Member { peer: network.peer().to_string(), addresses: vec![address.to_string()] };
-        let start = if id == 1 { Start::Found { me } } else { Start::Join { member: id } };
+        let me =
+            RaftMember { peer: network.peer().to_string(), addresses: vec![address.to_string()] };
+        let start = if id == 1 { StartMode::Found { me } } else { StartMode::Join { member: id } };
         let (engine, replica) =
-            open_member_at(config(&folder), start, Some(network.clone()), time).await.unwrap();
+            open_member_with_clock(config(&folder), start, Some(network.clone()), time)
+                .await
+                .unwrap();
         let node = Node { id, engine, replica, network, runtime, identity, address, folder };
         node.keep_membership(desired);
         node
@@ -136,8 +141,11 @@ impl Node {
         });
     }
 
-    pub fn member(&self) -> Member {
-        Member { peer: self.network.peer().to_string(), addresses: vec![self.address.to_string()] }
+    pub fn member(&self) -> RaftMember {
+        RaftMember {
+            peer: self.network.peer().to_string(),
+            addresses: vec![self.address.to_string()],
+        }
     }
 
     /// Cuts the node off, as if its process had been killed.
@@ -180,16 +188,16 @@ fn add(name: &str) -> Action {
     Action::TasksAdd { job: job_id("job"), tasks: vec![task_add(name)] }
 }
 
-fn assert_added(name: &str, outcome: &Outcome) {
-    let Outcome::TasksAdded(tasks) = outcome else { panic!("{outcome:?}") };
+fn assert_added(name: &str, outcome: &CommandOutcome) {
+    let CommandOutcome::TasksAdded(tasks) = outcome else { panic!("{outcome:?}") };
     assert_eq!((tasks.len(), &tasks[0].0), (1, &task_id(name)));
     assert!(tasks[0].1.is_ok(), "{name}: {:?}", tasks[0].1);
 }
 
 /// Allows all nodes to connect to each other, as the replicated allow-list does in production.
 pub(super) fn introduce(nodes: &[&Node]) {
-    let allowed: BTreeMap<PeerId, Role> =
-        nodes.iter().map(|node| (node.network.peer(), Role::Coordinator)).collect();
+    let allowed: BTreeMap<PeerId, PeerRole> =
+        nodes.iter().map(|node| (node.network.peer(), PeerRole::Coordinator)).collect();
     for node in nodes {
         node.network.set_allowed(allowed.clone());
     }
@@ -222,10 +230,10 @@ pub(super) async fn three() -> (Vec<Node>, Desired) {
 
 /// Starts a cluster of `count` voters, with an account and a job for tasks.
 pub(super) async fn voting(count: u64) -> (Vec<Node>, Desired) {
-    voting_at((0..count).map(|_| Arc::new(SystemTime::default()) as Arc<dyn Time>)).await
+    voting_at((0..count).map(|_| Arc::new(SystemClocks::default()) as Arc<dyn TimeSource>)).await
 }
 
-async fn voting_at(times: impl Iterator<Item = Arc<dyn Time>>) -> (Vec<Node>, Desired) {
+async fn voting_at(times: impl Iterator<Item = Arc<dyn TimeSource>>) -> (Vec<Node>, Desired) {
     let desired = Desired::default();
     let mut nodes = Vec::new();
     for (id, time) in (1..).zip(times) {
@@ -304,7 +312,7 @@ async fn every_member_takes_writes_and_shows_those_of_the_others() {
     let mut last = 0;
     for (n, wait) in waits.into_iter().enumerate() {
         let outcome = wait.await.unwrap().unwrap();
-        let Outcome::TasksAdded(tasks) = outcome else { panic!("{outcome:?}") };
+        let CommandOutcome::TasksAdded(tasks) = outcome else { panic!("{outcome:?}") };
         let version = tasks[0].1.as_ref().unwrap().etag;
         assert!(version > last, "task {n} was overtaken");
         last = version;
@@ -483,15 +491,15 @@ async fn a_leader_that_is_to_go_hands_over() {
 /// The machine's clocks, with an offset in milliseconds added to the wall clock.
 #[derive(Default)]
 struct SetWrong {
-    system: SystemTime,
+    system: SystemClocks,
     by_ms: AtomicI64,
 }
 
-impl Time for SetWrong {
-    fn read(&self) -> Reading {
-        let Reading { mut wall, monotonic_us } = self.system.read();
+impl TimeSource for SetWrong {
+    fn read(&self) -> TimeReading {
+        let TimeReading { mut wall, monotonic_us } = self.system.read();
         wall.0 = wall.0.saturating_add_signed(self.by_ms.load(Ordering::Relaxed));
-        Reading { wall, monotonic_us }
+        TimeReading { wall, monotonic_us }
     }
 }
 
@@ -501,7 +509,7 @@ async fn a_member_whose_clock_is_off_does_not_lead() {
     const YEAR: i64 = 365 * 24 * HOUR;
     let clocks = [(); 3].map(|()| Arc::new(SetWrong::default()));
     let (nodes, _desired) =
-        voting_at(clocks.clone().into_iter().map(|clock| clock as Arc<dyn Time>)).await;
+        voting_at(clocks.clone().into_iter().map(|clock| clock as Arc<dyn TimeSource>)).await;
     let clock = |id: MemberId| &clocks[id as usize - 1].by_ms;
     let node = |id: MemberId| &nodes[id as usize - 1];
     let mut count = 0;
@@ -544,7 +552,7 @@ async fn a_member_whose_clock_is_off_does_not_lead() {
         })
         .await;
         let seen = node(first).replica.clocks();
-        assert!(seen.is_off && !seen.duty.stands, "{seen:?}");
+        assert!(seen.is_off && !seen.permission.may_stand, "{seen:?}");
         let passed_ms = node(second).replica.status().now.since_ms(before);
         assert!(passed_ms < HOUR as u64 / 2, "{passed_ms}");
         clock(first).store(0, Ordering::Relaxed);
@@ -621,27 +629,28 @@ async fn what_was_under_way_at_a_leader_that_lost_its_place_is_made_by_the_next(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_coordinator_speaks_for_nobody_but_itself() {
     let (nodes, _desired) = three().await;
-    let stranger = Identity::ephemeral();
+    let stranger = PeerIdentity::ephemeral();
     let (network, _runtime) = network(&stranger, &"/ip4/127.0.0.1/tcp/0".parse().unwrap()).await;
     let peers = nodes.iter().map(|node| node.network.peer()).chain([network.peer()]);
-    let allowed: BTreeMap<PeerId, Role> = peers.map(|peer| (peer, Role::Coordinator)).collect();
+    let allowed: BTreeMap<PeerId, PeerRole> =
+        peers.map(|peer| (peer, PeerRole::Coordinator)).collect();
     for node in &nodes {
         node.network.set_allowed(allowed.clone());
         network.set_allowed(allowed.clone());
     }
     let target = &nodes[1];
     network.add_address(target.network.peer(), target.address.clone());
-    let link: Link<RaftQuestion, RaftAnswer> =
-        Link::start(network.clone(), target.network.peer(), Protocol::Raft);
+    let link: PeerLink<RaftRequest, RaftResponse> =
+        PeerLink::start(network.clone(), target.network.peer(), Protocol::Raft);
     let term = target.replica.status().term;
     let question = |member, committed| {
         let vote = WireVote { term: 1_000, member, committed };
-        [RaftQuestion::Vote { vote, last: None }, append(vote)]
+        [RaftRequest::Vote { vote, last: None }, append(vote)]
     };
     for asked in question(1, true).into_iter().chain(question(3, false)) {
-        let answer = link.ask(asked).await.unwrap();
+        let answer = link.call(asked).await.unwrap();
         assert!(
-            matches!(&answer, RaftAnswer::Refused(why) if why.contains("is not member")),
+            matches!(&answer, RaftResponse::Refused(why) if why.contains("is not member")),
             "{answer:?}"
         );
     }
@@ -649,11 +658,14 @@ async fn a_coordinator_speaks_for_nobody_but_itself() {
     for (size_bytes, sent) in [(5, &b"wrong"[..]), (u64::MAX, b""), (0, b"")] {
         let vote = WireVote { term, member: 9, committed: true };
         let mut stream = network.open(target.network.peer(), Protocol::Snapshot).await.unwrap();
-        stream.send(&SnapshotHead { vote, name: "n".to_owned(), size_bytes }).await.unwrap();
+        stream
+            .send(&SnapshotTransferHeader { vote, name: "n".to_owned(), size_bytes })
+            .await
+            .unwrap();
         stream.write_all(sent).await.unwrap();
         stream.flush().await.unwrap();
         let answer = stream.receive().await.unwrap();
-        assert!(matches!(&answer, Some(SnapshotAnswer::Refused(_))), "{answer:?}");
+        assert!(matches!(&answer, Some(SnapshotTransferResponse::Refused(_))), "{answer:?}");
     }
     let left = std::fs::read_dir(target.folder.path().join("raft/snapshots")).unwrap();
     let received = left
@@ -663,30 +675,30 @@ async fn a_coordinator_speaks_for_nobody_but_itself() {
     target.add("as-before").await.unwrap();
 }
 
-fn append(vote: WireVote) -> RaftQuestion {
-    RaftQuestion::Append { vote, prev: None, committed: None, entries: Vec::new() }
+fn append(vote: WireVote) -> RaftRequest {
+    RaftRequest::Append { vote, prev: None, committed: None, entries: Vec::new() }
 }
 
 #[tokio::test]
 async fn a_folder_keeps_its_number() {
     let folder = tempfile::tempdir().unwrap();
-    let nothing = open_member(config(&folder), Start::Resume, None).await.map(|_| ());
+    let nothing = open_member(config(&folder), StartMode::Resume, None).await.map(|_| ());
     assert!(matches!(nothing, Err(Error::NoMember { .. })), "{nothing:?}");
     let (_engine, replica) =
-        open_member(config(&folder), Start::Join { member: 5 }, None).await.unwrap();
+        open_member(config(&folder), StartMode::Join { member: 5 }, None).await.unwrap();
     assert_eq!((replica.status().member, replica.status().role), (5, RaftRole::Learner));
     replica.shutdown().await;
     // A member that waits to be added must not create a second cluster.
-    let found = Start::Found { me: Member::default() };
+    let found = StartMode::Found { me: RaftMember::default() };
     let (_engine, replica) = open_member(config(&folder), found, None).await.unwrap();
     assert_eq!((replica.status().member, replica.status().role), (5, RaftRole::Learner));
     replica.shutdown().await;
-    let other = open_member(config(&folder), Start::Join { member: 6 }, None).await.map(|_| ());
+    let other = open_member(config(&folder), StartMode::Join { member: 6 }, None).await.map(|_| ());
     assert!(matches!(other, Err(Error::OtherMember { found: 5, asked: 6, .. })), "{other:?}");
     // The folder joined as number 4 and was recovered later, so it keeps the number from the
     // recovery.
     let (_engine, replica) =
-        open_member(config(&folder), Start::Join { member: 4 }, None).await.unwrap();
+        open_member(config(&folder), StartMode::Join { member: 4 }, None).await.unwrap();
     assert_eq!(replica.status().member, 5);
     replica.shutdown().await;
 }

@@ -1,9 +1,9 @@
 //! Runs openraft's storage test suite on our log and state machine.
 
 use super::toy::Toy;
-use crate::replication::apply::applier::{Applier, MemoryHome};
+use crate::replication::apply::applier::{Applier, MemoryStoreFactory};
 use crate::replication::log::simulated::SimulatedDisk;
-use crate::replication::log::{Log, Options};
+use crate::replication::log::{LogOptions, RaftLog};
 use crate::replication::{LogStore, MemberId, Snapshots, StateMachine, TypeConfig};
 use openraft::StorageError;
 use openraft::testing::{StoreBuilder, Suite};
@@ -16,11 +16,16 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine<Toy>, tempfile::TempDir> fo
         &self,
     ) -> Result<(tempfile::TempDir, LogStore, StateMachine<Toy>), StorageError<MemberId>> {
         let folder = tempfile::tempdir().unwrap();
-        let options =
-            Options { inline: true, segment_bytes: 100_000, cache_bytes: 50, ..Options::default() };
-        let log = Log::open(Arc::new(SimulatedDisk::new()), &options).unwrap();
+        let options = LogOptions {
+            inline: true,
+            segment_bytes: 100_000,
+            cache_bytes: 50,
+            ..LogOptions::default()
+        };
+        let log = RaftLog::open(Arc::new(SimulatedDisk::new()), &options).unwrap();
         let snapshots = Snapshots::open(folder.path()).unwrap();
-        let applier = Applier::open(Arc::new(Toy::new()), Box::new(MemoryHome), snapshots).unwrap();
+        let applier =
+            Applier::open(Arc::new(Toy::new()), Box::new(MemoryStoreFactory), snapshots).unwrap();
         Ok((folder, LogStore::new(Arc::new(log)), StateMachine::inline(applier)))
     }
 }

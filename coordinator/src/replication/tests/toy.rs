@@ -1,12 +1,14 @@
 //! A minimal state machine for tests: it counts how often each name was added.
 
-use crate::engine::{Engine, Request, Unavailable};
-use crate::replication::{Config, Error, Machine, Member, Replica, Start, SystemTime};
-use crate::store::{self, MemoryStore, Store, SwitchStore, Write};
-use lote_core::state::version::NEWEST;
+use crate::engine::{DriverRequest, Engine, Unavailable};
+use crate::replication::{
+    CommandMachine, Error, RaftMember, Replica, ReplicationConfig, StartMode, SystemClocks,
+};
+use crate::sled_store::{self, MemoryStore, RowStore, RowWrite, SwitchStore};
+use lote_core::state::cluster_version::NEWEST;
 use lote_core::state::{
-    Action, Batch, Cluster, ClusterVersion, Command, IdempotencyKey, LoadError, Outcome, Reply,
-    Stamp, keys,
+    Action, Cluster, ClusterVersion, Command, CommandOutcome, IdempotencyKey, LoadError, LogStamp,
+    Reply, WriteBatch, keys,
 };
 use lote_types::model::AccountId;
 use parking_lot::Mutex;
@@ -39,33 +41,33 @@ impl Toy {
     }
 }
 
-impl Machine for Toy {
+impl CommandMachine for Toy {
     fn apply(
         &self,
-        stamp: Stamp,
+        stamp: LogStamp,
         commands: &[Command],
-        position: &mut dyn FnMut(&Batch) -> Vec<Write>,
-    ) -> Result<Vec<Reply>, store::Error> {
+        position: &mut dyn FnMut(&WriteBatch) -> Vec<RowWrite>,
+    ) -> Result<Vec<Reply>, sled_store::Error> {
         let mut now = self.now.lock();
         assert!(stamp.now.0 >= *now, "time ran backwards");
         *now = stamp.now.0;
-        let mut batch = Batch::default();
+        let mut batch = WriteBatch::default();
         let mut counts = self.counts.lock();
         for command in commands {
             let Action::AccountAdd { name, .. } = &command.action else { continue };
             assert_ne!(name, PANIC, "told to panic");
             let count = counts.entry(name.clone()).or_default();
             *count += 1;
-            let key = keys::key(ACCOUNT, keys::Table::Account, name.as_bytes()).into_vec();
+            let key = keys::key(ACCOUNT, keys::StoreTable::Account, name.as_bytes()).into_vec();
             batch.writes.push((key, Some(count.to_be_bytes().to_vec())));
         }
         let more = position(&batch);
         batch.writes.extend(more);
         self.store.write(&batch.writes)?;
-        Ok(commands.iter().map(|_| Ok(Outcome::Done)).collect())
+        Ok(commands.iter().map(|_| Ok(CommandOutcome::Done)).collect())
     }
 
-    fn store(&self) -> Arc<dyn Store> {
+    fn store(&self) -> Arc<dyn RowStore> {
         self.store.current()
     }
 
@@ -73,11 +75,11 @@ impl Machine for Toy {
         NEWEST
     }
 
-    fn load(&self, store: Arc<dyn Store>) -> Result<(), LoadError> {
+    fn load(&self, store: Arc<dyn RowStore>) -> Result<(), LoadError> {
         let mut counts = BTreeMap::new();
-        for row in store::rows(&*store) {
+        for row in sled_store::rows(&*store) {
             let (key, value) = row.map_err(|error| LoadError::Inconsistent(error.to_string()))?;
-            if let Some((ACCOUNT, keys::Table::Account, name)) = keys::split(&key) {
+            if let Some((ACCOUNT, keys::StoreTable::Account, name)) = keys::split(&key) {
                 let count = u64::from_be_bytes(value.try_into().unwrap());
                 counts.insert(String::from_utf8(name.to_vec()).unwrap(), count);
             }
@@ -101,21 +103,21 @@ pub struct Running {
 }
 
 /// Small segments and frequent snapshots, so that short tests exercise them.
-pub fn config(folder: &Path) -> Config {
-    Config {
+pub fn config(folder: &Path) -> ReplicationConfig {
+    ReplicationConfig {
         snapshot_entries: Some(40),
         keep_entries: 5,
         segment_bytes: 30_000,
-        ..Config::new(folder)
+        ..ReplicationConfig::new(folder)
     }
 }
 
-pub async fn start(config: Config) -> Result<Running, Error> {
-    let (engine, queue): (Engine, mpsc::Receiver<Request>) =
+pub async fn start(config: ReplicationConfig) -> Result<Running, Error> {
+    let (engine, queue): (Engine, mpsc::Receiver<DriverRequest>) =
         Engine::new(Cluster::new(), Arc::new(MemoryStore::new()));
     let toy = Arc::new(Toy::new());
-    let start = Start::Found { me: Member::default() };
-    let time = Arc::new(SystemTime::default());
+    let start = StartMode::Found { me: RaftMember::default() };
+    let time = Arc::new(SystemClocks::default());
     let replica = Replica::start(config, start, None, toy.clone(), queue, time).await?;
     Ok(Running { engine, toy, replica })
 }

@@ -2,11 +2,11 @@
 //! tests the engine's version check.
 
 use crate::engine::{Engine, Unavailable};
-use crate::replication::folder::note_version;
-use crate::replication::{Config, Error, Replica, open};
-use crate::store::{SledStore, Store};
-use lote_core::state::version::{NEWEST, Unsupported};
-use lote_core::state::{Action, ClusterVersion, Outcome, keys};
+use crate::replication::data_dir::record_version;
+use crate::replication::{Error, Replica, ReplicationConfig, open};
+use crate::sled_store::{RowStore, SledStore};
+use lote_core::state::cluster_version::{NEWEST, Unsupported};
+use lote_core::state::{Action, ClusterVersion, CommandOutcome, keys};
 use lote_types::model::Timestamp;
 use lote_types::protocol::codec;
 use std::path::Path;
@@ -24,7 +24,7 @@ async fn account(engine: &Engine, name: &str) {
 }
 
 async fn start(folder: &Path) -> Result<(Engine, Replica), Error> {
-    open(Config::new(folder)).await
+    open(ReplicationConfig::new(folder)).await
 }
 
 #[tokio::test]
@@ -39,9 +39,9 @@ async fn what_the_version_does_not_allow_is_not_proposed() {
     assert_eq!(replica.status().applied, applied, "an older build would have stopped at it");
     assert_eq!(
         engine.propose(keys::CLUSTER, raise(ClusterVersion::V9)).await,
-        Ok(Ok(Outcome::Done))
+        Ok(Ok(CommandOutcome::Done))
     );
-    assert_eq!(engine.propose(keys::CLUSTER, limit()).await, Ok(Ok(Outcome::Done)));
+    assert_eq!(engine.propose(keys::CLUSTER, limit()).await, Ok(Ok(CommandOutcome::Done)));
     replica.shutdown().await;
 }
 
@@ -92,7 +92,10 @@ async fn a_state_of_a_newer_version_is_refused_and_not_moved_aside() {
     let store = SledStore::open(&states.join(current.trim()), 1 << 20).unwrap();
     let row = codec::encode(1, &(BEYOND, Timestamp(7))).unwrap();
     store
-        .write(&[(keys::key(keys::CLUSTER, keys::Table::Membership, &[4]).into_vec(), Some(row))])
+        .write(&[(
+            keys::key(keys::CLUSTER, keys::StoreTable::Membership, &[4]).into_vec(),
+            Some(row),
+        )])
         .unwrap();
     store.flush().unwrap();
     drop(store);
@@ -116,12 +119,12 @@ async fn the_noted_version_is_refused_before_anything_is_read_and_only_grows() {
     for (version, expected) in
         [(ClusterVersion::V8, 8), (NEWEST, NEWEST.0), (ClusterVersion::V8, NEWEST.0)]
     {
-        note_version(folder.path(), version).unwrap();
+        record_version(folder.path(), version).unwrap();
         assert_eq!(noted(), format!("{expected}\n"));
         let (_, replica) = start(folder.path()).await.unwrap();
         replica.shutdown().await;
     }
-    note_version(folder.path(), BEYOND).unwrap();
+    record_version(folder.path(), BEYOND).unwrap();
     std::fs::remove_dir_all(folder.path().join("state")).unwrap();
     let error = start(folder.path()).await.map(|_| ()).unwrap_err();
     assert!(matches!(error, Error::NewerFormat { .. }), "{error}");

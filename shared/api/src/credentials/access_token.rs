@@ -14,7 +14,7 @@ const LENGTH_MAX: usize = 256;
 
 /// The claims of an access token.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Claim {
+pub struct AccessTokenClaims {
     pub account: String,
     /// The token's number; 0: the holder of the account's key.
     pub number: u64,
@@ -22,10 +22,10 @@ pub struct Claim {
     pub expires: u64,
 }
 
-impl Claim {
+impl AccessTokenClaims {
     /// Returns a claim that never expires, for the holder of the account's key.
-    pub fn of_key_holder(account: &str) -> Claim {
-        Claim { account: account.to_owned(), number: 0, expires: 0 }
+    pub fn for_key_holder(account: &str) -> AccessTokenClaims {
+        AccessTokenClaims { account: account.to_owned(), number: 0, expires: 0 }
     }
 
     /// The part of the token that is signed.
@@ -40,23 +40,24 @@ impl Claim {
     }
 
     /// Parses a token into its claims and its MAC, without verifying it.
-    pub fn parse(text: &str) -> Option<(Claim, [u8; 32])> {
+    pub fn parse(text: &str) -> Option<(AccessTokenClaims, [u8; 32])> {
         if text.len() > LENGTH_MAX {
             return None;
         }
 
-        let (said, mac) = text.rsplit_once('.')?;
+        let (signed_text, mac) = text.rsplit_once('.')?;
         let mac = URL_SAFE_NO_PAD.decode(mac).ok()?.try_into().ok()?;
-        let [PREFIX, account, number, expires] = said.split('.').collect::<Vec<_>>()[..] else {
+        let [PREFIX, account, number, expires] = signed_text.split('.').collect::<Vec<_>>()[..]
+        else {
             return None;
         };
 
-        let claim = Claim {
+        let claim = AccessTokenClaims {
             account: account.to_owned(),
             number: number.parse().ok()?,
             expires: expires.parse().ok()?,
         };
         // Accept only the canonical spelling of the token.
-        (claim.text() == said).then_some((claim, mac))
+        (claim.text() == signed_text).then_some((claim, mac))
     }
 }

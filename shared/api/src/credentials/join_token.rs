@@ -12,12 +12,12 @@ use serde::{Deserialize, Serialize};
 
 const PREFIX: &str = "lote1.";
 const VERSION: u8 = 1;
-const CHECK_BYTES: usize = 4;
+const CHECKSUM_BYTES: usize = 4;
 const TEXT_MAX: usize = 2_048;
 pub const ADDRESSES_MAX: usize = 8;
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Token {
+pub struct JoinToken {
     pub id: TokenId,
     pub role: MemberRole,
     pub secret: [u8; 32],
@@ -28,7 +28,7 @@ pub struct Token {
 }
 
 /// Omits the secret, to keep it out of logs.
-impl std::fmt::Debug for Token {
+impl std::fmt::Debug for JoinToken {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Token")
             .field("id", &self.id)
@@ -55,21 +55,21 @@ pub fn hash(secret: &[u8; 32]) -> [u8; 32] {
     *blake3::hash(secret).as_bytes()
 }
 
-impl Token {
+impl JoinToken {
     pub fn text(&self) -> Result<String, codec::Error> {
         let mut bytes = codec::encode(VERSION, self)?;
-        let check = blake3::hash(&bytes);
-        bytes.extend_from_slice(&check.as_bytes()[..CHECK_BYTES]);
+        let checksum = blake3::hash(&bytes);
+        bytes.extend_from_slice(&checksum.as_bytes()[..CHECKSUM_BYTES]);
         Ok(format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes)))
     }
 
-    pub fn parse(text: &str) -> Result<Token, Error> {
+    pub fn parse(text: &str) -> Result<JoinToken, Error> {
         let text = text.trim();
         let Some(body) = text.strip_prefix(PREFIX) else {
             let kind = text.split('.').next().unwrap_or("");
-            let newer =
+            let is_newer =
                 kind.strip_prefix("lote").is_some_and(|n| n.parse::<u32>().is_ok_and(|n| n > 1));
-            return Err(if newer { Error::Newer(kind.to_owned()) } else { Error::NotAToken });
+            return Err(if is_newer { Error::Newer(kind.to_owned()) } else { Error::NotAToken });
         };
         if text.len() > TEXT_MAX {
             return Err(Error::Damaged("it is too long"));
@@ -78,13 +78,13 @@ impl Token {
         let bytes = URL_SAFE_NO_PAD
             .decode(body)
             .map_err(|_| Error::Damaged("a character does not belong there"))?;
-        let (bytes, check) =
-            bytes.split_last_chunk::<CHECK_BYTES>().ok_or(Error::Damaged("it is too short"))?;
-        if blake3::hash(bytes).as_bytes()[..CHECK_BYTES] != check[..] {
+        let (bytes, checksum) =
+            bytes.split_last_chunk::<CHECKSUM_BYTES>().ok_or(Error::Damaged("it is too short"))?;
+        if blake3::hash(bytes).as_bytes()[..CHECKSUM_BYTES] != checksum[..] {
             return Err(Error::Damaged("its check sum is wrong"));
         }
 
-        let token: Token = codec::decode(VERSION, bytes, TEXT_MAX as u64)
+        let token: JoinToken = codec::decode(VERSION, bytes, TEXT_MAX as u64)
             .map_err(|_| Error::Damaged("its contents cannot be read"))?;
         if token.addresses.is_empty() || token.addresses.len() > ADDRESSES_MAX {
             return Err(Error::NoAddress);

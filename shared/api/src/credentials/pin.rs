@@ -16,16 +16,16 @@ use sha2::{Digest, Sha256};
 use std::sync::Arc;
 
 #[derive(Debug)]
-struct Pinned {
+struct PinnedAuthorityVerifier {
     fingerprint: [u8; 32],
     provider: Arc<CryptoProvider>,
 }
 
 /// Builds a TLS client configuration that trusts only servers certified by the authority with this
 /// fingerprint.
-pub fn client(fingerprint: [u8; 32]) -> Result<rustls::ClientConfig, Error> {
+pub fn client_config(fingerprint: [u8; 32]) -> Result<rustls::ClientConfig, Error> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let verifier = Arc::new(Pinned { fingerprint, provider: provider.clone() });
+    let verifier = Arc::new(PinnedAuthorityVerifier { fingerprint, provider: provider.clone() });
     Ok(rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .dangerous()
@@ -33,7 +33,7 @@ pub fn client(fingerprint: [u8; 32]) -> Result<rustls::ClientConfig, Error> {
         .with_no_client_auth())
 }
 
-impl ServerCertVerifier for Pinned {
+impl ServerCertVerifier for PinnedAuthorityVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -42,8 +42,8 @@ impl ServerCertVerifier for Pinned {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let named = intermediates.iter().find(|shown| fingerprint(shown) == self.fingerprint);
-        let Some(authority) = named else {
+        let pinned = intermediates.iter().find(|shown| fingerprint(shown) == self.fingerprint);
+        let Some(authority) = pinned else {
             return Err(Error::General(format!(
                 "the server belongs to another cluster: it shows no authority with the \
                  fingerprint {}",

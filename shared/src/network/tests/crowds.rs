@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn neighbours_count_as_one() {
-    let of = |text: &str| neighbourhood(text.parse().unwrap()).to_string();
+    let of = |text: &str| address_group(text.parse().unwrap()).to_string();
     assert_eq!(of("10.1.2.3"), "10.1.2.3");
     assert_eq!(of("::ffff:10.1.2.3"), "10.1.2.3");
     assert_eq!(of("2001:db8:1:2:3:4:5:6"), "2001:db8:1:2::");
@@ -19,7 +19,7 @@ async fn silent_connections_of_one_address_keep_nobody_else_out() {
     short.connect_timeout = 4 * PATIENCE;
     let coordinator = Network::start(short).await.unwrap();
     let worker = start().await;
-    introduce(&[(&coordinator, Role::Coordinator), (&worker, Role::Worker)]);
+    introduce(&[(&coordinator, PeerRole::Coordinator), (&worker, PeerRole::Worker)]);
     echo(&coordinator, Protocol::Session);
 
     let address = lost_peers::socket(&coordinator.addresses()[0]).into();

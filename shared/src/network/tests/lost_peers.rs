@@ -9,7 +9,7 @@ struct Elsewhere {
 }
 
 impl Elsewhere {
-    fn start(config: Config) -> Self {
+    fn start(config: NetworkConfig) -> Self {
         std::thread::spawn(|| {
             let runtime = tokio::runtime::Builder::new_multi_thread()
                 .worker_threads(1)
@@ -48,10 +48,12 @@ impl Drop for Elsewhere {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dead_peer_is_noticed_and_found_again() {
     let worker = start().await;
-    let identity = Identity::ephemeral();
-    let mut coordinator =
-        Elsewhere::start(Config::new(identity.clone(), vec![ANY_LOOPBACK_PORT.parse().unwrap()]));
-    introduce(&[(&worker, Role::Worker), (&coordinator.network, Role::Coordinator)]);
+    let identity = PeerIdentity::ephemeral();
+    let mut coordinator = Elsewhere::start(NetworkConfig::new(
+        identity.clone(),
+        vec![ANY_LOOPBACK_PORT.parse().unwrap()],
+    ));
+    introduce(&[(&worker, PeerRole::Worker), (&coordinator.network, PeerRole::Coordinator)]);
     coordinator.echo(Protocol::Session);
     let peer = coordinator.network.peer();
     let mut events = worker.connections();
@@ -74,8 +76,8 @@ async fn a_dead_peer_is_noticed_and_found_again() {
 
     // Restart the peer with the same identity and address. The next `open` reconnects
     // automatically.
-    let coordinator = Elsewhere::start(Config::new(identity, vec![address]));
-    introduce(&[(&worker, Role::Worker), (&coordinator.network, Role::Coordinator)]);
+    let coordinator = Elsewhere::start(NetworkConfig::new(identity, vec![address]));
+    introduce(&[(&worker, PeerRole::Worker), (&coordinator.network, PeerRole::Coordinator)]);
     coordinator.echo(Protocol::Session);
     within("echo", echo_once(&worker, peer, Protocol::Session)).await.unwrap();
     assert_eq!(within("event", events.recv()).await.unwrap(), ConnectionEvent::Connected(peer));
@@ -130,7 +132,7 @@ async fn a_silent_peer_is_given_up_even_if_nothing_can_be_written_to_it() {
     pinging.ping_timeout = Duration::from_millis(500);
     let worker = Network::start(pinging).await.unwrap();
     let members: BTreeMap<_, _> =
-        [(coordinator.peer(), Role::Coordinator), (worker.peer(), Role::Worker)].into();
+        [(coordinator.peer(), PeerRole::Coordinator), (worker.peer(), PeerRole::Worker)].into();
     coordinator.set_allowed(members.clone());
     worker.set_allowed(members);
     let (link, freeze) = freezable_link(&coordinator.addresses()[0]).await;

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// The container for the account's package zips.
-pub const APPLICATIONS: &str = "lote-applications";
+pub const APPLICATIONS_CONTAINER: &str = "lote-applications";
 
 /// A reference to a package that a pool or task needs.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

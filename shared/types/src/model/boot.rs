@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// reboot it.
 pub const REBOOT_PROTOCOL: u32 = 12;
 /// How long a machine may take to return before its reboot counts as a problem.
-pub const REBOOT_WITHIN_MS: u64 = 15 * 60_000;
+pub const REBOOT_TIMEOUT_MS: u64 = 15 * 60_000;
 
 /// Identifies one run of a machine's kernel. A [`super::BootId`] also changes when only the keeper
 /// starts again.

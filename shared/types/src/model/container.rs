@@ -54,8 +54,8 @@ impl Registry {
 
     /// Whether the server's name is syntactically plausible; does not contact the server.
     pub fn has_good_name(&self) -> bool {
-        let is_good = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~:/[]".contains(&byte);
-        !self.server.is_empty() && self.server.bytes().all(is_good)
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~:/[]".contains(&byte);
+        !self.server.is_empty() && self.server.bytes().all(is_allowed)
     }
 }
 

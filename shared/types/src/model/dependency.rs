@@ -108,12 +108,12 @@ impl ExitConditions {
 /// A task's stored dependencies and exit conditions. The state machine acts on them, and the API
 /// returns them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct TaskTies {
+pub struct TaskDependencyRules {
     pub depends_on: DependsOn,
     pub exit_conditions: Option<ExitConditions>,
 }
 
-impl TaskTies {
+impl TaskDependencyRules {
     /// Whether the task has neither dependencies nor exit conditions.
     pub fn is_empty(&self) -> bool {
         self.depends_on.is_empty() && self.exit_conditions.is_none()

@@ -66,13 +66,13 @@ impl Span {
 
         let mut seconds = 0.0_f64;
         let mut ticks = 0_i64;
-        let units = components(
+        let date_parts = components(
             date,
             &[('Y', 31_536_000), ('M', 2_592_000), ('W', 604_800), ('D', 86_400)],
         )?;
-        let clock = components(time.unwrap_or(""), &[('H', 3_600), ('M', 60), ('S', 1)])?;
+        let time_parts = components(time.unwrap_or(""), &[('H', 3_600), ('M', 60), ('S', 1)])?;
 
-        for (number, unit_seconds) in units.into_iter().chain(clock) {
+        for (number, unit_seconds) in date_parts.into_iter().chain(time_parts) {
             let (whole, fraction) = number.split_once(['.', ',']).unwrap_or((&number, ""));
             let whole_value: f64 = whole.parse().ok()?;
             seconds += whole_value * unit_seconds as f64;
@@ -100,7 +100,7 @@ impl Span {
 /// Splits a text such as `1H30M` into pairs of a number and its unit in seconds. Each unit may
 /// occur once, in the order of `units`.
 fn components(text: &str, units: &[(char, i64)]) -> Option<Vec<(String, i64)>> {
-    let mut found = Vec::new();
+    let mut pairs = Vec::new();
     let mut units = units.iter();
     let mut number = String::new();
     for c in text.chars() {
@@ -113,10 +113,10 @@ fn components(text: &str, units: &[(char, i64)]) -> Option<Vec<(String, i64)>> {
         if !number.starts_with(|c: char| c.is_ascii_digit()) {
             return None;
         }
-        found.push((std::mem::take(&mut number), *seconds));
+        pairs.push((std::mem::take(&mut number), *seconds));
     }
 
-    number.is_empty().then_some(found)
+    number.is_empty().then_some(pairs)
 }
 
 impl fmt::Display for Span {

@@ -3,8 +3,8 @@
 use super::TaskKey;
 use super::owner::Owner;
 use super::task::FailureInfo;
-use crate::spec::folder::Mounted;
 use crate::spec::is_default;
+use crate::spec::snapshot::MountedSnapshot;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
@@ -18,7 +18,7 @@ pub const SHUTDOWN_PROTOCOL: u32 = 12;
 /// The first version of the hosts' protocol with [`HookReport`].
 pub const HOOKS_PROTOCOL: u32 = 12;
 /// The time after which a prolog or epilog counts as failed.
-pub const TASK_HOOK_LIMIT_MS: u64 = 300_000;
+pub const TASK_HOOK_TIMEOUT_MS: u64 = 300_000;
 
 /// The behaviour of a running task when its worker's lease expires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -177,7 +177,7 @@ pub struct Assignment {
     #[serde(skip_serializing_if = "is_default")]
     pub is_of_slurm: bool,
     #[serde(skip_serializing_if = "is_default")]
-    pub mounted: Option<Box<Mounted>>,
+    pub mounted: Option<Box<MountedSnapshot>>,
     /// See [`FaultRules::runs_once`].
     #[serde(skip_serializing_if = "is_default")]
     pub runs_once: bool,
@@ -213,12 +213,12 @@ pub struct SetupFailure {
     pub upload: Option<Box<FailureInfo>>,
     /// The error message that the process wrote.
     pub reason: String,
-    pub lack: SetupLack,
+    pub lack: InaccessibleResource,
 }
 
 /// The resource that a process could not access.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum SetupLack {
+pub enum InaccessibleResource {
     Program,
     /// The task's folder, input or output.
     Path,

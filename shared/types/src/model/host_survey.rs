@@ -1,4 +1,4 @@
-//! What a worker has found out about its machine, and which of its looks have failed. Since
+//! What a worker has found out about its machine, and which of its probes have failed. Since
 //! protocol and cluster version 12.
 
 use super::PortRange;

@@ -30,12 +30,16 @@ const NAME_LENGTH_MAX: usize = 64;
 
 /// Maximum length of the suffix that a schedule adds to its name for its jobs: `:job-` and a
 /// number.
-const RUN_LENGTH_MAX: usize = 15;
+const SCHEDULE_SUFFIX_LENGTH_MAX: usize = 15;
 
 fn check_name(text: &str, also_allowed: &[char]) -> Result<(), InvalidName> {
-    let of_run = text.contains(':') && also_allowed.contains(&':');
-    let most = if of_run { NAME_LENGTH_MAX + RUN_LENGTH_MAX } else { NAME_LENGTH_MAX };
-    if text.is_empty() || text.chars().count() > most {
+    let has_schedule_suffix = text.contains(':') && also_allowed.contains(&':');
+    let length_max = if has_schedule_suffix {
+        NAME_LENGTH_MAX + SCHEDULE_SUFFIX_LENGTH_MAX
+    } else {
+        NAME_LENGTH_MAX
+    };
+    if text.is_empty() || text.chars().count() > length_max {
         let shown: String = text.chars().take(NAME_LENGTH_MAX + 1).collect();
         return Err(InvalidName::Length(shown));
     }
@@ -53,15 +57,15 @@ fn check_name(text: &str, also_allowed: &[char]) -> Result<(), InvalidName> {
 }
 
 /// Packs a text's first eight bytes into an integer that sorts like the text.
-pub fn beginning_of(text: &str) -> u64 {
-    let mut beginning = [0; 8];
-    beginning.iter_mut().zip(text.bytes()).for_each(|(place, byte)| *place = byte);
-    u64::from_be_bytes(beginning)
+pub fn packed_prefix(text: &str) -> u64 {
+    let mut prefix = [0; 8];
+    prefix.iter_mut().zip(text.bytes()).for_each(|(slot, byte)| *slot = byte);
+    u64::from_be_bytes(prefix)
 }
 
 /// Converts the ASCII letters in eight packed bytes to lower case, so that they can be compared as
 /// one integer.
-fn lower_eight(text: u64) -> u64 {
+fn lowercase_packed(text: u64) -> u64 {
     const EACH: u64 = 0x0101_0101_0101_0101;
     const HIGHEST: u64 = EACH * 0x80;
     // Clear each byte's top bit, so that additions cannot carry into the next byte. That bit then
@@ -74,28 +78,28 @@ fn lower_eight(text: u64) -> u64 {
 
 /// Orders names without regard to case. They are keys of every index, so eight bytes are compared
 /// at once.
-pub fn compare_names(mine: &[u8], theirs: &[u8]) -> std::cmp::Ordering {
-    let mut mine = mine;
-    let mut theirs = theirs;
-    while let (Some((some, my_rest)), Some((others, their_rest))) =
-        (mine.split_first_chunk(), theirs.split_first_chunk())
+pub fn compare_names(left: &[u8], right: &[u8]) -> std::cmp::Ordering {
+    let mut left = left;
+    let mut right = right;
+    while let (Some((left_head, left_rest)), Some((right_head, right_rest))) =
+        (left.split_first_chunk(), right.split_first_chunk())
     {
-        if some != others {
-            let [mine, theirs] =
-                [some, others].map(|eight| lower_eight(u64::from_be_bytes(*eight)));
-            let order = mine.cmp(&theirs);
+        if left_head != right_head {
+            let [left, right] =
+                [left_head, right_head].map(|eight| lowercase_packed(u64::from_be_bytes(*eight)));
+            let order = left.cmp(&right);
             if order.is_ne() {
                 return order;
             }
         }
 
-        (mine, theirs) = (my_rest, their_rest);
+        (left, right) = (left_rest, right_rest);
     }
 
-    if mine == theirs {
+    if left == right {
         return std::cmp::Ordering::Equal;
     }
-    mine.iter().map(u8::to_ascii_lowercase).cmp(theirs.iter().map(u8::to_ascii_lowercase))
+    left.iter().map(u8::to_ascii_lowercase).cmp(right.iter().map(u8::to_ascii_lowercase))
 }
 
 macro_rules! define_name {
@@ -124,7 +128,7 @@ macro_rules! define_name {
             /// The first eight characters as an integer sort key, which makes most comparisons
             /// fast. If two keys are equal, compare the full names.
             pub fn beginning(&self) -> u64 {
-                lower_eight(beginning_of(&self.0))
+                lowercase_packed(packed_prefix(&self.0))
             }
 
             /// The form in which names are compared: ASCII lower case.

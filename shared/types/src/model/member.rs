@@ -34,7 +34,7 @@ impl fmt::Display for MemberRole {
 
 /// The text is not a valid role or token id.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum NotAName {
+pub enum InvalidRoleOrToken {
     #[error("`{0}` is no role; a member is a `coordinator` or a `worker`")]
     Role(String),
     #[error("`{0}` is no token id; `lote token list` shows them (16 hexadecimal digits)")]
@@ -42,11 +42,11 @@ pub enum NotAName {
 }
 
 impl FromStr for MemberRole {
-    type Err = NotAName;
+    type Err = InvalidRoleOrToken;
 
-    fn from_str(text: &str) -> Result<MemberRole, NotAName> {
-        let named = MemberRole::ALL.into_iter().find(|role| role.as_str() == text);
-        named.ok_or_else(|| NotAName::Role(text.chars().take(64).collect()))
+    fn from_str(text: &str) -> Result<MemberRole, InvalidRoleOrToken> {
+        let parsed = MemberRole::ALL.into_iter().find(|role| role.as_str() == text);
+        parsed.ok_or_else(|| InvalidRoleOrToken::Role(text.chars().take(64).collect()))
     }
 }
 
@@ -61,14 +61,14 @@ impl fmt::Display for TokenId {
 }
 
 impl FromStr for TokenId {
-    type Err = NotAName;
+    type Err = InvalidRoleOrToken;
 
-    fn from_str(text: &str) -> Result<TokenId, NotAName> {
-        let wrong = || NotAName::Token(text.chars().take(64).collect());
+    fn from_str(text: &str) -> Result<TokenId, InvalidRoleOrToken> {
+        let invalid = || InvalidRoleOrToken::Token(text.chars().take(64).collect());
         if text.len() != 16 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            return Err(wrong());
+            return Err(invalid());
         }
-        u64::from_str_radix(text, 16).map(TokenId).map_err(|_| wrong())
+        u64::from_str_radix(text, 16).map(TokenId).map_err(|_| invalid())
     }
 }
 
@@ -86,7 +86,11 @@ mod tests {
             assert_eq!(id.to_string().parse(), Ok(id));
         }
         for bad in ["", "ab", "+00000000000000a", "000000000000000g", "00000000000000000"] {
-            assert_eq!(bad.parse::<TokenId>(), Err(NotAName::Token(bad.to_owned())), "{bad}");
+            assert_eq!(
+                bad.parse::<TokenId>(),
+                Err(InvalidRoleOrToken::Token(bad.to_owned())),
+                "{bad}"
+            );
         }
     }
 }

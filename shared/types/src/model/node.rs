@@ -100,21 +100,21 @@ impl HostCapacity {
     /// Records the real number of cores. `lote up` offers more cores than it has, so that pools of
     /// any cloud VM size can start.
     #[must_use]
-    pub fn having(mut self, cores: u32) -> HostCapacity {
+    pub fn with_real_cores(mut self, cores: u32) -> HostCapacity {
         self.labels.push((CORES_LABEL.to_owned(), cores.to_string()));
         self
     }
 
     /// Returns the host's real number of cores, which may differ from the number offered for nodes.
     pub fn real_cores(&self) -> u32 {
-        let said = self.labels.iter().find(|(name, _)| name == CORES_LABEL);
-        said.and_then(|(_, cores)| cores.parse().ok()).unwrap_or(self.cores)
+        let entry = self.labels.iter().find(|(name, _)| name == CORES_LABEL);
+        entry.and_then(|(_, cores)| cores.parse().ok()).unwrap_or(self.cores)
     }
 
     /// Returns the value of `label` as a number; 0 if the label is missing or not a number.
     pub fn number(&self, label: &str) -> u32 {
-        let said = self.labels.iter().find(|(name, _)| name == label);
-        said.and_then(|(_, number)| number.parse().ok()).unwrap_or(0)
+        let entry = self.labels.iter().find(|(name, _)| name == label);
+        entry.and_then(|(_, number)| number.parse().ok()).unwrap_or(0)
     }
 }
 

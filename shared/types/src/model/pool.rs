@@ -4,11 +4,11 @@ use serde::{Deserialize, Serialize};
 
 /// The pool metadata key that lists the containers that the pool's tasks may use: `NAME` or
 /// `NAME:read`, separated by commas.
-pub const CONTAINERS: &str = "lote-containers";
+pub const CONTAINERS_METADATA: &str = "lote-containers";
 
 /// Name of the pool metadata item that lets the pool's idle nodes share their machine with another
 /// account's empty pool.
-pub const GIVES_WAY: &str = "lote-gives-way";
+pub const GIVES_WAY_METADATA: &str = "lote-gives-way";
 
 /// The name of the pool that the first command creates on a cluster started with `lote up`. This
 /// pool is the default only while no other pool exists.

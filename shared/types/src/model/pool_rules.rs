@@ -66,10 +66,10 @@ impl PoolRules {
         u64::from(self.overdue_s.unwrap_or(PoolRules::OVERDUE_S)) * 1_000
     }
 
-    /// The time limit of a new task that asks for `asked`.
-    pub fn time_limit(&self, asked: Span) -> Span {
-        let default = self.default_time_s.or(self.max_time_s).filter(|_| asked.is_unlimited());
-        default.map_or(asked, |seconds| Span::from_secs(seconds.into()))
+    /// The time limit of a new task that asks for `requested`.
+    pub fn time_limit(&self, requested: Span) -> Span {
+        let default = self.default_time_s.or(self.max_time_s).filter(|_| requested.is_unlimited());
+        default.map_or(requested, |seconds| Span::from_secs(seconds.into()))
     }
 
     /// Returns the pool's maximum time limit in milliseconds if `limit` exceeds it.

@@ -59,22 +59,23 @@ impl Ranks {
 
     /// Places the ranks on the fewest machines, given how many each has room for. The last part
     /// goes where it fits best.
-    pub fn divide<M>(self, rooms: impl Iterator<Item = (M, u32)>) -> Option<Vec<(M, u32)>> {
-        let mut rooms: Vec<(M, u32)> = rooms.filter(|(_, room)| *room > 0).collect();
+    pub fn divide<M>(self, capacities: impl Iterator<Item = (M, u32)>) -> Option<Vec<(M, u32)>> {
+        let mut capacities: Vec<(M, u32)> =
+            capacities.filter(|(_, capacity)| *capacity > 0).collect();
         let mut parts = Vec::new();
-        let mut left = self.count;
+        let mut remaining = self.count;
 
-        while left > 0 && parts.len() < self.machines_max.into() {
-            let (best, _) = rooms
+        while remaining > 0 && parts.len() < self.machines_max.into() {
+            let (best, _) = capacities
                 .iter()
                 .enumerate()
-                .min_by_key(|(_, (_, room))| (Reverse(left.min(*room)), *room))?;
-            let (machine, room) = rooms.remove(best);
-            parts.push((machine, room.min(left)));
-            left = left.saturating_sub(room);
+                .min_by_key(|(_, (_, capacity))| (Reverse(remaining.min(*capacity)), *capacity))?;
+            let (machine, capacity) = capacities.remove(best);
+            parts.push((machine, capacity.min(remaining)));
+            remaining = remaining.saturating_sub(capacity);
         }
 
-        (left == 0).then_some(parts)
+        (remaining == 0).then_some(parts)
     }
 
     /// The fewest of these machines that hold all ranks; `None` if they cannot.
@@ -83,9 +84,9 @@ impl Ranks {
         whole: &Resources,
         machines: impl Iterator<Item = Resources>,
     ) -> Option<u16> {
-        let rooms =
-            machines.map(|has| ((), self.most(|ranks| self.part(whole, ranks).fit_in(&has))));
-        self.divide(rooms)?.len().try_into().ok()
+        let capacities = machines
+            .map(|resources| ((), self.most(|ranks| self.part(whole, ranks).fit_in(&resources))));
+        self.divide(capacities)?.len().try_into().ok()
     }
 }
 
@@ -99,7 +100,7 @@ mod tests {
 
     #[test]
     fn ranks_go_to_the_fewest_machines() {
-        for (count, rooms, expected) in [
+        for (count, capacities, expected) in [
             (8, vec![5, 5, 5], Some(vec![(0, 5), (1, 3)])),
             (18, vec![2, 8, 8], Some(vec![(1, 8), (2, 8), (0, 2)])),
             (10, vec![8, 7, 2], Some(vec![(0, 8), (2, 2)])),
@@ -107,7 +108,11 @@ mod tests {
             (4, vec![2, 1, 0], None),
             (4, vec![1, 1, 1, 1], None),
         ] {
-            assert_eq!(ranks(count).divide(rooms.into_iter().enumerate()), expected, "{count}");
+            assert_eq!(
+                ranks(count).divide(capacities.into_iter().enumerate()),
+                expected,
+                "{count}"
+            );
         }
     }
 

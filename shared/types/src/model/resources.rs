@@ -63,10 +63,10 @@ impl Resources {
     /// "0 GPUs".
     pub fn short_of(&self, needs: &Resources) -> String {
         let parts = [
-            (needs.cores > self.cores).then(|| counted(self.cores, "core")),
+            (needs.cores > self.cores).then(|| count_with_unit(self.cores, "core")),
             (needs.memory_mib > self.memory_mib)
                 .then(|| format!("{} of memory", Mib(self.memory_mib))),
-            (needs.gpus > self.gpus).then(|| counted(self.gpus, "GPU")),
+            (needs.gpus > self.gpus).then(|| count_with_unit(self.gpus, "GPU")),
         ];
         parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
     }
@@ -97,21 +97,21 @@ impl fmt::Display for Mib {
     }
 }
 
-fn counted(count: u32, what: &str) -> String {
-    format!("{count} {what}{}", if count == 1 { "" } else { "s" })
+fn count_with_unit(count: u32, unit: &str) -> String {
+    format!("{count} {unit}{}", if count == 1 { "" } else { "s" })
 }
 
 impl fmt::Display for Resources {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut parts = Vec::new();
         if self.cores > 0 {
-            parts.push(counted(self.cores, "core"));
+            parts.push(count_with_unit(self.cores, "core"));
         }
         if self.memory_mib > 0 {
             parts.push(format!("{} of memory", Mib(self.memory_mib)));
         }
         if self.gpus > 0 {
-            parts.push(counted(self.gpus, "GPU"));
+            parts.push(count_with_unit(self.gpus, "GPU"));
         }
 
         f.write_str(&if parts.is_empty() { "nothing".to_owned() } else { parts.join(", ") })
@@ -154,8 +154,8 @@ impl Machine {
 
     /// Returns the machine that a host reports; `None` if the host's build is too old to report it.
     pub fn of(host: &HostCapacity) -> Option<Machine> {
-        let (_, said) = host.labels.iter().find(|(name, _)| name == MACHINE_LABEL)?;
-        let mut parts = said.splitn(4, ' ');
+        let (_, value) = host.labels.iter().find(|(name, _)| name == MACHINE_LABEL)?;
+        let mut parts = value.splitn(4, ' ');
         let has = Resources {
             cores: parts.next()?.parse().ok()?,
             memory_mib: parts.next()?.parse().ok()?,
@@ -178,8 +178,8 @@ impl HostCapacity {
 
     /// Changes the driver's name for the host's GPUs. Returns whether the name was another before.
     pub fn set_gpu_model(&mut self, model: Option<&str>) -> bool {
-        let known = self.labels.iter().find(|(name, _)| name == GPU_MODEL_LABEL);
-        if known.map(|(_, value)| value.as_str()) == model {
+        let current = self.labels.iter().find(|(name, _)| name == GPU_MODEL_LABEL);
+        if current.map(|(_, value)| value.as_str()) == model {
             return false;
         }
 

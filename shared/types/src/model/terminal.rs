@@ -1,6 +1,6 @@
 //! The terminal that a task has in place of its output files.
 
-use super::others::Others;
+use super::extra_properties::ExtraProperties;
 use serde::{Deserialize, Serialize};
 
 /// How many characters a terminal shows.
@@ -26,7 +26,7 @@ impl Terminal {
     pub const SIDE_MAX: u16 = 10_000;
     pub const TERM_USUAL: &str = "xterm-256color";
 
-    pub fn of(others: &Others) -> Option<Terminal> {
-        others.get(Terminal::MEMBER)
+    pub fn of(properties: &ExtraProperties) -> Option<Terminal> {
+        properties.get(Terminal::MEMBER)
     }
 }

@@ -31,10 +31,17 @@ impl Timestamp {
 
     /// The year, then month, day, hour, minute and second, in UTC.
     pub fn to_parts(self) -> (u16, [u8; 5]) {
-        let at = jiff::tz::Offset::UTC.to_datetime(self.to_jiff());
+        let datetime = jiff::tz::Offset::UTC.to_datetime(self.to_jiff());
         (
-            at.year().unsigned_abs(),
-            [at.month(), at.day(), at.hour(), at.minute(), at.second()].map(i8::unsigned_abs),
+            datetime.year().unsigned_abs(),
+            [
+                datetime.month(),
+                datetime.day(),
+                datetime.hour(),
+                datetime.minute(),
+                datetime.second(),
+            ]
+            .map(i8::unsigned_abs),
         )
     }
 

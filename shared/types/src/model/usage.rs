@@ -39,13 +39,13 @@ impl Usage {
 pub const NOTABLE_RUN_MS: u64 = 1_000;
 
 /// The property of an attempt's result that has the mean load of its GPUs.
-pub const GPU_PERCENT: &str = "gpuPercent";
+pub const GPU_PERCENT_PROPERTY: &str = "gpuPercent";
 
 /// A running task's current resource usage on one machine. A worker measures it on request; it is
 /// never stored.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct LiveUse {
+pub struct LiveUsage {
     /// The CPU usage in percent, where 100 means one fully busy core.
     pub cpu_percent: u32,
     #[serde(rename = "memoryMiB")]
@@ -55,13 +55,13 @@ pub struct LiveUse {
     /// The peak memory of the largest process that is still running.
     #[serde(rename = "peakKiB")]
     pub peak_kib: u64,
-    pub gpus: Vec<GpuUse>,
+    pub gpus: Vec<GpuUsage>,
 }
 
 /// One of a task's GPUs. A value is `None` if the driver does not give it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct GpuUse {
+pub struct GpuUsage {
     /// The worker's name of the GPU.
     pub name: String,
     pub load_percent: Option<u32>,

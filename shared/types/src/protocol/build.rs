@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 /// The build, and the first and the last cluster version that it supports.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Build {
+pub struct BuildReport {
     pub software: String,
     pub oldest: u32,
     pub newest: u32,
@@ -21,9 +21,9 @@ mod tests {
 
     #[test]
     fn the_bytes_on_the_wire_stay() {
-        let build = Build { software: "0.1".to_owned(), oldest: 1, newest: 2 };
+        let build = BuildReport { software: "0.1".to_owned(), oldest: 1, newest: 2 };
         let bytes = codec::encode(1, &build).unwrap();
         assert_eq!(bytes, [1, 1, 3, b'0', b'.', b'1', 1, 2]);
-        assert_eq!(codec::decode::<Build>(1, &bytes, 100).unwrap(), build);
+        assert_eq!(codec::decode::<BuildReport>(1, &bytes, 100).unwrap(), build);
     }
 }

@@ -37,7 +37,7 @@ fn options(limit: u64) -> impl Options {
 }
 
 /// Size of the stack buffer in bytes; most encoded values fit into it.
-const USUAL_BYTES: usize = 512;
+const STACK_BUFFER_BYTES: usize = 512;
 
 /// Encodes with a header of format byte and `version`.
 pub fn encode<T: Serialize>(version: u8, value: &T) -> Result<Vec<u8>, Error> {
@@ -45,23 +45,23 @@ pub fn encode<T: Serialize>(version: u8, value: &T) -> Result<Vec<u8>, Error> {
     with_encoded(version, value, <[u8]>::to_vec)
 }
 
-/// Calls `look` with the bytes that [`encode`] would return. Usually allocates nothing.
+/// Calls `consume` with the bytes that [`encode`] would return. Usually allocates nothing.
 pub fn with_encoded<T: Serialize, R>(
     version: u8,
     value: &T,
-    look: impl FnOnce(&[u8]) -> R,
+    consume: impl FnOnce(&[u8]) -> R,
 ) -> Result<R, Error> {
-    let mut usual = StackBuffer { bytes: [0; USUAL_BYTES], used: 0 };
-    if encode_into(&mut usual, version, value).is_ok() {
-        return Ok(look(&usual.bytes[..usual.used]));
+    let mut buffer = StackBuffer { bytes: [0; STACK_BUFFER_BYTES], used: 0 };
+    if encode_into(&mut buffer, version, value).is_ok() {
+        return Ok(consume(&buffer.bytes[..buffer.used]));
     }
 
-    Ok(look(&encode_within(version, value, LIMIT_DEFAULT)?))
+    Ok(consume(&encode_within(version, value, LIMIT_DEFAULT)?))
 }
 
 /// Like [`encode`], but with a custom size limit, for large values.
 pub fn encode_within<T: Serialize>(version: u8, value: &T, limit: u64) -> Result<Vec<u8>, Error> {
-    let mut out = Vec::with_capacity(2 * USUAL_BYTES);
+    let mut out = Vec::with_capacity(2 * STACK_BUFFER_BYTES);
     encode_into(&mut out, version, value)?;
 
     let size = out.len() as u64 - 2;
@@ -74,7 +74,7 @@ pub fn encode_within<T: Serialize>(version: u8, value: &T, limit: u64) -> Result
 /// A stack buffer for encoding one row. Single-byte writes are common, and it handles them faster
 /// than a slice's `Write` does.
 struct StackBuffer {
-    bytes: [u8; USUAL_BYTES],
+    bytes: [u8; STACK_BUFFER_BYTES],
     used: usize,
 }
 
@@ -87,10 +87,10 @@ impl Write for StackBuffer {
     #[inline]
     fn write_all(&mut self, data: &[u8]) -> io::Result<()> {
         let end = self.used + data.len();
-        let room = self.bytes.get_mut(self.used..end).ok_or(io::ErrorKind::WriteZero)?;
-        match (room, data) {
-            ([room], [byte]) => *room = *byte,
-            (room, data) => room.copy_from_slice(data),
+        let target = self.bytes.get_mut(self.used..end).ok_or(io::ErrorKind::WriteZero)?;
+        match (target, data) {
+            ([target], [byte]) => *target = *byte,
+            (target, data) => target.copy_from_slice(data),
         }
         self.used = end;
         Ok(())
@@ -113,7 +113,7 @@ fn encode_into<T: Serialize>(
 }
 
 /// Returns the schema version from the header of bytes that [`encode`] wrote.
-pub fn version_of(bytes: &[u8]) -> Option<u8> {
+pub fn schema_version(bytes: &[u8]) -> Option<u8> {
     bytes.get(1).copied()
 }
 

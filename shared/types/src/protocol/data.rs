@@ -1,10 +1,10 @@
 //! `/lote/data/1`: transfers content between members. It resolves URLs of the cluster's own
 //! storage, and moves chunks by id.
 //!
-//! The caller writes one [`Request`] frame at a time, or pipelines several; the other side answers
-//! each in order with one [`Response`] frame. Where a frame announces bytes they follow it raw. A
-//! chunk's bytes are preceded by its trailer (`chunks::seal`), whose unit hashes combine to the
-//! chunk's id, so every 64 KiB are verified as they arrive.
+//! The caller writes one [`DataRequest`] frame at a time, or pipelines several; the other side
+//! answers each in order with one [`DataResponse`] frame. Where a frame announces bytes they follow
+//! it raw. A chunk's bytes are preceded by its trailer (`chunks::seal`), whose unit hashes combine
+//! to the chunk's id, so every 64 KiB are verified as they arrive.
 //!
 //! Access control: a URL carries its own credentials, which are checked exactly as over HTTP. Any
 //! member that knows a chunk's id may fetch it; only the manifest reveals that 256-bit id. Only a
@@ -14,7 +14,7 @@
 //! Frames: length of four bytes, big-endian, then the codec's bytes; length 0 ends the
 //! conversation.
 
-use super::results::{ResultFacts, ResultKind, ResultTicket};
+use super::results::{ResultKind, ResultMetadata, ResultTicket};
 use crate::content::{ChunkId, Manifest};
 use crate::model::Producer;
 use serde::{Deserialize, Serialize};
@@ -23,13 +23,13 @@ use serde::{Deserialize, Serialize};
 pub const VERSION: u8 = 1;
 /// The maximum size of a frame, in bytes.
 pub const FRAME_MAX: u32 = 1024 * 1024;
-/// The maximum number of chunk ids in one [`Request::Have`].
+/// The maximum number of chunk ids in one [`DataRequest::Have`].
 pub const HAVE_MAX: usize = 1024;
-/// The maximum number of entries in one answer to [`Request::List`].
+/// The maximum number of entries in one answer to [`DataRequest::List`].
 pub const LIST_MAX: u32 = 1000;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Request {
+pub enum DataRequest {
     /// Looks up the blob at this URL. Needs read permission.
     Resolve { url: String },
     /// Lists a container's blobs in name order, starting at `from`. Needs list permission.
@@ -67,7 +67,7 @@ pub enum Request {
     Result { producer: Producer, manifest: Manifest, is_log: bool },
     /// Like `Result`, also for rounds of `--sync`, and for an attempt that the cluster has given
     /// up. Since protocol 12, as the next two.
-    ResultWithFacts { ticket: ResultTicket, manifest: Manifest, facts: ResultFacts },
+    ResultWithFacts { ticket: ResultTicket, manifest: Manifest, facts: ResultMetadata },
     /// Asks before an upload whether the job's owner has room for it; answered by `Kept`.
     ResultAnnounced { ticket: ResultTicket, bytes: u64 },
     /// Says that the host keeps a result which it could not store; answered by `Kept`.
@@ -75,11 +75,11 @@ pub enum Request {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Response {
-    Resolved(Blob),
+pub enum DataResponse {
+    Resolved(ResolvedBlob),
     /// One page of blobs. `next` is the name at which the next page starts.
     Entries {
-        blobs: Vec<(String, Blob)>,
+        blobs: Vec<(String, ResolvedBlob)>,
         next: Option<String>,
     },
     /// The requested chunk; `length` raw bytes follow this frame.
@@ -100,7 +100,7 @@ pub enum Response {
 
 /// The properties of a blob that a node needs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Blob {
+pub struct ResolvedBlob {
     pub manifest: Manifest,
     pub etag: String,
     pub content_md5: Option<[u8; 16]>,

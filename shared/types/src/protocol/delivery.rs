@@ -7,18 +7,18 @@ use std::collections::BTreeMap;
 /// The outcome of copying task results into the submitter's folder.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Delivery {
-    pub written: Tally,
-    pub removed: Tally,
+    pub written: FileTally,
+    pub removed: FileTally,
     /// Files that changed both in the task and in the user's folder, with the path where the task's
     /// versions were saved.
-    pub conflicts: Tally,
+    pub conflicts: FileTally,
     /// New files in the home folder, with the path where they were saved.
-    pub from_home: Tally,
+    pub from_home: FileTally,
     /// Files that a task deleted, and that stay because they had changed in the folder.
-    pub kept: Tally,
+    pub kept: FileTally,
     /// The environments that a task changed, and the folders of `--with` in which it deleted files.
     /// These changes are discarded.
-    pub dropped: Tally,
+    pub dropped: FileTally,
     #[serde(default)]
     pub remarks: Remarks,
 }
@@ -51,11 +51,11 @@ pub enum Remark {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Remarks(pub BTreeMap<Remark, Tally>);
+pub struct Remarks(pub BTreeMap<Remark, FileTally>);
 
 /// A number of files, and the longest path that all of them share.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Tally(pub u64, pub String);
+pub struct FileTally(pub u64, pub String);
 
 /// What a person should know about the results of a job or task.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -158,7 +158,7 @@ impl ResultDelay {
 
 impl Delivery {
     pub fn add(&mut self, other: &Delivery) {
-        for (sum, Tally(count, path)) in [
+        for (sum, FileTally(count, path)) in [
             (&mut self.written, &other.written),
             (&mut self.removed, &other.removed),
             (&mut self.conflicts, &other.conflicts),
@@ -202,7 +202,7 @@ impl Delivery {
             ));
         }
 
-        if let Tally(1.., path) = &self.dropped {
+        if let FileTally(1.., path) = &self.dropped {
             sentences.push(format!(
                 "the job changed an environment, or deleted files of a --with folder, at {path}; \
                  such changes do not come back"
@@ -282,13 +282,13 @@ impl Remarks {
     }
 
     pub fn add(&mut self, other: &Remarks) {
-        for (remark, Tally(count, path)) in &other.0 {
+        for (remark, FileTally(count, path)) in &other.0 {
             self.0.entry(*remark).or_default().add(*count, path);
         }
     }
 }
 
-impl Tally {
+impl FileTally {
     /// The maximum length of a recorded path. A longer path is shortened to its folder, to keep a
     /// stored [`Delivery`] small.
     const PATH_MAX: usize = 200;
@@ -302,24 +302,27 @@ impl Tally {
             return;
         }
 
-        let known = if self.0 == 0 { path } else { &self.1 };
+        let common_path = if self.0 == 0 { path } else { &self.1 };
         let mut length = 0;
-        let shared =
-            known.split_inclusive('/').zip(path.split_inclusive('/')).take_while(|(one, other)| {
-                length += one.len();
-                one == other && length <= Tally::PATH_MAX
-            });
+        let shared = common_path.split_inclusive('/').zip(path.split_inclusive('/')).take_while(
+            |(ours, theirs)| {
+                length += ours.len();
+                ours == theirs && length <= FileTally::PATH_MAX
+            },
+        );
 
-        *self = Tally(self.0.saturating_add(count), shared.map(|(part, _)| part).collect());
+        *self = FileTally(self.0.saturating_add(count), shared.map(|(part, _)| part).collect());
     }
 
     /// Names the files for a sentence; `None` if there are none.
     pub fn files(&self) -> Option<String> {
         match self {
-            Tally(0, _) => None,
-            Tally(count, path) if path.is_empty() => Some(format!("{count} files")),
-            Tally(count, path) if path.ends_with('/') => Some(format!("{count} files in {path}")),
-            Tally(_, path) => Some(path.clone()),
+            FileTally(0, _) => None,
+            FileTally(count, path) if path.is_empty() => Some(format!("{count} files")),
+            FileTally(count, path) if path.ends_with('/') => {
+                Some(format!("{count} files in {path}"))
+            }
+            FileTally(_, path) => Some(path.clone()),
         }
     }
 }

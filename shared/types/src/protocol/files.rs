@@ -7,22 +7,22 @@
 //! that leave it are not followed.
 
 use super::folder;
-use crate::model::{AttemptRef, HostKey, LiveUse, NodeKey, SignalTarget, TaskKey, Timestamp};
+use crate::model::{AttemptRef, HostKey, LiveUsage, NodeKey, SignalTarget, TaskKey, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// Name of the host label that is set if users may log in to the host ([`Operation::Login`]). Its
-/// value is the SSH server's port.
+/// Name of the host label that is set if users may log in to the host
+/// ([`NodeFileOperation::Login`]). Its value is the SSH server's port.
 pub const LOGINS_LABEL: &str = "lote.logins";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Request {
+pub struct NodeFileRequest {
     pub node: NodeKey,
-    pub operation: Operation,
+    pub operation: NodeFileOperation,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Operation {
+pub enum NodeFileOperation {
     /// Properties of one file or directory.
     Stat {
         path: String,
@@ -57,7 +57,7 @@ pub enum Operation {
         until: Timestamp,
     },
     /// Adds, changes or removes a login. Sent only to hosts that have the label [`LOGINS_LABEL`].
-    Login(Login),
+    Login(LoginChange),
     /// Measures the current resource use of a task, which consists of these attempts on the node.
     /// Since protocol 11.
     Measure {
@@ -73,21 +73,21 @@ pub enum Operation {
     },
     /// A folder request. It is routed to this host and ignores the node, because the submitting
     /// machine may have no node. Since protocol 11.
-    Folder(HostKey, folder::Request),
+    Folder(HostKey, folder::FolderRequest),
 }
 
 /// A change to the users who may log in to a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Login {
+pub enum LoginChange {
     Add {
         name: String,
         is_admin: bool,
-        terms: LoginTerms,
+        terms: LoginCredentials,
     },
     /// Replaces the expiry and credentials of an existing login.
     Change {
         name: String,
-        terms: LoginTerms,
+        terms: LoginCredentials,
     },
     Remove {
         name: String,
@@ -96,30 +96,30 @@ pub enum Login {
 
 /// The expiry and credentials of a login.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LoginTerms {
+pub struct LoginCredentials {
     pub expires: Timestamp,
     pub password: Option<String>,
     /// The SSH public key, in the format of `authorized_keys`.
     pub ssh_key: Option<String>,
 }
 
-impl fmt::Debug for LoginTerms {
+impl fmt::Debug for LoginCredentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "LoginTerms {{ expires: {}, .. }}", self.expires)
     }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Response {
-    Properties(Properties),
+pub enum NodeFileResponse {
+    Properties(NodeFileProperties),
     /// A file's content: exactly `length` raw bytes follow this frame.
     Content {
-        properties: Properties,
+        properties: NodeFileProperties,
         start: u64,
         length: u64,
     },
     Entries {
-        entries: Vec<Entry>,
+        entries: Vec<NodeFileEntry>,
         more: bool,
     },
     Deleted,
@@ -129,10 +129,10 @@ pub enum Response {
         files: u32,
     },
     LoginDone,
-    Measured(LiveUse),
+    Measured(LiveUsage),
     /// Whether the signal was sent. False if it targeted `srun` steps and no such step is running.
     Signalled(bool),
-    Folder(folder::Response),
+    Folder(folder::FolderResponse),
 }
 
 /// Why a file operation was refused. Each variant maps to an API error response.
@@ -160,7 +160,7 @@ pub enum Error {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Properties {
+pub struct NodeFileProperties {
     pub directory: bool,
     pub length: u64,
     pub modified: Timestamp,
@@ -169,8 +169,8 @@ pub struct Properties {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entry {
+pub struct NodeFileEntry {
     /// The entry's path, relative to the listed directory.
     pub name: String,
-    pub properties: Properties,
+    pub properties: NodeFileProperties,
 }

@@ -1,9 +1,9 @@
 //! Requests from coordinators to a host about a user's folder. They travel as an
-//! [operation](super::files::Operation) on files.
+//! [operation](super::files::NodeFileOperation) on files.
 
-pub use super::delivery::{Delivery, Tally};
+pub use super::delivery::{Delivery, FileTally};
 
-use super::results::DeliveryOrder;
+use super::results::DeliveryRequest;
 use crate::content::Manifest;
 use crate::model::{JobId, Person, TaskId};
 use crate::versions::delivery::ReleasedDelivery;
@@ -15,26 +15,26 @@ pub const FOLDER_PROTOCOL: u32 = 11;
 pub const MARKER_PREFIX: &str = ".lote-look-";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Request {
+pub struct FolderRequest {
     pub folder: String,
     /// The user whose permissions apply; `None` means the worker's own user.
     pub person: Option<Person>,
-    pub action: Action,
+    pub action: FolderAction,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Action {
+pub enum FolderAction {
     /// Looks for the file with the [`marker_name`].
     Look { marker: u64 },
-    /// [`Action::Write`] as release 7732dae has it.
+    /// [`FolderAction::Write`] as release 7732dae has it.
     Deliver { job: JobId, results: Vec<(TaskId, Manifest)> },
     /// Writes results into the folder, and stops at the first failure. Since protocol 12.
-    Write(Box<DeliveryOrder>),
+    Write(Box<DeliveryRequest>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Response {
-    Seen(Sight),
+pub enum FolderResponse {
+    Seen(FolderVisibility),
     Delivered(Vec<Result<ReleasedDelivery, String>>),
     Written(Vec<Result<Delivery, String>>),
 }
@@ -42,7 +42,7 @@ pub enum Response {
 /// A host's view of the folder's path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
-pub enum Sight {
+pub enum FolderVisibility {
     /// The host sees the submitter's folder. `is_owner` means that the worker can act as the user
     /// who wrote the marker file.
     Same {

@@ -6,11 +6,12 @@
 //! deltas: a [`HostMessage::Ask`] says how much work a node wants to hold in total.
 
 use super::members::Member;
-use super::session::Resume;
+use super::session::SessionResume;
 use crate::model::{
-    AccountId, AttemptFacts, AttemptOutcome, AttemptRef, BootId, BootReport, EnvironmentSetting,
-    Grant, HookReport, HostCapacity, HostCondition, HostKey, HostSurvey, IdleQuestion, IdleReport,
-    MachineLoad, NodeError, NodeKey, RebootOrder, StartTaskInfo, TaskKey, Timestamp,
+    AccountId, AttemptOutcome, AttemptRef, BootId, BootReport, EnvironmentSetting, Grant,
+    HookReport, HostCapacity, HostHealth, HostKey, HostSurvey, IdleQuestion, IdleReport,
+    MachineLoad, NodeError, NodeKey, RebootOrder, ReportedAttemptDetails, StartTaskInfo, TaskKey,
+    Timestamp,
 };
 use crate::spec::{StartTask, TaskSpec};
 use crate::versions;
@@ -21,7 +22,7 @@ use smol_str::SmolStr;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Greeting {
     /// This coordinator is the leader; the value says where the session resumes or begins.
-    Leads(Resume),
+    Leads(SessionResume),
     /// This coordinator is not the leader, and the stream ends here.
     Elsewhere(LeaderRedirect),
 }
@@ -40,7 +41,7 @@ pub struct LeaderRedirect {
 
 /// The leader's answer to [`Hello`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Answer {
+pub enum HelloResponse {
     /// Accepts the host when either side runs an older release. The session then uses the messages
     /// of [`versions::host`].
     WelcomeReleased(Box<versions::host::Welcome>),
@@ -132,7 +133,7 @@ pub struct TaskLaunch {
     /// Whether a non-zero exit code is final, so that output files are uploaded
     /// (`task-execution.md` §7).
     pub last_try: bool,
-    pub part: Part,
+    pub part: AttemptRole,
     /// The machine resources granted to the task; empty if its job requests none.
     pub grant: Grant,
     pub spec: TaskSpec,
@@ -141,7 +142,7 @@ pub struct TaskLaunch {
 /// The part of a task that an attempt runs: the whole task, or one command of a multi-instance
 /// task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Part {
+pub enum AttemptRole {
     /// The whole task; the usual case.
     Whole,
     /// The coordination command on one node of a multi-instance task (`task-execution.md` §13).
@@ -323,7 +324,7 @@ pub enum HostMessage {
     Coordinated { node: NodeKey, attempts: Vec<AttemptRef> },
     /// Details of attempts, such as peak memory or container id. Details about an attempt's end are
     /// sent after the report of that end.
-    Facts { node: NodeKey, attempts: Vec<(AttemptRef, AttemptFacts)> },
+    Facts { node: NodeKey, attempts: Vec<(AttemptRef, ReportedAttemptDetails)> },
     /// Lists the tasks whose directories the node still keeps, so that the leader can name the
     /// deleted ones. The node may have missed deletions, and the cluster state records only the
     /// node of a task's latest attempt.
@@ -340,7 +341,7 @@ pub enum HostMessage {
     Failed { reason: String },
     /// The machine's condition. Sent after the [`Welcome`] message, when the condition changes, and
     /// once a minute. Since protocol 11.
-    Condition(HostCondition),
+    Condition(HostHealth),
     /// A result of the health check or a prolog. Since protocol 12; an older leader gets `Failed`
     /// instead.
     Hook(HookReport),
@@ -386,36 +387,36 @@ pub enum NodePhase {
 
 /// One frame of a session; see [`super::session`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Frame<M> {
+pub enum SessionFrame<M> {
     /// A message with its number (from 1 up in each direction of a session).
     Message { number: u64, message: M },
     /// The sender of this frame has durably recorded all messages up to this number.
     Ack { up_to: u64 },
     /// Sent by the leader in answer to a `Ping`.
-    Lease(Lease),
+    Lease(LeaseRenewal),
     /// Sent by the host every third of a lease; the leader answers with a [`Lease`]. A ping from
     /// the leader asks the host to ping at once, so that the leader can distinguish a live host
     /// from a replaced host.
     Ping { sent_ms: u64 },
 }
 
-impl<M> Frame<M> {
+impl<M> SessionFrame<M> {
     /// Converts the frame's message, if it has one, with `convert`.
-    pub fn map<N>(self, convert: impl FnOnce(M) -> N) -> Frame<N> {
+    pub fn map<N>(self, convert: impl FnOnce(M) -> N) -> SessionFrame<N> {
         match self {
-            Frame::Message { number, message } => {
-                Frame::Message { number, message: convert(message) }
+            SessionFrame::Message { number, message } => {
+                SessionFrame::Message { number, message: convert(message) }
             }
-            Frame::Ack { up_to } => Frame::Ack { up_to },
-            Frame::Lease(lease) => Frame::Lease(lease),
-            Frame::Ping { sent_ms } => Frame::Ping { sent_ms },
+            SessionFrame::Ack { up_to } => SessionFrame::Ack { up_to },
+            SessionFrame::Lease(lease) => SessionFrame::Lease(lease),
+            SessionFrame::Ping { sent_ms } => SessionFrame::Ping { sent_ms },
         }
     }
 }
 
 /// A renewal of a host's lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Lease {
+pub struct LeaseRenewal {
     /// The host's clock reading, copied from its `Ping`. The lease ends at `sent_ms + lease_ms` on
     /// the host's clock, so network delay never lengthens the lease.
     pub sent_ms: u64,

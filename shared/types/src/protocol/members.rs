@@ -9,16 +9,16 @@ pub const MEMBERS_MAX: usize = 10_000;
 pub const ADDRESSES_MAX: usize = 16;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Role {
+pub enum PeerRole {
     Coordinator,
     Worker,
 }
 
-impl fmt::Display for Role {
+impl fmt::Display for PeerRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Role::Coordinator => "coordinator",
-            Role::Worker => "worker",
+            PeerRole::Coordinator => "coordinator",
+            PeerRole::Worker => "worker",
         })
     }
 }
@@ -28,7 +28,7 @@ impl fmt::Display for Role {
 pub struct Member {
     /// libp2p peer id, as text.
     pub peer: String,
-    pub role: Role,
+    pub role: PeerRole,
     /// Multiaddresses; empty for a machine that only dials.
     pub addresses: Vec<String>,
     /// URL of a coordinator's Blob interface, without a final slash and without an account.

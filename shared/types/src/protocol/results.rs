@@ -1,13 +1,13 @@
-//! The facts about a task's result (its changes to a snapshot) that the result's tree does not
+//! The metadata of a task's result (its changes to a snapshot), which the result's tree does not
 //! hold. From cluster version 12 on.
 //!
-//! The facts travel beside the tree, so that workers and commands of release 7732dae can still read
-//! every tree.
+//! The metadata travels beside the tree, so that workers and commands of release 7732dae can still
+//! read every tree.
 
 use super::delivery::Remarks;
 use crate::content::Manifest;
 use crate::model::{JobId, JobKey, Producer, TaskId, Timestamp};
-use crate::spec::folder::FolderIdentity;
+use crate::spec::snapshot::FolderIdentity;
 use serde::{Deserialize, Serialize};
 
 /// The first version of the hosts' protocol with these types.
@@ -52,7 +52,7 @@ impl ResultKind {
 /// What the attempt's worker says about a result.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct ResultFacts {
+pub struct ResultMetadata {
     pub kind: ResultKind,
     pub umask: Option<u32>,
     /// The error file of a Slurm job, relative to the folder. It gets a line about conflicts.
@@ -94,7 +94,7 @@ pub struct ResultOrigin {
     pub author: ResultAuthor,
     /// When the job's snapshot was taken.
     pub taken: Timestamp,
-    pub facts: ResultFacts,
+    pub facts: ResultMetadata,
 }
 
 /// The leader's proof that a host ran an attempt. With it, the host can store the result after the
@@ -122,7 +122,7 @@ pub struct DeliveryTarget {
 
 /// Results of one job, in the order in which they are written.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DeliveryOrder {
+pub struct DeliveryRequest {
     pub target: DeliveryTarget,
     /// The id and the content of the folder's tree in the job's snapshot, while that tree is
     /// stored.

@@ -14,9 +14,9 @@
 //! **Within one session** each message is delivered once and in order: unacknowledged messages are
 //! resent after a reconnect, duplicates are dropped, and a gap is an error, since streams keep
 //! order. A message is acknowledged when its effect is durable, not when it arrives
-//! ([`Inbox::durable`]); until then it is held by the receiving process, which is alive as long as
-//! the session is. One acknowledgement is sent for all messages that became durable within a short
-//! interval ([`Acks`]).
+//! ([`MessageInbox::durable`]); until then it is held by the receiving process, which is alive as
+//! long as the session is. One acknowledgement is sent for all messages that became durable within
+//! a short interval ([`DelayedAcks`]).
 //!
 //! **When a side has lost its session state** (its process ended, or the leader changed), the
 //! session is over, and a new one with a new id begins with number 1 in both directions. Each side
@@ -36,10 +36,10 @@ mod outbox;
 #[cfg(test)]
 mod tests;
 
-pub use acks::Acks;
-pub use inbox::{Accept, Inbox};
-pub use lease::{LeaseBook, LeaseClock, lost_after_ms};
-pub use outbox::{Full, Outbox};
+pub use acks::DelayedAcks;
+pub use inbox::{AcceptOutcome, MessageInbox};
+pub use lease::{LeaseClock, LeaseTable, lost_after_ms};
+pub use outbox::{MessageOutbox, OutboxFull};
 
 use serde::{Deserialize, Serialize};
 
@@ -49,7 +49,7 @@ pub struct SessionId(pub u64);
 
 /// The first frame of each side on a new stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Resume {
+pub struct SessionResume {
     /// The id of the sender's current session, if any.
     pub session: Option<SessionId>,
     /// The sender has made all messages up to this number durable. This repeats an acknowledgement
@@ -59,9 +59,10 @@ pub struct Resume {
 
 /// Whether a session continues or restarts on a new stream.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Resumed<M> {
-    /// The session continues. Send an acknowledgement of [`Inbox::durable_level`], which may have
-    /// risen since it was put into the offer, and then [`Outbox::unacked`] again, in order.
+pub enum ResumeOutcome<M> {
+    /// The session continues. Send an acknowledgement of [`MessageInbox::durable_level`], which may
+    /// have risen since it was put into the offer, and then [`MessageOutbox::unacked`] again, in
+    /// order.
     Continued,
     /// A new session began, with number 1 in both directions.
     Restarted {
@@ -73,14 +74,14 @@ pub enum Resumed<M> {
 
 /// Limits on the messages that one side buffers for the other. Both sides use the same limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Limits {
+pub struct SessionLimits {
     /// The maximum number of unacknowledged messages.
     pub messages_max: usize,
     /// The maximum total size of unacknowledged messages.
     pub bytes_max: u64,
 }
 
-impl Default for Limits {
+impl Default for SessionLimits {
     fn default() -> Self {
         Self { messages_max: 4_096, bytes_max: 64 * 1024 * 1024 }
     }
@@ -107,16 +108,21 @@ pub enum Error {
 #[derive(Debug)]
 pub struct Session<M> {
     id: Option<SessionId>,
-    limits: Limits,
-    pub outbox: Outbox<M>,
-    pub inbox: Inbox,
+    limits: SessionLimits,
+    pub outbox: MessageOutbox<M>,
+    pub inbox: MessageInbox,
 }
 
 impl<M> Session<M> {
     /// Creates the state without a session id. Messages may already be pushed; the first handshake
     /// returns them to the caller.
-    pub fn new(limits: Limits) -> Self {
-        Self { id: None, limits, outbox: Outbox::new(limits), inbox: Inbox::new(limits) }
+    pub fn new(limits: SessionLimits) -> Self {
+        Self {
+            id: None,
+            limits,
+            outbox: MessageOutbox::new(limits),
+            inbox: MessageInbox::new(limits),
+        }
     }
 
     pub fn id(&self) -> Option<SessionId> {
@@ -124,34 +130,34 @@ impl<M> Session<M> {
     }
 
     /// The first frame of the side that opened the stream.
-    pub fn offer(&self) -> Resume {
-        Resume { session: self.id, durable: self.inbox.durable_level() }
+    pub fn offer(&self) -> SessionResume {
+        SessionResume { session: self.id, durable: self.inbox.durable_level() }
     }
 
     /// Handles an offer on the accepting side: decides whether the session continues, and returns
-    /// the answer to send. `fresh` is a newly drawn id, used if a new session begins.
+    /// the answer to send. `new_id` is a newly drawn id, used if a new session begins.
     pub fn on_offer(
         &mut self,
-        offer: Resume,
-        fresh: SessionId,
-    ) -> Result<(Resume, Resumed<M>), Error> {
+        offer: SessionResume,
+        new_id: SessionId,
+    ) -> Result<(SessionResume, ResumeOutcome<M>), Error> {
         let resumed = if self.id.is_some() && offer.session == self.id {
-            self.go_on(offer.durable)?
+            self.continue_session(offer.durable)?
         } else {
-            self.start_again(fresh)
+            self.restart(new_id)
         };
         Ok((self.offer(), resumed))
     }
 
     /// Handles the answer on the side that opened the stream.
-    pub fn on_answer(&mut self, answer: Resume) -> Result<Resumed<M>, Error> {
+    pub fn on_answer(&mut self, answer: SessionResume) -> Result<ResumeOutcome<M>, Error> {
         match answer.session {
             None => {
                 self.id = None;
                 Err(Error::NoSession)
             }
-            id if id == self.id => self.go_on(answer.durable),
-            Some(id) => Ok(self.start_again(id)),
+            id if id == self.id => self.continue_session(answer.durable),
+            Some(id) => Ok(self.restart(id)),
         }
     }
 
@@ -161,18 +167,18 @@ impl<M> Session<M> {
         self.id = None;
     }
 
-    fn go_on(&mut self, durable: u64) -> Result<Resumed<M>, Error> {
+    fn continue_session(&mut self, durable: u64) -> Result<ResumeOutcome<M>, Error> {
         if let Err(error) = self.outbox.ack(durable) {
             self.give_up();
             return Err(error);
         }
-        Ok(Resumed::Continued)
+        Ok(ResumeOutcome::Continued)
     }
 
-    fn start_again(&mut self, id: SessionId) -> Resumed<M> {
+    fn restart(&mut self, id: SessionId) -> ResumeOutcome<M> {
         self.id = Some(id);
-        self.inbox = Inbox::new(self.limits);
-        let before = std::mem::replace(&mut self.outbox, Outbox::new(self.limits));
-        Resumed::Restarted { unacknowledged: before.into_messages() }
+        self.inbox = MessageInbox::new(self.limits);
+        let old_outbox = std::mem::replace(&mut self.outbox, MessageOutbox::new(self.limits));
+        ResumeOutcome::Restarted { unacknowledged: old_outbox.into_messages() }
     }
 }

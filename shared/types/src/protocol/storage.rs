@@ -1,23 +1,24 @@
 //! `/lote/storage/1`: requests between coordinators about the chunks they keep.
 //!
-//! The caller writes one [`Request`] frame at a time; each is answered with one [`Response`].
-//! Asking changes nothing: unlike `data::Request::Have`, it does not protect a chunk from garbage
-//! collection. Message formats must not change; add enum variants only at the end.
+//! The caller writes one [`StorageRequest`] frame at a time; each is answered with one
+//! [`StorageResponse`]. Asking changes nothing: unlike `data::DataRequest::Have`, it does not
+//! protect a chunk from garbage collection. Message formats must not change; add enum variants only
+//! at the end.
 
 use crate::content::ChunkId;
 use serde::{Deserialize, Serialize};
 
-/// The maximum number of chunk ids in one [`Request::Holds`].
+/// The maximum number of chunk ids in one [`StorageRequest::Holds`].
 pub const HOLDS_MAX: usize = 4096;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Request {
+pub enum StorageRequest {
     /// Asks which of these chunks the receiver stores.
     Holds { ids: Vec<ChunkId> },
     /// Asks for the receiver's storage status.
     Status,
     /// Starts this maintenance work now.
-    Begin(Work),
+    Begin(MaintenanceKind),
     /// Suspends garbage collection for ten minutes, because a backup is reading content that may
     /// have lost its references.
     Defer,
@@ -26,10 +27,10 @@ pub enum Request {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Response {
+pub enum StorageResponse {
     /// Whether each chunk is stored, in the order of the request.
     Holds(Vec<bool>),
-    Status(Box<Status>),
+    Status(Box<CoordinatorStorageStatus>),
     Begun,
     /// The request has more ids than [`HOLDS_MAX`].
     TooMany,
@@ -39,7 +40,7 @@ pub enum Response {
 
 /// Maintenance work that an operator can start on demand.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Work {
+pub enum MaintenanceKind {
     Verify,
     Repair,
     /// Remove unreferenced chunks, without the grace period.
@@ -48,7 +49,7 @@ pub enum Work {
 
 /// The progress of a recurring scan of all chunks. Times are wall-clock milliseconds since 1970.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pass {
+pub struct ScanProgress {
     pub running: bool,
     /// When the current or the last scan started.
     pub started_ms: Option<u64>,
@@ -64,7 +65,7 @@ pub struct Pass {
 
 /// The storage of one coordinator.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Status {
+pub struct CoordinatorStorageStatus {
     /// The number of chunks on this disk, as of the last garbage collection.
     pub chunks: u64,
     /// The total size of the chunks on this disk, as of the last garbage collection.
@@ -93,7 +94,7 @@ pub struct Status {
     pub repaired: u64,
     /// Chunks set aside as damaged.
     pub damaged: u64,
-    pub collection: Pass,
-    pub repair: Pass,
-    pub verification: Pass,
+    pub collection: ScanProgress,
+    pub repair: ScanProgress,
+    pub verification: ScanProgress,
 }

@@ -1,11 +1,12 @@
 //! `/lote/swarm/1`: peer-to-peer distribution of content between hosts.
 //!
 //! The first request selects one of two kinds of stream. On the first kind, a host asks a
-//! coordinator for one file ([`Request::Want`]) and gets a list of sources, best first; it then
-//! reports its progress and failed sources, and gets new lists. On the second kind, it asks any
-//! holder, host or coordinator, for chunks by id ([`Request::Pull`]), several ahead; they are
-//! answered in order. A holder that is still receiving a chunk passes on each unit as it has
-//! verified it, and sends a keep-alive every [`MARK_EVERY`] while it has nothing to pass on.
+//! coordinator for one file ([`SwarmRequest::Want`]) and gets a list of sources, best first; it
+//! then reports its progress and failed sources, and gets new lists. On the second kind, it asks
+//! any holder, host or coordinator, for chunks by id ([`SwarmRequest::Pull`]), several ahead; they
+//! are answered in order. A holder that is still receiving a chunk passes on each unit as it has
+//! verified it, and sends a keep-alive every [`KEEP_ALIVE_INTERVAL`] while it has nothing to pass
+//! on.
 //!
 //! ```text
 //!  Pull ─►  [Waiting …] Chunk { length, trailer }  then for each unit of 64 KiB: [0 …] 1 and its bytes
@@ -19,14 +20,14 @@ use std::time::Duration;
 
 /// The minimum size for peer-to-peer transfer. Smaller files come straight from the coordinator,
 /// singly or in bundles.
-pub const LEAST: u64 = 256 * 1024;
+pub const SWARM_BYTES_MIN: u64 = 256 * 1024;
 /// While a source has no data ready, it tells the downloading host at this interval to keep
 /// waiting.
-pub const MARK_EVERY: Duration = Duration::from_millis(200);
+pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(200);
 /// The marker byte that precedes a unit's bytes.
 pub const UNIT_FOLLOWS: u8 = 1;
 /// The keep-alive byte that is sent while no unit is ready.
-pub const WAIT: u8 = 0;
+pub const KEEP_ALIVE: u8 = 0;
 /// The maximum number of sources in one answer.
 pub const SOURCES_MAX: usize = 8;
 /// The maximum number of addresses per host.
@@ -35,14 +36,14 @@ pub const ADDRESSES_MAX: usize = 8;
 pub const ADDRESS_MAX: usize = 256;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Request {
+pub enum SwarmRequest {
     /// The host needs this content and holds `have` bytes of it; it can be reached at these
     /// multiaddresses.
     Want { content: ChunkId, length: u64, have: u64, addresses: Vec<String> },
     /// Reports how many bytes the host has by now. Gets no answer.
     Progress { have: u64 },
     /// Reports a failed source. The answer lists other sources.
-    Failed { source: Option<String>, why: Trouble },
+    Failed { source: Option<String>, why: SourceFault },
     /// The host has the whole content. Gets no answer, and ends the stream.
     Done,
     /// Fetches a chunk.
@@ -51,7 +52,7 @@ pub enum Request {
 
 /// Why a source failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Trouble {
+pub enum SourceFault {
     /// The source is unreachable, closed the stream, or fell silent.
     Dead,
     /// The source responds, but has had no data to send for a long time.
@@ -64,7 +65,7 @@ pub enum Trouble {
 
 /// A peer from which a host can download content.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Source {
+pub enum SwarmSource {
     /// The coordinator that sent this list.
     Coordinator,
     Host {
@@ -74,9 +75,9 @@ pub enum Source {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Response {
+pub enum SwarmResponse {
     /// The sources to download from, best first. The last source is always the coordinator.
-    Sources(Vec<Source>),
+    Sources(Vec<SwarmSource>),
     Chunk {
         length: u32,
         trailer: Vec<u8>,

@@ -1,8 +1,9 @@
 //! Bytes to and from a task, through a substream of its host's connection: the task's terminal, a
 //! new process in it, or a port of its machine.
 //!
-//! The caller writes one [`Request`] frame, and the host answers with one [`Answer`] frame. After
-//! [`Answer::Open`] both write [`Frame`]s. The host sends an end mark when it has no more data.
+//! The caller writes one [`TunnelRequest`] frame, and the host answers with one [`TunnelResponse`]
+//! frame. After [`TunnelResponse::Open`] both write [`TunnelFrame`]s. The host sends an end mark
+//! when it has no more data.
 
 use crate::model::{AttemptRef, NodeKey, TerminalSize};
 use serde::{Deserialize, Serialize};
@@ -11,14 +12,14 @@ use serde::{Deserialize, Serialize};
 pub const BLOCK_MAX: usize = 32 * 1024;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Request {
+pub struct TunnelRequest {
     pub node: NodeKey,
     pub attempt: AttemptRef,
-    pub to: To,
+    pub to: TunnelTarget,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum To {
+pub enum TunnelTarget {
     Terminal {
         size: TerminalSize,
         /// The byte offset from which to send the terminal's output; `None`: start with its current
@@ -33,7 +34,7 @@ pub enum To {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Answer {
+pub enum TunnelResponse {
     /// The tunnel is open. `from` is the offset of the following bytes in the terminal's output; 0
     /// for a port.
     Open { from: u64 },
@@ -42,7 +43,7 @@ pub enum Answer {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Frame {
+pub enum TunnelFrame {
     Bytes(Vec<u8>),
     Size(TerminalSize),
     /// A half-close: the caller has finished writing, but still reads.
@@ -64,19 +65,25 @@ mod tests {
         let hex =
             |bytes: Vec<u8>| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
         let size = TerminalSize { rows: 24, columns: 80 };
-        let request = |to| Request {
+        let request = |to| TunnelRequest {
             node: NodeKey(1),
             attempt: AttemptRef { task: TaskKey(2), attempt: Attempt(3) },
             to,
         };
         let encoded = [
-            hex(codec::encode(1, &request(To::Terminal { size, after: Some(4) })).unwrap()),
-            hex(codec::encode(1, &request(To::Port(8888))).unwrap()),
-            hex(codec::encode(1, &Answer::Open { from: 5 }).unwrap()),
-            hex(codec::encode(1, &Answer::Refused("x".into())).unwrap()),
+            hex(codec::encode(1, &request(TunnelTarget::Terminal { size, after: Some(4) }))
+                .unwrap()),
+            hex(codec::encode(1, &request(TunnelTarget::Port(8888))).unwrap()),
+            hex(codec::encode(1, &TunnelResponse::Open { from: 5 }).unwrap()),
+            hex(codec::encode(1, &TunnelResponse::Refused("x".into())).unwrap()),
             hex(codec::encode(
                 1,
-                &[Frame::Bytes(vec![7]), Frame::Size(size), Frame::End, Frame::Seen(9)],
+                &[
+                    TunnelFrame::Bytes(vec![7]),
+                    TunnelFrame::Size(size),
+                    TunnelFrame::End,
+                    TunnelFrame::Seen(9),
+                ],
             )
             .unwrap()),
         ];

@@ -1,12 +1,12 @@
 //! The specification of a job, as the user submits it (`jobs-and-tasks.md` §2, §8, §9,
 //! `task-execution.md` §11, §12).
 
-use super::folder::Snapshot;
-use super::slurm::Order;
+use super::slurm::SlurmJobOptions;
+use super::snapshot::Snapshot;
 use super::{PoolSpec, StartConditions, TaskSpec, is_default};
 use crate::model::{
-    AllTasksAction, Demand, EnvironmentSetting, FaultRules, JobConstraints, JobId, JobKey,
-    MetadataItem, Others, Owner, PoolId, Span, TaskConstraints, TaskFailureAction,
+    AllTasksAction, EnvironmentSetting, ExtraProperties, FaultRules, JobConstraints, JobId, JobKey,
+    MetadataItem, Owner, PoolId, Span, TaskConstraints, TaskFailureAction, TaskResources,
 };
 use serde::{Deserialize, Serialize};
 
@@ -36,7 +36,7 @@ pub struct JobSpec {
     pub allow_task_preemption: bool,
     /// The cores, memory, GPUs and limits that each of the job's tasks asks for.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub request: Option<Box<Demand>>,
+    pub request: Option<Box<TaskResources>>,
     /// The job's tasks run only on workers with at least this version of the hosts' protocol. From
     /// cluster version 11 on.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -68,10 +68,10 @@ pub struct JobSpec {
     /// from the earlier run.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_resumed: bool,
-    /// The options of a job from Slurm's commands; read them with [`JobSpec::slurm_order`]. Since
+    /// The options of a job from Slurm's commands; read them with [`JobSpec::slurm_options`]. Since
     /// cluster version 11.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub slurm: Option<Box<Order>>,
+    pub slurm: Option<Box<SlurmJobOptions>>,
     /// The snapshot of the job's folder, if the folder is sent with the job. Since cluster
     /// version 11.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -95,7 +95,7 @@ pub struct JobSpec {
     #[serde(default, skip_serializing_if = "is_default")]
     pub later_owner_id: Option<u32>,
     #[serde(default, skip_serializing_if = "is_default")]
-    pub others: Others,
+    pub others: ExtraProperties,
 }
 stored_as_text!(JobSpec);
 
@@ -148,7 +148,7 @@ impl JobSpec {
             may_idle: false,
             faults: FaultRules::default(),
             later_owner_id: None,
-            others: Others::default(),
+            others: ExtraProperties::default(),
         }
     }
 }

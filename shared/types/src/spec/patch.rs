@@ -1,11 +1,11 @@
 //! Patches of specs. Each field of a patch that is `Some` replaces the spec's field of the same
 //! name.
 
-use super::slurm::Order;
+use super::slurm::SlurmJobOptions;
 use super::{AutoPool, JobSpec, PoolSpec, ScheduleSpec, StartTask, is_default};
 use crate::model::{
-    AllTasksAction, Demand, FaultRules, FillType, IfCutOff, JobConstraints, JobOrder, MetadataItem,
-    Others, PackageReference, PoolId, PoolRules, Recurrence,
+    AllTasksAction, ExtraProperties, FaultRules, FillType, IfCutOff, JobConstraints, JobOrder,
+    MetadataItem, PackageReference, PoolId, PoolRules, Recurrence, TaskResources,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -16,7 +16,7 @@ use serde_json::Value;
 #[serde(remote = "Self", rename_all = "camelCase")]
 pub struct PoolPatch {
     /// The new start task; `Some(None)` removes the start task.
-    #[serde(default, skip_serializing_if = "is_default", deserialize_with = "present")]
+    #[serde(default, skip_serializing_if = "is_default", deserialize_with = "deserialize_some")]
     pub start_task: Option<Option<StartTask>>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub metadata: Option<Vec<MetadataItem>>,
@@ -34,9 +34,9 @@ pub struct PoolPatch {
     pub job_order: Option<JobOrder>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub inter_node_communication: Option<bool>,
-    /// Raw JSON properties, merged into the pool's properties: see [`Others::merge`].
+    /// Raw JSON properties, merged into the pool's properties: see [`ExtraProperties::merge`].
     #[serde(default, skip_serializing_if = "is_default")]
-    pub others: Option<Others>,
+    pub others: Option<ExtraProperties>,
 }
 stored_as_text!(PoolPatch);
 
@@ -46,23 +46,23 @@ stored_as_text!(PoolPatch);
 pub struct PoolRulesPatch {
     #[serde(skip_serializing_if = "is_default")]
     pub is_default: Option<bool>,
-    #[serde(skip_serializing_if = "is_default", deserialize_with = "present")]
+    #[serde(skip_serializing_if = "is_default", deserialize_with = "deserialize_some")]
     pub default_time_s: Option<Option<u32>>,
-    #[serde(skip_serializing_if = "is_default", deserialize_with = "present")]
+    #[serde(skip_serializing_if = "is_default", deserialize_with = "deserialize_some")]
     pub max_time_s: Option<Option<u32>>,
     #[serde(
         rename = "memoryPerCoreMiB",
         skip_serializing_if = "is_default",
-        deserialize_with = "present"
+        deserialize_with = "deserialize_some"
     )]
     pub memory_per_core_mib: Option<Option<u64>>,
-    #[serde(skip_serializing_if = "is_default", deserialize_with = "present")]
+    #[serde(skip_serializing_if = "is_default", deserialize_with = "deserialize_some")]
     pub keep_cores_per_gpu: Option<Option<u32>>,
-    #[serde(skip_serializing_if = "is_default", deserialize_with = "present")]
+    #[serde(skip_serializing_if = "is_default", deserialize_with = "deserialize_some")]
     pub overdue_s: Option<Option<u32>>,
-    #[serde(skip_serializing_if = "is_default", deserialize_with = "present")]
+    #[serde(skip_serializing_if = "is_default", deserialize_with = "deserialize_some")]
     pub if_cut_off: Option<Option<IfCutOff>>,
-    #[serde(skip_serializing_if = "is_default", deserialize_with = "present")]
+    #[serde(skip_serializing_if = "is_default", deserialize_with = "deserialize_some")]
     pub wait_s: Option<Option<u32>>,
     #[serde(skip_serializing_if = "is_default")]
     pub private_tmp: Option<bool>,
@@ -70,7 +70,7 @@ pub struct PoolRulesPatch {
     pub lends: Option<bool>,
     #[serde(skip_serializing_if = "is_default")]
     pub preemptible_qos: Option<Vec<String>>,
-    #[serde(skip_serializing_if = "is_default", deserialize_with = "present")]
+    #[serde(skip_serializing_if = "is_default", deserialize_with = "deserialize_some")]
     pub reclaim_idle_s: Option<Option<u32>>,
 }
 stored_as_text!(PoolRulesPatch);
@@ -115,17 +115,17 @@ pub struct JobPatch {
     pub metadata: Option<Vec<MetadataItem>>,
     /// The new Slurm options. Since cluster version 11.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub slurm: Option<Box<Order>>,
+    pub slurm: Option<Box<SlurmJobOptions>>,
     /// The new display name. Since cluster version 11.
     #[serde(default, skip_serializing_if = "is_default")]
     pub display_name: Option<String>,
     /// The new resource request. Allowed only while no task of the job is on a node. Since cluster
     /// version 11.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub request: Option<Box<Demand>>,
-    /// Raw JSON properties, merged into the job's properties: see [`Others::merge`].
+    pub request: Option<Box<TaskResources>>,
+    /// Raw JSON properties, merged into the job's properties: see [`ExtraProperties::merge`].
     #[serde(default, skip_serializing_if = "is_default")]
-    pub others: Option<Others>,
+    pub others: Option<ExtraProperties>,
 }
 stored_as_text!(JobPatch);
 
@@ -146,7 +146,7 @@ stored_as_text!(SchedulePatch);
 impl PoolSpec {
     #[must_use]
     pub fn patched(&self, patch: &PoolPatch) -> PoolSpec {
-        let mut spec = replace_members(self, &PoolPatch { others: None, ..patch.clone() });
+        let mut spec = replace_properties(self, &PoolPatch { others: None, ..patch.clone() });
         patch.others.iter().for_each(|others| spec.others.merge(others));
         spec
     }
@@ -155,7 +155,7 @@ impl PoolSpec {
 impl PoolRules {
     #[must_use]
     pub fn patched(&self, patch: &PoolRulesPatch) -> PoolRules {
-        replace_members(self, patch)
+        replace_properties(self, patch)
     }
 }
 
@@ -163,10 +163,10 @@ impl JobSpec {
     #[must_use]
     pub fn patched(&self, patch: &JobPatch) -> JobSpec {
         let mut spec =
-            replace_members(self, &JobPatch { others: None, auto_pool: None, ..patch.clone() });
+            replace_properties(self, &JobPatch { others: None, auto_pool: None, ..patch.clone() });
         patch.others.iter().for_each(|others| spec.others.merge(others));
-        if let (Some(own), Some(sent)) = (&mut spec.auto_pool, &patch.auto_pool) {
-            own.keep_alive = sent.keep_alive;
+        if let (Some(current), Some(patched)) = (&mut spec.auto_pool, &patch.auto_pool) {
+            current.keep_alive = patched.keep_alive;
         }
         spec
     }
@@ -175,17 +175,20 @@ impl JobSpec {
 impl ScheduleSpec {
     #[must_use]
     pub fn patched(&self, patch: &SchedulePatch) -> ScheduleSpec {
-        replace_members(self, patch)
+        replace_properties(self, patch)
     }
 }
 
 /// Returns `spec` with the patch's fields applied. Fields are matched by JSON name, so a new field
 /// needs no code here.
-fn replace_members<S: Clone + Serialize + DeserializeOwned>(spec: &S, patch: &impl Serialize) -> S {
+fn replace_properties<S: Clone + Serialize + DeserializeOwned>(
+    spec: &S,
+    patch: &impl Serialize,
+) -> S {
     let patched = match (serde_json::to_value(spec), serde_json::to_value(patch)) {
-        (Ok(Value::Object(mut members)), Ok(Value::Object(changes))) => {
-            members.extend(changes);
-            serde_json::from_value(Value::Object(members)).ok()
+        (Ok(Value::Object(mut properties)), Ok(Value::Object(changes))) => {
+            properties.extend(changes);
+            serde_json::from_value(Value::Object(properties)).ok()
         }
         _ => None,
     };
@@ -195,7 +198,7 @@ fn replace_members<S: Clone + Serialize + DeserializeOwned>(spec: &S, patch: &im
 }
 
 /// Deserialises `null` as `Some(None)`; only an absent property becomes `None`.
-fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+fn deserialize_some<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     deserializer: D,
 ) -> Result<Option<T>, D::Error> {
     T::deserialize(deserializer).map(Some)

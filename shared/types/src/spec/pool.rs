@@ -2,8 +2,8 @@
 
 use super::is_default;
 use crate::model::{
-    Container, EnvironmentSetting, FillType, JobOrder, MetadataItem, Others, PackageReference,
-    PoolId, PoolRules, Registry, ResourceFile, Span, UserIdentity,
+    Container, EnvironmentSetting, ExtraProperties, FillType, JobOrder, MetadataItem,
+    PackageReference, PoolId, PoolRules, Registry, ResourceFile, Span, UserIdentity,
 };
 use serde::{Deserialize, Serialize};
 
@@ -48,7 +48,7 @@ pub struct PoolSpec {
     /// Properties stored as raw JSON: `userAccounts`, `mountConfiguration`, and those that only
     /// apply in a cloud.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub others: Others,
+    pub others: ExtraProperties,
 }
 stored_as_text!(PoolSpec);
 
@@ -86,7 +86,7 @@ impl PoolSpec {
             packages: Vec::new(),
             registries: Vec::new(),
             metadata: Vec::new(),
-            others: Others::default(),
+            others: ExtraProperties::default(),
         }
     }
 }

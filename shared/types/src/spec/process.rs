@@ -4,16 +4,16 @@
 //! From cluster version 11 on. Workers and keepers of older releases get a shell line that does the
 //! same ([`crate::versions::process`]).
 
-use super::folder::SameFolder;
 use super::is_default;
-use super::slurm::{self, Order};
+use super::slurm::{self, SlurmJobOptions};
+use super::snapshot::SameFolder;
 use crate::model::{EnvironmentSetting, OutputTo};
 use rustix::process::Resource;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// The variable that names [`Process::folder`].
+/// The variable that names [`ProcessSettings::folder`].
 pub const FOLDER_VARIABLE: &str = "LOTE_SUBMIT_DIR";
 /// The file in the task's working directory that holds the script.
 pub const SCRIPT_FILE: &str = "lote-script";
@@ -24,7 +24,7 @@ pub const SUMS_FILE: &str = "lote-sums";
 /// The archive of the files from `--folder`. A separately sent file overrides the archived file of
 /// the same name.
 pub const TREE_FILE: &str = ".lote-tree";
-/// The first version of the hosts' protocol whose workers read a [`Process`].
+/// The first version of the hosts' protocol whose workers read a [`ProcessSettings`].
 pub const PROCESS_PROTOCOL: u32 = 11;
 
 /// Maximum length of a path in bytes, as on Linux.
@@ -32,7 +32,7 @@ const PATH_MAX: usize = 4_095;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Process {
+pub struct ProcessSettings {
     /// The absolute path at which the command runs; `None`: the task's working directory.
     #[serde(skip_serializing_if = "is_default")]
     pub folder: Option<String>,
@@ -41,8 +41,9 @@ pub struct Process {
     #[serde(skip_serializing_if = "is_default")]
     pub same_folder: Option<SameFolder>,
     #[serde(skip_serializing_if = "is_default")]
-    pub start: Start,
-    /// The content of [`Start::file`]; `None` if that file is one of the task's resource files.
+    pub start: ProgramKind,
+    /// The content of [`ProgramKind::file`]; `None` if that file is one of the task's resource
+    /// files.
     #[serde(skip_serializing_if = "is_default")]
     pub text: Option<String>,
     /// The hashes with which a task that runs as its submitter checks that its resource files have
@@ -57,9 +58,9 @@ pub struct Process {
     /// Soft resource limits in the kernel's units; a value of `None` is unlimited. The machine's
     /// hard limits cap them.
     #[serde(skip_serializing_if = "is_default")]
-    pub limits: BTreeMap<Limit, Option<u64>>,
-    /// The user's files to which the output is redirected. With [`Process::slurm`] the paths have
-    /// Slurm's patterns, and may be relative.
+    pub limits: BTreeMap<ProcessLimit, Option<u64>>,
+    /// The user's files to which the output is redirected. With [`ProcessSettings::slurm`] the
+    /// paths have Slurm's patterns, and may be relative.
     #[serde(skip_serializing_if = "is_default")]
     pub output: Option<OutputTo>,
     /// Exported shell functions. They are apart from the other variables because `sh` drops
@@ -77,17 +78,17 @@ pub struct Process {
     /// The Slurm options of a script from `sbatch`, `srun` or `salloc`. The script then starts with
     /// Slurm's environment variables.
     #[serde(skip_serializing_if = "is_default")]
-    pub slurm: Option<Box<Order>>,
+    pub slurm: Option<Box<SlurmJobOptions>>,
     /// Set for a notification task: the array whose result the task's worker reports by mail.
     #[serde(skip_serializing_if = "is_default")]
-    pub mails_about: Option<Box<Order>>,
+    pub mails_about: Option<Box<SlurmJobOptions>>,
 }
 
 /// The kind of program that the task's command line starts. For a script, the first word is only
 /// its name, and the other words are its arguments.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum Start {
+pub enum ProgramKind {
     #[default]
     Command,
     /// The command, with [`INPUT_FILE`] as its standard input.
@@ -98,13 +99,13 @@ pub enum Start {
     ShellScript,
 }
 
-impl Start {
+impl ProgramKind {
     /// Returns the script or input file that must exist in the task's working directory, if any.
     pub fn file(self) -> Option<&'static str> {
         match self {
-            Start::Command => None,
-            Start::CommandWithInput => Some(INPUT_FILE),
-            Start::Script | Start::ShellScript => Some(SCRIPT_FILE),
+            ProgramKind::Command => None,
+            ProgramKind::CommandWithInput => Some(INPUT_FILE),
+            ProgramKind::Script | ProgramKind::ShellScript => Some(SCRIPT_FILE),
         }
     }
 
@@ -125,7 +126,7 @@ pub struct FileSums {
 /// A resource limit of a process (`ulimit`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Limit {
+pub enum ProcessLimit {
     As,
     Core,
     Cpu,
@@ -138,51 +139,54 @@ pub enum Limit {
     Stack,
 }
 
-impl Limit {
+impl ProcessLimit {
     /// Each limit with its name in `sbatch --propagate`.
-    pub const ALL: [(Limit, &str); 10] = [
-        (Limit::As, "AS"),
-        (Limit::Core, "CORE"),
-        (Limit::Cpu, "CPU"),
-        (Limit::Data, "DATA"),
-        (Limit::Fsize, "FSIZE"),
-        (Limit::Memlock, "MEMLOCK"),
-        (Limit::Nofile, "NOFILE"),
-        (Limit::Nproc, "NPROC"),
-        (Limit::Rss, "RSS"),
-        (Limit::Stack, "STACK"),
+    pub const ALL: [(ProcessLimit, &str); 10] = [
+        (ProcessLimit::As, "AS"),
+        (ProcessLimit::Core, "CORE"),
+        (ProcessLimit::Cpu, "CPU"),
+        (ProcessLimit::Data, "DATA"),
+        (ProcessLimit::Fsize, "FSIZE"),
+        (ProcessLimit::Memlock, "MEMLOCK"),
+        (ProcessLimit::Nofile, "NOFILE"),
+        (ProcessLimit::Nproc, "NPROC"),
+        (ProcessLimit::Rss, "RSS"),
+        (ProcessLimit::Stack, "STACK"),
     ];
 }
 
-impl Process {
-    /// Maximum length of [`Process::text`] in bytes. It has to fit into one variable for workers of
-    /// older releases.
+impl ProcessSettings {
+    /// Maximum length of [`ProcessSettings::text`] in bytes. It has to fit into one variable for
+    /// workers of older releases.
     pub const TEXT_MAX: usize = 100_000;
 
     /// The output files of the task `id`, as absolute paths in which only `%N`, the host, is left
     /// to replace.
     pub fn output_of(&self, id: &str) -> Option<OutputTo> {
-        let to = self.output.clone()?;
-        let Some(order) = &self.slurm else { return Some(to) };
+        let output = self.output.clone()?;
+        let Some(options) = &self.slurm else { return Some(output) };
 
-        let index = order.index(id);
+        let index = options.index(id);
         let folder = Path::new(self.folder.as_deref().unwrap_or("/"));
-        let name = |pattern: String| slurm::file_name(&pattern, order, order.number, index);
-        Some(to.map(|pattern| folder.join(name(pattern)).display().to_string()))
+        let file_name =
+            |pattern: String| slurm::file_name(&pattern, options, options.number, index);
+        Some(output.map(|pattern| folder.join(file_name(pattern)).display().to_string()))
     }
 
     /// Returns the environment variables that pass these settings to the command.
     pub fn variables(&self) -> impl Iterator<Item = EnvironmentSetting> {
-        let order = self.slurm.as_ref().and_then(|order| serde_json::to_string(order).ok());
-        let all = [(FOLDER_VARIABLE, self.folder.clone()), (slurm::VARIABLE, order)];
-        all.into_iter().filter_map(|(name, value)| {
+        let options = self.slurm.as_ref().and_then(|options| serde_json::to_string(options).ok());
+        let variables =
+            [(FOLDER_VARIABLE, self.folder.clone()), (slurm::OPTIONS_VARIABLE, options)];
+        variables.into_iter().filter_map(|(name, value)| {
             Some(EnvironmentSetting { name: name.into(), value: value? })
         })
     }
 
     /// Refuses settings that no worker could apply, and gives the reason.
     pub fn check(&self) -> Result<(), String> {
-        let ensure = |holds: bool, why: &str| if holds { Ok(()) } else { Err(why.to_owned()) };
+        let ensure =
+            |holds: bool, reason: &str| if holds { Ok(()) } else { Err(reason.to_owned()) };
 
         let is_path =
             |path: &str| !path.is_empty() && path.len() <= PATH_MAX && !path.contains('\0');
@@ -193,11 +197,11 @@ impl Process {
 
         let is_file = |path: &str| is_path(path) && path.starts_with('/') && !path.ends_with('/');
         ensure(
-            self.output_of("0").is_none_or(|to| to.paths().all(is_file)),
+            self.output_of("0").is_none_or(|output| output.paths().all(is_file)),
             "the output must go to the path of a file, with at most 4095 bytes",
         )?;
 
-        let is_text = |text: &str| text.len() <= Process::TEXT_MAX && !text.contains('\0');
+        let is_text = |text: &str| text.len() <= ProcessSettings::TEXT_MAX && !text.contains('\0');
         ensure(
             self.text.as_deref().is_none_or(|text| is_text(text) && self.start.file().is_some()),
             "the text must be a script or an input of at most 100000 bytes, without NUL",
@@ -214,7 +218,7 @@ impl Process {
             .slurm
             .iter()
             .chain(&self.mails_about)
-            .filter_map(|order| order.rare().mail.as_ref());
+            .filter_map(|options| options.rare().mail.as_ref());
         mails.try_for_each(slurm::mail::Mail::check)?;
 
         ensure(self.umask.is_none_or(|umask| umask <= 0o777), "the umask must be at most 0777")?;
@@ -230,7 +234,7 @@ impl Process {
         )?;
 
         ensure(
-            self.slurm.is_none() || self.start == Start::Script,
+            self.slurm.is_none() || self.start == ProgramKind::Script,
             "a job from Slurm's commands needs a script",
         )
     }
@@ -239,20 +243,20 @@ impl Process {
 /// The name prefix of the variables in which bash exports functions.
 pub const FUNCTION_PREFIX: &str = "BASH_FUNC_";
 
-impl Limit {
+impl ProcessLimit {
     /// The kernel's resource for this limit.
     pub fn resource(self) -> Resource {
         match self {
-            Limit::As => Resource::As,
-            Limit::Core => Resource::Core,
-            Limit::Cpu => Resource::Cpu,
-            Limit::Data => Resource::Data,
-            Limit::Fsize => Resource::Fsize,
-            Limit::Memlock => Resource::Memlock,
-            Limit::Nofile => Resource::Nofile,
-            Limit::Nproc => Resource::Nproc,
-            Limit::Rss => Resource::Rss,
-            Limit::Stack => Resource::Stack,
+            ProcessLimit::As => Resource::As,
+            ProcessLimit::Core => Resource::Core,
+            ProcessLimit::Cpu => Resource::Cpu,
+            ProcessLimit::Data => Resource::Data,
+            ProcessLimit::Fsize => Resource::Fsize,
+            ProcessLimit::Memlock => Resource::Memlock,
+            ProcessLimit::Nofile => Resource::Nofile,
+            ProcessLimit::Nproc => Resource::Nproc,
+            ProcessLimit::Rss => Resource::Rss,
+            ProcessLimit::Stack => Resource::Stack,
         }
     }
 }
@@ -261,16 +265,25 @@ impl Limit {
 mod tests {
     use super::*;
 
-    fn writing_to(stdout: &str) -> Process {
+    fn writing_to(stdout: &str) -> ProcessSettings {
         let output = OutputTo { stdout: Some(stdout.to_owned()), ..OutputTo::default() };
-        Process { folder: Some("/a%j".to_owned()), output: Some(output), ..Process::default() }
+        ProcessSettings {
+            folder: Some("/a%j".to_owned()),
+            output: Some(output),
+            ..ProcessSettings::default()
+        }
     }
 
     #[test]
     fn slurms_patterns_are_filled_for_each_task() {
-        let order = Order { number: 12, array: Some(Box::default()), ..Order::default() };
+        let options = SlurmJobOptions {
+            number: 12,
+            array: Some(Box::default()),
+            ..SlurmJobOptions::default()
+        };
         let stdout = |pattern: &str| {
-            let process = Process { slurm: Some(Box::new(order.clone())), ..writing_to(pattern) };
+            let process =
+                ProcessSettings { slurm: Some(Box::new(options.clone())), ..writing_to(pattern) };
             process.output_of("7").unwrap().stdout.unwrap()
         };
         assert_eq!(stdout("logs/%A_%3a.%N"), "/a%j/logs/12_007.%N");
@@ -280,21 +293,24 @@ mod tests {
 
     #[test]
     fn what_no_worker_could_do_is_refused() {
-        let plain = Process::default;
+        let plain = ProcessSettings::default;
         assert_eq!(writing_to("/x").check(), Ok(()));
-        for (wrong, why) in [
+        for (wrong, reason) in [
             (writing_to("x"), "the output"),
             (writing_to("/x/"), "the output"),
-            (Process { folder: Some("x".to_owned()), ..plain() }, "the folder"),
-            (Process { text: Some("x".to_owned()), ..plain() }, "the text"),
-            (Process { umask: Some(0o1000), ..plain() }, "the umask"),
+            (ProcessSettings { folder: Some("x".to_owned()), ..plain() }, "the folder"),
+            (ProcessSettings { text: Some("x".to_owned()), ..plain() }, "the text"),
+            (ProcessSettings { umask: Some(0o1000), ..plain() }, "the umask"),
             (
-                Process { sums: Some(FileSums { hash: "$(x)".to_owned(), count: 1 }), ..plain() },
+                ProcessSettings {
+                    sums: Some(FileSums { hash: "$(x)".to_owned(), count: 1 }),
+                    ..plain()
+                },
                 "hash",
             ),
-            (Process { slurm: Some(Box::default()), ..plain() }, "needs a script"),
+            (ProcessSettings { slurm: Some(Box::default()), ..plain() }, "needs a script"),
         ] {
-            assert!(wrong.check().unwrap_err().contains(why), "{wrong:?}");
+            assert!(wrong.check().unwrap_err().contains(reason), "{wrong:?}");
         }
     }
 }

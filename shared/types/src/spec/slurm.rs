@@ -6,15 +6,15 @@ pub mod steps;
 pub mod variables;
 
 use crate::model::Resources;
-use crate::typed::patterns;
+use crate::parse::patterns;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 use std::sync::LazyLock;
 
-/// The environment variable that holds a task's [`Order`] as JSON.
-pub const VARIABLE: &str = "LOTE_SLURM";
+/// The environment variable that holds a task's [`SlurmJobOptions`] as JSON.
+pub const OPTIONS_VARIABLE: &str = "LOTE_SLURM";
 /// The coordination command that connects the nodes of a job on several machines.
-pub const GATHER: &str = "/bin/sh -c 'exec \"$LOTE_PROGRAM\" slurm gather'";
+pub const GATHER_COMMAND: &str = "/bin/sh -c 'exec \"$LOTE_PROGRAM\" slurm gather'";
 
 /// Slurm's commands. `lote` acts as one of them if a link with that name starts it.
 pub const COMMANDS: [&str; 13] = [
@@ -25,7 +25,7 @@ pub const COMMANDS: [&str; 13] = [
 /// The Slurm options of a job, as given to `sbatch`. Options that were not given are absent.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Order {
+pub struct SlurmJobOptions {
     /// The number of the job; 0 in a submission and in the job's spec. The cluster sets it in each
     /// task that it adds.
     #[serde(skip_serializing_if = "is_zero")]
@@ -48,7 +48,7 @@ pub struct Order {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stderr: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub array: Option<Box<Array>>,
+    pub array: Option<Box<SlurmArray>>,
     pub nodes: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ntasks: Option<u32>,
@@ -94,7 +94,7 @@ pub struct Order {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RareOptions {
-    /// The script's standard input, with the patterns of [`Order::stdout`].
+    /// The script's standard input, with the patterns of [`SlurmJobOptions::stdout`].
     pub stdin: Option<String>,
     pub gpus_per_node: Option<String>,
     pub gpus_per_task: Option<String>,
@@ -119,12 +119,12 @@ impl RareOptions {
     }
 }
 
-impl Order {
+impl SlurmJobOptions {
     /// Returns only the options that every user may see: the job's name, account and requested
     /// resources.
     #[must_use]
-    pub fn outline(&self) -> Order {
-        Order {
+    pub fn outline(&self) -> SlurmJobOptions {
+        SlurmJobOptions {
             name: self.name.clone(),
             user: self.user.clone(),
             uid: self.uid,
@@ -143,17 +143,17 @@ impl Order {
                 .rare
                 .as_ref()
                 .map(|rare| Box::new(RareOptions { nice: rare.nice, ..RareOptions::default() })),
-            ..Order::default()
+            ..SlurmJobOptions::default()
         }
         .with_size_of(self)
     }
 
     /// Copies the requested cores, memory and GPUs from `other`.
     #[must_use]
-    pub fn with_size_of(mut self, other: &Order) -> Order {
+    pub fn with_size_of(mut self, other: &SlurmJobOptions) -> SlurmJobOptions {
         self.set_gpus(other.gpus);
-        let Order { cpus, cpus_per_task, mem_per_node_mib, mem_per_cpu_mib, .. } = *other;
-        Order { cpus, cpus_per_task, mem_per_node_mib, mem_per_cpu_mib, ..self }
+        let SlurmJobOptions { cpus, cpus_per_task, mem_per_node_mib, mem_per_cpu_mib, .. } = *other;
+        SlurmJobOptions { cpus, cpus_per_task, mem_per_node_mib, mem_per_cpu_mib, ..self }
     }
 
     /// Sets the GPUs on each machine, and drops the options from which another number followed.
@@ -188,20 +188,25 @@ impl Order {
     }
 
     /// The options that Slurm's commands show for a job that was submitted in another way.
-    pub fn of_other_job(resources: Resources) -> Order {
+    pub fn of_other_job(resources: Resources) -> SlurmJobOptions {
         let gpus = Some(resources.gpus).filter(|gpus| *gpus > 0);
-        Order { cpus: resources.cores.max(1), nodes: 1, gpus, ..Order::default() }
+        SlurmJobOptions {
+            cpus: resources.cores.max(1),
+            nodes: 1,
+            gpus,
+            ..SlurmJobOptions::default()
+        }
     }
 
     /// Returns the numeric Slurm job id of task `index` in the array `job`. Slurm's commands accept
     /// it as well as the form `JOB_INDEX`.
     pub fn element_number(&self, job: u64, index: u64) -> u64 {
-        let short = self.array.as_ref().and_then(|array| {
+        let short_id = self.array.as_ref().and_then(|array| {
             let numbers = array.element_numbers()?;
             Some(numbers.start.saturating_add(index.checked_sub(array.min)?))
                 .filter(|number| numbers.contains(number))
         });
-        short.unwrap_or_else(|| job.saturating_mul(OF_TASKS).saturating_add(index))
+        short_id.unwrap_or_else(|| job.saturating_mul(LONG_ID_FACTOR).saturating_add(index))
     }
 }
 
@@ -212,16 +217,16 @@ pub const GRACE_MS: u64 = 30_000;
 /// large values are compressed.
 pub fn priority_of_nice(nice: i32) -> i16 {
     const LINEAR: u32 = 500;
-    let size = nice.unsigned_abs();
-    let size = match (size / LINEAR).checked_ilog2() {
-        None => size,
+    let magnitude = nice.unsigned_abs();
+    let magnitude = match (magnitude / LINEAR).checked_ilog2() {
+        None => magnitude,
         // Above `LINEAR` the scale is logarithmic: doubling the nice value moves the priority
         // by 20.
-        Some(doublings) => LINEAR + 20 * doublings + ((size >> doublings) - LINEAR) / 25,
+        Some(doublings) => LINEAR + 20 * doublings + ((magnitude >> doublings) - LINEAR) / 25,
     };
 
-    let size = i16::try_from(size).unwrap_or(i16::MAX);
-    if nice < 0 { size } else { -size }
+    let magnitude = i16::try_from(magnitude).unwrap_or(i16::MAX);
+    if nice < 0 { magnitude } else { -magnitude }
 }
 
 fn is_zero(number: &u64) -> bool {
@@ -231,7 +236,7 @@ fn is_zero(number: &u64) -> bool {
 /// The task indexes given with `--array`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Array {
+pub struct SlurmArray {
     pub min: u64,
     pub max: u64,
     pub step: u64,
@@ -249,14 +254,14 @@ pub struct Array {
 /// `SLURM_JOB_ID` in a signed 32-bit integer.
 pub const ELEMENT_NUMBERS: Range<u64> = 1 << 30..1 << 31;
 
-impl Array {
+impl SlurmArray {
     /// How many Slurm job ids the array reserves: one id for each index from `min` to `max`.
     pub fn span(&self) -> u64 {
         self.max.saturating_sub(self.min).saturating_add(1)
     }
 
     /// Returns the Slurm job ids of the array's tasks; `None` if the tasks have only long ids (see
-    /// `OF_TASKS`).
+    /// `LONG_ID_FACTOR`).
     pub fn element_numbers(&self) -> Option<Range<u64>> {
         (self.first_number > 0)
             .then(|| self.first_number..self.first_number.saturating_add(self.span()))
@@ -272,13 +277,13 @@ impl Array {
 
 /// An array task's long id is its job's number times this factor, plus its index. Release 8974e15
 /// assigned only long ids.
-const OF_TASKS: u64 = 10_000_000_000;
+const LONG_ID_FACTOR: u64 = 10_000_000_000;
 
 /// Splits a Slurm job id into the job's number and, for an array task's long id, the task's index.
-pub fn job_of(number: u64) -> (u64, Option<u64>) {
-    match number / OF_TASKS {
+pub fn split_job_id(number: u64) -> (u64, Option<u64>) {
+    match number / LONG_ID_FACTOR {
         0 => (number, None),
-        job => (job, Some(number % OF_TASKS)),
+        job => (job, Some(number % LONG_ID_FACTOR)),
     }
 }
 
@@ -287,15 +292,15 @@ const NO_INDEX: u64 = 4_294_967_294;
 
 /// Replaces the patterns in a name from `--output` or `--error`, except `%N`: the host is known
 /// only where the job runs.
-pub fn file_name(pattern: &str, order: &Order, job: u64, index: Option<u64>) -> String {
+pub fn file_name(pattern: &str, options: &SlurmJobOptions, job: u64, index: Option<u64>) -> String {
     patterns::fill(pattern, |letter| {
         Some(match letter {
             'A' => job.to_string(),
-            'j' | 'J' => index.map_or(job, |index| order.element_number(job, index)).to_string(),
+            'j' | 'J' => index.map_or(job, |index| options.element_number(job, index)).to_string(),
             'a' => index.unwrap_or(NO_INDEX).to_string(),
             'b' => (index? % 10).to_string(),
-            'x' => order.name.clone(),
-            'u' => order.user.clone(),
+            'x' => options.name.clone(),
+            'u' => options.user.clone(),
             // The node and task numbers are 0, because the script is the first task on the first
             // node.
             'n' | 't' => "0".to_owned(),
@@ -311,17 +316,21 @@ mod tests {
 
     #[test]
     fn patterns_are_replaced_as_by_slurm() {
-        let order = Order { name: "fit".to_owned(), user: "anna".to_owned(), ..Order::default() };
+        let options = SlurmJobOptions {
+            name: "fit".to_owned(),
+            user: "anna".to_owned(),
+            ..SlurmJobOptions::default()
+        };
         for (pattern, expected) in [
             ("slurm-%j.out", "slurm-12.out"),
             ("%x-%A_%a.%u.log", "fit-12_4294967294.anna.log"),
             ("%5j-%N-100%%", "00012-%N-100%"),
             ("%J_%t", "12_0"),
         ] {
-            assert_eq!(file_name(pattern, &order, 12, None), expected);
+            assert_eq!(file_name(pattern, &options, 12, None), expected);
         }
-        assert_eq!(file_name("%A_%3a", &order, 12, Some(7)), "12_007");
-        assert_eq!(file_name("%j", &order, 12, Some(7)), "120000000007");
+        assert_eq!(file_name("%A_%3a", &options, 12, Some(7)), "12_007");
+        assert_eq!(file_name("%j", &options, 12, Some(7)), "120000000007");
     }
 
     #[test]
@@ -332,18 +341,26 @@ mod tests {
 
     #[test]
     fn tasks_of_arrays_have_numbers_of_their_own() {
-        let array =
-            Array { min: 3, max: 9, first_number: ELEMENT_NUMBERS.start, ..Array::default() };
-        let order = Order { array: Some(array.clone().into()), ..Order::default() };
+        let array = SlurmArray {
+            min: 3,
+            max: 9,
+            first_number: ELEMENT_NUMBERS.start,
+            ..SlurmArray::default()
+        };
+        let options =
+            SlurmJobOptions { array: Some(array.clone().into()), ..SlurmJobOptions::default() };
         for index in [3, 9] {
-            let number = order.element_number(12, index);
+            let number = options.element_number(12, index);
             assert!(ELEMENT_NUMBERS.contains(&number));
             assert_eq!(array.index_of(number), Some(index));
         }
         assert_eq!(array.index_of(ELEMENT_NUMBERS.start + 7), None);
         for (job, index) in [(1, 0), (12, 3), (800_000_000, 4_000_000)] {
-            assert_eq!(job_of(Order::default().element_number(job, index)), (job, Some(index)));
+            assert_eq!(
+                split_job_id(SlurmJobOptions::default().element_number(job, index)),
+                (job, Some(index))
+            );
         }
-        assert_eq!(job_of(u64::from(u32::MAX)), (u64::from(u32::MAX), None));
+        assert_eq!(split_job_id(u64::from(u32::MAX)), (u64::from(u32::MAX), None));
     }
 }

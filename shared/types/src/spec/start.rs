@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 #[serde(rename_all = "camelCase", default)]
 pub struct StartConditions {
     #[serde(skip_serializing_if = "is_default")]
-    pub hold: Hold,
+    pub hold: UserHold,
     /// The state machine sets this field, and ignores its value in a request. Since cluster
     /// version 12.
     #[serde(skip_serializing_if = "is_default")]
@@ -59,12 +59,13 @@ impl StartConditions {
     pub fn blocks_job(&self) -> bool {
         self.hold.is_whole()
             || self.not_before.is_some()
-            || self.unmet().any(|on| on.until != Until::Each)
+            || self.unmet().any(|dependency| dependency.until != DependencyEvent::Each)
     }
 
     /// Whether some tasks may have to wait while others start.
     pub fn blocks_tasks(&self) -> bool {
-        !self.hold.except.is_empty() || self.unmet().any(|on| on.until == Until::Each)
+        !self.hold.except.is_empty()
+            || self.unmet().any(|dependency| dependency.until == DependencyEvent::Each)
     }
 }
 
@@ -82,7 +83,7 @@ pub enum ClusterHold {
 /// The tasks of a job that a user has put on hold.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Hold {
+pub struct UserHold {
     #[serde(skip_serializing_if = "is_default")]
     pub all: bool,
     /// The exceptions: the released tasks if `all` is set, and otherwise the held tasks.
@@ -90,10 +91,10 @@ pub struct Hold {
     pub except: BTreeSet<TaskId>,
 }
 
-impl Hold {
+impl UserHold {
     /// Holds every task if `all` is true, and otherwise no task.
-    pub fn of_job(all: bool) -> Hold {
-        Hold { all, except: BTreeSet::new() }
+    pub fn of_job(all: bool) -> UserHold {
+        UserHold { all, except: BTreeSet::new() }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -111,7 +112,7 @@ impl Hold {
     /// Holds or releases `tasks`; the whole job if the list is empty.
     pub fn set(&mut self, tasks: &[TaskId], is_held: bool) {
         if tasks.is_empty() {
-            *self = Hold::of_job(is_held);
+            *self = UserHold::of_job(is_held);
         } else if is_held == self.all {
             for task in tasks {
                 self.except.remove(task);
@@ -126,10 +127,10 @@ impl Hold {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct JobDependency {
-    pub on: OtherJob,
+    pub on: DependencyTarget,
     #[serde(default, skip_serializing_if = "is_default")]
     pub task: Option<TaskId>,
-    pub until: Until,
+    pub until: DependencyEvent,
     /// The job that `on` names. The state machine sets this field, and ignores its value in a
     /// request.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -141,33 +142,34 @@ pub struct JobDependency {
 }
 
 impl JobDependency {
-    pub fn new(on: OtherJob, until: Until) -> JobDependency {
+    pub fn new(on: DependencyTarget, until: DependencyEvent) -> JobDependency {
         JobDependency { on, task: None, until, found: None, is_met: false }
     }
 }
 
 impl From<&AwaitedJob> for JobDependency {
-    fn from(other: &AwaitedJob) -> JobDependency {
-        let dependency = JobDependency::new(OtherJob::Id(other.id.clone()), other.end.into());
-        JobDependency { found: Some(other.job), ..dependency }
+    fn from(awaited: &AwaitedJob) -> JobDependency {
+        let dependency =
+            JobDependency::new(DependencyTarget::Id(awaited.id.clone()), awaited.end.into());
+        JobDependency { found: Some(awaited.job), ..dependency }
     }
 }
 
 /// Names the job of a dependency.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum OtherJob {
+pub enum DependencyTarget {
     Id(JobId),
     /// A job number, which the state machine replaces with the job's id before storing it.
     Number(JobKey),
-    /// All earlier jobs with the same name and owner. Used with [`Until::Ended`].
+    /// All earlier jobs with the same name and owner. Used with [`DependencyEvent::Ended`].
     Singleton,
 }
 
 /// The event that meets a dependency.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum Until {
+pub enum DependencyEvent {
     /// All tasks have started, or the job has ended.
     Started,
     Succeeded,
@@ -179,12 +181,12 @@ pub enum Until {
     Each,
 }
 
-impl From<JobEnd> for Until {
-    fn from(end: JobEnd) -> Until {
+impl From<JobEnd> for DependencyEvent {
+    fn from(end: JobEnd) -> DependencyEvent {
         match end {
-            JobEnd::Any => Until::Ended,
-            JobEnd::Succeeded => Until::Succeeded,
-            JobEnd::Failed => Until::Failed,
+            JobEnd::Any => DependencyEvent::Ended,
+            JobEnd::Succeeded => DependencyEvent::Succeeded,
+            JobEnd::Failed => DependencyEvent::Failed,
         }
     }
 }
@@ -229,8 +231,8 @@ mod tests {
     #[test]
     fn tasks_are_held_and_released_one_by_one() {
         let [one, two] = [1, 2].map(TaskId::of_number);
-        let covered = |hold: &Hold| (hold.covers(&one), hold.covers(&two), hold.is_whole());
-        let mut hold = Hold::default();
+        let covered = |hold: &UserHold| (hold.covers(&one), hold.covers(&two), hold.is_whole());
+        let mut hold = UserHold::default();
         hold.set(std::slice::from_ref(&one), true);
         assert_eq!(covered(&hold), (true, false, false));
         hold.set(&[], true);

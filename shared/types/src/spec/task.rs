@@ -1,12 +1,12 @@
 //! The specification of a task, as the user submits it (`jobs-and-tasks.md` §5).
 
 use super::is_default;
-use super::process::Process;
+use super::process::ProcessSettings;
 use crate::model::{
-    Assignment, Container, EnvironmentSetting, Others, OutputFile, OutputTo, PackageReference,
-    ResourceFile, TaskId, UserIdentity,
+    Assignment, Container, EnvironmentSetting, ExtraProperties, OutputFile, OutputTo,
+    PackageReference, ResourceFile, TaskId, UserIdentity,
 };
-use crate::typed::lists::fill_plain;
+use crate::parse::lists::fill_plain;
 use serde::{Deserialize, Serialize};
 
 /// A task's command and everything needed to run it. Coordinators store it on disk only, and load
@@ -21,7 +21,7 @@ pub struct TaskSpec {
     /// Where and how the command starts; `None` for a task from the Azure Batch API, which starts
     /// in its working directory.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub process: Option<Box<Process>>,
+    pub process: Option<Box<ProcessSettings>>,
     /// The attempt's details, which the leader adds when it sends the task to a worker. They are
     /// never stored.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -55,7 +55,7 @@ pub struct TaskSpec {
     /// Properties stored as raw JSON. Includes the container, multi-instance, package and token
     /// settings as GET responses show them.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub others: Others,
+    pub others: ExtraProperties,
 }
 stored_as_text!(TaskSpec);
 
@@ -78,7 +78,7 @@ impl TaskSpec {
             is_person_optional: false,
             has_token: false,
             affinity_id: String::new(),
-            others: Others::default(),
+            others: ExtraProperties::default(),
         }
     }
 
@@ -93,9 +93,9 @@ impl TaskSpec {
     /// Sets the job number and the first array element number in a task submitted by a Slurm
     /// command.
     pub fn set_slurm_numbers(&mut self, job: u64, first_element: u64) {
-        if let Some(order) = self.process.as_mut().and_then(|process| process.slurm.as_mut()) {
-            order.number = job;
-            order.array.iter_mut().for_each(|array| array.first_number = first_element);
+        if let Some(options) = self.process.as_mut().and_then(|process| process.slurm.as_mut()) {
+            options.number = job;
+            options.array.iter_mut().for_each(|array| array.first_number = first_element);
         }
     }
 
@@ -107,7 +107,7 @@ impl TaskSpec {
             file.destination.path = fill(std::mem::take(&mut file.destination.path));
         }
         if let Some(process) = self.process.as_mut().filter(|process| process.slurm.is_none()) {
-            process.output = process.output.take().map(|to| to.map(fill));
+            process.output = process.output.take().map(|output| output.map(fill));
         }
     }
 

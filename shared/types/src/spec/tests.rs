@@ -141,11 +141,11 @@ pub fn full_job() -> JobSpec {
         on_task_failure: TaskFailureAction::PerformExitOptionsJobAction,
         uses_task_dependencies: true,
         allow_task_preemption: true,
-        request: Some(Box::new(Demand {
+        request: Some(Box::new(TaskResources {
             resources,
             memory_growth: 2,
             limits: vec!["l".into()],
-            ..Demand::default()
+            ..TaskResources::default()
         })),
         manager: Some(Box::new(manager)),
         preparation: Some(Box::new(preparation)),

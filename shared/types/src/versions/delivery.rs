@@ -3,22 +3,22 @@
 
 use crate::content::Manifest;
 use crate::model::{JobId, JobKey, TaskId, Timestamp};
-use crate::protocol::delivery::{Delivery, Remarks, Tally};
+use crate::protocol::delivery::{Delivery, FileTally, Remarks};
 use crate::protocol::results::{
-    DeliveryOrder, DeliveryTarget, ResultAuthor, ResultFacts, ResultOrigin,
+    DeliveryRequest, DeliveryTarget, ResultAuthor, ResultMetadata, ResultOrigin,
 };
 use serde::{Deserialize, Serialize};
 
 /// A [`Delivery`] without its remarks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReleasedDelivery([Tally; 6]);
+pub struct ReleasedDelivery([FileTally; 6]);
 
 impl From<Delivery> for ReleasedDelivery {
     fn from(delivery: Delivery) -> ReleasedDelivery {
         use crate::protocol::delivery::Remark::{Blocked, FromWith};
         let Delivery { written, removed, mut conflicts, from_home, kept, dropped, remarks } =
             delivery;
-        for Tally(count, path) in
+        for FileTally(count, path) in
             [Blocked, FromWith].iter().filter_map(|remark| remarks.0.get(remark))
         {
             conflicts.add(*count, path);
@@ -47,12 +47,12 @@ impl From<ReleasedDelivery> for Delivery {
 pub fn unknown_origin(task: TaskId) -> ResultOrigin {
     let author =
         ResultAuthor { submitted: Timestamp(0), job: JobKey(0), task, attempt: 0, part: 0 };
-    ResultOrigin { author, taken: Timestamp(0), facts: ResultFacts::default() }
+    ResultOrigin { author, taken: Timestamp(0), facts: ResultMetadata::default() }
 }
 
 /// Converts the request of a released coordinator.
-pub fn order(job: JobId, results: Vec<(TaskId, Manifest)>) -> DeliveryOrder {
-    DeliveryOrder {
+pub fn delivery_request(job: JobId, results: Vec<(TaskId, Manifest)>) -> DeliveryRequest {
+    DeliveryRequest {
         target: DeliveryTarget { job, identity: None, home: None, now: Timestamp(0) },
         snapshot: None,
         results: results

@@ -6,13 +6,13 @@
 //! Workers also save grants and launches in this format, to allow a downgrade.
 
 use super::task::{StartTask, TaskSpec};
-use super::{all, process};
+use super::{convert_all, process};
 use crate::model::{
-    AccountId, AttemptFacts, AttemptRef, Grant, HostCapacity, HostKey, Machine, NodeError, NodeKey,
-    StartTaskInfo, TaskKey, Timestamp, Usage,
+    AccountId, AttemptRef, Grant, HostCapacity, HostKey, Machine, NodeError, NodeKey,
+    ReportedAttemptDetails, StartTaskInfo, TaskKey, Timestamp, Usage,
 };
 use crate::protocol::host::{
-    self as today, AttemptReport, KillReason, NodePhase, Part, SharedJobData, TaskDirectory,
+    self as today, AttemptReport, AttemptRole, KillReason, NodePhase, SharedJobData, TaskDirectory,
 };
 use crate::protocol::members::Member;
 use serde::{Deserialize, Serialize};
@@ -89,14 +89,14 @@ pub enum LeaderMessage {
     WallClock { node: NodeKey, attempt: AttemptRef, wall_clock_ms: Option<u64> },
     Clean { node: NodeKey, directories: Vec<TaskDirectory> },
     Members { members: Vec<Member>, storage_endpoints: Vec<String> },
-    Parts { chunk: TaskChunk, parts: Vec<Part> },
+    Parts { chunk: TaskChunk, parts: Vec<AttemptRole> },
     TellUsage,
     Limits { node: NodeKey, attempt: AttemptRef, retention_ms: Option<u64>, last_try: bool },
     TellMore,
     Forget { node: NodeKey, tasks: Vec<TaskKey> },
     Reboot { grant: Box<NodeGrant>, asked: Timestamp },
     // Release 07d097f lacks the variants below.
-    Granted { chunk: TaskChunk, parts: Vec<Part>, grants: Vec<Grant> },
+    Granted { chunk: TaskChunk, parts: Vec<AttemptRole>, grants: Vec<Grant> },
     TellFailures,
     Trust(String),
 }
@@ -160,7 +160,15 @@ impl From<today::Welcome> for Welcome {
         let today::Welcome {
             host, lease_ms, now, grants, keep, storage_endpoints, members, ..
         } = welcome;
-        Welcome { host, lease_ms, now, grants: all(grants), keep, storage_endpoints, members }
+        Welcome {
+            host,
+            lease_ms,
+            now,
+            grants: convert_all(grants),
+            keep,
+            storage_endpoints,
+            members,
+        }
     }
 }
 
@@ -172,7 +180,7 @@ impl From<Welcome> for today::Welcome {
             host,
             lease_ms,
             now,
-            grants: all(grants),
+            grants: convert_all(grants),
             keep,
             storage_endpoints,
             members,
@@ -232,7 +240,7 @@ impl From<today::TaskLaunch> for TaskLaunch {
 }
 
 impl TaskLaunch {
-    pub fn join(self, part: Part, grant: Grant) -> today::TaskLaunch {
+    pub fn join(self, part: AttemptRole, grant: Grant) -> today::TaskLaunch {
         let TaskLaunch { attempt, job, slots, wall_clock_ms, retention_ms, last_try, spec } = self;
         let mut spec = spec.into();
         process::restore(&mut spec);
@@ -254,24 +262,25 @@ impl TaskChunk {
     /// Converts a task chunk to the old format, choosing the smallest of the three message variants
     /// that can hold it.
     fn split(chunk: today::TaskChunk) -> LeaderMessage {
-        let parts: Vec<Part> = chunk.tasks.iter().map(|task| task.part).collect();
+        let parts: Vec<AttemptRole> = chunk.tasks.iter().map(|task| task.part).collect();
         let grants: Vec<Grant> = chunk.tasks.iter().map(|task| task.grant).collect();
-        let chunk = TaskChunk { node: chunk.node, jobs: chunk.jobs, tasks: all(chunk.tasks) };
+        let chunk =
+            TaskChunk { node: chunk.node, jobs: chunk.jobs, tasks: convert_all(chunk.tasks) };
 
         if grants.iter().any(|grant| *grant != Grant::default()) {
             LeaderMessage::Granted { chunk, parts, grants }
-        } else if parts.iter().any(|part| *part != Part::Whole) {
+        } else if parts.iter().any(|part| *part != AttemptRole::Whole) {
             LeaderMessage::Parts { chunk, parts }
         } else {
             LeaderMessage::Chunk(chunk)
         }
     }
 
-    fn join(self, parts: Vec<Part>, grants: Vec<Grant>) -> today::LeaderMessage {
+    fn join(self, parts: Vec<AttemptRole>, grants: Vec<Grant>) -> today::LeaderMessage {
         let mut parts = parts.into_iter();
         let mut grants = grants.into_iter();
         let join = |task: TaskLaunch| {
-            task.join(parts.next().unwrap_or(Part::Whole), grants.next().unwrap_or_default())
+            task.join(parts.next().unwrap_or(AttemptRole::Whole), grants.next().unwrap_or_default())
         };
         let tasks = self.tasks.into_iter().map(join).collect();
         today::LeaderMessage::Run(today::TaskChunk { node: self.node, jobs: self.jobs, tasks })
@@ -352,7 +361,7 @@ impl LeaderMessage {
 impl From<HostMessage> for today::HostMessage {
     fn from(message: HostMessage) -> today::HostMessage {
         use today::HostMessage as Today;
-        let facts = |node, list: FactList| Today::Facts { node, attempts: list.into() };
+        let facts = |node, list: AttemptDetailList| Today::Facts { node, attempts: list.into() };
         match message {
             HostMessage::Report { node, attempts } => Today::Report { node, attempts },
             HostMessage::Ask { node, slots } => Today::Ask { node, slots },
@@ -364,10 +373,14 @@ impl From<HostMessage> for today::HostMessage {
             HostMessage::Coordinated { node, attempts } => Today::Coordinated { node, attempts },
             HostMessage::Kept { node, tasks } => Today::Kept { node, tasks },
             HostMessage::Rebooted { node, asked } => Today::Rebooted { node, asked },
-            HostMessage::Used { node, attempts } => facts(node, FactList::Used(attempts)),
-            HostMessage::Contained { node, attempts } => facts(node, FactList::Contained(attempts)),
-            HostMessage::Said { node, attempts } => facts(node, FactList::Said(attempts)),
-            HostMessage::Peaked { node, attempts } => facts(node, FactList::Peaked(attempts)),
+            HostMessage::Used { node, attempts } => facts(node, AttemptDetailList::Used(attempts)),
+            HostMessage::Contained { node, attempts } => {
+                facts(node, AttemptDetailList::Contained(attempts))
+            }
+            HostMessage::Said { node, attempts } => facts(node, AttemptDetailList::Said(attempts)),
+            HostMessage::Peaked { node, attempts } => {
+                facts(node, AttemptDetailList::Peaked(attempts))
+            }
         }
     }
 }
@@ -391,18 +404,21 @@ impl HostMessage {
             Today::Rebooted { node, asked } => HostMessage::Rebooted { node, asked },
             Today::Facts { node, attempts } => {
                 let message = |list| match list {
-                    FactList::Used(attempts) => Some(HostMessage::Used { node, attempts }),
-                    FactList::Contained(attempts) => {
+                    AttemptDetailList::Used(attempts) => Some(HostMessage::Used { node, attempts }),
+                    AttemptDetailList::Contained(attempts) => {
                         Some(HostMessage::Contained { node, attempts })
                     }
-                    FactList::Said(attempts) => {
+                    AttemptDetailList::Said(attempts) => {
                         knows_failures.then_some(HostMessage::Said { node, attempts })
                     }
-                    FactList::Peaked(attempts) => {
+                    AttemptDetailList::Peaked(attempts) => {
                         knows_failures.then_some(HostMessage::Peaked { node, attempts })
                     }
                 };
-                return FactList::split(&attempts).into_iter().filter_map(message).collect();
+                return AttemptDetailList::split(&attempts)
+                    .into_iter()
+                    .filter_map(message)
+                    .collect();
             }
             _ => return Vec::new(),
         }]
@@ -412,20 +428,20 @@ impl HostMessage {
 /// One kind of detail (such as resource usage) for several attempts. An old-format message or
 /// command holds only one kind.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum FactList {
+pub enum AttemptDetailList {
     Used(Vec<(AttemptRef, Usage)>),
     Contained(Vec<(AttemptRef, String)>),
     Said(Vec<(AttemptRef, String)>),
     Peaked(Vec<(AttemptRef, u32)>),
 }
 
-impl FactList {
+impl AttemptDetailList {
     /// Splits attempt details into one list per kind, dropping the kinds that the older releases
     /// lack.
-    pub fn split(attempts: &[(AttemptRef, AttemptFacts)]) -> Vec<FactList> {
+    pub fn split(attempts: &[(AttemptRef, ReportedAttemptDetails)]) -> Vec<AttemptDetailList> {
         fn of<T>(
-            attempts: &[(AttemptRef, AttemptFacts)],
-            fact: impl Fn(&AttemptFacts) -> Option<T>,
+            attempts: &[(AttemptRef, ReportedAttemptDetails)],
+            fact: impl Fn(&ReportedAttemptDetails) -> Option<T>,
         ) -> Option<Vec<(AttemptRef, T)>> {
             let list: Vec<_> = attempts
                 .iter()
@@ -435,29 +451,29 @@ impl FactList {
         }
 
         let lists = [
-            of(attempts, |facts| facts.usage).map(FactList::Used),
-            of(attempts, |facts| facts.container.clone()).map(FactList::Contained),
-            of(attempts, |facts| facts.failure_line.clone()).map(FactList::Said),
-            of(attempts, |facts| facts.peak_mib).map(FactList::Peaked),
+            of(attempts, |facts| facts.usage).map(AttemptDetailList::Used),
+            of(attempts, |facts| facts.container.clone()).map(AttemptDetailList::Contained),
+            of(attempts, |facts| facts.failure_line.clone()).map(AttemptDetailList::Said),
+            of(attempts, |facts| facts.peak_mib).map(AttemptDetailList::Peaked),
         ];
         lists.into_iter().flatten().collect()
     }
 }
 
-impl From<FactList> for Vec<(AttemptRef, AttemptFacts)> {
-    fn from(list: FactList) -> Self {
+impl From<AttemptDetailList> for Vec<(AttemptRef, ReportedAttemptDetails)> {
+    fn from(list: AttemptDetailList) -> Self {
         fn each<T>(
             list: Vec<(AttemptRef, T)>,
-            facts: fn(T) -> AttemptFacts,
-        ) -> Vec<(AttemptRef, AttemptFacts)> {
+            facts: fn(T) -> ReportedAttemptDetails,
+        ) -> Vec<(AttemptRef, ReportedAttemptDetails)> {
             list.into_iter().map(|(attempt, fact)| (attempt, facts(fact))).collect()
         }
 
         match list {
-            FactList::Used(list) => each(list, AttemptFacts::of_usage),
-            FactList::Contained(list) => each(list, AttemptFacts::of_container),
-            FactList::Said(list) => each(list, AttemptFacts::of_failure),
-            FactList::Peaked(list) => each(list, AttemptFacts::of_peak),
+            AttemptDetailList::Used(list) => each(list, ReportedAttemptDetails::of_usage),
+            AttemptDetailList::Contained(list) => each(list, ReportedAttemptDetails::of_container),
+            AttemptDetailList::Said(list) => each(list, ReportedAttemptDetails::of_failure),
+            AttemptDetailList::Peaked(list) => each(list, ReportedAttemptDetails::of_peak),
         }
     }
 }

@@ -3,9 +3,9 @@
 use super::pool::{PoolExtra, PoolSpec};
 use super::task::{TaskExtra, TaskSpec};
 use crate::model::{
-    AllTasksAction, AwaitedJob, Demand, EnvironmentSetting, FailureInfo, JobConstraints, JobId,
-    MetadataItem, NodeKey, Others, PoolId, Recurrence, Resources, ScheduleId, Span,
-    TaskConstraints, TaskFailureAction,
+    AllTasksAction, AwaitedJob, EnvironmentSetting, ExtraProperties, FailureInfo, JobConstraints,
+    JobId, MetadataItem, NodeKey, PoolId, Recurrence, Resources, ScheduleId, Span, TaskConstraints,
+    TaskFailureAction, TaskResources,
 };
 use crate::spec::{self, PoolLifetime};
 use serde::{Deserialize, Serialize};
@@ -29,7 +29,7 @@ pub struct JobCold {
     display_name: Option<String>,
     environment: Vec<EnvironmentSetting>,
     metadata: Vec<MetadataItem>,
-    echo: Others,
+    echo: ExtraProperties,
 }
 
 /// A job field that the old format stores separately. Today `SchedulingError`,
@@ -92,7 +92,7 @@ pub struct JobPatch {
     pool: Option<PoolId>,
     on_all_tasks_complete: Option<AllTasksAction>,
     metadata: Option<Vec<MetadataItem>>,
-    echo: Option<Others>,
+    echo: Option<ExtraProperties>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -124,7 +124,7 @@ impl JobSpec {
             job.manager.map(|task| JobExtra::Manager(Box::new((*task).into()))),
             job.preparation.map(|task| JobExtra::Preparation(Box::new((*task).into()))),
             job.release.map(|task| JobExtra::Release(Box::new((*task).into()))),
-            job.auto_pool.map(|auto| JobExtra::AutoPool(Box::new((*auto).into()))),
+            job.auto_pool.map(|auto_pool| JobExtra::AutoPool(Box::new((*auto_pool).into()))),
             job.request.map(|demand| JobExtra::Request(Box::new((*demand).into()))),
         ];
 
@@ -327,7 +327,7 @@ impl SchedulePatch {
     }
 }
 
-/// A [`Demand`] as older releases encode it in bincode.
+/// A [`TaskResources`] as older releases encode it in bincode.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResourceRequest {
     pub resources: Resources,
@@ -335,15 +335,19 @@ pub struct ResourceRequest {
     pub limits: Vec<String>,
 }
 
-impl From<ResourceRequest> for Demand {
-    fn from(ResourceRequest { resources, memory_growth, limits }: ResourceRequest) -> Demand {
-        Demand { resources, memory_growth, limits, ..Demand::default() }
+impl From<ResourceRequest> for TaskResources {
+    fn from(
+        ResourceRequest { resources, memory_growth, limits }: ResourceRequest,
+    ) -> TaskResources {
+        TaskResources { resources, memory_growth, limits, ..TaskResources::default() }
     }
 }
 
-/// Drops the fields that older releases cannot store: see [`Demand::is_released`].
-impl From<Demand> for ResourceRequest {
-    fn from(Demand { resources, memory_growth, limits, .. }: Demand) -> ResourceRequest {
+/// Drops the fields that older releases cannot store: see [`TaskResources::is_released`].
+impl From<TaskResources> for ResourceRequest {
+    fn from(
+        TaskResources { resources, memory_growth, limits, .. }: TaskResources,
+    ) -> ResourceRequest {
         ResourceRequest { resources, memory_growth, limits }
     }
 }

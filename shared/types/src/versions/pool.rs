@@ -2,7 +2,7 @@
 
 use super::task::StartTask;
 use crate::model::{
-    FillType, JobOrder, MetadataItem, Others, PackageReference, PoolId, Registry, Span,
+    ExtraProperties, FillType, JobOrder, MetadataItem, PackageReference, PoolId, Registry, Span,
 };
 use crate::spec;
 use serde::{Deserialize, Serialize};
@@ -27,7 +27,7 @@ pub struct PoolCold {
     display_name: Option<String>,
     start_task: Option<StartTask>,
     metadata: Vec<MetadataItem>,
-    echo: Others,
+    echo: ExtraProperties,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,7 +47,7 @@ pub struct PoolPatch {
     fill_type: Option<FillType>,
     job_order: Option<JobOrder>,
     inter_node_communication: Option<bool>,
-    echo: Option<Others>,
+    echo: Option<ExtraProperties>,
 }
 
 impl PoolSpec {
@@ -57,9 +57,9 @@ impl PoolSpec {
         let extras = [
             (!pool.packages.is_empty()).then_some(PoolExtra::Packages(pool.packages)),
             (!pool.registries.is_empty()).then_some(PoolExtra::Registries(pool.registries)),
-            pool.auto_scale.map(|it| PoolExtra::AutoScale {
-                formula: it.formula,
-                interval_ms: it.interval_ms,
+            pool.auto_scale.map(|auto_scale| PoolExtra::AutoScale {
+                formula: auto_scale.formula,
+                interval_ms: auto_scale.interval_ms,
             }),
         ];
 

@@ -1,9 +1,9 @@
 //! Tasks and their files in the format of the older releases.
 
-use super::all;
+use super::convert_all;
 use crate::model::{
-    self, ApplicationId, Container, ContainerSettings, EnvironmentSetting, Others, OutputFile,
-    PackageReference, PackageVersion, TaskId, UserIdentity,
+    self, ApplicationId, Container, ContainerSettings, EnvironmentSetting, ExtraProperties,
+    OutputFile, PackageReference, PackageVersion, TaskId, UserIdentity,
 };
 use crate::spec;
 use serde::{Deserialize, Serialize};
@@ -18,7 +18,7 @@ pub struct TaskSpec {
     environment: Vec<EnvironmentSetting>,
     user_identity: UserIdentity,
     affinity_id: String,
-    echo: Others,
+    echo: ExtraProperties,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -89,7 +89,7 @@ impl TaskSpec {
         extras.extend(task.multi_instance.take().map(|settings| {
             let spec::MultiInstance { instances, coordination_command, common_files, .. } =
                 *settings;
-            let common_files = all(common_files);
+            let common_files = convert_all(common_files);
             TaskExtra::MultiInstance(Box::new(MultiInstance {
                 instances,
                 coordination_command,
@@ -209,7 +209,7 @@ fn with_container(
     files: Vec<model::ResourceFile>,
     container: Option<Box<Container>>,
 ) -> Vec<ResourceFile> {
-    let mut files = all(files);
+    let mut files = convert_all(files);
     files.extend(container.map(|container| {
         let source = if container.is_plain() {
             ResourceSource::Container(Box::new(container.settings))
@@ -229,8 +229,8 @@ fn without_container(
     files: Vec<ResourceFile>,
 ) -> (Vec<model::ResourceFile>, Option<Box<Container>>) {
     use model::ResourceSource as Today;
-    let mut real = Vec::with_capacity(files.len());
-    let mut found = None;
+    let mut real_files = Vec::with_capacity(files.len());
+    let mut task_container = None;
 
     for ResourceFile { source, file_path, file_mode } in files {
         let source = match source {
@@ -245,16 +245,16 @@ fn without_container(
             ResourceSource::NoPackage { reference, why } => Today::NoPackage { reference, why },
             ResourceSource::Mount { share } => Today::Mount { share },
             ResourceSource::Container(settings) => {
-                found = Some(Box::new(Container::from(*settings)));
+                task_container = Some(Box::new(Container::from(*settings)));
                 continue;
             }
             ResourceSource::ContainerWith(container) => {
-                found = Some(container);
+                task_container = Some(container);
                 continue;
             }
         };
-        real.push(model::ResourceFile { source, file_path, file_mode });
+        real_files.push(model::ResourceFile { source, file_path, file_mode });
     }
 
-    (real, found)
+    (real_files, task_container)
 }

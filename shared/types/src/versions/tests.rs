@@ -5,7 +5,7 @@ use super::host::{HostMessage, LeaderMessage};
 use super::job::ScheduleSpec;
 use super::task::TaskSpec;
 use crate::model::*;
-use crate::protocol::host::{self as today, Part};
+use crate::protocol::host::{self as today, AttemptRole};
 use crate::spec;
 use crate::spec::tests::{container, full_schedule, full_task, plain_task};
 
@@ -31,9 +31,9 @@ fn a_released_host_gets_the_shortest_message_that_holds_its_tasks() {
     let share =
         Grant { resources: Resources { cores: 2, ..Resources::default() }, ..Grant::default() };
     let cases = [
-        (Part::Whole, Grant::default(), "Chunk"),
-        (Part::Application, Grant::default(), "Parts"),
-        (Part::Whole, share, "Granted"),
+        (AttemptRole::Whole, Grant::default(), "Chunk"),
+        (AttemptRole::Application, Grant::default(), "Parts"),
+        (AttemptRole::Whole, share, "Granted"),
     ];
     for (part, grant, expected) in cases {
         let launch = today::TaskLaunch {
@@ -70,10 +70,10 @@ fn the_first_release_gets_nothing_that_it_cannot_decode() {
 #[test]
 fn a_released_leader_gets_one_message_for_each_kind_of_fact_that_it_knows() {
     let usage = Usage { user_ms: 5, ..Usage::default() };
-    let facts = AttemptFacts {
+    let facts = ReportedAttemptDetails {
         usage: Some(usage),
         peak_mib: Some(7),
-        ..AttemptFacts::of_others("{}".into())
+        ..ReportedAttemptDetails::of_others("{}".into())
     };
     let message = today::HostMessage::Facts { node: NODE, attempts: vec![(ATTEMPT, facts)] };
     let used = HostMessage::Used { node: NODE, attempts: vec![(ATTEMPT, usage)] };

@@ -2,162 +2,188 @@
 //! asks the leader for sources, abandons a source that is silent or has no data for too long, and
 //! reports its progress.
 
-use super::{Timer, Worker, WorkerEnvironment};
+use super::{SimulatedWorker, WorkerEnvironment, WorkerTimer};
 use crate::links::FILE;
 use crate::simulation::Packet;
-use crate::world::{Machine, Side, Source, number_of, peer};
+use crate::world::{MachineId, Side, TraceSource, peer, peer_number};
 use lote_types::model::AttemptRef;
 use lote_types::protocol::swarm as wire;
-use lote_types::protocol::swarm::{Request, Response, Trouble};
-use lote_worker::attempt::machine::Input;
+use lote_types::protocol::swarm::{SourceFault, SwarmRequest, SwarmResponse};
+use lote_worker::attempt::state_machine::AttemptEvent;
 use std::collections::{BTreeSet, VecDeque};
 
 const MIB: u64 = 1024 * 1024;
 /// Number of pieces between two progress reports.
-const TELL_EVERY: u32 = 4;
-const LOOK_EVERY_MS: u64 = 400;
-const SILENCE_MS: u64 = 800;
-const PATIENCE_MS: u64 = 3_000;
+const PIECES_PER_REPORT: u32 = 4;
+const POLL_INTERVAL_MS: u64 = 400;
+const DEAD_SOURCE_TIMEOUT_MS: u64 = 800;
+const SLOW_SOURCE_TIMEOUT_MS: u64 = 3_000;
 
 #[derive(Debug, Default)]
-pub struct Download {
+pub struct SimulatedDownload {
     /// Attempts that wait for the file.
     waiting: BTreeSet<AttemptRef>,
     /// Sources not yet tried, best first.
-    sources: VecDeque<Machine>,
-    from: Option<Machine>,
-    told: u32,
+    sources: VecDeque<MachineId>,
+    source: Option<MachineId>,
+    reported_pieces: u32,
     /// Number of the current pull, used to ignore the timers of earlier pulls.
-    pulls: u64,
+    pull_number: u64,
 }
 
-impl Worker {
+impl SimulatedWorker {
     /// Registers an attempt that needs the file, and starts the download if necessary.
-    pub(super) fn fetch(&mut self, bench: &mut WorkerEnvironment, attempt: AttemptRef) {
+    pub(super) fn fetch(&mut self, environment: &mut WorkerEnvironment, attempt: AttemptRef) {
         self.download.waiting.insert(attempt);
-        if bench.world.links.has_all(bench.host.number) {
-            self.file_is_here(bench);
+        if environment.world.links.has_all(environment.host.number) {
+            self.on_file_complete(environment);
         } else if self.download.waiting.len() == 1 {
-            self.want_file(bench);
+            self.request_sources(environment);
         }
     }
 
     /// Unregisters an attempt, and stops the download if no other attempt needs the file.
-    pub(super) fn cancel_fetch(&mut self, bench: &mut WorkerEnvironment, attempt: AttemptRef) {
+    pub(super) fn cancel_fetch(
+        &mut self,
+        environment: &mut WorkerEnvironment,
+        attempt: AttemptRef,
+    ) {
         if self.download.waiting.remove(&attempt) && self.download.waiting.is_empty() {
-            self.leave_source(bench);
+            self.leave_source(environment);
         }
     }
 
     /// Asks the leader for sources unless a pull is running. Without a session, the worker asks in
     /// the next session.
-    pub(super) fn want_file(&mut self, bench: &mut WorkerEnvironment) {
-        if self.download.waiting.is_empty() || self.download.from.is_some() {
+    pub(super) fn request_sources(&mut self, environment: &mut WorkerEnvironment) {
+        if self.download.waiting.is_empty() || self.download.source.is_some() {
             return;
         }
 
-        let length = u64::from(bench.world.scenario.file_mib()) * MIB;
-        let have = u64::from(bench.world.links.held(bench.host.number)) * MIB;
-        self.say_to_plan(
-            bench,
-            Request::Want { content: FILE, length, have, addresses: Vec::new() },
+        let length = u64::from(environment.world.scenario.file_mib()) * MIB;
+        let have = u64::from(environment.world.links.pieces_held(environment.host.number)) * MIB;
+        self.send_swarm_request(
+            environment,
+            SwarmRequest::Want { content: FILE, length, have, addresses: Vec::new() },
         );
     }
 
-    fn say_to_plan(&mut self, bench: &mut WorkerEnvironment, request: Request) {
-        if let Some(session) = self.connection.filter(|_| self.welcomed) {
-            bench.world.send(session, Side::Host, Packet::Swarm(request));
+    fn send_swarm_request(&mut self, environment: &mut WorkerEnvironment, request: SwarmRequest) {
+        if let Some(session) = self.connection.filter(|_| self.is_welcomed) {
+            environment.world.send(session, Side::Host, Packet::Swarm(request));
         }
     }
 
-    pub(super) fn on_sources(&mut self, bench: &mut WorkerEnvironment, response: &Response) {
-        let (Response::Sources(sources), None) = (response, self.download.from) else { return };
+    pub(super) fn on_sources(
+        &mut self,
+        environment: &mut WorkerEnvironment,
+        response: &SwarmResponse,
+    ) {
+        let (SwarmResponse::Sources(sources), None) = (response, self.download.source) else {
+            return;
+        };
 
-        let coordinator = Machine::Coordinator(self.coordinator);
-        let machine = |source: &wire::Source| match source {
-            wire::Source::Coordinator => Some(coordinator),
-            wire::Source::Host { peer, .. } => {
-                Some(Machine::Host(u32::try_from(number_of(&peer.parse().ok()?)?).ok()?))
+        let coordinator = MachineId::Coordinator(self.coordinator);
+        let machine = |source: &wire::SwarmSource| match source {
+            wire::SwarmSource::Coordinator => Some(coordinator),
+            wire::SwarmSource::Host { peer, .. } => {
+                Some(MachineId::Host(u32::try_from(peer_number(&peer.parse().ok()?)?).ok()?))
             }
         };
         self.download.sources = sources.iter().filter_map(machine).collect();
-        self.next_source(bench);
+        self.next_source(environment);
     }
 
-    fn next_source(&mut self, bench: &mut WorkerEnvironment) {
+    fn next_source(&mut self, environment: &mut WorkerEnvironment) {
         let Some(from) =
             self.download.sources.pop_front().filter(|_| !self.download.waiting.is_empty())
         else {
             return;
         };
 
-        self.download.from = Some(from);
-        self.download.pulls += 1;
+        self.download.source = Some(from);
+        self.download.pull_number += 1;
 
-        let host = bench.host.number;
-        let worker = bench.host.workers;
-        let coming = bench.world.links.pull(bench.world.queue.now_ms(), host, worker, from);
-        bench.world.pieces(coming);
-        bench.in_ms(LOOK_EVERY_MS, Timer::LookAtSource(self.download.pulls));
+        let host = environment.host.number;
+        let worker = environment.host.worker_number;
+        let arrivals =
+            environment.world.links.pull(environment.world.queue.now_ms(), host, worker, from);
+        environment.world.schedule_pieces(arrivals);
+        environment
+            .set_timer_in(POLL_INTERVAL_MS, WorkerTimer::LookAtSource(self.download.pull_number));
     }
 
-    fn leave_source(&mut self, bench: &mut WorkerEnvironment) {
-        bench.world.links.end(bench.host.number);
-        self.download.from = None;
+    fn leave_source(&mut self, environment: &mut WorkerEnvironment) {
+        environment.world.links.end(environment.host.number);
+        self.download.source = None;
     }
 
-    pub(super) fn look_at_source(&mut self, bench: &mut WorkerEnvironment, pull: u64) {
-        let Some(from) = self.download.from.filter(|_| self.download.pulls == pull) else { return };
-        let why = match bench.world.links.silence(bench.world.queue.now_ms(), bench.host.number) {
-            Some((silent_ms, false)) if silent_ms >= SILENCE_MS => Trouble::Dead,
-            Some((silent_ms, true)) if silent_ms >= PATIENCE_MS => Trouble::Slow,
-            _ => return bench.in_ms(LOOK_EVERY_MS, Timer::LookAtSource(pull)),
+    pub(super) fn check_source(&mut self, environment: &mut WorkerEnvironment, pull: u64) {
+        let Some(from) = self.download.source.filter(|_| self.download.pull_number == pull) else {
+            return;
+        };
+        let fault = match environment
+            .world
+            .links
+            .silence(environment.world.queue.now_ms(), environment.host.number)
+        {
+            Some((silent_ms, false)) if silent_ms >= DEAD_SOURCE_TIMEOUT_MS => SourceFault::Dead,
+            Some((silent_ms, true)) if silent_ms >= SLOW_SOURCE_TIMEOUT_MS => SourceFault::Slow,
+            _ => {
+                return environment.set_timer_in(POLL_INTERVAL_MS, WorkerTimer::LookAtSource(pull));
+            }
         };
 
-        bench.world.counts.sources_left += 1;
-        self.leave_source(bench);
-        if self.connection.is_none() || !self.welcomed {
+        environment.world.counts.sources_left += 1;
+        self.leave_source(environment);
+        if self.connection.is_none() || !self.is_welcomed {
             // The leader cannot be asked, so try the remaining sources.
-            return self.next_source(bench);
+            return self.next_source(environment);
         }
 
         let source = match from {
-            Machine::Host(host) => Some(peer(host.into()).to_string()),
-            Machine::Coordinator(_) => None,
+            MachineId::Host(host) => Some(peer(host.into()).to_string()),
+            MachineId::Coordinator(_) => None,
         };
-        self.say_to_plan(bench, Request::Failed { source, why });
+        self.send_swarm_request(environment, SwarmRequest::Failed { source, why: fault });
     }
 
     /// Handles an arrived piece of the file.
-    pub(super) fn piece(&mut self, bench: &mut WorkerEnvironment, token: u64) {
-        let now_ms = bench.world.queue.now_ms();
-        let host = bench.host.number;
-        let Some((from, coming)) = bench.world.links.came(now_ms, host, token) else { return };
+    pub(super) fn on_piece(&mut self, environment: &mut WorkerEnvironment, token: u64) {
+        let now_ms = environment.world.queue.now_ms();
+        let host = environment.host.number;
+        let Some((from, arrivals)) = environment.world.links.on_piece_arrived(now_ms, host, token)
+        else {
+            return;
+        };
 
         match from {
-            Machine::Coordinator(_) => bench.world.counts.mib_from_coordinators += 1,
-            Machine::Host(_) => bench.world.counts.mib_from_hosts += 1,
+            MachineId::Coordinator(_) => environment.world.counts.mib_from_coordinators += 1,
+            MachineId::Host(_) => environment.world.counts.mib_from_hosts += 1,
         }
-        bench.world.pieces(coming);
+        environment.world.schedule_pieces(arrivals);
 
-        let held = bench.world.links.held(host);
-        bench.world.note(Source::Host(host), "piece", &held.to_le_bytes(), || {
+        let held = environment.world.links.pieces_held(host);
+        environment.world.note(TraceSource::Host(host), "piece", &held.to_le_bytes(), || {
             format!("{held} from {from:?}")
         });
 
-        if bench.world.links.has_all(host) {
-            self.leave_source(bench);
-            self.say_to_plan(bench, Request::Done);
-            self.file_is_here(bench);
-        } else if held >= self.download.told + TELL_EVERY {
-            self.download.told = held;
-            self.say_to_plan(bench, Request::Progress { have: u64::from(held) * MIB });
+        if environment.world.links.has_all(host) {
+            self.leave_source(environment);
+            self.send_swarm_request(environment, SwarmRequest::Done);
+            self.on_file_complete(environment);
+        } else if held >= self.download.reported_pieces + PIECES_PER_REPORT {
+            self.download.reported_pieces = held;
+            self.send_swarm_request(
+                environment,
+                SwarmRequest::Progress { have: u64::from(held) * MIB },
+            );
         }
     }
 
-    fn file_is_here(&mut self, bench: &mut WorkerEnvironment) {
+    fn on_file_complete(&mut self, environment: &mut WorkerEnvironment) {
         for attempt in std::mem::take(&mut self.download.waiting) {
-            self.attempt_input(bench, attempt, Input::Fetched(Ok(())));
+            self.on_attempt_input(environment, attempt, AttemptEvent::Fetched(Ok(())));
         }
     }
 }

@@ -1,58 +1,69 @@
 //! Converts between today's requests and those of the releases. Pure.
 
 use super::KeeperFeatures;
-use super::forms::{
+use super::released_requests::{
     BaseSpawn, Confinement, ReleasedRequest, SpawnLimits, SpawnTerminal, StartOptions,
     UserAndCleanUp,
 };
 use crate::process::ProcessSpec;
 use crate::users::is_pool_id;
-use crate::wire::Request;
+use crate::wire::KeeperRequest;
 use lote_types::model::TerminalSize;
 use std::io;
 
-pub fn to_released(request: Request, keeper: KeeperFeatures) -> io::Result<ReleasedRequest> {
+pub fn to_released(
+    request: KeeperRequest,
+    features: KeeperFeatures,
+) -> io::Result<ReleasedRequest> {
     Ok(match request {
-        Request::Start(spec) => released_spawn(*spec, keeper)?,
-        Request::Hello => ReleasedRequest::Hello,
-        Request::Signal { key, signal } => ReleasedRequest::Signal { key, signal },
-        Request::End { key, grace_ms } => ReleasedRequest::End { key, grace_ms },
-        Request::List => ReleasedRequest::List,
-        Request::Deadline { at_ms, lease_ms } => ReleasedRequest::Deadline { at_ms, lease_ms },
-        Request::Acknowledge { key } => ReleasedRequest::Acknowledge { key },
-        Request::Shutdown { grace_ms } => ReleasedRequest::Shutdown { grace_ms },
-        Request::ShareCores(cores) => ReleasedRequest::ShareCores(cores),
+        KeeperRequest::Start(spec) => released_spawn(*spec, features)?,
+        KeeperRequest::Hello => ReleasedRequest::Hello,
+        KeeperRequest::Signal { key, signal } => ReleasedRequest::Signal { key, signal },
+        KeeperRequest::End { key, grace_ms } => ReleasedRequest::End { key, grace_ms },
+        KeeperRequest::List => ReleasedRequest::List,
+        KeeperRequest::Deadline { at_ms, lease_ms } => {
+            ReleasedRequest::Deadline { at_ms, lease_ms }
+        }
+        KeeperRequest::Acknowledge { key } => ReleasedRequest::Acknowledge { key },
+        KeeperRequest::Shutdown { grace_ms } => ReleasedRequest::Shutdown { grace_ms },
+        KeeperRequest::ShareCores(cores) => ReleasedRequest::ShareCores(cores),
     })
 }
 
 /// Chooses the request that carries as much of `spec` as the keeper supports. The worker refuses a
 /// task that cannot do without the rest.
-fn released_spawn(spec: ProcessSpec, keeper: KeeperFeatures) -> io::Result<ReleasedRequest> {
-    let (base, options) = split(spec);
-    if keeper.level > 0 {
+fn released_spawn(spec: ProcessSpec, features: KeeperFeatures) -> io::Result<ReleasedRequest> {
+    let (base, options) = split_spec(spec);
+    if features.level > 0 {
         return Ok(ReleasedRequest::Start(base, serde_json::to_string(&options)?));
     }
 
-    let StartOptions { more, terms, is_bound, terminal, .. } = options;
+    let StartOptions {
+        more: user_and_clean_up,
+        terms: limits,
+        is_bound: no_new_privs,
+        terminal,
+        ..
+    } = options;
     Ok(if let Some(TerminalSize { rows, columns }) = terminal {
         ReleasedRequest::SpawnInTerminal(
             base,
-            more,
-            terms,
-            SpawnTerminal { rows, columns, is_bound },
+            user_and_clean_up,
+            limits,
+            SpawnTerminal { rows, columns, is_bound: no_new_privs },
         )
-    } else if keeper.no_new_privs && is_bound {
-        ReleasedRequest::SpawnBound(base, more, terms)
-    } else if keeper.limits && terms != SpawnLimits::default() {
-        ReleasedRequest::SpawnOn(base, more, terms)
-    } else if keeper.credentials && more != UserAndCleanUp::default() {
-        ReleasedRequest::SpawnWith(base, more)
+    } else if features.no_new_privs && no_new_privs {
+        ReleasedRequest::SpawnBound(base, user_and_clean_up, limits)
+    } else if features.limits && limits != SpawnLimits::default() {
+        ReleasedRequest::SpawnOn(base, user_and_clean_up, limits)
+    } else if features.credentials && user_and_clean_up != UserAndCleanUp::default() {
+        ReleasedRequest::SpawnWith(base, user_and_clean_up)
     } else {
         ReleasedRequest::Spawn(base)
     })
 }
 
-fn split(spec: ProcessSpec) -> (BaseSpawn, StartOptions) {
+fn split_spec(spec: ProcessSpec) -> (BaseSpawn, StartOptions) {
     let base = BaseSpawn {
         key: spec.key,
         context: spec.context,
@@ -95,42 +106,56 @@ fn split(spec: ProcessSpec) -> (BaseSpawn, StartOptions) {
     (base, options)
 }
 
-pub fn from_released(request: ReleasedRequest) -> io::Result<Request> {
-    let start = |base, options| Request::Start(Box::new(join(base, options)));
-    let plain = StartOptions::default();
+pub fn from_released(request: ReleasedRequest) -> io::Result<KeeperRequest> {
+    let start = |base, options| KeeperRequest::Start(Box::new(join_spec(base, options)));
+    let defaults = StartOptions::default();
 
     Ok(match request {
         ReleasedRequest::Start(base, text) => start(base, serde_json::from_str(&text)?),
-        ReleasedRequest::Spawn(base) => start(base, plain),
-        ReleasedRequest::SpawnWith(base, more) => start(base, StartOptions { more, ..plain }),
-        ReleasedRequest::SpawnOn(base, more, terms) => {
-            start(base, StartOptions { more, terms, ..plain })
+        ReleasedRequest::Spawn(base) => start(base, defaults),
+        ReleasedRequest::SpawnWith(base, user_and_clean_up) => {
+            start(base, StartOptions { more: user_and_clean_up, ..defaults })
         }
-        ReleasedRequest::SpawnBound(base, more, terms) => {
-            start(base, StartOptions { more, terms, is_bound: true, ..plain })
+        ReleasedRequest::SpawnOn(base, user_and_clean_up, limits) => {
+            start(base, StartOptions { more: user_and_clean_up, terms: limits, ..defaults })
         }
+        ReleasedRequest::SpawnBound(base, user_and_clean_up, limits) => start(
+            base,
+            StartOptions { more: user_and_clean_up, terms: limits, is_bound: true, ..defaults },
+        ),
         ReleasedRequest::SpawnInTerminal(
             base,
-            more,
-            terms,
-            SpawnTerminal { rows, columns, is_bound },
+            user_and_clean_up,
+            limits,
+            SpawnTerminal { rows, columns, is_bound: no_new_privs },
         ) => {
             let terminal = Some(TerminalSize { rows, columns });
-            start(base, StartOptions { more, terms, is_bound, terminal, ..plain })
+            start(
+                base,
+                StartOptions {
+                    more: user_and_clean_up,
+                    terms: limits,
+                    is_bound: no_new_privs,
+                    terminal,
+                    ..defaults
+                },
+            )
         }
-        ReleasedRequest::Hello => Request::Hello,
-        ReleasedRequest::Signal { key, signal } => Request::Signal { key, signal },
-        ReleasedRequest::End { key, grace_ms } => Request::End { key, grace_ms },
-        ReleasedRequest::List => Request::List,
-        ReleasedRequest::Deadline { at_ms, lease_ms } => Request::Deadline { at_ms, lease_ms },
-        ReleasedRequest::Acknowledge { key } => Request::Acknowledge { key },
-        ReleasedRequest::Shutdown { grace_ms } => Request::Shutdown { grace_ms },
-        ReleasedRequest::ShareCores(cores) => Request::ShareCores(cores),
+        ReleasedRequest::Hello => KeeperRequest::Hello,
+        ReleasedRequest::Signal { key, signal } => KeeperRequest::Signal { key, signal },
+        ReleasedRequest::End { key, grace_ms } => KeeperRequest::End { key, grace_ms },
+        ReleasedRequest::List => KeeperRequest::List,
+        ReleasedRequest::Deadline { at_ms, lease_ms } => {
+            KeeperRequest::Deadline { at_ms, lease_ms }
+        }
+        ReleasedRequest::Acknowledge { key } => KeeperRequest::Acknowledge { key },
+        ReleasedRequest::Shutdown { grace_ms } => KeeperRequest::Shutdown { grace_ms },
+        ReleasedRequest::ShareCores(cores) => KeeperRequest::ShareCores(cores),
     })
 }
 
-fn join(base: BaseSpawn, options: StartOptions) -> ProcessSpec {
-    let is_user_of_pool = !options.is_person
+fn join_spec(base: BaseSpawn, options: StartOptions) -> ProcessSpec {
+    let is_pool_user = !options.is_person
         && options.more.credentials.is_some_and(|credentials| is_pool_id(credentials.user));
 
     ProcessSpec {
@@ -152,7 +177,7 @@ fn join(base: BaseSpawn, options: StartOptions) -> ProcessSpec {
         denied_devices: options.confinement.denied_devices,
         private_tmp: options.confinement.private_tmp,
         snapshot_mounts: options.confinement.snapshot,
-        no_new_privs: options.is_bound || is_user_of_pool,
+        no_new_privs: options.is_bound || is_pool_user,
         terminal: options.terminal,
         setup: options.setup,
         spared_until_ms: options.spared_until_ms,

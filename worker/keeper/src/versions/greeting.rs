@@ -4,25 +4,25 @@
 //! release. It acknowledges keys that no attempt has. A keeper answers the keys that it knows, and
 //! the others have no effect.
 
-use super::forms::ReleasedRequest;
+use super::released_requests::ReleasedRequest;
 use crate::process::LEVEL;
-use crate::table::Table;
-use crate::wire::{self, Event, GroupSupport};
+use crate::table::AttemptTable;
+use crate::wire::{self, CgroupSupport, KeeperEvent};
 
 pub const PROBES: [&str; 9] = [
-    wire::NOTHING,
-    wire::PEAKS,
-    wire::RESULTS,
-    wire::SHUTDOWNS,
-    wire::MORE,
-    wire::TERMS,
-    wire::BOUNDS,
-    wire::TERMINALS,
-    wire::START,
+    wire::USAGE_PROBE,
+    wire::PEAKS_PROBE,
+    wire::RESULTS_PROBE,
+    wire::SHUTDOWNS_PROBE,
+    wire::CREDENTIALS_PROBE,
+    wire::LIMITS_PROBE,
+    wire::NO_NEW_PRIVS_PROBE,
+    wire::TERMINALS_PROBE,
+    wire::START_PROBE,
 ];
 
 /// The worker's first frame. The keeper's answer ends with its listing.
-pub fn frame() -> Result<Vec<u8>, wire::Error> {
+pub fn first_frame() -> Result<Vec<u8>, wire::Error> {
     let mut requests = vec![ReleasedRequest::Hello];
     requests.extend(PROBES.map(|key| ReleasedRequest::Acknowledge { key: key.to_owned() }));
     requests.push(ReleasedRequest::List);
@@ -30,40 +30,40 @@ pub fn frame() -> Result<Vec<u8>, wire::Error> {
 }
 
 /// Forgets the features of the previous worker.
-pub fn reset(table: &mut Table) {
-    table.tells_usage = false;
-    table.tells_peaks = false;
-    table.tells_results = false;
-    table.tells_shutdowns = false;
+pub fn reset(table: &mut AttemptTable) {
+    table.reports_usage = false;
+    table.reports_peaks = false;
+    table.reports_results = false;
+    table.reports_shutdowns = false;
 }
 
-pub fn answer(probe: &str, groups: Option<GroupSupport>, table: &mut Table) {
+pub fn answer_probe(probe: &str, cgroup_support: Option<CgroupSupport>, table: &mut AttemptTable) {
     match probe {
-        wire::NOTHING => table.tells_usage = true,
-        wire::PEAKS => table.tells_peaks = true,
-        wire::RESULTS => table.tells_results = true,
-        wire::SHUTDOWNS => table.tells_shutdowns = true,
-        wire::MORE => table.outbox.push_back(Event::KnowsMore),
-        wire::TERMS => table.outbox.push_back(Event::KnowsTerms),
-        wire::BOUNDS => table.outbox.push_back(Event::KnowsBounds),
-        wire::TERMINALS => table.outbox.push_back(Event::KnowsTerminals),
-        wire::START => {
-            table.outbox.push_back(Event::KnowsStart(LEVEL));
-            table.outbox.extend(groups.map(Event::KnowsGroups));
+        wire::USAGE_PROBE => table.reports_usage = true,
+        wire::PEAKS_PROBE => table.reports_peaks = true,
+        wire::RESULTS_PROBE => table.reports_results = true,
+        wire::SHUTDOWNS_PROBE => table.reports_shutdowns = true,
+        wire::CREDENTIALS_PROBE => table.outbox.push_back(KeeperEvent::KnowsMore),
+        wire::LIMITS_PROBE => table.outbox.push_back(KeeperEvent::KnowsTerms),
+        wire::NO_NEW_PRIVS_PROBE => table.outbox.push_back(KeeperEvent::KnowsBounds),
+        wire::TERMINALS_PROBE => table.outbox.push_back(KeeperEvent::KnowsTerminals),
+        wire::START_PROBE => {
+            table.outbox.push_back(KeeperEvent::KnowsStart(LEVEL));
+            table.outbox.extend(cgroup_support.map(KeeperEvent::KnowsGroups));
         }
         _ => {}
     }
 }
 
-pub fn is_reply(event: &Event) -> bool {
+pub fn is_reply(event: &KeeperEvent) -> bool {
     matches!(
         event,
-        Event::Hello { .. }
-            | Event::KnowsMore
-            | Event::KnowsTerms
-            | Event::KnowsBounds
-            | Event::KnowsTerminals
-            | Event::KnowsStart(_)
-            | Event::KnowsGroups(_)
+        KeeperEvent::Hello { .. }
+            | KeeperEvent::KnowsMore
+            | KeeperEvent::KnowsTerms
+            | KeeperEvent::KnowsBounds
+            | KeeperEvent::KnowsTerminals
+            | KeeperEvent::KnowsStart(_)
+            | KeeperEvent::KnowsGroups(_)
     )
 }

@@ -1,9 +1,9 @@
 //! The bytes that keepers of the releases read, and that their workers write.
 
-use super::forms::{BaseSpawn, ReleasedRequest, UserAndCleanUp};
+use super::released_requests::{BaseSpawn, ReleasedRequest, UserAndCleanUp};
 use super::*;
 use crate::process::ProcessSpec;
-use crate::users::{Credentials, POOL_IDS_FIRST};
+use crate::users::{POOL_IDS_FIRST, UnixCredentials};
 use lote_types::model::TerminalSize;
 
 fn keeper(level: u32) -> KeeperFeatures {
@@ -17,15 +17,15 @@ fn keeper(level: u32) -> KeeperFeatures {
     }
 }
 
-fn start(spec: ProcessSpec) -> Request {
-    Request::Start(Box::new(spec))
+fn start(spec: ProcessSpec) -> KeeperRequest {
+    KeeperRequest::Start(Box::new(spec))
 }
 
-fn read_all(mut frames: &[u8]) -> Vec<Request> {
+fn read_all(mut frames: &[u8]) -> Vec<KeeperRequest> {
     std::iter::from_fn(|| read_requests(&mut frames).unwrap()).flatten().collect()
 }
 
-fn check_frozen(level: u32, requests: &[Request], expected: &str) {
+fn check_frozen(level: u32, requests: &[KeeperRequest], expected: &str) {
     let frame = keeper(level).encode(requests).unwrap();
     assert_eq!(frame.iter().map(|byte| format!("{byte:02x}")).collect::<String>(), expected);
     assert_eq!(read_all(&frame), requests);
@@ -47,14 +47,14 @@ fn plain_process() -> ProcessSpec {
 #[test]
 fn requests_are_frozen() {
     let mut requests = [
-        Request::Hello,
+        KeeperRequest::Hello,
         start(plain_process()),
-        Request::Signal { key: "k".into(), signal: 15 },
-        Request::End { key: "k".into(), grace_ms: 5 },
-        Request::List,
-        Request::Deadline { at_ms: 1, lease_ms: 2 },
-        Request::Acknowledge { key: "k".into() },
-        Request::Shutdown { grace_ms: 3 },
+        KeeperRequest::Signal { key: "k".into(), signal: 15 },
+        KeeperRequest::End { key: "k".into(), grace_ms: 5 },
+        KeeperRequest::List,
+        KeeperRequest::Deadline { at_ms: 1, lease_ms: 2 },
+        KeeperRequest::Acknowledge { key: "k".into() },
+        KeeperRequest::Shutdown { grace_ms: 3 },
     ];
     check_frozen(
         0,
@@ -62,7 +62,7 @@ fn requests_are_frozen() {
         "34000000010108000106332f313723310104747275650101410162022f77022f6f022f6501070002016b1e03016b050405010206016b0703",
     );
 
-    requests[1] = Request::ShareCores(vec![9]);
+    requests[1] = KeeperRequest::ShareCores(vec![9]);
     check_frozen(1, &requests, "18000000010108000d010902016b1e03016b050405010206016b0703");
     check_frozen(LEVEL, &requests, "180000000102080008010902016b1e03016b050405010206016b0703");
 }
@@ -70,7 +70,7 @@ fn requests_are_frozen() {
 #[test]
 fn each_setting_reaches_a_keeper_of_8974e15_by_its_request() {
     let empty = ProcessSpec::default;
-    let credentials = Some(Credentials { user: 1, group: 2, also: 3 });
+    let credentials = Some(UnixCredentials { user: 1, group: 2, also: 3 });
     let terminal = Some(TerminalSize { rows: 24, columns: 80 });
 
     for (spec, bytes) in [
@@ -133,7 +133,7 @@ fn no_option_of_7732dae_is_lost_or_added() {
 #[test]
 fn a_pools_user_from_a_released_worker_gets_no_new_privs() {
     for (user, no_new_privs) in [(POOL_IDS_FIRST, true), (1_000, false)] {
-        let credentials = Some(Credentials { user, group: 1, also: 1 });
+        let credentials = Some(UnixCredentials { user, group: 1, also: 1 });
         let request = ReleasedRequest::SpawnWith(
             BaseSpawn::default(),
             UserAndCleanUp { credentials, ..Default::default() },

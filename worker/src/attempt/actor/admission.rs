@@ -1,29 +1,29 @@
-//! What comes before an attempt counts as started: the machine's health, the prolog, and a look at
+//! What comes before an attempt counts as started: the machine's health, the prolog, and a check of
 //! the task's folder.
 //!
 //! The leader hears of the start only afterwards. If the worker restarts before that, the leader
 //! sends the same attempt again, so a task that must not run twice does not fail without having
 //! run.
 
-use super::{AttemptActor, AttemptName, AttemptSubject, Progress};
-use crate::attempt::machine::{Effects, Input};
-use crate::context::{HostContext, guarded};
+use super::{AttemptActor, AttemptName, AttemptProgress, AttemptSubject};
+use crate::attempt::state_machine::{AttemptEffects, AttemptEvent};
+use crate::context::{HostContext, catch_panic};
 use crate::hooks::HookJob;
-use crate::users::User;
+use crate::users::TaskUser;
 use crate::users::output_files::as_user;
 use actix::Context;
-use lote_types::model::{AttemptOutcome, RestartCause, SetupFailure, SetupLack};
+use lote_types::model::{AttemptOutcome, InaccessibleResource, RestartCause, SetupFailure};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a file server may take to show the task's folder.
-const FOLDER_WITHIN: Duration = Duration::from_secs(60);
+const FOLDER_CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 /// The exit code that shells use for a program that cannot be executed.
 const CANNOT_RUN: i32 = 126;
 
 #[derive(Debug, Default)]
-pub(super) struct Admission {
+pub(super) struct AdmissionState {
     /// Whether the attempt has yet to pass the prolog and the checks.
     is_pending: bool,
     is_start_deferred: bool,
@@ -54,23 +54,23 @@ impl AttemptActor {
         let has_checks = self.host.hooks.delays_tasks() || self.needed_folder().is_some();
         if has_checks && self.hook_job().is_some() {
             self.admission.is_pending = true;
-            self.machine.await_admission();
+            self.state_machine.await_admission();
         }
         self.admission.is_start_deferred = self.admission.is_pending || self.starts_with_process();
     }
 
-    /// Whether the node must wait for [`Progress::Began`] before it reports the start.
+    /// Whether the node must wait for [`AttemptProgress::Began`] before it reports the start.
     pub fn defers_start(&self) -> bool {
         self.admission.is_start_deferred
     }
 
-    pub(super) fn begin(&mut self, first: Effects, ctx: &mut Context<Self>) {
-        if self.done {
+    pub(super) fn begin(&mut self, initial_effects: AttemptEffects, ctx: &mut Context<Self>) {
+        if self.is_done {
             return;
         }
         if self.admission.is_pending {
             self.admit(ctx);
-        } else if let Err(fault) = guarded(|| self.carry_out(first, ctx)) {
+        } else if let Err(fault) = catch_panic(|| self.execute_effects(initial_effects, ctx)) {
             self.crash(&fault, ctx);
         }
     }
@@ -86,12 +86,12 @@ impl AttemptActor {
         let folder = self.needed_folder().cloned().zip(self.user.clone().ok());
 
         let checks = async move {
-            let turned_away = |cause| Err(AttemptOutcome::Interrupted { exit_code: None, cause });
+            let reject = |cause| Err(AttemptOutcome::Interrupted { exit_code: None, cause });
             if !host.hooks.is_healthy().await {
-                return turned_away(RestartCause::NodeFault);
+                return reject(RestartCause::NodeFault);
             }
             if !host.hooks.run_prolog(key, task, &job).await {
-                return turned_away(RestartCause::PrologFailed);
+                return reject(RestartCause::PrologFailed);
             }
             match folder {
                 Some((folder, user)) => check_folder(&host, &folder, user).await,
@@ -99,11 +99,12 @@ impl AttemptActor {
             }
         };
 
-        self.transfer = Some(self.spawn_step(async { Ok(checks.await) }, Input::Admitted, ctx));
+        self.transfer =
+            Some(self.spawn_step(async { Ok(checks.await) }, AttemptEvent::Admitted, ctx));
     }
 
     /// Called when the attempt's own work begins.
-    pub(super) fn note_admitted(&mut self) {
+    pub(super) fn on_admitted(&mut self) {
         if std::mem::take(&mut self.admission.is_pending) {
             self.started = self.host.clock.now();
             self.admission.needs_epilog = self.host.hooks.has_epilog();
@@ -117,7 +118,7 @@ impl AttemptActor {
         if std::mem::take(&mut self.admission.is_start_deferred)
             && let AttemptName::Task(attempt) = self.name
         {
-            self.parent.progress.do_send(Progress::Began(attempt, self.started));
+            self.parent.progress.do_send(AttemptProgress::Began(attempt, self.started));
         }
     }
 
@@ -129,8 +130,8 @@ impl AttemptActor {
     /// Returns the run of the epilog, if the attempt needs one. After an unfinished prolog it may
     /// fail, as it may find nothing to undo.
     pub(super) fn epilog(&self) -> Option<impl Future<Output = ()> + use<>> {
-        let Admission { is_pending, needs_epilog, .. } = self.admission;
-        let is_due = needs_epilog || (is_pending && self.host.hooks.is_epilog_owed(&self.key()));
+        let AdmissionState { is_pending, needs_epilog, .. } = self.admission;
+        let is_due = needs_epilog || (is_pending && self.host.hooks.is_epilog_pending(&self.key()));
         if !is_due {
             return None;
         }
@@ -146,13 +147,13 @@ impl AttemptActor {
 async fn check_folder(
     host: &HostContext,
     folder: &str,
-    user: Option<User>,
+    user: Option<TaskUser>,
 ) -> Result<(), AttemptOutcome> {
     let name = user.as_ref().map_or(&host.user, |user| &user.name).clone();
     // Looking up `.` takes the same rights as entering the folder.
     let inside = Path::new(folder).join(".");
-    let look = tokio::task::spawn_blocking(move || as_user(user.as_ref(), || inside.metadata()));
-    let why = match tokio::time::timeout(FOLDER_WITHIN, look).await {
+    let probe = tokio::task::spawn_blocking(move || as_user(user.as_ref(), || inside.metadata()));
+    let cause = match tokio::time::timeout(FOLDER_CHECK_TIMEOUT, probe).await {
         Ok(Ok(Ok(_))) => {
             host.known_folders.add(folder);
             return Ok(());
@@ -163,9 +164,12 @@ async fn check_folder(
     };
 
     let reason =
-        format!("this task runs as {name} on {}, who cannot enter {folder}: {why}", host.name);
-    let lack =
-        if host.known_folders.contains(folder) { SetupLack::KnownFolder } else { SetupLack::Path };
+        format!("this task runs as {name} on {}, who cannot enter {folder}: {cause}", host.name);
+    let lack = if host.known_folders.contains(folder) {
+        InaccessibleResource::KnownFolder
+    } else {
+        InaccessibleResource::Path
+    };
     Err(AttemptOutcome::SetupFailed(Box::new(SetupFailure {
         exit_code: CANNOT_RUN,
         upload: None,

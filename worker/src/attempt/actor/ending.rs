@@ -1,12 +1,12 @@
 //! Handles the end of an attempt: cleans up on the machine, runs the epilog, and reports the
 //! outcome to the node.
 
-use super::{AttemptActor, AttemptSubject, Done};
-use crate::attempt::traces::SetupStep;
+use super::{AttemptActor, AttemptDone, AttemptSubject};
+use crate::attempt::diagnose::SetupStep;
 use actix::{ActorContext, ActorFutureExt, AsyncContext, Context, WrapFuture};
 use futures::future::OptionFuture;
-use lote_types::model::{AttemptOutcome, Others, SetupFailure, SetupLack};
-use lote_types::protocol::host::Part;
+use lote_types::model::{AttemptOutcome, ExtraProperties, InaccessibleResource, SetupFailure};
+use lote_types::protocol::host::AttemptRole;
 
 impl AttemptActor {
     pub(super) fn finish(
@@ -15,32 +15,32 @@ impl AttemptActor {
         survivors: u32,
         ctx: &mut Context<Self>,
     ) {
-        if std::mem::replace(&mut self.done, true) {
+        if std::mem::replace(&mut self.is_done, true) {
             return;
         }
 
-        if let Some(mark) = self.mark() {
+        if let Some(mark) = self.marker_path() {
             let _ = std::fs::remove_file(mark);
         }
         if self.is_in_container() {
-            let _ = std::fs::remove_dir_all(self.private());
-            if self.part() != Part::Application {
-                let _ = std::fs::remove_file(self.container_id());
+            let _ = std::fs::remove_dir_all(self.secrets_directory());
+            if self.role() != AttemptRole::Application {
+                let _ = std::fs::remove_file(self.container_id_path());
             }
         }
 
-        let outcome = self.look_at_setup(outcome);
-        let outcome = self.over_memory_elsewhere(&outcome).unwrap_or(outcome);
+        let outcome = self.classify_setup_failure(outcome);
+        let outcome = self.remote_over_memory_outcome(&outcome).unwrap_or(outcome);
 
         let closing = self.close_slurm_job(&outcome);
         let epilog = self.epilog();
-        self.following.take().into_iter().for_each(|following| _ = ctx.cancel_future(following));
+        self.live_output.take().into_iter().for_each(|handle| _ = ctx.cancel_future(handle));
         let saving = self.save_result(&outcome);
         if closing.is_none() && saving.is_none() && epilog.is_none() {
-            return self.report(outcome, survivors, None, ctx);
+            return self.report_done(outcome, survivors, None, ctx);
         }
 
-        let is_subtask = matches!(self.part(), Part::Coordination { .. });
+        let is_subtask = matches!(self.role(), AttemptRole::Coordination { .. });
         let work = async move {
             let result = OptionFuture::from(closing).await;
             let outcome = match (outcome, OptionFuture::from(saving).await.flatten()) {
@@ -58,47 +58,50 @@ impl AttemptActor {
         };
 
         ctx.spawn(work.into_actor(self).map(move |(outcome, result), actor, ctx| {
-            actor.report(outcome, survivors, result, ctx)
+            actor.report_done(outcome, survivors, result, ctx)
         }));
     }
 
     /// Distinguishes a failed setup from an exit of the task's program, and records the folder in
     /// which the program ran.
-    fn look_at_setup(&self, outcome: AttemptOutcome) -> AttemptOutcome {
+    fn classify_setup_failure(&self, outcome: AttemptOutcome) -> AttemptOutcome {
         let AttemptOutcome::Exited { exit_code, upload } = outcome else { return outcome };
-        let known = &self.host.known_folders;
+        let known_folders = &self.host.known_folders;
         let folder = self.process().and_then(|process| process.folder.as_deref());
         let lack = match self.failed_step {
             None => {
                 folder
                     .into_iter()
                     .filter(|_| self.mounted().is_none())
-                    .for_each(|folder| known.add(folder));
+                    .for_each(|folder| known_folders.add(folder));
                 return AttemptOutcome::Exited { exit_code, upload };
             }
-            Some(SetupStep::Folder) if folder.is_some_and(|folder| known.contains(folder)) => {
-                SetupLack::KnownFolder
+            Some(SetupStep::Folder)
+                if folder.is_some_and(|folder| known_folders.contains(folder)) =>
+            {
+                InaccessibleResource::KnownFolder
             }
-            Some(SetupStep::Folder | SetupStep::File) => SetupLack::Path,
-            Some(SetupStep::Program) => SetupLack::Program,
+            Some(SetupStep::Folder | SetupStep::File) => InaccessibleResource::Path,
+            Some(SetupStep::Program) => InaccessibleResource::Program,
         };
 
-        let reason = self.said.strip_prefix("lote: ").unwrap_or(&self.said).to_owned();
+        let reason =
+            self.failure_line.strip_prefix("lote: ").unwrap_or(&self.failure_line).to_owned();
         AttemptOutcome::SetupFailed(Box::new(SetupFailure { exit_code, upload, reason, lack }))
     }
 
-    fn report(
+    fn report_done(
         &mut self,
         outcome: AttemptOutcome,
         survivors: u32,
-        result: Option<Others>,
+        result: Option<ExtraProperties>,
         ctx: &mut Context<Self>,
     ) {
         // Release the reserved resources before the leader learns of the end and assigns them to
         // another attempt.
-        self.seat = None;
+        self.reservation = None;
 
-        let said = match outcome {
+        let failure_line = match outcome {
             AttemptOutcome::Exited { exit_code: 0, .. } | AttemptOutcome::Killed { .. } => None,
             AttemptOutcome::Interrupted { exit_code, cause } => {
                 if let (Some(_), AttemptSubject::Task(work)) = (exit_code, &self.subject) {
@@ -108,14 +111,20 @@ impl AttemptActor {
             }
             AttemptOutcome::Exited { .. }
             | AttemptOutcome::SetupFailed(_)
-            | AttemptOutcome::NotStarted(_) => Some(std::mem::take(&mut self.said)),
+            | AttemptOutcome::NotStarted(_) => Some(std::mem::take(&mut self.failure_line)),
             // For these outcomes the last line of output is not the cause, so report no text.
             AttemptOutcome::WallClock { .. }
             | AttemptOutcome::OverMemory { .. }
             | AttemptOutcome::Lost { .. } => Some(String::new()),
         };
 
-        self.parent.done.do_send(Done { name: self.name, outcome, survivors, said, result });
+        self.parent.done.do_send(AttemptDone {
+            name: self.name,
+            outcome,
+            survivors,
+            said: failure_line,
+            result,
+        });
         ctx.stop();
     }
 }

@@ -4,10 +4,10 @@ use super::{AttemptActor, AttemptSubject};
 use crate::attempt::idle::{Activity, IdleWatch};
 use actix::{ActorFutureExt, AsyncContext, Context, Handler, Message, WrapFuture};
 use lote_keeper::measure;
-use lote_keeper::measure::Measured;
+use lote_keeper::measure::MeasuredUsage;
+use lote_types::format::duration;
 use lote_types::model::{IdleQuestion, IdleReport};
 use lote_types::protocol::host::HostMessage;
-use lote_types::words::duration;
 use std::time::Duration;
 
 /// The leader asks whether the attempt is still idle.
@@ -16,10 +16,10 @@ use std::time::Duration;
 pub struct ConfirmIdle(pub IdleQuestion);
 
 #[derive(Debug)]
-pub(super) struct Idling {
+pub(super) struct IdleMonitor {
     watch: IdleWatch,
     /// Whether a measurement is under way. The leader repeats its question, so none has to queue.
-    is_looking: bool,
+    is_measuring: bool,
     /// The latest question, which the next finished measurement answers.
     question: Option<IdleQuestion>,
 }
@@ -27,25 +27,34 @@ pub(super) struct Idling {
 impl AttemptActor {
     pub(super) fn watch_idleness(&mut self, ctx: &mut Context<Self>) {
         let AttemptSubject::Task(work) = &self.subject else { return };
-        let Some(watch) = IdleWatch::of(&work.launch, self.host.clock.now()) else { return };
-        ctx.run_interval(Duration::from_millis(watch.look_every_ms()), AttemptActor::look_if_idle);
-        self.idling = Some(Box::new(Idling { watch, is_looking: false, question: None }));
+        let Some(watch) = IdleWatch::for_launch(&work.launch, self.host.clock.now()) else {
+            return;
+        };
+        ctx.run_interval(
+            Duration::from_millis(watch.sample_interval_ms()),
+            AttemptActor::measure_idleness,
+        );
+        self.idling = Some(Box::new(IdleMonitor { watch, is_measuring: false, question: None }));
     }
 
-    fn look_if_idle(&mut self, ctx: &mut Context<Self>) {
-        let Some(idling) = self.idling.as_mut().filter(|idling| !idling.is_looking) else { return };
-        idling.is_looking = true;
+    fn measure_idleness(&mut self, ctx: &mut Context<Self>) {
+        let Some(idling) = self.idling.as_mut().filter(|idling| !idling.is_measuring) else {
+            return;
+        };
+        idling.is_measuring = true;
 
-        let keeper = self.host.data_dir.join("keeper");
+        let keeper_dir = self.host.data_dir.join("keeper");
         let keys = [self.key()];
-        let look = tokio::task::spawn_blocking(move || measure::ask(&keeper, &keys).ok());
+        let measurement =
+            tokio::task::spawn_blocking(move || measure::request_usage(&keeper_dir, &keys).ok());
         ctx.spawn(
-            look.into_actor(self)
+            measurement
+                .into_actor(self)
                 .map(|measured, actor, _| actor.report_idleness(measured.ok().flatten())),
         );
     }
 
-    fn report_idleness(&mut self, measured: Option<Measured>) {
+    fn report_idleness(&mut self, measured: Option<MeasuredUsage>) {
         let key = self.key();
         let (AttemptSubject::Task(work), Some(idling)) = (&self.subject, &mut self.idling) else {
             return;
@@ -58,24 +67,24 @@ impl AttemptActor {
         let was_warned = idling.watch.idle().is_some();
         idling.watch.note(
             now,
-            measured.map(|Measured { cpu_percent, cpu_ms, .. }| Activity {
+            measured.map(|MeasuredUsage { cpu_percent, cpu_ms, .. }| Activity {
                 unused_ms,
                 cpu_percent,
                 cpu_ms,
             }),
         );
-        idling.is_looking = false;
+        idling.is_measuring = false;
 
         let idle = idling.watch.idle();
         if !was_warned && let Some(span) = idle {
-            let left = duration(span.until.since_ms(now.time));
+            let remaining = duration(span.until.since_ms(now.time));
             let warning = format!(
-                "this task leaves its GPUs idle; in {left} it may be ended for a waiting job"
+                "this task leaves its GPUs idle; in {remaining} it may be ended for a waiting job"
             );
             self.host.terminals.notify(&key, &warning);
         }
 
-        // Every look is reported, because a change of leader drops messages.
+        // Every measurement is reported, because a change of leader drops messages.
         let report =
             IdleReport { attempt: work.launch.attempt, idle, answers: idling.question.take() };
         self.host.outgoing.push(HostMessage::Idle { node, report });
@@ -88,7 +97,7 @@ impl Handler<ConfirmIdle> for AttemptActor {
     fn handle(&mut self, ConfirmIdle(question): ConfirmIdle, ctx: &mut Self::Context) {
         if let Some(idling) = &mut self.idling {
             idling.question = Some(question);
-            self.look_if_idle(ctx);
+            self.measure_idleness(ctx);
         }
     }
 }

@@ -1,22 +1,22 @@
 //! Describes an attempt's process, and asks the keeper to start it.
 
 use super::{AttemptActor, AttemptInput, AttemptSubject};
-use crate::attempt::container::{self, Trust};
-use crate::attempt::machine::{Input, ProcessEnd};
+use crate::attempt::command_line::split_words;
+use crate::attempt::container::{self, ContainerTrust};
+use crate::attempt::state_machine::{AttemptEvent, ProcessEnd};
 use crate::attempt::versions::{SavedAttempt, task_for_keeper};
-use crate::attempt::words::words;
 use crate::attempt::{coordination, output, process, sent_files, slurm_commands};
 use crate::users::ids::is_pool_id;
-use crate::users::rights::acting_as;
-use crate::users::{TaskUsers, group_of};
+use crate::users::permissions::acting_as;
+use crate::users::{TaskUsers, pool_group_id};
 use actix::{AsyncContext, Context};
 use lote_keeper::process::ProcessSpec;
-use lote_keeper::wire::{Request, SpawnError};
-use lote_shared::machine::is_nosuid;
+use lote_keeper::wire::{KeeperRequest, SpawnError};
+use lote_shared::machine_id::is_nosuid;
 use lote_types::model::{
     Assignment, Container, EnvironmentSetting, FailureInfo, Terminal, TerminalSize, UserIdentity,
 };
-use lote_types::protocol::host::Part;
+use lote_types::protocol::host::AttemptRole;
 use lote_types::spec::{TaskSpec, slurm};
 use std::fs::File;
 use std::mem::take;
@@ -25,19 +25,19 @@ use std::path::PathBuf;
 impl AttemptActor {
     pub(super) fn launch(&mut self, ctx: &mut Context<Self>) {
         match self.describe_process() {
-            Ok(spec) => self.host.ask_keeper(Request::Start(Box::new(spec))),
+            Ok(spec) => self.host.send_to_keeper(KeeperRequest::Start(Box::new(spec))),
             Err(message) => {
                 let end = ProcessEnd::NotSpawned { error: SpawnError::Launch, message };
-                return ctx.notify(AttemptInput(Input::Process(end)));
+                return ctx.notify(AttemptInput(AttemptEvent::Process(end)));
             }
         }
 
         self.report_deferred_start();
-        self.mail_start();
+        self.send_start_mail();
         self.watch_terminal();
         self.watch_idleness(ctx);
         self.follow_output(ctx);
-        self.watch_mark(ctx);
+        self.watch_marker(ctx);
         self.watch_container(ctx);
     }
 
@@ -45,9 +45,11 @@ impl AttemptActor {
     fn describe_process(&self) -> Result<ProcessSpec, String> {
         self.check_container().map_err(|failure| failure.message)?;
 
-        let (stdout, stderr) = match self.part() {
-            Part::Coordination { number, .. } => coordination::streams(&self.directories, number),
-            Part::Whole | Part::Application => {
+        let (stdout, stderr) = match self.role() {
+            AttemptRole::Coordination { number, .. } => {
+                coordination::streams(&self.directories, number)
+            }
+            AttemptRole::Whole | AttemptRole::Application => {
                 (self.directories.stdout(), self.directories.stderr())
             }
         };
@@ -65,13 +67,13 @@ impl AttemptActor {
             snapshot_mounts: self.mounts.clone(),
             leave_children: matches!(self.subject, AttemptSubject::Start { .. }),
             spared_until_ms: self.spared_until_ms(),
-            shutdown_grace_ms: Some(self.machine.grace_ms()),
+            shutdown_grace_ms: Some(self.state_machine.grace_ms()),
             ..ProcessSpec::default()
         };
         self.set_limits(&mut spec);
 
         if let Some(Err(reason)) = &self.sent_files_verdict {
-            return Ok(ProcessSpec { arguments: sent_files::refusal(reason), ..spec });
+            return Ok(ProcessSpec { arguments: sent_files::failing_command(reason), ..spec });
         }
 
         match &self.subject {
@@ -135,7 +137,7 @@ impl AttemptActor {
         let mut launch = work.launch.clone();
         // A restarted worker recovers the attempt's reserved resources from these environment
         // variables.
-        for (name, value) in self.seat.iter().flat_map(|seat| seat.settings()) {
+        for (name, value) in self.reservation.iter().flat_map(|seat| seat.settings()) {
             launch.spec.environment.push(EnvironmentSetting { name: name.to_owned(), value });
         }
         if let Some(mounted) =
@@ -149,31 +151,31 @@ impl AttemptActor {
         let job = (*work.job).clone();
         let launch = Box::new(launch.into());
         match work.launch.part {
-            Part::Whole => SavedAttempt::Task { started_ms, job, launch },
+            AttemptRole::Whole => SavedAttempt::Task { started_ms, job, launch },
             part => SavedAttempt::Part { started_ms, job, launch, part },
         }
     }
 
     fn split_command(&self, command_line: &str) -> Result<Vec<String>, String> {
-        words(command_line).ok_or_else(|| {
-            self.make_empty_streams();
+        split_words(command_line).ok_or_else(|| {
+            self.create_empty_streams();
             "the command line has a quote that is not closed".to_owned()
         })
     }
 
     fn set_task_command(&self, task: &TaskSpec, spec: &mut ProcessSpec) -> Result<(), String> {
         spec.arguments = self.split_command(&task.command_line)?;
-        spec.guest_command = self.guest_command();
+        spec.guest_command = self.step_command();
 
-        let mut environment = self.environment_of(Some(task));
-        if environment.contains_key(slurm::VARIABLE)
+        let mut environment = self.environment_for(Some(task));
+        if environment.contains_key(slurm::OPTIONS_VARIABLE)
             && !self.is_in_container()
             && let Some(path) = environment.get_mut("PATH")
         {
             slurm_commands::add_to_path(path, &self.host.data_dir, self.host.program.as_ref());
         }
 
-        if let Some(wanted) = &task.process {
+        if let Some(settings) = &task.process {
             let local = process::LocalValues {
                 working: &self.directories.working(),
                 program: &self.host.program,
@@ -181,8 +183,8 @@ impl AttemptActor {
                 output: self.output_to(),
                 earlier_output_suffix: task.earlier_output_suffix(),
             };
-            process::add_setup(wanted, local, spec);
-            process::add_slurm_variables(wanted, self.started.time.0 / 1_000, &mut environment);
+            process::add_setup(settings, local, spec);
+            process::add_slurm_variables(settings, self.started.time.0 / 1_000, &mut environment);
         }
 
         spec.environment = environment.into_iter().collect();
@@ -200,28 +202,28 @@ impl AttemptActor {
         let label = format!("{boot}/{}", spec.key);
         (spec.clean_up_command, spec.clean_up_environment) = container::remove(&label);
 
-        let mark = self.mark();
-        let role = match (&mark, self.part()) {
-            (Some(mark), _) => container::Role::Coordinates(mark),
-            (None, Part::Application) => container::Role::Follows,
-            (None, _) => container::Role::Alone,
+        let mark = self.marker_path();
+        let role = match (&mark, self.role()) {
+            (Some(mark), _) => container::ContainerRole::Coordinates(mark),
+            (None, AttemptRole::Application) => container::ContainerRole::Follows,
+            (None, _) => container::ContainerRole::Alone,
         };
         let images = self.host.node_directory(&self.node.grant.node_id).join("images");
         let paths = container::ContainerPaths {
             node: &self.node.layout,
             directories: &self.directories,
-            private: &self.private(),
-            id: &self.container_id(),
+            private: &self.secrets_directory(),
+            id: &self.container_id_path(),
             label: &label,
             boot: &boot,
             authorities: self
                 .host
                 .trust
                 .file()
-                .map(|known| container::Authorities { known, images: &images }),
+                .map(|known| container::CaBundlePaths { known, images: &images }),
         };
 
-        let trust = Trust::new(self.host.task_users, group_of(&self.node.grant));
+        let trust = ContainerTrust::new(self.host.task_users, pool_group_id(&self.node.grant));
         let (arguments, environment) = container::command(
             container,
             take(&mut spec.arguments),
@@ -241,13 +243,13 @@ impl AttemptActor {
     fn wrap_in_shell(&self, spec: &mut ProcessSpec) -> Result<(), String> {
         let program = spec.arguments.first().cloned().unwrap_or_default();
 
-        if let Some(mark) = self.mark() {
+        if let Some(mark) = self.marker_path() {
             spec.arguments = coordination::wrap(take(&mut spec.arguments), path_text(mark)?);
             spec.wrapped_program = Some(program);
         } else if self.process().is_none()
-            && let Some(to) = self.output_to()
+            && let Some(output) = self.output_to()
         {
-            spec.arguments = output::wrap(&to, take(&mut spec.arguments));
+            spec.arguments = output::wrap(&output, take(&mut spec.arguments));
             spec.wrapped_program = Some(program);
         }
         Ok(())
@@ -269,7 +271,7 @@ impl AttemptActor {
             return Ok(());
         }
 
-        let refuse = |why: &str| Err(FailureInfo::user("ContainerInvalidSettings", why));
+        let refuse = |reason: &str| Err(FailureInfo::user("ContainerInvalidSettings", reason));
         match self.subject.assignment() {
             Some(Assignment { forbids_containers: true, .. }) => refuse(
                 "People run containers only in pools that have a containerConfiguration; ask an \
@@ -293,7 +295,7 @@ impl AttemptActor {
     pub(super) fn terminal(&self) -> Option<Terminal> {
         match &self.subject {
             AttemptSubject::Task(work)
-                if !matches!(work.launch.part, Part::Coordination { .. })
+                if !matches!(work.launch.part, AttemptRole::Coordination { .. })
                     && !self.is_in_container() =>
             {
                 Terminal::of(&work.launch.spec.others)
@@ -303,7 +305,7 @@ impl AttemptActor {
     }
 
     /// The directory in which secrets are passed to the container runtime; tasks cannot see it.
-    pub(super) fn private(&self) -> PathBuf {
+    pub(super) fn secrets_directory(&self) -> PathBuf {
         let key = self.key();
         let name = key.split_once('/').map_or(key.as_str(), |(_, name)| name);
         self.host.node_directory(&self.node.grant.node_id).join("private").join(name)
@@ -319,12 +321,12 @@ impl AttemptActor {
 
     /// Creates empty stdout and stderr files, so that users can fetch them even though the command
     /// never started.
-    fn make_empty_streams(&self) {
+    fn create_empty_streams(&self) {
         let files = [self.directories.stdout(), self.directories.stderr()];
-        let make = || files.iter().for_each(|file| drop(File::create_new(file)));
+        let create = || files.iter().for_each(|file| drop(File::create_new(file)));
         match self.credentials() {
-            Some(credentials) => drop(acting_as(credentials, make)),
-            None => make(),
+            Some(credentials) => drop(acting_as(credentials, create)),
+            None => create(),
         }
     }
 }

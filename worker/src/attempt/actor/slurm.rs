@@ -1,81 +1,87 @@
 //! The extra work for a job submitted with Slurm's commands: sends its mails, writes its last
 //! output line, and reports its steps.
 
-use super::{AttemptActor, AttemptSubject, TRACES_WITHIN};
+use super::{AttemptActor, AttemptSubject, DIAGNOSIS_TIMEOUT};
 use crate::attempt::notices::RunEnd;
-use crate::files;
 use crate::machine::sendmail;
+use crate::node_files;
 use crate::users::output_files;
-use lote_types::model::{AFTER_VARIABLE, AttemptOutcome, Others};
-use lote_types::spec::slurm::mail::Event;
+use lote_types::model::{AFTER_VARIABLE, AttemptOutcome, ExtraProperties};
+use lote_types::spec::slurm::mail::MailEvent;
 use lote_types::spec::slurm::steps::{OverMemory, REPORTED_BYTES_MAX, ReportedSteps};
-use lote_types::spec::slurm::{Order, steps};
+use lote_types::spec::slurm::{SlurmJobOptions, steps};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
 impl AttemptActor {
     /// Returns the job's Slurm options and the task's id.
-    fn order(&self) -> Option<(&Order, &str)> {
+    fn slurm_options(&self) -> Option<(&SlurmJobOptions, &str)> {
         let AttemptSubject::Task(work) = &self.subject else { return None };
         Some((self.process()?.slurm.as_deref()?, work.launch.spec.id.as_str()))
     }
 
     /// The command that starts a job step inside this attempt for `srun --jobid`.
-    pub(super) fn guest_command(&self) -> Option<Vec<String>> {
+    pub(super) fn step_command(&self) -> Option<Vec<String>> {
         let lote = self.host.program.as_str();
-        self.order()
+        self.slurm_options()
             .map(|_| [lote, "slurm", "inside", lote, "slurm", "part"].map(str::to_owned).into())
     }
 
-    pub(super) fn memory_mark(&self) -> Option<PathBuf> {
-        self.subject.is_of_slurm().then(|| self.directories.directory.join(OverMemory::FILE))
+    pub(super) fn memory_marker_path(&self) -> Option<PathBuf> {
+        self.subject.is_slurm_job().then(|| self.directories.directory.join(OverMemory::FILE))
     }
 
     /// Returns an out-of-memory outcome if the job's script exited after a step exceeded its memory
     /// limit on another machine.
-    pub(super) fn over_memory_elsewhere(&self, outcome: &AttemptOutcome) -> Option<AttemptOutcome> {
+    pub(super) fn remote_over_memory_outcome(
+        &self,
+        outcome: &AttemptOutcome,
+    ) -> Option<AttemptOutcome> {
         let AttemptOutcome::Exited { exit_code, .. } = *outcome else { return None };
-        self.order().filter(|(order, _)| order.nodes > 1)?;
+        self.slurm_options().filter(|(options, _)| options.nodes > 1)?;
 
-        let mark = files::open_below(&self.node.layout.root, &self.memory_mark()?).ok()?;
+        let marker =
+            node_files::open_below(&self.node.layout.root, &self.memory_marker_path()?).ok()?;
         let OverMemory { used_mib, limit_mib } =
-            serde_json::from_reader(mark.take(OverMemory::BYTES_MAX)).ok()?;
+            serde_json::from_reader(marker.take(OverMemory::BYTES_MAX)).ok()?;
         Some(AttemptOutcome::OverMemory { exit_code: exit_code.max(1), used_mib, limit_mib })
     }
 
-    pub(super) fn mail_start(&self) {
+    pub(super) fn send_start_mail(&self) {
         if let Some(array) = self.process().and_then(|process| process.mails_about.as_deref()) {
             let result = self.environment().remove(AFTER_VARIABLE).unwrap_or_default();
             self.send_mail(array, "Slurm Array Summary: Ended".to_owned(), &result);
         }
-        self.mail(&[Event::Begin], "Began");
+        self.send_event_mail(&[MailEvent::Begin], "Began");
     }
 
-    fn mail(&self, events: &[Event], state: &str) {
-        let Some((order, task)) = self.order() else { return };
-        let Some(mail) = order.rare().mail.as_ref().filter(|mail| mail.is_for_any(events)) else {
+    fn send_event_mail(&self, events: &[MailEvent], state: &str) {
+        let Some((options, task_id)) = self.slurm_options() else { return };
+        let Some(mail) = options.rare().mail.as_ref().filter(|mail| mail.is_for_any(events)) else {
             return;
         };
 
-        let id = match order.array.as_ref().filter(|_| !mail.is_for_each_task) {
-            None => order.id(task),
-            Some(array) if events == [Event::Begin] && order.index(task) == Some(array.min) => {
-                order.number.to_string()
+        let id = match options.array.as_ref().filter(|_| !mail.is_for_each_task) {
+            None => options.id(task_id),
+            Some(array)
+                if events == [MailEvent::Begin] && options.index(task_id) == Some(array.min) =>
+            {
+                options.number.to_string()
             }
             // Send nothing here: a separate job sends the mail when the whole array ends.
             Some(_) => return,
         };
 
         self.send_mail(
-            order,
+            options,
             format!("Slurm Job_id={id} {state}"),
             &format!("Machine: {}", self.host.name),
         );
     }
 
-    fn send_mail(&self, order: &Order, subject: String, details: &str) {
-        if let (Some(mail), Ok(user)) = (&order.rare().mail, &self.user) {
-            let body = format!("Name: {}\nFolder: {}\n{details}", order.name, order.work_dir);
+    fn send_mail(&self, options: &SlurmJobOptions, subject: String, details: &str) {
+        if let (Some(mail), Ok(user)) = (&options.rare().mail, &self.user) {
+            let body = format!("Name: {}\nFolder: {}\n{details}", options.name, options.work_dir);
             tokio::spawn(sendmail::send(mail.clone(), user.clone(), subject, body));
         }
     }
@@ -85,21 +91,21 @@ impl AttemptActor {
     pub(super) fn close_slurm_job(
         &self,
         outcome: &AttemptOutcome,
-    ) -> Option<impl Future<Output = Others> + use<>> {
-        let (order, task) = self.order()?;
+    ) -> Option<impl Future<Output = ExtraProperties> + use<>> {
+        let (options, task_id) = self.slurm_options()?;
 
         let now = self.host.clock.now();
         let end = RunEnd {
-            job: order.id(task),
+            job: options.id(task_id),
             host: &self.host.name,
             at: now.time,
             run_ms: now.ms.saturating_sub(self.started.ms),
-            limit_ms: self.machine.wall_clock_ms(),
+            limit_ms: self.state_machine.wall_clock_ms(),
             outcome,
-            killed: self.killed,
+            killed: self.kill_reason,
         };
-        let (events, state) = end.mail();
-        self.mail(events, &state);
+        let (events, state) = end.mail_events();
+        self.send_event_mail(events, &state);
 
         let directory = &self.directories.directory;
         if matches!(outcome, AttemptOutcome::Exited { exit_code: 0, .. })
@@ -109,7 +115,7 @@ impl AttemptActor {
         }
 
         let line = end
-            .line()
+            .output_line()
             .zip(self.written_output().and_then(|to| to.stderr))
             .zip(self.user.clone().ok());
         let root = self.node.layout.root.clone();
@@ -122,13 +128,13 @@ impl AttemptActor {
                 tracing::debug!(%error, path, "could not say in a job's output why it ended");
             }
 
-            let mut result = Others::default();
+            let mut result = ExtraProperties::default();
             result.set(ReportedSteps::MEMBER, serde_json::json!(reported_steps(&root, &log)));
             result
         });
 
         Some(async {
-            tokio::time::timeout(TRACES_WITHIN, work)
+            tokio::time::timeout(DIAGNOSIS_TIMEOUT, work)
                 .await
                 .ok()
                 .and_then(Result::ok)
@@ -139,7 +145,11 @@ impl AttemptActor {
 
 fn reported_steps(root: &Path, log: &Path) -> Option<ReportedSteps> {
     let mut bytes = Vec::new();
-    files::open_below(root, log).ok()?.take(REPORTED_BYTES_MAX + 1).read_to_end(&mut bytes).ok()?;
+    node_files::open_below(root, log)
+        .ok()?
+        .take(REPORTED_BYTES_MAX + 1)
+        .read_to_end(&mut bytes)
+        .ok()?;
     let fits = bytes.len() as u64 <= REPORTED_BYTES_MAX;
     Some(if fits { ReportedSteps::All(steps::read_log(&bytes)) } else { ReportedSteps::OnlyInLog })
 }

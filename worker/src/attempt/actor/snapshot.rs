@@ -3,17 +3,19 @@
 
 use super::AttemptActor;
 use crate::attempt::fetch::local_failure;
-use crate::attempt::machine::Input;
-use crate::folders::blocking;
-use crate::folders::stage::{Stage, StageRecord};
+use crate::attempt::state_machine::AttemptEvent;
+use crate::snapshots::blocking;
+use crate::snapshots::stage::{Stage, StageRecord};
 use crate::users::output_files::as_user;
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use futures::future::OptionFuture;
 use lote_shared::c_library::libc_version;
-use lote_types::model::{AttemptOutcome, FailureInfo, OutputTo, SetupFailure, SetupLack};
-use lote_types::protocol::host::{KillReason, Part};
-use lote_types::protocol::results::{ResultFacts, ResultKind};
-use lote_types::spec::folder::{Contents, Mounted, NOT_STORED, Snapshot};
+use lote_types::model::{
+    AttemptOutcome, FailureInfo, InaccessibleResource, OutputTo, SetupFailure,
+};
+use lote_types::protocol::host::{AttemptRole, KillReason};
+use lote_types::protocol::results::{ResultKind, ResultMetadata};
+use lote_types::spec::snapshot::{MountedSnapshot, NOT_STORED, Snapshot, SnapshotContents};
 use std::io;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Component, Path, PathBuf};
@@ -21,11 +23,11 @@ use std::sync::Arc;
 
 /// The subfolder of the task's directory that shows the result files while they cannot be uploaded
 /// to the cluster.
-const UNSAVED: &str = "unsaved";
+const UNSAVED_FOLDER: &str = "unsaved";
 
 /// Returns the reason why the snapshot's software environments cannot run on this machine, if any.
 /// Blocking.
-fn lack(snapshot: &Snapshot) -> Option<String> {
+fn unmet_requirement(snapshot: &Snapshot) -> Option<String> {
     if let Some(missing) = snapshot.interpreters.iter().find(|path| !Path::new(path).exists()) {
         return Some(format!(
             "lacks {missing}, which the environment needs; install it there, or use a Python from \
@@ -33,11 +35,12 @@ fn lack(snapshot: &Snapshot) -> Option<String> {
         ));
     }
 
-    let (needed, own) = snapshot.libc.zip(libc_version()).filter(|(needed, own)| own < needed)?;
+    let (needed, installed) =
+        snapshot.libc.zip(libc_version()).filter(|(needed, installed)| installed < needed)?;
     Some(format!(
         "has glibc {}.{}, and the environment was made for {}.{}; submit from the oldest system, \
          or use conda",
-        own.0, own.1, needed.0, needed.1
+        installed.0, installed.1, needed.0, needed.1
     ))
 }
 
@@ -52,7 +55,7 @@ fn result_kind(outcome: &AttemptOutcome, killed: Option<KillReason>) -> ResultKi
 }
 
 impl AttemptActor {
-    pub(super) fn mounted(&self) -> Option<&Mounted> {
+    pub(super) fn mounted(&self) -> Option<&MountedSnapshot> {
         self.subject.assignment()?.mounted.as_deref()
     }
 
@@ -61,22 +64,22 @@ impl AttemptActor {
     }
 
     /// Makes `path` relative to the snapshot's folder; `None` if the path is outside that folder.
-    fn in_snapshot(&self, path: &str) -> Option<PathBuf> {
-        let below = Path::new(path).strip_prefix(&self.mounted()?.snapshot.folder.path).ok()?;
-        below
+    fn relative_to_snapshot(&self, path: &str) -> Option<PathBuf> {
+        let relative = Path::new(path).strip_prefix(&self.mounted()?.snapshot.folder.path).ok()?;
+        relative
             .components()
             .all(|part| matches!(part, Component::Normal(_)))
-            .then(|| below.components().collect())
+            .then(|| relative.components().collect())
     }
 
     /// Maps a path that the task wrote to the path at which the worker can read the file.
-    pub(super) fn as_written(&self, path: String) -> String {
-        self.in_snapshot(&path)
-            .map_or(path, |below| self.stage().upper(0).join(below).display().to_string())
+    pub(super) fn written_path(&self, path: String) -> String {
+        self.relative_to_snapshot(&path)
+            .map_or(path, |relative| self.stage().upper(0).join(relative).display().to_string())
     }
 
     pub(super) fn written_output(&self) -> Option<OutputTo> {
-        Some(self.output_to()?.map(|path| self.as_written(path)))
+        Some(self.output_to()?.map(|path| self.written_path(path)))
     }
 
     /// Describes the attempt's stage, without the contents that it starts with.
@@ -85,15 +88,16 @@ impl AttemptActor {
         let output = self.output_to().unwrap_or_default();
         let logs = output
             .paths()
-            .filter_map(|path| Some(self.in_snapshot(path)?.into_os_string().into_vec()));
+            .filter_map(|path| Some(self.relative_to_snapshot(path)?.into_os_string().into_vec()));
 
-        let mut facts = ResultFacts {
+        let mut details = ResultMetadata {
             umask: self.process().and_then(|process| process.umask),
-            ..ResultFacts::default()
+            ..ResultMetadata::default()
         };
-        if self.subject.is_of_slurm() {
-            let error_file = output.stderr.as_ref().and_then(|path| self.in_snapshot(path));
-            facts.error_file = error_file.map(|path| path.display().to_string());
+        if self.subject.is_slurm_job() {
+            let error_file =
+                output.stderr.as_ref().and_then(|path| self.relative_to_snapshot(path));
+            details.error_file = error_file.map(|path| path.display().to_string());
         }
 
         let user = self.user.as_ref().ok().and_then(Option::as_ref);
@@ -101,11 +105,11 @@ impl AttemptActor {
             producer: self.producer()?,
             ticket: mounted.ticket.clone(),
             snapshot: mounted.snapshot.clone(),
-            contents: Contents::default(),
+            contents: SnapshotContents::default(),
             owner: user.map(|user| (user.credentials.user, user.credentials.group)),
             logs: logs.collect(),
             environments: Vec::new(),
-            facts,
+            facts: details,
             boot: self.host.folders.boot.clone(),
         })
     }
@@ -113,7 +117,7 @@ impl AttemptActor {
     /// Downloads and unpacks the snapshot, as the last part of fetching the attempt's files.
     pub(super) fn prepare_mounts(
         &mut self,
-        Mounted { snapshot, contents, .. }: Mounted,
+        MountedSnapshot { snapshot, contents, .. }: MountedSnapshot,
         ctx: &mut Context<Self>,
     ) {
         let host = Arc::clone(&self.host);
@@ -123,22 +127,24 @@ impl AttemptActor {
 
         let work = async move {
             // The submitter names these paths, so they are looked up with the submitter's rights.
-            let looking_as = user.clone();
-            let has_needs = !snapshot.interpreters.is_empty() || snapshot.libc.is_some();
-            if has_needs
-                && let Some(lack) =
-                    blocking(move || as_user(looking_as.as_ref(), || Ok(lack(&snapshot)))).await?
+            let lookup_user = user.clone();
+            let has_requirements = !snapshot.interpreters.is_empty() || snapshot.libc.is_some();
+            if has_requirements
+                && let Some(reason) = blocking(move || {
+                    as_user(lookup_user.as_ref(), || Ok(unmet_requirement(&snapshot)))
+                })
+                .await?
             {
-                return Ok(Err(lack));
+                return Ok(Err(reason));
             }
 
             let record =
                 record.ok_or_else(|| io::Error::other("only a task can run in a snapshot"))?;
             let record = StageRecord { contents: contents.map_err(io::Error::other)?, ..record };
 
-            let needed = vec![host.data_dir.clone(), host.program.clone().into()];
+            let needed_paths = vec![host.data_dir.clone(), host.program.clone().into()];
             Arc::clone(&host.folders)
-                .prepare(stage, record, (user, needed), host.retries)
+                .prepare(stage, record, (user, needed_paths), host.retries)
                 .await
                 .map(Ok)
         };
@@ -147,16 +153,16 @@ impl AttemptActor {
             Some(ctx.spawn(work.into_actor(self).map(|prepared, actor, ctx| match prepared {
                 Ok(Ok(plan)) => {
                     actor.mounts = Some(Box::new(plan));
-                    actor.hear(Input::Fetched(Ok(())), ctx);
+                    actor.on_input(AttemptEvent::Fetched(Ok(())), ctx);
                 }
-                Ok(Err(lack)) => actor.refuse_environment(&lack, ctx),
+                Ok(Err(reason)) => actor.refuse_environment(&reason, ctx),
                 Err(error) => {
                     let message = format!(
                         "the task's folder cannot be set up on {}: {error}",
                         actor.host.name
                     );
-                    actor.hear(
-                        Input::Fetched(Err(local_failure(
+                    actor.on_input(
+                        AttemptEvent::Fetched(Err(local_failure(
                             &error,
                             "ResourceDirectoryCreateFailed",
                             message,
@@ -167,13 +173,13 @@ impl AttemptActor {
             })));
     }
 
-    fn refuse_environment(&mut self, lack: &str, ctx: &mut Context<Self>) {
-        self.said = format!("{} {lack}", self.host.name);
+    fn refuse_environment(&mut self, reason: &str, ctx: &mut Context<Self>) {
+        self.failure_line = format!("{} {reason}", self.host.name);
         let failure = SetupFailure {
             exit_code: 127,
             upload: None,
-            reason: self.said.clone(),
-            lack: SetupLack::Program,
+            reason: self.failure_line.clone(),
+            lack: InaccessibleResource::Program,
         };
         self.finish(AttemptOutcome::SetupFailed(Box::new(failure)), 0, ctx);
     }
@@ -181,17 +187,17 @@ impl AttemptActor {
     /// Sends new lines of the output files, and the rounds of `--sync`, while the attempt runs.
     pub(super) fn follow_output(&mut self, ctx: &mut Context<Self>) {
         let Some(record) = self.stage_record() else { return };
-        let folders = || Arc::clone(&self.host.folders);
+        let snapshots = || Arc::clone(&self.host.folders);
 
         let has_output = record.snapshot.courier.is_some() && !record.logs.is_empty();
         let has_rounds = record.ticket.is_some() && !record.snapshot.sync.is_empty();
-        let output = has_output.then(|| folders().follow_output(self.stage(), record.clone()));
-        let rounds = has_rounds.then(|| folders().store_rounds(self.stage(), record));
+        let output = has_output.then(|| snapshots().follow_output(self.stage(), record.clone()));
+        let rounds = has_rounds.then(|| snapshots().store_rounds(self.stage(), record));
 
         let work = async move {
             futures::join!(OptionFuture::from(output), OptionFuture::from(rounds));
         };
-        self.following = Some(ctx.spawn(work.into_actor(self)));
+        self.live_output = Some(ctx.spawn(work.into_actor(self)));
     }
 
     /// Returns a future that stores the attempt's changed files, however the attempt has ended, and
@@ -202,29 +208,29 @@ impl AttemptActor {
     ) -> Option<impl Future<Output = Option<FailureInfo>> + use<>> {
         let record = self.stage_record()?;
         let attempt = record.producer.attempt;
-        let unsaved = self.directories.directory.join(UNSAVED);
-        let remedy = match self.part() {
-            Part::Coordination { .. } => {
-                format!("{} keeps them in {}", self.host.name, unsaved.display())
+        let unsaved_dir = self.directories.directory.join(UNSAVED_FOLDER);
+        let remedy = match self.role() {
+            AttemptRole::Coordination { .. } => {
+                format!("{} keeps them in {}", self.host.name, unsaved_dir.display())
             }
-            _ => format!("`lote job files` lists them in `{UNSAVED}`"),
+            _ => format!("`lote job files` lists them in `{UNSAVED_FOLDER}`"),
         };
 
-        let kind = result_kind(outcome, self.killed);
+        let kind = result_kind(outcome, self.kill_reason);
         let saving = Arc::clone(&self.host.folders).save(
             (self.stage(), record),
             kind,
-            unsaved,
+            unsaved_dir,
             self.upload_retries(),
         );
 
         Some(async move {
-            let why = format!(
+            let message = format!(
                 "the task's files cannot be brought back, and {remedy}: {}",
                 saving.await.err()?
             );
-            tracing::warn!(%attempt, "{why}");
-            Some(FailureInfo::user(NOT_STORED, why))
+            tracing::warn!(%attempt, "{message}");
+            Some(FailureInfo::user(NOT_STORED, message))
         })
     }
 }

@@ -2,17 +2,17 @@
 //! its host.
 
 use super::{AttemptActor, AttemptSubject};
-use crate::attempt::environment::{Sources, environment};
+use crate::attempt::environment::{EnvironmentSources, environment};
 use lote_types::model::{AFTER_VARIABLE, EnvironmentSetting, PortRange, Terminal, UserIdentity};
 use lote_types::spec::TaskSpec;
-use lote_types::spec::folder::SNAPSHOT_VARIABLE;
+use lote_types::spec::snapshot::SNAPSHOT_VARIABLE;
 use std::collections::BTreeMap;
 
 impl AttemptActor {
     pub(super) fn environment(&self) -> BTreeMap<String, String> {
         match &self.subject {
-            AttemptSubject::Task(work) => self.environment_of(Some(&work.launch.spec)),
-            AttemptSubject::Start { .. } => self.environment_of(None),
+            AttemptSubject::Task(work) => self.environment_for(Some(&work.launch.spec)),
+            AttemptSubject::Start { .. } => self.environment_for(None),
         }
     }
 
@@ -22,26 +22,30 @@ impl AttemptActor {
         user.map_or(self.host.user.as_str(), |user| &user.name)
     }
 
-    pub(super) fn environment_of(&self, spec: Option<&TaskSpec>) -> BTreeMap<String, String> {
-        let of_job: Vec<EnvironmentSetting>;
+    pub(super) fn environment_for(&self, spec: Option<&TaskSpec>) -> BTreeMap<String, String> {
+        let job_environment: Vec<EnvironmentSetting>;
         let (task, settings): (_, &[EnvironmentSetting]) = match &self.subject {
             AttemptSubject::Task(work) => {
                 let job = &work.job;
                 let spec = spec.unwrap_or(&work.launch.spec);
-                // Distrust the job's environment: the proof of who submitted the task (voucher)
-                // does not always cover the task's job.
+                // Distrust the job's environment: the voucher does not always cover the task's job.
                 let is_vouched = matches!(spec.user_identity, UserIdentity::Person(_));
-                let told = job.environment.iter().filter(|setting| setting.name == AFTER_VARIABLE);
-                of_job = if is_vouched { told.cloned().collect() } else { job.environment.clone() };
+                let after_settings =
+                    job.environment.iter().filter(|setting| setting.name == AFTER_VARIABLE);
+                job_environment = if is_vouched {
+                    after_settings.cloned().collect()
+                } else {
+                    job.environment.clone()
+                };
                 (
-                    Some((job.job_id.as_str(), spec.id.as_str(), of_job.as_slice())),
+                    Some((job.job_id.as_str(), spec.id.as_str(), job_environment.as_slice())),
                     &spec.environment,
                 )
             }
             AttemptSubject::Start { task, .. } => (None, &task.environment),
         };
 
-        let mut all = environment(&Sources {
+        let mut variables = environment(&EnvironmentSources {
             grant: &self.node.grant,
             node: &self.node.layout,
             directories: &self.directories,
@@ -52,35 +56,36 @@ impl AttemptActor {
         });
 
         if let Some(process) = spec.and_then(|spec| spec.process.as_deref()) {
-            all.extend(
+            variables.extend(
                 process
                     .variables()
                     .chain(process.functions.clone())
-                    .map(|one| (one.name, one.value)),
+                    .map(|setting| (setting.name, setting.value)),
             );
-            all.extend(process.folder.clone().map(|folder| ("PWD".to_owned(), folder)));
+            variables.extend(process.folder.clone().map(|folder| ("PWD".to_owned(), folder)));
         }
 
         if let Some(mounted) = self.mounted() {
-            all.insert(SNAPSHOT_VARIABLE.to_owned(), mounted.snapshot.folder.id.clone());
+            variables.insert(SNAPSHOT_VARIABLE.to_owned(), mounted.snapshot.folder.id.clone());
             // Stop `uv run` from rebuilding editable packages, which fails offline.
-            all.entry("UV_NO_SYNC".to_owned()).or_insert_with(|| "1".to_owned());
+            variables.entry("UV_NO_SYNC".to_owned()).or_insert_with(|| "1".to_owned());
         }
 
-        self.tell_seat(&mut all);
-        self.host.trust.tell(&mut all, self.is_in_container());
+        self.add_resource_variables(&mut variables);
+        self.host.trust.add_variables(&mut variables, self.is_in_container());
         if !self.is_in_container() {
-            all.insert("LOTE_HOST".to_owned(), self.host.name.clone());
-            all.insert("LOTE_PROGRAM".to_owned(), self.host.program.clone());
-            all.insert(PortRange::VARIABLE.to_owned(), self.host.step_ports.to_string());
+            variables.insert("LOTE_HOST".to_owned(), self.host.name.clone());
+            variables.insert("LOTE_PROGRAM".to_owned(), self.host.program.clone());
+            variables.insert(PortRange::VARIABLE.to_owned(), self.host.step_ports.to_string());
         }
 
         if let Some(terminal) = self.terminal() {
             let term = Some(terminal.term).filter(|term| !term.is_empty());
-            all.entry("TERM".to_owned())
+            variables
+                .entry("TERM".to_owned())
                 .or_insert(term.unwrap_or_else(|| Terminal::TERM_USUAL.to_owned()));
         }
 
-        all
+        variables
     }
 }

@@ -1,33 +1,33 @@
 //! Watches a running attempt: the marker file of its coordination command, the id file of its
 //! container, and its terminal.
 
-use super::{AttemptActor, AttemptName, AttemptSubject, Progress};
-use crate::attempt::machine::{Input, ProcessEnd};
+use super::{AttemptActor, AttemptName, AttemptProgress, AttemptSubject};
+use crate::attempt::state_machine::{AttemptEvent, ProcessEnd};
 use crate::attempt::{container, coordination};
 use actix::{AsyncContext, Context};
-use lote_keeper::wire::{Cause, Request};
-use lote_types::protocol::host::Part;
+use lote_keeper::wire::{ExitCause, KeeperRequest};
+use lote_types::protocol::host::AttemptRole;
 use std::path::PathBuf;
 use std::time::Duration;
 
 /// How often to poll for a container's id, and for the marker file that signals a coordination
 /// command's success.
-const LOOK_FOR_MARK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl AttemptActor {
     /// Returns the path of the marker file that signals the coordination command's success; `None`
     /// for other attempts.
-    pub(super) fn mark(&self) -> Option<PathBuf> {
-        match (self.part(), self.name) {
-            (Part::Coordination { .. }, AttemptName::Task(attempt)) => {
-                Some(coordination::mark(&self.node.layout, attempt))
+    pub(super) fn marker_path(&self) -> Option<PathBuf> {
+        match (self.role(), self.name) {
+            (AttemptRole::Coordination { .. }, AttemptName::Task(attempt)) => {
+                Some(coordination::marker_path(&self.node.layout, attempt))
             }
             _ => None,
         }
     }
 
     /// The path of the file with the container's id, which all commands of the task share.
-    pub(super) fn container_id(&self) -> PathBuf {
+    pub(super) fn container_id_path(&self) -> PathBuf {
         let task = match &self.subject {
             AttemptSubject::Task(work) => work.owner().to_string(),
             AttemptSubject::Start { .. } => "start".to_owned(),
@@ -36,14 +36,14 @@ impl AttemptActor {
     }
 
     /// Polls until the coordination command's marker file exists, then informs the state machine.
-    pub(super) fn watch_mark(&self, ctx: &mut Context<Self>) {
-        let Some(mark) = self.mark() else { return };
+    pub(super) fn watch_marker(&self, ctx: &mut Context<Self>) {
+        let Some(marker) = self.marker_path() else { return };
         let user = self.credentials().map(|credentials| credentials.user);
-        ctx.run_later(LOOK_FOR_MARK, move |actor, ctx| {
-            if coordination::is_marked(&mark, user) {
-                actor.step(Input::Coordinated, ctx);
+        ctx.run_later(POLL_INTERVAL, move |actor, ctx| {
+            if coordination::is_marked(&marker, user) {
+                actor.step(AttemptEvent::Coordinated, ctx);
             } else {
-                actor.watch_mark(ctx);
+                actor.watch_marker(ctx);
             }
         });
     }
@@ -56,17 +56,17 @@ impl AttemptActor {
             let signal = move |signal| {
                 // Ignore a lost keeper connection: the worker's actors then restart and install a
                 // new callback.
-                let _ = keeper.send(Request::Signal { key: key.clone(), signal });
+                let _ = keeper.send(KeeperRequest::Signal { key: key.clone(), signal });
             };
-            self.host.terminals.look_after(self.key(), signal);
+            self.host.terminals.attach(self.key(), signal);
         }
     }
 
     /// Polls until the container exists, which includes the time to pull its image.
     pub(super) fn watch_container(&self, ctx: &mut Context<Self>) {
         if self.is_in_container() {
-            ctx.run_later(LOOK_FOR_MARK, |actor, ctx| {
-                if !actor.tell_container() {
+            ctx.run_later(POLL_INTERVAL, |actor, ctx| {
+                if !actor.report_container_id() {
                     actor.watch_container(ctx);
                 }
             });
@@ -75,27 +75,35 @@ impl AttemptActor {
 
     /// Reports the container's id to the node, if the runtime has written it. Returns whether
     /// polling can stop.
-    fn tell_container(&self) -> bool {
+    fn report_container_id(&self) -> bool {
         let AttemptName::Task(attempt) = self.name else { return true };
-        let id = container::id(&self.container_id());
-        let is_told = id.is_some();
+        let id = container::id(&self.container_id_path());
+        let is_reported = id.is_some();
         if let Some(id) = id {
-            self.parent.progress.do_send(Progress::Contained(attempt, id));
+            self.parent.progress.do_send(AttemptProgress::Contained(attempt, id));
         }
-        is_told
+        is_reported
     }
 
     /// Turns an exit into `NoContainer` if the runtime failed to create the container, because the
     /// exit code is then not the task's.
-    pub(super) fn look_for_container(&self, input: Input, said: &str) -> Input {
+    pub(super) fn detect_container_failure(
+        &self,
+        input: AttemptEvent,
+        stderr_tail: &str,
+    ) -> AttemptEvent {
         match input {
-            Input::Process(ProcessEnd::Exited { exit_code, cause: Cause::Itself, .. })
-                if self.is_in_container() =>
-            {
+            AttemptEvent::Process(ProcessEnd::Exited {
+                exit_code,
+                cause: ExitCause::Itself,
+                ..
+            }) if self.is_in_container() => {
                 // Check for the id once more: the container may have ended between two polls.
-                self.tell_container();
-                let failure = container::failure(exit_code, said, &self.container_id());
-                failure.map_or(input, |failure| Input::Process(ProcessEnd::NoContainer(failure)))
+                self.report_container_id();
+                let failure = container::failure(exit_code, stderr_tail, &self.container_id_path());
+                failure.map_or(input, |failure| {
+                    AttemptEvent::Process(ProcessEnd::NoContainer(failure))
+                })
             }
             input => input,
         }

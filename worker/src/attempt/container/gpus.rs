@@ -1,10 +1,10 @@
 //! Gives a container exactly the GPUs reserved for its task, overriding the user's options. Does no
 //! I/O.
 
-use super::options::{GPU, take};
+use super::options::{CDI_GPU_PREFIX, take_options};
 
 /// NVIDIA's runtime adds the GPUs that this variable names, and many images set it to `all`.
-const OF_RUNTIME: &str = "NVIDIA_VISIBLE_DEVICES";
+const NVIDIA_DEVICES_VARIABLE: &str = "NVIDIA_VISIBLE_DEVICES";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct GpuAccess {
@@ -26,31 +26,34 @@ impl GpuAccess {
         options: &mut Vec<String>,
         is_podman: bool,
     ) -> Result<Vec<String>, String> {
-        let asked = [
-            take(options, &["--gpus"], |_| true),
-            take(options, &["--device"], |name| name.starts_with(GPU)),
+        let requested = [
+            take_options(options, &["--gpus"], |_| true),
+            take_options(options, &["--device"], |name| name.starts_with(CDI_GPU_PREFIX)),
         ];
-        let asks = asked.iter().any(|values| !values.is_empty());
-        let names_gpus = options.iter().any(|word| word.contains(GPU) || word.contains(OF_RUNTIME));
-        if names_gpus || (asks && self.names.is_empty()) {
+        let requests_gpus = requested.iter().any(|values| !values.is_empty());
+        let mentions_gpus = options.iter().any(|option| {
+            option.contains(CDI_GPU_PREFIX) || option.contains(NVIDIA_DEVICES_VARIABLE)
+        });
+        if mentions_gpus || (requests_gpus && self.names.is_empty()) {
             return Err("containerRunOptions name GPUs that the task does not hold; let its job \
                         ask for GPUs"
                 .to_owned());
         }
 
         let names = self.names.join(",");
-        if names.is_empty() || !self.amd_files.is_empty() || !(asks || self.are_found) {
+        if names.is_empty() || !self.amd_files.is_empty() || !(requests_gpus || self.are_found) {
             let files = self.amd_files.iter().map(|file| format!("--device={file}"));
-            return Ok(files.chain([format!("--env={OF_RUNTIME}=void")]).collect());
+            return Ok(files.chain([format!("--env={NVIDIA_DEVICES_VARIABLE}=void")]).collect());
         }
 
-        let mut all = vec![format!("--env={OF_RUNTIME}={names}")];
+        let mut replacements = vec![format!("--env={NVIDIA_DEVICES_VARIABLE}={names}")];
         if is_podman {
-            all.extend(self.names.iter().map(|name| format!("--device={GPU}{name}")))
+            replacements
+                .extend(self.names.iter().map(|name| format!("--device={CDI_GPU_PREFIX}{name}")))
         } else {
-            all.push(format!("--gpus=\"device={names}\""))
+            replacements.push(format!("--gpus=\"device={names}\""))
         }
-        Ok(all)
+        Ok(replacements)
     }
 }
 

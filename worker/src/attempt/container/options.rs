@@ -1,34 +1,34 @@
 //! Checks a job's `containerRunOptions`, and adds the options that this machine needs.
 
-use super::Trust;
+use super::ContainerTrust;
 use rustix::process::geteuid;
 use std::fs;
 use std::path::Path;
 
 /// The properties of this machine that affect the runtime's options.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Here {
+pub struct HostTraits {
     pub is_podman: bool,
     has_selinux: bool,
     /// Whether a container can be pinned to cores.
     pub has_cores: bool,
 }
 
-impl Here {
-    pub fn look(runtime: &Path) -> Here {
+impl HostTraits {
+    pub fn detect(runtime: &Path) -> HostTraits {
         let is_podman = runtime.ends_with("podman");
-        Here {
+        HostTraits {
             is_podman,
             has_selinux: Path::new("/sys/fs/selinux").exists(),
             // Docker can always pin cores, because its daemon runs as root.
             has_cores: !is_podman
                 || geteuid().is_root()
-                || controllers().is_none_or(|all| has_cores(&all)),
+                || controllers().is_none_or(|names| has_cpuset(&names)),
         }
     }
 }
 
-fn has_cores(controllers: &str) -> bool {
+fn has_cpuset(controllers: &str) -> bool {
     controllers.split_ascii_whitespace().any(|name| name == "cpuset")
 }
 
@@ -37,17 +37,17 @@ fn has_cores(controllers: &str) -> bool {
 /// is one, and not in the worker's cgroup.
 fn controllers() -> Option<String> {
     let user = geteuid().as_raw();
-    let of_user = format!("/user.slice/user-{user}.slice/user@{user}.service");
-    let places = [Some(of_user), lote_keeper::control_group()];
-    let files = places
+    let user_service = format!("/user.slice/user-{user}.slice/user@{user}.service");
+    let cgroups = [Some(user_service), lote_keeper::control_group()];
+    let files = cgroups
         .into_iter()
         .flatten()
-        .map(|place| format!("/sys/fs/cgroup{place}/cgroup.controllers"));
+        .map(|cgroup| format!("/sys/fs/cgroup{cgroup}/cgroup.controllers"));
     files.filter_map(|file| fs::read_to_string(file).ok()).next()
 }
 
 /// Options that give a container no access to the host.
-const HARMLESS: [&str; 38] = [
+const HARMLESS_OPTIONS: [&str; 38] = [
     "--add-host",
     "--cpu-shares",
     "--cpus",
@@ -91,85 +91,93 @@ const HARMLESS: [&str; 38] = [
 /// The usual directories of CA certificates. Nextflow mounts both in every container, even if they
 /// do not exist. They may also hold private keys, so an untrusted container gets only the listed
 /// files.
-const CERTIFICATES: [(&str, &[&str]); 2] = [
+const CERTIFICATE_DIRECTORIES: [(&str, &[&str]); 2] = [
     ("/etc/ssl/certs", &["/ca-certificates.crt"]),
     ("/etc/pki", &["/ca-trust/extracted", "/tls/certs/ca-bundle.crt"]),
 ];
 /// The networks that any container may join. The default is `host`.
-const NETWORKS: [&str; 3] = ["host", "bridge", "none"];
+const ALLOWED_NETWORKS: [&str; 3] = ["host", "bridge", "none"];
 /// The prefix of NVIDIA's GPUs in the Container Device Interface (CDI).
-pub const GPU: &str = "nvidia.com/gpu=";
+pub const CDI_GPU_PREFIX: &str = "nvidia.com/gpu=";
 
-/// Removes the options in `names` whose value satisfies `is_wanted`.
-pub fn take(
+/// Removes the options in `names` whose value satisfies `predicate`.
+pub fn take_options(
     options: &mut Vec<String>,
     names: &[&str],
-    is_wanted: impl Fn(&str) -> bool,
+    predicate: impl Fn(&str) -> bool,
 ) -> Vec<String> {
     let mut taken = Vec::new();
-    let mut others = Vec::new();
-    let mut words = std::mem::take(options).into_iter().peekable();
+    let mut remaining = Vec::new();
+    let mut arguments = std::mem::take(options).into_iter().peekable();
 
-    while let Some(word) = words.next() {
-        let joined =
-            word.split_once('=').filter(|(name, value)| names.contains(name) && is_wanted(value));
+    while let Some(argument) = arguments.next() {
+        let joined = argument
+            .split_once('=')
+            .filter(|(name, value)| names.contains(name) && predicate(value));
         let value = match joined {
             Some((_, value)) => Some(value.to_owned()),
-            None if names.contains(&word.as_str()) => words.next_if(|value| is_wanted(value)),
+            None if names.contains(&argument.as_str()) => {
+                arguments.next_if(|value| predicate(value))
+            }
             None => None,
         };
         match value {
             Some(value) => taken.push(value),
-            None => others.push(word),
+            None => remaining.push(argument),
         }
     }
 
-    *options = others;
+    *options = remaining;
     taken
 }
 
 /// Returns the source and target of `mount` if it is a read-only mount of CA certificates.
-fn of_certificates(mount: &str) -> Option<(&str, &str)> {
+fn parse_certificate_mount(mount: &str) -> Option<(&str, &str)> {
     let (source, target) = mount.strip_suffix(":ro")?.split_once(':')?;
-    CERTIFICATES.iter().any(|(known, _)| *known == source).then_some((source, target))
+    CERTIFICATE_DIRECTORIES.iter().any(|(known, _)| *known == source).then_some((source, target))
 }
 
 /// Returns the options for the mounts whose source exists. Docker would create a missing source,
 /// and podman would fail.
-fn certificates(mounts: &[String], trust: Trust, is_there: impl Fn(&str) -> bool) -> Vec<String> {
-    let parts =
-        mounts.iter().filter_map(|mount| of_certificates(mount)).flat_map(|(source, target)| {
-            let known = CERTIFICATES.iter().find(|(known, _)| *known == source);
+fn certificate_volumes(
+    mounts: &[String],
+    trust: ContainerTrust,
+    exists: impl Fn(&str) -> bool,
+) -> Vec<String> {
+    let parts = mounts.iter().filter_map(|mount| parse_certificate_mount(mount)).flat_map(
+        |(source, target)| {
+            let known = CERTIFICATE_DIRECTORIES.iter().find(|(known, _)| *known == source);
             let parts = match trust {
-                Trust::OnlyMember(_) => known.map_or(&[][..], |(_, parts)| parts),
-                Trust::Full | Trust::Member(_) => &[""],
+                ContainerTrust::OnlyMember(_) => known.map_or(&[][..], |(_, parts)| parts),
+                ContainerTrust::Full | ContainerTrust::Member(_) => &[""],
             };
             parts.iter().map(move |part| (format!("{source}{part}"), format!("{target}{part}")))
-        });
-    let there = parts.filter(|(source, _)| is_there(source));
-    there.map(|(source, target)| format!("--volume={source}:{target}:ro")).collect()
+        },
+    );
+    let existing = parts.filter(|(source, _)| exists(source));
+    existing.map(|(source, target)| format!("--volume={source}:{target}:ro")).collect()
 }
 
 /// Translates docker's `--gpus` for podman, which ignores the option before version 5, and later
 /// reads a count as a name.
-fn gpus(asked: &str) -> Result<Vec<String>, String> {
-    let names =
-        cards(&asked.replace('"', "")).filter(|names| names.iter().all(|name| is_card(name)));
+fn podman_gpu_options(request: &str) -> Result<Vec<String>, String> {
+    let names = parse_gpu_request(&request.replace('"', ""))
+        .filter(|names| names.iter().all(|name| is_gpu_name(name)));
     let names = names
-        .ok_or_else(|| format!("`--gpus {asked}` in containerRunOptions is not understood"))?;
-    Ok(names.iter().map(|name| format!("--device={GPU}{name}")).collect())
+        .ok_or_else(|| format!("`--gpus {request}` in containerRunOptions is not understood"))?;
+    Ok(names.iter().map(|name| format!("--device={CDI_GPU_PREFIX}{name}")).collect())
 }
 
 /// Parses `all`, a count of GPUs, or settings such as `device=0,1,capabilities=utility`.
-fn cards(asked: &str) -> Option<Vec<String>> {
-    let some = |count: &str| match count {
+fn parse_gpu_request(request: &str) -> Option<Vec<String>> {
+    let names_for_count = |count: &str| match count {
         "all" | "-1" => Some(vec!["all".to_owned()]),
-        count => Some((0..count.parse::<u8>().ok()?).map(|card| card.to_string()).collect()),
+        count => Some((0..count.parse::<u8>().ok()?).map(|index| index.to_string()).collect()),
     };
 
     let mut names = Vec::new();
     let mut setting = "count";
-    for part in asked.split(',') {
+    for part in request.split(',') {
         let value = match part.split_once('=') {
             Some((name, value)) => {
                 setting = name;
@@ -178,7 +186,7 @@ fn cards(asked: &str) -> Option<Vec<String>> {
             None => part,
         };
         match setting {
-            "count" => names = some(value)?,
+            "count" => names = names_for_count(value)?,
             "device" => names.push(value.to_owned()),
             // Ignore these settings: podman always enables all capabilities of a GPU.
             "capabilities" | "driver" | "options" => {}
@@ -190,7 +198,7 @@ fn cards(asked: &str) -> Option<Vec<String>> {
 }
 
 /// Whether `name` is a GPU's index, its UUID, or `all`. A path never passes.
-fn is_card(name: &str) -> bool {
+fn is_gpu_name(name: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b':';
     !name.is_empty() && name.bytes().all(is_plain)
 }
@@ -198,38 +206,47 @@ fn is_card(name: &str) -> bool {
 /// Returns the options that confine a container, then the user's options if they are allowed. The
 /// order matters: the runtime reads the first word that is not an option as the image, and the rest
 /// as the command.
-pub fn confine(mut options: Vec<String>, trust: Trust, here: Here) -> Result<Vec<String>, String> {
-    let mut networks = take(&mut options, &["--network", "--net"], |_| true);
-    let mounts = take(&mut options, &["--volume", "-v"], |mount| of_certificates(mount).is_some());
+pub fn confine(
+    mut options: Vec<String>,
+    trust: ContainerTrust,
+    host: HostTraits,
+) -> Result<Vec<String>, String> {
+    let mut networks = take_options(&mut options, &["--network", "--net"], |_| true);
+    let mounts = take_options(&mut options, &["--volume", "-v"], |mount| {
+        parse_certificate_mount(mount).is_some()
+    });
 
-    let mut given =
-        take(&mut options, &["--device"], |device| device.strip_prefix(GPU).is_some_and(is_card));
-    given.iter_mut().for_each(|device| device.insert_str(0, "--device="));
-    if here.is_podman {
-        for asked in take(&mut options, &["--gpus"], |_| true) {
-            given.extend(gpus(&asked)?);
+    let mut extra_options = take_options(&mut options, &["--device"], |device| {
+        device.strip_prefix(CDI_GPU_PREFIX).is_some_and(is_gpu_name)
+    });
+    extra_options.iter_mut().for_each(|device| device.insert_str(0, "--device="));
+    if host.is_podman {
+        for request in take_options(&mut options, &["--gpus"], |_| true) {
+            extra_options.extend(podman_gpu_options(&request)?);
         }
     }
 
     // Allow SELinux label options: disabling labels gives a container no more rights than any other
     // process has.
-    let labels = take(&mut options, &["--security-opt"], |label| label.starts_with("label"));
-    given.extend(labels.iter().map(|label| format!("--security-opt={label}")));
-    if here.has_selinux && labels.is_empty() {
+    let labels =
+        take_options(&mut options, &["--security-opt"], |label| label.starts_with("label"));
+    extra_options.extend(labels.iter().map(|label| format!("--security-opt={label}")));
+    if host.has_selinux && labels.is_empty() {
         // Disable SELinux labelling, or the container could not read mounted files, which carry the
         // host's labels.
-        given.push("--security-opt=label=disable".to_owned());
+        extra_options.push("--security-opt=label=disable".to_owned());
     }
 
-    if let Trust::OnlyMember(_) = trust {
+    if let ContainerTrust::OnlyMember(_) = trust {
         let name = |option: &str| option.split('=').next().unwrap_or_default().to_owned();
         let is_harmful = |option: &&String| {
-            option.starts_with('-') && !HARMLESS.contains(&name(option).as_str())
+            option.starts_with('-') && !HARMLESS_OPTIONS.contains(&name(option).as_str())
         };
         let harmful = options.iter().find(is_harmful).map(|option| name(option));
-        let strange = networks.iter().find(|network| !NETWORKS.contains(&network.as_str()));
+        let forbidden_network =
+            networks.iter().find(|network| !ALLOWED_NETWORKS.contains(&network.as_str()));
         if let Some(name) =
-            harmful.or_else(|| strange.map(|network| format!("--network {network}")))
+            harmful.or_else(|| forbidden_network.map(|network| format!("--network {network}")))
         {
             return Err(format!(
                 "`{name}` in containerRunOptions is not allowed on this host (`--task-users \
@@ -239,31 +256,32 @@ pub fn confine(mut options: Vec<String>, trust: Trust, here: Here) -> Result<Vec
     }
 
     if networks.is_empty() {
-        networks.push(NETWORKS[0].to_owned());
+        networks.push(ALLOWED_NETWORKS[0].to_owned());
     }
-    let mut all: Vec<String> =
+    let mut confined: Vec<String> =
         networks.iter().map(|network| format!("--network={network}")).collect();
-    all.extend(certificates(&mounts, trust, |path| Path::new(path).exists()));
+    confined.extend(certificate_volumes(&mounts, trust, |path| Path::new(path).exists()));
 
-    if let Trust::OnlyMember(_) = trust {
+    if let ContainerTrust::OnlyMember(_) = trust {
         // Drop `NET_RAW` too, or a container on the host's network could sniff the host's traffic.
-        let taken = ["--cap-drop=MKNOD", "--cap-drop=NET_RAW", "--security-opt=no-new-privileges"];
-        all.extend(taken.map(str::to_owned));
+        let restrictions =
+            ["--cap-drop=MKNOD", "--cap-drop=NET_RAW", "--security-opt=no-new-privileges"];
+        confined.extend(restrictions.map(str::to_owned));
     }
-    if let Trust::Member(group) | Trust::OnlyMember(group) = trust {
-        all.push(format!("--group-add={group}"));
+    if let ContainerTrust::Member(group) | ContainerTrust::OnlyMember(group) = trust {
+        confined.push(format!("--group-add={group}"));
     }
 
-    all.append(&mut given);
-    all.append(&mut options);
-    Ok(all)
+    confined.append(&mut extra_options);
+    confined.append(&mut options);
+    Ok(confined)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const PODMAN: Here = Here { is_podman: true, has_selinux: false, has_cores: true };
+    const PODMAN: HostTraits = HostTraits { is_podman: true, has_selinux: false, has_cores: true };
 
     #[test]
     fn a_container_that_is_not_trusted_gets_nothing_of_the_machine() {
@@ -271,7 +289,7 @@ mod tests {
             confine(text.split_whitespace().map(str::to_owned).collect(), trust, PODMAN)
                 .map(|all| all.join(" "))
         };
-        let only = Trust::OnlyMember(7);
+        let only = ContainerTrust::OnlyMember(7);
         let ours = "--network=host --cap-drop=MKNOD --cap-drop=NET_RAW \
                     --security-opt=no-new-privileges --group-add=7";
         for harmless in ["--rm -e A=--x --memory 1g", "evil/image", "--rm -e"] {
@@ -284,13 +302,16 @@ mod tests {
                 options(harmful, only).unwrap_err().contains("--task-users machine"),
                 "{harmful}"
             );
-            assert_eq!(options(harmful, Trust::Full), Ok(format!("--network=host {harmful}")));
+            assert_eq!(
+                options(harmful, ContainerTrust::Full),
+                Ok(format!("--network=host {harmful}"))
+            );
         }
         assert_eq!(
-            options("--privileged", Trust::Member(7)).as_deref(),
+            options("--privileged", ContainerTrust::Member(7)).as_deref(),
             Ok("--network=host --group-add=7 --privileged")
         );
-        let named = |text| options(text, Trust::Full);
+        let named = |text| options(text, ContainerTrust::Full);
         assert_eq!(
             named("--network a --rm --net=b").as_deref(),
             Ok("--network=a --network=b --rm")
@@ -316,29 +337,33 @@ mod tests {
         ]
         .map(str::to_owned)
         .into();
-        let mounts =
-            take(&mut options, &["--volume", "-v"], |mount| of_certificates(mount).is_some());
+        let mounts = take_options(&mut options, &["--volume", "-v"], |mount| {
+            parse_certificate_mount(mount).is_some()
+        });
         assert_eq!(
             options,
             ["-v", "/etc/pki:/etc/pki"],
             "what could be changed is a mount like any other"
         );
         let given = |trust, missing: &str| {
-            certificates(&mounts, trust, |path| !path.starts_with(missing)).join(" ")
+            certificate_volumes(&mounts, trust, |path| !path.starts_with(missing)).join(" ")
         };
         assert_eq!(
-            given(Trust::OnlyMember(7), "/etc/pki/tls"),
+            given(ContainerTrust::OnlyMember(7), "/etc/pki/tls"),
             "--volume=/etc/ssl/certs/ca-certificates.crt:/etc/ssl/certs/ca-certificates.crt:ro \
              --volume=/etc/pki/ca-trust/extracted:/x/ca-trust/extracted:ro"
         );
-        assert_eq!(given(Trust::Full, "/etc/pki"), "--volume=/etc/ssl/certs:/etc/ssl/certs:ro");
+        assert_eq!(
+            given(ContainerTrust::Full, "/etc/pki"),
+            "--volume=/etc/ssl/certs:/etc/ssl/certs:ro"
+        );
     }
 
     #[test]
     fn a_container_has_the_gpus_that_it_asks_for() {
-        let only = Trust::OnlyMember(7);
+        let only = ContainerTrust::OnlyMember(7);
         let options = |text: &str, here| {
-            let all = confine(super::super::words(text).unwrap(), only, here)?;
+            let all = confine(super::super::split_words(text).unwrap(), only, here)?;
             Ok::<_, String>(
                 all.into_iter()
                     .skip_while(|option| option != "--group-add=7")
@@ -352,16 +377,16 @@ mod tests {
                 names.iter().map(|name| format!("--device=nvidia.com/gpu={name}")).collect();
             Ok(all.join(" "))
         };
-        for (asked, names) in [
+        for (request, names) in [
             ("--gpus all", &["all"][..]),
             ("--gpus=2", &["0", "1"]),
             ("--gpus device=1", &["1"]),
             (r#"--gpus '"device=1,GPU-3a","capabilities=compute,utility"'"#, &["1", "GPU-3a"]),
             ("--device nvidia.com/gpu=0:1", &["0:1"]),
         ] {
-            assert_eq!(options(asked, PODMAN), devices(names), "{asked}");
+            assert_eq!(options(request, PODMAN), devices(names), "{request}");
         }
-        let docker = Here { is_podman: false, ..PODMAN };
+        let docker = HostTraits { is_podman: false, ..PODMAN };
         assert_eq!(options("--gpus all", docker).as_deref(), Ok("--gpus all"));
         assert!(options("--gpus device=../sda", PODMAN).unwrap_err().contains("not understood"));
         for harmful in ["--device nvidia.com/gpu=../../dev/sda", "--device=/dev/sda"] {
@@ -373,9 +398,9 @@ mod tests {
     fn labels_of_selinux_keep_no_container_from_its_files() {
         let options = |text: &str, has_selinux| {
             let all = confine(
-                super::super::words(text).unwrap(),
-                Trust::OnlyMember(7),
-                Here { has_selinux, ..PODMAN },
+                super::super::split_words(text).unwrap(),
+                ContainerTrust::OnlyMember(7),
+                HostTraits { has_selinux, ..PODMAN },
             );
             all.map(|all| {
                 all.into_iter()
@@ -395,7 +420,7 @@ mod tests {
 
     #[test]
     fn an_ordinary_user_mostly_has_no_say_in_cores() {
-        assert!(has_cores("cpuset cpu io memory pids\n"));
-        assert!(!has_cores("memory pids\n"));
+        assert!(has_cpuset("cpuset cpu io memory pids\n"));
+        assert!(!has_cpuset("memory pids\n"));
     }
 }

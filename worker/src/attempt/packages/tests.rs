@@ -1,5 +1,5 @@
 use super::*;
-use crate::transfer::{Error as TransferError, FileToFetch, Page};
+use crate::transfer::{ContainerListPage, Error as TransferError, FileToFetch};
 use futures::future::BoxFuture;
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
@@ -29,7 +29,7 @@ fn file(
 /// Returns the same bytes for every URL, and counts the fetches.
 struct Fixed(Vec<u8>, AtomicUsize);
 
-impl Source for Fixed {
+impl DownloadSource for Fixed {
     fn fetch<'a>(
         &'a self,
         _: &'a FileToFetch,
@@ -49,7 +49,7 @@ impl Source for Fixed {
         _: &'a str,
         _: &'a str,
         _: Option<&'a str>,
-    ) -> BoxFuture<'a, Result<Page, TransferError>> {
+    ) -> BoxFuture<'a, Result<ContainerListPage, TransferError>> {
         Box::pin(async { Err(TransferError::NotFound) })
     }
 
@@ -65,7 +65,7 @@ async fn deployed(zip: Vec<u8>) -> (tempfile::TempDir, Result<(), FailureInfo>) 
     let root = tempfile::tempdir().unwrap();
     let source = Fixed(zip, AtomicUsize::new(0));
     let names = (ApplicationId::new("Blender").unwrap(), PackageVersion::new("2.7").unwrap());
-    let result = deploy(&source, root.path(), (&names.0, &names.1), "u", RETRIES).await;
+    let result = install(&source, root.path(), (&names.0, &names.1), "u", RETRIES).await;
     (root, result)
 }
 
@@ -97,7 +97,7 @@ async fn whoever_needs_the_same_one_waits_and_finds_it() {
     let root = tempfile::tempdir().unwrap();
     let source = Fixed(zipped(|writer| file(writer, "a", None, b"a")), AtomicUsize::new(0));
     let names = (ApplicationId::new("a").unwrap(), PackageVersion::new("1").unwrap());
-    let all = (0..8).map(|_| deploy(&source, root.path(), (&names.0, &names.1), "u", RETRIES));
+    let all = (0..8).map(|_| install(&source, root.path(), (&names.0, &names.1), "u", RETRIES));
     for result in futures::future::join_all(all).await {
         result.unwrap();
     }

@@ -2,11 +2,11 @@
 //! shell command line for older releases.
 
 use super::*;
-use crate::attempt::words::words;
+use crate::attempt::command_line::split_words;
 use lote_keeper::spawn::{ProcessHandles, spawn};
 use lote_types::model::{EnvironmentSetting, TaskId};
 use lote_types::spec::TaskSpec;
-use lote_types::spec::process::Limit;
+use lote_types::spec::process::ProcessLimit;
 use lote_types::versions::process::to_shell_line;
 use rustix::process::{Pid, Resource, WaitOptions, getrlimit, waitpid};
 use std::fs::{self, File};
@@ -16,7 +16,7 @@ use std::os::unix::fs::PermissionsExt;
 fn begin(root: &Path, task: &TaskSpec) -> Option<Pid> {
     let text = |name: &str| root.join(name).to_str().unwrap().to_owned();
     let mut spec = ProcessSpec {
-        arguments: words(&task.command_line).unwrap(),
+        arguments: split_words(&task.command_line).unwrap(),
         directory: text("wd"),
         stdout: text("stdout"),
         stderr: text("stderr"),
@@ -60,7 +60,7 @@ fn folders() -> tempfile::TempDir {
     root
 }
 
-fn task(line: &str, process: Process) -> TaskSpec {
+fn task(line: &str, process: ProcessSettings) -> TaskSpec {
     TaskSpec {
         process: Some(Box::new(process)),
         ..TaskSpec::new(TaskId::new("7").unwrap(), line.to_owned())
@@ -69,7 +69,7 @@ fn task(line: &str, process: Process) -> TaskSpec {
 
 /// Runs a case in both ways. `process` gets the path of a user's folder; `check` gets the exit
 /// code, the task's output, and that folder.
-fn both(line: &str, process: impl Fn(&str) -> Process, check: impl Fn(i32, &str, &Path)) {
+fn both(line: &str, process: impl Fn(&str) -> ProcessSettings, check: impl Fn(i32, &str, &Path)) {
     for is_released in [false, true] {
         let root = folders();
         let folder = root.path().join("my folder");
@@ -85,17 +85,17 @@ fn both(line: &str, process: impl Fn(&str) -> Process, check: impl Fn(i32, &str,
     }
 }
 
-fn within(folder: &str) -> Process {
-    Process { folder: Some(folder.to_owned()), ..Process::default() }
+fn within(folder: &str) -> ProcessSettings {
+    ProcessSettings { folder: Some(folder.to_owned()), ..ProcessSettings::default() }
 }
 
 #[test]
 fn a_script_runs_in_its_folder_with_its_arguments() {
-    for (start, first) in [(Start::Script, "#!/bin/sh\n"), (Start::ShellScript, "")] {
+    for (start, first) in [(ProgramKind::Script, "#!/bin/sh\n"), (ProgramKind::ShellScript, "")] {
         let text = Some(format!(
             "{first}echo \"${{0##*/}} $# $1 $2 ${{TMPDIR-none}} ${{LOTE_TEXT-none}}\"; pwd"
         ));
-        let process = |folder: &str| Process {
+        let process = |folder: &str| ProcessSettings {
             start,
             text: text.clone(),
             checks_tmpdir: true,
@@ -113,17 +113,17 @@ fn a_script_runs_in_its_folder_with_its_arguments() {
 #[test]
 fn a_job_for_slurm_on_one_machine_starts_without_lote() {
     let root = folders();
-    let order = Order { number: 12, nodes: 1, ..Order::default() };
+    let order = SlurmJobOptions { number: 12, nodes: 1, ..SlurmJobOptions::default() };
     let text = Some(
         "#!/bin/sh\necho $SLURM_JOB_ID ${SLURM_NTASKS-none} $TMPDIR $((SLURM_TASK_PID - $$))"
             .to_owned(),
     );
-    let process = Process {
-        start: Start::Script,
+    let process = ProcessSettings {
+        start: ProgramKind::Script,
         text,
         checks_tmpdir: true,
         slurm: Some(Box::new(order)),
-        ..Process::default()
+        ..ProcessSettings::default()
     };
     let given = [("SLURM_NTASKS", "3"), ("SLURM_TASK_PID", "1"), ("TMPDIR", "/absent")];
     let mut environment = given.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
@@ -143,11 +143,11 @@ fn a_command_reads_its_input_and_has_the_exported_functions() {
         name: "BASH_FUNC_shout%%".to_owned(),
         value: "() { tr a-z A-Z; }".to_owned(),
     };
-    let process = |_: &str| Process {
-        start: Start::CommandWithInput,
+    let process = |_: &str| ProcessSettings {
+        start: ProgramKind::CommandWithInput,
         text: Some("quiet\n".to_owned()),
         functions: vec![function.clone()],
-        ..Process::default()
+        ..ProcessSettings::default()
     };
     both("bash -c shout", process, |code, said, _| assert_eq!((code, said), (0, "QUIET\n")));
 }
@@ -157,7 +157,7 @@ fn output_files_get_their_folders_and_the_umask() {
     let process = |folder: &str| {
         let path = Some(format!("{folder}/logs/%N/$x.out"));
         let output = Some(OutputTo { stdout: path.clone(), stderr: path, append: false });
-        Process { umask: Some(0o027), output, ..within(folder) }
+        ProcessSettings { umask: Some(0o027), output, ..within(folder) }
     };
     both("sh -c 'echo out; echo err >&2; : > made'", process, |code, said, folder| {
         assert_eq!((code, said), (0, ""));
@@ -170,9 +170,12 @@ fn output_files_get_their_folders_and_the_umask() {
 
 #[test]
 fn limits_are_set_up_to_the_hard_limits_of_the_machine() {
-    let limits =
-        [(Limit::Stack, Some(4 << 20)), (Limit::Nofile, None), (Limit::Nproc, Some(1_999))];
-    let process = |_: &str| Process { limits: limits.into(), ..Process::default() };
+    let limits = [
+        (ProcessLimit::Stack, Some(4 << 20)),
+        (ProcessLimit::Nofile, None),
+        (ProcessLimit::Nproc, Some(1_999)),
+    ];
+    let process = |_: &str| ProcessSettings { limits: limits.into(), ..ProcessSettings::default() };
     let files = getrlimit(Resource::Nofile).maximum.unwrap();
     both("bash -c 'ulimit -s; ulimit -n; ulimit -u'", process, |code, said, _| {
         assert_eq!((code, said), (0, &*format!("4096\n{files}\n1999\n")));
@@ -194,7 +197,7 @@ fn a_failure_names_the_path() {
     let output = Some(OutputTo { stdout: Some("/dev/null/x".to_owned()), ..OutputTo::default() });
     both(
         "true",
-        |_| Process { output: output.clone(), ..Process::default() },
+        |_| ProcessSettings { output: output.clone(), ..ProcessSettings::default() },
         |code, said, _| {
             assert!(code == 126 && said.contains("/dev/null/x"), "{said}");
         },
@@ -212,7 +215,10 @@ fn the_keeper_does_not_wait_for_a_path_of_the_user() {
     let pipe = root.path().join("pipe");
     mknodat(CWD, &pipe, FileType::Fifo, Mode::RWXU, 0).unwrap();
     let output = Some(OutputTo { stdout: pipe.to_str().map(str::to_owned), ..OutputTo::default() });
-    let child = begin(root.path(), &task("echo late", Process { output, ..Process::default() }));
+    let child = begin(
+        root.path(),
+        &task("echo late", ProcessSettings { output, ..ProcessSettings::default() }),
+    );
     assert_eq!(fs::read_to_string(&pipe).unwrap(), "late\n");
     assert_eq!(exit_code(child), 0);
 }

@@ -1,14 +1,14 @@
 //! The child process itself: becomes the user, and answers requests on its standard input until the
 //! worker closes that.
 
-use super::wire::{self, BlockLength, ChildMessage, ChildRequest, Identity, TreeName};
+use super::wire::{self, BlockLength, ChildIdentity, ChildMessage, ChildRequest, TreeName};
 use crate::users::output_files;
 use lote_shared::chunks::Manifest;
-use lote_shared::folders::archive::{self, BlockReader};
-use lote_shared::folders::index::Index;
-use lote_shared::folders::write_back::{LedgerCache, WriteBack};
+use lote_shared::snapshots::archive::{self, TreeBlockReader};
+use lote_shared::snapshots::index::TreeIndex;
+use lote_shared::snapshots::write_back::{LedgerCache, WriteBack};
 use lote_types::protocol::delivery::Delivery;
-use lote_types::protocol::results::DeliveryOrder;
+use lote_types::protocol::results::DeliveryRequest;
 use rustix::process::{DumpableBehavior, Gid, Uid};
 use rustix::thread;
 use std::io::{self, Read, Seek};
@@ -22,7 +22,7 @@ pub fn serve() -> io::Result<()> {
     let stream = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     become_user(wire::receive(&stream)?)?;
 
-    let mut deliveries = Deliveries::default();
+    let mut deliveries = DeliveryCache::default();
     while let Ok(request) = wire::receive(&stream) {
         let as_output = |answer: io::Result<String>| {
             ChildMessage::Output(answer.map_err(|error| error.to_string()))
@@ -35,7 +35,7 @@ pub fn serve() -> io::Result<()> {
                     outcomes.unwrap_or_else(|error| vec![Err(error.to_string())]),
                 )
             }
-            ChildRequest::ReadEnd { path } => as_output(output_files::read_end(&path, None)),
+            ChildRequest::ReadEnd { path } => as_output(output_files::read_tail(&path, None)),
             ChildRequest::Append { path, line } => {
                 as_output(output_files::append(&path, None, &line).map(|()| String::new()))
             }
@@ -45,7 +45,7 @@ pub fn serve() -> io::Result<()> {
     Ok(())
 }
 
-fn become_user(identity: Identity) -> io::Result<()> {
+fn become_user(identity: ChildIdentity) -> io::Result<()> {
     // Leave the worker's terminal, which `/dev/tty` would name.
     rustix::process::setsid()?;
     thread::set_name(c"lote-files")?;
@@ -66,23 +66,24 @@ fn become_user(identity: Identity) -> io::Result<()> {
 
 /// What the next order for the same folder can use again.
 #[derive(Default)]
-struct Deliveries {
+struct DeliveryCache {
     ledger: LedgerCache,
-    snapshot: Option<(Index, String)>,
+    snapshot: Option<(TreeIndex, String)>,
 }
 
-impl Deliveries {
+impl DeliveryCache {
     fn write(
         &mut self,
         stream: &UnixStream,
         folder: &Path,
-        order: &DeliveryOrder,
+        order: &DeliveryRequest,
     ) -> io::Result<Vec<Result<Delivery, String>>> {
         if let Some((id, content)) = &order.snapshot
-            && self.snapshot.as_ref().is_none_or(|(_, known)| known != id)
+            && self.snapshot.as_ref().is_none_or(|(_, cached_id)| cached_id != id)
         {
-            self.snapshot = archive::open_sent(&mut tree(stream, TreeName::Snapshot, content), id)?
-                .map(|index| (index, id.clone()));
+            self.snapshot =
+                archive::open_sent(&mut tree_reader(stream, TreeName::Snapshot, content), id)?
+                    .map(|index| (index, id.clone()));
         }
         let snapshot = order.snapshot.as_ref().and(self.snapshot.as_ref()).map(|(index, _)| index);
 
@@ -90,7 +91,7 @@ impl Deliveries {
         let mut outcomes = Vec::new();
         for (number, (origin, content)) in order.results.iter().enumerate() {
             let outcome =
-                destination.write(tree(stream, TreeName::Result(number), content), origin);
+                destination.write(tree_reader(stream, TreeName::Result(number), content), origin);
             let has_failed = outcome.is_err();
             outcomes.push(outcome.map_err(|error| error.to_string()));
             if has_failed {
@@ -103,8 +104,8 @@ impl Deliveries {
     }
 }
 
-fn tree(mut stream: &UnixStream, tree: TreeName, content: &Manifest) -> impl Read + Seek {
-    BlockReader::new(content.length, move |offset| {
+fn tree_reader(mut stream: &UnixStream, tree: TreeName, content: &Manifest) -> impl Read + Seek {
+    TreeBlockReader::new(content.length, move |offset| {
         wire::send(stream, &ChildMessage::Read { tree, offset })?;
         let length = wire::receive::<BlockLength>(stream)?.map_err(io::Error::other)?;
 

@@ -1,9 +1,9 @@
 //! The messages between a worker and a user's child process. Both are of the same build, so the
 //! format may change freely.
 
-use lote_keeper::wire::{Credentials, read_frame, write_frame};
+use lote_keeper::wire::{UnixCredentials, read_frame, write_frame};
 use lote_types::protocol::delivery::Delivery;
-use lote_types::protocol::results::DeliveryOrder;
+use lote_types::protocol::results::DeliveryRequest;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::io;
@@ -11,13 +11,13 @@ use std::os::unix::net::UnixStream;
 
 /// The first message: the user to become, with the supplementary groups. `None` stays the worker's
 /// user.
-pub type Identity = Option<(Credentials, Vec<u32>)>;
+pub type ChildIdentity = Option<(UnixCredentials, Vec<u32>)>;
 /// The answer to [`ChildMessage::Read`]. So many raw bytes follow it.
 pub type BlockLength = Result<usize, String>;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub enum ChildRequest {
-    Deliver { folder: String, order: Box<DeliveryOrder> },
+    Deliver { folder: String, order: Box<DeliveryRequest> },
     ReadEnd { path: String },
     Append { path: String, line: String },
 }
@@ -47,6 +47,6 @@ pub fn receive<T: DeserializeOwned>(mut stream: &UnixStream) -> io::Result<T> {
         .ok_or_else(|| io::Error::other("the process that writes the user's files has ended"))
 }
 
-pub fn out_of_turn() -> io::Error {
+pub fn unexpected_message() -> io::Error {
     io::Error::other("the process that writes the user's files answered out of turn")
 }

@@ -10,14 +10,15 @@ use std::time::Duration;
 
 const LINE_MAX: u64 = 4_096;
 /// Timeout of the handshake.
-const WITHIN: Duration = Duration::from_secs(30);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The variable with the attempt's secret. All of the attempt's hosts know the secret; users who
 /// can read the job do not.
-const TOKEN: &str = "AZ_BATCH_AUTHENTICATION_TOKEN";
+const TOKEN_VARIABLE: &str = "AZ_BATCH_AUTHENTICATION_TOKEN";
 
 /// The key with which this job's hosts sign their requests.
-pub fn key() -> anyhow::Result<[u8; 32]> {
-    let token = std::env::var(TOKEN).with_context(|| format!("the job has no {TOKEN}"))?;
+pub fn job_key() -> anyhow::Result<[u8; 32]> {
+    let token = std::env::var(TOKEN_VARIABLE)
+        .with_context(|| format!("the job has no {TOKEN_VARIABLE}"))?;
     Ok(blake3::derive_key("lote slurm: hosts of one job", token.as_bytes()))
 }
 
@@ -26,21 +27,25 @@ fn sign(key: &[u8; 32], nonce: &str, body: &str) -> blake3::Hash {
 }
 
 /// Reads one line byte by byte, because the rest of the stream is for another process.
-fn line(from: &TcpStream) -> anyhow::Result<String> {
+fn read_line(stream: &TcpStream) -> anyhow::Result<String> {
     let mut line = String::new();
-    BufReader::with_capacity(1, from.take(LINE_MAX)).read_line(&mut line)?;
+    BufReader::with_capacity(1, stream.take(LINE_MAX)).read_line(&mut line)?;
     ensure!(line.ends_with('\n'), "the other host ended the conversation");
     line.pop();
     Ok(line)
 }
 
 /// Sends a signed request to a host.
-pub fn ask(stream: &TcpStream, key: &[u8; 32], wish: &impl Serialize) -> anyhow::Result<()> {
+pub fn send_request(
+    stream: &TcpStream,
+    key: &[u8; 32],
+    request: &impl Serialize,
+) -> anyhow::Result<()> {
     stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(WITHIN))?;
+    stream.set_read_timeout(Some(HANDSHAKE_TIMEOUT))?;
 
-    let nonce = line(stream)?;
-    let body = serde_json::to_string(wish)?;
+    let nonce = read_line(stream)?;
+    let body = serde_json::to_string(request)?;
     let hash = sign(key, &nonce, &body).to_hex();
     (&mut &*stream).write_all(format!("{hash} {body}\n").as_bytes())?;
 
@@ -49,15 +54,18 @@ pub fn ask(stream: &TcpStream, key: &[u8; 32], wish: &impl Serialize) -> anyhow:
 }
 
 /// Reads another host's request, and fails if its signature is wrong.
-pub fn hear<T: DeserializeOwned>(stream: &TcpStream, key: &[u8; 32]) -> anyhow::Result<T> {
+pub fn receive_request<T: DeserializeOwned>(
+    stream: &TcpStream,
+    key: &[u8; 32],
+) -> anyhow::Result<T> {
     stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(WITHIN))?;
+    stream.set_read_timeout(Some(HANDSHAKE_TIMEOUT))?;
 
-    let nonce = blake3::Hash::from(random()?).to_hex();
+    let nonce = blake3::Hash::from(random_bytes()?).to_hex();
     (&mut &*stream).write_all(format!("{nonce}\n").as_bytes())?;
 
-    let said = line(stream)?;
-    let (hash, body) = said.split_once(' ').context("no signature")?;
+    let signed = read_line(stream)?;
+    let (hash, body) = signed.split_once(' ').context("no signature")?;
     // This comparison runs in constant time.
     ensure!(blake3::Hash::from_hex(hash)? == sign(key, &nonce, body), "the signature is wrong");
 
@@ -65,7 +73,7 @@ pub fn hear<T: DeserializeOwned>(stream: &TcpStream, key: &[u8; 32]) -> anyhow::
     Ok(serde_json::from_str(body)?)
 }
 
-fn random() -> anyhow::Result<[u8; 32]> {
+fn random_bytes() -> anyhow::Result<[u8; 32]> {
     let mut bytes = [0; 32];
     std::fs::File::open("/dev/urandom")?.read_exact(&mut bytes)?;
     Ok(bytes)
@@ -83,10 +91,10 @@ mod tests {
         for (key, expected) in [([1; 32], true), ([2; 32], false)] {
             let asks = std::thread::spawn(move || {
                 let stream = TcpStream::connect(address).unwrap();
-                ask(&stream, &key, &vec!["hostname"]).unwrap();
+                send_request(&stream, &key, &vec!["hostname"]).unwrap();
                 stream
             });
-            let heard = hear::<Vec<String>>(&listener.accept().unwrap().0, &[1; 32]);
+            let heard = receive_request::<Vec<String>>(&listener.accept().unwrap().0, &[1; 32]);
             asks.join().unwrap();
             assert_eq!(heard.ok(), expected.then(|| vec!["hostname".to_owned()]));
         }

@@ -9,7 +9,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
 /// A connection between two machines of a job that takes longer has failed.
-pub(super) const CONNECT_WITHIN: Duration = Duration::from_secs(20);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The range of this task's worker.
 pub fn range() -> anyhow::Result<PortRange> {
@@ -27,17 +27,23 @@ pub fn listen() -> anyhow::Result<TcpListener> {
             bound => return bound.with_context(|| format!("listening at port {port}")),
         }
     }
-    bail!("no port of {range} is free on {}; widen the worker's --step-ports", super::own_name())
+    bail!(
+        "no port of {range} is free on {}; widen the worker's --step-ports",
+        super::local_host_name()
+    )
 }
 
 /// Connects to a listener of the job. Those listen only over IPv4.
-pub(super) fn connect(address: impl ToSocketAddrs, within: Duration) -> io::Result<TcpStream> {
+pub(super) fn connect(address: impl ToSocketAddrs, timeout: Duration) -> io::Result<TcpStream> {
     let address = address.to_socket_addrs()?.find(SocketAddr::is_ipv4);
-    TcpStream::connect_timeout(&address.ok_or_else(|| io::Error::other("no IPv4 address"))?, within)
+    TcpStream::connect_timeout(
+        &address.ok_or_else(|| io::Error::other("no IPv4 address"))?,
+        timeout,
+    )
 }
 
 /// What to do about a connection that fails.
-pub(super) fn remedy() -> anyhow::Result<String> {
+pub(super) fn connection_hint() -> anyhow::Result<String> {
     Ok(format!(
         "open the TCP ports {} between the workers in the firewall, or correct the address with \
          the worker's --advertise",

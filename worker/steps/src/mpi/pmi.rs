@@ -10,11 +10,11 @@ pub const LINE_MAX: usize = 4_096;
 const KEY_MAX: usize = 256;
 const VALUE_MAX: usize = 1_024;
 const VALUES_PER_RANK_MAX: usize = 1_024;
-const MAPPING: &str = "PMI_process_mapping";
+const MAPPING_KEY: &str = "PMI_process_mapping";
 
 /// The result of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Effect {
+pub enum PmiEffect {
     /// A line for this rank, without its line break.
     Answer(u32, String),
     Joined,
@@ -26,43 +26,43 @@ pub enum Effect {
 }
 
 #[derive(Debug)]
-pub struct Server {
+pub struct PmiServer {
     name: String,
     size: usize,
     values: BTreeMap<String, String>,
     at_barrier: BTreeSet<u32>,
 }
 
-impl Server {
+impl PmiServer {
     /// Creates the server. `nodes` has the node of each rank. `name` must differ between programs
     /// on one machine.
-    pub fn new(name: &str, nodes: &[u32]) -> Server {
+    pub fn new(name: &str, nodes: &[u32]) -> PmiServer {
         // Omit a mapping that is too long; the ranks then compare their host names.
-        let mapping = Some(mapping(nodes)).filter(|text| text.len() < VALUE_MAX);
-        let values = mapping.map(|text| (MAPPING.to_owned(), text)).into_iter().collect();
-        Server { name: name.to_owned(), size: nodes.len(), values, at_barrier: BTreeSet::new() }
+        let mapping = Some(format_mapping(nodes)).filter(|text| text.len() < VALUE_MAX);
+        let values = mapping.map(|text| (MAPPING_KEY.to_owned(), text)).into_iter().collect();
+        PmiServer { name: name.to_owned(), size: nodes.len(), values, at_barrier: BTreeSet::new() }
     }
 
-    pub fn handle(&mut self, rank: u32, line: &str) -> Vec<Effect> {
-        let word = |name: &str| {
-            let mut words = line.split_ascii_whitespace().filter_map(|word| word.split_once('='));
-            words.find(|(found, _)| *found == name).map_or("", |(_, value)| value)
+    pub fn handle(&mut self, rank: u32, line: &str) -> Vec<PmiEffect> {
+        let field = |name: &str| {
+            let mut pairs = line.split_ascii_whitespace().filter_map(|field| field.split_once('='));
+            pairs.find(|(found, _)| *found == name).map_or("", |(_, value)| value)
         };
-        let answer = |text: &str| Effect::Answer(rank, format!("cmd={text}"));
+        let answer = |text: &str| PmiEffect::Answer(rank, format!("cmd={text}"));
 
-        let only = match word("cmd") {
-            "init" if word("pmi_version") == "1" => {
+        let effect = match field("cmd") {
+            "init" if field("pmi_version") == "1" => {
                 return vec![
-                    Effect::Joined,
+                    PmiEffect::Joined,
                     answer("response_to_init pmi_version=1 pmi_subversion=1 rc=0"),
                 ];
             }
-            "init" => Effect::Refuse(
+            "init" => PmiEffect::Refuse(
                 "it speaks PMI-2; link it with an MPI that has PMI-1 or PMIx".to_owned(),
             ),
-            "finalize" => return vec![Effect::Finalized, answer("finalize_ack")],
-            "abort" => Effect::Abort(
-                word("exitcode").parse::<i32>().map_or(1, |code| code.to_le_bytes()[0]),
+            "finalize" => return vec![PmiEffect::Finalized, answer("finalize_ack")],
+            "abort" => PmiEffect::Abort(
+                field("exitcode").parse::<i32>().map_or(1, |code| code.to_le_bytes()[0]),
             ),
             "get_maxes" => answer(&format!(
                 "maxes kvsname_max=256 keylen_max={KEY_MAX} vallen_max={VALUE_MAX}"
@@ -70,21 +70,23 @@ impl Server {
             "get_appnum" => answer("appnum appnum=0"),
             "get_universe_size" => answer(&format!("universe_size size={}", self.size)),
             "get_my_kvsname" => answer(&format!("my_kvsname kvsname={}", self.name)),
-            "put" if self.put(word("key"), word("value")) => answer("put_result rc=0 msg=success"),
+            "put" if self.put(field("key"), field("value")) => {
+                answer("put_result rc=0 msg=success")
+            }
             "put" => answer("put_result rc=-1 msg=too_much_data"),
-            "get" => match self.values.get(word("key")) {
+            "get" => match self.values.get(field("key")) {
                 Some(value) => answer(&format!("get_result rc=0 msg=success value={value}")),
                 None => answer("get_result rc=-1 msg=key_not_found value=unknown"),
             },
             "barrier_in" => return self.enter_barrier(rank),
             _ => {
                 let request: String = line.chars().take(40).collect();
-                Effect::Refuse(format!(
+                PmiEffect::Refuse(format!(
                     "srun does not serve the request {request:?}; start the program with mpirun"
                 ))
             }
         };
-        vec![only]
+        vec![effect]
     }
 
     fn put(&mut self, key: &str, value: &str) -> bool {
@@ -97,21 +99,21 @@ impl Server {
         fits
     }
 
-    fn enter_barrier(&mut self, rank: u32) -> Vec<Effect> {
+    fn enter_barrier(&mut self, rank: u32) -> Vec<PmiEffect> {
         self.at_barrier.insert(rank);
         if self.at_barrier.len() < self.size {
             return Vec::new();
         }
 
         let ranks = std::mem::take(&mut self.at_barrier).into_iter();
-        ranks.map(|rank| Effect::Answer(rank, "cmd=barrier_out".to_owned())).collect()
+        ranks.map(|rank| PmiEffect::Answer(rank, "cmd=barrier_out".to_owned())).collect()
     }
 }
 
 /// Formats the process mapping as blocks of (first node, number of nodes, ranks per node).
-fn mapping(nodes: &[u32]) -> String {
+fn format_mapping(nodes: &[u32]) -> String {
     let runs: Vec<(u32, usize)> = nodes.chunk_by(u32::eq).map(|run| (run[0], run.len())).collect();
-    let blocks = runs.chunk_by(|one, next| one.0 + 1 == next.0 && one.1 == next.1);
+    let blocks = runs.chunk_by(|previous, next| previous.0 + 1 == next.0 && previous.1 == next.1);
     let blocks: String =
         blocks.map(|block| format!(",({},{},{})", block[0].0, block.len(), block[0].1)).collect();
     format!("(vector{blocks})")
@@ -123,8 +125,8 @@ mod tests {
 
     #[test]
     fn ranks_read_after_a_barrier_what_others_have_put() {
-        let mut server = Server::new("j", &[0, 1]);
-        let answer = |rank, text: &str| Effect::Answer(rank, text.to_owned());
+        let mut server = PmiServer::new("j", &[0, 1]);
+        let answer = |rank, text: &str| PmiEffect::Answer(rank, text.to_owned());
         server.handle(0, "cmd=put kvsname=j key=card value=port=7");
         assert_eq!(server.handle(0, "cmd=barrier_in"), []);
         assert_eq!(
@@ -135,13 +137,13 @@ mod tests {
             server.handle(1, "cmd=get kvsname=j key=card"),
             [answer(1, "cmd=get_result rc=0 msg=success value=port=7")]
         );
-        assert_eq!(server.handle(1, "cmd=abort exitcode=-1"), [Effect::Abort(255)]);
-        assert!(matches!(server.handle(1, "mcmd=spawn")[..], [Effect::Refuse(_)]));
+        assert_eq!(server.handle(1, "cmd=abort exitcode=-1"), [PmiEffect::Abort(255)]);
+        assert!(matches!(server.handle(1, "mcmd=spawn")[..], [PmiEffect::Refuse(_)]));
     }
 
     #[test]
     fn the_mapping_names_the_node_of_each_rank() {
-        assert_eq!(mapping(&[0, 0, 1, 1, 2]), "(vector,(0,2,2),(2,1,1))");
-        assert_eq!(mapping(&[0, 1, 0, 1]), "(vector,(0,2,1),(0,2,1))");
+        assert_eq!(format_mapping(&[0, 0, 1, 1, 2]), "(vector,(0,2,2),(2,1,1))");
+        assert_eq!(format_mapping(&[0, 1, 0, 1]), "(vector,(0,2,1),(0,2,1))");
     }
 }

@@ -8,7 +8,7 @@
 
 use super::library::PmixLibrary;
 use super::{MpiWorld, aborted};
-use crate::wire::{Fence, FromPart, Outbox, TaskEvent};
+use crate::wire::{FromPart, MessageSender, PmixFence, RankEvent};
 use anyhow::ensure;
 use libloading::os::unix::Library;
 use parking_lot::Mutex;
@@ -21,7 +21,7 @@ use std::sync::{Arc, OnceLock};
 type Status = c_int;
 const SUCCESS: Status = 0;
 /// The call is complete, and no callback follows.
-const DONE: Status = -157;
+const OPERATION_SUCCEEDED: Status = -157;
 const ALL_RANKS: u32 = u32::MAX - 1;
 
 type Opaque = *mut c_void;
@@ -30,20 +30,20 @@ type FenceCompletion =
     unsafe extern "C" fn(Status, *const u8, usize, Opaque, unsafe extern "C" fn(Opaque), Opaque);
 
 #[repr(C)]
-struct Process {
+struct PmixProc {
     namespace: [u8; 256],
     rank: u32,
 }
 
 #[repr(C)]
-struct Info {
+struct PmixInfo {
     key: [u8; 512],
     flags: u32,
-    value: Value,
+    value: PmixValue,
 }
 
 #[repr(C)]
-struct Value {
+struct PmixValue {
     kind: u16,
     data: Data,
 }
@@ -57,72 +57,74 @@ union Data {
 }
 
 #[repr(C)]
-struct Array {
+struct PmixDataArray {
     kind: u16,
     length: usize,
-    items: *const Info,
+    items: *const PmixInfo,
 }
 
 fn padded<const N: usize>(text: &str) -> [u8; N] {
-    std::array::from_fn(|at| text.as_bytes().get(at).copied().filter(|_| at + 1 < N).unwrap_or(0))
+    std::array::from_fn(|index| {
+        text.as_bytes().get(index).copied().filter(|_| index + 1 < N).unwrap_or(0)
+    })
 }
 
 /// The values are leaked: the library may keep them, and this process serves one step.
-impl Info {
-    fn new(key: &str, kind: u16, data: Data) -> Info {
-        Info { key: padded(&format!("pmix.{key}")), flags: 0, value: Value { kind, data } }
+impl PmixInfo {
+    fn new(key: &str, kind: u16, data: Data) -> PmixInfo {
+        PmixInfo { key: padded(&format!("pmix.{key}")), flags: 0, value: PmixValue { kind, data } }
     }
 
-    fn text(key: &str, text: &str) -> Info {
-        Info::new(
+    fn text(key: &str, text: &str) -> PmixInfo {
+        PmixInfo::new(
             key,
             3,
             Data { pointer: CString::new(text).unwrap_or_default().into_raw().cast() },
         )
     }
 
-    fn short(key: &str, short: u16) -> Info {
-        Info::new(key, 13, Data { short })
+    fn short(key: &str, short: u16) -> PmixInfo {
+        PmixInfo::new(key, 13, Data { short })
     }
 
-    fn number(key: &str, number: u32) -> Info {
-        Info::new(key, 14, Data { number })
+    fn number(key: &str, number: u32) -> PmixInfo {
+        PmixInfo::new(key, 14, Data { number })
     }
 
-    fn rank(key: &str, number: u32) -> Info {
-        Info::new(key, 40, Data { number })
+    fn rank(key: &str, number: u32) -> PmixInfo {
+        PmixInfo::new(key, 40, Data { number })
     }
 
-    fn list(key: &str, items: Vec<Info>) -> Info {
-        let array = Array { kind: 24, length: items.len(), items: items.leak().as_ptr() };
-        Info::new(key, 39, Data { pointer: Box::into_raw(Box::new(array)).cast() })
+    fn list(key: &str, items: Vec<PmixInfo>) -> PmixInfo {
+        let array = PmixDataArray { kind: 24, length: items.len(), items: items.leak().as_ptr() };
+        PmixInfo::new(key, 39, Data { pointer: Box::into_raw(Box::new(array)).cast() })
     }
 }
 
 /// The channel to the launcher. It is global, because the library's callbacks have no context
 /// argument for it.
-static LAUNCHER: OnceLock<Arc<Outbox<FromPart>>> = OnceLock::new();
+static LAUNCHER: OnceLock<Arc<MessageSender<FromPart>>> = OnceLock::new();
 /// The ranks of each open fence, its callback, and the address of that callback's context.
 static FENCES: Mutex<Vec<(Vec<u32>, FenceCompletion, usize)>> = Mutex::new(Vec::new());
 
-pub struct Server {
+pub struct PmixServer {
     library: &'static Library,
     namespace: [u8; 256],
 }
 
-impl Server {
+impl PmixServer {
     /// Starts the server. The library keeps its files in `folder`.
     pub fn start(
         PmixLibrary { library, .. }: PmixLibrary,
         world: &MpiWorld,
         folder: &Path,
-        launcher: &Arc<Outbox<FromPart>>,
-    ) -> anyhow::Result<Server> {
-        type Init = unsafe extern "C" fn(*const *const (), *const Info, usize) -> Status;
+        launcher: &Arc<MessageSender<FromPart>>,
+    ) -> anyhow::Result<PmixServer> {
+        type Init = unsafe extern "C" fn(*const *const (), *const PmixInfo, usize) -> Status;
         type Register = unsafe extern "C" fn(
             *const u8,
             c_int,
-            *const Info,
+            *const PmixInfo,
             usize,
             Completion,
             Opaque,
@@ -130,7 +132,7 @@ impl Server {
 
         // Leak the library, because its threads run until the process ends.
         let server =
-            Server { library: Box::leak(Box::new(library)), namespace: padded(&world.name) };
+            PmixServer { library: Box::leak(Box::new(library)), namespace: padded(&world.name) };
         LAUNCHER.get_or_init(|| Arc::clone(launcher));
         std::fs::create_dir_all(folder)?;
         let folder = folder.to_string_lossy();
@@ -144,11 +146,11 @@ impl Server {
             on_fence as _,
         ]);
 
-        let own = [
-            Info::text("srvr.tmpdir", &folder),
-            Info::text("hname", &world.hosts[world.own_part as usize]),
+        let server_info = [
+            PmixInfo::text("srvr.tmpdir", &folder),
+            PmixInfo::text("hname", &world.hosts[world.own_part as usize]),
         ];
-        let job = describe(world, &folder);
+        let job_info = job_infos(world, &folder);
         let ranks = c_int::try_from(world.ranks_of(world.own_part).count())?;
 
         // SAFETY: the functions have these types in every version, and the arrays outlive the
@@ -156,14 +158,21 @@ impl Server {
         unsafe {
             let status = server.library.get::<Init>(b"PMIx_server_init")?(
                 callbacks.as_ptr(),
-                own.as_ptr(),
-                own.len(),
+                server_info.as_ptr(),
+                server_info.len(),
             );
             ensure!(status == SUCCESS, "PMIx_server_init has failed with {status}");
 
             let register = server.library.get::<Register>(b"PMIx_server_register_nspace")?;
-            complete(|done, context| {
-                register(server.namespace.as_ptr(), ranks, job.as_ptr(), job.len(), done, context)
+            call_and_wait(|done, context| {
+                register(
+                    server.namespace.as_ptr(),
+                    ranks,
+                    job_info.as_ptr(),
+                    job_info.len(),
+                    done,
+                    context,
+                )
             })?;
         }
         Ok(server)
@@ -173,17 +182,17 @@ impl Server {
     /// server.
     pub fn admit(&self, rank: u32) -> anyhow::Result<Vec<(String, String)>> {
         type Register =
-            unsafe extern "C" fn(&Process, u32, u32, Opaque, Completion, Opaque) -> Status;
-        type SetUp = unsafe extern "C" fn(&Process, &mut *const *const c_char) -> Status;
+            unsafe extern "C" fn(&PmixProc, u32, u32, Opaque, Completion, Opaque) -> Status;
+        type SetUp = unsafe extern "C" fn(&PmixProc, &mut *const *const c_char) -> Status;
 
-        let process = Process { namespace: self.namespace, rank };
+        let process = PmixProc { namespace: self.namespace, rank };
         let mut next = null();
-        let mut all = Vec::new();
+        let mut variables = Vec::new();
 
         // SAFETY: as in `start`. The library returns an array of strings that ends with null.
         unsafe {
             let register = self.library.get::<Register>(b"PMIx_server_register_client")?;
-            complete(|done, context| {
+            call_and_wait(|done, context| {
                 register(&process, libc::geteuid(), libc::getegid(), null_mut(), done, context)
             })?;
 
@@ -195,61 +204,61 @@ impl Server {
 
             while !(*next).is_null() {
                 let text = CStr::from_ptr(*next).to_string_lossy();
-                all.extend(
+                variables.extend(
                     text.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned())),
                 );
                 next = next.add(1);
             }
         }
-        Ok(all)
+        Ok(variables)
     }
 }
 
 /// The facts about a job that Open MPI asks for.
-fn describe(world: &MpiWorld, folder: &str) -> Vec<Info> {
-    let listed =
+fn job_infos(world: &MpiWorld, folder: &str) -> Vec<PmixInfo> {
+    let rank_list =
         |part: u32| world.ranks_of(part).map(|rank| rank.to_string()).collect::<Vec<_>>().join(",");
     let size = world.parts.len() as u32;
     let nodes = world.hosts.len() as u32;
-    let own: Vec<u32> = world.ranks_of(world.own_part).collect();
+    let local_ranks: Vec<u32> = world.ranks_of(world.own_part).collect();
 
-    let mut all = vec![
-        Info::text("jobid", &world.name),
-        Info::text("tmpdir", folder),
-        Info::text("nsdir", folder),
-        Info::number("univ.size", size),
-        Info::number("job.size", size),
-        Info::number("max.size", size),
-        Info::number("job.napps", 1),
-        Info::number("nodeid", world.own_part),
-        Info::number("local.size", own.len() as u32),
-        Info::number("node.size", own.len() as u32),
-        Info::text("nmap", &world.hosts.join(",")),
-        Info::text("pmap", &(0..nodes).map(listed).collect::<Vec<_>>().join(";")),
-        Info::text("lpeers", &listed(world.own_part)),
-        Info::rank("lldr", own.first().copied().unwrap_or(0)),
+    let mut infos = vec![
+        PmixInfo::text("jobid", &world.name),
+        PmixInfo::text("tmpdir", folder),
+        PmixInfo::text("nsdir", folder),
+        PmixInfo::number("univ.size", size),
+        PmixInfo::number("job.size", size),
+        PmixInfo::number("max.size", size),
+        PmixInfo::number("job.napps", 1),
+        PmixInfo::number("nodeid", world.own_part),
+        PmixInfo::number("local.size", local_ranks.len() as u32),
+        PmixInfo::number("node.size", local_ranks.len() as u32),
+        PmixInfo::text("nmap", &world.hosts.join(",")),
+        PmixInfo::text("pmap", &(0..nodes).map(rank_list).collect::<Vec<_>>().join(";")),
+        PmixInfo::text("lpeers", &rank_list(world.own_part)),
+        PmixInfo::rank("lldr", local_ranks.first().copied().unwrap_or(0)),
     ];
 
     for (part, host) in (0..).zip(&world.hosts) {
         for (local, rank) in (0..).zip(world.ranks_of(part)) {
-            let facts = vec![
-                Info::rank("rank", rank),
-                Info::rank("grank", rank),
-                Info::rank("apprank", rank),
-                Info::number("appnum", 0),
-                Info::short("lrank", local),
-                Info::short("nrank", local),
-                Info::number("nodeid", part),
-                Info::text("hname", host),
+            let rank_info = vec![
+                PmixInfo::rank("rank", rank),
+                PmixInfo::rank("grank", rank),
+                PmixInfo::rank("apprank", rank),
+                PmixInfo::number("appnum", 0),
+                PmixInfo::short("lrank", local),
+                PmixInfo::short("nrank", local),
+                PmixInfo::number("nodeid", part),
+                PmixInfo::text("hname", host),
             ];
-            all.push(Info::list("pdata", facts));
+            infos.push(PmixInfo::list("pdata", rank_info));
         }
     }
-    all
+    infos
 }
 
 /// Makes a call of the library, and waits for its callback.
-fn complete(call: impl FnOnce(Completion, Opaque) -> Status) -> anyhow::Result<()> {
+fn call_and_wait(call: impl FnOnce(Completion, Opaque) -> Status) -> anyhow::Result<()> {
     unsafe extern "C" fn done(status: Status, context: Opaque) {
         // SAFETY: the context is the box from below, and the library calls back once.
         let _ = unsafe { Box::from_raw(context.cast::<SyncSender<Status>>()) }.send(status);
@@ -260,54 +269,57 @@ fn complete(call: impl FnOnce(Completion, Opaque) -> Status) -> anyhow::Result<(
         SUCCESS => result.recv()?,
         status => status,
     };
-    ensure!([SUCCESS, DONE].contains(&status), "the library has refused the step with {status}");
+    ensure!(
+        [SUCCESS, OPERATION_SUCCEEDED].contains(&status),
+        "the library has refused the step with {status}"
+    );
     Ok(())
 }
 
-fn tell(message: FromPart) {
+fn send_to_launcher(message: FromPart) {
     if let Some(launcher) = LAUNCHER.get() {
         launcher.send(message);
     }
 }
 
 extern "C" fn on_connected(
-    process: &Process,
+    process: &PmixProc,
     _: Opaque,
     _: Option<Completion>,
     _: Opaque,
 ) -> Status {
-    tell(FromPart::Task(process.rank, TaskEvent::Joined));
-    DONE
+    send_to_launcher(FromPart::Task(process.rank, RankEvent::Joined));
+    OPERATION_SUCCEEDED
 }
 
 extern "C" fn on_finalized(
-    process: &Process,
+    process: &PmixProc,
     _: Opaque,
     _: Option<Completion>,
     _: Opaque,
 ) -> Status {
-    tell(FromPart::Task(process.rank, TaskEvent::Finalized));
-    DONE
+    send_to_launcher(FromPart::Task(process.rank, RankEvent::Finalized));
+    OPERATION_SUCCEEDED
 }
 
 extern "C" fn on_abort(
-    process: &Process,
+    process: &PmixProc,
     _: Opaque,
     code: c_int,
     _message: *const c_char,
-    _others: *const Process,
+    _others: *const PmixProc,
     _: usize,
     _: Option<Completion>,
     _: Opaque,
 ) -> Status {
-    tell(FromPart::Task(process.rank, aborted(code.to_le_bytes()[0])));
-    DONE
+    send_to_launcher(FromPart::Task(process.rank, aborted(code.to_le_bytes()[0])));
+    OPERATION_SUCCEEDED
 }
 
 unsafe extern "C" fn on_fence(
-    processes: *const Process,
+    processes: *const PmixProc,
     count: usize,
-    _: *const Info,
+    _: *const PmixInfo,
     _: usize,
     data: *const u8,
     length: usize,
@@ -317,8 +329,8 @@ unsafe extern "C" fn on_fence(
     // SAFETY: the library passes arrays of these lengths.
     let (mut ranks, data): (Vec<u32>, Vec<u8>) = unsafe {
         (
-            (0..count).map(|at| (*processes.add(at)).rank).collect(),
-            (0..length).map(|at| *data.add(at)).collect(),
+            (0..count).map(|index| (*processes.add(index)).rank).collect(),
+            (0..length).map(|index| *data.add(index)).collect(),
         )
     };
 
@@ -328,18 +340,19 @@ unsafe extern "C" fn on_fence(
     }
 
     FENCES.lock().push((ranks.clone(), done, context.expose_provenance()));
-    tell(FromPart::Fence(Fence { ranks, data }));
+    send_to_launcher(FromPart::Fence(PmixFence { ranks, data }));
     SUCCESS
 }
 
 /// Hands the data of all machines to the library.
-pub fn leave_fence(Fence { ranks, data }: Fence) {
+pub fn leave_fence(PmixFence { ranks, data }: PmixFence) {
     unsafe extern "C" fn release(data: Opaque) {
         // SAFETY: this is the box from below, and the library releases it once.
         drop(unsafe { Box::from_raw(data.cast::<Vec<u8>>()) });
     }
 
-    let Some((_, done, context)) = FENCES.lock().extract_if(.., |(open, ..)| *open == ranks).next()
+    let Some((_, done, context)) =
+        FENCES.lock().extract_if(.., |(fence_ranks, ..)| *fence_ranks == ranks).next()
     else {
         return;
     };

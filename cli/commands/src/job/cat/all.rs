@@ -1,43 +1,43 @@
 //! `lote job cat --all` and `--tag`: the output of a job's tasks, one task after the other.
 
-use super::{Cat, Source};
+use super::{CatArguments, TaskOutputSource};
 use anyhow::{bail, ensure};
 use futures::{StreamExt, stream};
 use lote_api::tasks::{TaskRow, TaskStatus};
 use lote_client::jobs::runs;
-use lote_client::{Client, refused};
+use lote_client::{Client, api_error};
 use lote_terminal::output::one_line;
 use std::io::{self, BufWriter, Write};
 
 /// Maximum number of outputs that are prefetched.
-const AHEAD: usize = 16;
+const PREFETCH_COUNT_MAX: usize = 16;
 /// Maximum size of a prefetched output. A longer output is streamed after the preceding outputs
 /// have been printed.
-const AHEAD_BYTES: usize = 64 * 1_024;
+const PREFETCH_BYTES_MAX: usize = 64 * 1_024;
 /// Maximum number of unreadable outputs that get their own message.
-const EXPLAINED_MAX: usize = 5;
+const REPORTED_ERRORS_MAX: usize = 5;
 
-pub(super) async fn print(client: &Client, cat: &Cat) -> anyhow::Result<()> {
-    let mut rows = runs::rows(client, &cat.job).await?;
-    if let Some(task) = &cat.task {
+pub(super) async fn print(client: &Client, arguments: &CatArguments) -> anyhow::Result<()> {
+    let mut rows = runs::fetch_task_rows(client, &arguments.job).await?;
+    if let Some(task) = &arguments.task {
         rows.retain(|row| row.id.eq_ignore_ascii_case(task));
         ensure!(
             !rows.is_empty(),
             "the job `{0}` has no task `{task}`; `lote job tasks {0}` lists its tasks",
-            cat.job
+            arguments.job
         );
     }
 
-    let fetched =
-        stream::iter(&rows).map(|row| async move { (row, short_output(client, cat, row).await) });
-    let mut fetched = fetched.buffered(AHEAD);
+    let fetched = stream::iter(&rows)
+        .map(|row| async move { (row, prefetch_output(client, arguments, row).await) });
+    let mut fetched = fetched.buffered(PREFETCH_COUNT_MAX);
     let mut missing = 0;
-    while let Some((row, short)) = fetched.next().await {
-        let tag = cat.tag.then(|| one_line(row.input_or_id()));
-        let mut out = Tagged { tag, is_mid_line: false, out: BufWriter::new(io::stdout()) };
-        let printed = match short {
+    while let Some((row, prefetched)) = fetched.next().await {
+        let tag = arguments.tag.then(|| one_line(row.input_or_id()));
+        let mut out = TaggingWriter { tag, is_mid_line: false, out: BufWriter::new(io::stdout()) };
+        let printed = match prefetched {
             Some(bytes) => Ok(out.write_all(&bytes)?),
-            None => stream_output(client, cat, row, &mut out).await,
+            None => stream_output(client, arguments, row, &mut out).await,
         };
         out.finish()?;
 
@@ -47,14 +47,14 @@ pub(super) async fn print(client: &Client, cat: &Cat) -> anyhow::Result<()> {
         }
 
         missing += 1;
-        if missing <= EXPLAINED_MAX {
+        if missing <= REPORTED_ERRORS_MAX {
             let task = format!("task {}", row.id);
-            let why = refused::text(&error);
+            let reason = api_error::format_error(&error);
             // Some errors name the task themselves.
-            if why.starts_with(&format!("{task} ")) {
-                eprintln!("lote: {why}");
+            if reason.starts_with(&format!("{task} ")) {
+                eprintln!("lote: {reason}");
             } else {
-                eprintln!("lote: {task}: {why}");
+                eprintln!("lote: {task}: {reason}");
             }
         }
     }
@@ -68,13 +68,17 @@ pub(super) async fn print(client: &Client, cat: &Cat) -> anyhow::Result<()> {
 }
 
 /// The whole output of an ended task, if it is short and readable.
-async fn short_output(client: &Client, cat: &Cat, row: &TaskRow) -> Option<Vec<u8>> {
+async fn prefetch_output(
+    client: &Client,
+    arguments: &CatArguments,
+    row: &TaskRow,
+) -> Option<Vec<u8>> {
     if row.run_ms.is_none() || row.is_redirected {
         return None;
     }
 
-    let mut bytes = vec![0; AHEAD_BYTES];
-    let source = Source { cat, run: &row.run, task: &row.id };
+    let mut bytes = vec![0; PREFETCH_BYTES_MAX];
+    let source = TaskOutputSource { arguments, run: &row.run, task: &row.id };
     let length = source.copy(client, &mut bytes.as_mut_slice()).await.ok()?;
     bytes.truncate(length as usize);
     Some(bytes)
@@ -82,29 +86,34 @@ async fn short_output(client: &Client, cat: &Cat, row: &TaskRow) -> Option<Vec<u
 
 async fn stream_output(
     client: &Client,
-    cat: &Cat,
+    arguments: &CatArguments,
     row: &TaskRow,
     out: &mut impl Write,
 ) -> anyhow::Result<()> {
     match row.status {
         TaskStatus::NotRun => bail!("the job ended before the task started"),
-        TaskStatus::Waiting if !cat.follow => {
+        TaskStatus::Waiting if !arguments.follow => {
             bail!("the task is waiting; --follow waits for its end")
         }
-        _ => Source { cat, run: &row.run, task: &row.id }.print(client, out).await?,
+        _ => {
+            TaskOutputSource { arguments, run: &row.run, task: &row.id }.print(client, out).await?
+        }
     }
-    ensure!(cat.follow || !row.status.is_open(), "the task is running; --follow waits for its end");
+    ensure!(
+        arguments.follow || !row.status.is_open(),
+        "the task is running; --follow waits for its end"
+    );
     Ok(())
 }
 
 /// Puts the tag and a tab before each line. Without a tag, the bytes pass unchanged.
-struct Tagged<W> {
+struct TaggingWriter<W> {
     tag: Option<String>,
     is_mid_line: bool,
     out: W,
 }
 
-impl<W: Write> Tagged<W> {
+impl<W: Write> TaggingWriter<W> {
     /// Interrupts an open line, so that the next task's tag starts a line.
     fn finish(mut self) -> io::Result<()> {
         if self.is_mid_line {
@@ -114,7 +123,7 @@ impl<W: Write> Tagged<W> {
     }
 }
 
-impl<W: Write> Write for Tagged<W> {
+impl<W: Write> Write for TaggingWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let Some(tag) = &self.tag else { return self.out.write(bytes) };
         for line in bytes.split_inclusive(|byte| *byte == b'\n') {

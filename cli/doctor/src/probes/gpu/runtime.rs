@@ -9,8 +9,8 @@ use std::ffi::{CStr, c_char, c_int, c_uint, c_void};
 use std::ptr::{null, null_mut};
 
 const ALLOCATED_BYTES: usize = 1 << 20;
-const CUDA: [&str; 1] = ["libcuda.so.1"];
-const HIP: [&str; 5] = [
+const CUDA_LIBRARIES: [&str; 1] = ["libcuda.so.1"];
+const HIP_LIBRARIES: [&str; 5] = [
     "libamdhip64.so",
     "libamdhip64.so.7",
     "libamdhip64.so.6",
@@ -34,7 +34,7 @@ pub enum RuntimeError {
     Failed(String),
 }
 
-pub struct Runtime {
+pub struct GpuRuntime {
     library: &'static Library,
     is_hip: bool,
 }
@@ -48,16 +48,16 @@ macro_rules! call {
     };
 }
 
-impl Runtime {
-    pub fn load(is_hip: bool) -> Result<Runtime, RuntimeError> {
-        let names: &[&str] = if is_hip { &HIP } else { &CUDA };
+impl GpuRuntime {
+    pub fn load(is_hip: bool) -> Result<GpuRuntime, RuntimeError> {
+        let names: &[&str] = if is_hip { &HIP_LIBRARIES } else { &CUDA_LIBRARIES };
         let mut first_error = None;
         for name in names {
             // SAFETY: any program of the task's user would load the same library.
             match unsafe { Library::new(name) } {
                 // Leak the library, because its threads run until the process ends.
                 Ok(library) => {
-                    return Ok(Runtime { library: Box::leak(Box::new(library)), is_hip });
+                    return Ok(GpuRuntime { library: Box::leak(Box::new(library)), is_hip });
                 }
                 Err(error) => _ = first_error.get_or_insert(error.to_string()),
             }

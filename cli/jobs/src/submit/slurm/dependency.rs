@@ -1,17 +1,17 @@
 //! `--dependency`: reads and shows the dependencies of a job in Slurm's words.
 
 use lote_types::model::{JobId, JobKey, TaskId};
-use lote_types::spec::slurm::job_of;
-use lote_types::spec::{JobDependency, OtherJob, StartConditions, Until};
-use lote_types::typed::numbers::Numbers;
+use lote_types::parse::numbers::TaskNumbers;
+use lote_types::spec::slurm::split_job_id;
+use lote_types::spec::{DependencyEvent, DependencyTarget, JobDependency, StartConditions};
 
 /// Slurm's names for the kinds of dependency.
-pub const KINDS: [(&str, Until); 5] = [
-    ("after", Until::Started),
-    ("afterany", Until::Ended),
-    ("afterok", Until::Succeeded),
-    ("afternotok", Until::Failed),
-    ("aftercorr", Until::Each),
+pub const KINDS: [(&str, DependencyEvent); 5] = [
+    ("after", DependencyEvent::Started),
+    ("afterany", DependencyEvent::Ended),
+    ("afterok", DependencyEvent::Succeeded),
+    ("afternotok", DependencyEvent::Failed),
+    ("aftercorr", DependencyEvent::Each),
 ];
 /// Maximum number of tasks that one dependency may name.
 const TASKS_MAX: u64 = 1_000;
@@ -36,25 +36,26 @@ pub fn parse(
     text: &str,
     naming: JobNaming,
 ) -> Result<(Vec<JobDependency>, bool), InvalidDependency> {
-    let any = text.contains('?');
-    if any && text.contains(',') {
+    let is_any = text.contains('?');
+    if is_any && text.contains(',') {
         return Err(InvalidDependency(
             "a list of dependencies has either `,` for all or `?` for any".to_owned(),
         ));
     }
 
-    let mut all = Vec::new();
+    let mut dependencies = Vec::new();
     // A bare job number has the same kind as the previous dependency.
-    let mut until = Until::Ended;
+    let mut until = DependencyEvent::Ended;
     for part in text.split([',', '?']).filter(|part| !part.is_empty() && *part != "0") {
         let (kind, jobs) = part.split_once(':').unwrap_or((part, ""));
         let jobs = match KINDS.iter().find(|(name, _)| name.eq_ignore_ascii_case(kind)) {
-            Some((_, named)) => {
-                until = *named;
+            Some((_, kind_until)) => {
+                until = *kind_until;
                 jobs
             }
             None if part.eq_ignore_ascii_case("singleton") => {
-                all.push(JobDependency::new(OtherJob::Singleton, Until::Ended));
+                dependencies
+                    .push(JobDependency::new(DependencyTarget::Singleton, DependencyEvent::Ended));
                 continue;
             }
             None if kind.starts_with(|letter: char| letter.is_ascii_digit()) => part,
@@ -67,53 +68,61 @@ pub fn parse(
         };
 
         for job in jobs.split(':') {
-            all.extend(on_job(job, until, naming).map_err(InvalidDependency)?);
+            dependencies.extend(parse_job(job, until, naming).map_err(InvalidDependency)?);
         }
     }
-    Ok((all, any))
+    Ok((dependencies, is_any))
 }
 
 /// The dependency on one job, or those on some of its tasks.
-fn on_job(job: &str, until: Until, naming: JobNaming) -> Result<Vec<JobDependency>, String> {
+fn parse_job(
+    job: &str,
+    until: DependencyEvent,
+    naming: JobNaming,
+) -> Result<Vec<JobDependency>, String> {
     if job.contains('+') {
         return Err(format!("the delay in `{job}` has no equal here; --begin sets a time"));
     }
 
     let (other, index) = match naming {
         JobNaming::Ids if job.is_empty() => return Ok(Vec::new()),
-        JobNaming::Ids => {
-            (OtherJob::Id(JobId::new(job).map_err(|_| format!("`{job}` is no id of a job"))?), None)
-        }
+        JobNaming::Ids => (
+            DependencyTarget::Id(
+                JobId::new(job).map_err(|_| format!("`{job}` is no id of a job"))?,
+            ),
+            None,
+        ),
         JobNaming::Numbers => {
-            let wrong = || format!("`{job}` is no number of a job");
-            let (number, index) = job_and_index(job).ok_or_else(wrong)?;
-            (OtherJob::Number(JobKey(number.try_into().map_err(|_| wrong())?)), index)
+            let invalid = || format!("`{job}` is no number of a job");
+            let (number, index) = parse_job_and_index(job).ok_or_else(invalid)?;
+            (DependencyTarget::Number(JobKey(number.try_into().map_err(|_| invalid())?)), index)
         }
     };
 
-    let whole = JobDependency::new(other, until);
-    let Some(index) = index.filter(|index| index != "*") else { return Ok(vec![whole]) };
-    Ok(tasks(&index)?
+    let on_whole_job = JobDependency::new(other, until);
+    let Some(index) = index.filter(|index| index != "*") else { return Ok(vec![on_whole_job]) };
+    Ok(parse_task_ids(&index)?
         .into_iter()
-        .map(|task| JobDependency { task: Some(task), ..whole.clone() })
+        .map(|task| JobDependency { task: Some(task), ..on_whole_job.clone() })
         .collect())
 }
 
 /// Parses `12`, `12_3`, `12_[4-9]` and the long job numbers of array tasks. Only the cluster can
 /// resolve their short numbers.
-pub fn job_and_index(text: &str) -> Option<(u64, Option<String>)> {
+pub fn parse_job_and_index(text: &str) -> Option<(u64, Option<String>)> {
     let (number, index) =
         text.split_once(['_', '.']).map_or((text, None), |(job, rest)| (job, Some(rest)));
-    let (job, own) = job_of(number.parse().ok()?);
+    let (job, encoded_index) = split_job_id(number.parse().ok()?);
     let index = index.filter(|_| text.contains('_')).and_then(|index| index.split('.').next());
     let index = index.map(|index| index.trim_matches(['[', ']']).to_owned());
-    Some((job, own.map(|own| own.to_string()).or(index)))
+    Some((job, encoded_index.map(|encoded_index| encoded_index.to_string()).or(index)))
 }
 
 /// The tasks that the index of a job's id names: `3`, `4-9`.
-pub fn tasks(index: &str) -> Result<Vec<TaskId>, String> {
-    let wrong = |_| format!("`{index}` names no tasks of an array");
-    let numbers: Numbers = index.split('%').next().unwrap_or_default().parse().map_err(wrong)?;
+pub fn parse_task_ids(index: &str) -> Result<Vec<TaskId>, String> {
+    let invalid = |_| format!("`{index}` names no tasks of an array");
+    let numbers: TaskNumbers =
+        index.split('%').next().unwrap_or_default().parse().map_err(invalid)?;
     if numbers.count() > TASKS_MAX {
         return Err(format!("`{index}` names more than {TASKS_MAX} tasks; name the whole job"));
     }
@@ -125,9 +134,9 @@ pub fn tasks(index: &str) -> Result<Vec<TaskId>, String> {
 }
 
 /// The dependencies that are not met, as `squeue` and `scontrol` show them.
-pub fn shown(start: &StartConditions) -> Option<String> {
-    let one = |dependency: &JobDependency| {
-        if dependency.on == OtherJob::Singleton {
+pub fn format_unmet(start: &StartConditions) -> Option<String> {
+    let format_dependency = |dependency: &JobDependency| {
+        if dependency.on == DependencyTarget::Singleton {
             return "singleton(unfulfilled)".to_owned();
         }
 
@@ -137,8 +146,8 @@ pub fn shown(start: &StartConditions) -> Option<String> {
         format!("{kind}:{}{task}(unfulfilled)", dependency.found.unwrap_or_default().0)
     };
 
-    let all: Vec<String> = start.unmet().map(one).collect();
-    (!all.is_empty()).then(|| all.join(if start.after_any { "?" } else { "," }))
+    let unmet: Vec<String> = start.unmet().map(format_dependency).collect();
+    (!unmet.is_empty()).then(|| unmet.join(if start.after_any { "?" } else { "," }))
 }
 
 #[cfg(test)]
@@ -151,11 +160,12 @@ mod tests {
             let (mut after, after_any) =
                 parse(text, JobNaming::Numbers).map_err(|error| error.to_string())?;
             for dependency in &mut after {
-                if let OtherJob::Number(number) = dependency.on {
+                if let DependencyTarget::Number(number) = dependency.on {
                     dependency.found = Some(number);
                 }
             }
-            let shown = shown(&StartConditions { after, after_any, ..StartConditions::default() });
+            let shown =
+                format_unmet(&StartConditions { after, after_any, ..StartConditions::default() });
             Ok::<_, String>(shown.unwrap_or_default().replace("(unfulfilled)", ""))
         };
         for (text, expected) in [

@@ -6,9 +6,9 @@ use anyhow::anyhow;
 use std::fmt;
 use std::str::FromStr;
 
-const SLURM: &str = "#SBATCH";
+const SBATCH_PREFIX: &str = "#SBATCH";
 /// Scripts for other schedulers start their directives with these prefixes.
-const OTHERS: &[&str] = &["#PBS", "#BSUB", "#$", "#COBALT", "#OAR", "#FLUX:"];
+const FOREIGN_PREFIXES: &[&str] = &["#PBS", "#BSUB", "#$", "#COBALT", "#OAR", "#FLUX:"];
 
 /// An option of a script.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,7 +66,7 @@ impl Directives {
 
 impl Directive {
     /// Names the directive and its line, for an error message.
-    pub fn at(&self) -> String {
+    pub fn location(&self) -> String {
         match self.line {
             0 => format!("`{self}`"),
             line => format!("line {line} of the script, `#SBATCH {self}`"),
@@ -75,7 +75,7 @@ impl Directive {
 
     /// Parses the value, or a part of it. The error names the directive.
     pub(super) fn parse<T: FromStr<Err: fmt::Display>>(&self, text: &str) -> anyhow::Result<T> {
-        text.parse().map_err(|error| anyhow!("{}: {error}", self.at()))
+        text.parse().map_err(|error| anyhow!("{}: {error}", self.location()))
     }
 }
 
@@ -87,30 +87,34 @@ impl fmt::Display for Directive {
 }
 
 /// The script's directives, up to its first command.
-pub fn directives(script: &str) -> Vec<Directive> {
-    let mut all = Vec::new();
-    for (line, text) in head(script) {
+pub fn parse_directives(script: &str) -> Vec<Directive> {
+    let mut directives = Vec::new();
+    for (line, text) in header_lines(script) {
         let is_options = |text: &&str| text.starts_with(|c: char| c.is_whitespace() || c == '-');
-        if let Some(text) = text.strip_prefix(SLURM).filter(is_options) {
-            let text = without_comment(text);
+        if let Some(text) = text.strip_prefix(SBATCH_PREFIX).filter(is_options) {
+            let text = strip_comment(text);
             // If a quote is not closed, split the line at whitespace instead.
             let words = shell_words::split(text)
                 .unwrap_or_else(|_| text.split_whitespace().map(str::to_owned).collect());
-            all.extend(options(&words).map(|(option, value)| Directive { line, option, value }));
+            directives.extend(parse_options(&words).map(|(option, value)| Directive {
+                line,
+                option,
+                value,
+            }));
         }
     }
-    all
+    directives
 }
 
 /// Strips a comment. Unlike in a shell, `#` also starts a comment in the middle of a word.
-fn without_comment(text: &str) -> &str {
+fn strip_comment(text: &str) -> &str {
     let mut quote = None;
     let mut is_escaped = false;
-    for (at, letter) in text.char_indices() {
+    for (position, letter) in text.char_indices() {
         match (letter, quote) {
             _ if is_escaped => is_escaped = false,
             ('\\', None | Some('"')) => is_escaped = true,
-            ('#', None) => return &text[..at],
+            ('#', None) => return &text[..position],
             ('"' | '\'', None) => quote = Some(letter),
             (letter, Some(open)) if letter == open => quote = None,
             _ => {}
@@ -120,23 +124,24 @@ fn without_comment(text: &str) -> &str {
 }
 
 /// The script's first directive for a scheduler other than Slurm.
-pub fn foreign_directive(script: &str) -> Option<(usize, &str)> {
+pub fn find_foreign_directive(script: &str) -> Option<(usize, &str)> {
     let is_foreign = |text: &str| {
-        let mut marks = OTHERS.iter().filter_map(|mark| text.strip_prefix(mark));
-        marks.any(|rest| rest.trim_start().starts_with('-') && rest.starts_with([' ', '\t', '-']))
+        let mut remainders = FOREIGN_PREFIXES.iter().filter_map(|prefix| text.strip_prefix(prefix));
+        remainders
+            .any(|rest| rest.trim_start().starts_with('-') && rest.starts_with([' ', '\t', '-']))
     };
-    head(script).find(|(_, text)| is_foreign(text))
+    header_lines(script).find(|(_, text)| is_foreign(text))
 }
 
 /// The lines before the first command.
-fn head(script: &str) -> impl Iterator<Item = (usize, &str)> {
+fn header_lines(script: &str) -> impl Iterator<Item = (usize, &str)> {
     let lines = (1..).zip(script.lines());
     lines.take_while(|(_, line)| line.trim().is_empty() || line.trim_start().starts_with('#'))
 }
 
 /// Parses words into options. Unknown options are returned as written.
-fn options(words: &[String]) -> impl Iterator<Item = (String, String)> {
-    getopt::read(OPTIONS, words, false).into_iter().map(|part| match part {
+fn parse_options(words: &[String]) -> impl Iterator<Item = (String, String)> {
+    getopt::parse(OPTIONS, words, false).into_iter().map(|argument| match argument {
         ParsedArgument::Option { name, value } => (name.to_owned(), value),
         ParsedArgument::Operand(word) => (word, String::new()),
         ParsedArgument::Wrong { word, .. } => {
@@ -150,7 +155,7 @@ fn options(words: &[String]) -> impl Iterator<Item = (String, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_types::typed::duration::slurm_seconds;
+    use lote_types::parse::duration::slurm_seconds;
 
     #[test]
     fn lines_are_read_as_by_sbatch() {
@@ -166,8 +171,9 @@ mod tests {
             ("hetjob", "hetjob="),
             ("--comment=it's", "comment=it's"),
         ] {
-            let found =
-                directives(&format!("#!/bin/bash\n\n#SBATCH {line}\necho\n#SBATCH --late=1\n"));
+            let found = parse_directives(&format!(
+                "#!/bin/bash\n\n#SBATCH {line}\necho\n#SBATCH --late=1\n"
+            ));
             let found: Vec<String> = found
                 .iter()
                 .map(|Directive { line, option, value }| {
@@ -178,7 +184,8 @@ mod tests {
             assert_eq!(found.join(" "), expected, "{line}");
         }
         assert!(
-            directives("#!/bin/sh\n##SBATCH --x=1\n#SBATCHES --x=1\n# SBATCH --x=1\n").is_empty()
+            parse_directives("#!/bin/sh\n##SBATCH --x=1\n#SBATCHES --x=1\n# SBATCH --x=1\n")
+                .is_empty()
         );
     }
 
@@ -194,7 +201,7 @@ mod tests {
             ("#SBATCH --array=1", false),
         ] {
             assert_eq!(
-                foreign_directive(&format!("#!/bin/sh\n{line}\n")).is_some(),
+                find_foreign_directive(&format!("#!/bin/sh\n{line}\n")).is_some(),
                 is_known,
                 "{line}"
             );

@@ -9,18 +9,18 @@ pub fn parse(list: &str) -> Vec<String> {
     let mut items = Vec::new();
     let mut rest = list;
     while !rest.is_empty() {
-        let (item, behind) = rest.split_at(item_length(rest));
+        let (item, following) = rest.split_at(item_length(rest));
         if !item.is_empty() {
-            items.push(normalized(item));
+            items.push(normalize(item));
         }
-        rest = behind.strip_prefix(',').unwrap_or(behind);
+        rest = following.strip_prefix(',').unwrap_or(following);
     }
     items
 }
 
 /// Warns if an item is the rest of a value that was cut at a comma, as in `A={"x":1,"y":2}`. The
 /// text leaves values out, which may be secret.
-pub fn warning(items: &[String]) -> Option<String> {
+pub fn cut_value_warning(items: &[String]) -> Option<String> {
     let is_name = |item: &str| {
         !item.starts_with(|first: char| first.is_ascii_digit())
             && item.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '_')
@@ -40,13 +40,14 @@ pub fn warning(items: &[String]) -> Option<String> {
 /// The length of the text before the first comma outside quotes.
 fn item_length(list: &str) -> usize {
     let mut open_quote = None;
-    for (at, letter) in list.char_indices() {
+    for (position, letter) in list.char_indices() {
         match open_quote {
             Some(quote) if letter == quote => open_quote = None,
-            None if letter == ',' => return at,
+            None if letter == ',' => return position,
             None if QUOTES.contains(&letter) => {
-                let is_apostrophe = letter == '\'' && list[..at].ends_with(char::is_alphanumeric);
-                if !is_apostrophe && list[at + 1..].contains(letter) {
+                let is_apostrophe =
+                    letter == '\'' && list[..position].ends_with(char::is_alphanumeric);
+                if !is_apostrophe && list[position + 1..].contains(letter) {
                     open_quote = Some(letter);
                 }
             }
@@ -56,20 +57,20 @@ fn item_length(list: &str) -> usize {
     list.len()
 }
 
-fn normalized(item: &str) -> String {
-    let plain = unquoted(item);
+fn normalize(item: &str) -> String {
+    let plain = unquote(item);
     if let Some(keyword) = KEYWORDS.iter().find(|keyword| keyword.eq_ignore_ascii_case(plain)) {
         return (*keyword).to_owned();
     }
 
     match item.split_once('=') {
-        Some((name, value)) if plain == item => format!("{}={}", unquoted(name), unquoted(value)),
+        Some((name, value)) if plain == item => format!("{}={}", unquote(name), unquote(value)),
         _ => plain.to_owned(),
     }
 }
 
 /// Removes one pair of quotes that encloses all of the text.
-fn unquoted(text: &str) -> &str {
+fn unquote(text: &str) -> &str {
     let inside = |quote: char| {
         text.strip_prefix(quote)?.strip_suffix(quote).filter(|inner| !inner.contains(quote))
     };
@@ -93,14 +94,17 @@ mod tests {
             ("A=it's,B=5\",C=it's", "A=it's|B=5\"|C=it's"),
         ] {
             assert_eq!(parse(list).join("|"), expected, "{list}");
-            assert_eq!(warning(&parse(list)), None, "{list}");
+            assert_eq!(cut_value_warning(&parse(list)), None, "{list}");
         }
     }
 
     #[test]
     fn a_value_that_is_cut_gets_a_warning() {
         for list in [r#"ALL,A={"x":1,"y":2}"#, "A=0,1"] {
-            assert!(warning(&parse(list)).unwrap().contains("the value of A ends"), "{list}");
+            assert!(
+                cut_value_warning(&parse(list)).unwrap().contains("the value of A ends"),
+                "{list}"
+            );
         }
     }
 }

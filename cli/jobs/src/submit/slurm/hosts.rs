@@ -1,10 +1,10 @@
 //! `--constraint`, `--nodelist` and `--exclude`: hosts that a job may use.
 
 use lote_types::model::HostChoice;
-use lote_types::typed::hostlist;
+use lote_types::parse::hostlist;
 
 /// Converts `a&b`, `a|b` or `(a|b)&c` into label conditions, all of which a host must meet.
-fn labels(text: &str) -> Result<Vec<String>, String> {
+fn parse_constraint(text: &str) -> Result<Vec<String>, String> {
     if let Some(letter) = text.chars().find(|letter| "*!".contains(*letter)) {
         return Err(format!(
             "Invalid feature specification: `{letter}` has no equal here; write labels of hosts \
@@ -24,8 +24,8 @@ fn labels(text: &str) -> Result<Vec<String>, String> {
             .to_owned());
     }
 
-    let mut all = Vec::new();
-    let mut one = String::new();
+    let mut conditions = Vec::new();
+    let mut condition = String::new();
     let mut depth = 0_u32;
     let mut has_open_choice = false;
     for letter in text.chars().filter(|letter| !letter.is_whitespace()) {
@@ -36,7 +36,7 @@ fn labels(text: &str) -> Result<Vec<String>, String> {
                     .checked_sub(1)
                     .ok_or("Invalid feature specification: `)` closes nothing")?
             }
-            '&' | ',' if depth == 0 => all.push(std::mem::take(&mut one)),
+            '&' | ',' if depth == 0 => conditions.push(std::mem::take(&mut condition)),
             '&' | ',' => {
                 return Err(
                     "Invalid feature specification: in parentheses there is `|` alone".to_owned()
@@ -44,39 +44,39 @@ fn labels(text: &str) -> Result<Vec<String>, String> {
             }
             letter => {
                 has_open_choice |= letter == '|' && depth == 0;
-                one.push(letter);
+                condition.push(letter);
             }
         }
     }
-    all.push(one);
+    conditions.push(condition);
 
-    if depth > 0 || (has_open_choice && all.len() > 1) {
+    if depth > 0 || (has_open_choice && conditions.len() > 1) {
         return Err(
             "Invalid feature specification: write `a|b` in parentheses beside `&`".to_owned()
         );
     }
-    if all.iter().flat_map(|one| one.split('|')).any(str::is_empty) {
+    if conditions.iter().flat_map(|condition| condition.split('|')).any(str::is_empty) {
         return Err("Invalid feature specification: a label is missing".to_owned());
     }
-    Ok(all)
+    Ok(conditions)
 }
 
 /// Parses the constraints on hosts; `None` if any host is allowed.
-pub fn read(
+pub fn parse(
     constraint: Option<&str>,
     names: Option<&str>,
     except: Option<&str>,
 ) -> Result<Option<HostChoice>, String> {
-    let list = |text: Option<&str>| {
+    let expand_list = |text: Option<&str>| {
         let text = text.unwrap_or_default();
         hostlist::expand(text).ok_or_else(|| format!("Invalid node name specified: {text}"))
     };
 
     let constraint = constraint.filter(|text| !text.trim().is_empty());
     let choice = HostChoice {
-        names: list(names)?,
-        except: list(except)?,
-        labels: constraint.map(labels).transpose()?.unwrap_or_default(),
+        names: expand_list(names)?,
+        except: expand_list(except)?,
+        labels: constraint.map(parse_constraint).transpose()?.unwrap_or_default(),
     };
     Ok(Some(choice).filter(|choice| *choice != HostChoice::default()))
 }
@@ -84,11 +84,11 @@ pub fn read(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_api::partitions::Host;
+    use lote_api::partitions::PartitionHost;
 
     #[test]
     fn constraints_are_labels_that_hosts_have() {
-        let read = |text| labels(text).map(|all| all.join(" "));
+        let read = |text| parse_constraint(text).map(|all| all.join(" "));
         for (text, expected) in [
             ("fast", "fast"),
             ("a&gpu=a100", "a gpu=a100"),
@@ -113,17 +113,17 @@ mod tests {
 
     #[test]
     fn hosts_are_chosen_by_lists() {
-        let host = |name: &str| Host {
+        let host = |name: &str| PartitionHost {
             host: name.to_owned(),
             labels: vec!["fast".to_owned()],
-            ..Host::default()
+            ..PartitionHost::default()
         };
-        let choice = read(Some("fast|slow"), Some("n[1-3]"), Some("n2")).unwrap().unwrap();
+        let choice = parse(Some("fast|slow"), Some("n[1-3]"), Some("n2")).unwrap().unwrap();
         assert_eq!(
             ["n1", "n2", "n4"].map(|name| host(name).is_among(&choice)),
             [true, false, false]
         );
-        assert_eq!(read(Some(" "), None, Some("")), Ok(None));
-        assert!(read(None, Some("n["), None).is_err());
+        assert_eq!(parse(Some(" "), None, Some("")), Ok(None));
+        assert!(parse(None, Some("n["), None).is_err());
     }
 }

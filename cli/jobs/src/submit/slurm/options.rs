@@ -1,7 +1,7 @@
 //! The table of `sbatch`'s options, from which the parser, the help and the manual are made.
 
-use crate::submit::getopt::Takes::{Maybe, Nothing, Value};
-use crate::submit::getopt::{OptionSpec, ignored, refused, same, warns, works};
+use crate::submit::getopt::ValueKind::{Maybe, Nothing, Value};
+use crate::submit::getopt::{OptionSpec, alias, ignored, refused, warns, works};
 
 /// All options of `sbatch`, and how that command treats them. `lote job submit` supports only some
 /// (`script_options.rs`).
@@ -14,7 +14,7 @@ pub const OPTIONS: &[OptionSpec] = &[
     refused("bbf", ' ', Value, "there are no burst buffers"),
     works("begin", 'b', Value, "not before this time"),
     works("chdir", 'D', Value, "the folder where the job runs"),
-    same("cluster", "clusters", Value),
+    alias("cluster", "clusters", Value),
     ignored("cluster-constraint", ' ', Value, "there is one cluster"),
     ignored("clusters", 'M', Value, "there is one cluster"),
     works("comment", ' ', Value, "kept and shown"),
@@ -33,8 +33,8 @@ pub const OPTIONS: &[OptionSpec] = &[
     ignored("cores-per-socket", ' ', Value, "CPU topology is not considered"),
     ignored("cpu-freq", ' ', Value, "the host decides"),
     // Keep these abbreviations working: they were unambiguous in release 8974e15.
-    same("cpus", "cpus-per-task", Value),
-    same("cpus-per", "cpus-per-task", Value),
+    alias("cpus", "cpus-per-task", Value),
+    alias("cpus-per", "cpus-per-task", Value),
     works("cpus-per-gpu", ' ', Value, "times the number of GPUs"),
     works("cpus-per-task", 'c', Value, "cores reserved for each of the job's tasks"),
     works("deadline", ' ', Value, "the job ends at this time, whether it waits or runs"),
@@ -153,7 +153,7 @@ pub const OPTIONS: &[OptionSpec] = &[
     warns("spread-job", ' ', Nothing, "--nodes sets the number of hosts"),
     ignored("stepmgr", ' ', Nothing, "steps run without a manager"),
     ignored("switches", ' ', Value, "network topology is not considered"),
-    same("tasks-per-node", "ntasks-per-node", Value),
+    alias("tasks-per-node", "ntasks-per-node", Value),
     works("test-only", ' ', Nothing, "checks the job and does not submit it"),
     ignored("thread-spec", ' ', Value, "no cores are set apart"),
     ignored("threads-per-core", ' ', Value, "CPU topology is not considered"),

@@ -1,16 +1,16 @@
 //! Reads a job's directives into typed values.
 
 use super::dependency::{self, JobNaming};
-use super::{Directive, Directives, JobSize, SizeRequest, export, hosts, moments, rare};
+use super::{Directive, Directives, JobSize, SizeRequest, export, hosts, rare_options, timestamps};
 use crate::submit::output::WarningSignal;
-use crate::submit::resources::ResourceOptions;
+use crate::submit::resources::ResourceArguments;
 use anyhow::{Context, Error, anyhow, bail};
 use lote_types::model::{HostChoice, Timestamp};
-use lote_types::spec::process::Limit;
-use lote_types::spec::slurm::{Array, Order, RareOptions};
-use lote_types::spec::{Hold, IfNever, StartConditions};
-use lote_types::typed::duration::slurm_seconds;
-use lote_types::typed::numbers::Numbers;
+use lote_types::parse::duration::slurm_seconds;
+use lote_types::parse::numbers::TaskNumbers;
+use lote_types::spec::process::ProcessLimit;
+use lote_types::spec::slurm::{RareOptions, SlurmArray, SlurmJobOptions};
+use lote_types::spec::{IfNever, StartConditions, UserHold};
 
 /// The defaults in which the submitting commands differ.
 #[derive(Debug, Clone, Copy)]
@@ -50,19 +50,19 @@ pub struct JobRequest {
     /// The items of `--export`.
     pub exports: Vec<String>,
     /// The resource limits that the job takes from the submitting process.
-    pub limits: Vec<(Limit, Option<u64>)>,
+    pub limits: Vec<(ProcessLimit, Option<u64>)>,
 
     /// The faults that do not stop the job.
     pub warnings: Vec<String>,
     default_cores: Option<u32>,
     /// The options that are only passed on, to the job's processes and to Slurm's other commands.
-    passed_on: Order,
+    passed_on: SlurmJobOptions,
 }
 
 /// The value of `--array`.
 #[derive(Debug, Clone)]
 pub struct ArrayRequest {
-    pub numbers: Numbers,
+    pub numbers: TaskNumbers,
     pub max_parallel: Option<u32>,
 }
 
@@ -74,8 +74,9 @@ impl JobRequest {
         now: Timestamp,
     ) -> anyhow::Result<JobRequest> {
         let exports = export::parse(directives.value("export").unwrap_or(defaults.export));
-        let mut warnings = Vec::from_iter(export::warning(&exports));
-        let rare = rare::read(directives, defaults.mail_user, &mut warnings).map_err(Error::msg)?;
+        let mut warnings = Vec::from_iter(export::cut_value_warning(&exports));
+        let rare = rare_options::read(directives, defaults.mail_user, &mut warnings)
+            .map_err(Error::msg)?;
 
         let [constraint, names, except] =
             ["constraint", "nodelist", "exclude"].map(|option| directives.value(option));
@@ -84,15 +85,15 @@ impl JobRequest {
         Ok(JobRequest {
             name: directives.text("job-name"),
             partitions: directives.list("partition").map(str::to_owned).collect(),
-            hosts: hosts::read(constraint, names, except).map_err(Error::msg)?,
+            hosts: hosts::parse(constraint, names, except).map_err(Error::msg)?,
             size: SizeRequest::read(directives)?,
             is_exclusive: directives.has("exclusive"),
             array: directives.last("array").map(ArrayRequest::read).transpose()?,
 
             start: start_conditions(directives, defaults.job_naming, now)?,
-            priority: rare::priority(directives, rare.nice).map_err(Error::msg)?,
+            priority: rare_options::parse_priority(directives, rare.nice).map_err(Error::msg)?,
             time_limit_s: directives.time_limit_s()?,
-            deadline_s: rare::deadline_s(directives, now.0).map_err(Error::msg)?,
+            deadline_s: rare_options::deadline_s(directives, now.0).map_err(Error::msg)?,
             signal: directives.parsed("signal")?,
             no_requeue: requeue.is_some_and(|directive| directive.option == "no-requeue"),
 
@@ -105,29 +106,29 @@ impl JobRequest {
 
             warnings,
             default_cores: defaults.cores,
-            passed_on: Order {
+            passed_on: SlurmJobOptions {
                 gpus_asked: directives.value("gpus").map(str::to_owned),
                 account: directives.text("account"),
                 qos: directives.text("qos"),
                 comment: directives.text("comment"),
                 wckey: directives.text("wckey"),
                 rare: (rare != RareOptions::default()).then(|| Box::new(rare)),
-                ..Order::default()
+                ..SlurmJobOptions::default()
             },
         })
     }
 
     /// Sizes the job for `nodes` machines. The resources in `given` take precedence over the
     /// directives.
-    pub fn size_on(&self, nodes: u32, given: ResourceOptions) -> anyhow::Result<JobSize> {
-        let order = Order {
+    pub fn size_on(&self, nodes: u32, given: ResourceArguments) -> anyhow::Result<JobSize> {
+        let options = SlurmJobOptions {
             nodes,
             time_limit_s: self.time_limit_s,
             array: self.array.as_ref().map(ArrayRequest::summary),
             ..self.passed_on.clone()
         };
 
-        let mut size = self.size.resolve(order, given)?;
+        let mut size = self.size.resolve(options, given)?;
         size.resources.cores = size.resources.cores.or(self.default_cores);
         Ok(size)
     }
@@ -139,8 +140,8 @@ impl ArrayRequest {
         let (numbers, limit) = value.split_once('%').unwrap_or((&value, ""));
 
         Ok(ArrayRequest {
-            numbers: Numbers::of_overlapping(numbers)
-                .map_err(|why| anyhow!("{}: {why}", directive.at()))?,
+            numbers: TaskNumbers::of_overlapping(numbers)
+                .map_err(|reason| anyhow!("{}: {reason}", directive.location()))?,
             max_parallel: if ["", "0"].contains(&limit) {
                 None
             } else {
@@ -150,9 +151,9 @@ impl ArrayRequest {
     }
 
     /// The array as Slurm's variables and commands describe it.
-    pub fn summary(&self) -> Box<Array> {
+    pub fn summary(&self) -> Box<SlurmArray> {
         let first = self.numbers.ranges().first();
-        Box::new(Array {
+        Box::new(SlurmArray {
             min: first.map_or(0, |range| range.first),
             max: self.numbers.last(),
             step: first.map_or(1, |range| range.step),
@@ -168,7 +169,7 @@ impl Directives {
     pub fn time_limit_s(&self) -> anyhow::Result<Option<u64>> {
         let Some(directive) = self.last("time") else { return Ok(None) };
         let seconds = slurm_seconds(&directive.value)
-            .with_context(|| format!("{} has no time that sbatch knows", directive.at()))?;
+            .with_context(|| format!("{} has no time that sbatch knows", directive.location()))?;
         Ok((seconds > 0).then_some(seconds))
     }
 }
@@ -179,14 +180,14 @@ fn start_conditions(
     now: Timestamp,
 ) -> anyhow::Result<StartConditions> {
     let begin = directives.value("begin").map(|text| {
-        moments::read_coming(text, now.0)
+        timestamps::parse_future(text, now.0)
             .with_context(|| format!("Invalid --begin specification: {text}"))
     });
     let not_before = begin.transpose()?.map(Timestamp).filter(|at| *at > now);
 
     let (after, after_any) = match directives.last("dependency") {
         Some(directive) => {
-            dependency::parse(&directive.value, naming).with_context(|| directive.at())?
+            dependency::parse(&directive.value, naming).with_context(|| directive.location())?
         }
         None => (Vec::new(), false),
     };
@@ -199,28 +200,31 @@ fn start_conditions(
         }
     };
 
-    let hold = Hold::of_job(directives.has("hold"));
+    let hold = UserHold::of_job(directives.has("hold"));
     Ok(StartConditions { hold, not_before, after, after_any, if_never, cluster_hold: None })
 }
 
 /// The resource limits that `--propagate` names, with their values. As in Slurm, the default is all
 /// of them.
-fn propagated_limits(list: &str) -> anyhow::Result<Vec<(Limit, Option<u64>)>> {
-    let own = |limit: Limit| (limit, rustix::process::getrlimit(limit.resource()).current);
+fn propagated_limits(list: &str) -> anyhow::Result<Vec<(ProcessLimit, Option<u64>)>> {
+    let current =
+        |limit: ProcessLimit| (limit, rustix::process::getrlimit(limit.resource()).current);
     // A login shell may lock only a few MiB, which is too little for InfiniBand.
-    let unnamed = |limit| if limit == Limit::Memlock { (limit, None) } else { own(limit) };
-    let named = |name: &str| {
-        let found =
-            Limit::ALL.iter().find(|(_, known)| *known == name.trim_start_matches("RLIMIT_"));
-        found.map(|(limit, _)| own(*limit)).with_context(|| {
-            let known = Limit::ALL.map(|(_, name)| name).join(", ");
+    let default_limit =
+        |limit| if limit == ProcessLimit::Memlock { (limit, None) } else { current(limit) };
+    let parse_limit = |name: &str| {
+        let found = ProcessLimit::ALL
+            .iter()
+            .find(|(_, known)| *known == name.trim_start_matches("RLIMIT_"));
+        found.map(|(limit, _)| current(*limit)).with_context(|| {
+            let known = ProcessLimit::ALL.map(|(_, name)| name).join(", ");
             format!("--propagate: `{name}` is no limit; write ALL, NONE, or some of {known}")
         })
     };
 
     match list.to_uppercase().as_str() {
-        "" | "ALL" => Ok(Limit::ALL.map(|(limit, _)| unnamed(limit)).into()),
+        "" | "ALL" => Ok(ProcessLimit::ALL.map(|(limit, _)| default_limit(limit)).into()),
         "NONE" => Ok(Vec::new()),
-        list => list.split(',').map(named).collect(),
+        list => list.split(',').map(parse_limit).collect(),
     }
 }

@@ -1,5 +1,5 @@
 use super::*;
-use crate::leader::returning::{Reconciliation, taken_back};
+use crate::leader::reconcile::{Reconciliation, next_take_back_command};
 use crate::state::TaskPlace;
 use crate::state::testing::World;
 use lote_types::model::TaskKey;
@@ -24,9 +24,9 @@ impl Rig {
         let host = w.node(node).host;
         w.job("j", "p");
         let tasks = w.tasks("j", 4);
-        let now = Now { time: w.now, ms: 0 };
+        let now = LeaderTime { time: w.now, ms: 0 };
         let mut hosts = Hosts::new(now, LEASE_MS, &w.cluster);
-        while let Some(Effect::Propose(proposal)) = hosts.allocate(now, &w.cluster) {
+        while let Some(HostsEffect::Propose(proposal)) = hosts.allocate(now, &w.cluster) {
             proposal.actions().into_iter().for_each(|action| drop(w.ok(action)));
             hosts.on_answer(now, &w.cluster, &proposal, true);
         }
@@ -34,15 +34,15 @@ impl Rig {
         Rig { w, hosts, host, node, tasks, ms: 0 }
     }
 
-    fn now(&self) -> Now {
-        Now { time: self.w.now, ms: self.ms }
+    fn now(&self) -> LeaderTime {
+        LeaderTime { time: self.w.now, ms: self.ms }
     }
 
     fn compare(&self, has: &[(NodeKey, AttemptRef)]) -> Reconciliation {
-        Reconciliation::of(&self.w.cluster, self.host, has)
+        Reconciliation::compare(&self.w.cluster, self.host, has)
     }
 
-    fn welcome(&mut self, session: u64, plan: &Reconciliation) -> Vec<Effect> {
+    fn welcome(&mut self, session: u64, plan: &Reconciliation) -> Vec<HostsEffect> {
         let nodes = plan.nodes.clone();
         let attempts = plan.attempts();
         let welcomed = WelcomedHost {
@@ -57,22 +57,22 @@ impl Rig {
     }
 
     /// Passes the events since the last call to `Hosts`.
-    fn hear(&mut self) -> Vec<Effect> {
+    fn hear(&mut self) -> Vec<HostsEffect> {
         let events = self.w.take_events();
         self.hosts.on_events(self.now(), &self.w.cluster, &events)
     }
 
-    fn launch(&self, session: u64, attempts: &[AttemptRef]) -> Effect {
-        Effect::Launch { session, node: self.node, attempts: attempts.to_vec() }
+    fn launch(&self, session: u64, attempts: &[AttemptRef]) -> HostsEffect {
+        HostsEffect::Launch { session, node: self.node, attempts: attempts.to_vec() }
     }
 
-    fn tick_at(&mut self, ms: u64) -> Vec<Effect> {
+    fn tick_at(&mut self, ms: u64) -> Vec<HostsEffect> {
         self.ms = ms;
         self.hosts.on_tick(self.now(), &self.w.cluster)
     }
 
-    fn lost(&self, is_again: bool) -> Effect {
-        Effect::Propose(Proposal::HostLost { host: self.host, is_again })
+    fn lost(&self, is_again: bool) -> HostsEffect {
+        HostsEffect::Propose(HostsProposal::HostLost { host: self.host, is_again })
     }
 }
 
@@ -101,7 +101,7 @@ fn what_an_earlier_boot_had_is_not_sent_again_while_it_is_taken_back() {
     let boot = rig.w.cluster.host(rig.host).unwrap().boot;
     rig.w.join("p-host-0", 4, boot.0 + 1);
     assert_eq!(rig.compare(&[]).resend.len(), 1, "this takes more than one command");
-    while let Some(action) = taken_back(&rig.w.cluster, rig.host) {
+    while let Some(action) = next_take_back_command(&rig.w.cluster, rig.host) {
         rig.w.ok(action);
     }
     assert_eq!(rig.compare(&[]).resend, []);
@@ -114,7 +114,7 @@ fn what_was_given_and_taken_back_before_the_host_was_there_ends_its_session() {
     let plan = rig.compare(&[]);
     rig.w.assign(rig.node, &rig.tasks[..1]);
     rig.w.terminate("j").unwrap();
-    assert!(rig.welcome(7, &plan).contains(&Effect::End { session: 7 }));
+    assert!(rig.welcome(7, &plan).contains(&HostsEffect::End { session: 7 }));
 }
 
 #[test]
@@ -122,9 +122,9 @@ fn a_new_session_ends_the_one_before_and_the_end_of_that_says_nothing() {
     let mut rig = Rig::new();
     let plan = rig.compare(&[]);
     rig.welcome(7, &plan);
-    assert!(rig.welcome(8, &plan).contains(&Effect::End { session: 7 }));
+    assert!(rig.welcome(8, &plan).contains(&HostsEffect::End { session: 7 }));
     assert_eq!(rig.hosts.on_session_over(&rig.w.cluster, rig.host, 7), []);
-    let unknown = Effect::Propose(Proposal::HostUnknown { host: rig.host });
+    let unknown = HostsEffect::Propose(HostsProposal::HostUnknown { host: rig.host });
     assert_eq!(rig.hosts.on_session_over(&rig.w.cluster, rig.host, 8), [unknown]);
 }
 
@@ -135,7 +135,7 @@ fn a_host_is_lost_a_lease_and_a_tenth_after_it_was_heard_and_said_to_be_until_th
     assert!(!rig.tick_at(11_999).contains(&rig.lost(false)));
     assert_eq!(rig.tick_at(12_000), [rig.lost(false)]);
     assert_eq!(rig.tick_at(12_250), [], "it is being said");
-    let Effect::Propose(proposal) = rig.lost(false) else { unreachable!() };
+    let HostsEffect::Propose(proposal) = rig.lost(false) else { unreachable!() };
     rig.hosts.on_answer(rig.now(), &rig.w.cluster, &proposal, false);
     assert_eq!(rig.tick_at(12_500), [rig.lost(true)]);
     rig.w.ok(Action::HostLost { host: rig.host });
@@ -175,7 +175,7 @@ fn a_hello_counts_only_until_the_host_says_hello_again() {
     assert!(rig.hosts.is_newest(rig.host, 8));
     let plan = rig.compare(&[]);
     rig.welcome(8, &plan);
-    assert_eq!(rig.welcome(7, &plan), [Effect::End { session: 7 }], "it came late");
+    assert_eq!(rig.welcome(7, &plan), [HostsEffect::End { session: 7 }], "it came late");
 }
 
 #[test]
@@ -192,7 +192,7 @@ fn a_host_hears_of_many_deleted_tasks_in_few_messages() {
         rig.w.ok(Action::Continue { cursor });
     }
     let cleaned = rig.hear().into_iter().filter_map(|effect| match effect {
-        Effect::Say { message: LeaderMessage::Clean { directories, .. }, .. } => {
+        HostsEffect::Say { message: LeaderMessage::Clean { directories, .. }, .. } => {
             Some(directories.len())
         }
         _ => None,

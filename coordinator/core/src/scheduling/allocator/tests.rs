@@ -1,6 +1,6 @@
 use super::*;
 use crate::state::RefusalCode;
-use crate::state::command::{Action, Condition, NodeChange};
+use crate::state::command::{Action, NodeChange, Precondition};
 use crate::state::testing::*;
 use lote_types::model::*;
 use lote_types::spec::*;
@@ -20,7 +20,7 @@ impl Rig {
         Rig { w, allocator: Allocator::default() }
     }
 
-    fn plan(&mut self) -> Vec<Allocation> {
+    fn plan(&mut self) -> Vec<AllocatorDecision> {
         self.allocator.plan(self.w.now, &self.w.cluster)
     }
 
@@ -35,11 +35,14 @@ impl Rig {
                 let reply = self.w.act(decision.action());
                 self.allocator.on_answer(&decision);
                 match (&decision, reply) {
-                    (Allocation::Grant { .. }, Ok(crate::state::Outcome::NodeGranted(node))) => {
+                    (
+                        AllocatorDecision::Grant { .. },
+                        Ok(crate::state::CommandOutcome::NodeGranted(node)),
+                    ) => {
                         self.w.ready(node);
                     }
-                    (Allocation::Return { node, .. }, Ok(_)) => self.w.ready(*node),
-                    (Allocation::Grant { .. }, _) => {}
+                    (AllocatorDecision::Return { node, .. }, Ok(_)) => self.w.ready(*node),
+                    (AllocatorDecision::Grant { .. }, _) => {}
                     (_, reply) => drop(reply.unwrap()),
                 }
             }
@@ -60,7 +63,8 @@ impl Rig {
     }
 
     fn stop(&mut self) {
-        self.w.ok(Action::PoolStopResize { pool: pool_id("p"), condition: Condition::default() });
+        self.w
+            .ok(Action::PoolStopResize { pool: pool_id("p"), condition: Precondition::default() });
     }
 }
 
@@ -91,7 +95,7 @@ fn spec_p_p2_p3_times_out_below_target_and_grows_on_request() {
     rig.w.host("a", 2);
     rig.settle();
     assert_eq!((rig.pool().allocation, rig.current(true)), (AllocationState::Resizing, 2));
-    assert_eq!(gives_up(rig.pool()), Some(START.plus_ms(300_000)));
+    assert_eq!(resize_deadline(rig.pool()), Some(START.plus_ms(300_000)));
     rig.w.pass_ms(299_999);
     rig.settle();
     assert_eq!(rig.pool().allocation, AllocationState::Resizing);
@@ -254,7 +258,7 @@ fn both_kinds_move_on_their_own() {
     assert_eq!((rig.current(true), rig.current(false)), (1, 2));
     rig.w.ok(Action::PoolResize {
         pool: pool_id("p"),
-        condition: Condition::default(),
+        condition: Precondition::default(),
         dedicated: Some(2),
         low_priority: Some(1),
         timeout: Span::from_secs(900),
@@ -274,7 +278,7 @@ fn nothing_is_proposed_twice_and_names_differ() {
     let names: BTreeSet<_> = first
         .iter()
         .map(|decision| match decision {
-            Allocation::Grant { node_id, .. } => node_id.clone(),
+            AllocatorDecision::Grant { node_id, .. } => node_id.clone(),
             other => panic!("{other:?}"),
         })
         .collect();
@@ -344,7 +348,7 @@ fn spec_n10_a_low_priority_node_gives_way_and_comes_back() {
     // The preempted node still counts for its pool. Its task is active again, with no requeue or
     // retry counted.
     let counts = rig.w.cluster.node_counts(rig.pool().key);
-    assert_eq!((counts.total(false), counts.of(false, NodeState::Preempted)), (4, 1));
+    assert_eq!((counts.total(false), counts.count(false, NodeState::Preempted)), (4, 1));
     assert_eq!(rig.pool().allocation, AllocationState::Steady);
     let back: Vec<_> =
         tasks.iter().filter(|task| rig.w.record(**task).state() == TaskState::Active).collect();
@@ -437,11 +441,11 @@ fn preempted_nodes_go_first_and_with_their_pool() {
     add_dedicated(&mut rig, "d", 2, "standard_a1_v2");
     let counts = |rig: &Rig| {
         let counts = rig.w.cluster.node_counts(rig.pool().key);
-        (counts.total(false), counts.of(false, NodeState::Preempted))
+        (counts.total(false), counts.count(false, NodeState::Preempted))
     };
     assert_eq!(counts(&rig), (4, 2));
     let pool = pool_id("p");
-    let condition = Condition::default();
+    let condition = Precondition::default();
     rig.w.ok(Action::PoolResize {
         pool: pool.clone(),
         condition: condition.clone(),
@@ -505,7 +509,7 @@ fn a_pool_without_nodes_says_who_has_the_room() {
     let mut rig = Rig::new(2, |_| ());
     let why = |rig: &Rig, pool: &str| {
         let key = rig.w.pool_key(pool);
-        no_room(&rig.w.cluster, rig.w.cluster.pool(key).unwrap()).unwrap_or_default()
+        explain_no_capacity(&rig.w.cluster, rig.w.cluster.pool(key).unwrap()).unwrap_or_default()
     };
     assert!(why(&rig, "p").starts_with("no worker is large enough"));
     rig.w.host("h", 2);
@@ -554,10 +558,11 @@ fn a_pool_of_machines_follows_them_and_takes_no_room() {
 
 #[test]
 fn a_pool_without_nodes_shares_a_machine_that_another_account_does_not_use() {
-    use crate::scheduling::GIVES_WAY;
+    use crate::scheduling::GIVES_WAY_METADATA;
     use crate::state::{Command, IdempotencyKey};
     let allows = |spec: &mut PoolSpec| {
-        spec.metadata = vec![MetadataItem { name: GIVES_WAY.to_owned(), value: "true".to_owned() }];
+        spec.metadata =
+            vec![MetadataItem { name: GIVES_WAY_METADATA.to_owned(), value: "true".to_owned() }];
     };
     for (is_allowed, is_busy, expected) in [(true, false, 1), (false, false, 0), (true, true, 0)] {
         let mut rig = Rig::new(2, |spec| {

@@ -5,15 +5,14 @@
 //! As with `preempt`, the freed slots go to the task that is first in the queue then; within its
 //! job, that is the manager.
 
-use super::{Decision, Dispatcher};
+use super::{DispatchDecision, Dispatcher};
 use crate::scheduling::footprint::Footprint;
 use crate::scheduling::victims::Occupancy;
 use crate::state::query::ReadyPool;
-use crate::state::{Cluster, Needs};
+use crate::state::{Cluster, NodeRequirements};
 use lote_types::model::{AttemptRef, JobKey, NodeKey, TaskKey, Timestamp};
 
-/// Interval between searches for tasks to evict.
-const LOOK_MS: u64 = 1_000;
+const EVICTION_INTERVAL_MS: u64 = 1_000;
 /// Maximum number of managers handled in one search.
 const MANAGERS_MAX: usize = 16;
 
@@ -31,53 +30,57 @@ impl Dispatcher {
         now: Timestamp,
         cluster: &Cluster,
         view: &ReadyPool,
-        decisions: &mut Vec<Decision>,
+        decisions: &mut Vec<DispatchDecision>,
     ) {
         if self.next_eviction.is_some_and(|at| now < at) {
             return;
         }
 
-        let began = |task: TaskKey| cluster.task(task).is_some_and(|task| task.started.is_some());
+        let has_started =
+            |task: TaskKey| cluster.task(task).is_some_and(|task| task.started.is_some());
         let jobs = view
             .shapes()
             .filter(|(_, shape, _)| shape.offers_manager)
             .flat_map(|(.., jobs)| jobs.in_order());
         let managers = jobs.filter_map(|job| Some((job.job, view.manager(job.job)?)));
         let managers: Vec<_> =
-            managers.filter(|(_, (task, _))| began(*task)).take(MANAGERS_MAX).collect();
+            managers.filter(|(_, (task, _))| has_started(*task)).take(MANAGERS_MAX).collect();
 
-        self.manager_waits = !managers.is_empty();
-        self.next_eviction = Some(now.plus_ms(LOOK_MS));
+        self.is_manager_waiting = !managers.is_empty();
+        self.next_eviction = Some(now.plus_ms(EVICTION_INTERVAL_MS));
 
-        let mut taken = Vec::new();
+        let mut used_nodes = Vec::new();
         for (job, (manager, needs)) in managers {
-            let Some(place) = self.place_of_another(now, cluster, view, (job, manager, needs))
+            let Some(eviction) = self.find_eviction(now, cluster, view, (job, manager, needs))
             else {
                 continue;
             };
-            if taken.contains(&place.node) {
+            if used_nodes.contains(&eviction.node) {
                 continue;
             }
 
-            taken.push(place.node);
-            if !place.queued.is_empty() {
-                decisions.push(Decision::Recall { node: place.node, attempts: place.queued });
+            used_nodes.push(eviction.node);
+            if !eviction.queued.is_empty() {
+                decisions.push(DispatchDecision::Recall {
+                    node: eviction.node,
+                    attempts: eviction.queued,
+                });
             }
-            decisions.push(Decision::Evict { manager, victim: place.victim });
+            decisions.push(DispatchDecision::Evict { manager, victim: eviction.victim });
         }
     }
 
     /// Picks a running task whose eviction makes room for the job manager. Returns `None` if no
     /// task qualifies, or if room is about to become free anyway.
-    fn place_of_another(
+    fn find_eviction(
         &self,
         now: Timestamp,
         cluster: &Cluster,
         view: &ReadyPool,
-        (job, manager, needs): (JobKey, TaskKey, Needs),
+        (job, manager, needs): (JobKey, TaskKey, NodeRequirements),
     ) -> Option<Eviction> {
-        let mut clearings = Vec::new();
-        for key in self.asks.keys().copied() {
+        let mut candidates = Vec::new();
+        for key in self.requested_slots.keys().copied() {
             let node = cluster
                 .node(key)
                 .filter(|_| cluster.node_accepts(key) && !cluster.has_subtasks(key));
@@ -88,27 +91,32 @@ impl Dispatcher {
                 continue;
             }
 
-            let stays =
-                || cluster.attempts_on(key).filter(|held| held.ending.is_none() && held.slots > 0);
-            let running: Vec<_> = stays().filter(|held| held.started).collect();
-            let taken: u32 = running.iter().map(|held| u32::from(held.slots)).sum();
-            let needs = Footprint::of_slots(needs.slots(node.slots));
-            let missing = (taken + needs.slots).saturating_sub(node.slots.into());
+            let remaining = || {
+                cluster
+                    .attempts_on(key)
+                    .filter(|assigned| assigned.ending.is_none() && assigned.slots > 0)
+            };
+            let running: Vec<_> = remaining().filter(|assigned| assigned.started).collect();
+            let used_slots: u32 = running.iter().map(|assigned| u32::from(assigned.slots)).sum();
+            let needs = Footprint::from_slots(needs.slots(node.slots));
+            let missing = (used_slots + needs.slots).saturating_sub(node.slots.into());
 
             // A manager may replace only one task.
             let victims =
-                running.iter().filter_map(|held| cluster.evictable(manager, held.attempt));
-            let occupancy = Occupancy::of_slots(now, node.slots, taken, victims);
-            let clearing = occupancy.clearing(needs, |victim| u32::from(victim.slots) >= missing);
-            clearings.extend(clearing.map(|clearing| (key, clearing)));
+                running.iter().filter_map(|assigned| cluster.evictable(manager, assigned.attempt));
+            let occupancy = Occupancy::from_slots(now, node.slots, used_slots, victims);
+            let preemption =
+                occupancy.choose_victims(needs, |victim| u32::from(victim.slots) >= missing);
+            candidates.extend(preemption.map(|preemption| (key, preemption)));
         }
 
-        let (node, clearing) = clearings.into_iter().min_by_key(|(_, clearing)| clearing.harm())?;
-        let victim = clearing.victims.first()?.attempt;
-        let queued = cluster
-            .attempts_on(node)
-            .filter(|held| !held.started && held.ending.is_none() && held.slots > 0);
-        Some(Eviction { node, victim, queued: queued.map(|held| held.attempt).collect() })
+        let (node, preemption) =
+            candidates.into_iter().min_by_key(|(_, preemption)| preemption.harm())?;
+        let victim = preemption.victims.first()?.attempt;
+        let queued = cluster.attempts_on(node).filter(|assigned| {
+            !assigned.started && assigned.ending.is_none() && assigned.slots > 0
+        });
+        Some(Eviction { node, victim, queued: queued.map(|assigned| assigned.attempt).collect() })
     }
 }
 
@@ -117,7 +125,7 @@ mod tests {
     use super::super::tests::Rig;
     use super::*;
     use crate::state::command::Action;
-    use crate::state::preemption::PREEMPTED_AFTER_MS;
+    use crate::state::preemption::RUN_BEFORE_PREEMPTION_MS;
     use crate::state::testing::*;
     use lote_types::model::*;
     use lote_types::spec::*;
@@ -152,9 +160,9 @@ mod tests {
         rig.dispatcher.on_node_changed(node);
         assert_eq!(rig.plan(), [], "nobody is put back that began a moment ago");
         assert!(rig.dispatcher.wants_room());
-        rig.w.pass_ms(PREEMPTED_AFTER_MS);
+        rig.w.pass_ms(RUN_BEFORE_PREEMPTION_MS);
         let victim = rig.w.record(worker).attempt_ref();
-        assert_eq!(rig.plan(), [Decision::Evict { manager, victim }]);
+        assert_eq!(rig.plan(), [DispatchDecision::Evict { manager, victim }]);
         for (victim, is_put_back) in [(rig.w.record(other).attempt_ref(), false), (victim, true)] {
             rig.w.ok(Action::Evict { manager, victim });
             assert_eq!(rig.w.record(victim.task).ending.is_some(), is_put_back);

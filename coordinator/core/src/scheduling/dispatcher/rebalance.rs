@@ -9,7 +9,7 @@
 //! waited for [`REBALANCE_MS`] are recalled, so a task moves at most once in that time, and queues
 //! of short tasks are left alone.
 
-use super::{Decision, Dispatcher, RECALL_MAX, SpareSlots, beyond_slots};
+use super::{DispatchDecision, Dispatcher, RECALL_MAX, SpareSlots, excess_slots};
 use crate::state::{Cluster, TaskPlace};
 use lote_types::model::{AttemptRef, NodeKey, Timestamp};
 use std::collections::BTreeMap;
@@ -19,12 +19,12 @@ use std::collections::BTreeMap;
 pub(super) const REBALANCE_MS: u64 = 1_000;
 
 /// The number of slots on each node that could start a task now.
-struct Free(BTreeMap<NodeKey, u32>);
+struct FreeSlots(BTreeMap<NodeKey, u32>);
 
-impl Free {
+impl FreeSlots {
     /// The number of slots that a node both asks for and has free.
-    fn of(room: &SpareSlots) -> u32 {
-        u32::try_from(room.free).unwrap_or(0).min(room.wants)
+    fn usable(spare: &SpareSlots) -> u32 {
+        u32::try_from(spare.free).unwrap_or(0).min(spare.requested)
     }
 
     /// Takes `slots` slots from the node with the most free slots. Returns false if no node has
@@ -46,27 +46,27 @@ impl Dispatcher {
         &mut self,
         now: Timestamp,
         cluster: &Cluster,
-        decisions: &mut Vec<Decision>,
+        decisions: &mut Vec<DispatchDecision>,
     ) {
-        if self.crowded.is_empty()
-            || self.rebalanced.is_some_and(|at| now.since_ms(at) < REBALANCE_MS)
+        if self.overloaded_nodes.is_empty()
+            || self.last_rebalance.is_some_and(|at| now.since_ms(at) < REBALANCE_MS)
         {
             return;
         }
 
-        let free = self.rooms.iter().map(|(node, room)| (*node, Free::of(room)));
-        let mut free = Free(free.filter(|(_, free)| *free > 0).collect());
+        let free = self.spare_slots.iter().map(|(node, spare)| (*node, FreeSlots::usable(spare)));
+        let mut free = FreeSlots(free.filter(|(_, free)| *free > 0).collect());
         if free.0.is_empty() {
             return;
         }
 
-        self.rebalanced = Some(now);
-        let mut left = RECALL_MAX;
-        for node in self.crowded.iter().copied() {
-            let attempts = beyond_its_slots(now, cluster, node, left, &mut free);
-            left -= attempts.len();
+        self.last_rebalance = Some(now);
+        let mut recalls_left = RECALL_MAX;
+        for node in self.overloaded_nodes.iter().copied() {
+            let attempts = attempts_to_recall(now, cluster, node, recalls_left, &mut free);
+            recalls_left -= attempts.len();
             if !attempts.is_empty() {
-                decisions.push(Decision::Recall { node, attempts });
+                decisions.push(DispatchDecision::Recall { node, attempts });
             }
         }
     }
@@ -74,38 +74,39 @@ impl Dispatcher {
 
 /// Whether an attempt has waited at its node for long enough to be recalled.
 pub(super) fn has_waited(now: Timestamp, cluster: &Cluster, attempt: AttemptRef) -> bool {
-    let place = cluster.task(attempt.task).map(|task| task.place);
-    matches!(place, Some(TaskPlace::Assigned { at, .. }) if now.since_ms(at) >= REBALANCE_MS)
+    let state = cluster.task(attempt.task).map(|task| task.place);
+    matches!(state, Some(TaskPlace::Assigned { at, .. }) if now.since_ms(at) >= REBALANCE_MS)
 }
 
 /// Returns the attempts to recall from a node, youngest first: queued attempts that have waited
 /// long enough and fit into `free`.
-fn beyond_its_slots(
+fn attempts_to_recall(
     now: Timestamp,
     cluster: &Cluster,
     key: NodeKey,
     count_max: usize,
-    free: &mut Free,
+    free: &mut FreeSlots,
 ) -> Vec<AttemptRef> {
     let mut attempts = Vec::new();
-    let Some(node) = cluster.carrier(key) else { return attempts };
-    let mut beyond = beyond_slots(&node);
-    if beyond == 0 {
+    let Some(node) = cluster.dispatch_node(key) else { return attempts };
+    let mut excess = excess_slots(&node);
+    if excess == 0 {
         return attempts;
     }
 
-    let waiting = cluster.attempts_on(key).filter(|held| !held.started && held.ending.is_none());
-    let waiting = waiting.filter(|held| has_waited(now, cluster, held.attempt));
-    for held in waiting.collect::<Vec<_>>().into_iter().rev() {
-        if attempts.len() >= count_max || beyond < u32::from(held.slots) {
+    let waiting =
+        cluster.attempts_on(key).filter(|assigned| !assigned.started && assigned.ending.is_none());
+    let waiting = waiting.filter(|assigned| has_waited(now, cluster, assigned.attempt));
+    for assigned in waiting.collect::<Vec<_>>().into_iter().rev() {
+        if attempts.len() >= count_max || excess < u32::from(assigned.slots) {
             break;
         }
-        if !free.take(held.slots) {
+        if !free.take(assigned.slots) {
             continue; // A task that needs fewer slots may fit.
         }
 
-        beyond -= u32::from(held.slots);
-        attempts.push(held.attempt);
+        excess -= u32::from(assigned.slots);
+        attempts.push(assigned.attempt);
     }
     attempts
 }

@@ -1,6 +1,6 @@
 //! Takes prefetched tasks back from nodes while tasks of higher priority wait.
 
-use super::{Decision, Dispatcher, RECALL_MAX};
+use super::{DispatchDecision, Dispatcher, RECALL_MAX};
 use crate::state::Cluster;
 use std::collections::BTreeSet;
 
@@ -11,51 +11,54 @@ impl Dispatcher {
         cluster: &Cluster,
         priority: i16,
         slots: u64,
-        decisions: &mut Vec<Decision>,
+        decisions: &mut Vec<DispatchDecision>,
     ) {
-        if self.lowest_given >= priority {
+        if self.lowest_prefetch_priority >= priority {
             return;
         }
 
-        let mut lowest = i16::MAX;
-        let mut still_out = BTreeSet::new();
-        let mut wanted = slots;
-        let mut count = 0;
+        let mut lowest_priority = i16::MAX;
+        let mut pending_recalls = BTreeSet::new();
+        let mut missing_slots = slots;
+        let mut recall_count = 0;
 
-        for node in self.asks.keys() {
+        for node in self.requested_slots.keys() {
             let mut attempts = Vec::new();
-            let prefetched =
-                cluster.attempts_on(*node).filter(|held| !held.started && held.ending.is_none());
-            for held in prefetched.collect::<Vec<_>>().into_iter().rev() {
-                let job = cluster.task(held.attempt.task).and_then(|task| cluster.job(task.job));
+            let prefetched = cluster
+                .attempts_on(*node)
+                .filter(|assigned| !assigned.started && assigned.ending.is_none());
+            for assigned in prefetched.collect::<Vec<_>>().into_iter().rev() {
+                let job =
+                    cluster.task(assigned.attempt.task).and_then(|task| cluster.job(task.job));
                 let Some(job) = job.filter(|job| job.spec.priority < priority) else { continue };
 
-                if self.recalls.contains(&held.attempt) {
-                    still_out.insert(held.attempt);
-                    wanted = wanted.saturating_sub(u64::from(held.slots));
-                } else if wanted > 0 && count < RECALL_MAX {
-                    wanted = wanted.saturating_sub(u64::from(held.slots));
-                    count += 1;
-                    still_out.insert(held.attempt);
-                    attempts.push(held.attempt);
+                if self.pending_recalls.contains(&assigned.attempt) {
+                    pending_recalls.insert(assigned.attempt);
+                    missing_slots = missing_slots.saturating_sub(u64::from(assigned.slots));
+                } else if missing_slots > 0 && recall_count < RECALL_MAX {
+                    missing_slots = missing_slots.saturating_sub(u64::from(assigned.slots));
+                    recall_count += 1;
+                    pending_recalls.insert(assigned.attempt);
+                    attempts.push(assigned.attempt);
                 } else {
-                    lowest = lowest.min(job.spec.priority);
+                    lowest_priority = lowest_priority.min(job.spec.priority);
                 }
             }
 
             if !attempts.is_empty() {
-                decisions.push(Decision::Recall { node: *node, attempts });
+                decisions.push(DispatchDecision::Recall { node: *node, attempts });
             }
         }
 
-        self.recalls = still_out;
+        self.pending_recalls = pending_recalls;
 
         // Tasks in flight are not on their nodes yet; the next step considers them.
-        let flying = self
-            .flights
+        let in_flight_priorities = self
+            .in_flight_tasks
             .values()
-            .filter_map(|flight| cluster.job(flight.job))
+            .filter_map(|assignment| cluster.job(assignment.job))
             .map(|job| job.spec.priority);
-        self.lowest_given = flying.min().unwrap_or(i16::MAX).min(lowest);
+        self.lowest_prefetch_priority =
+            in_flight_priorities.min().unwrap_or(i16::MAX).min(lowest_priority);
     }
 }

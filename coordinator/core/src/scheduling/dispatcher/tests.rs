@@ -2,7 +2,7 @@ use super::rebalance::REBALANCE_MS;
 use super::*;
 use crate::state::command::{Action, TaskAdd};
 use crate::state::testing::*;
-use crate::state::{Outcome, TaskPlace};
+use crate::state::{CommandOutcome, TaskPlace};
 use lote_types::model::*;
 use lote_types::spec::*;
 
@@ -29,7 +29,7 @@ impl Rig {
         }
     }
 
-    pub fn plan(&mut self) -> Vec<Decision> {
+    pub fn plan(&mut self) -> Vec<DispatchDecision> {
         self.dispatcher.plan(self.w.now, &self.w.cluster)
     }
 
@@ -37,7 +37,7 @@ impl Rig {
     fn put_back(&mut self) -> Vec<TaskKey> {
         let mut tasks = Vec::new();
         for decision in self.plan() {
-            let Decision::Preempt { node, priority, attempts } = decision else {
+            let DispatchDecision::Preempt { node, priority, attempts } = decision else {
                 panic!("{decision:?}")
             };
             tasks.extend(attempts.iter().map(|attempt| attempt.task));
@@ -52,7 +52,7 @@ impl Rig {
         let mut count = 0;
         for decision in self.plan() {
             match decision {
-                Decision::Assign { node, tasks } => {
+                DispatchDecision::Assign { node, tasks } => {
                     let given = self.w.assign(node, &tasks);
                     self.dispatcher.on_assign_result(node, &tasks);
                     count += given.len();
@@ -61,22 +61,22 @@ impl Rig {
                         self.w.report(node, attempt, true, None);
                     }
                 }
-                Decision::AssignGang { task, nodes } => {
+                DispatchDecision::AssignGang { task, nodes } => {
                     let given = self.w.ok(Action::AssignGang { task, nodes });
                     self.dispatcher.on_gang_result(task);
-                    count += usize::from(given != Outcome::Assigned(Vec::new()));
+                    count += usize::from(given != CommandOutcome::Assigned(Vec::new()));
                 }
-                Decision::Preempt { node, priority, attempts } => {
+                DispatchDecision::Preempt { node, priority, attempts } => {
                     self.w.ok(Action::Preempt { node, priority, attempts });
                 }
-                Decision::AssignParts { .. } => panic!("no task has ranks"),
-                Decision::MakeRoom { job, attempts } => {
+                DispatchDecision::AssignParts { .. } => panic!("no task has ranks"),
+                DispatchDecision::MakeRoom { job, attempts } => {
                     self.w.ok(Action::MakeRoom { job, attempts });
                 }
-                Decision::Evict { manager, victim } => {
+                DispatchDecision::Evict { manager, victim } => {
                     self.w.ok(Action::Evict { manager, victim });
                 }
-                Decision::Recall { node, attempts } => {
+                DispatchDecision::Recall { node, attempts } => {
                     self.w.ok(Action::Recalled { node, attempts });
                     self.dispatcher.on_node_changed(node);
                 }
@@ -140,7 +140,7 @@ fn a_higher_priority_recalls_what_was_prefetched() {
     let decisions = rig.plan();
     let node = rig.w.nodes("p")[0];
     let attempts: Vec<_> = [low[3], low[2]].map(|task| rig.w.record(task).attempt_ref()).to_vec();
-    assert_eq!(decisions, [Decision::Recall { node, attempts: attempts.clone() }]);
+    assert_eq!(decisions, [DispatchDecision::Recall { node, attempts: attempts.clone() }]);
     assert_eq!(rig.plan(), [], "asked once");
     rig.w.ok(Action::Recalled { node, attempts });
     rig.dispatcher.on_node_changed(node);
@@ -157,7 +157,7 @@ fn spec_j_s3_max_parallel_tasks_holds_across_proposals_in_flight() {
     rig.ask_all(10);
     let decisions = rig.plan();
     assert!(
-        matches!(&decisions[..], [Decision::Assign { tasks, .. }] if tasks.len() == 2),
+        matches!(&decisions[..], [DispatchDecision::Assign { tasks, .. }] if tasks.len() == 2),
         "{decisions:?}"
     );
     assert_eq!(rig.plan(), [], "two are in flight");
@@ -416,7 +416,7 @@ fn what_is_in_flight_is_not_upcoming_however_much_that_is() {
     let tasks = rig.w.tasks("j", 6);
     rig.ask_all(4);
     assert!(
-        matches!(&rig.plan()[..], [Decision::Assign { tasks: given, .. }] if given[..] == tasks[..4])
+        matches!(&rig.plan()[..], [DispatchDecision::Assign { tasks: given, .. }] if given[..] == tasks[..4])
     );
     assert_eq!(rig.dispatcher.upcoming(&rig.w.cluster, 2), tasks[4..]);
 }
@@ -487,8 +487,8 @@ fn nothing_is_proposed_twice_and_a_failed_proposal_is_made_again() {
     assert_eq!(rig.plan(), []);
     // One proposal is lost, the other is applied.
     let (
-        Decision::Assign { node: lost, tasks: lost_tasks },
-        Decision::Assign { node, tasks: kept },
+        DispatchDecision::Assign { node: lost, tasks: lost_tasks },
+        DispatchDecision::Assign { node, tasks: kept },
     ) = (first[0].clone(), first[1].clone())
     else {
         panic!("{first:?}")
@@ -496,11 +496,11 @@ fn nothing_is_proposed_twice_and_a_failed_proposal_is_made_again() {
     rig.w.assign(node, &kept);
     rig.dispatcher.on_assign_result(node, &kept);
     rig.dispatcher.on_assign_result(lost, &lost_tasks);
-    assert_eq!(rig.plan(), [Decision::Assign { node: lost, tasks: lost_tasks.clone() }]);
+    assert_eq!(rig.plan(), [DispatchDecision::Assign { node: lost, tasks: lost_tasks.clone() }]);
     assert_eq!(rig.dispatcher.in_flight(), 2);
     // If the lost proposal is applied after all, its repetition changes nothing.
     rig.w.assign(lost, &lost_tasks);
-    let Outcome::Assigned(again) =
+    let CommandOutcome::Assigned(again) =
         rig.w.ok(Action::Assign { node: lost, tasks: lost_tasks.clone() })
     else {
         panic!("no answer")
@@ -521,7 +521,9 @@ fn tasks_in_flight_are_passed_over_where_there_is_room() {
     rig.ask_all(4);
     assert_eq!(rig.plan(), []);
     let late = rig.w.task("j", "late");
-    assert!(matches!(&rig.plan()[..], [Decision::Assign { tasks, .. }] if tasks[..] == [late]));
+    assert!(
+        matches!(&rig.plan()[..], [DispatchDecision::Assign { tasks, .. }] if tasks[..] == [late])
+    );
 }
 
 #[test]
@@ -553,7 +555,7 @@ fn a_lost_hint_is_made_good_within_a_second() {
     let node = rig.w.nodes("p")[0];
     rig.w.exit(node, attempt, 0);
     assert_eq!(rig.step(), 0);
-    rig.w.pass_ms(RESYNC_MS);
+    rig.w.pass_ms(RESYNC_INTERVAL_MS);
     assert_eq!(rig.step(), 1);
 }
 
@@ -567,16 +569,20 @@ fn chunks_are_bounded_and_a_step_costs_what_it_decides() {
     rig.w.job("j", "p");
     rig.w.tasks("j", 3_000);
     rig.ask_all(600);
-    let before = rig.dispatcher.looked_at;
+    let before = rig.dispatcher.tasks_examined;
     let decisions = rig.plan();
     let mut decided = 0;
     for decision in &decisions {
-        let Decision::Assign { tasks, .. } = decision else { panic!("{decision:?}") };
-        assert!(tasks.len() <= CHUNK_MAX);
+        let DispatchDecision::Assign { tasks, .. } = decision else { panic!("{decision:?}") };
+        assert!(tasks.len() <= ASSIGN_BATCH_MAX);
         decided += tasks.len() as u64;
     }
     assert_eq!(decided, 2_400);
-    assert!(rig.dispatcher.looked_at - before < 2 * decided + 100, "{}", rig.dispatcher.looked_at);
+    assert!(
+        rig.dispatcher.tasks_examined - before < 2 * decided + 100,
+        "{}",
+        rig.dispatcher.tasks_examined
+    );
 }
 
 #[test]
@@ -623,7 +629,7 @@ fn asked_back(case: &UnbalancedPool, change: impl FnOnce(&mut Rig)) -> Vec<usize
     let decisions = rig.plan();
     let mut found = Vec::new();
     for decision in decisions {
-        let Decision::Recall { node, attempts } = decision else { panic!("{decision:?}") };
+        let DispatchDecision::Recall { node, attempts } = decision else { panic!("{decision:?}") };
         assert_eq!(node, nodes[0]);
         found.extend(
             attempts.iter().map(|attempt| tasks.iter().position(|t| *t == attempt.task).unwrap()),
@@ -677,8 +683,11 @@ fn a_task_that_was_asked_back_does_not_come_back() {
     rig.dispatcher.on_ask(nodes[0], 200);
     assert_eq!(rig.step(), 30);
     rig.ask_all(200);
-    let recalls = |decisions: &[Decision]| {
-        decisions.iter().filter(|decision| matches!(decision, Decision::Recall { .. })).count()
+    let recalls = |decisions: &[DispatchDecision]| {
+        decisions
+            .iter()
+            .filter(|decision| matches!(decision, DispatchDecision::Recall { .. }))
+            .count()
     };
     let mut moved = 0;
     // No task ends, and every node asks for far more than it can run.
@@ -688,7 +697,7 @@ fn a_task_that_was_asked_back_does_not_come_back() {
         moved += recalls(&decisions);
         assert_eq!(recalls(&rig.plan()), 0, "at most once a second");
         for decision in decisions {
-            let Decision::Recall { node, attempts } = decision else { continue };
+            let DispatchDecision::Recall { node, attempts } = decision else { continue };
             rig.w.ok(Action::Recalled { node, attempts });
             rig.dispatcher.on_node_changed(node);
         }

@@ -1,41 +1,41 @@
 //! Backfilling: a task may start on a reserved machine if it ends before the reservation begins,
 //! can be preempted for it, or uses only resources that the reserving task does not need.
 //!
-//! A task without a time limit passes by its estimate. Two rules limit the harm of wrong estimates.
-//! Each user passes with one guess at a time, and a user whose task has overrun in the way of an
-//! overdue job needs a time limit to pass that job again.
+//! A task without a time limit is backfilled by its estimate. Two rules limit the harm of wrong
+//! estimates. Each user may backfill one task at a time whose estimate is a guess, and a user whose
+//! task has overrun in the way of an overdue job needs a time limit to overtake that job again.
 
-use super::Planner;
-use super::machines::{ReservedRoom, SiteIndex};
-use super::timeline::{Certainty, Release};
+use super::ResourcePlanner;
+use super::machines::{MachineReservation, SiteIndex};
+use super::timeline::{Certainty, ResourceRelease};
 use crate::scheduling::footprint::Footprint;
-use crate::scheduling::order::Turn;
+use crate::scheduling::order::OrderEntry;
 use crate::state::people::Person;
 use crate::state::planning::WaitingTask;
-use crate::state::preemption::PREEMPTED_AFTER_MS;
+use crate::state::preemption::RUN_BEFORE_PREEMPTION_MS;
 use crate::state::query::ReadyPool;
 use lote_types::model::{AccountId, Timestamp};
 use std::collections::BTreeSet;
 
-/// Tracks who has passed one reservation without a time limit.
-pub(super) struct Gap<'a> {
+/// Tracks who has overtaken one reservation without a time limit.
+pub(super) struct BackfillWindow<'a> {
     waiting_since: Timestamp,
     overdue_since: Option<Timestamp>,
     /// The users who have a task in the way whose estimate is a guess.
-    guessing: BTreeSet<(AccountId, &'a Person)>,
-    /// The users who have a task in the way that has passed the overdue job and overruns.
-    overrunning: BTreeSet<(AccountId, &'a Person)>,
+    guessing_users: BTreeSet<(AccountId, &'a Person)>,
+    /// The users who have a task in the way that has overtaken the overdue job and overruns.
+    overrunning_users: BTreeSet<(AccountId, &'a Person)>,
 }
 
-impl Gap<'_> {
-    pub fn before(waiter: Turn, view: &ReadyPool) -> Self {
-        Gap {
+impl BackfillWindow<'_> {
+    pub fn new(waiter: OrderEntry, view: &ReadyPool) -> Self {
+        BackfillWindow {
             waiting_since: waiter.since,
             overdue_since: waiter
                 .is_overdue()
                 .then(|| waiter.since.plus_ms(view.pool.spec.rules.overdue_ms())),
-            guessing: BTreeSet::new(),
-            overrunning: BTreeSet::new(),
+            guessing_users: BTreeSet::new(),
+            overrunning_users: BTreeSet::new(),
         }
     }
 
@@ -46,46 +46,46 @@ impl Gap<'_> {
 
 /// Why a task may start on a reserved machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Permit {
+enum BackfillPermit {
     /// The task leaves the machine before the reserving task starts.
-    Passing,
+    EndsInTime,
     /// The same, but only by a guess.
-    Guess,
+    EndsInTimeByGuess,
     /// The task uses only resources that the reserving task does not need.
-    Spare,
+    UsesSpare,
 }
 
-impl<'a> Planner<'a> {
-    /// Records in `gap` the running tasks that have passed the reserving job without a time limit.
-    /// Returns the rest of `spare`: a guess that fits there keeps its room, and so is not in the
-    /// way.
-    pub(super) fn note_passers<'r>(
+impl<'a> ResourcePlanner<'a> {
+    /// Records in `window` the running tasks that have overtaken the reserving job without a time
+    /// limit. Returns the rest of `spare`: a guess that fits there keeps its room, and so is not in
+    /// the way.
+    pub(super) fn record_backfilled_tasks<'r>(
         &mut self,
-        gap: &mut Gap<'a>,
-        releases: impl Iterator<Item = &'r Release>,
+        window: &mut BackfillWindow<'a>,
+        releases: impl Iterator<Item = &'r ResourceRelease>,
         mut spare: Footprint,
     ) -> Footprint {
-        for release in releases.filter(|release| release.certainty > Certainty::Bound) {
+        for release in releases.filter(|release| release.certainty > Certainty::Guaranteed) {
             let Some(task) = self.cluster.task(release.task) else { continue };
             let started = task.running_since().unwrap_or(self.now);
-            if started < gap.waiting_since {
+            if started < window.waiting_since {
                 continue;
             }
 
             let estimate = self.estimate(task.job);
-            if estimate.is_guess && release.holds.fits_in(spare) {
-                spare = spare.minus(release.holds);
+            if estimate.is_guess && release.footprint.fits_in(spare) {
+                spare = spare.minus(release.footprint);
                 continue;
             }
 
             let owner = (task.account, self.cluster.person(task.job));
             if estimate.is_guess {
-                gap.guessing.insert(owner);
+                window.guessing_users.insert(owner);
             }
-            if gap.was_overdue_at(started)
+            if window.was_overdue_at(started)
                 && self.cluster.is_overrun(task.job, self.now.since_ms(started))
             {
-                gap.overrunning.insert(owner);
+                window.overrunning_users.insert(owner);
             }
         }
         spare
@@ -95,11 +95,11 @@ impl<'a> Planner<'a> {
     /// or have a drain planned.
     pub(super) fn backfill_sites(
         &mut self,
-        turn: Turn,
+        entry: OrderEntry,
         task: &WaitingTask<'a>,
     ) -> Option<Vec<SiteIndex>> {
         let held = self.order.held(task.record.account, task.owner);
-        let fitting = self.machines.fitting(&self.pools[turn.pool], turn, task, held);
+        let fitting = self.machines.fitting_sites(&self.pools[entry.pool], entry, task, held);
         let allowed = fitting.into_iter().filter(|site| self.may_start(task, *site, self.now));
         let sites: Vec<SiteIndex> = allowed.take(task.machines.into()).collect();
         (sites.len() == usize::from(task.machines)).then_some(sites)
@@ -116,10 +116,14 @@ impl<'a> Planner<'a> {
             task.record.time_limit_ms().is_some_and(|ms| start.plus_ms(ms) <= drain)
         };
 
-        let mut rooms =
-            self.machines.machine(site).reserved.iter().filter(|room| room.restricts(task, site));
+        let mut reservations = self
+            .machines
+            .machine(site)
+            .reservations
+            .iter()
+            .filter(|reserved| reserved.restricts(task, site));
         (task.is_plain() || self.machines.node(site).drains_at.is_none_or(ends_by))
-            && rooms.all(|room| self.permit(task, site, room, start).is_some())
+            && reservations.all(|reserved| self.permit(task, site, reserved, start).is_some())
     }
 
     /// Returns `None` if the task could delay the reservation.
@@ -127,25 +131,28 @@ impl<'a> Planner<'a> {
         &self,
         task: &WaitingTask<'a>,
         site: SiteIndex,
-        room: &ReservedRoom,
+        reserved: &MachineReservation,
         start: Timestamp,
-    ) -> Option<Permit> {
-        let reservation = &self.reservations.made[room.reservation];
+    ) -> Option<BackfillPermit> {
+        let reservation = &self.reservations.list[reserved.reservation];
         let is_in_time = |ms: u64| start.plus_ms(ms) <= reservation.needed_from;
         // A new task cannot be preempted at once, so it must become preemptible before the
         // reservation starts. Otherwise a stream of such tasks could delay the reservation for
         // ever.
         let gives_way = task.is_preemptible
-            && is_in_time(PREEMPTED_AFTER_MS)
+            && is_in_time(RUN_BEFORE_PREEMPTION_MS)
             && self.cluster.gives_way(task.record, start, reservation.job);
         if gives_way || task.record.time_limit_ms().is_some_and(is_in_time) {
-            return Some(Permit::Passing);
+            return Some(BackfillPermit::EndsInTime);
         }
 
-        let is_spare =
-            room.use_of_spare(self.machines.footprint(task, site, room.site)).fits_in(room.spare);
-        match self.permit_by_estimate(task, room.reservation, start) {
-            None | Some(Permit::Guess) if is_spare => Some(Permit::Spare),
+        let is_spare = reserved
+            .spare_usage(self.machines.footprint(task, site, reserved.site))
+            .fits_in(reserved.spare);
+        match self.permit_by_estimate(task, reserved.reservation, start) {
+            None | Some(BackfillPermit::EndsInTimeByGuess) if is_spare => {
+                Some(BackfillPermit::UsesSpare)
+            }
             permit => permit,
         }
     }
@@ -155,8 +162,8 @@ impl<'a> Planner<'a> {
         task: &WaitingTask<'a>,
         index: usize,
         start: Timestamp,
-    ) -> Option<Permit> {
-        let reservation = &self.reservations.made[index];
+    ) -> Option<BackfillPermit> {
+        let reservation = &self.reservations.list[index];
         let is_start_promised = reservation.is_overdue && !reservation.is_estimate;
         if is_start_promised || task.record.time_limit_ms().is_some() {
             return None;
@@ -167,46 +174,50 @@ impl<'a> Planner<'a> {
             return None;
         }
 
-        let gap = &self.reservations.gaps[index];
+        let window = &self.reservations.backfill_windows[index];
         let owner = (task.record.account, task.owner);
         let mut overruns = reservation
             .hosts
             .iter()
             .filter_map(|host| self.cluster.last_overrun(task.record.account, task.owner, *host));
-        if gap.overrunning.contains(&owner)
-            || (reservation.is_overdue && overruns.any(|started| gap.was_overdue_at(started)))
+        if window.overrunning_users.contains(&owner)
+            || (reservation.is_overdue && overruns.any(|started| window.was_overdue_at(started)))
         {
             return None;
         }
 
         if estimate.is_guess {
-            return (!gap.guessing.contains(&owner)).then_some(Permit::Guess);
+            return (!window.guessing_users.contains(&owner))
+                .then_some(BackfillPermit::EndsInTimeByGuess);
         }
-        Some(Permit::Passing)
+        Some(BackfillPermit::EndsInTime)
     }
 
     /// Counts a starting task against the reservations on its machines.
-    pub(super) fn use_reserved_room(&mut self, task: &WaitingTask<'a>, sites: &[SiteIndex]) {
+    pub(super) fn charge_reservations(&mut self, task: &WaitingTask<'a>, sites: &[SiteIndex]) {
         for &site in sites {
-            for index in 0..self.machines.machine(site).reserved.len() {
-                let room = self.machines.machine(site).reserved[index];
-                if !room.restricts(task, site) {
+            for index in 0..self.machines.machine(site).reservations.len() {
+                let reserved = self.machines.machine(site).reservations[index];
+                if !reserved.restricts(task, site) {
                     continue;
                 }
 
-                match self.permit(task, site, &room, self.now) {
-                    Some(Permit::Spare) => {
-                        let spare = room.spare.minus(
-                            room.use_of_spare(self.machines.footprint(task, site, room.site)),
-                        );
-                        self.machines.machine_mut(site).reserved[index].spare = spare;
+                match self.permit(task, site, &reserved, self.now) {
+                    Some(BackfillPermit::UsesSpare) => {
+                        let spare =
+                            reserved.spare.minus(reserved.spare_usage(self.machines.footprint(
+                                task,
+                                site,
+                                reserved.site,
+                            )));
+                        self.machines.machine_mut(site).reservations[index].spare = spare;
                     }
-                    Some(Permit::Guess) => {
-                        self.reservations.gaps[room.reservation]
-                            .guessing
+                    Some(BackfillPermit::EndsInTimeByGuess) => {
+                        self.reservations.backfill_windows[reserved.reservation]
+                            .guessing_users
                             .insert((task.record.account, task.owner));
                     }
-                    Some(Permit::Passing) | None => {}
+                    Some(BackfillPermit::EndsInTime) | None => {}
                 }
             }
         }

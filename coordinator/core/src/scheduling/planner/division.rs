@@ -2,11 +2,11 @@
 //! preempts and reserves by the same rules as a task of its size.
 
 use super::machines::SiteIndex;
-use super::reservations::Candidate;
+use super::reservations::ReservationCandidate;
 use super::timeline::Timeline;
-use super::{Planner, Purpose};
-use crate::scheduling::order::{Turn, Verdict};
-use crate::state::people::Work;
+use super::{PlanPurpose, ResourcePlanner};
+use crate::scheduling::order::{OrderEntry, TurnOutcome};
+use crate::state::people::HeldAmounts;
 use crate::state::planning::WaitingTask;
 use lote_types::model::{NodeKey, Timestamp};
 use std::collections::BTreeMap;
@@ -14,75 +14,76 @@ use std::collections::BTreeMap;
 /// The number of ranks on each of a task's sites.
 pub(super) type Division = Vec<(SiteIndex, u32)>;
 
-impl<'a> Planner<'a> {
-    /// Starts the task in parts if possible. `verdict` says why it cannot start as a whole.
+impl<'a> ResourcePlanner<'a> {
+    /// Starts the task in parts if possible. `outcome` says why it cannot start as a whole.
     pub(super) fn serve_in_parts(
         &mut self,
-        turn: Turn,
+        entry: OrderEntry,
         task: &WaitingTask<'a>,
-        mut verdict: Verdict,
-    ) -> Verdict {
-        if self.divide(turn, task, |part, site| self.machines.fits_now(part, site)).is_some() {
+        mut outcome: TurnOutcome,
+    ) -> TurnOutcome {
+        if self.divide(entry, task, |part, site| self.machines.fits_now(part, site)).is_some() {
             self.reserve_for_blocked();
 
             let may_start = |part: &WaitingTask<'a>, site| {
                 self.machines.fits_now(part, site) && self.may_start(part, site, self.now)
             };
-            if let Some(division) = self.divide(turn, task, may_start) {
-                return self.start_in_parts(turn, task, &division);
+            if let Some(division) = self.divide(entry, task, may_start) {
+                return self.start_in_parts(entry, task, &division);
             }
-            verdict = Verdict::TooLong(task.width(), task.length(&self.estimate(turn.job)));
+            outcome =
+                TurnOutcome::TooLong(task.width(), task.run_time_rank(&self.estimate(entry.job)));
         }
 
         let could_start = |part: &WaitingTask<'a>, site| {
             let node = self.machines.node(site);
             part.fits_in(node, &node.has)
         };
-        if self.divide(turn, task, could_start).is_none() {
-            return self.wait(turn, task, verdict);
+        if self.divide(entry, task, could_start).is_none() {
+            return self.wait(entry, task, outcome);
         }
 
-        if self.purpose == Purpose::MakeRoom
-            && let Some(division) = self.clear_for_parts(turn, task)
+        if self.purpose == PlanPurpose::MakeRoom
+            && let Some(division) = self.preempt_for_parts(entry, task)
         {
-            return self.start_in_parts(turn, task, &division);
+            return self.start_in_parts(entry, task, &division);
         }
 
-        self.reservations.note_blocked(turn, *task);
-        if self.purpose != Purpose::Dispatch {
+        self.reservations.record_blocked(entry, *task);
+        if self.purpose != PlanPurpose::Dispatch {
             self.reserve_for_blocked();
         }
-        self.wait(turn, task, verdict)
+        self.wait(entry, task, outcome)
     }
 
     /// Divides the task into parts that `fits` accepts; `None` if there is too little room, or the
     /// owner would exceed a limit.
     pub(super) fn divide(
         &self,
-        turn: Turn,
+        entry: OrderEntry,
         task: &WaitingTask<'a>,
         fits: impl Fn(&WaitingTask<'a>, SiteIndex) -> bool,
     ) -> Option<Division> {
-        let division = self.divide_without_limits(turn, task, fits)?;
+        let division = self.divide_without_limits(entry, task, fits)?;
         let held = self.order.held(task.record.account, task.owner);
-        let work = self.work_of(turn.pool, task, &division);
-        self.pools[turn.pool].allows_share(turn.job, work, held).then_some(division)
+        let usage = self.division_usage(entry.pool, task, &division);
+        self.pools[entry.pool].allows_share(entry.job, usage, held).then_some(division)
     }
 
     fn divide_without_limits(
         &self,
-        turn: Turn,
+        entry: OrderEntry,
         task: &WaitingTask<'a>,
         fits: impl Fn(&WaitingTask<'a>, SiteIndex) -> bool,
     ) -> Option<Division> {
-        let view = &self.pools[turn.pool];
-        let room = |site| {
+        let view = &self.pools[entry.pool];
+        let rank_capacity = |site| {
             (site, view.room_for_ranks(task, self.machines.node(site), |part| fits(part, site)))
         };
-        task.ranks?.divide(self.machines.of_pool(turn.pool).map(room))
+        task.ranks?.divide(self.machines.pool_sites(entry.pool).map(rank_capacity))
     }
 
-    fn work_of(&self, pool: usize, task: &WaitingTask, division: &Division) -> Work {
+    fn division_usage(&self, pool: usize, task: &WaitingTask, division: &Division) -> HeldAmounts {
         let on_node =
             |&(site, ranks): &(SiteIndex, u32)| (self.machines.node(site).record.key, ranks);
         self.pools[pool].parts_work(task, &division.iter().map(on_node).collect::<Vec<_>>())
@@ -90,22 +91,22 @@ impl<'a> Planner<'a> {
 
     fn start_in_parts(
         &mut self,
-        turn: Turn,
+        entry: OrderEntry,
         task: &WaitingTask<'a>,
         division: &Division,
-    ) -> Verdict {
+    ) -> TurnOutcome {
         if let [(only, _)] = division[..] {
-            return self.start(turn, task, &[only]);
+            return self.start(entry, task, &[only]);
         }
 
         for &(site, ranks) in division {
-            self.use_reserved_room(&task.part(ranks), &[site]);
+            self.charge_reservations(&task.part(ranks), &[site]);
             self.machines.book(site, &task.part(ranks));
         }
-        self.charge_work(turn.pool, task, self.work_of(turn.pool, task, division));
+        self.charge_work(entry.pool, task, self.division_usage(entry.pool, task, division));
 
         let (sites, ranks): (Vec<_>, _) = division.iter().copied().unzip();
-        self.note_start(turn, task, &sites, 1, ranks)
+        self.record_start(entry, task, &sites, 1, ranks)
     }
 
     pub(super) fn book_proposed_parts(
@@ -123,16 +124,16 @@ impl<'a> Planner<'a> {
         for &(site, ranks) in &division {
             self.machines.book_claim(site, &task.part(ranks));
         }
-        self.charge_work(pool, task, self.work_of(pool, task, &division));
+        self.charge_work(pool, task, self.division_usage(pool, task, &division));
     }
 
     /// Returns the parts with which the task can start soonest on these sites.
-    pub(super) fn soonest_parts(
+    pub(super) fn find_soonest_parts(
         &self,
-        turn: Turn,
+        entry: OrderEntry,
         task: &WaitingTask<'a>,
         mut timelines: BTreeMap<SiteIndex, Timeline>,
-    ) -> Option<Vec<Candidate<'a>>> {
+    ) -> Option<Vec<ReservationCandidate<'a>>> {
         let mut times: Vec<Timestamp> =
             timelines.values().flat_map(Timeline::times).chain([self.now]).collect();
         times.sort_unstable();
@@ -144,7 +145,7 @@ impl<'a> Planner<'a> {
                     .iter()
                     .map(|(site, timeline)| (*site, timeline.free_at(at)))
                     .collect();
-                self.divide_without_limits(turn, task, |part, site| {
+                self.divide_without_limits(entry, task, |part, site| {
                     free.get(&site)
                         .is_some_and(|free| part.fits_in(self.machines.node(site), &free.resources))
                 })

@@ -1,34 +1,34 @@
 //! Tells users when a job will start and why it waits. The answers come from the current plan,
 //! which any coordinator can compute.
 
-use super::{Planner, Purpose, Reservation};
+use super::{PlanPurpose, ResourcePlanner, TaskReservation};
 use crate::state::query::WaitReason;
 use crate::state::{Cluster, JobRecord, TaskRecord};
 use lote_types::model::{AccountId, HostKey, JobKey, Resources, Timestamp};
 use std::collections::BTreeSet;
 
 /// Maximum number of host names listed in a message.
-const NAMED_MAX: usize = 4;
+const LISTED_HOSTS_MAX: usize = 4;
 
 #[derive(Debug, Default)]
 pub struct Forecast {
-    reservations: Vec<Reservation>,
+    reservations: Vec<TaskReservation>,
     /// The jobs that get a task started as soon as the dispatchers act.
-    starting: BTreeSet<JobKey>,
+    starting_jobs: BTreeSet<JobKey>,
 }
 
 impl Forecast {
-    pub fn of(cluster: &Cluster, now: Timestamp) -> Forecast {
-        let planner = Planner::new(now, cluster, None, Purpose::Forecast).run();
+    pub fn compute(cluster: &Cluster, now: Timestamp) -> Forecast {
+        let planner = ResourcePlanner::new(now, cluster, None, PlanPurpose::Forecast).run();
         let starting = planner.plan.starts.iter().map(|start| start.job).collect();
-        Forecast { reservations: planner.reservations.made, starting }
+        Forecast { reservations: planner.reservations.list, starting_jobs: starting }
     }
 
-    pub fn reservations(&self) -> &[Reservation] {
+    pub fn reservations(&self) -> &[TaskReservation] {
         &self.reservations
     }
 
-    pub fn reservation(&self, job: JobKey) -> Option<&Reservation> {
+    pub fn reservation(&self, job: JobKey) -> Option<&TaskReservation> {
         self.reservations.iter().find(|reservation| reservation.job == job)
     }
 
@@ -77,21 +77,27 @@ impl Forecast {
     /// Says why a task of `job` waits, adding the plan's details to the state's `reason`.
     pub fn explain(&self, cluster: &Cluster, job: JobKey, reason: &WaitReason) -> String {
         match (reason, self.reservation(job)) {
-            (WaitReason::InLine | WaitReason::Dispatching, _) if self.starting.contains(&job) => {
+            (WaitReason::InLine | WaitReason::Dispatching, _)
+                if self.starting_jobs.contains(&job) =>
+            {
                 WaitReason::Dispatching.to_string()
             }
-            (WaitReason::InLine, None) => kept_cores(cluster, job)
-                .or_else(|| self.kept_room(cluster, job))
+            (WaitReason::InLine, None) => explain_cores_kept_for_gpus(cluster, job)
+                .or_else(|| self.explain_reserved_resources(cluster, job))
                 .unwrap_or_else(|| reason.to_string()),
             (WaitReason::Dispatching, None)
                 if cluster.job(job).is_some_and(|job| self.is_behind(cluster, job)) =>
             {
-                self.kept_room(cluster, job).unwrap_or_else(|| reason.to_string())
+                self.explain_reserved_resources(cluster, job).unwrap_or_else(|| reason.to_string())
             }
-            (WaitReason::InLine, Some(reservation)) => match kept_cores(cluster, job) {
-                Some(kept) => format!("{kept}. {}", reservation.describe(cluster)),
-                None => reservation.describe(cluster),
-            },
+            (WaitReason::InLine, Some(reservation)) => {
+                match explain_cores_kept_for_gpus(cluster, job) {
+                    Some(explanation) => {
+                        format!("{explanation}. {}", reservation.describe(cluster))
+                    }
+                    None => reservation.describe(cluster),
+                }
+            }
             (
                 WaitReason::NoFreeSlots { .. }
                 | WaitReason::MachineBusy { .. }
@@ -107,7 +113,7 @@ impl Forecast {
 
     /// Names each overdue job of the account that waits for a task without a time limit, and that
     /// task's job.
-    pub fn held_up(cluster: &Cluster, account: AccountId, now: Timestamp) -> Vec<String> {
+    pub fn overdue_warnings(cluster: &Cluster, account: AccountId, now: Timestamp) -> Vec<String> {
         let mut people = cluster
             .planned_pools()
             .filter(|view| view.pool.account == account)
@@ -118,16 +124,16 @@ impl Forecast {
             return Vec::new();
         }
 
-        let describe = |reservation: &Reservation| {
+        let describe = |reservation: &TaskReservation| {
             let job = cluster.job(reservation.job).filter(|job| job.account == account)?;
             Some(format!(
                 "{} is overdue, and waits for a task of {}, which has no time limit",
-                name(job, cluster, job.key)?,
-                name(job, cluster, cluster.task(reservation.unlimited?)?.job)?
+                describe_job(job, cluster, job.key)?,
+                describe_job(job, cluster, cluster.task(reservation.unlimited?)?.job)?
             ))
         };
 
-        let reservations = Forecast::of(cluster, now).reservations;
+        let reservations = Forecast::compute(cluster, now).reservations;
         reservations
             .iter()
             .filter(|reservation| reservation.is_overdue)
@@ -136,7 +142,7 @@ impl Forecast {
     }
 
     /// Explains why resources in the job's pool are reserved.
-    fn kept_room(&self, cluster: &Cluster, job: JobKey) -> Option<String> {
+    fn explain_reserved_resources(&self, cluster: &Cluster, job: JobKey) -> Option<String> {
         let job = cluster.job(job)?;
         let pool = cluster.pool_by_id(job.account, &job.spec.pool)?.key;
         let hosts: BTreeSet<HostKey> = cluster.nodes_of(pool, None).map(|node| node.host).collect();
@@ -148,67 +154,71 @@ impl Forecast {
         let reserved = reserved.filter_map(|reservation| {
             let from = reservation
                 .start
-                .map(|start| format!(" from {}", minute(start)))
+                .map(|start| format!(" from {}", format_minute(start)))
                 .unwrap_or_default();
             Some(format!(
                 "{} reserved for {}{from}",
-                are(cluster, &reservation.hosts),
-                name(job, cluster, reservation.job)?
+                format_hosts_with_verb(cluster, &reservation.hosts),
+                describe_job(job, cluster, reservation.job)?
             ))
         });
 
         let drained = hosts.iter().filter_map(|host| {
             let drain = cluster.planned_drain(*host).filter(|drain| !drain.has_begun)?;
-            Some(format!("{} drained at {}", are(cluster, &[*host]), minute(drain.at)))
+            Some(format!(
+                "{} drained at {}",
+                format_hosts_with_verb(cluster, &[*host]),
+                format_minute(drain.at)
+            ))
         });
 
-        let kept: Vec<String> = reserved.chain(drained).take(NAMED_MAX).collect();
-        (!kept.is_empty()).then(|| {
+        let clauses: Vec<String> = reserved.chain(drained).take(LISTED_HOSTS_MAX).collect();
+        (!clauses.is_empty()).then(|| {
             format!(
                 "the room that it fits is kept: {}. A short time limit may let it start before",
-                kept.join("; ")
+                clauses.join("; ")
             )
         })
     }
 }
 
-impl Reservation {
+impl TaskReservation {
     /// Tells the reserving job's owner which machines are reserved, and until when.
     pub fn describe(&self, cluster: &Cluster) -> String {
-        let kept = format!("{} reserved for it", are(cluster, &self.hosts));
+        let message = format!("{} reserved for it", format_hosts_with_verb(cluster, &self.hosts));
         let after = if self.start.is_some() { self.after } else { self.unlimited };
         let after = after.and_then(|task| cluster.task(task)).zip(cluster.job(self.job));
-        let after = after.and_then(|(task, own)| name(own, cluster, task.job));
+        let after = after.and_then(|(task, own_job)| describe_job(own_job, cluster, task.job));
 
         match (self.start, after) {
-            (None, Some(after)) => format!("{kept}, behind {after}, which has no time limit"),
+            (None, Some(after)) => format!("{message}, behind {after}, which has no time limit"),
             (Some(start), Some(after)) if self.is_estimate => {
                 format!(
-                    "{kept} and may be free by {}, when {after} is estimated to end",
-                    minute(start)
+                    "{message} and may be free by {}, when {after} is estimated to end",
+                    format_minute(start)
                 )
             }
             (Some(start), Some(after)) => format!(
-                "{kept} and will be free by {}, when {after} has to end, unless a job comes \
+                "{message} and will be free by {}, when {after} has to end, unless a job comes \
                  before it",
-                minute(start)
+                format_minute(start)
             ),
-            (_, None) => kept,
+            (_, None) => message,
         }
     }
 }
 
 /// Explains the pool's rule, if the job's next task fits only into cores that are kept for free
 /// GPUs.
-fn kept_cores(cluster: &Cluster, job: JobKey) -> Option<String> {
+fn explain_cores_kept_for_gpus(cluster: &Cluster, job: JobKey) -> Option<String> {
     let record = cluster.job(job)?;
     let view = cluster.pool_ready(cluster.pool_by_id(record.account, &record.spec.pool)?.key)?;
     let cores = view.pool.spec.rules.keep_cores_per_gpu?;
     let task = view.first_tasks(job).next()?.part(1);
 
     let suitable: Vec<_> = view.planned_nodes().filter(|node| view.suits(&task, node)).collect();
-    let with_room = suitable.iter().filter(|node| task.fits_in(node, &node.has.minus(&node.taken)));
-    if with_room.count() >= task.machines.into() {
+    let fitting = suitable.iter().filter(|node| task.fits_in(node, &node.has.minus(&node.taken)));
+    if fitting.count() >= task.machines.into() {
         return None;
     }
 
@@ -224,22 +234,24 @@ fn kept_cores(cluster: &Cluster, job: JobKey) -> Option<String> {
 }
 
 /// Formats host names with the matching verb: "gpu2 is", or "n1, n2 are".
-fn are(cluster: &Cluster, hosts: &[HostKey]) -> String {
+fn format_hosts_with_verb(cluster: &Cluster, hosts: &[HostKey]) -> String {
     let names: Vec<&str> = hosts
         .iter()
-        .take(NAMED_MAX)
+        .take(LISTED_HOSTS_MAX)
         .filter_map(|host| Some(cluster.host(*host)?.name.as_str()))
         .collect();
     match hosts.len() {
         1 => format!("{} is", names.concat()),
-        2..=NAMED_MAX => format!("{} are", names.join(", ")),
-        all => format!("{} and {} more are", names.join(", "), all.saturating_sub(NAMED_MAX)),
+        2..=LISTED_HOSTS_MAX => format!("{} are", names.join(", ")),
+        count => {
+            format!("{} and {} more are", names.join(", "), count.saturating_sub(LISTED_HOSTS_MAX))
+        }
     }
 }
 
 /// Returns how a message for the owner of `reader` refers to `job`. Jobs of other accounts are not
 /// identified.
-fn name(reader: &JobRecord, cluster: &Cluster, job: JobKey) -> Option<String> {
+fn describe_job(reader: &JobRecord, cluster: &Cluster, job: JobKey) -> Option<String> {
     let record = cluster.job(job)?;
     Some(match cluster.owner(job) {
         _ if record.account != reader.account => "a job of another account".to_owned(),
@@ -249,7 +261,7 @@ fn name(reader: &JobRecord, cluster: &Cluster, job: JobKey) -> Option<String> {
 }
 
 /// A time rounded up to the minute: `2026-03-01 14:20 UTC`.
-fn minute(at: Timestamp) -> String {
+fn format_minute(at: Timestamp) -> String {
     let text = Timestamp(at.0.next_multiple_of(60_000)).to_string();
     format!("{} UTC", text.get(..16).unwrap_or(&text).replace('T', " "))
 }

@@ -6,7 +6,7 @@
 
 use super::LocalView;
 use crate::scheduling::footprint::Footprint;
-use crate::scheduling::order::{ShapeKey, Turn};
+use crate::scheduling::order::{OrderEntry, ShapeKey};
 use crate::state::people::HeldResources;
 use crate::state::planning::{PlannedNode, WaitingTask};
 use crate::state::query::ReadyPool;
@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 
 pub(super) type SiteIndex = usize;
 
-struct Site<'a> {
+struct NodeSite<'a> {
     node: PlannedNode<'a>,
     machine: usize,
     free_slots: u32,
@@ -28,19 +28,19 @@ struct Site<'a> {
     is_promised: bool,
 }
 
-pub(super) struct Machine<'a> {
+pub(super) struct PlannedMachine<'a> {
     /// One of the hosts (workers) that run on the machine.
     pub host: HostKey,
     /// The resources in use: the claims in the state plus the claims that this plan has added.
-    pub taken: Resources,
+    pub used: Resources,
     /// The tasks that this plan has added.
     booked: Vec<(&'a TaskRecord, SiteIndex, Footprint)>,
-    pub reserved: Vec<ReservedRoom>,
+    pub reservations: Vec<MachineReservation>,
 }
 
 /// A reservation that holds a machine, and the resources that it leaves spare there.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct ReservedRoom {
+pub(super) struct MachineReservation {
     /// The index of the reservation.
     pub reservation: usize,
     /// The resources that will be free even after the reserving task has started.
@@ -54,11 +54,11 @@ pub(super) struct ReservedRoom {
     pub cores_per_gpu: u32,
 }
 
-impl ReservedRoom {
+impl MachineReservation {
     /// How much of `spare` a task with this footprint uses.
-    pub fn use_of_spare(&self, mut footprint: Footprint) -> Footprint {
-        let kept = self.cores_per_gpu.saturating_mul(footprint.resources.gpus);
-        footprint.resources.cores = footprint.resources.cores.saturating_sub(kept);
+    pub fn spare_usage(&self, mut footprint: Footprint) -> Footprint {
+        let gpu_cores = self.cores_per_gpu.saturating_mul(footprint.resources.gpus);
+        footprint.resources.cores = footprint.resources.cores.saturating_sub(gpu_cores);
         footprint
     }
 
@@ -72,11 +72,11 @@ impl ReservedRoom {
 /// Sort key for how well a site (a node) fits a task; lower is better. Fields are compared in
 /// order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Rank {
+struct SiteRank {
     /// Whether the machine is reserved, or has a drain planned.
     is_restricted: bool,
     /// Whether the task prefers another node, because the task names that node or ran there before.
-    is_unwished: bool,
+    lacks_affinity: bool,
     is_unprepared: bool,
     /// Whether the task would occupy a machine with GPUs although the task needs none.
     wastes_gpu_machine: bool,
@@ -95,29 +95,29 @@ const MEMORY_FOR_GPU_MIB: u64 = 4_096;
 
 /// The sites that fit tasks with identical requirements, best first. An entry may be stale, so it
 /// is rechecked before use.
-type Ranking = BinaryHeap<Reverse<Rank>>;
+type SiteRanking = BinaryHeap<Reverse<SiteRank>>;
 
 #[derive(Default)]
-pub(super) struct Machines<'a> {
-    sites: Vec<Site<'a>>,
+pub(super) struct MachineTable<'a> {
+    sites: Vec<NodeSite<'a>>,
     by_node: BTreeMap<NodeKey, SiteIndex>,
-    machines: Vec<Machine<'a>>,
+    machines: Vec<PlannedMachine<'a>>,
     /// For each pool: all its sites (nodes), and the sites that had free resources when the plan
     /// began.
     pools: Vec<(std::ops::Range<SiteIndex>, Vec<SiteIndex>)>,
     has_sized_pool: bool,
-    rankings: BTreeMap<(ShapeKey, u16, u16), Ranking>,
+    rankings: BTreeMap<(ShapeKey, u16, u16), SiteRanking>,
 }
 
-impl<'a> Machines<'a> {
-    pub fn new(pools: &[ReadyPool<'a>], local: Option<&LocalView>) -> Machines<'a> {
-        let mut all = Machines::default();
+impl<'a> MachineTable<'a> {
+    pub fn new(pools: &[ReadyPool<'a>], local: Option<&LocalView>) -> MachineTable<'a> {
+        let mut table = MachineTable::default();
         let mut by_host = BTreeMap::new();
 
         for view in pools {
-            let first = all.sites.len();
-            let mut open = Vec::new();
-            let of_machines = view.pool.spec.follows_machines;
+            let first_site = table.sites.len();
+            let mut open_sites = Vec::new();
+            let follows_machines = view.pool.spec.follows_machines;
 
             for node in view.planned_nodes() {
                 let free_slots = match local.filter(|local| local.pool == view.pool.key) {
@@ -127,33 +127,33 @@ impl<'a> Machines<'a> {
                 let Some(free_slots) = free_slots else { continue };
 
                 let machine = *by_host.entry(node.machine).or_insert_with(|| {
-                    all.machines.push(Machine {
+                    table.machines.push(PlannedMachine {
                         host: node.machine,
-                        taken: node.taken,
+                        used: node.taken,
                         booked: Vec::new(),
-                        reserved: Vec::new(),
+                        reservations: Vec::new(),
                     });
-                    all.machines.len() - 1
+                    table.machines.len() - 1
                 });
 
-                if free_slots > 0 && (!of_machines || node.taken.cores < node.has.cores) {
-                    open.push(all.sites.len());
+                if free_slots > 0 && (!follows_machines || node.taken.cores < node.has.cores) {
+                    open_sites.push(table.sites.len());
                 }
-                all.by_node.insert(node.record.key, all.sites.len());
-                all.sites.push(Site {
+                table.by_node.insert(node.record.key, table.sites.len());
+                table.sites.push(NodeSite {
                     node,
                     machine,
                     free_slots,
-                    counts_slots: !of_machines,
+                    counts_slots: !follows_machines,
                     is_promised: false,
                 });
             }
 
-            all.has_sized_pool |= !of_machines;
-            all.pools.push((first..all.sites.len(), open));
+            table.has_sized_pool |= !follows_machines;
+            table.pools.push((first_site..table.sites.len(), open_sites));
         }
 
-        all
+        table
     }
 
     /// Whether planning is worthwhile. Always true with a pool of an Azure VM size, whose
@@ -170,11 +170,11 @@ impl<'a> Machines<'a> {
         &self.sites[site].node
     }
 
-    pub fn machine(&self, site: SiteIndex) -> &Machine<'a> {
+    pub fn machine(&self, site: SiteIndex) -> &PlannedMachine<'a> {
         &self.machines[self.sites[site].machine]
     }
 
-    pub fn machine_mut(&mut self, site: SiteIndex) -> &mut Machine<'a> {
+    pub fn machine_mut(&mut self, site: SiteIndex) -> &mut PlannedMachine<'a> {
         &mut self.machines[self.sites[site].machine]
     }
 
@@ -184,12 +184,20 @@ impl<'a> Machines<'a> {
         Footprint { resources: node.has, slots: node.record.slots.into() }
     }
 
-    /// The part of the [capacity](Machines::capacity) of the site `of` that the task takes if it
-    /// runs on `site`, on the same machine.
-    pub fn footprint(&self, task: &WaitingTask, site: SiteIndex, of: SiteIndex) -> Footprint {
-        let Site { node, counts_slots, .. } = &self.sites[site];
-        let slots =
-            if *counts_slots && site == of { task.needs.slots(node.record.slots) } else { 0 };
+    /// The part of the [capacity](MachineTable::capacity) of `reference_site` that the task takes
+    /// if it runs on `site`, on the same machine.
+    pub fn footprint(
+        &self,
+        task: &WaitingTask,
+        site: SiteIndex,
+        reference_site: SiteIndex,
+    ) -> Footprint {
+        let NodeSite { node, counts_slots, .. } = &self.sites[site];
+        let slots = if *counts_slots && site == reference_site {
+            task.needs.slots(node.record.slots)
+        } else {
+            0
+        };
         Footprint { resources: task.claim(node), slots: slots.into() }
     }
 
@@ -202,7 +210,7 @@ impl<'a> Machines<'a> {
         let mut slots = BTreeMap::new();
         if self.sites[site].counts_slots {
             let attempts = cluster.attempts_on(self.node(site).record.key);
-            slots.extend(attempts.map(|held| (held.attempt.task, held.slots)));
+            slots.extend(attempts.map(|assigned| (assigned.attempt.task, assigned.slots)));
         }
 
         let machine = self.machine(site);
@@ -214,11 +222,14 @@ impl<'a> Machines<'a> {
             ));
         }
         for (plain, slots) in slots {
-            holders.extend(cluster.task(plain).map(|task| (task, Footprint::of_slots(slots))));
+            holders.extend(cluster.task(plain).map(|task| (task, Footprint::from_slots(slots))));
         }
 
-        for &(task, on, holds) in &machine.booked {
-            holders.push((task, if on == site { holds } else { Footprint { slots: 0, ..holds } }));
+        for &(task, booked_site, footprint) in &machine.booked {
+            holders.push((
+                task,
+                if booked_site == site { footprint } else { Footprint { slots: 0, ..footprint } },
+            ));
         }
         holders
     }
@@ -227,7 +238,7 @@ impl<'a> Machines<'a> {
     pub fn release(&mut self, site: SiteIndex, freed: Footprint) {
         self.sites[site].free_slots += freed.slots;
         let machine = self.machine_mut(site);
-        machine.taken = machine.taken.minus(&freed.resources);
+        machine.used = machine.used.minus(&freed.resources);
     }
 
     /// Notes that a waiting plain task takes the next slot that comes free, if one slot is enough
@@ -246,10 +257,10 @@ impl<'a> Machines<'a> {
     }
 
     pub fn free(&self, site: SiteIndex) -> Resources {
-        self.node(site).has.minus(&self.machine(site).taken)
+        self.node(site).has.minus(&self.machine(site).used)
     }
 
-    pub fn of_pool(&self, pool: usize) -> std::ops::Range<SiteIndex> {
+    pub fn pool_sites(&self, pool: usize) -> std::ops::Range<SiteIndex> {
         self.pools[pool].0.clone()
     }
 
@@ -261,12 +272,12 @@ impl<'a> Machines<'a> {
     /// Whether the site's machine is reserved or has a drain planned, so that only backfilling may
     /// start the task there.
     pub fn is_restricted(&self, site: SiteIndex, task: &WaitingTask) -> bool {
-        self.machine(site).reserved.iter().any(|room| room.restricts(task, site))
+        self.machine(site).reservations.iter().any(|reserved| reserved.restricts(task, site))
             || (self.node(site).drains_at.is_some() && !task.is_plain())
     }
 
     /// Returns the pool's sites (nodes) on which the task could run if they were idle.
-    pub fn suitable(
+    pub fn suitable_sites(
         &self,
         view: &ReadyPool,
         pool: usize,
@@ -286,7 +297,7 @@ impl<'a> Machines<'a> {
     ) -> bool {
         let is_allowed =
             |site: &SiteIndex| view.allows_task(task, self.node(*site).record.key, held);
-        self.suitable(view, pool, task)
+        self.suitable_sites(view, pool, task)
             .filter(is_allowed)
             .nth(usize::from(task.machines) - 1)
             .is_some()
@@ -313,8 +324,8 @@ impl<'a> Machines<'a> {
         site: SiteIndex,
         task: &WaitingTask,
         held: &HeldResources,
-    ) -> Option<Rank> {
-        let Site { node, free_slots, .. } = &self.sites[site];
+    ) -> Option<SiteRank> {
+        let NodeSite { node, free_slots, .. } = &self.sites[site];
         let has_slots = u32::from(task.needs.slots(node.record.slots)) <= *free_slots
             && (node.is_empty || !task.needs.is_alone);
         if !has_slots || !self.has_resources(view, site, task, held) {
@@ -323,25 +334,28 @@ impl<'a> Machines<'a> {
 
         let claim = task.claim(node);
         let spec = &view.pool.spec;
-        let left = self.free(site).minus(&claim);
+        let remaining = self.free(site).minus(&claim);
         let wastes_gpu_machine = spec.follows_machines && claim.gpus == 0 && node.has.gpus > 0;
         let for_gpus = Resources {
-            cores: left.gpus,
-            memory_mib: u64::from(left.gpus) * MEMORY_FOR_GPU_MIB,
+            cores: remaining.gpus,
+            memory_mib: u64::from(remaining.gpus) * MEMORY_FOR_GPU_MIB,
             gpus: 0,
         };
 
-        Some(Rank {
+        Some(SiteRank {
             is_restricted: self.is_restricted(site, task),
-            is_unwished: true,
+            lacks_affinity: true,
             is_unprepared: !task.is_typical && !view.is_prepared(task.record.job, node.record.key),
             wastes_gpu_machine,
-            strands_gpus: wastes_gpu_machine && !for_gpus.fit_in(&left),
+            strands_gpus: wastes_gpu_machine && !for_gpus.fit_in(&remaining),
             distance: usize::MAX,
             fit: match spec.fill_type {
-                _ if spec.follows_machines => {
-                    [node.has.gpus.into(), left.gpus.into(), left.cores.into(), left.memory_mib]
-                }
+                _ if spec.follows_machines => [
+                    node.has.gpus.into(),
+                    remaining.gpus.into(),
+                    remaining.cores.into(),
+                    remaining.memory_mib,
+                ],
                 FillType::Pack => [u64::from(*free_slots), 0, 0, 0],
                 FillType::Spread => [u64::from(u32::MAX - *free_slots), 0, 0, 0],
             },
@@ -354,14 +368,14 @@ impl<'a> Machines<'a> {
     fn with_ranking<T>(
         &mut self,
         view: &ReadyPool,
-        turn: Turn,
+        entry: OrderEntry,
         task: &WaitingTask,
         held: &HeldResources,
-        read: impl FnOnce(&Self, &mut Ranking) -> T,
+        read: impl FnOnce(&Self, &mut SiteRanking) -> T,
     ) -> T {
-        let key = task.is_typical.then_some((turn.shape(), task.needs.slots, task.machines));
+        let key = task.is_typical.then_some((entry.shape(), task.needs.slots, task.machines));
         let mut ranking = key.and_then(|key| self.rankings.remove(&key)).unwrap_or_else(|| {
-            self.pools[turn.pool]
+            self.pools[entry.pool]
                 .1
                 .iter()
                 .filter_map(|site| self.rank(view, *site, task, held))
@@ -376,22 +390,22 @@ impl<'a> Machines<'a> {
 
     /// Returns the sites (nodes) on which the task fits best now, as many as the task needs. `near`
     /// lists the nodes that hold most of the task's input.
-    pub fn best(
+    pub fn best_sites(
         &mut self,
         view: &ReadyPool,
-        turn: Turn,
+        entry: OrderEntry,
         task: &WaitingTask,
         held: &HeldResources,
         near: &[NodeKey],
     ) -> Option<Vec<SiteIndex>> {
-        let needs = usize::from(task.machines);
-        let mut best = self.with_ranking(view, turn, task, held, |machines, ranking| {
-            let mut best = Vec::with_capacity(needs);
-            while best.len() < needs
-                && let Some(Reverse(old)) = ranking.pop()
+        let site_count = usize::from(task.machines);
+        let mut best = self.with_ranking(view, entry, task, held, |machines, ranking| {
+            let mut best = Vec::with_capacity(site_count);
+            while best.len() < site_count
+                && let Some(Reverse(cached)) = ranking.pop()
             {
-                match machines.rank(view, old.site, task, held) {
-                    Some(rank) if rank <= old => best.push(rank),
+                match machines.rank(view, cached.site, task, held) {
+                    Some(rank) if rank <= cached => best.push(rank),
                     worse => ranking.extend(worse.map(Reverse)),
                 }
             }
@@ -400,37 +414,40 @@ impl<'a> Machines<'a> {
         });
 
         if let [only] = &mut best[..]
-            && needs == 1
+            && site_count == 1
         {
             let rank = |node: NodeKey| {
                 self.site_of(node)
-                    .filter(|site| self.pools[turn.pool].0.contains(site))
+                    .filter(|site| self.pools[entry.pool].0.contains(site))
                     .and_then(|site| self.rank(view, site, task, held))
             };
-            let wished =
-                task.record.wish().and_then(rank).map(|rank| Rank { is_unwished: false, ..rank });
+            let affinity_rank = task
+                .record
+                .preferred_node()
+                .and_then(rank)
+                .map(|rank| SiteRank { lacks_affinity: false, ..rank });
             let near = near
                 .iter()
                 .zip(0..)
-                .filter_map(|(node, distance)| Some(Rank { distance, ..rank(*node)? }));
-            *only = near.chain(wished).fold(*only, Rank::min);
+                .filter_map(|(node, distance)| Some(SiteRank { distance, ..rank(*node)? }));
+            *only = near.chain(affinity_rank).fold(*only, SiteRank::min);
         }
 
-        (best.len() == needs).then(|| best.into_iter().map(|rank| rank.site).collect())
+        (best.len() == site_count).then(|| best.into_iter().map(|rank| rank.site).collect())
     }
 
     /// All sites on which the task fits now, best first.
-    pub fn fitting(
+    pub fn fitting_sites(
         &mut self,
         view: &ReadyPool,
-        turn: Turn,
+        entry: OrderEntry,
         task: &WaitingTask,
         held: &HeldResources,
     ) -> Vec<SiteIndex> {
-        self.with_ranking(view, turn, task, held, |machines, ranking| {
-            let mut ranks: Vec<Rank> = ranking
+        self.with_ranking(view, entry, task, held, |machines, ranking| {
+            let mut ranks: Vec<SiteRank> = ranking
                 .drain()
-                .filter_map(|old| machines.rank(view, old.0.site, task, held))
+                .filter_map(|cached| machines.rank(view, cached.0.site, task, held))
                 .collect();
             ranks.sort_unstable();
             ranking.extend(ranks.iter().copied().map(Reverse));
@@ -440,16 +457,16 @@ impl<'a> Machines<'a> {
 
     /// Adds the task's claim to the site's machine.
     pub fn book_claim(&mut self, site: SiteIndex, task: &WaitingTask<'a>) {
-        let holds = self.footprint(task, site, site);
+        let footprint = self.footprint(task, site, site);
         let machine = self.machine_mut(site);
-        machine.taken = machine.taken.plus(&holds.resources);
-        machine.booked.push((task.record, site, holds));
+        machine.used = machine.used.plus(&footprint.resources);
+        machine.booked.push((task.record, site, footprint));
     }
 
     /// Allocates the task's resources and slots on a site (a node). Returns the number of slots.
     pub fn book(&mut self, site: SiteIndex, task: &WaitingTask<'a>) -> u16 {
         self.book_claim(site, task);
-        let Site { node, free_slots, .. } = &mut self.sites[site];
+        let NodeSite { node, free_slots, .. } = &mut self.sites[site];
         let slots = task.needs.slots(node.record.slots);
         *free_slots = free_slots.saturating_sub(slots.into());
         slots

@@ -4,16 +4,16 @@
 //! End times come from time limits, or from estimates for tasks without a limit. An overdue job
 //! relies on time limits alone if they are enough to give it a start.
 
-use super::Planner;
-use super::backfill::Gap;
-use super::machines::{ReservedRoom, SiteIndex};
-use super::timeline::{Certainty, Opening, Release, Timeline};
+use super::ResourcePlanner;
+use super::backfill::BackfillWindow;
+use super::machines::{MachineReservation, SiteIndex};
+use super::timeline::{Certainty, EarliestFit, ResourceRelease, Timeline};
 use crate::scheduling::footprint::Footprint;
-use crate::scheduling::order::Turn;
+use crate::scheduling::order::OrderEntry;
 use crate::state::TaskRecord;
-use crate::state::people::estimates::Estimate;
+use crate::state::people::estimates::RunTimeEstimate;
 use crate::state::planning::WaitingTask;
-use crate::state::preemption::PREEMPTED_AFTER_MS;
+use crate::state::preemption::RUN_BEFORE_PREEMPTION_MS;
 use lote_types::model::{HostKey, JobKey, Resources, TaskKey, Timestamp};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -21,13 +21,13 @@ use std::collections::BTreeMap;
 /// Maximum number of simultaneous reservations in total.
 const RESERVATIONS_MAX: usize = 8;
 /// Maximum number of simultaneous reservations per user.
-const OF_USER_MAX: usize = 2;
+const RESERVATIONS_PER_USER_MAX: usize = 2;
 /// Maximum number of blocked tasks that a plan considers for a reservation.
 const BLOCKED_MAX: usize = 64;
 
 /// Machines that are reserved for a waiting task.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Reservation {
+pub struct TaskReservation {
     pub job: JobKey,
     pub task: TaskKey,
     pub hosts: Vec<HostKey>,
@@ -48,71 +48,71 @@ pub struct Reservation {
 }
 
 #[derive(Default)]
-pub(super) struct Reservations<'a> {
-    pub made: Vec<Reservation>,
+pub(super) struct ReservationTable<'a> {
+    pub list: Vec<TaskReservation>,
     /// The rules for backfilling before each reservation.
-    pub gaps: Vec<Gap<'a>>,
+    pub backfill_windows: Vec<BackfillWindow<'a>>,
     /// The tasks that made the reservations.
-    makers: Vec<WaitingTask<'a>>,
+    reserving_tasks: Vec<WaitingTask<'a>>,
     /// Tasks that fit nowhere and have not tried to reserve yet, in order.
-    blocked: Vec<(Turn, WaitingTask<'a>)>,
+    blocked: Vec<(OrderEntry, WaitingTask<'a>)>,
     considered: usize,
     /// The estimated run time of the tasks of each job that has been looked at.
-    estimates: BTreeMap<JobKey, Estimate>,
+    estimates: BTreeMap<JobKey, RunTimeEstimate>,
 }
 
-impl<'a> Reservations<'a> {
-    pub fn note_blocked(&mut self, turn: Turn, task: WaitingTask<'a>) {
+impl<'a> ReservationTable<'a> {
+    pub fn record_blocked(&mut self, entry: OrderEntry, task: WaitingTask<'a>) {
         if self.considered < BLOCKED_MAX {
             self.considered += 1;
-            self.blocked.push((turn, task));
+            self.blocked.push((entry, task));
         }
     }
 
-    fn has_one_for(&self, task: &WaitingTask) -> bool {
-        let is_own = |maker: &&WaitingTask| {
-            (maker.record.account, maker.owner) == (task.record.account, task.owner)
+    fn has_capacity_for(&self, task: &WaitingTask) -> bool {
+        let has_same_owner = |other: &&WaitingTask| {
+            (other.record.account, other.owner) == (task.record.account, task.owner)
         };
-        self.made.len() < RESERVATIONS_MAX
-            && self.makers.iter().filter(is_own).count() < OF_USER_MAX
+        self.list.len() < RESERVATIONS_MAX
+            && self.reserving_tasks.iter().filter(has_same_owner).count()
+                < RESERVATIONS_PER_USER_MAX
     }
 }
 
 /// A site (a node) that a task could reserve.
-pub(super) struct Candidate<'a> {
+pub(super) struct ReservationCandidate<'a> {
     /// The task, or its part on this site.
     part: WaitingTask<'a>,
     site: SiteIndex,
     timeline: Timeline,
-    opening: Opening,
+    earliest_fit: EarliestFit,
 }
 
-impl<'a> Planner<'a> {
+impl<'a> ResourcePlanner<'a> {
     /// Makes reservations for the blocked tasks. Returns whether any reservation was made.
     pub(super) fn reserve_for_blocked(&mut self) -> bool {
-        let before = self.reservations.made.len();
-        for (turn, task) in std::mem::take(&mut self.reservations.blocked) {
-            if self.reservations.has_one_for(&task) {
-                self.reserve(turn, task);
+        let previous_count = self.reservations.list.len();
+        for (entry, task) in std::mem::take(&mut self.reservations.blocked) {
+            if self.reservations.has_capacity_for(&task) {
+                self.reserve(entry, task);
             }
         }
-        self.reservations.made.len() > before
+        self.reservations.list.len() > previous_count
     }
 
-    fn reserve(&mut self, turn: Turn, task: WaitingTask<'a>) {
-        let Some(chosen) = self.choose_sites(turn, &task) else { return };
-        let last = chosen[0].opening;
+    fn reserve(&mut self, entry: OrderEntry, task: WaitingTask<'a>) {
+        let Some(chosen) = self.choose_sites(entry, &task) else { return };
+        let last = chosen[0].earliest_fit;
         // A preemptible task reserves only the room that others are giving up now.
         if task.yields_to_later_jobs && last.at > self.now {
             return;
         }
 
-        let openings = chosen.iter().map(|candidate| candidate.opening);
-        let least_certain =
-            openings.min_by_key(|opening| Reverse(opening.certainty)).unwrap_or(last);
+        let fits = chosen.iter().map(|candidate| candidate.earliest_fit);
+        let least_certain = fits.min_by_key(|fit| Reverse(fit.certainty)).unwrap_or(last);
         let nodes = || chosen.iter().map(|candidate| self.machines.node(candidate.site));
-        let reservation = Reservation {
-            job: turn.job,
+        let reservation = TaskReservation {
+            job: entry.job,
             task: task.record.key,
             hosts: nodes().map(|node| node.record.host).collect(),
             claims: chosen
@@ -122,113 +122,119 @@ impl<'a> Planner<'a> {
                 .collect(),
             start: (least_certain.certainty < Certainty::Assumption).then_some(last.at),
             needed_from: last.at,
-            is_estimate: least_certain.certainty > Certainty::Bound,
-            is_overdue: turn.is_overdue(),
+            is_estimate: least_certain.certainty > Certainty::Guaranteed,
+            is_overdue: entry.is_overdue(),
             after: last.after,
             unlimited: least_certain.unlimited,
         };
 
-        let mut gap = Gap::before(turn, &self.pools[turn.pool]);
-        for Candidate { part, site, timeline, .. } in chosen {
+        let mut window = BackfillWindow::new(entry, &self.pools[entry.pool]);
+        for ReservationCandidate { part, site, timeline, .. } in chosen {
             let free = timeline.free_at(last.at);
-            let needs = self.needs_free(&part, site, free);
-            let spare =
-                self.note_passers(&mut gap, timeline.releases_until(last.at), free.minus(needs));
+            let needs = self.required_free(&part, site, free);
+            let spare = self.record_backfilled_tasks(
+                &mut window,
+                timeline.releases_until(last.at),
+                free.minus(needs),
+            );
             let collects_slots = needs.slots > 1;
             if collects_slots {
                 self.plan.reserved_nodes.insert(self.machines.node(site).record.key);
             }
 
-            let room = ReservedRoom {
-                reservation: self.reservations.made.len(),
+            let reserved = MachineReservation {
+                reservation: self.reservations.list.len(),
                 spare,
                 site,
                 collects_slots,
                 cores_per_gpu: task.leaves_per_gpu(&needs.resources),
             };
-            self.machines.machine_mut(site).reserved.push(room);
+            self.machines.machine_mut(site).reservations.push(reserved);
         }
 
-        self.reservations.makers.push(task);
-        self.reservations.gaps.push(gap);
-        self.reservations.made.push(reservation);
+        self.reservations.reserving_tasks.push(task);
+        self.reservations.backfill_windows.push(window);
+        self.reservations.list.push(reservation);
     }
 
     /// Returns as many sites as the task needs. The one that becomes free last comes first.
-    fn choose_sites(&mut self, turn: Turn, task: &WaitingTask<'a>) -> Option<Vec<Candidate<'a>>> {
-        let needs = usize::from(task.machines);
-        let is_available = |site: &SiteIndex| self.may_reserve(turn, task, *site);
+    fn choose_sites(
+        &mut self,
+        entry: OrderEntry,
+        task: &WaitingTask<'a>,
+    ) -> Option<Vec<ReservationCandidate<'a>>> {
+        let site_count = usize::from(task.machines);
+        let is_available = |site: &SiteIndex| self.may_reserve(entry, task, *site);
         let smallest = task.part(1);
-        let sites = self.machines.suitable(&self.pools[turn.pool], turn.pool, &smallest);
+        let sites = self.machines.suitable_sites(&self.pools[entry.pool], entry.pool, &smallest);
         let sites: Vec<SiteIndex> = sites.filter(is_available).collect();
-        if sites.len() < needs {
+        if sites.len() < site_count {
             return None;
         }
 
         let timelines: Vec<_> =
-            sites.into_iter().map(|site| (site, self.timeline(turn, site))).collect();
+            sites.into_iter().map(|site| (site, self.timeline(entry, site))).collect();
         if task.ranks.is_some() {
-            return self.choose_parts(turn, task, timelines);
+            return self.choose_parts(entry, task, timelines);
         }
 
         let mut candidates = Vec::new();
-        if turn.is_overdue() {
-            candidates.extend(
-                timelines.iter().filter_map(|(site, timeline)| {
-                    self.candidate(task, *site, timeline.by_limits())
-                }),
-            );
+        if entry.is_overdue() {
+            candidates.extend(timelines.iter().filter_map(|(site, timeline)| {
+                self.candidate(task, *site, timeline.by_time_limits())
+            }));
         }
-        if candidates.len() < needs {
+        if candidates.len() < site_count {
             candidates = timelines
                 .into_iter()
                 .filter_map(|(site, timeline)| self.candidate(task, site, timeline))
                 .collect();
         }
 
-        candidates.sort_by_key(|candidate| candidate.opening.at);
-        let start = candidates.get(needs - 1)?.opening.at;
-        candidates.retain(|candidate| candidate.opening.at <= start);
+        candidates.sort_by_key(|candidate| candidate.earliest_fit.at);
+        let start = candidates.get(site_count - 1)?.earliest_fit.at;
+        candidates.retain(|candidate| candidate.earliest_fit.at <= start);
 
         // Among the machines that are free in time, reserve the ones that become free last and are
         // smallest. The others can run more tasks until then.
         candidates.sort_by_key(|candidate| {
-            let has = self.machines.node(candidate.site).has;
-            (Reverse(candidate.opening.at), has.gpus, has.cores, has.memory_mib)
+            let capacity = self.machines.node(candidate.site).has;
+            (Reverse(candidate.earliest_fit.at), capacity.gpus, capacity.cores, capacity.memory_mib)
         });
-        candidates.truncate(needs);
+        candidates.truncate(site_count);
         Some(candidates)
     }
 
-    /// Like [`Planner::choose_sites`], for a task that may be divided.
+    /// Like [`ResourcePlanner::choose_sites`], for a task that may be divided.
     fn choose_parts(
         &self,
-        turn: Turn,
+        entry: OrderEntry,
         task: &WaitingTask<'a>,
         timelines: Vec<(SiteIndex, Timeline)>,
-    ) -> Option<Vec<Candidate<'a>>> {
-        let by_limits = timelines.iter().map(|(site, timeline)| (*site, timeline.by_limits()));
-        let promised = if turn.is_overdue() {
-            self.soonest_parts(turn, task, by_limits.collect())
+    ) -> Option<Vec<ReservationCandidate<'a>>> {
+        let by_limits = timelines.iter().map(|(site, timeline)| (*site, timeline.by_time_limits()));
+        let promised = if entry.is_overdue() {
+            self.find_soonest_parts(entry, task, by_limits.collect())
         } else {
             None
         };
 
-        let mut parts =
-            promised.or_else(|| self.soonest_parts(turn, task, timelines.into_iter().collect()))?;
-        parts.sort_by_key(|candidate| Reverse(candidate.opening.at));
+        let mut parts = promised
+            .or_else(|| self.find_soonest_parts(entry, task, timelines.into_iter().collect()))?;
+        parts.sort_by_key(|candidate| Reverse(candidate.earliest_fit.at));
         Some(parts)
     }
 
     /// A machine has one reservation, because more would leave little to backfill. But a job that
     /// waits a week for the GPUs does not keep an overdue job from reserving the cores.
-    fn may_reserve(&self, turn: Turn, task: &WaitingTask, site: SiteIndex) -> bool {
+    fn may_reserve(&self, entry: OrderEntry, task: &WaitingTask, site: SiteIndex) -> bool {
         let has_gpus = |task: &WaitingTask| task.claim(self.machines.node(site)).gpus > 0;
-        let is_open = match &self.machines.machine(site).reserved[..] {
+        let is_open = match &self.machines.machine(site).reservations[..] {
             [] => true,
             [first] => {
-                turn.is_overdue()
-                    && has_gpus(&self.reservations.makers[first.reservation]) != has_gpus(task)
+                entry.is_overdue()
+                    && has_gpus(&self.reservations.reserving_tasks[first.reservation])
+                        != has_gpus(task)
             }
             _ => false,
         };
@@ -242,27 +248,27 @@ impl<'a> Planner<'a> {
         task: &WaitingTask<'a>,
         site: SiteIndex,
         timeline: Timeline,
-    ) -> Option<Candidate<'a>> {
-        let mut needs = self.needs_free(task, site, Footprint::default());
+    ) -> Option<ReservationCandidate<'a>> {
+        let mut needs = self.required_free(task, site, Footprint::default());
         loop {
-            let opening = timeline.opening(self.now, needs)?;
+            let fit = timeline.earliest_fit(self.now, needs)?;
 
             // GPUs that are free by then may keep cores from the task.
-            let needs_then = self.needs_free(task, site, timeline.free_at(opening.at));
-            if needs_then.fits_in(needs) {
-                return self.may_start(task, site, opening.at).then_some(Candidate {
+            let revised_needs = self.required_free(task, site, timeline.free_at(fit.at));
+            if revised_needs.fits_in(needs) {
+                return self.may_start(task, site, fit.at).then_some(ReservationCandidate {
                     part: *task,
                     site,
                     timeline,
-                    opening,
+                    earliest_fit: fit,
                 });
             }
-            needs = needs_then;
+            needs = revised_needs;
         }
     }
 
     /// How much of a site must be free for the task, at a time when `free` is.
-    pub(super) fn needs_free(
+    pub(super) fn required_free(
         &self,
         task: &WaitingTask,
         site: SiteIndex,
@@ -272,21 +278,25 @@ impl<'a> Planner<'a> {
         Footprint { resources, ..self.machines.footprint(task, site, site) }
     }
 
-    fn timeline(&mut self, waiter: Turn, site: SiteIndex) -> Timeline {
+    fn timeline(&mut self, waiter: OrderEntry, site: SiteIndex) -> Timeline {
         let capacity = self.machines.capacity(site);
         let releases =
-            self.machines.holders(self.cluster, site).into_iter().map(|(holder, holds)| {
-                let (at, certainty) = self.end_of(holder, waiter);
-                Release { at, certainty, task: holder.key, holds }
+            self.machines.holders(self.cluster, site).into_iter().map(|(holder, footprint)| {
+                let (at, certainty) = self.expected_release(holder, waiter);
+                ResourceRelease { at, certainty, task: holder.key, footprint }
             });
         Timeline::new(capacity, releases.collect())
     }
 
     /// Returns when `holder` is expected to release its resources to the waiting job.
-    fn end_of(&mut self, holder: &TaskRecord, waiter: Turn) -> (Timestamp, Certainty) {
+    fn expected_release(
+        &mut self,
+        holder: &TaskRecord,
+        waiter: OrderEntry,
+    ) -> (Timestamp, Certainty) {
         let idle_until = self.cluster.reclaimable_from(holder, waiter.job);
         if self.is_leaving(holder) || idle_until.is_some_and(|until| until <= self.now) {
-            return (self.now, Certainty::Bound);
+            return (self.now, Certainty::Guaranteed);
         }
 
         // A task that is about to start ends before an equal task that starts after it. Otherwise
@@ -295,9 +305,9 @@ impl<'a> Planner<'a> {
         let by_limit = holder.time_limit_ms().map(|ms| started.plus_ms(ms));
         let gives_way =
             self.cluster.gives_way(holder, holder.running_since().unwrap_or(self.now), waiter.job);
-        let by_preemption = gives_way.then(|| started.plus_ms(PREEMPTED_AFTER_MS));
+        let by_preemption = gives_way.then(|| started.plus_ms(RUN_BEFORE_PREEMPTION_MS));
         if let Some(end) = by_limit.into_iter().chain(by_preemption).min() {
-            return (end.max(self.now), Certainty::Bound);
+            return (end.max(self.now), Certainty::Guaranteed);
         }
 
         // An idle task may still become busy again.
@@ -317,7 +327,7 @@ impl<'a> Planner<'a> {
         holder.is_leaving_node() && !self.ready.is_started(holder.key)
     }
 
-    pub(super) fn estimate(&mut self, job: JobKey) -> Estimate {
+    pub(super) fn estimate(&mut self, job: JobKey) -> RunTimeEstimate {
         *self
             .reservations
             .estimates

@@ -8,7 +8,7 @@ use lote_types::model::{TaskKey, Timestamp};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Certainty {
     /// The time follows from time limits.
-    Bound,
+    Guaranteed,
     /// The time follows from the run times of ended tasks.
     Estimate,
     /// Nothing is known. The time serves for backfilling, and is not shown.
@@ -17,16 +17,16 @@ pub(super) enum Certainty {
 
 /// The moment at which one task releases its resources.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Release {
+pub(super) struct ResourceRelease {
     pub at: Timestamp,
     pub certainty: Certainty,
     pub task: TaskKey,
-    pub holds: Footprint,
+    pub footprint: Footprint,
 }
 
 /// The first moment at which a machine has enough free resources.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Opening {
+pub(super) struct EarliestFit {
     pub at: Timestamp,
     pub certainty: Certainty,
     /// The last running task that must end before enough resources are free.
@@ -37,23 +37,25 @@ pub(super) struct Opening {
 
 #[derive(Debug)]
 pub(super) struct Timeline {
-    has: Footprint,
+    capacity: Footprint,
     /// The expected releases of resources, sorted by time.
-    releases: Vec<Release>,
+    releases: Vec<ResourceRelease>,
 }
 
 impl Timeline {
-    pub fn new(has: Footprint, mut releases: Vec<Release>) -> Timeline {
+    pub fn new(capacity: Footprint, mut releases: Vec<ResourceRelease>) -> Timeline {
         releases.sort_unstable_by_key(|release| (release.at, release.task));
-        Timeline { has, releases }
+        Timeline { capacity, releases }
     }
 
     /// The timeline if no task without a time limit ever ends.
-    pub fn by_limits(&self) -> Timeline {
-        let (releases, unlimited): (Vec<Release>, _) =
-            self.releases.iter().partition(|release| release.certainty == Certainty::Bound);
+    pub fn by_time_limits(&self) -> Timeline {
+        let (releases, unlimited): (Vec<ResourceRelease>, _) =
+            self.releases.iter().partition(|release| release.certainty == Certainty::Guaranteed);
         Timeline {
-            has: unlimited.iter().fold(self.has, |has, release| has.minus(release.holds)),
+            capacity: unlimited
+                .iter()
+                .fold(self.capacity, |capacity, release| capacity.minus(release.footprint)),
             releases,
         }
     }
@@ -63,37 +65,37 @@ impl Timeline {
         self.releases.iter().map(|release| release.at)
     }
 
-    pub fn releases_until(&self, at: Timestamp) -> impl Iterator<Item = &Release> {
+    pub fn releases_until(&self, at: Timestamp) -> impl Iterator<Item = &ResourceRelease> {
         self.releases.iter().take_while(move |release| release.at <= at)
     }
 
     pub fn free_at(&self, at: Timestamp) -> Footprint {
         let held = self.releases.iter().filter(|release| release.at > at);
-        held.fold(self.has, |free, release| free.minus(release.holds))
+        held.fold(self.capacity, |free, release| free.minus(release.footprint))
     }
 
     /// Returns the first moment from `now` on at which `needs` is free; `None` if it never is.
-    pub fn opening(&self, now: Timestamp, needs: Footprint) -> Option<Opening> {
+    pub fn earliest_fit(&self, now: Timestamp, needs: Footprint) -> Option<EarliestFit> {
         // Walk the claims from the latest end backwards: a claim need not end first if enough stays
         // free without it.
-        let mut free = self.has;
-        let mut opening =
-            Opening { at: now, certainty: Certainty::Bound, after: None, unlimited: None };
+        let mut free = self.capacity;
+        let mut fit =
+            EarliestFit { at: now, certainty: Certainty::Guaranteed, after: None, unlimited: None };
         for release in self.releases.iter().rev() {
-            if needs.fits_in(free.minus(release.holds)) {
-                free = free.minus(release.holds);
+            if needs.fits_in(free.minus(release.footprint)) {
+                free = free.minus(release.footprint);
                 continue;
             }
 
-            opening.at = opening.at.max(release.at);
-            opening.after.get_or_insert(release.task);
-            if release.certainty > opening.certainty {
-                opening.certainty = release.certainty;
-                opening.unlimited = Some(release.task);
+            fit.at = fit.at.max(release.at);
+            fit.after.get_or_insert(release.task);
+            if release.certainty > fit.certainty {
+                fit.certainty = release.certainty;
+                fit.unlimited = Some(release.task);
             }
         }
 
-        needs.fits_in(self.has).then_some(opening)
+        needs.fits_in(self.capacity).then_some(fit)
     }
 }
 
@@ -103,35 +105,35 @@ mod tests {
 
     #[test]
     fn a_machine_opens_when_enough_claims_have_ended() {
-        let slots = Footprint::of_slots;
+        let slots = Footprint::from_slots;
         let releases = [
             (30, Certainty::Estimate, 2),
-            (10, Certainty::Bound, 3),
+            (10, Certainty::Guaranteed, 3),
             (40, Certainty::Assumption, 1),
         ];
-        let releases = releases.map(|(at, certainty, count)| Release {
+        let releases = releases.map(|(at, certainty, count)| ResourceRelease {
             at: Timestamp(at),
             certainty,
             task: TaskKey(at),
-            holds: slots(count),
+            footprint: slots(count),
         });
         let timeline = Timeline::new(slots(8), releases.to_vec());
 
         let now = Timestamp(5);
         for (needs, at, certainty, after) in [
-            (2, 5, Certainty::Bound, None),
-            (5, 10, Certainty::Bound, Some(10)),
+            (2, 5, Certainty::Guaranteed, None),
+            (5, 10, Certainty::Guaranteed, Some(10)),
             (6, 30, Certainty::Estimate, Some(30)),
             (8, 40, Certainty::Assumption, Some(40)),
         ] {
-            let opening = timeline.opening(now, slots(needs)).unwrap();
+            let opening = timeline.earliest_fit(now, slots(needs)).unwrap();
             assert_eq!(
                 (opening.at, opening.certainty, opening.after),
                 (Timestamp(at), certainty, after.map(TaskKey))
             );
             assert_eq!(
-                timeline.by_limits().opening(now, slots(needs)).is_some(),
-                certainty == Certainty::Bound
+                timeline.by_time_limits().earliest_fit(now, slots(needs)).is_some(),
+                certainty == Certainty::Guaranteed
             );
         }
         assert_eq!([5, 10, 30, 40].map(|at| timeline.free_at(Timestamp(at)).slots), [2, 5, 7, 8]);

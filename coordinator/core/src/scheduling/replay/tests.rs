@@ -15,23 +15,27 @@ fn job(user: &str, count: u32, hours: u64) -> LoggedJob {
     }
 }
 
-fn run(machine: u32, policy: &Policy, jobs: &[LoggedJob]) -> Vec<Result<ReplayedJob, LeftOut>> {
+fn run(
+    machine: u32,
+    policy: &ReplayPolicy,
+    jobs: &[LoggedJob],
+) -> Vec<Result<ReplayedJob, NotRunReason>> {
     replay(&[gpus(machine)], policy, jobs).unwrap()
 }
 
 #[test]
 fn a_job_keeps_its_number_of_machines_where_it_can() {
     for (count, logged, expected) in [
-        (8, Some(1), Err(LeftOut::TooLarge)),
+        (8, Some(1), Err(NotRunReason::TooLarge)),
         (8, None, Ok(4)),
         (8, Some(8), Ok(8)),
         (8, Some(2), Ok(4)),
-        (402, None, Err(LeftOut::TooManyMachines)),
-        (601, None, Err(LeftOut::TooLarge)),
+        (402, None, Err(NotRunReason::TooManyMachines)),
+        (601, None, Err(NotRunReason::TooLarge)),
     ] {
         let job = LoggedJob { machines: logged, ..job("ann", count, 1) };
         assert_eq!(
-            spread(&job, &[gpus(2); 300]).map(|(machines, _)| machines),
+            divide_among_machines(&job, &[gpus(2); 300]).map(|(machines, _)| machines),
             expected,
             "{job:?}"
         );
@@ -41,19 +45,19 @@ fn a_job_keeps_its_number_of_machines_where_it_can() {
 #[test]
 fn rules_and_limits_hold() {
     let rules = PoolRulesPatch { max_time_s: Some(Some(7_200)), ..PoolRulesPatch::default() };
-    let policy = Policy { rules, limits: vec![("gpus".to_owned(), 1)] };
+    let policy = ReplayPolicy { rules, limits: vec![("gpus".to_owned(), 1)] };
     let too_long = LoggedJob { limit_ms: Some(3 * HOUR_MS), ..job("ann", 1, 1) };
     let results =
         run(4, &policy, &[job("ann", 1, 5), job("ann", 1, 1), job("ann", 2, 1), too_long]);
     let starts: Vec<_> =
         results.iter().map(|result| result.map(|ran| ran.start_ms / HOUR_MS)).collect();
-    assert_eq!(starts, [Ok(0), Ok(2), Err(LeftOut::NeverStarted), Err(LeftOut::TooLong)]);
+    assert_eq!(starts, [Ok(0), Ok(2), Err(NotRunReason::NeverStarted), Err(NotRunReason::TooLong)]);
 }
 
 #[test]
 fn a_preempted_job_takes_its_grace_time_and_starts_again() {
     let filler = LoggedJob { is_preemptible: true, ..job("cy", 1, 5) };
-    let results = run(2, &Policy::default(), &[job("ann", 1, 1), job("bob", 2, 1), filler]);
+    let results = run(2, &ReplayPolicy::default(), &[job("ann", 1, 1), job("bob", 2, 1), filler]);
     let stopped_ms = HOUR_MS + GRACE_MS;
     assert_eq!(results[1].unwrap().start_ms, stopped_ms);
     let filler = results[2].unwrap();
@@ -69,7 +73,7 @@ fn an_old_array_is_one_job_and_lets_others_have_the_next_gpus() {
     let element = |n: u64| LoggedJob { array: Some(1), ..job("ann", 1, (2 * n).min(8)) };
     let late = ["bob", "ann"].map(|user| LoggedJob { submit_ms: 49 * HOUR_MS, ..job(user, 1, 8) });
     let jobs: Vec<_> = late.into_iter().chain((1..=120).map(element)).collect();
-    let results = run(4, &Policy::default(), &jobs);
+    let results = run(4, &ReplayPolicy::default(), &jobs);
     assert_eq!([0, 1].map(|index| results[index].unwrap().start_ms / HOUR_MS), [50, 52]);
     assert!(results.iter().all(Result::is_ok));
 }
@@ -78,7 +82,8 @@ fn an_old_array_is_one_job_and_lets_others_have_the_next_gpus() {
 fn a_forgotten_job_is_ended_once_it_has_been_idle_for_the_pool_s_time() {
     let rules = PoolRulesPatch { reclaim_idle_s: Some(Some(7_200)), ..PoolRulesPatch::default() };
     let forgotten = LoggedJob { busy_ms: Some(HOUR_MS), ..job("ann", 1, 24) };
-    let results = run(1, &Policy { rules, limits: Vec::new() }, &[forgotten, job("bob", 1, 1)]);
+    let results =
+        run(1, &ReplayPolicy { rules, limits: Vec::new() }, &[forgotten, job("bob", 1, 1)]);
     assert!(results[0].unwrap().is_reclaimed);
     assert_eq!(results[1].unwrap().start_ms, 3 * HOUR_MS + GRACE_MS);
 }

@@ -4,16 +4,16 @@
 //! The cluster state records a token's number, name, rights and expiry. The holder's token text
 //! contains the number and is signed with a key of the account, so these records contain no secret.
 
+use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
 use crate::state::keys;
-use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
-use crate::state::step::Step;
+use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
 use lote_types::model::{AccountId, JobKey, MetadataItem, PoolKey, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// Maximum number of unexpired tokens per account.
 pub const TOKENS_MAX: usize = 1_000;
-const NAME_MAX: usize = 64;
+const TOKEN_NAME_MAX: usize = 64;
 /// Maximum number of operating-system users that an account may allow.
 const USERS_MAX: usize = 1_000;
 const USER_NAME_MAX: usize = 256;
@@ -27,12 +27,12 @@ pub enum Rights {
     /// Access to this job, its tasks and their files.
     Job(JobKey),
     /// The permissions of this operating-system user; needs cluster version 10.
-    Person(Box<User>),
+    Person(Box<OsUser>),
 }
 
 /// An operating-system user on the cluster's machines.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct User {
+pub struct OsUser {
     pub name: String,
     pub id: u32,
     /// Peer id of the worker that confirmed the user's identity; `None` if an operator did.
@@ -46,8 +46,8 @@ impl Rights {
         self.user().map(|user| user.name.as_str())
     }
 
-    /// Like [`Rights::person`], but returns the whole [`User`], which includes the user id.
-    pub fn user(&self) -> Option<&User> {
+    /// Like [`Rights::person`], but returns the whole [`OsUser`], which includes the user id.
+    pub fn user(&self) -> Option<&OsUser> {
         match self {
             Rights::Person(user) => Some(user),
             Rights::All | Rights::Read | Rights::Job(_) => None,
@@ -79,8 +79,8 @@ pub enum AccessChange {
 
 pub(in crate::state) fn check_user_name(name: &str) -> Result<(), Refusal> {
     if name.is_empty() || name.len() > USER_NAME_MAX || name.contains(char::is_control) {
-        let why = format!("`{name}` cannot be the name of a user.");
-        return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
+        let reason = format!("`{name}` cannot be the name of a user.");
+        return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(reason));
     }
     Ok(())
 }
@@ -88,41 +88,42 @@ pub(in crate::state) fn check_user_name(name: &str) -> Result<(), Refusal> {
 impl Cluster {
     pub(in crate::state) fn change_access(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         change: &AccessChange,
     ) -> Reply {
         let refuse =
-            |why: String| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
+            |reason: String| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(reason));
 
-        let account = step.account;
-        let now = step.now;
-        let known = self.account_mut(account)?;
-        let tokens = &mut known.tokens;
+        let account = context.account;
+        let now = context.now;
+        let account_state = self.account_mut(account)?;
+        let tokens = &mut account_state.tokens;
 
         match change {
             AccessChange::Issue(token) => {
-                let is_name = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+                let is_name_byte =
+                    |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
                 if token.name.is_empty()
-                    || token.name.len() > NAME_MAX
-                    || !token.name.bytes().all(is_name)
+                    || token.name.len() > TOKEN_NAME_MAX
+                    || !token.name.bytes().all(is_name_byte)
                 {
                     return refuse(format!(
-                        "`{}` cannot name a token: 1 to {NAME_MAX} letters, digits, - _ and . do.",
+                        "`{}` cannot name a token: 1 to {TOKEN_NAME_MAX} letters, digits, - _ and . do.",
                         token.name
                     ));
                 }
 
-                let ended: Vec<u64> = tokens
+                let expired: Vec<u64> = tokens
                     .values()
                     .filter(|token| token.expires <= now)
                     .map(|token| token.number)
                     .collect();
-                for number in ended {
+                for number in expired {
                     tokens.remove(&number);
-                    step.delete(keys::access_token(account, number));
+                    context.delete(keys::access_token(account, number));
                 }
 
-                if tokens.values().any(|known| known.name == token.name)
+                if tokens.values().any(|account_state| account_state.name == token.name)
                     || tokens.contains_key(&token.number)
                 {
                     return refuse(format!(
@@ -136,7 +137,7 @@ impl Cluster {
                     ));
                 }
 
-                step.put(keys::access_token(account, token.number), token);
+                context.put(keys::access_token(account, token.number), token);
                 tokens.insert(token.number, token.clone());
             }
             AccessChange::Revoke(name) => {
@@ -147,27 +148,27 @@ impl Cluster {
                 };
 
                 tokens.remove(&number);
-                step.delete(keys::access_token(account, number));
+                context.delete(keys::access_token(account, number));
             }
             AccessChange::Allow(name) => {
                 check_user_name(name)?;
-                if known.users.len() >= USERS_MAX && !known.users.contains(name) {
+                if account_state.users.len() >= USERS_MAX && !account_state.users.contains(name) {
                     return refuse(format!("The account lists {USERS_MAX} users already."));
                 }
 
-                if known.users.insert(name.clone()) {
-                    step.put(keys::account_user(account, name), &true);
+                if account_state.users.insert(name.clone()) {
+                    context.put(keys::account_user(account, name), &true);
                 }
             }
-            AccessChange::Disallow(name) if known.users.remove(name) => {
-                step.delete(keys::account_user(account, name));
+            AccessChange::Disallow(name) if account_state.users.remove(name) => {
+                context.delete(keys::account_user(account, name));
             }
             AccessChange::Disallow(name) => {
                 return refuse(format!("The account does not list `{name}`."));
             }
         }
 
-        Ok(Outcome::Done)
+        Ok(CommandOutcome::Done)
     }
 
     /// Returns the names of the operating-system users that the account allows.
@@ -179,7 +180,7 @@ impl Cluster {
     /// Whether `user` may use the account. The user's identity must still be trusted
     /// (`is_vouched`), and the user must not have been removed and must be on the account's allow
     /// list. The first (operator's) account needs no allow list.
-    pub fn lets_in(&self, account: AccountId, user: &User) -> bool {
+    pub fn admits_user(&self, account: AccountId, user: &OsUser) -> bool {
         let is_listed = || {
             self.accounts.get(&account).is_some_and(|account| account.users.contains(&user.name))
         };
@@ -261,22 +262,22 @@ mod tests {
         let mut w = World::new();
         w.ok(Action::AccountAdd { name: "team".to_owned(), keys: vec![b"k".to_vec()] });
         let [first, team] = ["lote", "team"].map(|name| w.cluster.account_by_name(name).unwrap().0);
-        let ann = User { name: "ann".to_owned(), id: 1_001, by: None };
+        let ann = OsUser { name: "ann".to_owned(), id: 1_001, by: None };
         let mut key = 1_000;
         let mut change = |w: &mut World, change| {
             key += 1;
             let action = Action::AccessChange { change };
             w.apply(Command { account: team, key: IdempotencyKey(key), action })
         };
-        assert!(w.cluster.lets_in(first, &ann) && !w.cluster.lets_in(team, &ann));
+        assert!(w.cluster.admits_user(first, &ann) && !w.cluster.admits_user(team, &ann));
         change(&mut w, AccessChange::Allow("ann".to_owned())).unwrap();
-        assert!(w.cluster.lets_in(team, &ann) && w.reload().lets_in(team, &ann));
+        assert!(w.cluster.admits_user(team, &ann) && w.reload().admits_user(team, &ann));
         assert_eq!(w.reload().digest(), w.cluster.digest());
-        let unknown = User { by: Some("nobody".to_owned()), ..ann.clone() };
-        assert!(!w.cluster.lets_in(team, &unknown));
+        let unknown = OsUser { by: Some("nobody".to_owned()), ..ann.clone() };
+        assert!(!w.cluster.admits_user(team, &unknown));
         change(&mut w, AccessChange::Disallow("ann".to_owned())).unwrap();
         assert!(change(&mut w, AccessChange::Disallow("ann".to_owned())).is_err());
-        assert!(!w.cluster.lets_in(team, &ann) && !w.reload().lets_in(team, &ann));
+        assert!(!w.cluster.admits_user(team, &ann) && !w.reload().admits_user(team, &ann));
         change(&mut w, AccessChange::Allow("ann".to_owned())).unwrap();
         w.ok(Action::AccountRemove { name: "team".to_owned() });
         assert_eq!(w.reload().digest(), w.cluster.digest());

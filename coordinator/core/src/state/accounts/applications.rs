@@ -4,12 +4,12 @@
 //! The content of a package is a blob of the account's own storage, written before it is activated
 //! here.
 
+use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::{Cluster, LoadError};
 use crate::state::command::PackageChange;
 use crate::state::keys;
 use crate::state::records::{ApplicationRecord, PackageRecord};
-use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
-use crate::state::step::Step;
+use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
 use lote_types::model::{AccountId, ApplicationId, PackageReference, PackageVersion};
 use std::collections::BTreeSet;
 
@@ -20,14 +20,14 @@ pub const PACKAGES_MAX: usize = 40;
 /// Maximum number of package references per pool or task.
 pub const REFERENCES_MAX: usize = 10;
 
-fn bad_references(why: String) -> Refusal {
-    Refusal::new(RefusalCode::InvalidApplicationPackageReferences).because(why)
+fn invalid_references(reason: String) -> Refusal {
+    Refusal::new(RefusalCode::InvalidApplicationPackageReferences).because(reason)
 }
 
 impl Cluster {
     pub(in crate::state) fn change_application(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         id: &ApplicationId,
         change: &PackageChange,
     ) -> Reply {
@@ -37,13 +37,13 @@ impl Cluster {
                     version: version.clone(),
                     container: container.clone(),
                     blob: blob.clone(),
-                    activated: step.now,
+                    activated: context.now,
                 };
-                self.activate(step, id, package, *is_default)
+                self.activate_package(context, id, package, *is_default)
             }
-            PackageChange::Delete { version } => self.delete_package(step, id, version),
+            PackageChange::Delete { version } => self.delete_package(context, id, version),
             PackageChange::Settings { display_name, allow_updates, default_version } => {
-                let mut record = self.application_named(step, id)?.clone();
+                let mut record = self.find_application(context, id)?.clone();
                 if let Some(Some(version)) = default_version
                     && record.package(version).is_none()
                 {
@@ -53,40 +53,40 @@ impl Cluster {
                 record.display_name = display_name.clone().unwrap_or(record.display_name);
                 record.allow_updates = allow_updates.unwrap_or(record.allow_updates);
                 record.default_version = default_version.clone().unwrap_or(record.default_version);
-                Ok(self.keep_application(step, record))
+                Ok(self.store_application(context, record))
             }
-            PackageChange::Remove => self.remove_application(step, id),
+            PackageChange::Remove => self.remove_application(context, id),
             PackageChange::Make => {
-                let record = self.known_or_new(step, id)?;
-                Ok(self.keep_application(step, record))
+                let record = self.existing_or_new_application(context, id)?;
+                Ok(self.store_application(context, record))
             }
         }
     }
 
-    fn application_named(
+    fn find_application(
         &mut self,
-        step: &Step,
+        context: &ApplyContext,
         id: &ApplicationId,
     ) -> Result<&ApplicationRecord, Refusal> {
         let missing = || Refusal::new(RefusalCode::ApplicationNotFound);
-        self.account_mut(step.account)?.applications.get(id).ok_or_else(missing)
+        self.account_mut(context.account)?.applications.get(id).ok_or_else(missing)
     }
 
-    fn known_or_new(
+    fn existing_or_new_application(
         &mut self,
-        step: &Step,
+        context: &ApplyContext,
         id: &ApplicationId,
     ) -> Result<ApplicationRecord, Refusal> {
-        let account = self.account_mut(step.account)?;
+        let account = self.account_mut(context.account)?;
         match account.applications.get(id) {
             Some(record) => Ok(record.clone()),
             None if account.applications.len() >= APPLICATIONS_MAX => {
-                let why =
+                let reason =
                     format!("the account has {APPLICATIONS_MAX} applications; delete one first");
-                Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(why))
+                Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(reason))
             }
             None => Ok(ApplicationRecord {
-                account: step.account,
+                account: context.account,
                 id: id.clone(),
                 version: Default::default(),
                 display_name: None,
@@ -97,46 +97,47 @@ impl Cluster {
         }
     }
 
-    fn activate(
+    fn activate_package(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         id: &ApplicationId,
         package: PackageRecord,
         is_default: bool,
     ) -> Reply {
-        let full = |what: String| {
-            Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(what))
+        let refuse = |reason: String| {
+            Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(reason))
         };
 
-        let mut record = self.known_or_new(step, id)?;
+        let mut record = self.existing_or_new_application(context, id)?;
         if is_default {
             record.default_version = Some(package.version.clone());
         }
 
-        let known = record.packages.iter().position(|known| known.version == package.version);
-        match known {
+        let existing =
+            record.packages.iter().position(|existing| existing.version == package.version);
+        match existing {
             Some(_) if !record.allow_updates => {
-                return full(format!(
+                return refuse(format!(
                     "the packages of `{id}` cannot be replaced: its allowUpdates is false"
                 ));
             }
-            Some(at) => record.packages[at] = package,
+            Some(index) => record.packages[index] = package,
             None if record.packages.len() >= PACKAGES_MAX => {
-                return full(format!("`{id}` has {PACKAGES_MAX} packages; delete one first"));
+                return refuse(format!("`{id}` has {PACKAGES_MAX} packages; delete one first"));
             }
             None => record.packages.push(package),
         }
 
-        Ok(self.keep_application(step, record))
+        Ok(self.store_application(context, record))
     }
 
     fn delete_package(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         id: &ApplicationId,
         version: &PackageVersion,
     ) -> Reply {
-        let mut record = self.application_named(step, id)?.clone();
+        let mut record = self.find_application(context, id)?.clone();
         if record.package(version).is_none() {
             return Err(RefusalCode::ApplicationNotFound.into());
         }
@@ -150,31 +151,35 @@ impl Cluster {
         if record.default_version.as_ref() == Some(version) {
             record.default_version = None;
         }
-        Ok(self.keep_application(step, record))
+        Ok(self.store_application(context, record))
     }
 
-    fn remove_application(&mut self, step: &mut Step, id: &ApplicationId) -> Reply {
-        let record = self.application_named(step, id)?;
+    fn remove_application(&mut self, context: &mut ApplyContext, id: &ApplicationId) -> Reply {
+        let record = self.find_application(context, id)?;
         if !record.packages.is_empty() {
             return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState)
                 .because(format!("`{id}` still has packages; delete them first")));
         }
 
-        step.delete(keys::application(step.account, id));
-        self.account_mut(step.account)?.applications.remove(id);
-        Ok(Outcome::Done)
+        context.delete(keys::application(context.account, id));
+        self.account_mut(context.account)?.applications.remove(id);
+        Ok(CommandOutcome::Done)
     }
 
-    fn keep_application(&mut self, step: &mut Step, mut record: ApplicationRecord) -> Outcome {
-        record.version = self.next_version(step);
+    fn store_application(
+        &mut self,
+        context: &mut ApplyContext,
+        mut record: ApplicationRecord,
+    ) -> CommandOutcome {
+        record.version = self.next_version(context);
         let version = record.version;
-        step.put(keys::application(record.account, &record.id), &record);
+        context.put(keys::application(record.account, &record.id), &record);
         // Cannot fail: the account was found above.
-        let _ = self.enter_application(record);
-        Outcome::Record(version)
+        let _ = self.index_application(record);
+        CommandOutcome::Record(version)
     }
 
-    pub(in crate::state) fn enter_application(
+    pub(in crate::state) fn index_application(
         &mut self,
         record: ApplicationRecord,
     ) -> Result<(), LoadError> {
@@ -192,7 +197,7 @@ impl Cluster {
         references: &[PackageReference],
     ) -> Result<(), Refusal> {
         if references.len() > REFERENCES_MAX {
-            return Err(bad_references(format!(
+            return Err(invalid_references(format!(
                 "{} references; at most {REFERENCES_MAX} are allowed",
                 references.len()
             )));
@@ -202,11 +207,11 @@ impl Cluster {
         for reference in references {
             let record = self.application(account, &reference.application);
             let record = record.ok_or_else(|| {
-                bad_references(format!("there is no application `{}`", reference.application))
+                invalid_references(format!("there is no application `{}`", reference.application))
             })?;
 
-            if record.meant(reference.version.as_ref()).is_none() {
-                let what = match &reference.version {
+            if record.resolve_version(reference.version.as_ref()).is_none() {
+                let reason = match &reference.version {
                     Some(version) => {
                         format!(
                             "application `{}` has no version `{version}`",
@@ -220,11 +225,11 @@ impl Cluster {
                         )
                     }
                 };
-                return Err(bad_references(what));
+                return Err(invalid_references(reason));
             }
 
             if !reference.variables().into_iter().all(|name| variables.insert(name)) {
-                return Err(bad_references(format!(
+                return Err(invalid_references(format!(
                     "two references have the variable of `{reference}`"
                 )));
             }

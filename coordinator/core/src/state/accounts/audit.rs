@@ -1,27 +1,27 @@
-//! The audit log records who changed what. Its rows are kept for [`KEPT_MS`].
+//! The audit log records who changed what. Its rows are kept for [`RETENTION_MS`].
 //!
 //! A command names its requester ([`Action::By`]), so the change and its audit row are written
 //! atomically. Consecutive equal changes share one row with a count.
 
+use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::{Cluster, LoadError};
 use crate::state::command::Action;
 use crate::state::keys;
-use crate::state::step::Step;
 use lote_types::model::{AccountId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 
 /// How long audit rows are kept: 90 days.
-pub const KEPT_MS: u64 = 90 * 24 * 60 * 60 * 1000;
+pub const RETENTION_MS: u64 = 90 * 24 * 60 * 60 * 1000;
 /// Maximum number of audit rows across all accounts. The oldest rows are deleted to stay within
 /// this limit.
-pub const KEPT_MAX: usize = 100_000;
+pub const ROWS_MAX: usize = 100_000;
 /// Maximum number of old rows that one change deletes, to keep each command cheap.
-const FORGET_MAX: usize = 4;
+const DELETIONS_MAX: usize = 4;
 
 /// The requester of a change. Add new variants only at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Agent {
+pub enum AuditActor {
     /// A caller who has a key of the account.
     Key,
     /// An operating-system user, identified by user name.
@@ -36,7 +36,7 @@ pub enum Agent {
 /// text.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditedChange {
-    pub agent: Agent,
+    pub agent: AuditActor,
     /// For example `delete job`.
     pub action: String,
     /// The name of the changed object.
@@ -45,7 +45,7 @@ pub struct AuditedChange {
 
 /// One row of the audit log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Noted {
+pub struct AuditRow {
     pub account: AccountId,
     pub deed: AuditedChange,
     pub first: Timestamp,
@@ -55,16 +55,16 @@ pub struct Noted {
 
 /// The in-memory part of the audit log: the latest row, and the numbers and times of all rows.
 #[derive(Debug, Clone, Default)]
-pub(in crate::state) struct AuditLog {
+pub(in crate::state) struct AuditIndex {
     /// Each row's number and the time of its latest change, oldest row first.
     rows: VecDeque<(u64, Timestamp)>,
-    latest: Option<Noted>,
+    latest: Option<AuditRow>,
 }
 
-impl AuditLog {
-    pub fn load(&mut self, number: u64, noted: Noted) {
-        self.rows.push_back((number, noted.last));
-        self.latest = Some(noted);
+impl AuditIndex {
+    pub fn load(&mut self, number: u64, row: AuditRow) {
+        self.rows.push_back((number, row.last));
+        self.latest = Some(row);
     }
 
     pub fn is_empty(&self) -> bool {
@@ -72,7 +72,7 @@ impl AuditLog {
     }
 
     /// Returns all contents, for the state hash.
-    pub fn parts(&self) -> (&VecDeque<(u64, Timestamp)>, &Option<Noted>) {
+    pub fn parts(&self) -> (&VecDeque<(u64, Timestamp)>, &Option<AuditRow>) {
         (&self.rows, &self.latest)
     }
 }
@@ -88,55 +88,60 @@ impl Action {
 }
 
 impl Cluster {
-    pub(in crate::state) fn note_deed(&mut self, step: &mut Step, deed: &AuditedChange) {
-        let account = step.account;
-        let now = step.now;
-        let aged = self.age_clock();
+    pub(in crate::state) fn record_audited_change(
+        &mut self,
+        context: &mut ApplyContext,
+        change: &AuditedChange,
+    ) {
+        let account = context.account;
+        let now = context.now;
+        let age_clock = self.age_clock();
         let log = &mut self.audit;
 
         if let (Some(latest), Some((number, last))) = (&mut log.latest, log.rows.back_mut())
             && latest.account == account
-            && latest.deed == *deed
+            && latest.deed == *change
         {
             (latest.last, *last, latest.count) = (now, now, latest.count.saturating_add(1));
-            step.put(keys::audit(*number), &*latest);
+            context.put(keys::audit(*number), &*latest);
             return;
         }
 
-        for _ in 0..FORGET_MAX {
+        for _ in 0..DELETIONS_MAX {
             let Some(&(number, last)) = log.rows.front() else { break };
-            if log.rows.len() < KEPT_MAX && aged.since_ms(last) <= KEPT_MS {
+            if log.rows.len() < ROWS_MAX && age_clock.since_ms(last) <= RETENTION_MS {
                 break;
             }
             log.rows.pop_front();
-            step.delete(keys::audit(number));
+            context.delete(keys::audit(number));
         }
 
         // If all rows have expired, the last row number is unknown, so continue from the log index.
         let number =
-            log.rows.back().map_or(step.index, |(number, _)| (*number).max(step.index)) + 1;
-        let noted = Noted { account, deed: deed.clone(), first: now, last: now, count: 1 };
-        step.put(keys::audit(number), &noted);
-        log.load(number, noted);
+            log.rows.back().map_or(context.index, |(number, _)| (*number).max(context.index)) + 1;
+        let row = AuditRow { account, deed: change.clone(), first: now, last: now, count: 1 };
+        context.put(keys::audit(number), &row);
+        log.load(number, row);
     }
 
     pub(in crate::state) fn load_audit(
         &mut self,
-        rest: &[u8],
-        noted: Noted,
+        key_suffix: &[u8],
+        row: AuditRow,
     ) -> Result<(), LoadError> {
-        let number = <[u8; 8]>::try_from(rest).map(u64::from_be_bytes);
+        let number = <[u8; 8]>::try_from(key_suffix).map(u64::from_be_bytes);
         let number = number
             .map_err(|_| LoadError::Inconsistent("a row of the audit log has no number".into()))?;
 
-        self.audit.load(number, noted);
+        self.audit.load(number, row);
         Ok(())
     }
 
     /// The numbers of the log's rows, the newest first.
     pub fn audit_rows(&self) -> impl Iterator<Item = u64> {
-        let oldest = self.age_clock();
-        let is_kept = move |(_, last): &&(u64, Timestamp)| oldest.since_ms(*last) <= KEPT_MS;
+        let age_clock = self.age_clock();
+        let is_kept =
+            move |(_, last): &&(u64, Timestamp)| age_clock.since_ms(*last) <= RETENTION_MS;
         self.audit.rows.iter().rev().take_while(is_kept).map(|(number, _)| *number)
     }
 }
@@ -144,14 +149,14 @@ impl Cluster {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::step::ROW_VERSION;
+    use crate::state::apply_context::ROW_VERSION;
     use crate::state::testing::*;
     use lote_types::protocol::codec;
 
-    fn by(agent: Agent, object: &str, action: Action) -> Action {
-        let deed =
+    fn by(agent: AuditActor, object: &str, action: Action) -> Action {
+        let change =
             AuditedChange { agent, action: "delete job".to_owned(), object: object.to_owned() };
-        Action::By { deed: Box::new(deed), action: Box::new(action) }
+        Action::By { deed: Box::new(change), action: Box::new(action) }
     }
 
     fn delete(job: &str) -> Action {
@@ -161,8 +166,8 @@ mod tests {
     fn counts(w: &World) -> Vec<(String, u32)> {
         let row = |number| {
             let row = &w.rows[&keys::audit(number)[..]];
-            let noted: Noted = codec::decode(ROW_VERSION, row, codec::LIMIT_DEFAULT).unwrap();
-            (noted.deed.object, noted.count)
+            let row: AuditRow = codec::decode(ROW_VERSION, row, codec::LIMIT_DEFAULT).unwrap();
+            (row.deed.object, row.count)
         };
         w.cluster.audit_rows().map(row).collect()
     }
@@ -170,7 +175,7 @@ mod tests {
     #[test]
     fn what_was_done_is_noted_and_what_was_refused_is_not() {
         let mut w = World::new();
-        let anna = || Agent::Person("anna".to_owned());
+        let anna = || AuditActor::Person("anna".to_owned());
         w.job("a", "p");
         w.job("b", "p");
         assert!(w.act(by(anna(), "missing", delete("missing"))).is_err());
@@ -179,13 +184,13 @@ mod tests {
         w.ok(by(anna(), "b", delete("b")));
         let limit = |most| Action::LimitSet { name: "gpu".to_owned(), most };
         for most in 1..4 {
-            w.ok(by(Agent::Key, "gpu", limit(Some(most))));
+            w.ok(by(AuditActor::Key, "gpu", limit(Some(most))));
         }
         let all = [("gpu".to_owned(), 3), ("b".to_owned(), 1), ("a".to_owned(), 1)];
         assert_eq!(counts(&w), all);
         w.cluster = w.reload();
         assert_eq!(counts(&w), all);
-        w.ok(by(Agent::Key, "gpu", limit(Some(9))));
+        w.ok(by(AuditActor::Key, "gpu", limit(Some(9))));
         assert_eq!(counts(&w)[0], ("gpu".to_owned(), 4));
     }
 }

@@ -3,10 +3,10 @@
 //!
 //! Lote does not use certificates, so it keeps only their public part.
 
+use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
 use crate::state::keys;
-use crate::state::reply::{Outcome, RefusalCode, Reply};
-use crate::state::step::Step;
+use crate::state::reply::{CommandOutcome, RefusalCode, Reply};
 use lote_types::model::{AccountId, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -43,24 +43,24 @@ pub enum CertificateChange {
 impl Cluster {
     pub(in crate::state) fn change_certificates(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         change: &CertificateChange,
     ) -> Reply {
-        let account = step.account;
-        let now = step.now;
+        let account = context.account;
+        let now = context.now;
         let (CertificateChange::Add { thumbprint, .. }
         | CertificateChange::Delete { thumbprint }
         | CertificateChange::Keep { thumbprint }) = change;
 
-        let is_named = self.pools_with_certificate(account, thumbprint).next().is_some();
-        let all = &mut self.account_mut(account)?.certificates;
-        let known = all.get(thumbprint).cloned();
+        let is_referenced = self.pools_with_certificate(account, thumbprint).next().is_some();
+        let certificates = &mut self.account_mut(account)?.certificates;
+        let existing = certificates.get(thumbprint).cloned();
 
-        let changed = match (change, known) {
+        let changed = match (change, existing) {
             (CertificateChange::Add { .. }, Some(_)) => {
                 return Err(RefusalCode::CertificateExists.into());
             }
-            (CertificateChange::Add { .. }, None) if all.len() >= CERTIFICATES_MAX => {
+            (CertificateChange::Add { .. }, None) if certificates.len() >= CERTIFICATES_MAX => {
                 return Err(RefusalCode::OperationInvalidForCurrentState.into());
             }
             (CertificateChange::Add { thumbprint, public_data }, None) => Certificate {
@@ -70,25 +70,25 @@ impl Cluster {
                 deletion_failed: None,
             },
             (_, None) => return Err(RefusalCode::CertificateNotFound.into()),
-            (CertificateChange::Delete { .. }, Some(known)) if is_named => {
-                Certificate { deletion_failed: Some(now), ..known }
+            (CertificateChange::Delete { .. }, Some(existing)) if is_referenced => {
+                Certificate { deletion_failed: Some(now), ..existing }
             }
             (CertificateChange::Delete { .. }, Some(_)) => {
-                all.remove(thumbprint);
-                step.delete(keys::certificate(account, thumbprint));
-                return Ok(Outcome::Done);
+                certificates.remove(thumbprint);
+                context.delete(keys::certificate(account, thumbprint));
+                return Ok(CommandOutcome::Done);
             }
             (CertificateChange::Keep { .. }, Some(Certificate { deletion_failed: None, .. })) => {
                 return Err(RefusalCode::CertificateStateActive.into());
             }
-            (CertificateChange::Keep { .. }, Some(known)) => {
-                Certificate { deletion_failed: None, ..known }
+            (CertificateChange::Keep { .. }, Some(existing)) => {
+                Certificate { deletion_failed: None, ..existing }
             }
         };
 
-        step.put(keys::certificate(account, thumbprint), &changed);
-        all.insert(thumbprint.clone(), changed);
-        Ok(Outcome::Done)
+        context.put(keys::certificate(account, thumbprint), &changed);
+        certificates.insert(thumbprint.clone(), changed);
+        Ok(CommandOutcome::Done)
     }
 
     /// Returns an account's certificates, ordered by thumbprint.
@@ -103,11 +103,11 @@ impl Cluster {
         account: AccountId,
         thumbprint: &'a str,
     ) -> impl Iterator<Item = String> + 'a {
-        let names_it = move |key| {
+        let refers_to_certificate = move |key| {
             self.pool(key).is_some_and(|pool| pool.spec.others.as_str().contains(thumbprint))
         };
         self.pools(account, None)
-            .filter(move |pool| names_it(pool.key))
+            .filter(move |pool| refers_to_certificate(pool.key))
             .map(|pool| pool.id.to_string())
     }
 }
@@ -116,7 +116,7 @@ impl Cluster {
 mod tests {
     use super::*;
     use crate::state::testing::{ACCOUNT, World, code, pool_id, pool_spec};
-    use crate::state::{Action, Condition};
+    use crate::state::{Action, Precondition};
 
     #[test]
     fn one_that_a_pool_names_stays() {
@@ -142,7 +142,7 @@ mod tests {
         assert_eq!(w.reload().digest(), w.cluster.digest());
         w.ok(keep());
         assert!(!failed(&w));
-        w.ok(Action::PoolDelete { pool: pool_id("p"), condition: Condition::default() });
+        w.ok(Action::PoolDelete { pool: pool_id("p"), condition: Precondition::default() });
         w.obey();
         w.ok(delete());
         assert_eq!(w.cluster.certificates(ACCOUNT).count(), 0);

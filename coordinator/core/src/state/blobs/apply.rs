@@ -1,68 +1,78 @@
 //! Applying actions to one account's containers and blobs.
 
-use super::super::keys::{self, Table};
-use super::super::reply::{Outcome, Refusal, RefusalCode, Reply, Version};
-use super::super::{Batch, Condition};
-use super::by_name::ByName;
-use super::leases::{self, LeaseChange, Leased};
-use super::records::{Blob, BlobExtra, Block, BlockRow, BlockSet, Container, Headers, Row, encode};
-use super::{ACCOUNT_ROW, BlobAction, COPIES_MAX, Composed, SERVICE_ROW, STAGED_MAX, Space};
+use super::super::keys::{self, StoreTable};
+use super::super::reply::{CommandOutcome, RecordVersion, Refusal, RefusalCode, Reply};
+use super::super::{Precondition, WriteBatch};
+use super::blob_map::BlobMap;
+use super::leases::{self, LeaseChange, LeaseTarget};
+use super::records::{
+    BlobContainer, BlobExtra, BlobRecord, BlobTableRow, BlockRow, BlockSet, Headers, StagedBlock,
+    encode,
+};
+use super::{
+    ACCOUNT_ROW, AccountBlobs, BlobAction, BlockListBasis, COPIES_MAX, SERVICE_ROW, STAGED_MAX,
+};
 use lote_types::content::Manifest;
 use lote_types::model::{AccountId, Timestamp};
 use std::collections::BTreeMap;
 
 /// The destination of row writes: the account, and the batch of the current log entry.
-pub(super) struct Rows<'a> {
+pub(super) struct BlobRowWriter<'a> {
     pub account: AccountId,
-    pub batch: &'a mut Batch,
+    pub batch: &'a mut WriteBatch,
 }
 
-impl Rows<'_> {
-    pub fn put(&mut self, table: Table, numbers: &[u64], row: &impl Row) {
+impl BlobRowWriter<'_> {
+    pub fn put(&mut self, table: StoreTable, numbers: &[u64], row: &impl BlobTableRow) {
         self.batch.writes.push((self.key(table, numbers), Some(encode(row))));
     }
 
-    fn put_of_account(&mut self, name: u8, row: &impl Row) {
-        let key = keys::key(self.account, Table::Container, &[name]).into_vec();
+    fn put_account_row(&mut self, suffix: u8, row: &impl BlobTableRow) {
+        let key = keys::key(self.account, StoreTable::Container, &[suffix]).into_vec();
         self.batch.writes.push((key, Some(encode(row))));
     }
 
-    pub fn remove(&mut self, table: Table, numbers: &[u64]) {
+    pub fn remove(&mut self, table: StoreTable, numbers: &[u64]) {
         self.batch.writes.push((self.key(table, numbers), None));
     }
 
-    pub fn remove_blob(&mut self, blob: &Blob) {
-        self.remove(Table::Blob, &[blob.key]);
+    pub fn remove_blob(&mut self, blob: &BlobRecord) {
+        self.remove(StoreTable::Blob, &[blob.key]);
         if !blob.extras.is_empty() {
-            self.remove(Table::Blob, &[blob.key, 0]);
+            self.remove(StoreTable::Blob, &[blob.key, 0]);
         }
     }
 
-    fn key(&self, table: Table, numbers: &[u64]) -> Vec<u8> {
-        let rest: Vec<u8> = numbers.iter().flat_map(|number| number.to_be_bytes()).collect();
-        keys::key(self.account, table, &rest).into_vec()
+    fn key(&self, table: StoreTable, numbers: &[u64]) -> Vec<u8> {
+        let suffix: Vec<u8> = numbers.iter().flat_map(|number| number.to_be_bytes()).collect();
+        keys::key(self.account, table, &suffix).into_vec()
     }
 }
 
-impl Space {
+impl AccountBlobs {
     pub(super) fn apply(
         &mut self,
         account: AccountId,
         now: Timestamp,
         action: &BlobAction,
-        batch: &mut Batch,
+        batch: &mut WriteBatch,
     ) -> Reply {
-        let before = self.next;
-        let mut rows = Rows { account, batch };
-        let reply = self.act(now, action, &mut rows);
+        let previous_counter = self.counter;
+        let mut rows = BlobRowWriter { account, batch };
+        let reply = self.apply_action(now, action, &mut rows);
 
-        if self.next != before {
-            rows.put(Table::Container, &[], &self.next);
+        if self.counter != previous_counter {
+            rows.put(StoreTable::Container, &[], &self.counter);
         }
         reply
     }
 
-    fn act(&mut self, now: Timestamp, action: &BlobAction, rows: &mut Rows) -> Reply {
+    fn apply_action(
+        &mut self,
+        now: Timestamp,
+        action: &BlobAction,
+        rows: &mut BlobRowWriter,
+    ) -> Reply {
         let (lease, action) = match action {
             BlobAction::Holding { lease, action } => (Some(*lease), &**action),
             action => (None, action),
@@ -97,29 +107,30 @@ impl Space {
                 metadata,
                 composed,
             } => {
-                let new = NewBlob {
+                let new_blob = NewBlob {
                     content,
                     headers,
                     metadata,
                     composed: composed.as_ref(),
                     extras: &[],
                 };
-                self.put(now, container, blob, condition, new, rows)
+                self.put_blob(now, container, blob, condition, new_blob, rows)
             }
             BlobAction::Stage { container, blob, id, content } => {
-                self.stage(now, container, blob, id, content, rows)
+                self.stage_block(now, container, blob, id, content, rows)
             }
             BlobAction::Delete { container, blob, condition } => {
                 let (_, container) = self.container_mut(container)?;
-                let found = container.blobs.get(blob.as_str()).ok_or(RefusalCode::BlobNotFound)?;
-                condition.check_blob(Some(found.version))?;
+                let existing =
+                    container.blobs.get(blob.as_str()).ok_or(RefusalCode::BlobNotFound)?;
+                condition.check_blob(Some(existing.version))?;
 
-                rows.remove_blob(found);
+                rows.remove_blob(existing);
                 container.blobs.remove(blob.as_str());
-                Ok(Outcome::Done)
+                Ok(CommandOutcome::Done)
             }
             BlobAction::SetMetadata { container, blob, condition, metadata } => {
-                self.change(now, container, blob, condition, rows, |blob| {
+                self.change_blob(now, container, blob, condition, rows, |blob| {
                     blob.metadata = metadata.clone().into();
                 })
             }
@@ -131,32 +142,43 @@ impl Space {
                 metadata,
                 keeps_etag,
             } => {
-                let (key, holder) = self.container_mut(container)?;
-                let found = holder.blobs.get(name.as_str()).ok_or(RefusalCode::BlobNotFound)?;
-                if found.version.etag != *base || found.metadata[..] != before[..] {
+                let (key, container_record) = self.container_mut(container)?;
+                let existing =
+                    container_record.blobs.get(name.as_str()).ok_or(RefusalCode::BlobNotFound)?;
+                if existing.version.etag != *base || existing.metadata[..] != before[..] {
                     return Err(RefusalCode::ConditionNotMet.into());
                 }
 
-                let edit = |blob: &mut Blob| blob.metadata = metadata.clone().into();
+                let edit = |blob: &mut BlobRecord| blob.metadata = metadata.clone().into();
                 if !keeps_etag {
-                    return self.change(now, container, name, &Condition::default(), rows, edit);
+                    return self.change_blob(
+                        now,
+                        container,
+                        name,
+                        &Precondition::default(),
+                        rows,
+                        edit,
+                    );
                 }
 
-                let blob = holder.blobs.change(name, edit).ok_or(RefusalCode::BlobNotFound)?;
-                rows.put(Table::Blob, &[blob.key], &blob.row(key, name));
-                Ok(Outcome::Blob(blob.version))
+                let blob =
+                    container_record.blobs.change(name, edit).ok_or(RefusalCode::BlobNotFound)?;
+                rows.put(StoreTable::Blob, &[blob.key], &blob.row(key, name));
+                Ok(CommandOutcome::Blob(blob.version))
             }
             BlobAction::SetHeaders { container, blob, condition, headers } => {
-                self.change(now, container, blob, condition, rows, |blob| blob.set_headers(headers))
+                self.change_blob(now, container, blob, condition, rows, |blob| {
+                    blob.set_headers(headers)
+                })
             }
-            BlobAction::Sweep => Ok(Outcome::Continued { more: self.sweep(now, rows) }),
+            BlobAction::Sweep => Ok(CommandOutcome::Continued { more: self.sweep(now, rows) }),
             BlobAction::ContainerPolicies { name, condition, policies } => {
                 self.change_container(now, name, condition, rows, |rows, key, container| {
                     container.policies.clone_from(policies);
                     if policies.is_empty() {
-                        rows.remove(Table::Container, &[key, 0])
+                        rows.remove(StoreTable::Container, &[key, 0])
                     } else {
-                        rows.put(Table::Container, &[key, 0], policies)
+                        rows.put(StoreTable::Container, &[key, 0], policies)
                     }
                 })
             }
@@ -169,27 +191,27 @@ impl Space {
                 metadata,
                 extras,
             } => {
-                let new = NewBlob { content, headers, metadata, composed: None, extras };
-                self.put(now, container, blob, condition, new, rows)
+                let new_blob = NewBlob { content, headers, metadata, composed: None, extras };
+                self.put_blob(now, container, blob, condition, new_blob, rows)
             }
             BlobAction::Copies { copies } => {
                 let copies = *copies;
                 if !(1..=COPIES_MAX).contains(&copies) {
-                    let why = format!("copies is {copies}; it must be 1 to {COPIES_MAX}");
-                    return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
+                    let reason = format!("copies is {copies}; it must be 1 to {COPIES_MAX}");
+                    return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(reason));
                 }
 
                 self.copies = Some(copies);
-                rows.put_of_account(ACCOUNT_ROW, &copies);
-                Ok(Outcome::Done)
+                rows.put_account_row(ACCOUNT_ROW, &copies);
+                Ok(CommandOutcome::Done)
             }
             BlobAction::Service { parts } => {
-                self.service.extend(parts.iter().cloned());
-                rows.put_of_account(SERVICE_ROW, &self.service);
-                Ok(Outcome::Done)
+                self.service_properties.extend(parts.iter().cloned());
+                rows.put_account_row(SERVICE_ROW, &self.service_properties);
+                Ok(CommandOutcome::Done)
             }
             BlobAction::Append { container, blob, condition, base, content } => {
-                self.append(now, (container, blob), condition, *base, content, rows)
+                self.append_block(now, (container, blob), condition, *base, content, rows)
             }
         }
     }
@@ -198,10 +220,10 @@ impl Space {
     fn check_lease(
         &mut self,
         now: Timestamp,
-        named: Option<u128>,
+        lease_id: Option<u128>,
         action: &BlobAction,
     ) -> Result<(), Refusal> {
-        let (container, blob, needs_it) = match action {
+        let (container, blob, requires_lease_id) = match action {
             BlobAction::Put { container, blob, .. }
             | BlobAction::PutWith { container, blob, .. }
             | BlobAction::Stage { container, blob, .. }
@@ -219,11 +241,13 @@ impl Space {
         // Skip the lease check if the container is missing: applying the action reports that error.
         let Ok((_, container)) = self.container_mut(container) else { return Ok(()) };
         let (lease, kind) = match blob {
-            Some(blob) => (container.blobs.get(blob.as_str()).and_then(Blob::lease), Leased::Blob),
-            None => (container.lease.as_ref(), Leased::Container),
+            Some(blob) => {
+                (container.blobs.get(blob.as_str()).and_then(BlobRecord::lease), LeaseTarget::Blob)
+            }
+            None => (container.lease.as_ref(), LeaseTarget::Container),
         };
 
-        leases::check(lease, named, (kind, needs_it), now)
+        leases::check(lease, lease_id, (kind, requires_lease_id), now)
             .map_err(|code| RefusalCode::Lease(code).into())
     }
 
@@ -231,61 +255,61 @@ impl Space {
         &mut self,
         now: Timestamp,
         (container, name): (&str, &str),
-        condition: &Condition,
+        condition: &Precondition,
         change: LeaseChange,
-        rows: &mut Rows,
+        rows: &mut BlobRowWriter,
     ) -> Reply {
         let (container_key, container) = self.container_mut(container)?;
-        let found = container.blobs.get(name).ok_or(RefusalCode::BlobNotFound)?;
-        condition.check_blob(Some(found.version))?;
+        let existing = container.blobs.get(name).ok_or(RefusalCode::BlobNotFound)?;
+        condition.check_blob(Some(existing.version))?;
 
-        let (lease, seconds) =
-            leases::change(found.lease().copied(), change, now).map_err(RefusalCode::Lease)?;
+        let (lease, seconds) = leases::apply_change(existing.lease().copied(), change, now)
+            .map_err(RefusalCode::Lease)?;
         let changed = container.blobs.change(name, |blob| blob.set_lease(lease));
         let blob = changed.ok_or(RefusalCode::BlobNotFound)?;
 
         if blob.extras.is_empty() {
-            rows.remove(Table::Blob, &[blob.key, 0])
+            rows.remove(StoreTable::Blob, &[blob.key, 0])
         } else {
-            rows.put(Table::Blob, &[blob.key, 0], &blob.extras_row(container_key, name))
+            rows.put(StoreTable::Blob, &[blob.key, 0], &blob.extras_row(container_key, name))
         }
-        Ok(Outcome::Leased { version: blob.version, seconds })
+        Ok(CommandOutcome::Leased { version: blob.version, seconds })
     }
 
     fn lease_container(
         &mut self,
         now: Timestamp,
         name: &str,
-        condition: &Condition,
+        condition: &Precondition,
         change: LeaseChange,
-        rows: &mut Rows,
+        rows: &mut BlobRowWriter,
     ) -> Reply {
         let (key, container) = self.container_mut(name)?;
         check_container(condition, container)?;
 
         let (lease, seconds) =
-            leases::change(container.lease, change, now).map_err(RefusalCode::Lease)?;
+            leases::apply_change(container.lease, change, now).map_err(RefusalCode::Lease)?;
         container.lease = lease;
 
         match &container.lease {
-            Some(lease) => rows.put(Table::Container, &[key, 1], lease),
-            None => rows.remove(Table::Container, &[key, 1]),
+            Some(lease) => rows.put(StoreTable::Container, &[key, 1], lease),
+            None => rows.remove(StoreTable::Container, &[key, 1]),
         }
-        Ok(Outcome::Leased { version: container.version, seconds })
+        Ok(CommandOutcome::Leased { version: container.version, seconds })
     }
 
-    fn draw(&mut self) -> u64 {
+    fn next_number(&mut self) -> u64 {
         // Skip 0, which means "no key" and "no generation".
-        self.next = self.next.max(1).saturating_add(1);
-        self.next
+        self.counter = self.counter.max(1).saturating_add(1);
+        self.counter
     }
 
-    fn new_version(&mut self, now: Timestamp) -> Version {
-        Version { etag: self.draw(), modified: now }
+    fn new_version(&mut self, now: Timestamp) -> RecordVersion {
+        RecordVersion { etag: self.next_number(), modified: now }
     }
 
-    fn container_mut(&mut self, name: &str) -> Result<(u64, &mut Container), Refusal> {
-        let key = *self.names.get(name).ok_or(RefusalCode::ContainerNotFound)?;
+    fn container_mut(&mut self, name: &str) -> Result<(u64, &mut BlobContainer), Refusal> {
+        let key = *self.container_keys.get(name).ok_or(RefusalCode::ContainerNotFound)?;
         let container = self.containers.get_mut(&key).ok_or(RefusalCode::ContainerNotFound)?;
         Ok((key, container))
     }
@@ -294,9 +318,9 @@ impl Space {
         &mut self,
         now: Timestamp,
         name: &str,
-        condition: &Condition,
-        rows: &mut Rows,
-        edit: impl FnOnce(&mut Rows, u64, &mut Container),
+        condition: &Precondition,
+        rows: &mut BlobRowWriter,
+        edit: impl FnOnce(&mut BlobRowWriter, u64, &mut BlobContainer),
     ) -> Reply {
         check_container(condition, self.container_mut(name)?.1)?;
 
@@ -304,8 +328,8 @@ impl Space {
         let (key, container) = self.container_mut(name)?;
         edit(rows, key, container);
         container.version = version;
-        rows.put(Table::Container, &[key], &container.row(false));
-        Ok(Outcome::Record(version))
+        rows.put(StoreTable::Container, &[key], &container.row(false));
+        Ok(CommandOutcome::Record(version))
     }
 
     fn create_container(
@@ -313,49 +337,54 @@ impl Space {
         now: Timestamp,
         name: &str,
         metadata: &super::Metadata,
-        rows: &mut Rows,
+        rows: &mut BlobRowWriter,
     ) -> Reply {
-        if self.names.contains_key(name) {
+        if self.container_keys.contains_key(name) {
             return Err(RefusalCode::ContainerAlreadyExists.into());
         }
 
-        let key = self.draw();
+        let key = self.next_number();
         let version = self.new_version(now);
-        let container = Container {
+        let container = BlobContainer {
             name: name.into(),
             created: now,
             version,
             metadata: metadata.clone(),
             policies: Vec::new(),
             lease: None,
-            blobs: ByName::default(),
+            blobs: BlobMap::default(),
             staged: BTreeMap::new(),
         };
 
-        rows.put(Table::Container, &[key], &container.row(false));
+        rows.put(StoreTable::Container, &[key], &container.row(false));
         self.containers.insert(key, container);
-        self.names.insert(name.into(), key);
-        Ok(Outcome::Record(version))
+        self.container_keys.insert(name.into(), key);
+        Ok(CommandOutcome::Record(version))
     }
 
-    fn delete_container(&mut self, name: &str, condition: &Condition, rows: &mut Rows) -> Reply {
+    fn delete_container(
+        &mut self,
+        name: &str,
+        condition: &Precondition,
+        rows: &mut BlobRowWriter,
+    ) -> Reply {
         let (key, container) = self.container_mut(name)?;
         check_container(condition, container)?;
 
-        rows.put(Table::Container, &[key], &container.row(true));
-        self.names.remove(name);
-        self.dead_containers.insert(key);
-        Ok(Outcome::Done)
+        rows.put(StoreTable::Container, &[key], &container.row(true));
+        self.container_keys.remove(name);
+        self.detached_containers.insert(key);
+        Ok(CommandOutcome::Done)
     }
 
-    fn put(
+    fn put_blob(
         &mut self,
         now: Timestamp,
         container_name: &str,
         name: &str,
-        condition: &Condition,
-        new: NewBlob,
-        rows: &mut Rows,
+        condition: &Precondition,
+        new_blob: NewBlob,
+        rows: &mut BlobRowWriter,
     ) -> Reply {
         let (container_key, container) = self.container_mut(container_name)?;
         let old = container.blobs.get(name);
@@ -364,13 +393,13 @@ impl Space {
         let old_version = old.map(|old| old.version);
         let had_extras = old.is_some_and(|old| !old.extras.is_empty());
         // An active lease survives its holder's write. Any other write clears the lease.
-        let lease = old.and_then(Blob::lease).filter(|lease| lease.is_active(now)).copied();
+        let lease = old.and_then(BlobRecord::lease).filter(|lease| lease.is_active(now)).copied();
         let staged = container.staged.get(name).copied();
 
         condition.check_blob(old_version)?;
-        if let Some(composed) = new.composed {
+        if let Some(composed) = new_blob.composed {
             let generation =
-                staged.and_then(|set| self.sets.get(&set)).map_or(0, |set| set.generation);
+                staged.and_then(|set| self.block_sets.get(&set)).map_or(0, |set| set.generation);
             let base_changed =
                 composed.base.is_some() && composed.base != old_version.map(|old| old.etag);
             if composed.generation != generation || base_changed {
@@ -380,31 +409,31 @@ impl Space {
 
         let key = match old_key {
             Some(key) => key,
-            None => self.draw(),
+            None => self.next_number(),
         };
         let version = self.new_version(now);
-        let mut blob = Blob {
+        let mut blob = BlobRecord {
             key,
             created,
             version,
-            content: *new.content,
-            blocks: new.composed.map(|composed| Box::new(composed.list)),
-            metadata: new.metadata.clone().into(),
+            content: *new_blob.content,
+            blocks: new_blob.composed.map(|composed| Box::new(composed.list)),
+            metadata: new_blob.metadata.clone().into(),
             content_md5: None,
             other_headers: None,
-            extras: new.extras.into(),
+            extras: new_blob.extras.into(),
         };
 
-        blob.set_headers(new.headers);
+        blob.set_headers(new_blob.headers);
         if lease.is_some() {
             blob.set_lease(lease);
         }
 
-        rows.put(Table::Blob, &[key], &blob.row(container_key, name));
+        rows.put(StoreTable::Blob, &[key], &blob.row(container_key, name));
         if !blob.extras.is_empty() {
-            rows.put(Table::Blob, &[key, 0], &blob.extras_row(container_key, name));
+            rows.put(StoreTable::Blob, &[key, 0], &blob.extras_row(container_key, name));
         } else if had_extras {
-            rows.remove(Table::Blob, &[key, 0]);
+            rows.remove(StoreTable::Blob, &[key, 0]);
         }
 
         if let Some(container) = self.containers.get_mut(&container_key) {
@@ -413,97 +442,98 @@ impl Space {
         if let Some(set) = staged {
             self.detach_set(set, rows);
         }
-        Ok(Outcome::Blob(version))
+        Ok(CommandOutcome::Blob(version))
     }
 
-    fn append(
+    fn append_block(
         &mut self,
         now: Timestamp,
         (container, name): (&str, &str),
-        condition: &Condition,
+        condition: &Precondition,
         base: u64,
         content: &Manifest,
-        rows: &mut Rows,
+        rows: &mut BlobRowWriter,
     ) -> Reply {
-        let found =
+        let existing =
             self.container_mut(container)?.1.blobs.get(name).ok_or(RefusalCode::BlobNotFound)?;
-        condition.check_blob(Some(found.version))?;
+        condition.check_blob(Some(existing.version))?;
 
-        let grows = found.appended().is_some() && found.content.length <= content.length;
-        if found.version.etag != base || !grows {
+        let grows = existing.appended().is_some() && existing.content.length <= content.length;
+        if existing.version.etag != base || !grows {
             return Err(RefusalCode::Fenced.into());
         }
 
-        let outcome = self.change(now, container, name, &Condition::default(), rows, |blob| {
-            blob.content = *content;
-            for extra in &mut blob.extras {
-                if let BlobExtra::Append { blocks } = extra {
-                    *blocks = blocks.saturating_add(1);
+        let outcome =
+            self.change_blob(now, container, name, &Precondition::default(), rows, |blob| {
+                blob.content = *content;
+                for extra in &mut blob.extras {
+                    if let BlobExtra::Append { blocks } = extra {
+                        *blocks = blocks.saturating_add(1);
+                    }
                 }
-            }
-        })?;
+            })?;
 
         let (container_key, container) = self.container_mut(container)?;
         if let Some(blob) = container.blobs.get(name) {
-            rows.put(Table::Blob, &[blob.key, 0], &blob.extras_row(container_key, name));
+            rows.put(StoreTable::Blob, &[blob.key, 0], &blob.extras_row(container_key, name));
         }
         Ok(outcome)
     }
 
-    fn change(
+    fn change_blob(
         &mut self,
         now: Timestamp,
         container: &str,
         name: &str,
-        condition: &Condition,
-        rows: &mut Rows,
-        edit: impl FnOnce(&mut Blob),
+        condition: &Precondition,
+        rows: &mut BlobRowWriter,
+        edit: impl FnOnce(&mut BlobRecord),
     ) -> Reply {
-        let found =
+        let existing =
             self.container_mut(container)?.1.blobs.get(name).ok_or(RefusalCode::BlobNotFound)?;
-        condition.check_blob(Some(found.version))?;
+        condition.check_blob(Some(existing.version))?;
 
         // Allocate the new version (ETag) only after the checks, so that a refusal does not advance
         // the counter.
         let version = self.new_version(now);
         let (container_key, container) = self.container_mut(container)?;
 
-        let mut had_lease = false;
+        let mut had_expired_lease = false;
         let changed = container.blobs.change(name, |blob| {
             edit(blob);
             blob.version = version;
             // Remove an expired lease, so that its holder cannot renew it after another client has
             // written the blob.
-            had_lease = blob.lease().is_some_and(|lease| !lease.is_active(now));
-            if had_lease {
+            had_expired_lease = blob.lease().is_some_and(|lease| !lease.is_active(now));
+            if had_expired_lease {
                 blob.set_lease(None);
             }
         });
         let blob = changed.ok_or(RefusalCode::BlobNotFound)?;
 
-        if had_lease {
+        if had_expired_lease {
             if blob.extras.is_empty() {
-                rows.remove(Table::Blob, &[blob.key, 0])
+                rows.remove(StoreTable::Blob, &[blob.key, 0])
             } else {
-                rows.put(Table::Blob, &[blob.key, 0], &blob.extras_row(container_key, name))
+                rows.put(StoreTable::Blob, &[blob.key, 0], &blob.extras_row(container_key, name))
             }
         }
-        rows.put(Table::Blob, &[blob.key], &blob.row(container_key, name));
-        Ok(Outcome::Blob(version))
+        rows.put(StoreTable::Blob, &[blob.key], &blob.row(container_key, name));
+        Ok(CommandOutcome::Blob(version))
     }
 
-    fn stage(
+    fn stage_block(
         &mut self,
         now: Timestamp,
         container_name: &str,
         name: &str,
         id: &str,
         content: &Manifest,
-        rows: &mut Rows,
+        rows: &mut BlobRowWriter,
     ) -> Reply {
         let (container_key, container) = self.container_mut(container_name)?;
-        let known = container.staged.get(name).copied();
-        if let Some(set) = known.and_then(|set| self.sets.get(&set)) {
+        let existing_set = container.staged.get(name).copied();
+        if let Some(set) = existing_set.and_then(|set| self.block_sets.get(&set)) {
             if set.blocks.keys().next().is_some_and(|other| other.len() != id.len()) {
                 let detail = "all block ids of a blob must have the same length";
                 return Err(Refusal::from(RefusalCode::InvalidBlobOrBlock).because(detail));
@@ -514,37 +544,41 @@ impl Space {
             }
         }
 
-        let set_key = match known {
+        let set_key = match existing_set {
             Some(key) => key,
-            None => self.draw(),
+            None => self.next_number(),
         };
-        let generation = self.draw();
-        if known.is_none()
+        let generation = self.next_number();
+        if existing_set.is_none()
             && let Some(container) = self.containers.get_mut(&container_key)
         {
             container.staged.insert(name.into(), set_key);
         }
 
-        let set = self.sets.entry(set_key).or_insert_with(|| BlockSet {
+        let set = self.block_sets.entry(set_key).or_insert_with(|| BlockSet {
             container: container_key,
             blob: name.into(),
             generation,
-            last: now,
+            last_staged: now,
             blocks: BTreeMap::new(),
         });
 
-        self.by_age.remove(&(set.last, set_key));
-        set.last = now;
+        self.block_sets_by_age.remove(&(set.last_staged, set_key));
+        set.last_staged = now;
         set.generation = generation;
-        self.by_age.insert((now, set_key));
+        self.block_sets_by_age.insert((now, set_key));
 
         // A replaced block keeps its row key. A new block uses the generation number as its key,
         // because that number is never reused.
-        let n = set.blocks.get(id).map_or(generation, |block| block.n);
-        rows.put(Table::Block, &[set_key], &set.row(false));
-        rows.put(Table::Block, &[set_key, n], &BlockRow { id: id.into(), content: *content });
-        set.blocks.insert(id.into(), Block { n, content: *content });
-        Ok(Outcome::Blob(Version { etag: generation, modified: now }))
+        let number = set.blocks.get(id).map_or(generation, |block| block.number);
+        rows.put(StoreTable::Block, &[set_key], &set.row(false));
+        rows.put(
+            StoreTable::Block,
+            &[set_key, number],
+            &BlockRow { id: id.into(), content: *content },
+        );
+        set.blocks.insert(id.into(), StagedBlock { number, content: *content });
+        Ok(CommandOutcome::Blob(RecordVersion { etag: generation, modified: now }))
     }
 }
 
@@ -552,10 +586,10 @@ struct NewBlob<'a> {
     content: &'a Manifest,
     headers: &'a Headers,
     metadata: &'a super::Metadata,
-    composed: Option<&'a Composed>,
+    composed: Option<&'a BlockListBasis>,
     extras: &'a [BlobExtra],
 }
 
-fn check_container(condition: &Condition, container: &Container) -> Result<(), RefusalCode> {
+fn check_container(condition: &Precondition, container: &BlobContainer) -> Result<(), RefusalCode> {
     condition.judge(Some(container.version)).map_err(|_| RefusalCode::ConditionNotMet)
 }

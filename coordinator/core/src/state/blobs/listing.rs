@@ -1,7 +1,7 @@
 //! Paginated listings of containers and blobs: sorted by name, filtered by prefix, and grouped by
 //! delimiter.
 
-use super::{Blob, Blobs, Container};
+use super::{BlobCatalog, BlobContainer, BlobRecord};
 use crate::state::RefusalCode;
 use lote_types::model::AccountId;
 use std::ops::Bound;
@@ -12,53 +12,56 @@ const FIRST_VISIBLE: &str = "$";
 
 /// One entry of a blob listing.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Item<'a> {
-    Blob(&'a str, &'a Blob),
+pub enum BlobListEntry<'a> {
+    Blob(&'a str, &'a BlobRecord),
     /// A virtual directory: stands for all blobs whose names continue after the delimiter.
     Prefix(&'a str),
 }
 
-impl Item<'_> {
+impl BlobListEntry<'_> {
     pub fn name(&self) -> &str {
         match self {
-            Item::Blob(name, _) | Item::Prefix(name) => name,
+            BlobListEntry::Blob(name, _) | BlobListEntry::Prefix(name) => name,
         }
     }
 }
 
 /// Entries of one page, and the name at which the next page starts.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Page<T> {
+pub struct BlobListPage<T> {
     pub items: Vec<T>,
     pub next: Option<String>,
 }
 
-impl Container {
+impl BlobContainer {
     /// The blobs with this prefix, from the name `from` on.
     pub fn blobs_from(
         &self,
         prefix: String,
         from: &str,
-    ) -> impl Iterator<Item = (&str, &Blob)> + use<'_> {
-        let all =
+    ) -> impl Iterator<Item = (&str, &BlobRecord)> + use<'_> {
+        let entries =
             self.blobs.range::<str, _>((Bound::Included(from.max(&prefix)), Bound::Unbounded));
-        all.map(|(name, blob)| (&**name, blob))
+        entries
+            .map(|(name, blob)| (&**name, blob))
             .take_while(move |(name, _)| name.starts_with(&prefix))
     }
 }
 
-impl Blobs {
+impl BlobCatalog {
     /// All containers with this prefix, hidden ones too.
     pub fn containers_with<'a>(
         &'a self,
         account: AccountId,
         prefix: &'a str,
-    ) -> impl Iterator<Item = &'a Container> {
-        self.spaces.get(&account).into_iter().flat_map(move |space| {
-            let names = space.names.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+    ) -> impl Iterator<Item = &'a BlobContainer> {
+        self.accounts.get(&account).into_iter().flat_map(move |account_blobs| {
+            let names = account_blobs
+                .container_keys
+                .range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
             names
                 .take_while(move |(name, _)| name.starts_with(prefix))
-                .filter_map(|(_, key)| space.containers.get(key))
+                .filter_map(|(_, key)| account_blobs.containers.get(key))
         })
     }
 
@@ -68,55 +71,58 @@ impl Blobs {
         account: AccountId,
         prefix: &str,
         marker: &str,
-        max: usize,
-    ) -> Page<&Container> {
-        let mut page = Page { items: Vec::new(), next: None };
-        let Some(space) = self.spaces.get(&account) else { return page };
+        limit: usize,
+    ) -> BlobListPage<&BlobContainer> {
+        let mut page = BlobListPage { items: Vec::new(), next: None };
+        let Some(account_blobs) = self.accounts.get(&account) else { return page };
 
         let start = Bound::Included(prefix.max(marker).max(FIRST_VISIBLE));
-        for (name, key) in space.names.range::<str, _>((start, Bound::Unbounded)) {
+        for (name, key) in account_blobs.container_keys.range::<str, _>((start, Bound::Unbounded)) {
             if !name.starts_with(prefix) {
                 break;
             }
-            if page.items.len() == max {
+            if page.items.len() == limit {
                 page.next = Some(name.to_string());
                 break;
             }
-            page.items.extend(space.containers.get(key));
+            page.items.extend(account_blobs.containers.get(key));
         }
         page
     }
 
-    /// Finds matching blobs in one container, or in all containers that `is_seen` accepts, starting
-    /// at a container and blob name. The page ends after `max` blobs, or when `is_over` (called
-    /// before each blob) returns true. The next page starts at `CONTAINER/NAME`.
+    /// Finds matching blobs in one container, or in all containers that `is_visible` accepts,
+    /// starting at a container and blob name. The page ends after `limit` blobs, or when
+    /// `should_stop` (called before each blob) returns true. The next page starts at
+    /// `CONTAINER/NAME`.
     pub fn search(
         &self,
         account: AccountId,
-        only: Option<&str>,
-        (first, from): (&str, &str),
-        (max, mut is_over): (usize, impl FnMut() -> bool),
-        is_seen: impl Fn(&Container) -> bool,
-        is_wanted: impl Fn(&Container, &Blob) -> bool,
-    ) -> Page<(&Container, &str, &Blob)> {
-        let mut page = Page { items: Vec::new(), next: None };
-        let Some(space) = self.spaces.get(&account) else { return page };
+        only_container: Option<&str>,
+        (start_container, start_blob): (&str, &str),
+        (limit, mut should_stop): (usize, impl FnMut() -> bool),
+        is_visible: impl Fn(&BlobContainer) -> bool,
+        matches: impl Fn(&BlobContainer, &BlobRecord) -> bool,
+    ) -> BlobListPage<(&BlobContainer, &str, &BlobRecord)> {
+        let mut page = BlobListPage { items: Vec::new(), next: None };
+        let Some(account_blobs) = self.accounts.get(&account) else { return page };
 
-        let start = Bound::Included(only.unwrap_or(first).max(FIRST_VISIBLE));
-        let names = space.names.range::<str, _>((start, Bound::Unbounded));
-        let names = names.take_while(|(name, _)| only.is_none_or(|only| ***name == *only));
-        let containers = names.filter_map(|(_, key)| space.containers.get(key));
+        let start = Bound::Included(only_container.unwrap_or(start_container).max(FIRST_VISIBLE));
+        let names = account_blobs.container_keys.range::<str, _>((start, Bound::Unbounded));
+        let names = names.take_while(|(name, _)| {
+            only_container.is_none_or(|only_container| ***name == *only_container)
+        });
+        let containers = names.filter_map(|(_, key)| account_blobs.containers.get(key));
 
-        for container in containers.filter(|container| is_seen(container)) {
-            let from = if *container.name == *first { from } else { "" };
+        for container in containers.filter(|container| is_visible(container)) {
+            let start_blob = if *container.name == *start_container { start_blob } else { "" };
             for (name, blob) in
-                container.blobs.range::<str, _>((Bound::Included(from), Bound::Unbounded))
+                container.blobs.range::<str, _>((Bound::Included(start_blob), Bound::Unbounded))
             {
-                if page.items.len() == max || is_over() {
+                if page.items.len() == limit || should_stop() {
                     page.next = Some(format!("{}/{name}", container.name));
                     return page;
                 }
-                if is_wanted(container, blob) {
+                if matches(container, blob) {
                     page.items.push((container, name, blob));
                 }
             }
@@ -135,33 +141,33 @@ impl Blobs {
         prefix: &str,
         delimiter: Option<&str>,
         marker: &str,
-        max: usize,
-    ) -> Result<Page<Item<'_>>, RefusalCode> {
+        limit: usize,
+    ) -> Result<BlobListPage<BlobListEntry<'_>>, RefusalCode> {
         let blobs = &self.container(account, container)?.blobs;
-        let mut page = Page { items: Vec::new(), next: None };
+        let mut page = BlobListPage { items: Vec::new(), next: None };
         let mut start = prefix.max(marker).to_owned();
 
         'seek: loop {
             let from = Bound::Included(start.as_str());
             for (name, blob) in blobs.range::<str, _>((from, Bound::Unbounded)) {
                 let Some(rest) = name.strip_prefix(prefix) else { return Ok(page) };
-                let folded = delimiter
+                let directory = delimiter
                     .filter(|delimiter| !delimiter.is_empty())
                     .and_then(|delimiter| Some(rest.find(delimiter)? + delimiter.len()))
                     .map(|length| &name[..prefix.len() + length]);
 
-                if page.items.len() == max {
-                    page.next = Some(folded.unwrap_or(name).to_owned());
+                if page.items.len() == limit {
+                    page.next = Some(directory.unwrap_or(name).to_owned());
                     return Ok(page);
                 }
 
-                let Some(folded) = folded else {
-                    page.items.push(Item::Blob(name, blob));
+                let Some(directory) = directory else {
+                    page.items.push(BlobListEntry::Blob(name, blob));
                     continue;
                 };
 
-                page.items.push(Item::Prefix(folded));
-                match after_prefix(folded) {
+                page.items.push(BlobListEntry::Prefix(directory));
+                match after_prefix(directory) {
                     Some(after) => start = after,
                     None => return Ok(page),
                 }

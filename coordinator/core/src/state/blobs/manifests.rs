@@ -5,7 +5,7 @@
 //! stays in its place. Any other operation that gives old content a new name must first adopt the
 //! chunks, which resets their age so that the garbage collector keeps them.
 
-use super::{Blobs, COPIES_DEFAULT, Space};
+use super::{AccountBlobs, BlobCatalog, COPIES_DEFAULT};
 use lote_types::content::Manifest;
 use lote_types::model::AccountId;
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 pub struct ManifestCursor {
     /// The account at which to continue; `None` before the first account.
     account: Option<AccountId>,
-    stage: Stage,
+    phase: ManifestPhase,
     /// The block set or container at which to continue.
     key: u64,
     /// The name of the last listed block or blob in the block set or container `key`.
@@ -25,7 +25,7 @@ pub struct ManifestCursor {
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-enum Stage {
+enum ManifestPhase {
     #[default]
     Blocks,
     Blobs,
@@ -33,7 +33,7 @@ enum Stage {
 
 /// Content that a blob or a staged block refers to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Referred {
+pub struct ReferencedContent {
     pub content: Manifest,
     pub account: AccountId,
     pub container: Arc<str>,
@@ -44,60 +44,70 @@ pub struct Referred {
 }
 
 /// The page being filled, with its remaining capacity.
-struct Page {
-    left: usize,
+struct ManifestPageBuilder {
+    remaining: usize,
     /// The number of copies that the account requests.
     copies: u8,
-    found: Vec<Referred>,
+    items: Vec<ReferencedContent>,
 }
 
-impl Blobs {
-    /// Returns the manifests of about `max` records starting at `from`, and the cursor of the next
-    /// page if there is one.
+impl BlobCatalog {
+    /// Returns the manifests of about `limit` records starting at `cursor`, and the cursor of the
+    /// next page if there is one.
     pub fn manifests(
         &self,
-        from: &ManifestCursor,
-        max: usize,
-    ) -> (Vec<Referred>, Option<ManifestCursor>) {
-        let mut page = Page { left: max, copies: COPIES_DEFAULT, found: Vec::new() };
-        let mut from = from.clone();
-        let first = from.account.map_or(Bound::Unbounded, Bound::Included);
+        cursor: &ManifestCursor,
+        limit: usize,
+    ) -> (Vec<ReferencedContent>, Option<ManifestCursor>) {
+        let mut page =
+            ManifestPageBuilder { remaining: limit, copies: COPIES_DEFAULT, items: Vec::new() };
+        let mut cursor = cursor.clone();
+        let first = cursor.account.map_or(Bound::Unbounded, Bound::Included);
 
-        for (account, space) in self.spaces.range((first, Bound::Unbounded)) {
-            if from.account != Some(*account) {
-                from = ManifestCursor { account: Some(*account), ..ManifestCursor::default() };
+        for (account, account_blobs) in self.accounts.range((first, Bound::Unbounded)) {
+            if cursor.account != Some(*account) {
+                cursor = ManifestCursor { account: Some(*account), ..ManifestCursor::default() };
             }
-            page.copies = space.copies.unwrap_or(COPIES_DEFAULT);
-            if let Some(next) = space.manifests(&from, &mut page) {
-                return (page.found, Some(next));
+            page.copies = account_blobs.copies.unwrap_or(COPIES_DEFAULT);
+            if let Some(next) = account_blobs.manifests(&cursor, &mut page) {
+                return (page.items, Some(next));
             }
         }
-        (page.found, None)
+        (page.items, None)
     }
 }
 
-impl Space {
-    fn manifests(&self, from: &ManifestCursor, page: &mut Page) -> Option<ManifestCursor> {
-        let mut from = from.clone();
-        if from.stage == Stage::Blocks {
-            for (key, set) in self.sets.range(from.key..) {
+impl AccountBlobs {
+    fn manifests(
+        &self,
+        cursor: &ManifestCursor,
+        page: &mut ManifestPageBuilder,
+    ) -> Option<ManifestCursor> {
+        let mut cursor = cursor.clone();
+        if cursor.phase == ManifestPhase::Blocks {
+            for (key, set) in self.block_sets.range(cursor.key..) {
                 let container =
                     self.containers.get(&set.container).map_or("", |container| &container.name);
                 let names = (container, Some(&*set.blob));
-                let next =
-                    page.take(*key, names, &set.blocks, &from, |block| [Some(block.content), None]);
+                let next = page
+                    .fill(*key, names, &set.blocks, &cursor, |block| [Some(block.content), None]);
                 if next.is_some() {
                     return next;
                 }
             }
-            from =
-                ManifestCursor { account: from.account, stage: Stage::Blobs, key: 0, after: None };
+            cursor = ManifestCursor {
+                account: cursor.account,
+                phase: ManifestPhase::Blobs,
+                key: 0,
+                after: None,
+            };
         }
 
-        for (key, container) in self.containers.range(from.key..) {
-            let next = page.take(*key, (&container.name, None), &container.blobs, &from, |blob| {
-                [Some(blob.content), blob.blocks.as_deref().copied()]
-            });
+        for (key, container) in self.containers.range(cursor.key..) {
+            let next =
+                page.fill(*key, (&container.name, None), &container.blobs, &cursor, |blob| {
+                    [Some(blob.content), blob.blocks.as_deref().copied()]
+                });
             if next.is_some() {
                 return next;
             }
@@ -107,48 +117,53 @@ impl Space {
     }
 }
 
-impl Page {
+impl ManifestPageBuilder {
     /// Fills the page from one block set or container, and returns a cursor if entries remain.
     /// `names` has the container's name and, for a block set, the blob's name.
-    fn take<T>(
+    fn fill<T>(
         &mut self,
         key: u64,
         names: (&str, Option<&str>),
         records: &BTreeMap<Box<str>, T>,
-        from: &ManifestCursor,
+        cursor: &ManifestCursor,
         contents: impl Fn(&T) -> [Option<Manifest>; 2],
     ) -> Option<ManifestCursor> {
-        let mut after = from.after.clone().filter(|_| from.key == key);
-        if self.left == 0 {
-            return Some(ManifestCursor { account: from.account, stage: from.stage, key, after });
+        let mut after = cursor.after.clone().filter(|_| cursor.key == key);
+        if self.remaining == 0 {
+            return Some(ManifestCursor {
+                account: cursor.account,
+                phase: cursor.phase,
+                key,
+                after,
+            });
         }
 
-        self.left -= 1;
+        self.remaining -= 1;
         let container = Arc::from(names.0);
         let staged_for = names.1.map(Arc::from);
-        let account = from.account.unwrap_or_default();
+        let account = cursor.account.unwrap_or_default();
         let bound = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
 
         for (name, record) in records.range::<str, _>((bound, Bound::Unbounded)) {
-            if self.left == 0 {
+            if self.remaining == 0 {
                 // The cursor stores the last listed name, so it stays valid when entries are added
                 // between pages.
                 return Some(ManifestCursor {
-                    account: from.account,
-                    stage: from.stage,
+                    account: cursor.account,
+                    phase: cursor.phase,
                     key,
                     after,
                 });
             }
 
-            self.left -= 1;
+            self.remaining -= 1;
             let copies = self.copies;
             let blob = staged_for.clone().unwrap_or_else(|| Arc::from(&**name));
             let contents = contents(record).into_iter().flatten();
-            self.found.extend(contents.map(|content| {
+            self.items.extend(contents.map(|content| {
                 let container = Arc::clone(&container);
                 let blob = Arc::clone(&blob);
-                Referred { content, account, container, blob, copies }
+                ReferencedContent { content, account, container, blob, copies }
             }));
             after = Some(name.clone());
         }

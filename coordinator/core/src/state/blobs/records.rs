@@ -1,9 +1,9 @@
 //! Records in memory and their rows in the store. A row has the same data as its record, plus the
 //! names by which the record is looked up.
 
-use super::super::reply::Version;
-use super::by_name::ByName;
-use super::leases::Lease;
+use super::super::reply::RecordVersion;
+use super::blob_map::BlobMap;
+use super::leases::StorageLease;
 use lote_types::content::Manifest;
 use lote_types::model::Timestamp;
 use lote_types::protocol::codec;
@@ -49,13 +49,13 @@ pub enum BlobExtra {
         blocks: u32,
     },
     /// The blob was created by a copy.
-    Copied(Copied),
-    Lease(Lease),
+    Copied(CompletedCopy),
+    Lease(StorageLease),
 }
 
 /// The details of a completed copy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Copied {
+pub struct CompletedCopy {
     pub id: String,
     /// The URL of the copy's source, without the query string.
     pub source: String,
@@ -64,23 +64,23 @@ pub struct Copied {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Container {
+pub struct BlobContainer {
     pub name: Box<str>,
     pub created: Timestamp,
-    pub version: Version,
+    pub version: RecordVersion,
     pub metadata: Metadata,
     pub policies: Vec<AccessPolicy>,
-    pub lease: Option<Lease>,
-    pub(super) blobs: ByName,
+    pub lease: Option<StorageLease>,
+    pub(super) blobs: BlobMap,
     /// Maps each blob name to the key of its set of staged blocks.
     pub(super) staged: BTreeMap<Box<str>, u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Blob {
+pub struct BlobRecord {
     pub(super) key: u64,
     pub created: Timestamp,
-    pub version: Version,
+    pub version: RecordVersion,
     pub content: Manifest,
     /// The file that lists the ids and lengths of the committed blocks; `None` if the blob was not
     /// built from blocks.
@@ -92,7 +92,7 @@ pub struct Blob {
     pub(super) extras: Box<[BlobExtra]>,
 }
 
-impl Blob {
+impl BlobRecord {
     /// A number that orders the blobs of an account by their creation.
     pub fn serial(&self) -> u64 {
         self.key
@@ -113,7 +113,7 @@ impl Blob {
     }
 
     /// The copy operation that created the blob, if any.
-    pub fn copied(&self) -> Option<&Copied> {
+    pub fn copied(&self) -> Option<&CompletedCopy> {
         self.extras.iter().find_map(|extra| match extra {
             BlobExtra::Copied(copied) => Some(copied),
             BlobExtra::Append { .. } | BlobExtra::Lease(_) => None,
@@ -121,14 +121,14 @@ impl Blob {
     }
 
     /// The blob's latest lease, which may have expired.
-    pub fn lease(&self) -> Option<&Lease> {
+    pub fn lease(&self) -> Option<&StorageLease> {
         self.extras.iter().find_map(|extra| match extra {
             BlobExtra::Lease(lease) => Some(lease),
             _ => None,
         })
     }
 
-    pub(super) fn set_lease(&mut self, lease: Option<Lease>) {
+    pub(super) fn set_lease(&mut self, lease: Option<StorageLease>) {
         let others =
             self.extras.iter().filter(|extra| !matches!(extra, BlobExtra::Lease(_))).cloned();
         self.extras = others.chain(lease.map(BlobExtra::Lease)).collect();
@@ -149,14 +149,14 @@ pub struct BlockSet {
     /// The version of this set. It changes with every added block, and is never 0.
     pub generation: u64,
     /// When the last block was added.
-    pub(super) last: Timestamp,
+    pub(super) last_staged: Timestamp,
     /// The blocks, keyed by their base64 block id.
-    pub blocks: BTreeMap<Box<str>, Block>,
+    pub blocks: BTreeMap<Box<str>, StagedBlock>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Block {
-    pub(super) n: u64,
+pub struct StagedBlock {
+    pub(super) number: u64,
     pub content: Manifest,
 }
 
@@ -164,7 +164,7 @@ pub struct Block {
 pub struct ContainerRow {
     pub name: Box<str>,
     pub created: Timestamp,
-    pub version: Version,
+    pub version: RecordVersion,
     pub metadata: Metadata,
     pub deleted: bool,
 }
@@ -174,7 +174,7 @@ pub struct BlobRow {
     pub container: u64,
     pub name: Box<str>,
     pub created: Timestamp,
-    pub version: Version,
+    pub version: RecordVersion,
     pub content: Manifest,
     pub blocks: Option<Manifest>,
     pub metadata: Metadata,
@@ -190,7 +190,7 @@ pub struct ExtrasRow {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub struct SetRow {
+pub struct BlockSetRow {
     pub container: u64,
     pub blob: Box<str>,
     pub generation: u64,
@@ -206,34 +206,34 @@ pub struct BlockRow {
 }
 
 /// A type that is stored as the value of one row.
-pub trait Row: Serialize + DeserializeOwned {}
+pub trait BlobTableRow: Serialize + DeserializeOwned {}
 
-impl Row for ContainerRow {}
-impl Row for BlobRow {}
-impl Row for SetRow {}
-impl Row for BlockRow {}
+impl BlobTableRow for ContainerRow {}
+impl BlobTableRow for BlobRow {}
+impl BlobTableRow for BlockSetRow {}
+impl BlobTableRow for BlockRow {}
 /// The policies of a container.
-impl Row for Vec<AccessPolicy> {}
-impl Row for ExtrasRow {}
+impl BlobTableRow for Vec<AccessPolicy> {}
+impl BlobTableRow for ExtrasRow {}
 /// The lease of a container.
-impl Row for Lease {}
+impl BlobTableRow for StorageLease {}
 /// The account's counter for keys, ETags and generations.
-impl Row for u64 {}
+impl BlobTableRow for u64 {}
 /// The account's number of copies.
-impl Row for u8 {}
+impl BlobTableRow for u8 {}
 /// The properties of the account's service.
-impl Row for BTreeMap<String, String> {}
+impl BlobTableRow for BTreeMap<String, String> {}
 
-pub fn encode(row: &impl Row) -> Vec<u8> {
+pub fn encode(row: &impl BlobTableRow) -> Vec<u8> {
     // Encoding cannot fail: rows hold only plain data of bounded size.
     codec::encode(VERSION, row).unwrap_or_default()
 }
 
-pub fn decode<T: Row>(value: &[u8]) -> Result<T, String> {
+pub fn decode<T: BlobTableRow>(value: &[u8]) -> Result<T, String> {
     codec::decode(VERSION, value, SIZE_MAX).map_err(|error| error.to_string())
 }
 
-impl Container {
+impl BlobContainer {
     pub fn row(&self, deleted: bool) -> ContainerRow {
         ContainerRow {
             name: self.name.clone(),
@@ -245,22 +245,22 @@ impl Container {
     }
 }
 
-impl From<ContainerRow> for Container {
-    fn from(row: ContainerRow) -> Container {
-        Container {
+impl From<ContainerRow> for BlobContainer {
+    fn from(row: ContainerRow) -> BlobContainer {
+        BlobContainer {
             name: row.name,
             created: row.created,
             version: row.version,
             metadata: row.metadata,
             policies: Vec::new(),
             lease: None,
-            blobs: ByName::default(),
+            blobs: BlobMap::default(),
             staged: BTreeMap::new(),
         }
     }
 }
 
-impl Blob {
+impl BlobRecord {
     pub(super) fn row(&self, container: u64, name: &str) -> BlobRow {
         BlobRow {
             container,
@@ -280,8 +280,8 @@ impl Blob {
 }
 
 impl BlobRow {
-    pub(super) fn into_blob(self, key: u64) -> Blob {
-        let mut blob = Blob {
+    pub(super) fn into_blob(self, key: u64) -> BlobRecord {
+        let mut blob = BlobRecord {
             key,
             created: self.created,
             version: self.version,
@@ -298,20 +298,26 @@ impl BlobRow {
 }
 
 impl BlockSet {
-    pub(super) fn row(&self, dead: bool) -> SetRow {
+    pub(super) fn row(&self, is_detached: bool) -> BlockSetRow {
         let container = self.container;
         let blob = self.blob.clone();
-        SetRow { container, blob, generation: self.generation, last: self.last, dead }
+        BlockSetRow {
+            container,
+            blob,
+            generation: self.generation,
+            last: self.last_staged,
+            dead: is_detached,
+        }
     }
 }
 
-impl From<SetRow> for BlockSet {
-    fn from(row: SetRow) -> BlockSet {
+impl From<BlockSetRow> for BlockSet {
+    fn from(row: BlockSetRow) -> BlockSet {
         BlockSet {
             container: row.container,
             blob: row.blob,
             generation: row.generation,
-            last: row.last,
+            last_staged: row.last,
             blocks: BTreeMap::new(),
         }
     }

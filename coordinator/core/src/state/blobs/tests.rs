@@ -2,21 +2,21 @@
 
 use super::leases::LeaseChange;
 use super::*;
-use crate::state::reply::{Outcome, Version};
-use lote_types::content::{Position, Tree, tree};
+use crate::state::reply::{CommandOutcome, RecordVersion};
+use lote_types::content::{ChunkLayout, ChunkPosition, hash_tree};
 use proptest::prelude::*;
 
 const ACCOUNT: AccountId = AccountId(7);
 
 fn manifest(n: u64) -> Manifest {
-    let root = tree::chunk_id(&n.to_le_bytes(), Position::Whole);
-    Manifest { length: n + 1, root, tree: Tree::Chunk }
+    let root = hash_tree::chunk_id(&n.to_le_bytes(), ChunkPosition::Whole);
+    Manifest { length: n + 1, root, tree: ChunkLayout::Chunk }
 }
 
 /// The state and its rows, as a coordinator has them.
 #[derive(Default)]
 struct Rig {
-    blobs: Blobs,
+    blobs: BlobCatalog,
     rows: BTreeMap<Vec<u8>, Vec<u8>>,
     now: u64,
     most_writes: usize,
@@ -25,8 +25,8 @@ struct Rig {
 impl Rig {
     fn apply(&mut self, action: BlobAction) -> Reply {
         self.now += 1;
-        let mut batch = Batch::default();
-        let stamp = Stamp { index: self.now, now: Timestamp(self.now * 1000) };
+        let mut batch = WriteBatch::default();
+        let stamp = LogStamp { index: self.now, now: Timestamp(self.now * 1000) };
         let reply = self.blobs.apply(stamp, ACCOUNT, &action, &mut batch);
         self.most_writes = self.most_writes.max(batch.writes.len());
         for (key, value) in batch.writes {
@@ -38,12 +38,12 @@ impl Rig {
         reply
     }
 
-    fn code(&mut self, action: BlobAction) -> Result<Outcome, RefusalCode> {
+    fn code(&mut self, action: BlobAction) -> Result<CommandOutcome, RefusalCode> {
         self.apply(action).map_err(|refusal| refusal.code)
     }
 
-    fn reloaded(&self) -> Blobs {
-        let mut blobs = Blobs::default();
+    fn reloaded(&self) -> BlobCatalog {
+        let mut blobs = BlobCatalog::default();
         for (key, value) in &self.rows {
             let (account, table, rest) = crate::state::keys::split(key).unwrap();
             blobs.load(account, table, rest, value).unwrap();
@@ -53,7 +53,7 @@ impl Rig {
 
     fn sweep_all(&mut self) -> usize {
         let mut steps = 1;
-        while self.apply(BlobAction::Sweep) == Ok(Outcome::Continued { more: true }) {
+        while self.apply(BlobAction::Sweep) == Ok(CommandOutcome::Continued { more: true }) {
             steps += 1;
         }
         steps
@@ -80,10 +80,10 @@ fn create(name: &str) -> BlobAction {
 }
 
 fn drop_container(name: &str) -> BlobAction {
-    BlobAction::ContainerDelete { name: name.into(), condition: Condition::default() }
+    BlobAction::ContainerDelete { name: name.into(), condition: Precondition::default() }
 }
 
-fn put_if(container: &str, blob: &str, n: u64, condition: Condition) -> BlobAction {
+fn put_if(container: &str, blob: &str, n: u64, condition: Precondition) -> BlobAction {
     BlobAction::Put {
         container: container.into(),
         blob: blob.into(),
@@ -96,7 +96,7 @@ fn put_if(container: &str, blob: &str, n: u64, condition: Condition) -> BlobActi
 }
 
 fn put(container: &str, blob: &str, n: u64) -> BlobAction {
-    put_if(container, blob, n, Condition::default())
+    put_if(container, blob, n, Precondition::default())
 }
 
 fn stage(container: &str, blob: &str, id: &str, n: u64) -> BlobAction {
@@ -109,7 +109,7 @@ fn stage(container: &str, blob: &str, id: &str, n: u64) -> BlobAction {
 }
 
 fn commit(container: &str, blob: &str, generation: u64) -> BlobAction {
-    let composed = Composed { generation, base: None, list: manifest(99) };
+    let composed = BlockListBasis { generation, base: None, list: manifest(99) };
     match put(container, blob, 50) {
         BlobAction::Put { container, blob, condition, content, headers, metadata, .. } => {
             let composed = Some(composed);
@@ -120,7 +120,7 @@ fn commit(container: &str, blob: &str, generation: u64) -> BlobAction {
 }
 
 fn delete(container: &str, blob: &str) -> BlobAction {
-    let condition = Condition::default();
+    let condition = Precondition::default();
     BlobAction::Delete { container: container.into(), blob: blob.into(), condition }
 }
 
@@ -148,14 +148,19 @@ fn containers_come_and_go() {
 fn conditions_are_judged_on_apply() {
     let mut rig = Rig::default();
     rig.apply(create("c")).unwrap();
-    let only_new = || Condition { if_none_match: Some(vec!["*".into()]), ..Condition::default() };
-    let only = |version: Version| Condition {
+    let only_new =
+        || Precondition { if_none_match: Some(vec!["*".into()]), ..Precondition::default() };
+    let only = |version: RecordVersion| Precondition {
         if_match: Some(vec![version.etag_text()]),
-        ..Condition::default()
+        ..Precondition::default()
     };
-    let Ok(Outcome::Blob(first)) = rig.apply(put_if("c", "b", 1, only_new())) else { panic!() };
+    let Ok(CommandOutcome::Blob(first)) = rig.apply(put_if("c", "b", 1, only_new())) else {
+        panic!()
+    };
     assert_eq!(rig.code(put_if("c", "b", 2, only_new())), Err(RefusalCode::BlobAlreadyExists));
-    let Ok(Outcome::Blob(second)) = rig.apply(put_if("c", "b", 3, only(first))) else { panic!() };
+    let Ok(CommandOutcome::Blob(second)) = rig.apply(put_if("c", "b", 3, only(first))) else {
+        panic!()
+    };
     assert_eq!(rig.code(put_if("c", "b", 4, only(first))), Err(RefusalCode::ConditionNotMet));
     assert_eq!(rig.blobs.blob(ACCOUNT, "c", "b").unwrap().content, manifest(3));
     assert_eq!(rig.code(put_if("c", "new", 4, only(second))), Err(RefusalCode::ConditionNotMet));
@@ -177,7 +182,8 @@ fn conditions_are_judged_on_apply() {
 fn a_change_of_tags_keeps_the_etag_and_is_not_overwritten() {
     let mut rig = Rig::default();
     rig.apply(create("c")).unwrap();
-    let Ok(Outcome::Blob(first)) = rig.apply(put_if("c", "b", 1, Condition::default())) else {
+    let Ok(CommandOutcome::Blob(first)) = rig.apply(put_if("c", "b", 1, Precondition::default()))
+    else {
         panic!()
     };
     let before = rig.blobs.blob(ACCOUNT, "c", "b").unwrap().metadata.to_vec();
@@ -189,7 +195,7 @@ fn a_change_of_tags_keeps_the_etag_and_is_not_overwritten() {
         metadata: vec![("Tags".into(), "a=b".into())],
         keeps_etag,
     };
-    assert_eq!(rig.apply(swap(true)), Ok(Outcome::Blob(first)));
+    assert_eq!(rig.apply(swap(true)), Ok(CommandOutcome::Blob(first)));
     assert_eq!(rig.code(swap(false)), Err(RefusalCode::ConditionNotMet));
     assert_eq!(rig.reloaded(), rig.blobs);
 }
@@ -304,8 +310,8 @@ fn blobs_are_searched_in_pages() {
             visited += 1;
             visited > visits
         };
-        let is_seen = |container: &Container| &*container.name != "e";
-        let is_wanted = |container: &Container, _: &Blob| &*container.name != "d";
+        let is_seen = |container: &BlobContainer| &*container.name != "e";
+        let is_wanted = |container: &BlobContainer, _: &BlobRecord| &*container.name != "d";
         let page = rig.blobs.search(ACCOUNT, only, from, (max, is_over), is_seen, is_wanted);
         let names =
             page.items.iter().map(|(container, name, _)| format!("{}/{name}", container.name));
@@ -322,10 +328,10 @@ fn any_action() -> impl Strategy<Value = BlobAction> {
     let blob = prop_oneof![Just("x"), Just("x/1"), Just("y")];
     let id = prop_oneof![4 => Just("AAAA"), 4 => Just("AAAB"), 1 => Just("AAAAAA==")];
     let condition = prop_oneof![
-        6 => Just(Condition::default()),
-        1 => Just(Condition { if_none_match: Some(vec!["*".into()]), ..Condition::default() }),
-        1 => Just(Condition { if_match: Some(vec!["*".into()]), ..Condition::default() }),
-        1 => Just(Condition { if_match: Some(vec!["0x5".into()]), ..Condition::default() }),
+        6 => Just(Precondition::default()),
+        1 => Just(Precondition { if_none_match: Some(vec!["*".into()]), ..Precondition::default() }),
+        1 => Just(Precondition { if_match: Some(vec!["*".into()]), ..Precondition::default() }),
+        1 => Just(Precondition { if_match: Some(vec!["0x5".into()]), ..Precondition::default() }),
     ];
     (container, blob, id, condition, 0..21_u8, 0..40_u64).prop_map(
         |(c, b, id, condition, kind, n)| {
@@ -396,7 +402,7 @@ fn policies(n: u64) -> Vec<AccessPolicy> {
 }
 
 fn extras(n: u64) -> Vec<BlobExtra> {
-    let copied = Copied {
+    let copied = CompletedCopy {
         id: "i".into(),
         source: "http://h/a/c/b".into(),
         completed: Timestamp(n),
@@ -410,7 +416,7 @@ fn put_with(container: &str, blob: &str, n: u64, extras: Vec<BlobExtra>) -> Blob
     BlobAction::PutWith {
         container: container.into(),
         blob: blob.into(),
-        condition: Condition::default(),
+        condition: Precondition::default(),
         content: manifest(n),
         headers: Headers::default(),
         metadata: Vec::new(),
@@ -422,21 +428,21 @@ fn put_with(container: &str, blob: &str, n: u64, extras: Vec<BlobExtra>) -> Blob
 fn an_append_is_fenced_by_what_it_was_composed_from() {
     let mut rig = Rig::default();
     rig.apply(create("c")).unwrap();
-    let append = |base: Version, n| BlobAction::Append {
+    let append = |base: RecordVersion, n| BlobAction::Append {
         container: "c".into(),
         blob: "b".into(),
-        condition: Condition::default(),
+        condition: Precondition::default(),
         base: base.etag,
         content: manifest(n),
     };
-    let none = Version { etag: 1, modified: Timestamp(0) };
+    let none = RecordVersion { etag: 1, modified: Timestamp(0) };
     assert_eq!(rig.code(append(none, 1)), Err(RefusalCode::BlobNotFound));
-    let Ok(Outcome::Blob(made)) =
+    let Ok(CommandOutcome::Blob(made)) =
         rig.apply(put_with("c", "b", 0, vec![BlobExtra::Append { blocks: 0 }]))
     else {
         panic!()
     };
-    let Ok(Outcome::Blob(grown)) = rig.apply(append(made, 5)) else { panic!() };
+    let Ok(CommandOutcome::Blob(grown)) = rig.apply(append(made, 5)) else { panic!() };
     assert_eq!(rig.code(append(made, 6)), Err(RefusalCode::Fenced));
     assert_eq!(rig.code(append(grown, 4)), Err(RefusalCode::Fenced), "it never shrinks");
     rig.apply(append(grown, 6)).unwrap();
@@ -444,7 +450,7 @@ fn an_append_is_fenced_by_what_it_was_composed_from() {
     assert_eq!((blob.appended(), blob.content), (Some(2), manifest(6)));
     assert_eq!(rig.reloaded(), rig.blobs);
     // A block blob replaces the append blob, and refuses appends.
-    let Ok(Outcome::Blob(plain)) = rig.apply(put("c", "b", 1)) else { panic!() };
+    let Ok(CommandOutcome::Blob(plain)) = rig.apply(put("c", "b", 1)) else { panic!() };
     assert_eq!(rig.code(append(plain, 9)), Err(RefusalCode::Fenced));
     assert_eq!(rig.blobs.blob(ACCOUNT, "c", "b").unwrap().appended(), None);
     assert_eq!(rig.rows.len(), 3, "the counter, the container and the blob");
@@ -484,18 +490,18 @@ fn damaged_rows_are_errors() {
     rig.apply(create("c")).unwrap();
     rig.apply(put("c", "b", 1)).unwrap();
     rig.apply(delete("c", "nothing")).unwrap_err();
-    let mut blobs = Blobs::default();
+    let mut blobs = BlobCatalog::default();
     for (table, key, value) in [
-        (Table::Blob, vec![0; 8], b"junk".to_vec()),
-        (Table::Container, vec![0; 3], vec![]),
-        (Table::Block, vec![0; 16], encode_block()),
-        (Table::Job, vec![], vec![]),
+        (StoreTable::Blob, vec![0; 8], b"junk".to_vec()),
+        (StoreTable::Container, vec![0; 3], vec![]),
+        (StoreTable::Block, vec![0; 16], encode_block()),
+        (StoreTable::Job, vec![], vec![]),
     ] {
         assert!(blobs.load(ACCOUNT, table, &key, &value).is_err());
     }
     // Loading must fail for a blob whose container row is missing.
-    let (key, value) = rig.rows.iter().find(|(key, _)| key[4] == Table::Blob as u8).unwrap();
-    assert!(Blobs::default().load(ACCOUNT, Table::Blob, &key[5..], value).is_err());
+    let (key, value) = rig.rows.iter().find(|(key, _)| key[4] == StoreTable::Blob as u8).unwrap();
+    assert!(BlobCatalog::default().load(ACCOUNT, StoreTable::Blob, &key[5..], value).is_err());
 }
 
 fn encode_block() -> Vec<u8> {
@@ -506,7 +512,7 @@ fn encode_block() -> Vec<u8> {
 #[test]
 fn rows_have_these_bytes() {
     let hex = |bytes: Vec<u8>| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-    let version = Version { etag: 300, modified: Timestamp(1_752_580_800_000) };
+    let version = RecordVersion { etag: 300, modified: Timestamp(1_752_580_800_000) };
     let mut container = ContainerRow {
         name: "cont".into(),
         created: Timestamp(7),
@@ -515,14 +521,15 @@ fn rows_have_these_bytes() {
         deleted: false,
     };
     let root = lote_types::content::ChunkId([0xAB; 32]);
-    let content = Manifest { length: 5_000_000, root, tree: Tree::List { top: root, depth: 1 } };
+    let content =
+        Manifest { length: 5_000_000, root, tree: ChunkLayout::List { top: root, depth: 1 } };
     let mut blob = BlobRow {
         container: 3,
         name: "b".into(),
         created: Timestamp(7),
         version,
         content,
-        blocks: Some(Manifest { tree: Tree::Chunk, ..content }),
+        blocks: Some(Manifest { tree: ChunkLayout::Chunk, ..content }),
         metadata: vec![],
         headers: Headers {
             content_type: Some("t".into()),
@@ -530,11 +537,16 @@ fn rows_have_these_bytes() {
             ..Headers::default()
         },
     };
-    let set =
-        SetRow { container: 3, blob: "b".into(), generation: 9, last: Timestamp(8), dead: true };
+    let set = BlockSetRow {
+        container: 3,
+        blob: "b".into(),
+        generation: 9,
+        last: Timestamp(8),
+        dead: true,
+    };
     let block = BlockRow {
         id: "QQ==".into(),
-        content: Manifest { tree: Tree::Composed { depth: 2 }, ..content },
+        content: Manifest { tree: ChunkLayout::Composed { depth: 2 }, ..content },
     };
     let found = [
         hex(records::encode(&container)),
@@ -565,7 +577,7 @@ fn rows_have_these_bytes() {
 #[test]
 fn actions_have_these_bytes() {
     let hex = |bytes: Vec<u8>| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-    let condition = Condition { if_match: Some(vec!["0x1".into()]), ..Condition::default() };
+    let condition = Precondition { if_match: Some(vec!["0x1".into()]), ..Precondition::default() };
     let container = "c".to_owned();
     let blob = "b".to_owned();
     let actions = [
@@ -636,7 +648,7 @@ fn pages_of_manifests_of_any_size_hold_each_of_them_once() {
             rig.apply(BlobAction::Put {
                 container: container.into(),
                 blob: format!("b{n}"),
-                condition: Condition::default(),
+                condition: Precondition::default(),
                 content: manifest(n),
                 headers: Headers::default(),
                 metadata: Metadata::new(),
@@ -653,7 +665,7 @@ fn pages_of_manifests_of_any_size_hold_each_of_them_once() {
         }
     }
     // A container that is being deleted counts until its rows are gone.
-    rig.apply(BlobAction::ContainerDelete { name: "b".into(), condition: Condition::default() })
+    rig.apply(BlobAction::ContainerDelete { name: "b".into(), condition: Precondition::default() })
         .unwrap();
     let mut all = Vec::new();
     rig.blobs.for_each_manifest(|manifest| all.push(*manifest));
@@ -666,7 +678,7 @@ fn pages_of_manifests_of_any_size_hold_each_of_them_once() {
             let (page, next) = rig.blobs.manifests(&place, size);
             assert!(page.len() <= 2 * size);
             assert!(page.iter().all(|it| it.copies == COPIES_DEFAULT));
-            let is_named = |it: &Referred| {
+            let is_named = |it: &ReferencedContent| {
                 let blobs = if it.content.length < 100 { "b" } else { "s" };
                 ["a", "b", "c"].contains(&&*it.container) && it.blob.starts_with(blobs)
             };

@@ -58,7 +58,7 @@ pub enum PackageChange {
 
 /// A change to a schedule. Add new variants only at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ScheduleChange {
+pub enum ScheduleOperation {
     Patch(Box<SchedulePatch>),
     Disable,
     Enable,

@@ -1,6 +1,8 @@
 //! Command payloads that describe new jobs and tasks.
 
-use lote_types::model::{JobConstraints, JobEnd, JobId, Span, TaskConstraints, TaskTies};
+use lote_types::model::{
+    JobConstraints, JobEnd, JobId, Span, TaskConstraints, TaskDependencyRules,
+};
 use lote_types::spec::{JobSpec, TaskSpec};
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +18,7 @@ pub struct TaskAdd {
     pub retention: Span,
     /// Maximum number of retries; `None` uses the job's setting.
     pub max_retry_count: Option<i32>,
-    pub ties: TaskTies,
+    pub ties: TaskDependencyRules,
 }
 
 /// Computes a new task's constraints, with the job's default filled in.
@@ -41,7 +43,7 @@ pub struct TaskArray {
 
 /// A new job with its dependencies and first tasks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WholeJob {
+pub struct JobWithTasks {
     pub spec: JobSpec,
     /// The job starts when these jobs have ended.
     pub after: Vec<(JobId, JobEnd)>,

@@ -6,15 +6,15 @@ use std::fmt;
 use std::ops::{Deref, DerefMut};
 
 /// A type with a shared constant that equals its default value.
-pub(in crate::state) trait Empty: Default + 'static {
+pub(in crate::state) trait ConstEmpty: Default + 'static {
     const EMPTY: &'static Self;
 }
 
-impl<K: 'static, V: 'static> Empty for BTreeMap<K, V> {
+impl<K: 'static, V: 'static> ConstEmpty for BTreeMap<K, V> {
     const EMPTY: &'static Self = &BTreeMap::new();
 }
 
-impl<K: 'static> Empty for BTreeSet<K> {
+impl<K: 'static> ConstEmpty for BTreeSet<K> {
     const EMPTY: &'static Self = &BTreeSet::new();
 }
 
@@ -29,7 +29,7 @@ impl<T> LazyBox<T> {
     }
 }
 
-impl<T: Empty> Deref for LazyBox<T> {
+impl<T: ConstEmpty> Deref for LazyBox<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
@@ -37,14 +37,14 @@ impl<T: Empty> Deref for LazyBox<T> {
     }
 }
 
-impl<T: Empty> DerefMut for LazyBox<T> {
+impl<T: ConstEmpty> DerefMut for LazyBox<T> {
     fn deref_mut(&mut self) -> &mut T {
         self.0.get_or_insert_default()
     }
 }
 
 /// The state's digest hashes this text, so the text must not show whether the box is allocated.
-impl<T: Empty + fmt::Debug> fmt::Debug for LazyBox<T> {
+impl<T: ConstEmpty + fmt::Debug> fmt::Debug for LazyBox<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         T::fmt(self, f)
     }
@@ -52,7 +52,7 @@ impl<T: Empty + fmt::Debug> fmt::Debug for LazyBox<T> {
 
 #[cfg(test)]
 mod tests {
-    use crate::state::index::Job;
+    use crate::state::index::IndexedJob;
     use crate::state::testing::World;
 
     #[test]
@@ -77,9 +77,9 @@ mod tests {
             );
         }
         assert!(
-            size_of::<Job>() <= 768,
+            size_of::<IndexedJob>() <= 768,
             "a job of {} bytes needs the allocator's next size class",
-            size_of::<Job>()
+            size_of::<IndexedJob>()
         );
     }
 }

@@ -9,17 +9,18 @@ use super::{PreviousState, TaskRecord, TaskSummary, ensure};
 pub(super) fn check(
     _: &PreviousState,
     _: &Cluster,
-    seen: Option<&TaskSummary>,
+    previous: Option<&TaskSummary>,
     task: &TaskRecord,
 ) -> Result<(), String> {
-    let completed = seen.filter(|seen| matches!(seen.place, TaskPlace::Completed { .. }));
-    let Some(seen) = completed else { return Ok(()) };
+    let completed =
+        previous.filter(|previous| matches!(previous.place, TaskPlace::Completed { .. }));
+    let Some(previous) = completed else { return Ok(()) };
 
-    let kept = task.place == seen.place && task.state_changed == seen.state_changed;
-    ensure(kept || task.version != seen.version, || {
+    let is_unchanged = task.place == previous.place && task.state_changed == previous.state_changed;
+    ensure(is_unchanged || task.version != previous.version, || {
         let key = task.key;
-        let was = seen.place;
-        let is = task.place;
-        format!("task {key} was {was:?} and is {is:?} without having been reactivated")
+        let old_state = previous.place;
+        let new_state = task.place;
+        format!("task {key} was {old_state:?} and is {new_state:?} without having been reactivated")
     })
 }

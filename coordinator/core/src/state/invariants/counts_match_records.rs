@@ -3,15 +3,17 @@
 //! retries.
 
 use super::super::cluster::Cluster;
-use super::super::index::{Deadline, Hold, ManagerTaskStatus, NodeCounts, NodeLoad, ShownState};
+use super::super::index::{
+    Deadline, ManagerTaskStatus, NodeCounts, NodeLoad, OccupancyPhase, VisibleTaskState,
+};
 use super::super::jobs::counts_as_active;
-use super::super::jobs::following::Followers;
-use super::super::jobs::search::{JobSearchIndex, end_of};
-use super::super::records::{ChoreKind, ChorePlace, TaskCounts};
-use super::super::tasks::task_set::TaskSet;
+use super::super::jobs::job_dependencies::Followers;
+use super::super::jobs::search::{JobSearchIndex, end_time};
+use super::super::records::{ChoreKind, ChorePlace, JobTaskCounts};
+use super::super::tasks::task_set::TaskBitSet;
 use super::{Observation, TaskSummary, ensure};
 use crate::state::people::owner_of;
-use crate::state::people::quotas::Queued;
+use crate::state::people::quotas::QueuedCounts;
 use lote_types::model::{AccountId, JobKey, JobState, NodeKey, PoolKey, TaskKey};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,10 +21,10 @@ use std::collections::{BTreeMap, BTreeSet};
 /// in that order.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct JobIndexes {
-    counts: TaskCounts,
+    counts: JobTaskCounts,
     tasks: Vec<TaskKey>,
     ready: BTreeMap<u16, Vec<TaskKey>>,
-    ready_gangs: TaskSet,
+    ready_gangs: TaskBitSet,
     held: Vec<TaskKey>,
     live: u64,
     used_slots: u64,
@@ -38,22 +40,25 @@ struct JobChoreIndexes {
 
 pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result<(), String> {
     let mut jobs: BTreeMap<JobKey, JobIndexes> = BTreeMap::new();
-    let mut loads: BTreeMap<NodeKey, (NodeLoad, TaskSet)> = BTreeMap::new();
-    let mut due = BTreeSet::new();
+    let mut loads: BTreeMap<NodeKey, (NodeLoad, TaskBitSet)> = BTreeMap::new();
+    let mut expected_retries = BTreeSet::new();
 
     // Process the tasks in chunks per job, which is faster because a job's tasks are mostly
     // adjacent.
-    for of_job in tasks.chunk_by(|one, next| one.job == next.job) {
-        let Some(job_key) = of_job.first().map(|task| task.job) else { continue };
+    for job_tasks in tasks.chunk_by(|task, next| task.job == next.job) {
+        let Some(job_key) = job_tasks.first().map(|task| task.job) else { continue };
         let job = jobs.entry(job_key).or_default();
         let manager = cluster.jobs.get(&job_key).and_then(|job| job.manager);
-        job.tasks.extend(of_job.iter().map(|task| task.key));
+        job.tasks.extend(job_tasks.iter().map(|task| task.key));
 
-        for task in of_job {
-            count(&mut job.counts, task);
+        for task in job_tasks {
+            count_task(&mut job.counts, task);
             if let Some(manager) = manager.filter(|manager| manager.task == task.key) {
-                let expected =
-                    ManagerTaskStatus { task: task.key, ready: task.ready, began: task.began };
+                let expected = ManagerTaskStatus {
+                    task: task.key,
+                    ready: task.ready,
+                    has_started: task.has_started,
+                };
                 ensure(manager == expected, || {
                     format!("job {job_key} has {manager:?}, not {expected:?}")
                 })?;
@@ -63,25 +68,25 @@ pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result
                 job.ready.entry(task.slots).or_default().push(task.key);
             }
 
-            due.extend(task.due.map(|at| (at, Deadline::Retry(task.key))));
-            let Some((node, hold)) = task.held else { continue };
+            expected_retries.extend(task.retry_at.map(|at| (at, Deadline::Retry(task.key))));
+            let Some((node, phase)) = task.held else { continue };
             job.held.push(task.key);
             let (load, held) = loads.entry(node).or_default();
             held.insert(task.key);
             let slots = u32::from(task.slots);
-            match hold {
-                Hold::Assigned => {
+            match phase {
+                OccupancyPhase::Assigned => {
                     (load.assigned, load.assigned_slots) =
                         (load.assigned + 1, load.assigned_slots + slots)
                 }
-                Hold::Running => {
+                OccupancyPhase::Running => {
                     (load.running, load.running_slots) =
                         (load.running + 1, load.running_slots + slots)
                 }
-                Hold::Closing => load.closing += 1,
+                OccupancyPhase::Closing => load.closing += 1,
             }
 
-            if hold != Hold::Closing {
+            if phase != OccupancyPhase::Closing {
                 job.live += 1;
                 job.used_slots += u64::from(task.slots);
             }
@@ -93,9 +98,9 @@ pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result
         let job = jobs.entry(subtask.job).or_default();
         job.open_subtasks.insert(subtask.key);
         subtasks.entry(subtask.node).or_default().insert(subtask.key);
-        if let Some(hold) = subtask.hold() {
-            loads.entry(subtask.node).or_default().0.shift(hold, 1, true);
-            job.used_slots += u64::from(hold != Hold::Closing);
+        if let Some(phase) = subtask.hold() {
+            loads.entry(subtask.node).or_default().0.adjust(phase, 1, true);
+            job.used_slots += u64::from(phase != OccupancyPhase::Closing);
         }
     }
 
@@ -107,8 +112,8 @@ pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result
         let expected = jobs.remove(key).unwrap_or_default();
         let mut tasks: Vec<TaskKey> = job.tasks.iter().map(|(_, task)| task).collect();
         tasks.sort_unstable();
-        let in_order = |tasks: &TaskSet| tasks.iter().collect();
-        let found = JobIndexes {
+        let in_order = |tasks: &TaskBitSet| tasks.iter().collect();
+        let actual = JobIndexes {
             counts: job.record.counts,
             tasks,
             ready: job.ready.iter().map(|(slots, tasks)| (*slots, in_order(tasks))).collect(),
@@ -119,8 +124,8 @@ pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result
             used_slots: job.used_slots,
         };
 
-        ensure(found == expected, || {
-            format!("job {key} has {found:?}, its tasks give {expected:?}")
+        ensure(actual == expected, || {
+            format!("job {key} has {actual:?}, its tasks give {expected:?}")
         })?;
         ensure(job.queued.as_deref() == cluster.queue_entry(job).as_ref(), || {
             format!("job {key} is queued as {:?}", job.queued)
@@ -135,13 +140,15 @@ pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result
         ensure(node.subtasks == open, || {
             format!("node {key} has {:?}, not {open:?}", node.subtasks)
         })?;
-        let found = (node.load, node.held.clone());
-        ensure(found == expected, || format!("node {key} has {found:?}, tasks give {expected:?}"))?;
+        let actual = (node.load, node.held.clone());
+        ensure(actual == expected, || {
+            format!("node {key} has {actual:?}, tasks give {expected:?}")
+        })?;
     }
     ensure(loads.is_empty(), || format!("tasks held by nodes that do not exist: {loads:?}"))?;
     ensure(subtasks.is_empty(), || format!("subtasks on nodes that do not exist: {subtasks:?}"))?;
 
-    due.extend(cluster.all_chores().filter_map(|chore| match chore.place {
+    expected_retries.extend(cluster.all_chores().filter_map(|chore| match chore.place {
         ChorePlace::Waiting { until } => Some((until, Deadline::Retry(chore.key))),
         _ => None,
     }));
@@ -150,80 +157,82 @@ pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result
     let retries: BTreeSet<_> = cluster
         .deadlines
         .iter()
-        .filter(|(_, what)| matches!(what, Deadline::Retry(_)))
+        .filter(|(_, deadline)| matches!(deadline, Deadline::Retry(_)))
         .copied()
         .collect();
-    ensure(retries == due, || format!("retries due {retries:?}, tasks give {due:?}"))?;
+    ensure(retries == expected_retries, || {
+        format!("retries due {retries:?}, tasks give {expected_retries:?}")
+    })?;
 
     check_nodes(cluster)?;
-    check_followers(cluster)?;
+    check_job_dependents(cluster)?;
     check_quota_counts(cluster)
 }
 
 /// Checks the indexes of job preparation and release tasks, per job and per node.
 fn check_chores(cluster: &Cluster) -> Result<(), String> {
-    let mut of_jobs: BTreeMap<JobKey, JobChoreIndexes> = BTreeMap::new();
-    let mut of_nodes: BTreeMap<NodeKey, BTreeSet<TaskKey>> = BTreeMap::new();
+    let mut by_job: BTreeMap<JobKey, JobChoreIndexes> = BTreeMap::new();
+    let mut by_node: BTreeMap<NodeKey, BTreeSet<TaskKey>> = BTreeMap::new();
     for chore in cluster.all_chores() {
-        let job = of_jobs.entry(chore.job).or_default();
+        let job = by_job.entry(chore.job).or_default();
         job.chores.insert((chore.kind, chore.node), chore.key);
         if chore.owes_release {
             job.owed.insert(chore.node);
         }
         if chore.is_open() {
             job.open.insert(chore.key);
-            of_nodes.entry(chore.node).or_default().insert(chore.key);
+            by_node.entry(chore.node).or_default().insert(chore.key);
         }
     }
 
     for (key, job) in &cluster.jobs {
         let chores = (*job.chores).clone();
         let open = (*job.open_chores).clone();
-        let found = JobChoreIndexes { chores, open, owed: (*job.owed_releases).clone() };
-        let expected = of_jobs.remove(key).unwrap_or_default();
-        ensure(found == expected, || {
-            format!("job {key} has {found:?}, its chores give {expected:?}")
+        let actual = JobChoreIndexes { chores, open, owed: (*job.owed_releases).clone() };
+        let expected = by_job.remove(key).unwrap_or_default();
+        ensure(actual == expected, || {
+            format!("job {key} has {actual:?}, its chores give {expected:?}")
         })?;
     }
-    ensure(of_jobs.is_empty(), || format!("chores of jobs that do not exist: {of_jobs:?}"))?;
+    ensure(by_job.is_empty(), || format!("chores of jobs that do not exist: {by_job:?}"))?;
 
     for node in cluster.nodes.values() {
         let key = &node.record.key;
-        let expected = of_nodes.remove(key).unwrap_or_default();
+        let expected = by_node.remove(key).unwrap_or_default();
         ensure(node.open_chores == expected, || {
             format!("node {key} has {:?}, chores give {expected:?}", node.open_chores)
         })?;
     }
-    ensure(of_nodes.is_empty(), || format!("chores open on nodes that do not exist: {of_nodes:?}"))
+    ensure(by_node.is_empty(), || format!("chores open on nodes that do not exist: {by_node:?}"))
 }
 
-fn count(counts: &mut TaskCounts, task: &TaskSummary) {
+fn count_task(counts: &mut JobTaskCounts, task: &TaskSummary) {
     let slots = u64::from(task.slots);
-    let (tasks, needs) = match task.shown {
-        ShownState::Active => (&mut counts.active, &mut counts.active_slots),
-        ShownState::Running => (&mut counts.running, &mut counts.running_slots),
-        ShownState::Succeeded => (&mut counts.succeeded, &mut counts.succeeded_slots),
-        ShownState::Failed => (&mut counts.failed, &mut counts.failed_slots),
+    let (tasks, total_slots) = match task.visible_state {
+        VisibleTaskState::Active => (&mut counts.active, &mut counts.active_slots),
+        VisibleTaskState::Running => (&mut counts.running, &mut counts.running_slots),
+        VisibleTaskState::Succeeded => (&mut counts.succeeded, &mut counts.succeeded_slots),
+        VisibleTaskState::Failed => (&mut counts.failed, &mut counts.failed_slots),
     };
     *tasks += 1;
-    *needs += slots;
+    *total_slots += slots;
 }
 
 fn check_nodes(cluster: &Cluster) -> Result<(), String> {
     let mut pools: BTreeMap<PoolKey, (NodeCounts, [u32; 2], BTreeSet<NodeKey>)> = BTreeMap::new();
     for node in cluster.all_nodes() {
         let (counts, leaving, nodes) = pools.entry(node.pool).or_default();
-        counts.shift(node.dedicated, node.state, 1);
+        counts.adjust(node.dedicated, node.state, 1);
         leaving[usize::from(!node.dedicated)] +=
-            u32::from(node.leaving.is_some() && !cluster.is_renewed(node.key));
+            u32::from(node.leaving.is_some() && !cluster.has_transition(node.key));
         nodes.insert(node.key);
     }
 
     for (key, pool) in &cluster.pools {
         let expected = pools.remove(key).unwrap_or_default();
-        let found = (pool.counts, pool.leaving, pool.nodes.clone());
-        ensure(found == expected, || {
-            format!("pool {key} has {found:?}, its nodes give {expected:?}")
+        let actual = (pool.counts, pool.leaving, pool.nodes.clone());
+        ensure(actual == expected, || {
+            format!("pool {key} has {actual:?}, its nodes give {expected:?}")
         })?;
         let listed: BTreeSet<_> = pool.in_order.values().copied().collect();
         ensure(listed == pool.nodes, || {
@@ -234,12 +243,12 @@ fn check_nodes(cluster: &Cluster) -> Result<(), String> {
 }
 
 /// Checks the index of dependencies between jobs.
-fn check_followers(cluster: &Cluster) -> Result<(), String> {
+fn check_job_dependents(cluster: &Cluster) -> Result<(), String> {
     let mut expected = Followers::default();
-    cluster.all_jobs().for_each(|job| expected.enter(job));
-    let found = &cluster.followers;
+    cluster.all_jobs().for_each(|job| expected.insert(job));
+    let actual = &cluster.job_dependents;
     let expected = &expected;
-    ensure(found == expected, || format!("{found:?} wait, by their records {expected:?}"))
+    ensure(actual == expected, || format!("{actual:?} wait, by their records {expected:?}"))
 }
 
 fn check_quota_counts(cluster: &Cluster) -> Result<(), String> {
@@ -247,16 +256,20 @@ fn check_quota_counts(cluster: &Cluster) -> Result<(), String> {
     for job in cluster.all_jobs().filter(|job| counts_as_active(job)) {
         *active.entry(job.account).or_default() += 1;
     }
-    for schedule in cluster.schedules.values().filter(|schedule| schedule.record.is_counted()) {
+    for schedule in
+        cluster.schedules.values().filter(|schedule| schedule.record.counts_towards_quota())
+    {
         *active.entry(schedule.record.account).or_default() += 1;
     }
 
     for (id, account) in &cluster.accounts {
         let expected = active.remove(id).unwrap_or_default();
 
-        let by_end = [false, true].map(|are_over| {
+        let by_end = [false, true].map(|are_completed| {
             let jobs = account.jobs.values().filter(|key| {
-                cluster.job(**key).is_some_and(|job| (job.state == JobState::Completed) == are_over)
+                cluster
+                    .job(**key)
+                    .is_some_and(|job| (job.state == JobState::Completed) == are_completed)
             });
             jobs.copied().collect::<BTreeSet<_>>()
         });
@@ -264,30 +277,32 @@ fn check_quota_counts(cluster: &Cluster) -> Result<(), String> {
             format!("the jobs of account {id} by their ends")
         })?;
 
-        let mut groups = JobSearchIndex::default();
+        let mut search_index = JobSearchIndex::default();
         for job in account.jobs.values().filter_map(|key| cluster.jobs.get(key)) {
-            groups.note((&job.record, &job.owner), None, Some(end_of(&job.record)));
+            search_index.update((&job.record, &job.owner), None, Some(end_time(&job.record)));
         }
-        ensure(account.groups == groups, || format!("the groups of the jobs of account {id}"))?;
+        ensure(account.search_index == search_index, || {
+            format!("the groups of the jobs of account {id}")
+        })?;
 
-        let mut queued: BTreeMap<_, Queued> = BTreeMap::new();
+        let mut queued: BTreeMap<_, QueuedCounts> = BTreeMap::new();
         let jobs = account.jobs.values().filter_map(|key| cluster.jobs.get(key));
-        let schedules = cluster
-            .schedules(*id, None)
-            .map(|one| (owner_of(&one.spec.job), Queued::of_schedule(one.is_counted())));
-        for (owner, one) in jobs.map(|job| (job.owner.clone(), job.queued())).chain(schedules) {
-            if let Some(owner) = owner.filter(|_| one != Queued::default()) {
+        let schedules = cluster.schedules(*id, None).map(|item| {
+            (owner_of(&item.spec.job), QueuedCounts::for_schedule(item.counts_towards_quota()))
+        });
+        for (owner, item) in jobs.map(|job| (job.owner.clone(), job.queued())).chain(schedules) {
+            if let Some(owner) = owner.filter(|_| item != QueuedCounts::default()) {
                 let sum = queued.entry(owner).or_default();
-                *sum = Queued { jobs: sum.jobs + one.jobs, tasks: sum.tasks + one.tasks };
+                *sum = QueuedCounts { jobs: sum.jobs + item.jobs, tasks: sum.tasks + item.tasks };
             }
         }
         ensure(account.queued == queued, || {
             format!("account {id} counts {:?}, has {queued:?}", account.queued)
         })?;
 
-        let found = account.jobs_active;
-        ensure(found == expected, || {
-            format!("account {id} counts {found} active jobs, has {expected}")
+        let actual = account.jobs_active;
+        ensure(actual == expected, || {
+            format!("account {id} counts {actual} active jobs, has {expected}")
         })?;
     }
     Ok(())

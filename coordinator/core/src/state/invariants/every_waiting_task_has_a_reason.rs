@@ -28,9 +28,9 @@ pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result
             continue;
         }
 
-        let waits = matches!(state, TaskState::Active | TaskState::Preparing);
+        let is_waiting = matches!(state, TaskState::Active | TaskState::Preparing);
         let reason = cluster.explain_task(*key);
-        ensure(reason.is_some() == waits, || {
+        ensure(reason.is_some() == is_waiting, || {
             format!("task {key} is {} and waits because of {reason:?}", state.as_str())
         })?;
         ensure(!matches!(reason, Some(WaitReason::Dispatching | WaitReason::InLine)), || {

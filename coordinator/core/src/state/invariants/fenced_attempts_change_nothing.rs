@@ -12,43 +12,43 @@ use super::{PreviousState, TaskRecord, TaskSummary, ensure};
 pub(super) fn check(
     _: &PreviousState,
     cluster: &Cluster,
-    seen: Option<&TaskSummary>,
+    previous: Option<&TaskSummary>,
     task: &TaskRecord,
 ) -> Result<(), String> {
-    let Some(seen) = seen else { return Ok(()) };
+    let Some(previous) = previous else { return Ok(()) };
     let key = task.key;
     let attempt = task.attempt;
 
-    ensure(attempt >= seen.attempt, || {
-        format!("task {key} went back from attempt {} to {attempt}", seen.attempt)
+    ensure(attempt >= previous.attempt, || {
+        format!("task {key} went back from attempt {} to {attempt}", previous.attempt)
     })?;
 
-    if attempt != seen.attempt {
+    if attempt != previous.attempt {
         return Ok(());
     }
 
-    ensure(task.last_node == seen.last_node, || {
+    ensure(task.last_node == previous.last_node, || {
         format!(
             "attempt {attempt} of task {key} moved from {:?} to {:?}",
-            seen.last_node, task.last_node
+            previous.last_node, task.last_node
         )
     })?;
 
-    let is_given = |place| {
+    let is_on_node = |state| {
         matches!(
-            place,
+            state,
             TaskPlace::Assigned { .. }
                 | TaskPlace::Preparing { .. }
                 | TaskPlace::Coordinating { .. }
                 | TaskPlace::Running { .. }
         )
     };
-    let is_resumed =
-        seen.is_given_up && cluster.job(task.job).is_some_and(|job| job.spec.faults.outlives_lease);
-    ensure(is_given(seen.place) || !is_given(task.place) || is_resumed, || {
+    let is_resumed = previous.is_given_up
+        && cluster.job(task.job).is_some_and(|job| job.spec.faults.outlives_lease);
+    ensure(is_on_node(previous.place) || !is_on_node(task.place) || is_resumed, || {
         format!(
             "attempt {attempt} of task {key} came back from {:?} to {:?}",
-            seen.place, task.place
+            previous.place, task.place
         )
     })
 }

@@ -28,30 +28,30 @@ pub(super) fn check(_: &PreviousState, cluster: &Cluster) -> Result<(), String> 
             })?;
         }
 
-        let are = |allowed: &[SubtaskPlace]| {
+        let all_in = |allowed: &[SubtaskPlace]| {
             subtasks.iter().all(|subtask| allowed.contains(&subtask.place))
         };
         use SubtaskPlace::{Assigned, Coordinated, Ended, Ending, Held, Running};
-        let fits = match task.place {
-            TaskPlace::Preparing { .. } => are(&[Held]),
+        let is_consistent = match task.place {
+            TaskPlace::Preparing { .. } => all_in(&[Held]),
             TaskPlace::Coordinating { launched: false, .. } => {
-                are(&[Assigned, Running, Coordinated, Ended])
+                all_in(&[Assigned, Running, Coordinated, Ended])
             }
             TaskPlace::Running { .. } if cluster.is_exit_unconfirmed(key) => {
-                are(&[Coordinated, Ending, Ended])
+                all_in(&[Coordinated, Ending, Ended])
             }
             TaskPlace::Coordinating { .. } | TaskPlace::Running { .. } => {
-                are(&[Coordinated, Ended])
+                all_in(&[Coordinated, Ended])
             }
             TaskPlace::Assigned { .. } => false,
             _ => {
-                ensure(are(&[Ending, Ended]), || {
+                ensure(all_in(&[Ending, Ended]), || {
                     format!("task {key} is {:?}: {subtasks:?}", task.place)
                 })?;
                 continue;
             }
         };
-        ensure(fits, || format!("task {key} is {:?}: {subtasks:?}", task.place))?;
+        ensure(is_consistent, || format!("task {key} is {:?}: {subtasks:?}", task.place))?;
 
         let nodes: BTreeSet<_> = subtasks.iter().map(|subtask| subtask.node).collect();
         ensure(nodes.len() == usize::from(instances), || {

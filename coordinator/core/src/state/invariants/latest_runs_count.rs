@@ -1,6 +1,6 @@
 //! Checks that the task counts of a job with retries include only the latest run of each task.
 
-use super::super::records::TaskCounts;
+use super::super::records::JobTaskCounts;
 use super::{Cluster, PreviousState, TaskIndexEntry, ensure};
 use std::collections::BTreeMap;
 
@@ -9,13 +9,13 @@ pub(super) fn check(_: &PreviousState, cluster: &Cluster) -> Result<(), String> 
         let runs = cluster.all_jobs().filter(|run| run.first_run() == job.key);
         let tasks = runs.flat_map(|run| cluster.tasks_of(run.key, None));
         let latest: BTreeMap<_, _> =
-            tasks.map(|task| (task.id.clone(), TaskIndexEntry::of(task))).collect();
-        let mut expected = TaskCounts::default();
-        latest.values().for_each(|task| expected.shift(task.shown, task.slots, true));
+            tasks.map(|task| (task.id.clone(), TaskIndexEntry::from_task(task))).collect();
+        let mut expected = JobTaskCounts::default();
+        latest.values().for_each(|task| expected.adjust(task.visible_state, task.slots, true));
 
-        let found = cluster.latest_counts(job);
-        ensure(found == expected, || {
-            format!("job {} counts {found:?}, its runs give {expected:?}", job.key)
+        let actual = cluster.latest_counts(job);
+        ensure(actual == expected, || {
+            format!("job {} counts {actual:?}, its runs give {expected:?}", job.key)
         })?;
     }
     Ok(())

@@ -10,7 +10,7 @@ use lote_types::model::MemberRole;
 use std::collections::BTreeSet;
 
 pub(super) fn check(before: &PreviousState, cluster: &Cluster) -> Result<(), String> {
-    let mut seen = BTreeSet::new();
+    let mut used_numbers = BTreeSet::new();
     for member in cluster.members() {
         let peer = &member.peer;
         let Some(number) = member.member else {
@@ -23,23 +23,24 @@ pub(super) fn check(before: &PreviousState, cluster: &Cluster) -> Result<(), Str
         ensure(member.role == MemberRole::Coordinator, || {
             format!("worker {peer} has number {number}")
         })?;
-        ensure(seen.insert(number), || {
+        ensure(used_numbers.insert(number), || {
             format!("number {number} is given twice, to {peer} as well")
         })?;
         let last = cluster.membership.last_member;
         ensure(number <= last, || format!("{peer} has number {number}, the last given is {last}"))?;
 
-        match before.numbers.get(peer) {
+        match before.member_numbers.get(peer) {
             Some(old) if *old == number => {}
             // Allow a changed number: the coordinator may have been removed and readmitted between
             // two checks.
             Some(_) if !before.every_step => {}
             Some(old) => {
-                let alone = cluster.coordinators().count() == 1 && number > before.last_number;
-                ensure(alone, || format!("{peer} was number {old} and is {number}"))?;
+                let is_sole_coordinator =
+                    cluster.coordinators().count() == 1 && number > before.last_member_number;
+                ensure(is_sole_coordinator, || format!("{peer} was number {old} and is {number}"))?;
             }
             None => {
-                let last = before.last_number;
+                let last = before.last_member_number;
                 ensure(number > last, || {
                     format!("{peer} got number {number}; {last} had been given")
                 })?;
@@ -47,7 +48,7 @@ pub(super) fn check(before: &PreviousState, cluster: &Cluster) -> Result<(), Str
         }
     }
 
-    let coordinators = seen.len();
+    let coordinators = used_numbers.len();
     ensure(coordinators <= COORDINATORS_MAX, || format!("{coordinators} coordinators"))?;
     let members = cluster.members().count();
     ensure(members <= MEMBERS_MAX, || format!("{members} members"))?;

@@ -9,8 +9,8 @@ use super::{Observation, ensure};
 use lote_types::model::{NodeKey, TaskKey};
 use std::collections::BTreeMap;
 
-pub(super) fn check(look: &Observation) -> Result<(), String> {
-    let Observation { cluster, tasks, .. } = look;
+pub(super) fn check(observation: &Observation) -> Result<(), String> {
+    let Observation { cluster, tasks, .. } = observation;
     let mut holders: BTreeMap<TaskKey, NodeKey> = BTreeMap::new();
     for node in cluster.all_nodes() {
         for held in cluster.attempts_on(node.key) {
@@ -29,21 +29,21 @@ pub(super) fn check(look: &Observation) -> Result<(), String> {
         })?;
     }
 
-    for (was, is) in look.changed_by_one() {
-        let held = was.filter(|was| was.held_by.is_some() && was.attempt != is.attempt);
+    for (old, new) in observation.changed_by_last_command() {
+        let held = old.filter(|old| old.held_by.is_some() && old.attempt != new.attempt);
         ensure(held.is_none(), || {
-            format!("task {} got attempt {} while it was held: {held:?}", is.key, is.attempt)
+            format!("task {} got attempt {} while it was held: {held:?}", new.key, new.attempt)
         })?;
     }
 
-    for chore in cluster.all_chores().filter(|chore| chore.is_out()) {
+    for chore in cluster.all_chores().filter(|chore| chore.is_in_flight()) {
         let holder = holders.remove(&chore.key);
         ensure(holder == Some(chore.node), || {
             format!("chore {} is out on node {}, the nodes say {holder:?}", chore.key, chore.node)
         })?;
     }
 
-    for subtask in cluster.all_subtasks().filter(|subtask| subtask.is_out()) {
+    for subtask in cluster.all_subtasks().filter(|subtask| subtask.is_in_flight()) {
         let holder = holders.remove(&subtask.key);
         ensure(holder == Some(subtask.node), || {
             format!(

@@ -37,11 +37,16 @@ pub(super) fn check(_: &PreviousState, cluster: &Cluster) -> Result<(), String> 
             continue;
         };
 
-        let place = prepared.get(&(task.job, node));
-        let succeeded =
-            matches!(place, Some(ChorePlace::Completed { result: TaskResult::Success }));
+        let preparation_state = prepared.get(&(task.job, node));
+        let succeeded = matches!(
+            preparation_state,
+            Some(ChorePlace::Completed { result: TaskResult::Success })
+        );
         ensure(succeeded || !preparation.wait_for_success, || {
-            format!("task {} is given to node {node}, whose preparation is {place:?}", task.key)
+            format!(
+                "task {} is given to node {node}, whose preparation is {preparation_state:?}",
+                task.key
+            )
         })?;
     }
 

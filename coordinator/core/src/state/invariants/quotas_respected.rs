@@ -5,13 +5,13 @@
 //! A job may exceed `maxParallelTasks` after that limit was lowered, as long as no further task is
 //! assigned.
 
-use super::super::idempotency::ANSWERS_MAX;
+use super::super::idempotency::REPLIES_MAX;
 use super::super::pools::POOLS_MAX;
 use super::super::pools::nodes::DEPARTED_MAX;
 use super::{Observation, TaskSummary, ensure};
 
-pub(super) fn check(look: &Observation) -> Result<(), String> {
-    let cluster = look.cluster;
+pub(super) fn check(observation: &Observation) -> Result<(), String> {
+    let cluster = observation.cluster;
     for (id, account) in &cluster.accounts {
         let pools = account.pools.len();
         ensure(pools <= POOLS_MAX, || format!("account {id} has {pools} pools"))?;
@@ -21,22 +21,23 @@ pub(super) fn check(look: &Observation) -> Result<(), String> {
         })?;
     }
 
-    let got_attempts =
-        look.changed_by_one().filter(|(was, is)| was.is_none_or(|was| was.attempt != is.attempt));
-    let got_attempts: Vec<&TaskSummary> = got_attempts.map(|(_, is)| is).collect();
+    let newly_assigned = observation
+        .changed_by_last_command()
+        .filter(|(old, new)| old.is_none_or(|old| old.attempt != new.attempt));
+    let newly_assigned: Vec<&TaskSummary> = newly_assigned.map(|(_, new)| new).collect();
     for (key, job) in &cluster.jobs {
-        let Ok(max) = u64::try_from(job.record.spec.max_parallel_tasks) else { continue };
-        let given = got_attempts
+        let Ok(limit) = u64::try_from(job.record.spec.max_parallel_tasks) else { continue };
+        let assigned_count = newly_assigned
             .iter()
             .filter(|task| task.job == *key && job.held.contains(task.key))
             .count();
-        ensure(given == 0 || job.live <= max, || {
-            format!("job {key} got {given} tasks more and has {} of {max}", job.live)
+        ensure(assigned_count == 0 || job.live <= limit, || {
+            format!("job {key} got {assigned_count} tasks more and has {} of {limit}", job.live)
         })?;
     }
 
-    let answers = cluster.answers_remembered();
-    ensure(answers <= ANSWERS_MAX, || format!("{answers} answers are remembered"))?;
-    let departed = cluster.departed.len();
+    let replies = cluster.answers_remembered();
+    ensure(replies <= REPLIES_MAX, || format!("{replies} answers are remembered"))?;
+    let departed = cluster.departed_nodes.len();
     ensure(departed <= DEPARTED_MAX, || format!("{departed} departed nodes are remembered"))
 }

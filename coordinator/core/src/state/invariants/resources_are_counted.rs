@@ -5,14 +5,14 @@ use super::super::cluster::Cluster;
 use super::{PreviousState, ensure};
 
 pub(super) fn check(before: &PreviousState, cluster: &Cluster) -> Result<(), String> {
-    let found = &cluster.supplies.taken;
-    let expected = cluster.taken_by_records();
-    ensure(*found == expected, || format!("{found:?} is taken, by the tasks {expected:?}"))?;
+    let actual = &cluster.resource_accounting.taken;
+    let expected = cluster.taken_from_records();
+    ensure(*actual == expected, || format!("{actual:?} is taken, by the tasks {expected:?}"))?;
 
-    let found_by_people = cluster.held_by_people();
-    let expected = cluster.held_by_records();
-    ensure(found_by_people == expected, || {
-        format!("people have {found_by_people:?}, by the tasks {expected:?}")
+    let actual_by_user = cluster.held_from_counters();
+    let expected = cluster.held_from_records();
+    ensure(actual_by_user == expected, || {
+        format!("people have {actual_by_user:?}, by the tasks {expected:?}")
     })?;
 
     // Check this only in tests that check after every command. Elsewhere a restarted worker may
@@ -20,7 +20,7 @@ pub(super) fn check(before: &PreviousState, cluster: &Cluster) -> Result<(), Str
     if before.every_step
         && let Some(host) = cluster.hosts.keys().find(|host| cluster.is_overcommitted(**host))
     {
-        return Err(format!("the machine of host {host} is promised twice: {found:?}"));
+        return Err(format!("the machine of host {host} is promised twice: {actual:?}"));
     }
 
     cluster.check_failures()

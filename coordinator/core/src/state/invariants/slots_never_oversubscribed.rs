@@ -5,8 +5,8 @@
 //! Not a violation: a closed attempt whose processes are still being killed takes no slot in the
 //! record; the node itself keeps the slot occupied until they are gone.
 
+use super::super::attempts::assign::held_slots_max;
 use super::super::records::{SubtaskPlace, TaskPlace};
-use super::super::runs::assign::held_slots_max;
 use super::{Observation, ensure};
 use lote_types::model::NodeKey;
 use std::collections::BTreeMap;
@@ -50,13 +50,15 @@ pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result
         let node = cluster
             .node(key)
             .ok_or_else(|| format!("node {key} holds tasks and does not exist"))?;
-        let runs = running.get(&key).copied().unwrap_or(0);
-        ensure(runs <= u32::from(node.slots), || {
-            format!("node {key} runs {runs} of {} slots", node.slots)
+        let running_slots = running.get(&key).copied().unwrap_or(0);
+        ensure(running_slots <= u32::from(node.slots), || {
+            format!("node {key} runs {running_slots} of {} slots", node.slots)
         })?;
 
-        let most = held_slots_max(node.slots);
-        ensure(slots <= most, || format!("node {key} holds {slots} slots, at most {most}"))?;
+        let slots_max = held_slots_max(node.slots);
+        ensure(slots <= slots_max, || {
+            format!("node {key} holds {slots} slots, at most {slots_max}")
+        })?;
     }
 
     Ok(())

@@ -4,7 +4,7 @@
 //! still applying the conditions to the tasks.
 
 use super::super::command::CursorKey;
-use super::super::jobs::gates::Gate;
+use super::super::jobs::gates::TaskGate;
 use super::{Cluster, PreviousState, TaskPlace, TaskRecord, TaskSummary, ensure};
 use lote_types::model::JobState;
 use lote_types::spec::IfNever;
@@ -13,18 +13,22 @@ pub(super) fn check(_: &PreviousState, cluster: &Cluster) -> Result<(), String> 
     for job in cluster.all_jobs().filter(|job| job.takes_tasks().is_ok()) {
         let Some(start) = job.spec.start.as_deref() else { continue };
         let has_cursor = |cursor: CursorKey| cluster.cursors.contains_key(&cursor);
-        let what =
+        let describe =
             |fault: &str| format!("job {} is {:?} with {start:?}: {fault}", job.key, job.state);
 
-        let is_right = match job.state {
+        let is_consistent = match job.state {
             JobState::Active => !start.blocks_job(),
             _ => start.blocks_job() || has_cursor(CursorKey::Gates(job.key)),
         };
-        ensure(is_right, || what("its state does not follow from that"))?;
-        ensure(job.awaited.is_empty(), || what("its record has awaited jobs too"))?;
-        ensure(cluster.progress(job, start).is_none(), || what("a dependency is met"))?;
+        ensure(is_consistent, || describe("its state does not follow from that"))?;
+        ensure(job.awaited.is_empty(), || describe("its record has awaited jobs too"))?;
+        ensure(cluster.reevaluate_dependencies(job, start).is_none(), || {
+            describe("a dependency is met")
+        })?;
         let may_wait = start.if_never == IfNever::Wait || has_cursor(CursorKey::Array(job.key));
-        ensure(may_wait || cluster.never_met(start).is_none(), || what("it can never start"))?;
+        ensure(may_wait || cluster.find_failed_dependency(start).is_none(), || {
+            describe("it can never start")
+        })?;
     }
     Ok(())
 }
@@ -43,12 +47,14 @@ pub(super) fn check_task(
         return Ok(());
     }
 
-    let gate = cluster.gate(start, task);
-    let is_right = match (task.place, gate) {
-        (TaskPlace::Ready, Gate::Held) => false,
-        (TaskPlace::Dependent, Gate::Open) => job.dependencies.watched(task.key).is_some(),
-        (TaskPlace::Dependent, Gate::Never(_)) => start.if_never == IfNever::Wait,
+    let gate = cluster.task_gate(start, task);
+    let is_consistent = match (task.place, gate) {
+        (TaskPlace::Ready, TaskGate::Held) => false,
+        (TaskPlace::Dependent, TaskGate::Open) => job.dependencies.watched(task.key).is_some(),
+        (TaskPlace::Dependent, TaskGate::Never(_)) => start.if_never == IfNever::Wait,
         _ => true,
     };
-    ensure(is_right, || format!("task {} is {:?} and its gate is {gate:?}", task.key, task.place))
+    ensure(is_consistent, || {
+        format!("task {} is {:?} and its gate is {gate:?}", task.key, task.place)
+    })
 }

@@ -6,8 +6,8 @@ use super::{Observation, ensure};
 use lote_types::model::{JobKey, JobState};
 use std::collections::BTreeMap;
 
-pub(super) fn check(look: &Observation) -> Result<(), String> {
-    let before = look.before;
+pub(super) fn check(observation: &Observation) -> Result<(), String> {
+    let before = observation.before;
     let may_start = |state: &JobState| match state {
         JobState::Terminating | JobState::Completed | JobState::Deleting => false,
         JobState::Disabled => !before.every_step,
@@ -24,13 +24,15 @@ pub(super) fn check(look: &Observation) -> Result<(), String> {
         return Ok(());
     }
 
-    for (was, is) in look.changed() {
-        let (Some(was), Some(state)) = (was, ended.get(&is.job)) else { continue };
-        let running =
-            |place| matches!(place, TaskPlace::Coordinating { .. } | TaskPlace::Running { .. });
-        let started = is.attempt != was.attempt || (running(is.place) && !running(was.place));
+    for (old, new) in observation.changed() {
+        let (Some(old), Some(state)) = (old, ended.get(&new.job)) else { continue };
+        let is_running = |task_state| {
+            matches!(task_state, TaskPlace::Coordinating { .. } | TaskPlace::Running { .. })
+        };
+        let started =
+            new.attempt != old.attempt || (is_running(new.place) && !is_running(old.place));
         ensure(!started, || {
-            format!("task {} started although its job {} was {state:?}", is.key, is.job)
+            format!("task {} started although its job {} was {state:?}", new.key, new.job)
         })?;
     }
 

@@ -31,7 +31,7 @@ pub(super) fn check(before: &PreviousState, cluster: &Cluster) -> Result<(), Str
 pub(super) fn check_task(
     _: &PreviousState,
     cluster: &Cluster,
-    seen: Option<&TaskSummary>,
+    previous: Option<&TaskSummary>,
     task: &TaskRecord,
 ) -> Result<(), String> {
     if cluster.clock_offset_ms() != 0 {
@@ -40,9 +40,9 @@ pub(super) fn check_task(
 
     let now = cluster.clock();
     let key = task.key;
-    let known =
+    let times =
         [Some(task.created), Some(task.state_changed), task.started, task.ended, task.last_requeue];
-    for time in known.into_iter().flatten() {
+    for time in times.into_iter().flatten() {
         ensure(time <= now, || format!("task {key} knows {time}, the clock says {now}"))?;
         ensure(time >= task.created, || format!("task {key} knows {time}, made {}", task.created))?;
     }
@@ -59,6 +59,6 @@ pub(super) fn check_task(
         })?;
     }
 
-    let has_risen = seen.is_none_or(|seen| task.state_changed >= seen.state_changed);
-    ensure(has_risen, || format!("task {key} changed backwards"))
+    let is_monotonic = previous.is_none_or(|previous| task.state_changed >= previous.state_changed);
+    ensure(is_monotonic, || format!("task {key} changed backwards"))
 }

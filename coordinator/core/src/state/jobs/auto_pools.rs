@@ -1,32 +1,35 @@
 //! Pools that are made for a job, or for all jobs of a schedule (`jobs-and-tasks.md` §8).
 
+use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
-use crate::state::index::Job;
+use crate::state::cluster_version::ClusterVersion;
+use crate::state::index::IndexedJob;
 use crate::state::reply::{Refusal, RefusalCode};
-use crate::state::rows::ScheduleChange;
-use crate::state::step::Step;
-use crate::state::version::ClusterVersion;
+use crate::state::rows::ScheduleRowChange;
 use lote_types::model::{AccountId, FailureInfo, JobKey, JobState, PoolId, PoolState, ScheduleKey};
 use lote_types::spec::{AutoPool, JobSpec, PoolLifetime, PoolSpec};
 
 /// Refuses a patch that changes the job's auto pool, except a change of `keepAlive` on a pool whose
 /// lifetime is the job (§3.4).
-pub(super) fn check_auto_pool_patch(job: &JobSpec, sent: &AutoPool) -> Result<(), Refusal> {
-    let refused =
-        |why: &str| Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(why));
-    let Some(auto) = &job.auto_pool else {
-        return refused("the job has a pool that was not made for it, and cannot get one");
+pub(super) fn check_auto_pool_patch(job: &JobSpec, requested: &AutoPool) -> Result<(), Refusal> {
+    let refuse = |reason: &str| {
+        Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(reason))
+    };
+    let Some(auto_pool) = &job.auto_pool else {
+        return refuse("the job has a pool that was not made for it, and cannot get one");
     };
 
     // Ignore passwords in the comparison: clients send back the spec that they read, which omits
     // passwords.
     let comparable = |other: &AutoPool| {
-        let pool = PoolSpec { id: auto.pool.id.clone(), ..without_passwords(&other.pool) };
+        let pool = PoolSpec { id: auto_pool.pool.id.clone(), ..without_passwords(&other.pool) };
         AutoPool { keep_alive: false, pool, ..other.clone() }
     };
-    let changes = sent.keep_alive != auto.keep_alive;
-    if comparable(sent) != comparable(auto) || (changes && auto.lifetime != PoolLifetime::Job) {
-        return refused(
+    let changes_keep_alive = requested.keep_alive != auto_pool.keep_alive;
+    if comparable(requested) != comparable(auto_pool)
+        || (changes_keep_alive && auto_pool.lifetime != PoolLifetime::Job)
+    {
+        return refuse(
             "of the pool that is made for a job only keepAlive can change, while it is the job's \
              own",
         );
@@ -37,9 +40,12 @@ pub(super) fn check_auto_pool_patch(job: &JobSpec, sent: &AutoPool) -> Result<()
 
 fn without_passwords(pool: &PoolSpec) -> PoolSpec {
     let mut pool = pool.clone();
-    let container = pool.start_task.iter_mut().flat_map(|task| &mut task.container);
-    let of_start_task = container.flat_map(|container| &mut container.registries);
-    pool.registries.iter_mut().chain(of_start_task).for_each(|registry| registry.password.clear());
+    let containers = pool.start_task.iter_mut().flat_map(|task| &mut task.container);
+    let start_task_registries = containers.flat_map(|containers| &mut containers.registries);
+    pool.registries
+        .iter_mut()
+        .chain(start_task_registries)
+        .for_each(|registry| registry.password.clear());
     pool
 }
 
@@ -73,34 +79,36 @@ fn job_pool_parts(account: AccountId, job: JobKey) -> [u64; 3] {
 impl Cluster {
     /// Creates or reuses the auto pool for a new job. Returns the pool's id, and the failure if the
     /// pool could not be created.
-    pub(in crate::state) fn make_auto_pool(
+    pub(in crate::state) fn ensure_auto_pool(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         account: AccountId,
-        auto: &AutoPool,
+        auto_pool: &AutoPool,
         job: JobKey,
         schedule: Option<ScheduleKey>,
     ) -> (Option<PoolId>, Option<FailureInfo>) {
-        let shared = schedule.filter(|_| auto.lifetime == PoolLifetime::JobSchedule);
-        if let Some(pool) = shared.and_then(|schedule| self.shared_pool(account, schedule)) {
+        let sharing_schedule = schedule.filter(|_| auto_pool.lifetime == PoolLifetime::JobSchedule);
+        if let Some(pool) =
+            sharing_schedule.and_then(|schedule| self.shared_pool(account, schedule))
+        {
             return (Some(pool), None);
         }
 
-        let parts = match shared {
+        let parts = match sharing_schedule {
             Some(schedule) => {
                 [u64::from(account.0), 1 << 32 | u64::from(schedule.0), u64::from(job.0)]
             }
             None => job_pool_parts(account, job),
         };
 
-        let Some(id) = auto_pool_id(&auto.prefix, parts) else {
+        let Some(id) = auto_pool_id(&auto_pool.prefix, parts) else {
             let error =
                 FailureInfo::user("InvalidAutoPoolSettings", "The prefix makes no name of a pool");
             return (None, Some(error));
         };
 
-        let spec = PoolSpec { id: id.clone(), ..auto.pool.clone() };
-        let failure = match self.insert_pool(step, account, spec) {
+        let spec = PoolSpec { id: id.clone(), ..auto_pool.pool.clone() };
+        let failure = match self.insert_pool(context, account, spec) {
             Ok(_) => None,
             Err(refusal) if refusal.code == RefusalCode::PoolQuotaReached => {
                 Some(FailureInfo::user(
@@ -118,9 +126,9 @@ impl Cluster {
         };
 
         if failure.is_none()
-            && let Some(schedule) = shared
+            && let Some(schedule) = sharing_schedule
         {
-            self.note_shared_pool(step, schedule, Some(id.clone()));
+            self.set_shared_pool(context, schedule, Some(id.clone()));
         }
 
         (Some(id), failure)
@@ -132,26 +140,36 @@ impl Cluster {
         self.pool_by_id(account, &id).filter(|pool| pool.state == PoolState::Active).map(|_| id)
     }
 
-    fn note_shared_pool(&mut self, step: &mut Step, key: ScheduleKey, pool: Option<PoolId>) {
+    fn set_shared_pool(
+        &mut self,
+        context: &mut ApplyContext,
+        key: ScheduleKey,
+        pool: Option<PoolId>,
+    ) {
         let Some(schedule) = self.schedules.get_mut(&key) else { return };
         schedule.record.shared_pool = pool;
-        schedule.store(step, ScheduleChange::SharedPool);
+        schedule.store(context, ScheduleRowChange::SharedPool);
     }
 
     /// Deletes the job's auto pool unless `keepAlive` is set. A schedule's shared pool is deleted
     /// only if the schedule no longer needs it.
-    pub(in crate::state) fn drop_job_pool(&mut self, step: &mut Step, key: JobKey) {
+    pub(in crate::state) fn delete_job_auto_pool(
+        &mut self,
+        context: &mut ApplyContext,
+        key: JobKey,
+    ) {
         let Some(job) = self.jobs.get(&key) else { return };
-        let Some(auto) = job.record.spec.auto_pool.as_deref().filter(|auto| !auto.keep_alive)
+        let Some(auto_pool) =
+            job.record.spec.auto_pool.as_deref().filter(|auto_pool| !auto_pool.keep_alive)
         else {
             return;
         };
 
         let account = job.record.account;
-        let pool = match auto.lifetime {
-            PoolLifetime::Job => auto_pool_id(&auto.prefix, job_pool_parts(account, key)),
+        let pool = match auto_pool.lifetime {
+            PoolLifetime::Job => auto_pool_id(&auto_pool.prefix, job_pool_parts(account, key)),
             PoolLifetime::JobSchedule
-                if self.version() < ClusterVersion::V9 || self.is_needed(job) =>
+                if self.version() < ClusterVersion::V9 || self.is_pool_needed_by_schedule(job) =>
             {
                 return;
             }
@@ -159,64 +177,75 @@ impl Cluster {
         };
 
         let pool = pool.unwrap_or_else(|| job.record.spec.pool.clone());
-        self.begin_pool_delete(step, account, &pool);
+        self.begin_pool_delete(context, account, &pool);
     }
 
     /// Whether the schedule's next job, or another of its unfinished jobs, uses this job's pool.
-    fn is_needed(&self, job: &Job) -> bool {
+    fn is_pool_needed_by_schedule(&self, job: &IndexedJob) -> bool {
         let record = &job.record;
         let schedules = &self.schedules;
         let schedule =
             self.schedule_of(record.account, &record.id).and_then(|key| schedules.get(&key));
         schedule.is_some_and(|schedule| {
-            let others = schedule.jobs.iter().filter(|other| **other != record.key);
+            let other_jobs = schedule.jobs.iter().filter(|other| **other != record.key);
             schedule.record.shared_pool.as_ref() == Some(&record.spec.pool)
-                || self.any_has_pool(others, &record.spec.pool)
+                || self.any_job_uses_pool(other_jobs, &record.spec.pool)
         })
     }
 
     /// Whether any of `jobs` uses `pool` and is not completed.
-    fn any_has_pool<'a>(&self, jobs: impl IntoIterator<Item = &'a JobKey>, pool: &PoolId) -> bool {
+    fn any_job_uses_pool<'a>(
+        &self,
+        jobs: impl IntoIterator<Item = &'a JobKey>,
+        pool: &PoolId,
+    ) -> bool {
         let mut records =
             jobs.into_iter().filter_map(|key| self.jobs.get(key)).map(|job| &job.record);
         records.any(|job| job.state != JobState::Completed && job.spec.pool == *pool)
     }
 
     /// Deletes the pool that the jobs of a schedule share, unless `job` sets `keepAlive`.
-    pub(super) fn drop_schedule_pool(&mut self, step: &mut Step, key: ScheduleKey, job: &JobSpec) {
+    pub(super) fn delete_schedule_auto_pool(
+        &mut self,
+        context: &mut ApplyContext,
+        key: ScheduleKey,
+        job: &JobSpec,
+    ) {
         let Some(schedule) = self.schedules.get(&key) else { return };
-        let goes = job.auto_pool.as_ref().is_some_and(|auto| !auto.keep_alive);
-        let Some(pool) = schedule.record.shared_pool.clone().filter(|_| goes) else { return };
+        let should_delete = job.auto_pool.as_ref().is_some_and(|auto_pool| !auto_pool.keep_alive);
+        let Some(pool) = schedule.record.shared_pool.clone().filter(|_| should_delete) else {
+            return;
+        };
 
         let account = schedule.record.account;
-        self.note_shared_pool(step, key, None);
-        self.begin_pool_delete(step, account, &pool);
+        self.set_shared_pool(context, key, None);
+        self.begin_pool_delete(context, account, &pool);
     }
 
-    /// Handles a change of a schedule's job spec. If its auto pool differs from the one in `old`,
-    /// the schedule stops using its shared pool. That pool is deleted now, or when the job that
-    /// still uses it ends.
+    /// Handles a change of a schedule's job spec. If its auto pool differs from the one in
+    /// `old_spec`, the schedule stops using its shared pool. That pool is deleted now, or when the
+    /// job that still uses it ends.
     pub(super) fn replace_schedule_pool(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         key: ScheduleKey,
-        old: &JobSpec,
+        old_spec: &JobSpec,
     ) {
         let Some(schedule) = self.schedules.get(&key) else { return };
         let settings = |job: &JobSpec| {
-            job.auto_pool.clone().map(|auto| AutoPool { keep_alive: false, ..*auto })
+            job.auto_pool.clone().map(|auto_pool| AutoPool { keep_alive: false, ..*auto_pool })
         };
-        if settings(old) == settings(&schedule.record.spec.job) {
+        if settings(old_spec) == settings(&schedule.record.spec.job) {
             return;
         }
 
         let pool = schedule.record.shared_pool.as_ref();
-        let is_used = pool.is_some_and(|pool| self.any_has_pool(&schedule.jobs, pool));
+        let is_used = pool.is_some_and(|pool| self.any_job_uses_pool(&schedule.jobs, pool));
         if self.version() < ClusterVersion::V9 || !is_used {
-            self.drop_schedule_pool(step, key, old);
+            self.delete_schedule_auto_pool(context, key, old_spec);
         }
 
         // Detach the pool from the schedule even if it was not deleted.
-        self.note_shared_pool(step, key, None);
+        self.set_shared_pool(context, key, None);
     }
 }

@@ -7,12 +7,12 @@
 //! A held job only offers no tasks. It keeps its state and ETag, so Azure's clients read a restored
 //! job exactly as it was stored.
 
+use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
 use crate::state::command::CursorKey;
-use crate::state::cursors::{CursorRecord, Work};
+use crate::state::cursors::{CursorOperation, CursorRecord};
 use crate::state::records::JobRecord;
-use crate::state::reply::{Outcome, Reply};
-use crate::state::step::Step;
+use crate::state::reply::{CommandOutcome, Reply};
 use lote_types::model::{HostKey, JobKey};
 use lote_types::spec::{ClusterHold, StartConditions};
 
@@ -30,9 +30,9 @@ impl Cluster {
     /// The jobs that must be held if this state is restored from a backup. Azure's clients expect
     /// that tasks can run twice.
     pub fn jobs_to_hold_after_restore(&self) -> impl Iterator<Item = &JobRecord> {
-        let is_of_lote =
-            |job: &JobRecord| job.spec.faults.is_native() || job.spec.slurm_order().is_some();
-        self.all_jobs().filter(move |job| self.has_work_left(job) && is_of_lote(job))
+        let is_native_or_slurm =
+            |job: &JobRecord| job.spec.faults.is_native() || job.spec.slurm_options().is_some();
+        self.all_jobs().filter(move |job| self.has_work_left(job) && is_native_or_slurm(job))
     }
 
     /// The jobs whose tasks or results wait because the cluster holds them.
@@ -49,28 +49,28 @@ impl Cluster {
         job.takes_tasks().is_ok() || (has_courier && self.has_waiting_results(job, None))
     }
 
-    pub(in crate::state) fn hold_restored(
+    pub(in crate::state) fn set_restore_holds(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         jobs: &[JobKey],
         are_held: bool,
     ) -> Reply {
-        step.spend_all(jobs.len())?;
+        context.spend_all(jobs.len())?;
 
         for key in jobs {
             if are_held {
-                self.set_cluster_hold(step, *key, Some(ClusterHold::Restored));
+                self.set_cluster_hold(context, *key, Some(ClusterHold::Restored));
             } else if self.job(*key).is_some_and(JobRecord::is_held_after_restore) {
-                self.set_cluster_hold(step, *key, None);
+                self.set_cluster_hold(context, *key, None);
             }
         }
 
-        Ok(Outcome::Done)
+        Ok(CommandOutcome::Done)
     }
 
     pub(in crate::state) fn set_cluster_hold(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         key: JobKey,
         cluster_hold: Option<ClusterHold>,
     ) {
@@ -78,40 +78,52 @@ impl Cluster {
         let version = job.version;
 
         if job.takes_tasks().is_ok() {
-            self.adopt_start(
-                step,
+            self.replace_start_conditions(
+                context,
                 key,
-                StartConditions { cluster_hold, ..self.conditions_of(key) },
+                StartConditions { cluster_hold, ..self.owned_start_conditions(key) },
             );
         } else {
             let start = job.spec.start.as_deref().cloned().unwrap_or_default();
-            self.set_start(step, key, Some(StartConditions { cluster_hold, ..start }));
+            self.set_start_conditions(
+                context,
+                key,
+                Some(StartConditions { cluster_hold, ..start }),
+            );
         }
 
-        self.change_job(step, key, |job| job.version = version);
+        self.change_job(context, key, |job| job.version = version);
     }
 
     /// Releases the jobs that are held because their prolog failed on this host.
-    pub(in crate::state) fn release_jobs_held_at(&mut self, step: &mut Step, host: HostKey) {
-        self.advance(
-            step,
-            CursorRecord { key: CursorKey::Holds(host), position: 0, work: Work::Holds },
+    pub(in crate::state) fn release_jobs_held_at(
+        &mut self,
+        context: &mut ApplyContext,
+        host: HostKey,
+    ) {
+        self.advance_cursor(
+            context,
+            CursorRecord { key: CursorKey::Holds(host), position: 0, work: CursorOperation::Holds },
         );
     }
 
     /// Releases the next batch of those jobs. Returns true when none is left.
-    pub(in crate::state) fn release_held_slice(&mut self, step: &mut Step, host: HostKey) -> bool {
-        let held = self
+    pub(in crate::state) fn release_held_slice(
+        &mut self,
+        context: &mut ApplyContext,
+        host: HostKey,
+    ) -> bool {
+        let held_jobs = self
             .jobs_held_by_cluster()
             .filter(|job| job.cluster_hold() == Some(ClusterHold::PrologFailed(host)));
-        let held: Vec<JobKey> =
-            held.map(|job| job.key).take(step.budget.saturating_add(1)).collect();
+        let held_jobs: Vec<JobKey> =
+            held_jobs.map(|job| job.key).take(context.budget.saturating_add(1)).collect();
 
-        for job in held {
-            if !step.spend() {
+        for job in held_jobs {
+            if !context.spend() {
                 return false;
             }
-            self.set_cluster_hold(step, job, None);
+            self.set_cluster_hold(context, job, None);
         }
 
         true

@@ -3,11 +3,11 @@
 //! An array takes a range of [`ELEMENT_NUMBERS`] from a counter. The counter wraps around, and then
 //! skips the ranges of arrays that have not ended.
 
+use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
 use crate::state::command::TaskAdd;
 use crate::state::keys;
 use crate::state::records::JobRecord;
-use crate::state::step::Step;
 use crate::state::tasks::arrays::ARRAY_MAX;
 use lote_types::model::JobKey;
 use lote_types::spec::JobSpec;
@@ -16,58 +16,60 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-const COUNT: u64 = ELEMENT_NUMBERS.end - ELEMENT_NUMBERS.start;
+const NUMBER_COUNT: u64 = ELEMENT_NUMBERS.end - ELEMENT_NUMBERS.start;
 
 #[derive(Debug, Clone, Default)]
 pub(in crate::state) struct ElementNumbers {
     /// How many numbers the counter has allocated or skipped, across all wraparounds.
-    pub counted: u64,
+    pub counter: u64,
     /// Maps the start of each range to its end and its job. If ranges overlap, only the latest is
     /// kept. No command depends on this map.
-    runs: BTreeMap<u64, (u64, JobKey)>,
+    ranges: BTreeMap<u64, (u64, JobKey)>,
 }
 
-fn run_of(spec: &JobSpec) -> Option<Range<u64>> {
+fn element_range(spec: &JobSpec) -> Option<Range<u64>> {
     spec.slurm.as_ref()?.array.as_ref()?.element_numbers()
 }
 
 impl ElementNumbers {
-    pub fn enter(&mut self, job: &JobRecord) {
-        let Some(run) = run_of(&job.spec).filter(|_| job.spec.retry_of.is_none()) else { return };
+    pub fn insert(&mut self, job: &JobRecord) {
+        let Some(range) = element_range(&job.spec).filter(|_| job.spec.retry_of.is_none()) else {
+            return;
+        };
 
         let overlapping =
-            self.runs.range(..run.end).rev().take_while(|(_, (end, _))| *end > run.start);
+            self.ranges.range(..range.end).rev().take_while(|(_, (end, _))| *end > range.start);
         let overlapping: Vec<(u64, JobKey)> =
             overlapping.map(|(start, (_, other))| (*start, *other)).collect();
 
         if overlapping.iter().all(|(_, other)| *other < job.key) {
             for (start, _) in overlapping {
-                self.runs.remove(&start);
+                self.ranges.remove(&start);
             }
-            self.runs.insert(run.start, (run.end, job.key));
+            self.ranges.insert(range.start, (range.end, job.key));
         }
     }
 
-    pub fn leave(&mut self, job: &JobRecord) {
-        if let Some(run) =
-            run_of(&job.spec).filter(|run| self.runs.get(&run.start) == Some(&(run.end, job.key)))
+    pub fn remove(&mut self, job: &JobRecord) {
+        if let Some(range) = element_range(&job.spec)
+            .filter(|range| self.ranges.get(&range.start) == Some(&(range.end, job.key)))
         {
-            self.runs.remove(&run.start);
+            self.ranges.remove(&range.start);
         }
     }
 }
 
 /// The first counter value, starting at `from`, at which `span` numbers are free. `taken` maps the
 /// starts of used ranges to their ends.
-fn free_place(from: u64, span: u64, taken: &BTreeMap<u64, u64>) -> Option<u64> {
-    let mut place = from;
-    while place < from + COUNT {
-        let start = ELEMENT_NUMBERS.start + place % COUNT;
-        let in_the_way =
+fn find_free_position(from: u64, span: u64, taken: &BTreeMap<u64, u64>) -> Option<u64> {
+    let mut position = from;
+    while position < from + NUMBER_COUNT {
+        let start = ELEMENT_NUMBERS.start + position % NUMBER_COUNT;
+        let overlap_end =
             taken.range(..start + span).next_back().map(|(_, end)| *end).filter(|end| *end > start);
-        match in_the_way.or((start + span > ELEMENT_NUMBERS.end).then_some(ELEMENT_NUMBERS.end)) {
-            Some(end) => place += end - start,
-            None => return Some(place),
+        match overlap_end.or((start + span > ELEMENT_NUMBERS.end).then_some(ELEMENT_NUMBERS.end)) {
+            Some(end) => position += end - start,
+            None => return Some(position),
         }
     }
 
@@ -77,31 +79,37 @@ fn free_place(from: u64, span: u64, taken: &BTreeMap<u64, u64>) -> Option<u64> {
 impl Cluster {
     /// Allocates a range of Slurm job numbers for a new array's tasks. A retry reuses the range of
     /// its original job. If no range is free, the tasks keep their long default numbers.
-    pub(super) fn give_element_numbers(&mut self, step: &mut Step, spec: &mut JobSpec) {
-        let array = spec.slurm.as_mut().and_then(|order| order.array.as_mut());
+    pub(super) fn allocate_element_numbers(
+        &mut self,
+        context: &mut ApplyContext,
+        spec: &mut JobSpec,
+    ) {
+        let array = spec.slurm.as_mut().and_then(|slurm_options| slurm_options.array.as_mut());
         let Some(array) = array.filter(|_| spec.retry_of.is_none()) else { return };
         array.first_number = 0;
 
-        let counted = self.element_numbers.counted;
+        let counter = self.element_numbers.counter;
         let span = array.span();
         if span > ARRAY_MAX.into() {
             return;
         }
 
-        let has_started_again = counted + span > COUNT;
-        let accounts = self.accounts.values().filter(|_| has_started_again);
-        let open = accounts
+        let has_wrapped = counter + span > NUMBER_COUNT;
+        let accounts = self.accounts.values().filter(|_| has_wrapped);
+        let ranges_in_use = accounts
             .flat_map(|account| &account.jobs_by_end[0])
-            .filter_map(|job| run_of(&self.job(*job)?.spec));
-        let Some(place) =
-            free_place(counted, span, &open.map(|run| (run.start, run.end)).collect())
-        else {
+            .filter_map(|job| element_range(&self.job(*job)?.spec));
+        let Some(position) = find_free_position(
+            counter,
+            span,
+            &ranges_in_use.map(|range| (range.start, range.end)).collect(),
+        ) else {
             return;
         };
 
-        array.first_number = ELEMENT_NUMBERS.start + place % COUNT;
-        self.element_numbers.counted = place + span;
-        step.put(keys::element_numbers(), &self.element_numbers.counted);
+        array.first_number = ELEMENT_NUMBERS.start + position % NUMBER_COUNT;
+        self.element_numbers.counter = position + span;
+        context.put(keys::element_numbers(), &self.element_numbers.counter);
     }
 
     /// Adds the Slurm job numbers to a task that a Slurm command submitted. The numbers were not
@@ -115,7 +123,7 @@ impl Cluster {
         if let Some(job) = self.job(job).filter(|_| task.spec.is_of_slurm()) {
             task.to_mut().spec.set_slurm_numbers(
                 job.first_run().0.into(),
-                run_of(&job.spec).map_or(0, |run| run.start),
+                element_range(&job.spec).map_or(0, |range| range.start),
             );
         }
         task
@@ -124,14 +132,14 @@ impl Cluster {
     /// The job with this number, or else the array that has a task with this number.
     pub fn job_by_slurm_number(&self, number: u64) -> Option<JobKey> {
         let job = u32::try_from(number).ok().map(JobKey).filter(|job| self.jobs.contains_key(job));
-        let run = || {
+        let range = || {
             self.element_numbers
-                .runs
+                .ranges
                 .range(..=number)
                 .next_back()
                 .filter(|(_, (end, _))| number < *end)
         };
-        job.or_else(|| run().map(|(_, (_, job))| *job))
+        job.or_else(|| range().map(|(_, (_, job))| *job))
     }
 }
 
@@ -140,19 +148,21 @@ mod tests {
     use super::*;
     use crate::state::command::Action;
     use crate::state::testing::*;
-    use lote_types::spec::slurm::{Array, Order};
+    use lote_types::spec::slurm::{SlurmArray, SlurmJobOptions};
 
     /// Submits an array with the indexes from 1 to `max`; returns its range of numbers as offsets.
     fn submit(w: &mut World, id: &str, max: u64) -> Option<Range<u64>> {
-        let order = Order {
-            array: Some(Array { min: 1, max, first_number: 7, ..Array::default() }.into()),
-            ..Order::default()
+        let order = SlurmJobOptions {
+            array: Some(
+                SlurmArray { min: 1, max, first_number: 7, ..SlurmArray::default() }.into(),
+            ),
+            ..SlurmJobOptions::default()
         };
         w.ok(Action::JobAdd {
             spec: Box::new(JobSpec { slurm: Some(Box::new(order)), ..job_spec(id, "p") }),
         });
-        run_of(&w.job_record(id).spec)
-            .map(|run| run.start - ELEMENT_NUMBERS.start..run.end - ELEMENT_NUMBERS.start)
+        element_range(&w.job_record(id).spec)
+            .map(|range| range.start - ELEMENT_NUMBERS.start..range.end - ELEMENT_NUMBERS.start)
     }
 
     #[test]
@@ -162,8 +172,8 @@ mod tests {
         assert_eq!(submit(&mut w, "open", 5), Some(5..10));
         assert_eq!(submit(&mut w, "sparse", 2_000_000_000), None);
         w.terminate("ended").unwrap();
-        w.cluster.element_numbers.counted = COUNT - 3;
-        assert_eq!(submit(&mut w, "last", 2), Some(COUNT - 3..COUNT - 1));
+        w.cluster.element_numbers.counter = NUMBER_COUNT - 3;
+        assert_eq!(submit(&mut w, "last", 2), Some(NUMBER_COUNT - 3..NUMBER_COUNT - 1));
         assert_eq!(submit(&mut w, "again", 3), Some(0..3));
         assert_eq!(submit(&mut w, "behind", 3), Some(10..13));
         let reloaded = w.reload();
@@ -187,8 +197,8 @@ mod tests {
     #[test]
     fn a_full_range_has_no_place() {
         assert_eq!(
-            free_place(
-                COUNT + 5,
+            find_free_position(
+                NUMBER_COUNT + 5,
                 2,
                 &BTreeMap::from([(ELEMENT_NUMBERS.start + 1, ELEMENT_NUMBERS.end)])
             ),

@@ -4,15 +4,15 @@
 //! comparison ignores digits, because frames, line numbers and addresses differ for the same cause.
 //! A task leaves its group when it restarts or is removed.
 
+use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
-use crate::state::index::Job;
+use crate::state::cluster_version::ClusterVersion;
+use crate::state::index::IndexedJob;
 use crate::state::keys;
 use crate::state::records::{TaskPlace, TaskRecord};
-use crate::state::step::Step;
-use crate::state::tasks::task_set::TaskSet;
-use crate::state::version::ClusterVersion;
+use crate::state::tasks::task_set::TaskBitSet;
+use lote_types::format::printable;
 use lote_types::model::{AccountId, AttemptOutcome, AttemptRef, JobKey, TaskKey, TaskResult};
-use lote_types::words::printable;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -36,17 +36,18 @@ pub struct FailureGroup {
 }
 
 impl FailureGroup {
-    fn is_like(&self, other: &FailureGroup) -> bool {
-        let blanked = |line: &str| line.chars().filter(|c| !c.is_ascii_digit()).collect::<String>();
+    fn has_same_cause(&self, other: &FailureGroup) -> bool {
+        let without_digits =
+            |line: &str| line.chars().filter(|c| !c.is_ascii_digit()).collect::<String>();
         (self.exit_code, &self.code) == (other.exit_code, &other.code)
-            && blanked(&self.line) == blanked(&other.line)
+            && without_digits(&self.line) == without_digits(&other.line)
     }
 }
 
 /// The tasks of a failure group. `Debug` prints only their count, so only the count enters the
 /// state hash.
 #[derive(Clone, Default)]
-struct FailureGroupTasks(TaskSet);
+struct FailureGroupTasks(TaskBitSet);
 
 impl fmt::Debug for FailureGroupTasks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -64,13 +65,13 @@ struct JobFailures {
 
 /// The failure groups of all jobs.
 #[derive(Debug, Clone, Default)]
-pub(in crate::state) struct Failures {
+pub(in crate::state) struct FailureIndex {
     jobs: BTreeMap<JobKey, JobFailures>,
 }
 
-impl Failures {
+impl FailureIndex {
     /// The stored data, for the state hash; `None` if there are no failure groups.
-    pub fn stored(&self) -> Option<impl std::fmt::Debug> {
+    pub fn digest_input(&self) -> Option<impl std::fmt::Debug> {
         (!self.jobs.is_empty()).then_some(&self.jobs)
     }
 
@@ -84,10 +85,10 @@ impl Failures {
 
     /// Loads a task's group membership. The groups must be loaded first.
     pub fn load_task(&mut self, task: TaskKey, (job, number): (JobKey, u32)) {
-        let of_job = self.jobs.entry(job).or_default();
-        of_job.tasks.insert(task, number);
-        if let Some((_, members)) = of_job.groups.get_mut(&number) {
-            members.0.insert(task);
+        let job_failures = self.jobs.entry(job).or_default();
+        job_failures.tasks.insert(task, number);
+        if let Some((_, group_tasks)) = job_failures.groups.get_mut(&number) {
+            group_tasks.0.insert(task);
         }
     }
 }
@@ -99,18 +100,18 @@ fn has_failed(task: &TaskRecord) -> bool {
 impl Cluster {
     /// Adds a failed task to its failure group. Ignores an attempt that is not the last one of a
     /// failed task.
-    pub(in crate::state) fn note_failure(
+    pub(in crate::state) fn record_failure(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         attempt: AttemptRef,
         line: &str,
     ) {
-        let attempt = self.attempt_failed_by(attempt).unwrap_or(attempt);
+        let attempt = self.attempt_failed_by_subtask(attempt).unwrap_or(attempt);
         let task = self.tasks.get(attempt.task).filter(|task| task.attempt == attempt.attempt);
         let Some(task) = task.filter(|task| has_failed(task)) else { return };
 
         let known = self.failures.jobs.get(&task.job);
-        if known.is_some_and(|of_job| of_job.tasks.contains_key(&task.key)) {
+        if known.is_some_and(|job_failures| job_failures.tasks.contains_key(&task.key)) {
             return;
         }
 
@@ -121,11 +122,11 @@ impl Cluster {
             code: failure.code.clone(),
             line: printable(line, LINE_MAX),
         };
-        self.enter_failure(step, (task.account, task.job, task.key), group);
+        self.add_to_failure_group(context, (task.account, task.job, task.key), group);
     }
 
     /// The attempt of the multi-node task that has failed for the same reason as this subtask.
-    fn attempt_failed_by(&self, attempt: AttemptRef) -> Option<AttemptRef> {
+    fn attempt_failed_by_subtask(&self, attempt: AttemptRef) -> Option<AttemptRef> {
         let subtask = self.subtask(attempt.task)?;
         let is_cause =
             subtask.failure.as_ref()?.code == self.task(subtask.task)?.failure.as_ref()?.code;
@@ -135,9 +136,9 @@ impl Cluster {
 
     /// Groups a completed task at once if it has failed and its output cannot say why, for example
     /// because its files were not stored.
-    pub(in crate::state) fn note_failure_without_line(
+    pub(in crate::state) fn record_failure_without_line(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         key: TaskKey,
         outcome: &AttemptOutcome,
     ) {
@@ -149,53 +150,56 @@ impl Cluster {
             && self.version() >= ClusterVersion::V12
             && let Some(attempt) = self.task(key).map(TaskRecord::attempt_ref)
         {
-            self.note_failure(step, attempt, "");
+            self.record_failure(context, attempt, "");
         }
     }
 
-    fn enter_failure(
+    fn add_to_failure_group(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         (account, job, task): (AccountId, JobKey, TaskKey),
         group: FailureGroup,
     ) {
-        let of_job = self.failures.jobs.entry(job).or_default();
-        let known = of_job.groups.iter().find(|(_, (known, _))| known.is_like(&group));
-        let number = match known.map(|(number, _)| *number) {
+        let job_failures = self.failures.jobs.entry(job).or_default();
+        let existing =
+            job_failures.groups.iter().find(|(_, (existing, _))| existing.has_same_cause(&group));
+        let number = match existing.map(|(number, _)| *number) {
             Some(number) => number,
-            None if of_job.groups.len() >= GROUPS_MAX => return,
+            None if job_failures.groups.len() >= GROUPS_MAX => return,
             None => {
-                let number =
-                    of_job.groups.last_key_value().map_or(1, |(last, _)| last.saturating_add(1));
-                step.put(keys::failure_group(account, job, number), &group);
-                of_job.groups.insert(number, (group, FailureGroupTasks::default()));
+                let number = job_failures
+                    .groups
+                    .last_key_value()
+                    .map_or(1, |(last, _)| last.saturating_add(1));
+                context.put(keys::failure_group(account, job, number), &group);
+                job_failures.groups.insert(number, (group, FailureGroupTasks::default()));
                 number
             }
         };
 
-        if let Some((_, members)) = of_job.groups.get_mut(&number) {
-            members.0.insert(task);
+        if let Some((_, group_tasks)) = job_failures.groups.get_mut(&number) {
+            group_tasks.0.insert(task);
         }
-        step.put(keys::task_failure(account, task), &(job, number));
-        of_job.tasks.insert(task, number);
+        context.put(keys::task_failure(account, task), &(job, number));
+        job_failures.tasks.insert(task, number);
     }
 
     /// Takes a task out of its failure group when the task restarts or is removed.
-    pub(in crate::state) fn forget_failure(
+    pub(in crate::state) fn remove_from_failure_group(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         (account, job, task): (AccountId, JobKey, TaskKey),
     ) {
-        let Some(of_job) = self.failures.jobs.get_mut(&job) else { return };
-        let Some(number) = of_job.tasks.remove(&task) else { return };
-        step.delete(keys::task_failure(account, task));
+        let Some(job_failures) = self.failures.jobs.get_mut(&job) else { return };
+        let Some(number) = job_failures.tasks.remove(&task) else { return };
+        context.delete(keys::task_failure(account, task));
 
-        let Some((_, members)) = of_job.groups.get_mut(&number) else { return };
-        members.0.remove(task);
-        if members.0.is_empty() {
-            of_job.groups.remove(&number);
-            step.delete(keys::failure_group(account, job, number));
-            if of_job.groups.is_empty() {
+        let Some((_, group_tasks)) = job_failures.groups.get_mut(&number) else { return };
+        group_tasks.0.remove(task);
+        if group_tasks.0.is_empty() {
+            job_failures.groups.remove(&number);
+            context.delete(keys::failure_group(account, job, number));
+            if job_failures.groups.is_empty() {
                 self.failures.jobs.remove(&job);
             }
         }
@@ -204,14 +208,14 @@ impl Cluster {
     /// The failure groups of a job and its retries, each with its number and its task count.
     /// Superseded tasks do not count.
     pub fn failure_groups(&self, job: JobKey) -> impl Iterator<Item = (u32, &FailureGroup, u64)> {
-        self.groups_of_runs(job).filter_map(move |(number, run, group, members)| {
+        self.groups_of_runs(job).filter_map(move |(number, run, group, group_tasks)| {
             let superseded = &run.superseded.tasks;
             let count = if run.record.key == job && !self.retries.contains_key(&job)
                 || superseded.is_empty()
             {
-                members.len()
+                group_tasks.len()
             } else {
-                members.iter().filter(|task| !superseded.contains(*task)).count()
+                group_tasks.iter().filter(|task| !superseded.contains(*task)).count()
             };
             (count > 0).then_some((number, group, count as u64))
         })
@@ -222,22 +226,22 @@ impl Cluster {
     fn groups_of_runs(
         &self,
         job: JobKey,
-    ) -> impl Iterator<Item = (u32, &Job, &FailureGroup, &TaskSet)> {
-        (0_u32..).zip(self.run_jobs(job)).flat_map(|(place, run)| {
+    ) -> impl Iterator<Item = (u32, &IndexedJob, &FailureGroup, &TaskBitSet)> {
+        (0_u32..).zip(self.run_jobs(job)).flat_map(|(run_index, run)| {
             let groups = self
                 .failures
                 .jobs
                 .get(&run.record.key)
                 .into_iter()
-                .flat_map(|of_run| &of_run.groups);
-            groups.map(move |(number, (group, members))| {
-                (number.saturating_add(place * NUMBERS_PER_RUN), run, group, &members.0)
+                .flat_map(|run_failures| &run_failures.groups);
+            groups.map(move |(number, (group, group_tasks))| {
+                (number.saturating_add(run_index * NUMBERS_PER_RUN), run, group, &group_tasks.0)
             })
         })
     }
 
     /// The tasks of a failure group in creation order, starting after task `after`.
-    pub fn failed_alike(
+    pub fn tasks_in_failure_group(
         &self,
         job: JobKey,
         group: u32,
@@ -245,18 +249,18 @@ impl Cluster {
     ) -> impl Iterator<Item = &TaskRecord> {
         let has_retries = self.retries.contains_key(&job);
         let found = self.groups_of_runs(job).find(|(number, ..)| *number == group);
-        let members = found.map(|(_, run, _, members)| {
-            members
+        let group_tasks = found.map(|(_, run, _, group_tasks)| {
+            group_tasks
                 .after(after)
                 .filter(move |task| !has_retries || !run.superseded.tasks.contains(*task))
         });
-        members.into_iter().flatten().filter_map(|task| self.tasks.get(task))
+        group_tasks.into_iter().flatten().filter_map(|task| self.tasks.get(task))
     }
 
     /// The number of a failed task's group among the [`Cluster::failure_groups`] of `job`.
     pub fn failure_group_in(&self, job: JobKey, task: &TaskRecord) -> Option<u32> {
-        let (place, _) = (0_u32..).zip(self.runs(job)).find(|(_, run)| run.key == task.job)?;
-        Some(self.failure_group(task)?.saturating_add(place * NUMBERS_PER_RUN))
+        let (run_index, _) = (0_u32..).zip(self.runs(job)).find(|(_, run)| run.key == task.job)?;
+        Some(self.failure_group(task)?.saturating_add(run_index * NUMBERS_PER_RUN))
     }
 
     /// The number of a failed task's failure group.
@@ -274,10 +278,10 @@ impl Cluster {
             }
         }
 
-        for (job, of_job) in &self.failures.jobs {
-            let mut members: BTreeMap<u32, TaskSet> = BTreeMap::new();
-            for (task, number) in &of_job.tasks {
-                members.entry(*number).or_default().insert(*task);
+        for (job, job_failures) in &self.failures.jobs {
+            let mut expected: BTreeMap<u32, TaskBitSet> = BTreeMap::new();
+            for (task, number) in &job_failures.tasks {
+                expected.entry(*number).or_default().insert(*task);
                 let record =
                     self.tasks.get(*task).filter(|record| has_failed(record) && record.job == *job);
                 if record.is_none() {
@@ -285,14 +289,14 @@ impl Cluster {
                 }
             }
 
-            let found: BTreeMap<u32, TaskSet> = of_job
+            let actual: BTreeMap<u32, TaskBitSet> = job_failures
                 .groups
                 .iter()
-                .map(|(number, (_, members))| (*number, members.0.clone()))
+                .map(|(number, (_, expected))| (*number, expected.0.clone()))
                 .collect();
-            if found != members || found.is_empty() {
+            if actual != expected || actual.is_empty() {
                 return Err(format!(
-                    "failures of job {job} are {found:?}, by their tasks {members:?}"
+                    "failures of job {job} are {actual:?}, by their tasks {expected:?}"
                 ));
             }
         }
@@ -305,7 +309,7 @@ impl Cluster {
 mod tests {
     use crate::state::Action;
     use crate::state::testing::{World, job_id, killed, task_id};
-    use lote_types::model::AttemptFacts;
+    use lote_types::model::ReportedAttemptDetails;
 
     #[test]
     fn equal_failures_are_one_group_until_they_begin_anew() {
@@ -325,8 +329,8 @@ mod tests {
             }
             told.push((attempt, (*line).to_owned()));
         }
-        w.tell(told.clone(), AttemptFacts::of_failure);
-        w.tell(told, AttemptFacts::of_failure);
+        w.tell(told.clone(), ReportedAttemptDetails::of_failure);
+        w.tell(told, ReportedAttemptDetails::of_failure);
         let shown = |w: &World| -> Vec<(u32, String, u64)> {
             let groups = w.cluster.failure_groups(job);
             groups.map(|(number, group, count)| (number, group.line.clone(), count)).collect()
@@ -348,7 +352,7 @@ mod tests {
         assert_eq!(shown(&w), [(1, said[0].to_owned(), 1)]);
         let tasks: Vec<&str> = w
             .cluster
-            .failed_alike(job, 1, Default::default())
+            .tasks_in_failure_group(job, 1, Default::default())
             .map(|task| task.id.as_str())
             .collect();
         assert_eq!(tasks, ["1"]);

@@ -5,20 +5,20 @@
 //! incomplete job never runs, even if the client or a coordinator fails.
 
 use super::EMPTY_GRACE_MS;
+use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
-use crate::state::reply::{Outcome, RefusalCode, Reply};
-use crate::state::step::Step;
+use crate::state::reply::{CommandOutcome, RefusalCode, Reply};
 use lote_types::model::{AllTasksAction, JobKey, Timestamp};
 use lote_types::spec::JobSpec;
 
 /// How long a partial job waits for more tasks before it is deleted. The actual wait may be as
 /// short as half of this timeout; clients retry a request for 30 s.
-const PARTIAL_MS: u64 = 180_000;
+const PARTIAL_TIMEOUT_MS: u64 = 180_000;
 
 /// The deadline by which a new job must receive tasks; `None` if it has no such deadline.
-pub(super) fn first_due(spec: &JobSpec, now: Timestamp) -> Option<Timestamp> {
+pub(super) fn first_task_deadline(spec: &JobSpec, now: Timestamp) -> Option<Timestamp> {
     if spec.is_partial {
-        Some(now.plus_ms(PARTIAL_MS))
+        Some(now.plus_ms(PARTIAL_TIMEOUT_MS))
     } else {
         (spec.on_all_tasks_complete == AllTasksAction::TerminateJob)
             .then(|| now.plus_ms(EMPTY_GRACE_MS))
@@ -28,39 +28,44 @@ pub(super) fn first_due(spec: &JobSpec, now: Timestamp) -> Option<Timestamp> {
 impl Cluster {
     /// Called after tasks were added: clears an empty job's deadline for its first task, or extends
     /// a partial job's deadline.
-    pub(in crate::state) fn note_added_tasks(&mut self, step: &mut Step, key: JobKey) {
-        let Some((job, due)) = self.job(key).and_then(|job| Some((job, job.empty_grace_until?)))
+    pub(in crate::state) fn on_tasks_added(&mut self, context: &mut ApplyContext, key: JobKey) {
+        let Some((job, deadline)) =
+            self.job(key).and_then(|job| Some((job, job.empty_grace_until?)))
         else {
             return;
         };
 
         // Extend a partial job's deadline only when less than half of the timeout remains, because
         // each extension writes the job's row.
-        if !job.spec.is_partial || due.since_ms(step.now) < PARTIAL_MS / 2 {
-            let due = job.spec.is_partial.then(|| step.now.plus_ms(PARTIAL_MS));
-            self.change_job(step, key, |record| record.empty_grace_until = due);
+        if !job.spec.is_partial || deadline.since_ms(context.now) < PARTIAL_TIMEOUT_MS / 2 {
+            let deadline = job.spec.is_partial.then(|| context.now.plus_ms(PARTIAL_TIMEOUT_MS));
+            self.change_job(context, key, |record| record.empty_grace_until = deadline);
         }
     }
 
     /// Handles the expiry of a job's deadline for receiving tasks. Refuses if the deadline has not
     /// passed.
-    pub(in crate::state) fn check_empty_job(&mut self, step: &mut Step, key: JobKey) -> Reply {
+    pub(in crate::state) fn check_empty_job(
+        &mut self,
+        context: &mut ApplyContext,
+        key: JobKey,
+    ) -> Reply {
         let job = self
             .job(key)
-            .filter(|job| job.empty_grace_until.is_some_and(|until| until <= step.now));
+            .filter(|job| job.empty_grace_until.is_some_and(|until| until <= context.now));
         if job.ok_or(RefusalCode::Fenced)?.spec.is_partial {
-            self.begin_delete(step, key, false);
+            self.begin_delete(context, key, false);
         } else {
-            self.note_added_tasks(step, key);
+            self.on_tasks_added(context, key);
         }
-        Ok(Outcome::Done)
+        Ok(CommandOutcome::Done)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::command::{Action, Condition};
+    use crate::state::command::{Action, Precondition};
     use crate::state::query::WaitReason;
     use crate::state::testing::*;
     use lote_types::spec::JobPatch;
@@ -77,7 +82,7 @@ mod tests {
         let job = partial_job(&mut w);
         let first = w.task("j", "0");
         for id in ["1", "2", "3"] {
-            w.pass_ms(PARTIAL_MS / 2 - 1);
+            w.pass_ms(PARTIAL_TIMEOUT_MS / 2 - 1);
             assert_eq!(code(w.act(Action::JobCheckComplete { job })), RefusalCode::Fenced);
             w.task("j", id);
         }
@@ -87,8 +92,8 @@ mod tests {
             on_all_tasks_complete: Some(AllTasksAction::TerminateJob),
             ..JobPatch::default()
         });
-        w.ok(Action::JobPatch { job: job_id("j"), condition: Condition::default(), patch });
-        w.pass_ms(PARTIAL_MS);
+        w.ok(Action::JobPatch { job: job_id("j"), condition: Precondition::default(), patch });
+        w.pass_ms(PARTIAL_TIMEOUT_MS);
         assert_eq!(code(w.act(Action::JobCheckComplete { job })), RefusalCode::Fenced);
         w.run(w.nodes("p")[0], first);
     }
@@ -98,7 +103,7 @@ mod tests {
         let mut w = World::new();
         let job = partial_job(&mut w);
         w.task("j", "0");
-        w.pass_ms(PARTIAL_MS);
+        w.pass_ms(PARTIAL_TIMEOUT_MS);
         w.ok(Action::JobCheckComplete { job });
         assert!(w.cluster.job(job).is_none());
     }

@@ -2,31 +2,32 @@
 
 use super::auto_pools::check_auto_pool_patch;
 use super::retention;
+use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
-use crate::state::command::Condition;
+use crate::state::cluster_version::ClusterVersion;
+use crate::state::command::Precondition;
 use crate::state::records::TaskPlace;
-use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
-use crate::state::rows::JobChange;
-use crate::state::step::Step;
-use crate::state::version::ClusterVersion;
+use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
+use crate::state::rows::JobRowChange;
 use crate::state::{keys, people};
-use lote_types::model::{AllTasksAction, Demand, JobId, JobKey, JobState, TaskKey};
+use lote_types::model::{AllTasksAction, JobId, JobKey, JobState, TaskKey, TaskResources};
 use lote_types::spec::JobPatch;
 use std::sync::Arc;
 
 /// Whether the patch is allowed on a completed job: it changes only who may read the job, or
 /// whether the job is kept.
-fn applies_after_the_end(patch: &JobPatch) -> bool {
-    let Some(others) = &patch.others else { return false };
-    let is_alone = *patch == JobPatch { others: Some(others.clone()), ..JobPatch::default() };
-    is_alone
-        && others
+fn applies_to_completed_job(patch: &JobPatch) -> bool {
+    let Some(properties) = &patch.others else { return false };
+    let changes_only_properties =
+        *patch == JobPatch { others: Some(properties.clone()), ..JobPatch::default() };
+    changes_only_properties
+        && properties
             .members()
             .keys()
-            .all(|name| [people::SHARE, retention::KEEP].contains(&name.as_str()))
+            .all(|name| [people::SHARE_PROPERTY, retention::KEEP].contains(&name.as_str()))
 }
 
-fn grows(before: &Demand, after: &Demand) -> bool {
+fn request_grows(before: &TaskResources, after: &TaskResources) -> bool {
     let has_other_type = after.gpu_type.is_some() && after.gpu_type != before.gpu_type;
     has_other_type || !after.resources.fit_in(&before.resources)
 }
@@ -34,39 +35,40 @@ fn grows(before: &Demand, after: &Demand) -> bool {
 impl Cluster {
     pub(in crate::state) fn patch_job(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         id: &JobId,
-        condition: &Condition,
+        condition: &Precondition,
         patch: &JobPatch,
     ) -> Reply {
-        if let Some(sent) = &patch.auto_pool {
-            check_auto_pool_patch(&self.job_named(step, id)?.record.spec, sent)?;
+        if let Some(requested) = &patch.auto_pool {
+            check_auto_pool_patch(&self.find_job(context, id)?.record.spec, requested)?;
         }
 
-        let may_be_over = applies_after_the_end(patch) && self.version() >= ClusterVersion::V10;
-        let record = match self.job_named(step, id)?.record.state {
-            JobState::Completed if may_be_over => {
-                let record = &self.job_named(step, id)?.record;
+        let may_be_completed =
+            applies_to_completed_job(patch) && self.version() >= ClusterVersion::V10;
+        let record = match self.find_job(context, id)?.record.state {
+            JobState::Completed if may_be_completed => {
+                let record = &self.find_job(context, id)?.record;
                 condition.check(record.version)?;
                 record
             }
-            _ => self.job_to_change(step, id, condition)?,
+            _ => self.job_to_change(context, id, condition)?,
         };
 
-        let moves = patch.pool.as_ref().is_some_and(|pool| *pool != record.spec.pool);
-        if moves && record.state != JobState::Disabled {
+        let changes_pool = patch.pool.as_ref().is_some_and(|pool| *pool != record.spec.pool);
+        if changes_pool && record.state != JobState::Disabled {
             return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState)
                 .because("only a disabled job can move to another pool"));
         }
 
-        let automatic = record.spec.on_all_tasks_complete == AllTasksAction::TerminateJob;
-        if automatic && patch.on_all_tasks_complete == Some(AllTasksAction::NoAction) {
+        let was_automatic = record.spec.on_all_tasks_complete == AllTasksAction::TerminateJob;
+        if was_automatic && patch.on_all_tasks_complete == Some(AllTasksAction::NoAction) {
             return Err(Refusal::new(RefusalCode::InvalidPropertyValue)
                 .because("onAllTasksComplete cannot go back from terminatejob to noaction"));
         }
 
         let key = record.key;
-        if moves && record.spec.auto_pool.is_some() {
+        if changes_pool && record.spec.auto_pool.is_some() {
             return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(
                 "a job cannot leave the pool that was made for it; of that only keepAlive can \
                  change",
@@ -75,9 +77,10 @@ impl Cluster {
 
         // Patch the pool id only if the job moves, so that an id which differs only in case does
         // not change the stored spelling.
-        let mut spec = record
-            .spec
-            .patched(&JobPatch { pool: patch.pool.clone().filter(|_| moves), ..patch.clone() });
+        let mut spec = record.spec.patched(&JobPatch {
+            pool: patch.pool.clone().filter(|_| changes_pool),
+            ..patch.clone()
+        });
         people::keep_owner(&record.spec, &mut spec);
         let changes_auto_pool = spec.auto_pool != record.spec.auto_pool;
 
@@ -95,8 +98,8 @@ impl Cluster {
             spec.request = Some(self.read_request(request)?);
 
             let before = self.job(key).and_then(|job| job.spec.request.clone()).unwrap_or_default();
-            if grows(&before, request) {
-                self.restart_waiting(step, key);
+            if request_grows(&before, request) {
+                self.restart_waiting(context, key);
             }
         }
 
@@ -104,15 +107,15 @@ impl Cluster {
             self.rename_job(key, name);
         }
 
-        let version = self.next_version(step);
+        let version = self.next_version(context);
         let becomes_automatic = patch.on_all_tasks_complete == Some(AllTasksAction::TerminateJob);
         // The client sets `terminatejob` as the last step of a submission, so the job is no longer
         // partial.
         spec.is_partial &= !becomes_automatic;
-        self.change_job(step, key, |record| {
+        self.change_job(context, key, |record| {
             record.version = version;
             record.spec = Arc::new(spec);
-            if becomes_automatic && !automatic {
+            if becomes_automatic && !was_automatic {
                 // The job now ends when all its tasks have ended. Only a job that was created with
                 // that setting waits for its first task.
                 record.empty_grace_until = None;
@@ -120,59 +123,69 @@ impl Cluster {
         });
 
         if patch.metadata.is_some() || patch.others.is_some() {
-            self.store_job(step, key, JobChange::Description);
-            self.renew_wishes(step, key);
+            self.store_job(context, key, JobRowChange::Description);
+            self.refresh_hosts_and_start(context, key);
         }
         if patch.constraints.is_some() {
-            self.end_expired(step, key);
+            self.terminate_if_expired(context, key);
         }
         if patch.max_parallel_tasks.is_some() {
-            self.recall_above_limit(step, key);
+            self.recall_above_limit(context, key);
         }
         if changes_auto_pool {
-            self.store_job(step, key, JobChange::KeepAlive);
+            self.store_job(context, key, JobRowChange::KeepAlive);
         }
 
-        Ok(Outcome::Record(version))
+        Ok(CommandOutcome::Record(version))
     }
 
     /// Restarts the waiting time of a job that has grown. Otherwise a small job could become
     /// overdue, and then take a large job's room.
-    pub(in crate::state) fn restart_waiting(&mut self, step: &mut Step, key: JobKey) {
+    pub(in crate::state) fn restart_waiting(&mut self, context: &mut ApplyContext, key: JobKey) {
         if self.version() >= ClusterVersion::V12
             && let Some(job) = self.jobs.get_mut(&key)
         {
-            step.put(keys::ready_since(job.record.account, key), job.ready_since.insert(step.now));
-            step.jobs.insert(key);
+            context.put(
+                keys::ready_since(job.record.account, key),
+                job.ready_since.insert(context.now),
+            );
+            context.jobs.insert(key);
         }
     }
 
-    pub(super) fn store_job(&mut self, step: &mut Step, key: JobKey, change: JobChange) {
+    pub(super) fn store_job(
+        &mut self,
+        context: &mut ApplyContext,
+        key: JobKey,
+        change: JobRowChange,
+    ) {
         if let Some(job) = self.jobs.get_mut(&key) {
-            job.store(step, change);
+            job.store(context, change);
         }
     }
 
     /// Asks nodes to return assigned but unstarted tasks while the job exceeds `maxParallelTasks`.
     /// Stops early if the command's record budget runs out.
-    fn recall_above_limit(&mut self, step: &mut Step, key: JobKey) {
+    fn recall_above_limit(&mut self, context: &mut ApplyContext, key: JobKey) {
         let Some(job) = self.jobs.get(&key) else { return };
         let Ok(limit) = u64::try_from(job.record.spec.max_parallel_tasks) else { return };
 
-        let above =
-            usize::try_from(job.live.saturating_sub(limit)).unwrap_or(usize::MAX).min(step.budget);
-        let waits = |task: &TaskKey| {
+        let excess = usize::try_from(job.live.saturating_sub(limit))
+            .unwrap_or(usize::MAX)
+            .min(context.budget);
+        let is_unstarted = |task: &TaskKey| {
             let task = self.tasks.get(*task);
-            task.is_some_and(|t| {
-                matches!(t.place, TaskPlace::Assigned { .. }) && t.ending.is_none()
+            task.is_some_and(|task| {
+                matches!(task.place, TaskPlace::Assigned { .. }) && task.ending.is_none()
             })
         };
         let held: Vec<TaskKey> = job.held.iter().collect();
-        let tasks: Vec<TaskKey> = held.into_iter().rev().filter(waits).take(above).collect();
+        let tasks: Vec<TaskKey> =
+            held.into_iter().rev().filter(is_unstarted).take(excess).collect();
 
         for task in tasks {
-            if step.spend() {
-                self.recall_task(step, task);
+            if context.spend() {
+                self.recall_task(context, task);
             }
         }
     }
@@ -188,18 +201,18 @@ mod tests {
     #[test]
     fn only_a_job_that_grows_waits_anew() {
         let cores = |cores| {
-            let demand = Demand {
+            let demand = TaskResources {
                 resources: Resources { cores, ..Resources::default() },
-                ..Demand::default()
+                ..TaskResources::default()
             };
             let patch =
                 Box::new(JobPatch { request: Some(Box::new(demand)), ..JobPatch::default() });
-            Action::JobPatch { job: job_id("j"), condition: Condition::default(), patch }
+            Action::JobPatch { job: job_id("j"), condition: Precondition::default(), patch }
         };
         let time = |seconds| Action::TaskPut {
             job: job_id("j"),
             task: TaskId::of_number(1),
-            condition: Condition::default(),
+            condition: Precondition::default(),
             max_wall_clock: Span::from_secs(seconds),
             retention: Span::UNLIMITED,
             max_retry_count: None,

@@ -1,18 +1,18 @@
 //! Retention of ended jobs, per account. Jobs are kept for ever unless an operator sets a retention
 //! time.
 
+use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
 use crate::state::keys;
 use crate::state::records::JobRecord;
-use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
-use crate::state::step::Step;
+use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
 use lote_types::model::{AccountId, JobState, Timestamp};
 
-/// Name of the job property (in [`Others`](lote_types::model::Others)) that exempts the job from
-/// automatic deletion.
+/// Name of the job property (in [`ExtraProperties`](lote_types::model::Others)) that exempts the
+/// job from automatic deletion.
 pub const KEEP: &str = "keep";
 /// Minimum retention time, in milliseconds: users must be able to see how their jobs ended.
-pub const LEAST_MS: u64 = 60 * 60 * 1_000;
+pub const RETENTION_MIN_MS: u64 = 60 * 60 * 1_000;
 
 impl Cluster {
     /// Accounts that delete their ended jobs, each with its retention time in milliseconds.
@@ -23,28 +23,32 @@ impl Cluster {
     /// Sets how long the account keeps ended jobs; `None` keeps them for ever.
     pub(in crate::state) fn set_retention(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         keep_ms: Option<u64>,
     ) -> Reply {
-        if keep_ms.is_some_and(|keep_ms| keep_ms < LEAST_MS) {
-            let why = "Jobs are kept for an hour at least.";
-            return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
+        if keep_ms.is_some_and(|keep_ms| keep_ms < RETENTION_MIN_MS) {
+            let reason = "Jobs are kept for an hour at least.";
+            return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(reason));
         }
 
         match keep_ms {
             Some(keep_ms) => {
-                self.retentions.insert(step.account, keep_ms);
-                step.put(keys::retention(step.account), &keep_ms);
+                self.retentions.insert(context.account, keep_ms);
+                context.put(keys::retention(context.account), &keep_ms);
             }
-            None => self.forget_retention(step, step.account),
+            None => self.remove_retention(context, context.account),
         }
 
-        Ok(Outcome::Done)
+        Ok(CommandOutcome::Done)
     }
 
-    pub(in crate::state) fn forget_retention(&mut self, step: &mut Step, account: AccountId) {
+    pub(in crate::state) fn remove_retention(
+        &mut self,
+        context: &mut ApplyContext,
+        account: AccountId,
+    ) {
         if self.retentions.remove(&account).is_some() {
-            step.delete(keys::retention(account));
+            context.delete(keys::retention(account));
         }
     }
 
@@ -67,7 +71,7 @@ mod tests {
     use super::*;
     use crate::state::Action;
     use crate::state::testing::*;
-    use lote_types::model::Others;
+    use lote_types::model::ExtraProperties;
 
     #[test]
     fn jobs_go_some_time_after_their_end_unless_they_are_kept() {
@@ -76,7 +80,7 @@ mod tests {
         w.job("old", "p");
         w.job_with({
             let mut spec = job_spec("kept", "p");
-            spec.others = Others::from(r#"{"keep":true}"#);
+            spec.others = ExtraProperties::from(r#"{"keep":true}"#);
             spec
         });
         w.job("open", "p");
@@ -85,17 +89,17 @@ mod tests {
         }
         w.obey();
         let set = |keep_ms| Action::RetentionSet { keep_ms };
-        assert_eq!(code(w.act(set(Some(LEAST_MS - 1)))), RefusalCode::InvalidPropertyValue);
-        w.ok(set(Some(LEAST_MS)));
-        assert_eq!(w.cluster.retentions().collect::<Vec<_>>(), [(ACCOUNT, LEAST_MS)]);
+        assert_eq!(code(w.act(set(Some(RETENTION_MIN_MS - 1)))), RefusalCode::InvalidPropertyValue);
+        w.ok(set(Some(RETENTION_MIN_MS)));
+        assert_eq!(w.cluster.retentions().collect::<Vec<_>>(), [(ACCOUNT, RETENTION_MIN_MS)]);
         let outdated = |w: &World, now: Timestamp| {
             let jobs = ["old", "kept", "open"]
-                .map(|job| w.cluster.is_outdated(w.job_record(job), now, LEAST_MS));
+                .map(|job| w.cluster.is_outdated(w.job_record(job), now, RETENTION_MIN_MS));
             assert_eq!(jobs[1..], [false, false]);
             jobs[0]
         };
         assert!(!outdated(&w, w.now));
-        assert!(outdated(&w, w.now.plus_ms(LEAST_MS)));
+        assert!(outdated(&w, w.now.plus_ms(RETENTION_MIN_MS)));
         assert_eq!(w.reload().digest(), w.cluster.digest());
         w.ok(set(None));
         assert_eq!(w.reload().retentions().count(), 0);

@@ -6,15 +6,15 @@
 //! Lote's own views ignore superseded tasks. This data is derived from the records and is not
 //! stored.
 
-use super::following::REASON_SKIPPED;
+use super::job_dependencies::REASON_SKIPPED;
+use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
-use crate::state::index::{Empty, Job, TaskIndexEntry};
-use crate::state::records::{JobRecord, TaskCounts, TaskRecord};
+use crate::state::index::{ConstEmpty, IndexedJob, TaskIndexEntry};
+use crate::state::records::{JobRecord, JobTaskCounts, TaskRecord};
 use crate::state::reply::{Refusal, RefusalCode};
-use crate::state::step::Step;
-use crate::state::tasks::task_set::TaskSet;
+use crate::state::tasks::task_set::TaskBitSet;
 use lote_types::model::{AccountId, JobKey, JobState, TaskId, TaskKey};
-use lote_types::spec::Until;
+use lote_types::spec::DependencyEvent;
 use std::borrow::Cow;
 
 /// Maximum number of retries of one job. Each task lookup searches all retries.
@@ -22,15 +22,15 @@ pub const RETRIES_MAX: usize = 100;
 
 /// The tasks of a job that a later retry has replaced.
 #[derive(Debug, Clone, Default)]
-pub(in crate::state) struct Superseded {
-    pub tasks: TaskSet,
-    pub counts: TaskCounts,
+pub(in crate::state) struct SupersededTasks {
+    pub tasks: TaskBitSet,
+    pub counts: JobTaskCounts,
 }
 
-impl Empty for Superseded {
-    const EMPTY: &'static Self = &Superseded {
-        tasks: TaskSet::new(),
-        counts: TaskCounts {
+impl ConstEmpty for SupersededTasks {
+    const EMPTY: &'static Self = &SupersededTasks {
+        tasks: TaskBitSet::new(),
+        counts: JobTaskCounts {
             active: 0,
             running: 0,
             succeeded: 0,
@@ -43,11 +43,11 @@ impl Empty for Superseded {
     };
 }
 
-impl Superseded {
+impl SupersededTasks {
     /// Updates the counts of superseded tasks after one of the job's tasks has changed.
-    pub fn shift(&mut self, task: TaskKey, standing: &TaskIndexEntry, enter: bool) {
+    pub fn shift(&mut self, task: TaskKey, entry: &TaskIndexEntry, is_added: bool) {
         if self.tasks.contains(task) {
-            self.counts.shift(standing.shown, standing.slots, enter);
+            self.counts.adjust(entry.visible_state, entry.slots, is_added);
         }
     }
 }
@@ -66,42 +66,48 @@ impl JobRecord {
 }
 
 impl Cluster {
-    /// Checks that the job `of` may be retried, and returns the key of the original job.
-    pub(super) fn check_retry(&self, account: AccountId, of: JobKey) -> Result<JobKey, Refusal> {
-        let job =
-            self.job(of).filter(|job| job.account == account).ok_or(RefusalCode::JobNotFound)?;
+    /// Checks that the job `retried` may be retried, and returns the key of the original job.
+    pub(super) fn check_retry(
+        &self,
+        account: AccountId,
+        retried: JobKey,
+    ) -> Result<JobKey, Refusal> {
+        let job = self
+            .job(retried)
+            .filter(|job| job.account == account)
+            .ok_or(RefusalCode::JobNotFound)?;
         if self.retries.get(&job.first_run()).is_some_and(|retries| retries.len() >= RETRIES_MAX) {
-            let why = format!(
+            let reason = format!(
                 "The job `{}` has {RETRIES_MAX} retries; --id makes a job of its own.",
                 job.id
             );
-            return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
+            return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(reason));
         }
 
         Ok(job.first_run())
     }
 
-    pub(super) fn enter_retry(&mut self, key: JobKey) {
-        if let Some(first) = self.job(key).and_then(|job| job.spec.retry_of) {
-            self.retries.entry(first).or_default().insert(key);
+    pub(super) fn index_retry(&mut self, key: JobKey) {
+        if let Some(original) = self.job(key).and_then(|job| job.spec.retry_of) {
+            self.retries.entry(original).or_default().insert(key);
         }
     }
 
     /// Removes a job from the retry index before the job is deleted.
-    pub(super) fn leave_retries(&mut self, step: &mut Step, key: JobKey) {
-        let Some(first) = self.job(key).and_then(|job| job.spec.retry_of) else { return };
-        self.tell_of_end(step, key);
+    pub(super) fn unindex_retry(&mut self, context: &mut ApplyContext, key: JobKey) {
+        let Some(original) = self.job(key).and_then(|job| job.spec.retry_of) else { return };
+        self.notify_of_job_end(context, key);
 
         if self
             .retries
-            .get_mut(&first)
+            .get_mut(&original)
             .is_some_and(|retries| retries.remove(&key) && retries.is_empty())
         {
-            self.retries.remove(&first);
+            self.retries.remove(&original);
         }
     }
 
-    pub(super) fn run_jobs(&self, job: JobKey) -> impl DoubleEndedIterator<Item = &Job> {
+    pub(super) fn run_jobs(&self, job: JobKey) -> impl DoubleEndedIterator<Item = &IndexedJob> {
         let retries = self.retries.get(&job).into_iter().flatten().copied();
         [job].into_iter().chain(retries).filter_map(|run| self.jobs.get(&run)).map(Box::as_ref)
     }
@@ -125,23 +131,24 @@ impl Cluster {
     /// Returns a job's record merged with its retries, for display: the current run's spec and
     /// state, and the latest task counts.
     pub fn with_retries<'a>(&'a self, job: &'a JobRecord) -> Cow<'a, JobRecord> {
-        let Some(first) = self.job(job.key).filter(|job| self.retries.contains_key(&job.key))
+        let Some(original) = self.job(job.key).filter(|job| self.retries.contains_key(&job.key))
         else {
             return Cow::Borrowed(job);
         };
 
-        let run = self.current_run(first);
+        let run = self.current_run(original);
         // Look for tasks that a cancelled or skipped run left unfinished and that no retry has
         // replaced.
-        let has_left_tasks = |run: &&Job| run.record.counts.active > run.superseded.counts.active;
+        let has_unfinished_tasks =
+            |run: &&IndexedJob| run.record.counts.active > run.superseded.counts.active;
         let ended_by =
-            self.run_jobs(job.key).rev().find(has_left_tasks).map_or(run, |run| &run.record);
+            self.run_jobs(job.key).rev().find(has_unfinished_tasks).map_or(run, |run| &run.record);
 
         Cow::Owned(JobRecord {
-            key: first.key,
-            id: first.id.clone(),
-            created: first.created,
-            counts: self.latest_counts(first),
+            key: original.key,
+            id: original.id.clone(),
+            created: original.created,
+            counts: self.latest_counts(original),
             terminate_reason: run.terminate_reason.as_ref().and(ended_by.terminate_reason.clone()),
             ..run.clone()
         })
@@ -149,8 +156,8 @@ impl Cluster {
 
     /// Whether the job is shown as a part of the job that it retries.
     pub fn is_part_of_another(&self, job: &JobRecord) -> bool {
-        let first = job.spec.retry_of.and_then(|first| self.job(first));
-        first.is_some_and(|first| first.state != JobState::Deleting)
+        let original = job.spec.retry_of.and_then(|original| self.job(original));
+        original.is_some_and(|original| original.state != JobState::Deleting)
     }
 
     /// Looks up a task by id in a job and its retries, and returns the newest match.
@@ -195,18 +202,19 @@ impl Cluster {
     }
 
     /// Counts the tasks of a job and its retries, using only the latest run of each task.
-    pub fn latest_counts(&self, job: &JobRecord) -> TaskCounts {
+    pub fn latest_counts(&self, job: &JobRecord) -> JobTaskCounts {
         if !self.retries.contains_key(&job.key) {
             return self.task_counts(job);
         }
 
-        let sum = |of: fn(&TaskCounts) -> u64| -> u64 {
-            let counted =
-                |run: &Job| of(&run.record.counts).saturating_sub(of(&run.superseded.counts));
+        let sum = |field: fn(&JobTaskCounts) -> u64| -> u64 {
+            let counted = |run: &IndexedJob| {
+                field(&run.record.counts).saturating_sub(field(&run.superseded.counts))
+            };
             self.run_jobs(job.key).map(counted).sum()
         };
 
-        TaskCounts {
+        JobTaskCounts {
             active: sum(|counts| counts.active),
             running: sum(|counts| counts.running),
             succeeded: sum(|counts| counts.succeeded),
@@ -221,7 +229,7 @@ impl Cluster {
     /// Returns the jobs that depended on the success of `job` and were skipped or may have skipped
     /// tasks, each as its latest retry.
     pub fn skipped_followers(&self, job: JobKey) -> Vec<&JobRecord> {
-        let is_let_down = |follower: &&JobRecord| {
+        let was_skipped = |follower: &&JobRecord| {
             let mut unmet = follower.spec.start.iter().flat_map(|start| start.unmet());
             let is_latest = self.runs(follower.first_run()).next_back().map(|run| run.key)
                 == Some(follower.key);
@@ -229,56 +237,64 @@ impl Cluster {
                 && follower.state != JobState::Deleting
                 && unmet.any(|dependency| match dependency.until {
                     _ if dependency.found != Some(job) => false,
-                    Until::Succeeded => follower.is_skipped(),
-                    Until::Each => true,
+                    DependencyEvent::Succeeded => follower.is_skipped(),
+                    DependencyEvent::Each => true,
                     _ => false,
                 })
         };
 
-        let followers =
-            self.followers.of(job).into_iter().filter_map(|follower| self.job(follower));
-        followers.filter(is_let_down).collect()
+        let followers = self
+            .job_dependents
+            .waiting_for(job)
+            .into_iter()
+            .filter_map(|follower| self.job(follower));
+        followers.filter(was_skipped).collect()
     }
 
     /// Recomputes which tasks with this id are superseded, after a task was added to the job or
     /// removed from it.
-    pub(in crate::state) fn note_run(&mut self, step: &mut Step, job: JobKey, id: &TaskId) {
-        let first = self
+    pub(in crate::state) fn update_superseded(
+        &mut self,
+        context: &mut ApplyContext,
+        job: JobKey,
+        id: &TaskId,
+    ) {
+        let original = self
             .job(job)
             .map(JobRecord::first_run)
-            .filter(|first| self.retries.contains_key(first));
-        if let Some(first) = first {
-            self.mark_superseded(first, id);
-            self.tell_of_task(step, job, id);
+            .filter(|original| self.retries.contains_key(original));
+        if let Some(original) = original {
+            self.mark_superseded(original, id);
+            self.notify_of_task_change(context, job, id);
         }
     }
 
-    fn mark_superseded(&mut self, first: JobKey, id: &TaskId) {
+    fn mark_superseded(&mut self, original: JobKey, id: &TaskId) {
         let tasks: Vec<TaskKey> =
-            self.run_jobs(first).filter_map(|run| run.tasks.get(id)).collect();
+            self.run_jobs(original).filter_map(|run| run.tasks.get(id)).collect();
         for key in &tasks {
             let Some(task) = self.tasks.get(*key) else { continue };
             let Some(job) = self.jobs.get_mut(&task.job) else { continue };
 
-            let standing = TaskIndexEntry::of(task);
+            let entry = TaskIndexEntry::from_task(task);
             let superseded = &mut job.superseded;
-            superseded.shift(*key, &standing, false);
+            superseded.shift(*key, &entry, false);
             if tasks.last() == Some(key) {
                 superseded.tasks.remove(*key);
             } else {
                 superseded.tasks.insert(*key);
             }
-            superseded.shift(*key, &standing, true);
+            superseded.shift(*key, &entry, true);
         }
     }
 
     /// Finds the superseded tasks after the state was loaded.
     pub(in crate::state) fn load_superseded(&mut self) {
-        for (first, retries) in self.retries.clone() {
+        for (original, retries) in self.retries.clone() {
             for retry in retries {
                 let tasks = self.jobs.get(&retry).into_iter().flat_map(|job| job.tasks.iter());
                 for id in tasks.map(|(id, _)| id).collect::<Vec<_>>() {
-                    self.mark_superseded(first, &id);
+                    self.mark_superseded(original, &id);
                     self.tidy();
                 }
             }

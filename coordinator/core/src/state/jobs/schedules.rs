@@ -6,22 +6,23 @@
 //! ([`Deadline::Schedule`]).
 
 use super::timetable::Timetable;
-use crate::state::cluster::{Cluster, Event, LoadError};
-use crate::state::command::{Condition, CursorKey, ScheduleChange};
-use crate::state::cursors::{CursorRecord, Work};
-use crate::state::index::{Deadline, Schedule};
+use crate::state::apply_context::ApplyContext;
+use crate::state::cluster::{Cluster, LoadError, StateEvent};
+use crate::state::command::{CursorKey, Precondition, ScheduleOperation};
+use crate::state::cursors::{CursorOperation, CursorRecord};
+use crate::state::index::{Deadline, IndexedSchedule};
 use crate::state::people::owner_of;
-use crate::state::people::quotas::Queued;
+use crate::state::people::quotas::QueuedCounts;
 use crate::state::records::ScheduleRecord;
-use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
-use crate::state::step::Step;
+use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
 use crate::state::{keys, rows};
 use lote_types::model::{
     AccountId, JobId, JobKey, JobState, MetadataItem, NOTIFY_METADATA, NOTIFY_SUFFIX, ScheduleId,
     ScheduleKey, ScheduleState, Timestamp,
 };
 use lote_types::spec::{
-    JobDependency, JobSpec, OtherJob, SchedulePatch, ScheduleSpec, StartConditions, Until,
+    DependencyEvent, DependencyTarget, JobDependency, JobSpec, SchedulePatch, ScheduleSpec,
+    StartConditions,
 };
 use std::ops::Bound;
 use std::sync::Arc;
@@ -29,7 +30,7 @@ use std::sync::Arc;
 pub(super) const REASON_SCHEDULE: &str = "TerminateJobSchedule";
 
 /// Refuses if the schedule is terminating, completed or being deleted; most operations check this.
-fn ended(state: ScheduleState) -> Result<(), Refusal> {
+fn check_not_ended(state: ScheduleState) -> Result<(), Refusal> {
     match state {
         ScheduleState::Terminating => Err(RefusalCode::JobScheduleBeingTerminated.into()),
         ScheduleState::Completed => Err(RefusalCode::JobScheduleCompleted.into()),
@@ -39,13 +40,13 @@ fn ended(state: ScheduleState) -> Result<(), Refusal> {
 }
 
 fn deadline(record: &ScheduleRecord) -> Option<(Timestamp, Deadline)> {
-    let wake = record.wake.filter(|_| ended(record.state).is_ok())?;
+    let wake = record.wake.filter(|_| check_not_ended(record.state).is_ok())?;
     Some((wake, Deadline::Schedule(record.key)))
 }
 
 impl ScheduleRecord {
     /// Whether the schedule counts towards the quota of active jobs and schedules.
-    pub(in crate::state) fn is_counted(&self) -> bool {
+    pub(in crate::state) fn counts_towards_quota(&self) -> bool {
         !matches!(self.state, ScheduleState::Completed | ScheduleState::Deleting)
     }
 
@@ -55,7 +56,7 @@ impl ScheduleRecord {
 
     /// The next time at which the schedule will create a job, if nothing stops it.
     pub fn next_run(&self, now: Timestamp) -> Option<Timestamp> {
-        ended(self.state).ok()?;
+        check_not_ended(self.state).ok()?;
         self.timetable().next_run(now)
     }
 
@@ -77,14 +78,18 @@ impl ScheduleRecord {
 }
 
 impl Cluster {
-    pub(in crate::state) fn add_schedule(&mut self, step: &mut Step, spec: &ScheduleSpec) -> Reply {
-        let account = self.account_mut(step.account)?;
+    pub(in crate::state) fn add_schedule(
+        &mut self,
+        context: &mut ApplyContext,
+        spec: &ScheduleSpec,
+    ) -> Reply {
+        let account = self.account_mut(context.account)?;
         if let Some(existing) = account.schedules.get(&spec.id).copied() {
-            let deleting = self
+            let is_deleting = self
                 .schedules
                 .get(&existing)
                 .is_some_and(|schedule| schedule.record.state == ScheduleState::Deleting);
-            let code = if deleting {
+            let code = if is_deleting {
                 RefusalCode::JobScheduleBeingDeleted
             } else {
                 RefusalCode::JobScheduleExists
@@ -92,26 +97,27 @@ impl Cluster {
             return Err(code.into());
         }
 
-        let taken = JobId::new(spec.id.as_str()).is_ok_and(|id| account.jobs.contains_key(&id));
-        if taken {
+        let is_id_taken =
+            JobId::new(spec.id.as_str()).is_ok_and(|id| account.jobs.contains_key(&id));
+        if is_id_taken {
             return Err(RefusalCode::JobWithSameIdExists.into());
         }
 
-        self.check_open_jobs(step.account, owner_of(&spec.job).as_deref(), 1)?;
-        self.check_manager(step.account, &spec.job)?;
+        self.check_open_jobs(context.account, owner_of(&spec.job).as_deref(), 1)?;
+        self.check_manager(context.account, &spec.job)?;
 
         self.last_schedule = self.last_schedule.next();
-        step.put(keys::last_schedule(), &self.last_schedule);
-        let version = self.next_version(step);
+        context.put(keys::last_schedule(), &self.last_schedule);
+        let version = self.next_version(context);
         let record = ScheduleRecord {
             key: self.last_schedule,
-            account: step.account,
+            account: context.account,
             id: spec.id.clone(),
             spec: Arc::new(spec.clone()),
             version,
-            created: step.now,
+            created: context.now,
             state: ScheduleState::Active,
-            state_changed: step.now,
+            state_changed: context.now,
             previous_state: None,
             ended: None,
             shared_pool: None,
@@ -122,17 +128,20 @@ impl Cluster {
         };
 
         let key = record.key;
-        let mut schedule = Schedule::new(record);
-        schedule.store(step, rows::ScheduleChange::New);
+        let mut schedule = IndexedSchedule::new(record);
+        schedule.store(context, rows::ScheduleRowChange::New);
         // Cannot fail: the account was found above.
-        let _ = self.enter_schedule(schedule);
-        step.schedules.insert(key);
+        let _ = self.index_schedule(schedule);
+        context.schedules.insert(key);
 
-        Ok(Outcome::Record(version))
+        Ok(CommandOutcome::Record(version))
     }
 
     /// Adds a schedule to the in-memory state and to its account's indexes.
-    pub(in crate::state) fn enter_schedule(&mut self, schedule: Schedule) -> Result<(), LoadError> {
+    pub(in crate::state) fn index_schedule(
+        &mut self,
+        schedule: IndexedSchedule,
+    ) -> Result<(), LoadError> {
         let record = &schedule.record;
         let account = self.accounts.get_mut(&record.account);
         let account = account.ok_or_else(|| {
@@ -140,10 +149,10 @@ impl Cluster {
         })?;
 
         account.schedules.insert(record.id.clone(), record.key);
-        account.note_queued(
+        account.update_queued_counts(
             &owner_of(&record.spec.job),
-            Queued::default(),
-            Queued::of_schedule(record.is_counted()),
+            QueuedCounts::default(),
+            QueuedCounts::for_schedule(record.counts_towards_quota()),
         );
 
         self.deadlines.extend(deadline(record));
@@ -153,16 +162,16 @@ impl Cluster {
 
     fn change_schedule(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         key: ScheduleKey,
         change: impl FnOnce(&mut ScheduleRecord),
     ) {
         let Some(schedule) = self.schedules.get_mut(&key) else { return };
         let record = &mut schedule.record;
-        let before = (deadline(record), record.is_counted());
+        let before = (deadline(record), record.counts_towards_quota());
         change(record);
-        let after = (deadline(record), record.is_counted());
-        schedule.store(step, rows::ScheduleChange::Record);
+        let after = (deadline(record), record.counts_towards_quota());
+        schedule.store(context, rows::ScheduleRowChange::Record);
 
         if before.0 != after.0 {
             if let Some(deadline) = before.0 {
@@ -174,59 +183,60 @@ impl Cluster {
         if before.1 != after.1
             && let Some(account) = self.accounts.get_mut(&schedule.record.account)
         {
-            account.note_queued(
+            account.update_queued_counts(
                 &owner_of(&schedule.record.spec.job),
-                Queued::of_schedule(before.1),
-                Queued::of_schedule(after.1),
+                QueuedCounts::for_schedule(before.1),
+                QueuedCounts::for_schedule(after.1),
             );
         }
 
         // The next deadline may have changed: code that sleeps until then must recheck.
-        step.event(Event::ScheduleChanged(key));
+        context.event(StateEvent::ScheduleChanged(key));
     }
 
     pub(in crate::state) fn change_schedule_named(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         id: &ScheduleId,
-        condition: &Condition,
-        change: &ScheduleChange,
+        condition: &Precondition,
+        change: &ScheduleOperation,
     ) -> Reply {
         let missing = || Refusal::new(RefusalCode::JobScheduleNotFound);
-        let key = self.account_mut(step.account)?.schedules.get(id).copied().ok_or_else(missing)?;
+        let key =
+            self.account_mut(context.account)?.schedules.get(id).copied().ok_or_else(missing)?;
         let record = &self.schedules.get(&key).ok_or_else(missing)?.record;
         condition.check(record.version)?;
 
         match change {
-            ScheduleChange::Delete | ScheduleChange::Discard
+            ScheduleOperation::Delete | ScheduleOperation::Discard
                 if record.state == ScheduleState::Deleting =>
             {
                 return Err(RefusalCode::JobScheduleBeingDeleted.into());
             }
-            ScheduleChange::Delete | ScheduleChange::Discard => {}
-            _ => ended(record.state)?,
+            ScheduleOperation::Delete | ScheduleOperation::Discard => {}
+            _ => check_not_ended(record.state)?,
         }
 
-        let old = record.version;
+        let old_version = record.version;
         let state = record.state;
-        if let ScheduleChange::Patch(patch) = change {
-            patch.job.iter().try_for_each(|job| self.check_manager(step.account, job))?;
+        if let ScheduleOperation::Patch(patch) = change {
+            patch.job.iter().try_for_each(|job| self.check_manager(context.account, job))?;
         }
 
         let target = match change {
-            ScheduleChange::Patch(_) => None,
-            ScheduleChange::Disable => Some(ScheduleState::Disabled),
-            ScheduleChange::Enable => Some(ScheduleState::Active),
-            ScheduleChange::Terminate { .. } => Some(ScheduleState::Terminating),
-            ScheduleChange::Delete | ScheduleChange::Discard => Some(ScheduleState::Deleting),
+            ScheduleOperation::Patch(_) => None,
+            ScheduleOperation::Disable => Some(ScheduleState::Disabled),
+            ScheduleOperation::Enable => Some(ScheduleState::Active),
+            ScheduleOperation::Terminate { .. } => Some(ScheduleState::Terminating),
+            ScheduleOperation::Delete | ScheduleOperation::Discard => Some(ScheduleState::Deleting),
         };
         if target == Some(state) {
-            return Ok(Outcome::Record(old));
+            return Ok(CommandOutcome::Record(old_version));
         }
 
-        let version = self.next_version(step);
-        let now = step.now;
-        self.change_schedule(step, key, |record| {
+        let version = self.next_version(context);
+        let now = context.now;
+        self.change_schedule(context, key, |record| {
             record.version = version;
             if let Some(target) = target {
                 record.move_to(target, now);
@@ -234,47 +244,56 @@ impl Cluster {
         });
 
         match change {
-            ScheduleChange::Patch(patch) => self.patch_schedule(step, key, patch),
-            ScheduleChange::Terminate { force } => {
+            ScheduleOperation::Patch(patch) => self.patch_schedule(context, key, patch),
+            ScheduleOperation::Terminate { force } => {
                 let unfinished = self.unfinished_job(key);
                 let is_deleted = |job: &JobKey| {
                     let state = self.jobs.get(job).map(|job| job.record.state);
                     state == Some(JobState::Deleting)
                 };
                 if let Some(job) = unfinished.filter(|job| !is_deleted(job)) {
-                    self.begin_terminate(step, job, REASON_SCHEDULE, *force);
+                    self.begin_terminate(context, job, REASON_SCHEDULE, *force);
                 }
             }
-            ScheduleChange::Delete | ScheduleChange::Discard => {
-                let is_forced = *change == ScheduleChange::Discard;
-                let work = if is_forced { Work::Discard } else { Work::ScheduleDelete };
-                self.advance(
-                    step,
+            ScheduleOperation::Delete | ScheduleOperation::Discard => {
+                let is_forced = *change == ScheduleOperation::Discard;
+                let work = if is_forced {
+                    CursorOperation::Discard
+                } else {
+                    CursorOperation::ScheduleDelete
+                };
+                self.advance_cursor(
+                    context,
                     CursorRecord { key: CursorKey::Schedule(key), position: 0, work },
                 );
             }
-            ScheduleChange::Disable | ScheduleChange::Enable => {}
+            ScheduleOperation::Disable | ScheduleOperation::Enable => {}
         }
 
-        step.schedules.insert(key);
-        Ok(Outcome::Record(version))
+        context.schedules.insert(key);
+        Ok(CommandOutcome::Record(version))
     }
 
     /// Applies a patch to a schedule. It affects future jobs only; existing jobs stay unchanged.
-    fn patch_schedule(&mut self, step: &mut Step, key: ScheduleKey, patch: &SchedulePatch) {
+    fn patch_schedule(
+        &mut self,
+        context: &mut ApplyContext,
+        key: ScheduleKey,
+        patch: &SchedulePatch,
+    ) {
         if let Some(recurrence) = patch.recurrence {
-            self.change_schedule(step, key, |record| record.spec_mut().recurrence = recurrence);
+            self.change_schedule(context, key, |record| record.spec_mut().recurrence = recurrence);
         }
 
         let Some(schedule) = self.schedules.get_mut(&key) else { return };
-        let old = Arc::clone(&schedule.record.spec);
-        schedule.record.spec = Arc::new(old.patched(patch));
-        schedule.store(step, rows::ScheduleChange::Description);
+        let old_spec = Arc::clone(&schedule.record.spec);
+        schedule.record.spec = Arc::new(old_spec.patched(patch));
+        schedule.store(context, rows::ScheduleRowChange::Description);
 
         if patch.job.is_some() {
-            self.replace_schedule_pool(step, key, &old.job);
+            self.replace_schedule_pool(context, key, &old_spec.job);
             let Some(schedule) = self.schedules.get_mut(&key) else { return };
-            schedule.store(step, rows::ScheduleChange::Job);
+            schedule.store(context, rows::ScheduleRowChange::Job);
         }
     }
 
@@ -297,50 +316,66 @@ impl Cluster {
     }
 
     /// Rechecks a schedule whose deadline has passed; no-op if it has not.
-    pub(in crate::state) fn check_schedule(&mut self, step: &mut Step, key: ScheduleKey) -> Reply {
+    pub(in crate::state) fn check_schedule(
+        &mut self,
+        context: &mut ApplyContext,
+        key: ScheduleKey,
+    ) -> Reply {
         let due = self.schedules.get(&key).and_then(|schedule| deadline(&schedule.record));
-        if due.is_none_or(|(at, _)| at > step.now) {
+        if due.is_none_or(|(at, _)| at > context.now) {
             return Err(RefusalCode::Fenced.into());
         }
 
-        step.schedules.insert(key);
-        Ok(Outcome::Done)
+        context.schedules.insert(key);
+        Ok(CommandOutcome::Done)
     }
 
     /// Re-evaluates a schedule: creates a job if one is due, sets the next wake-up time, or
     /// completes or removes the schedule.
-    pub(in crate::state) fn settle_schedule(&mut self, step: &mut Step, key: ScheduleKey) {
+    pub(in crate::state) fn settle_schedule(
+        &mut self,
+        context: &mut ApplyContext,
+        key: ScheduleKey,
+    ) {
         let Some(schedule) = self.schedules.get(&key) else { return };
-        let unfinished = self.unfinished_job(key).is_some();
+        let has_unfinished_job = self.unfinished_job(key).is_some();
         match schedule.record.state {
             ScheduleState::Active | ScheduleState::Disabled => {
-                let mut moment = schedule.record.timetable().at(step.now);
-                let may_make = schedule.record.state == ScheduleState::Active && !unfinished;
-                let made = moment.due.filter(|_| may_make);
-                if let Some(slot) = made {
-                    self.make_job(step, key, slot);
+                let mut status = schedule.record.timetable().status_at(context.now);
+                let may_create =
+                    schedule.record.state == ScheduleState::Active && !has_unfinished_job;
+                let due_slot = status.due.filter(|_| may_create);
+                if let Some(slot) = due_slot {
+                    self.create_scheduled_job(context, key, slot);
                     let Some(schedule) = self.schedules.get(&key) else { return };
-                    moment = schedule.record.timetable().at(step.now);
+                    status = schedule.record.timetable().status_at(context.now);
                 }
 
-                if moment.is_over() && !unfinished && made.is_none() {
-                    self.complete_schedule(step, key);
-                } else if self.schedules.get(&key).is_some_and(|s| s.record.wake != moment.next) {
-                    self.change_schedule(step, key, |record| record.wake = moment.next);
+                if status.is_over() && !has_unfinished_job && due_slot.is_none() {
+                    self.complete_schedule(context, key);
+                } else if self.schedules.get(&key).is_some_and(|s| s.record.wake != status.next) {
+                    self.change_schedule(context, key, |record| record.wake = status.next);
                 }
             }
-            ScheduleState::Terminating if !unfinished => self.complete_schedule(step, key),
+            ScheduleState::Terminating if !has_unfinished_job => {
+                self.complete_schedule(context, key)
+            }
             ScheduleState::Deleting
                 if schedule.jobs.is_empty()
                     && !self.cursors.contains_key(&CursorKey::Schedule(key)) =>
             {
-                self.remove_schedule(step, key);
+                self.remove_schedule(context, key);
             }
             _ => {}
         }
     }
 
-    fn make_job(&mut self, step: &mut Step, key: ScheduleKey, slot: Timestamp) {
+    fn create_scheduled_job(
+        &mut self,
+        context: &mut ApplyContext,
+        key: ScheduleKey,
+        slot: Timestamp,
+    ) {
         let Some(schedule) = self.schedules.get(&key) else { return };
         let record = &schedule.record;
         let mut spec = schedule.record.spec.job.clone();
@@ -350,29 +385,34 @@ impl Cluster {
         let id = spec.id.clone();
         let notification = spec.notification.take();
 
-        let (job, _) = self.insert_job(step, account, spec, Some(key));
+        let (job, _) = self.insert_job(context, account, spec, Some(key));
         if let Some(template) = notification {
-            self.make_notification(step, job, *template);
+            self.create_notification_job(context, job, *template);
         }
 
         // The first run time (`slot`) may be earlier than the schedule's creation. Record the
         // creation time then, so that a recurrence that is changed later counts from there.
-        self.change_schedule(step, key, |record| {
+        self.change_schedule(context, key, |record| {
             record.jobs_made = number;
             record.served = Some(slot.max(record.created));
             record.latest = Some((job, id));
         });
     }
 
-    /// Creates the job that reports the end of the schedule's job `about`. It is deleted with the
-    /// schedule, and never delays the next job.
-    fn make_notification(&mut self, step: &mut Step, about: JobKey, template: JobSpec) {
-        let Some(job) = self.job(about) else { return };
+    /// Creates the job that reports the end of the schedule's job `reported_job`. It is deleted
+    /// with the schedule, and never delays the next job.
+    fn create_notification_job(
+        &mut self,
+        context: &mut ApplyContext,
+        reported_job: JobKey,
+        template: JobSpec,
+    ) {
+        let Some(job) = self.job(reported_job) else { return };
         // The API has checked that the schedule's id leaves room for the suffix.
         let Ok(id) = JobId::new(&format!("{}{NOTIFY_SUFFIX}", job.id)) else { return };
 
-        let end = JobDependency::new(OtherJob::Id(job.id.clone()), Until::Ended);
-        let after = vec![JobDependency { found: Some(about), ..end }];
+        let end = JobDependency::new(DependencyTarget::Id(job.id.clone()), DependencyEvent::Ended);
+        let after = vec![JobDependency { found: Some(reported_job), ..end }];
         let mut spec = JobSpec {
             id,
             pool: job.spec.pool.clone(),
@@ -384,14 +424,14 @@ impl Cluster {
             ..template
         };
         spec.set_owner(job.spec.owner().as_ref());
-        self.insert_job(step, job.account, spec, None);
+        self.insert_job(context, job.account, spec, None);
     }
 
-    fn complete_schedule(&mut self, step: &mut Step, key: ScheduleKey) {
-        self.end_schedule_pool(step, key);
-        let version = self.next_version(step);
-        let now = step.now;
-        self.change_schedule(step, key, |record| {
+    fn complete_schedule(&mut self, context: &mut ApplyContext, key: ScheduleKey) {
+        self.end_schedule_pool(context, key);
+        let version = self.next_version(context);
+        let now = context.now;
+        self.change_schedule(context, key, |record| {
             record.version = version;
             record.ended = Some(now);
             record.wake = None;
@@ -399,49 +439,49 @@ impl Cluster {
         });
     }
 
-    fn remove_schedule(&mut self, step: &mut Step, key: ScheduleKey) {
-        self.end_schedule_pool(step, key);
+    fn remove_schedule(&mut self, context: &mut ApplyContext, key: ScheduleKey) {
+        self.end_schedule_pool(context, key);
 
         let Some(schedule) = self.schedules.remove(&key) else { return };
-        schedule.delete_rows(step);
+        schedule.delete_rows(context);
         if let Some(account) = self.accounts.get_mut(&schedule.record.account) {
             account.schedules.remove(&schedule.record.id);
         }
     }
 
     /// Deletes the shared pool of an ended schedule, unless the pool is to be kept.
-    fn end_schedule_pool(&mut self, step: &mut Step, key: ScheduleKey) {
+    fn end_schedule_pool(&mut self, context: &mut ApplyContext, key: ScheduleKey) {
         if let Some(spec) =
             self.schedules.get(&key).map(|schedule| Arc::clone(&schedule.record.spec))
         {
-            self.drop_schedule_pool(step, key, &spec.job);
+            self.delete_schedule_auto_pool(context, key, &spec.job);
         }
     }
 
     /// Starts deleting the next batch of a schedule's jobs, after job key `position`. Returns
     /// `true` when no jobs remain.
-    pub(in crate::state) fn schedule_slice(
+    pub(in crate::state) fn delete_schedule_jobs_slice(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         key: ScheduleKey,
         force: bool,
         position: &mut u64,
     ) -> bool {
         let Some(schedule) = self.schedules.get(&key) else { return true };
         let after = u32::try_from(*position).map_or(JobKey(u32::MAX), JobKey);
-        let rest = schedule.jobs.range((Bound::Excluded(after), Bound::Unbounded));
-        let jobs: Vec<_> = rest.take(step.budget.saturating_add(1)).copied().collect();
+        let remaining = schedule.jobs.range((Bound::Excluded(after), Bound::Unbounded));
+        let jobs: Vec<_> = remaining.take(context.budget.saturating_add(1)).copied().collect();
 
         for job in jobs {
-            if !step.spend() {
+            if !context.spend() {
                 return false;
             }
 
             // An empty job is removed at once, so charge this command's record budget for the job's
             // rows and its entry in the schedule.
-            step.budget = step.budget.saturating_sub(3);
+            context.budget = context.budget.saturating_sub(3);
             if self.jobs.get(&job).is_some_and(|job| job.record.state != JobState::Deleting) {
-                self.begin_delete(step, job, force);
+                self.begin_delete(context, job, force);
             }
             *position = u64::from(job.0);
         }

@@ -18,14 +18,14 @@ pub enum JobFilter<'a> {
 }
 
 /// A job's end time. A job that has not ended sorts after all ended jobs.
-pub type End = Timestamp;
-pub const NOT_YET: End = Timestamp(u64::MAX);
+pub type EndTime = Timestamp;
+pub const NOT_ENDED: EndTime = Timestamp(u64::MAX);
 
 /// Index of jobs by filter ([`JobFilter`]) and end time. Only a hash of the filter is stored, to
 /// save memory with long names and many jobs. After a hash collision, a search also returns jobs
 /// that do not match.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(in crate::state) struct JobSearchIndex(BTreeSet<(u32, End, JobKey)>);
+pub(in crate::state) struct JobSearchIndex(BTreeSet<(u32, EndTime, JobKey)>);
 
 impl JobFilter<'_> {
     fn hash(self) -> u32 {
@@ -36,33 +36,35 @@ impl JobFilter<'_> {
 }
 
 /// A job's display name, or its id if it has none. Not unique.
-fn name(record: &JobRecord) -> &str {
-    let named = record.spec.display_name.as_deref().filter(|name| !name.is_empty());
-    named.unwrap_or(record.id.as_str())
+fn display_name_or_id(record: &JobRecord) -> &str {
+    let display_name = record.spec.display_name.as_deref().filter(|name| !name.is_empty());
+    display_name.unwrap_or(record.id.as_str())
 }
 
-pub(in crate::state) fn end_of(record: &JobRecord) -> End {
-    record.ended.filter(|_| record.state == JobState::Completed).unwrap_or(NOT_YET)
+pub(in crate::state) fn end_time(record: &JobRecord) -> EndTime {
+    record.ended.filter(|_| record.state == JobState::Completed).unwrap_or(NOT_ENDED)
 }
 
 impl JobSearchIndex {
     /// Moves a job in the index from end time `from` to `to`. `from` is `None` for a new job, `to`
     /// is `None` for a removed job.
-    pub fn note(
+    pub fn update(
         &mut self,
         (record, owner): (&JobRecord, &Person),
-        from: Option<End>,
-        to: Option<End>,
+        from: Option<EndTime>,
+        to: Option<EndTime>,
     ) {
-        for group in
-            [JobFilter::All, JobFilter::Named(name(record)), JobFilter::Of(owner.as_deref())]
-        {
-            let group = group.hash();
+        for filter in [
+            JobFilter::All,
+            JobFilter::Named(display_name_or_id(record)),
+            JobFilter::Of(owner.as_deref()),
+        ] {
+            let filter = filter.hash();
             if let Some(end) = from {
-                self.0.remove(&(group, end, record.key));
+                self.0.remove(&(filter, end, record.key));
             }
             if let Some(end) = to {
-                self.0.insert((group, end, record.key));
+                self.0.insert((filter, end, record.key));
             }
         }
     }
@@ -74,34 +76,34 @@ impl Cluster {
         let Some(job) = self.jobs.get_mut(&key) else { return };
         let Some(account) = self.accounts.get_mut(&job.record.account) else { return };
 
-        let end = Some(end_of(&job.record));
-        account.groups.note((&job.record, &job.owner), end, None);
+        let end = Some(end_time(&job.record));
+        account.search_index.update((&job.record, &job.owner), end, None);
         job.record.spec_mut().display_name = Some(name.to_owned());
-        account.groups.note((&job.record, &job.owner), None, end);
+        account.search_index.update((&job.record, &job.owner), None, end);
     }
 
     /// A job's display name, or its id if it has none.
     pub fn job_name(&self, key: JobKey) -> Option<&str> {
-        self.jobs.get(&key).map(|job| name(&job.record))
+        self.jobs.get(&key).map(|job| display_name_or_id(&job.record))
     }
 
-    /// Lists jobs that match `group` and are unfinished or ended at or after `since`, latest end
+    /// Lists jobs that match `filter` and are unfinished or ended at or after `since`, latest end
     /// first. `before` is the paging position.
     pub fn jobs_in(
         &self,
         account: AccountId,
-        group: JobFilter<'_>,
-        since: End,
-        before: Option<(End, JobKey)>,
-    ) -> impl Iterator<Item = (End, &JobRecord)> {
-        let hash = group.hash();
-        let (end, key) = before.unwrap_or((NOT_YET, JobKey(u32::MAX)));
+        filter: JobFilter<'_>,
+        since: EndTime,
+        before: Option<(EndTime, JobKey)>,
+    ) -> impl Iterator<Item = (EndTime, &JobRecord)> {
+        let hash = filter.hash();
+        let (end, key) = before.unwrap_or((NOT_ENDED, JobKey(u32::MAX)));
         let from = (hash, since.min(end), JobKey(0));
 
         let jobs = self
             .accounts
             .get(&account)
-            .map(|account| account.groups.0.range(from..(hash, end, key)));
+            .map(|account| account.search_index.0.range(from..(hash, end, key)));
         let jobs = jobs.into_iter().flat_map(Iterator::rev);
         jobs.filter_map(|(_, end, key)| Some((*end, self.job(*key)?)))
     }
@@ -124,8 +126,8 @@ mod tests {
             w.pass_ms(1_000);
             w.terminate(job).unwrap();
         }
-        let found = |group, since, before| -> Vec<String> {
-            let jobs = w.cluster.jobs_in(ACCOUNT, group, since, before);
+        let found = |filter, since, before| -> Vec<String> {
+            let jobs = w.cluster.jobs_in(ACCOUNT, filter, since, before);
             jobs.map(|(_, job)| job.id.to_string()).collect()
         };
         let late = w.job_record("late");
@@ -136,6 +138,6 @@ mod tests {
         assert_eq!(found(JobFilter::All, all, Some((end, late.key))), ["old"]);
         assert_eq!(found(JobFilter::Named("late"), all, None), ["late"]);
         assert_eq!(found(JobFilter::Of(Some("anna")), all, None), ["fit", "late"]);
-        assert_eq!(found(JobFilter::Of(None), NOT_YET, None), ["other"]);
+        assert_eq!(found(JobFilter::Of(None), NOT_ENDED, None), ["other"]);
     }
 }

@@ -15,14 +15,14 @@ pub(in crate::state) struct Timetable {
 
 /// The status of a schedule at a given time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::state) struct Moment {
+pub(in crate::state) struct TimetableStatus {
     /// The scheduled run time (slot) for which a job may be created now.
     pub due: Option<Timestamp>,
     /// The next time at which `due` may change without any command; `None`: never.
     pub next: Option<Timestamp>,
 }
 
-impl Moment {
+impl TimetableStatus {
     /// Whether the schedule will create no more jobs.
     pub fn is_over(self) -> bool {
         self.due.is_none() && self.next.is_none()
@@ -39,7 +39,7 @@ impl Timetable {
     }
 
     /// Returns the last scheduled run time at or before `now`, and the next run time.
-    fn around(&self, now: Timestamp) -> (Option<Timestamp>, Option<Timestamp>) {
+    fn slots_around(&self, now: Timestamp) -> (Option<Timestamp>, Option<Timestamp>) {
         let anchor = self.anchor();
         if now < anchor {
             return (None, Some(anchor));
@@ -59,28 +59,28 @@ impl Timetable {
         self.recurrence.not_after.is_none_or(|last| slot <= last)
     }
 
-    pub fn at(&self, now: Timestamp) -> Moment {
-        let (slot, next) = self.around(now);
+    pub fn status_at(&self, now: Timestamp) -> TimetableStatus {
+        let (slot, next) = self.slots_around(now);
         let window = self.recurrence.start_window.and_then(|window| window.as_limit_ms());
-        let closes = slot.zip(window).map(|(slot, window)| slot.plus_ms(window));
+        let window_end = slot.zip(window).map(|(slot, window)| slot.plus_ms(window));
         let due = slot.filter(|slot| {
             !self.is_served(*slot)
                 && self.is_allowed(now)
-                && closes.is_none_or(|closes| now < closes)
+                && window_end.is_none_or(|window_end| now < window_end)
         });
 
         let next = next.filter(|next| self.is_allowed(*next));
         // A run that is due but cannot create its job yet is skipped when its start window ends.
-        let ends = due.and_then(|_| {
+        let due_until = due.and_then(|_| {
             let last = self.recurrence.not_after.map(|last| last.plus_ms(1));
-            [closes, last].into_iter().flatten().min()
+            [window_end, last].into_iter().flatten().min()
         });
-        Moment { due, next: [next, ends].into_iter().flatten().min() }
+        TimetableStatus { due, next: [next, due_until].into_iter().flatten().min() }
     }
 
     /// The next scheduled run time, at or after `now`, for which no job has been created yet.
     pub fn next_run(&self, now: Timestamp) -> Option<Timestamp> {
-        let (slot, next) = self.around(now);
+        let (slot, next) = self.slots_around(now);
         let slot = slot.filter(|slot| *slot == now && !self.is_served(*slot));
         slot.or(next).filter(|slot| self.is_allowed(*slot) && !self.is_served(*slot))
     }
@@ -146,8 +146,8 @@ mod tests {
             ("one shot, window open", table(None, minutes(3), None), 2, Some(0), Some(3)),
             ("one shot, window lost", table(None, minutes(3), None), 3, None, None),
         ] {
-            let seen = table.at(at(now));
-            assert_eq!(seen, Moment { due: due.map(at), next: next.map(at) }, "{row}");
+            let seen = table.status_at(at(now));
+            assert_eq!(seen, TimetableStatus { due: due.map(at), next: next.map(at) }, "{row}");
         }
     }
 
@@ -156,19 +156,22 @@ mod tests {
         let mut table = table(minutes(10), None, None);
         table.recurrence.not_before = Some(at(100));
         table.recurrence.not_after = Some(at(115));
-        assert_eq!(table.at(at(5)), Moment { due: None, next: Some(at(100)) });
+        assert_eq!(table.status_at(at(5)), TimetableStatus { due: None, next: Some(at(100)) });
         assert_eq!(table.next_run(at(5)), Some(at(100)));
-        assert_eq!(table.at(at(100)), Moment { due: Some(at(100)), next: Some(at(110)) });
-        table.served = Some(at(100));
-        assert_eq!(table.at(at(112)).due, Some(at(110)));
         assert_eq!(
-            table.at(at(112)).next,
+            table.status_at(at(100)),
+            TimetableStatus { due: Some(at(100)), next: Some(at(110)) }
+        );
+        table.served = Some(at(100));
+        assert_eq!(table.status_at(at(112)).due, Some(at(110)));
+        assert_eq!(
+            table.status_at(at(112)).next,
             Some(at(115).plus_ms(1)),
             "the last moment is looked at"
         );
-        assert!(table.at(at(115).plus_ms(1)).is_over());
+        assert!(table.status_at(at(115).plus_ms(1)).is_over());
         table.served = Some(at(110));
-        assert!(table.at(at(112)).is_over(), "no slot is left before the end");
+        assert!(table.status_at(at(112)).is_over(), "no slot is left before the end");
         assert_eq!(table.next_run(at(112)), None);
     }
 
@@ -177,14 +180,14 @@ mod tests {
         let mut table = table(minutes(10), None, Some(20));
         table.recurrence.not_before = Some(at(5));
         assert_eq!(
-            table.at(at(22)),
-            Moment { due: None, next: Some(at(25)) },
+            table.status_at(at(22)),
+            TimetableStatus { due: None, next: Some(at(25)) },
             "the slot at 15 is before 20"
         );
-        assert_eq!(table.at(at(25)).due, Some(at(25)));
+        assert_eq!(table.status_at(at(25)).due, Some(at(25)));
         // The schedule loses its recurrence. It has already created a job, so it creates no more.
         table.recurrence = Recurrence::default();
-        assert!(table.at(at(30)).is_over());
+        assert!(table.status_at(at(30)).is_over());
     }
 
     #[test]
@@ -205,7 +208,7 @@ mod tests {
                     created: Timestamp(created),
                     ..table(minutes(10), minutes(1), None)
                 };
-                let seen = table.at(Timestamp(now));
+                let seen = table.status_at(Timestamp(now));
                 assert!(seen.next.is_none_or(|next| next > Timestamp(now) || now == u64::MAX));
             }
         }

@@ -5,23 +5,25 @@
 //! task, the task fails and the job may use all hosts again. If another host does start it, the
 //! first host is at fault, and `lote status` names that host.
 
+use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
-use crate::state::index::{Job, Node};
+use crate::state::cluster_version::ClusterVersion;
+use crate::state::index::{IndexedJob, IndexedNode};
 use crate::state::keys;
 use crate::state::records::{TaskPlace, TaskRecord};
-use crate::state::step::Step;
-use crate::state::version::ClusterVersion;
-use lote_types::model::{AttemptOutcome, HostKey, JobKey, NodeKey, SetupLack, TaskKey, Timestamp};
-use lote_types::words::printable;
+use lote_types::format::printable;
+use lote_types::model::{
+    AttemptOutcome, HostKey, InaccessibleResource, JobKey, NodeKey, TaskKey, Timestamp,
+};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of hosts that a job tries before any of its tasks has succeeded.
-const TRIED_MAX: usize = 16;
+const HOSTS_TRIED_MAX: usize = 16;
 /// A task that has run for this long counts as successfully started.
 const STARTED_AFTER_MS: u64 = 10_000;
 /// How long a failure counts against a host after the job has ended.
-const REMEMBERED_MS: u64 = 3_600_000;
+const FAILURE_RETENTION_MS: u64 = 3_600_000;
 /// Maximum length of a reason, in characters.
 const REASON_MAX: usize = 200;
 
@@ -30,7 +32,7 @@ const REASON_MAX: usize = 200;
 pub struct StartFailure {
     task: TaskKey,
     at: Timestamp,
-    lack: SetupLack,
+    lack: InaccessibleResource,
     /// The error message. It may contain private paths of the job's owner.
     pub reason: String,
 }
@@ -45,19 +47,19 @@ pub(in crate::state) struct UnfitHosts {
 
 /// Returns the missing prerequisite that kept an attempt from starting, if another machine may have
 /// it.
-fn lack_of(outcome: &AttemptOutcome) -> Option<(SetupLack, &str)> {
+fn missing_prerequisite(outcome: &AttemptOutcome) -> Option<(InaccessibleResource, &str)> {
     match outcome {
         AttemptOutcome::SetupFailed(failure) => Some((failure.lack, &failure.reason)),
         AttemptOutcome::NotStarted(failure) => {
             let is_local =
                 ["CommandProgramNotFound", "CommandLaunchFailed"].contains(&failure.code.as_str());
-            is_local.then_some((SetupLack::Program, &failure.message))
+            is_local.then_some((InaccessibleResource::Program, &failure.message))
         }
         _ => None,
     }
 }
 
-fn one_line(reason: &str) -> String {
+fn printable_reason(reason: &str) -> String {
     printable(reason, REASON_MAX)
 }
 
@@ -83,7 +85,7 @@ impl Cluster {
     ) -> impl Iterator<Item = (HostKey, JobKey, &StartFailure)> {
         self.unfit_hosts.iter().flat_map(move |(job, unfit)| {
             let ended = self.job(*job).and_then(|job| job.ended);
-            let is_recent = ended.is_none_or(|ended| now.since_ms(ended) < REMEMBERED_MS);
+            let is_recent = ended.is_none_or(|ended| now.since_ms(ended) < FAILURE_RETENTION_MS);
             let has_started = move |task: &TaskRecord| match task.place {
                 TaskPlace::Running { .. } => {
                     task.started.is_some_and(|at| now.since_ms(at) >= STARTED_AFTER_MS)
@@ -100,14 +102,14 @@ impl Cluster {
 
     /// Checks an ended attempt for a start failure. Returns the reason if the task should try
     /// another host.
-    pub(in crate::state) fn note_start_failure(
+    pub(in crate::state) fn record_start_failure(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         key: TaskKey,
         node: NodeKey,
         outcome: &AttemptOutcome,
     ) -> Option<String> {
-        let (lack, reason) = lack_of(outcome)?;
+        let (lack, reason) = missing_prerequisite(outcome)?;
         if self.gangs.contains_key(&key) && self.version() < ClusterVersion::V12 {
             return None;
         }
@@ -118,20 +120,20 @@ impl Cluster {
         let job_key = task.job;
         let host = self.node(node)?.host;
 
-        if !self.is_worth_another_host(job, task, host, lack) {
-            self.change_unfit_hosts(step, job_key, |unfit| {
+        if !self.should_try_another_host(job, task, host, lack) {
+            self.change_unfit_hosts(context, job_key, |unfit| {
                 let has_tried = !std::mem::take(&mut unfit.hosts).is_empty();
                 unfit.has_failed_everywhere |= has_tried;
             });
             return None;
         }
 
-        let reason = one_line(reason);
-        let failure = StartFailure { task: key, at: step.now, lack, reason: reason.clone() };
-        self.change_unfit_hosts(step, job_key, |unfit| {
+        let reason = printable_reason(reason);
+        let failure = StartFailure { task: key, at: context.now, lack, reason: reason.clone() };
+        self.change_unfit_hosts(context, job_key, |unfit| {
             _ = unfit.hosts.entry(host).or_insert(failure)
         });
-        self.drain_if_unfit_for_all(step, host);
+        self.drain_if_unfit_for_all(context, host);
 
         Some(reason)
     }
@@ -147,40 +149,41 @@ impl Cluster {
             && !self.unfit_hosts.get(&key).is_some_and(|unfit| unfit.has_failed_everywhere)
     }
 
-    /// Like [`Cluster::note_start_failure`], for a subtask on `node` that ended before its task's
+    /// Like [`Cluster::record_start_failure`], for a subtask on `node` that ended before its task's
     /// command was launched.
-    pub(in crate::state) fn note_subtask_start_failure(
+    pub(in crate::state) fn record_subtask_start_failure(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         key: TaskKey,
         node: NodeKey,
         outcome: &AttemptOutcome,
     ) -> Option<String> {
         let job = self.task(key)?.job;
-        match (self.note_start_failure(step, key, node, outcome), outcome) {
+        match (self.record_start_failure(context, key, node, outcome), outcome) {
             (None, AttemptOutcome::SetupFailed(failure))
                 if self.version() >= ClusterVersion::V12
                     && self.job(job)?.spec.faults.is_native() =>
             {
-                self.change_unfit_hosts(step, job, |unfit| unfit.has_failed_everywhere = true);
-                Some(one_line(&failure.reason))
+                self.change_unfit_hosts(context, job, |unfit| unfit.has_failed_everywhere = true);
+                Some(printable_reason(&failure.reason))
             }
             (reason, _) => reason,
         }
     }
 
-    fn is_worth_another_host(
+    fn should_try_another_host(
         &self,
-        job: &Job,
+        job: &IndexedJob,
         task: &TaskRecord,
         host: HostKey,
-        lack: SetupLack,
+        lack: InaccessibleResource,
     ) -> bool {
         let has_succeeded = job.record.counts.succeeded > 0;
         let unfit = self.unfit_hosts.get(&job.record.key);
         if !has_succeeded
-            && unfit
-                .is_some_and(|unfit| unfit.has_failed_everywhere || unfit.hosts.len() >= TRIED_MAX)
+            && unfit.is_some_and(|unfit| {
+                unfit.has_failed_everywhere || unfit.hosts.len() >= HOSTS_TRIED_MAX
+            })
         {
             return false;
         }
@@ -191,41 +194,49 @@ impl Cluster {
             .into_iter()
             .flat_map(|pool| &pool.nodes);
         let ranks = self.ranks_of(job, task);
-        let fits = |node: &&Node| {
-            let claim = self.claimed_on(job, task.key, job.needs(task), node).unwrap_or_default();
+        let fits = |node: &&IndexedNode| {
+            let claim = self
+                .claimed_on(job, task.key, job.node_requirements(task), node)
+                .unwrap_or_default();
             node.record.host != host
-                && self.accepts(node)
-                && self.may_use(job, node)
+                && self.accepts_tasks(node)
+                && self.may_use_node(job, node)
                 && self.has_gpu_type(job, node)
                 && task.slots <= node.record.slots
-                && (ranks.is_some() || claim.fit_in(&self.supplies.has(node.record.host)))
+                && (ranks.is_some()
+                    || claim.fit_in(&self.resource_accounting.total_resources(node.record.host)))
         };
 
         // A missing program is usually a typo, so report the error promptly instead of waiting for
         // a node that is busy with other jobs.
-        let is_promising = |node: &Node| {
-            lack != SetupLack::Program
+        let is_promising = |node: &IndexedNode| {
+            lack != InaccessibleResource::Program
                 || has_succeeded
                 || node.held.iter().any(|held| job.held.contains(held))
                 || node.held.is_empty()
         };
-        let others = nodes
+        let candidates = nodes
             .filter_map(|node| self.nodes.get(*node))
             .filter(fits)
             .filter(|node| is_promising(node));
 
-        if let Some((ranks, demand)) = ranks.zip(job.request()) {
-            let machines = others.map(|node| self.supplies.has(node.record.host));
-            return ranks.machines_needed(&demand.resources, machines).is_some();
+        if let Some((ranks, request)) = ranks.zip(job.request()) {
+            let machines =
+                candidates.map(|node| self.resource_accounting.total_resources(node.record.host));
+            return ranks.machines_needed(&request.resources, machines).is_some();
         }
 
         let needed = usize::from(self.instances(task.key).unwrap_or(1));
-        others.take(needed).count() == needed
+        candidates.take(needed).count() == needed
     }
 
     /// Called when a task ends: checks whether to drain the hosts on which the task earlier failed
     /// to start.
-    pub(in crate::state) fn drain_unfit_hosts_of(&mut self, step: &mut Step, key: TaskKey) {
+    pub(in crate::state) fn drain_unfit_hosts_for_task(
+        &mut self,
+        context: &mut ApplyContext,
+        key: TaskKey,
+    ) {
         if self.unfit_hosts.is_empty() {
             return;
         }
@@ -236,19 +247,21 @@ impl Cluster {
             .flat_map(|unfit| &unfit.hosts)
             .filter(|(_, failure)| failure.task == key);
         for host in hosts.map(|(host, _)| *host).collect::<Vec<_>>() {
-            self.drain_if_unfit_for_all(step, host);
+            self.drain_if_unfit_for_all(context, host);
         }
     }
 
     /// Drains a host on which several users' tasks cannot enter folders that were accessible
     /// before. Does nothing if more than half of a pool's hosts would then be drained.
-    fn drain_if_unfit_for_all(&mut self, step: &mut Step, host: HostKey) {
-        let failures = self.proven_start_failures(step.now).filter(|(at, _, failure)| {
-            *at == host
-                && failure.lack == SetupLack::KnownFolder
-                && step.now.since_ms(failure.at) < REMEMBERED_MS
-        });
-        let people = failures.map(|(_, job, _)| self.owner(job)).collect::<BTreeSet<_>>().len();
+    fn drain_if_unfit_for_all(&mut self, context: &mut ApplyContext, host: HostKey) {
+        let failures =
+            self.proven_start_failures(context.now).filter(|(failed_host, _, failure)| {
+                *failed_host == host
+                    && failure.lack == InaccessibleResource::KnownFolder
+                    && context.now.since_ms(failure.at) < FAILURE_RETENTION_MS
+            });
+        let owner_count =
+            failures.map(|(_, job, _)| self.owner(job)).collect::<BTreeSet<_>>().len();
 
         let keeps_half = |pool| {
             let hosts: BTreeSet<HostKey> =
@@ -257,26 +270,30 @@ impl Cluster {
             drained.count() * 2 <= hosts.len()
         };
 
-        if people > 1 && self.nodes_on_host(host).all(|node| keeps_half(node.pool)) {
+        if owner_count > 1 && self.nodes_on_host(host).all(|node| keeps_half(node.pool)) {
             let reason = format!(
-                "the tasks of {people} people cannot enter folders that worked here before"
+                "the tasks of {owner_count} people cannot enter folders that worked here before"
             );
             // Ignore the result: the call fails only if the host is already drained or removed.
-            let _ = self.drain_failed_host(step, host, &reason);
+            let _ = self.drain_failed_host(context, host, &reason);
         }
     }
 
     /// Lets all jobs use a host again, after it has restarted or an operator has resumed it.
-    pub(in crate::state) fn forget_unfit_host(&mut self, step: &mut Step, host: HostKey) {
+    pub(in crate::state) fn forget_unfit_host(
+        &mut self,
+        context: &mut ApplyContext,
+        host: HostKey,
+    ) {
         let jobs = self.unfit_hosts.iter().filter(|(_, unfit)| unfit.hosts.contains_key(&host));
         for job in jobs.map(|(job, _)| *job).collect::<Vec<_>>() {
-            self.change_unfit_hosts(step, job, |unfit| _ = unfit.hosts.remove(&host));
+            self.change_unfit_hosts(context, job, |unfit| _ = unfit.hosts.remove(&host));
         }
     }
 
     pub(super) fn change_unfit_hosts(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         key: JobKey,
         change: impl FnOnce(&mut UnfitHosts),
     ) {
@@ -288,12 +305,12 @@ impl Cluster {
             return;
         }
 
-        step.dispatch.extend(self.pool_by_id(job.account, &job.spec.pool).map(|pool| pool.key));
+        context.dispatch.extend(self.pool_by_id(job.account, &job.spec.pool).map(|pool| pool.key));
         if unfit == UnfitHosts::default() {
-            step.delete(keys::unfit_hosts(job.account, key));
+            context.delete(keys::unfit_hosts(job.account, key));
             self.unfit_hosts.remove(&key);
         } else {
-            step.put(keys::unfit_hosts(job.account, key), &unfit);
+            context.put(keys::unfit_hosts(job.account, key), &unfit);
             self.unfit_hosts.insert(key, unfit);
         }
     }

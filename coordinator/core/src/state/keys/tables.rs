@@ -4,7 +4,7 @@
 /// read on demand ("cold").
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
-pub enum Table {
+pub enum StoreTable {
     /// Counters of [`crate::state::Cluster`], remembered idempotency keys.
     Meta = 0,
     Account = 1,
@@ -133,90 +133,90 @@ pub enum Table {
     Applied = 255,
 }
 
-impl Table {
-    pub const ALL: [Table; 73] = [
-        Table::Meta,
-        Table::Account,
-        Table::Host,
-        Table::Pool,
-        Table::PoolCold,
-        Table::Node,
-        Table::Job,
-        Table::JobCold,
-        Table::Task,
-        Table::TaskSpec,
-        Table::Cursor,
-        Table::Container,
-        Table::Blob,
-        Table::Block,
-        Table::Membership,
-        Table::TaskTies,
-        Table::Satisfied,
-        Table::Delivery,
-        Table::Schedule,
-        Table::ScheduleCold,
-        Table::PastAttempt,
-        Table::JobExtras,
-        Table::ScheduleExtras,
-        Table::TaskExtras,
-        Table::Chore,
-        Table::Application,
-        Table::PoolExtras,
-        Table::Gang,
-        Table::Subtask,
-        Table::PastTime,
-        Table::Array,
-        Table::Stretch,
-        Table::Usage,
-        Table::JobUsage,
-        Table::PoolScaling,
-        Table::PoolSamples,
-        Table::TaskContainer,
-        Table::TaskMemory,
-        Table::FailureGroup,
-        Table::TaskFailure,
-        Table::AccessToken,
-        Table::Certificate,
-        Table::Peak,
-        Table::Recent,
-        Table::Spent,
-        Table::SpentEntries,
-        Table::SpentPage,
-        Table::Result,
-        Table::Audit,
-        Table::AccountUser,
-        Table::Sample,
-        Table::HostLoad,
-        Table::ReadySince,
-        Table::OverdueStart,
-        Table::PlannedDrain,
-        Table::Restarts,
-        Table::UnfitHosts,
-        Table::Lease,
-        Table::Clock,
-        Table::Person,
-        Table::HostCondition,
-        Table::GangEnd,
-        Table::HookFaults,
-        Table::Division,
-        Table::Idle,
-        Table::Eligible,
-        Table::HostHistory,
-        Table::HostBoot,
-        Table::PendingReboot,
-        Table::DepartedHost,
-        Table::LastBackup,
-        Table::HostSurvey,
-        Table::Applied,
+impl StoreTable {
+    pub const ALL: [StoreTable; 73] = [
+        StoreTable::Meta,
+        StoreTable::Account,
+        StoreTable::Host,
+        StoreTable::Pool,
+        StoreTable::PoolCold,
+        StoreTable::Node,
+        StoreTable::Job,
+        StoreTable::JobCold,
+        StoreTable::Task,
+        StoreTable::TaskSpec,
+        StoreTable::Cursor,
+        StoreTable::Container,
+        StoreTable::Blob,
+        StoreTable::Block,
+        StoreTable::Membership,
+        StoreTable::TaskTies,
+        StoreTable::Satisfied,
+        StoreTable::Delivery,
+        StoreTable::Schedule,
+        StoreTable::ScheduleCold,
+        StoreTable::PastAttempt,
+        StoreTable::JobExtras,
+        StoreTable::ScheduleExtras,
+        StoreTable::TaskExtras,
+        StoreTable::Chore,
+        StoreTable::Application,
+        StoreTable::PoolExtras,
+        StoreTable::Gang,
+        StoreTable::Subtask,
+        StoreTable::PastTime,
+        StoreTable::Array,
+        StoreTable::Stretch,
+        StoreTable::Usage,
+        StoreTable::JobUsage,
+        StoreTable::PoolScaling,
+        StoreTable::PoolSamples,
+        StoreTable::TaskContainer,
+        StoreTable::TaskMemory,
+        StoreTable::FailureGroup,
+        StoreTable::TaskFailure,
+        StoreTable::AccessToken,
+        StoreTable::Certificate,
+        StoreTable::Peak,
+        StoreTable::Recent,
+        StoreTable::Spent,
+        StoreTable::SpentEntries,
+        StoreTable::SpentPage,
+        StoreTable::Result,
+        StoreTable::Audit,
+        StoreTable::AccountUser,
+        StoreTable::Sample,
+        StoreTable::HostLoad,
+        StoreTable::ReadySince,
+        StoreTable::OverdueStart,
+        StoreTable::PlannedDrain,
+        StoreTable::Restarts,
+        StoreTable::UnfitHosts,
+        StoreTable::Lease,
+        StoreTable::Clock,
+        StoreTable::Person,
+        StoreTable::HostCondition,
+        StoreTable::GangEnd,
+        StoreTable::HookFaults,
+        StoreTable::Division,
+        StoreTable::Idle,
+        StoreTable::Eligible,
+        StoreTable::HostHistory,
+        StoreTable::HostBoot,
+        StoreTable::PendingReboot,
+        StoreTable::DepartedHost,
+        StoreTable::LastBackup,
+        StoreTable::HostSurvey,
+        StoreTable::Applied,
     ];
 
-    pub fn from_byte(byte: u8) -> Option<Table> {
-        const BY_BYTE: [Option<Table>; 256] = {
+    pub fn from_byte(byte: u8) -> Option<StoreTable> {
+        const BY_BYTE: [Option<StoreTable>; 256] = {
             let mut by_byte = [None; 256];
-            let mut at = 0;
-            while at < Table::ALL.len() {
-                by_byte[Table::ALL[at] as usize] = Some(Table::ALL[at]);
-                at += 1;
+            let mut index = 0;
+            while index < StoreTable::ALL.len() {
+                by_byte[StoreTable::ALL[index] as usize] = Some(StoreTable::ALL[index]);
+                index += 1;
             }
             by_byte
         };
@@ -228,14 +228,14 @@ impl Table {
     pub fn is_hot(self) -> bool {
         !matches!(
             self,
-            Table::TaskSpec
-                | Table::TaskExtras
-                | Table::PastAttempt
-                | Table::Usage
-                | Table::Peak
-                | Table::Result
-                | Table::SpentEntries
-                | Table::Applied
+            StoreTable::TaskSpec
+                | StoreTable::TaskExtras
+                | StoreTable::PastAttempt
+                | StoreTable::Usage
+                | StoreTable::Peak
+                | StoreTable::Result
+                | StoreTable::SpentEntries
+                | StoreTable::Applied
         )
     }
 }

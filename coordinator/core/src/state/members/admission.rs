@@ -1,6 +1,6 @@
 //! Requests to join the cluster, and the join tokens that they present.
 
-use crate::state::records::Endpoints;
+use crate::state::records::CoordinatorEndpoints;
 use lote_types::model::{MemberRole, TokenId};
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +14,7 @@ pub struct TokenClaim {
 
 /// A peer that asks to become a member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Admission {
+pub struct AdmissionRequest {
     /// libp2p peer id, as text.
     pub peer: String,
     pub role: MemberRole,
@@ -23,7 +23,7 @@ pub struct Admission {
     /// The multiaddresses on which the peer listens; empty if it only dials out.
     pub addresses: Vec<String>,
     /// A coordinator's service endpoints; `None` keeps the stored endpoints.
-    pub endpoints: Option<Endpoints>,
+    pub endpoints: Option<CoordinatorEndpoints>,
     /// A hash that identifies the machine. If it is empty, the machine is unknown and any machine
     /// matches.
     pub machine: String,

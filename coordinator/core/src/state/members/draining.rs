@@ -13,17 +13,17 @@
 //! are offline once their tasks have ended, and take tasks again afterwards.
 
 use super::refuse;
-use crate::state::cluster::{Cluster, Event};
+use crate::state::apply_context::ApplyContext;
+use crate::state::cluster::{Cluster, StateEvent};
 use crate::state::keys;
 use crate::state::records::MemberRecord;
-use crate::state::reply::{MembershipCode as Code, Outcome, Refusal, Reply};
-use crate::state::step::Step;
+use crate::state::reply::{CommandOutcome, MembershipCode as Code, Refusal, Reply};
 use lote_types::model::{DeallocationOption, HostKey, MemberRole, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// Why a host gets no new nodes. The first two variants replaced a boolean and keep its encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-enum Aim {
+enum DrainGoal {
     Leaves,
     /// The host is no longer a member.
     IsOut,
@@ -34,7 +34,7 @@ enum Aim {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::state) struct Draining {
     since: Timestamp,
-    aim: Aim,
+    aim: DrainGoal,
 }
 
 impl Cluster {
@@ -45,11 +45,11 @@ impl Cluster {
 
     /// Whether the host gets no nodes, but stays a member.
     pub fn is_in_maintenance(&self, host: HostKey) -> bool {
-        self.membership.draining.get(&host).is_some_and(|draining| draining.aim == Aim::Stays)
+        self.membership.draining.get(&host).is_some_and(|draining| draining.aim == DrainGoal::Stays)
     }
 
     /// Looks up a worker by peer id.
-    pub(super) fn worker(&self, peer: &str) -> Result<&MemberRecord, Refusal> {
+    pub(super) fn find_worker(&self, peer: &str) -> Result<&MemberRecord, Refusal> {
         let unknown =
             || refuse(Code::MemberNotFound, format!("no member has the peer id `{peer}`"));
         let member = self.member(peer).ok_or_else(unknown)?;
@@ -64,98 +64,102 @@ impl Cluster {
     }
 
     /// Begins or ends maintenance. The host's nodes stay, with the files of their tasks.
-    pub(in crate::state) fn maintain_host(
+    pub(in crate::state) fn set_maintenance(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         peer: &str,
         begins: bool,
     ) -> Reply {
-        let name = self.worker(peer)?.name.clone();
+        let name = self.find_worker(peer)?.name.clone();
         let host =
             self.peers.get(peer).and_then(|key| Some((*key, self.hosts.get(key)?.nodes.clone())));
-        let never = || refuse(Code::MemberNotFound, format!("`{name}` has not joined yet"));
-        let (key, nodes) = host.ok_or_else(never)?;
+        let not_joined = || refuse(Code::MemberNotFound, format!("`{name}` has not joined yet"));
+        let (key, nodes) = host.ok_or_else(not_joined)?;
 
         if !begins {
-            self.set_drain(step, key, None);
+            self.set_drain(context, key, None);
         }
 
         match (self.membership.draining.get(&key).map(|draining| draining.aim), begins) {
-            (Some(Aim::Leaves | Aim::IsOut), _) => {
+            (Some(DrainGoal::Leaves | DrainGoal::IsOut), _) => {
                 return Err(refuse(Code::MemberLeaving, format!("`{name}` is being removed")));
             }
-            (Some(Aim::Stays), true) | (None, false) => return Ok(Outcome::Done),
+            (Some(DrainGoal::Stays), true) | (None, false) => return Ok(CommandOutcome::Done),
             (None, true) => {
-                let draining = Draining { since: step.now, aim: Aim::Stays };
-                step.put(keys::draining(key), &draining);
+                let draining = Draining { since: context.now, aim: DrainGoal::Stays };
+                context.put(keys::draining(key), &draining);
                 self.membership.draining.insert(key, draining);
             }
-            (Some(Aim::Stays), false) => self.forget_draining(step, key),
+            (Some(DrainGoal::Stays), false) => self.clear_draining(context, key),
         }
 
-        step.event(Event::HostsChanged);
+        context.event(StateEvent::HostsChanged);
         for node in nodes {
             // Ignore the refusal for a node that is leaving or is already in the requested state.
             let _ = if begins {
-                self.disable_scheduling(step, node, DeallocationOption::TaskCompletion)
+                self.disable_scheduling(context, node, DeallocationOption::TaskCompletion)
             } else {
-                self.enable_scheduling(step, node)
+                self.enable_scheduling(context, node)
             };
         }
 
-        Ok(Outcome::Done)
+        Ok(CommandOutcome::Done)
     }
 
     /// Removes all nodes from a host. Their pools create replacements on other hosts.
-    fn drain(&mut self, step: &mut Step, key: HostKey, aim: Aim) {
-        self.take_reboot(step, key);
-        self.forget_hook_faults(step, key);
+    fn drain_nodes(&mut self, context: &mut ApplyContext, key: HostKey, goal: DrainGoal) {
+        self.take_reboot(context, key);
+        self.clear_hook_faults(context, key);
 
-        let draining = Draining { since: step.now, aim };
-        step.put(keys::draining(key), &draining);
+        let draining = Draining { since: context.now, aim: goal };
+        context.put(keys::draining(key), &draining);
         self.membership.draining.insert(key, draining);
-        step.event(Event::HostsChanged);
+        context.event(StateEvent::HostsChanged);
 
         let Some(host) = self.hosts.get(&key) else { return };
         let peer = host.record.peer.clone();
         let nodes = host.nodes.clone();
-        if aim == Aim::IsOut {
-            self.forget_member(step, &peer);
+        if goal == DrainGoal::IsOut {
+            self.remove_from_allow_list(context, &peer);
         }
 
         for node in nodes {
             if let Some(pool) = self.nodes.get(node).map(|node| node.record.pool) {
-                self.refill_pool(step, pool);
+                self.refill_pool(context, pool);
             }
             // Cannot fail: the node exists.
-            let _ = self.revoke_node(step, node, DeallocationOption::Requeue);
+            let _ = self.revoke_node(context, node, DeallocationOption::Requeue);
         }
     }
 
     pub(in crate::state) fn drain_host(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         peer: &str,
         forced: bool,
     ) -> Reply {
-        self.worker(peer)?;
+        self.find_worker(peer)?;
         let host = self.peers.get(peer).and_then(|key| Some((*key, self.hosts.get(key)?)));
         let nodes: Vec<_> = host.iter().flat_map(|(_, host)| host.nodes.iter().copied()).collect();
         let Some((key, _)) = host.filter(|_| !nodes.is_empty()) else {
-            self.drop_member(step, peer);
-            return Ok(Outcome::Done);
+            self.drop_member(context, peer);
+            return Ok(CommandOutcome::Done);
         };
 
-        let aim = if forced { Aim::IsOut } else { Aim::Leaves };
-        self.drain(step, key, aim);
-        Ok(Outcome::Done)
+        let goal = if forced { DrainGoal::IsOut } else { DrainGoal::Leaves };
+        self.drain_nodes(context, key, goal);
+        Ok(CommandOutcome::Done)
     }
 
     /// Called after a host's node was removed. Removes a draining host from the cluster once its
     /// last node is gone.
-    pub(in crate::state) fn after_node(&mut self, step: &mut Step, host: HostKey) {
-        let Some(draining) =
-            self.membership.draining.get(&host).copied().filter(|it| it.aim != Aim::Stays)
+    pub(in crate::state) fn on_node_removed(&mut self, context: &mut ApplyContext, host: HostKey) {
+        let Some(draining) = self
+            .membership
+            .draining
+            .get(&host)
+            .copied()
+            .filter(|draining| draining.aim != DrainGoal::Stays)
         else {
             return;
         };
@@ -166,18 +170,18 @@ impl Cluster {
         };
 
         let peer = record.peer.clone();
-        self.forget_draining(step, host);
+        self.clear_draining(context, host);
         // Do not remove a force-removed worker a second time: it may have rejoined by now.
-        if draining.aim != Aim::IsOut {
-            self.drop_member(step, &peer);
+        if draining.aim != DrainGoal::IsOut {
+            self.drop_member(context, &peer);
         }
-        step.event(Event::HostsChanged);
+        context.event(StateEvent::HostsChanged);
     }
 
-    pub(in crate::state) fn forget_draining(&mut self, step: &mut Step, host: HostKey) {
-        self.take_reboot(step, host);
+    pub(in crate::state) fn clear_draining(&mut self, context: &mut ApplyContext, host: HostKey) {
+        self.take_reboot(context, host);
         if self.membership.draining.remove(&host).is_some() {
-            step.delete(keys::draining(host));
+            context.delete(keys::draining(host));
         }
     }
 }

@@ -2,13 +2,13 @@
 //! version 12.
 
 use super::planned_drain::PlannedDrain;
+use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
+use crate::state::cluster_version::ClusterVersion;
 use crate::state::keys;
 use crate::state::records::{HostRecord, HostState};
-use crate::state::step::Step;
-use crate::state::version::ClusterVersion;
+use lote_types::format::printable;
 use lote_types::model::{HostKey, Machine, Resources, Timestamp};
-use lote_types::words::printable;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::fmt;
@@ -18,7 +18,7 @@ pub const HISTORY_MAX: usize = 100;
 /// Maximum length of a name that a worker reports, in characters.
 pub const REPORTED_NAME_MAX: usize = 64;
 
-pub(in crate::state) type History = VecDeque<(Timestamp, HostEvent)>;
+pub(in crate::state) type HostEventLog = VecDeque<(Timestamp, HostEvent)>;
 
 /// Variants are encoded by position, so add new variants only at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,13 +77,13 @@ impl Cluster {
         self.host_histories.get(&host).into_iter().flatten()
     }
 
-    pub(in crate::state) fn note_host_event(
+    pub(in crate::state) fn record_host_event(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         host: HostKey,
         event: HostEvent,
     ) {
-        if step.version < ClusterVersion::V12 {
+        if context.version < ClusterVersion::V12 {
             return;
         }
 
@@ -91,35 +91,40 @@ impl Cluster {
         if history.len() >= HISTORY_MAX {
             history.pop_front();
         }
-        history.push_back((step.now, event));
-        step.put(keys::host_history(host), history);
+        history.push_back((context.now, event));
+        context.put(keys::host_history(host), history);
     }
 
-    /// Notes how a connecting host differs from its stored record. A mere reconnection, as after a
-    /// change of leader, is no event.
-    pub(in crate::state) fn note_arrival(&mut self, step: &mut Step, new: &HostRecord) {
-        let known = self.host(new.key);
-        let arrival = match known {
+    /// Records how a connecting host differs from its stored record. A mere reconnection, as after
+    /// a change of leader, is no event.
+    pub(in crate::state) fn record_host_arrival(
+        &mut self,
+        context: &mut ApplyContext,
+        new: &HostRecord,
+    ) {
+        let stored = self.host(new.key);
+        let arrival = match stored {
             None => Some(HostEvent::Joined),
-            Some(known) if known.boot != new.boot => Some(HostEvent::StartedAfresh),
-            Some(known) if known.state == HostState::Lost => Some(HostEvent::Returned),
+            Some(stored) if stored.boot != new.boot => Some(HostEvent::StartedAfresh),
+            Some(stored) if stored.state == HostState::Lost => Some(HostEvent::Returned),
             Some(_) => None,
         };
 
         let mut events = Vec::from_iter(arrival);
-        if known.is_none() && self.membership.trusted.contains(&new.peer) {
+        if stored.is_none() && self.membership.trusted.contains(&new.peer) {
             events.push(HostEvent::Trusted(true));
         }
-        if known.is_none_or(|known| known.software != new.software) {
+        if stored.is_none_or(|stored| stored.software != new.software) {
             events.push(HostEvent::Software(printable(&new.software, REPORTED_NAME_MAX)));
         }
-        let offer = |host: &HostRecord| Machine::of(&host.capacity).map(|machine| machine.has);
-        if known.and_then(offer) != offer(new) {
-            events.extend(offer(new).map(HostEvent::Offers));
+        let offered_resources =
+            |host: &HostRecord| Machine::of(&host.capacity).map(|machine| machine.has);
+        if stored.and_then(offered_resources) != offered_resources(new) {
+            events.extend(offered_resources(new).map(HostEvent::Offers));
         }
 
         for event in events {
-            self.note_host_event(step, new.key, event);
+            self.record_host_event(context, new.key, event);
         }
     }
 }

@@ -16,10 +16,10 @@
 //! operator ends a *lasting* drain, and a host with one has no record here.
 
 use super::planned_drain::PlannedDrain;
+use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
 use crate::state::keys;
-use crate::state::reply::{Outcome, RefusalCode, Reply};
-use crate::state::step::Step;
+use crate::state::reply::{CommandOutcome, RefusalCode, Reply};
 use lote_types::model::{
     DeallocationOption, HookReport, HostKey, JobKey, NodeKey, SchedulingState, TaskKey,
 };
@@ -71,7 +71,7 @@ impl Cluster {
     }
 
     /// Whether a hook's report would change anything.
-    pub fn is_news(&self, host: HostKey, report: &HookReport) -> bool {
+    pub fn is_new_hook_report(&self, host: HostKey, report: &HookReport) -> bool {
         let is_unhealthy =
             self.hook_faults.get(&host).is_some_and(|faults| faults.health.is_some());
         match report {
@@ -82,19 +82,19 @@ impl Cluster {
         }
     }
 
-    pub(in crate::state) fn hear_hook(
+    pub(in crate::state) fn apply_hook_report(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         host: HostKey,
         report: &HookReport,
     ) -> Reply {
-        if !self.is_news(host, report) {
+        if !self.is_new_hook_report(host, report) {
             return Err(RefusalCode::Fenced.into());
         }
 
         match report {
             HookReport::Healthy | HookReport::Unhealthy { .. } => {
-                self.change_hook_faults(step, host, |faults| {
+                self.change_hook_faults(context, host, |faults| {
                     faults.health = report.failure().map(str::to_owned)
                 });
             }
@@ -108,48 +108,54 @@ impl Cluster {
                     reason: reason.clone(),
                     is_on_trial: false,
                 };
-                self.judge_prolog(step, host, failure);
+                self.handle_prolog_failure(context, host, failure);
             }
         }
 
-        Ok(Outcome::Done)
+        Ok(CommandOutcome::Done)
     }
 
-    fn judge_prolog(&mut self, step: &mut Step, host: HostKey, mut failure: PrologFailure) {
+    fn handle_prolog_failure(
+        &mut self,
+        context: &mut ApplyContext,
+        host: HostKey,
+        mut failure: PrologFailure,
+    ) {
         if let Some(earlier) =
             self.prolog_failure(host).filter(|earlier| earlier.owner != failure.owner)
         {
-            let broken = self
-                .hosts_where(|other| other.owner == earlier.owner || other.owner == failure.owner);
-            return self.blame_hosts(step, &broken);
+            let faulty_hosts = self.hosts_with_prolog_failure(|other| {
+                other.owner == earlier.owner || other.owner == failure.owner
+            });
+            return self.drain_faulty_hosts(context, &faulty_hosts);
         }
 
-        let earlier_hosts = self.hosts_where(|other| other.owner == failure.owner);
+        let earlier_hosts = self.hosts_with_prolog_failure(|other| other.owner == failure.owner);
         let hold = self.job(failure.job).and_then(|job| job.cluster_hold());
         // The tasks of an array may still fail after their job was held.
         failure.is_on_trial = hold.is_some() || earlier_hosts.iter().any(|other| *other != host);
 
         if failure.is_on_trial {
             self.set_cluster_hold(
-                step,
+                context,
                 failure.job,
                 hold.or(Some(ClusterHold::PrologFailed(host))),
             );
             for other in earlier_hosts.into_iter().filter(|other| *other != host) {
-                self.change_hook_faults(step, other, |faults| {
+                self.change_hook_faults(context, other, |faults| {
                     faults.prolog.iter_mut().for_each(|earlier| earlier.is_on_trial = true);
                 });
             }
         }
 
-        self.change_hook_faults(step, host, |faults| faults.prolog = Some(failure));
+        self.change_hook_faults(context, host, |faults| faults.prolog = Some(failure));
     }
 
     /// Called when a task or subtask starts, which its worker reports only after the prolog has
     /// passed.
-    pub(in crate::state) fn note_passed_prolog(
+    pub(in crate::state) fn on_prolog_passed(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         node: NodeKey,
         task: TaskKey,
     ) {
@@ -157,33 +163,37 @@ impl Cluster {
             return;
         }
 
-        let here = self.node(node).and_then(|node| self.prolog_failure(node.host));
-        if let Some(trial) = here.filter(|failure| failure.is_on_trial) {
-            for host in self.hosts_where(|other| other.owner == trial.owner) {
-                self.change_hook_faults(step, host, |faults| faults.prolog = None);
+        let host_failure = self.node(node).and_then(|node| self.prolog_failure(node.host));
+        if let Some(trial) = host_failure.filter(|failure| failure.is_on_trial) {
+            for host in self.hosts_with_prolog_failure(|other| other.owner == trial.owner) {
+                self.change_hook_faults(context, host, |faults| faults.prolog = None);
             }
         }
 
-        let broken = self.hosts_where(|failure| failure.task == task && !failure.is_on_trial);
-        self.blame_hosts(step, &broken);
+        let faulty_hosts =
+            self.hosts_with_prolog_failure(|failure| failure.task == task && !failure.is_on_trial);
+        self.drain_faulty_hosts(context, &faulty_hosts);
     }
 
-    fn hosts_where(&self, is_meant: impl Fn(&PrologFailure) -> bool) -> Vec<HostKey> {
-        let meant = self
+    fn hosts_with_prolog_failure(
+        &self,
+        predicate: impl Fn(&PrologFailure) -> bool,
+    ) -> Vec<HostKey> {
+        let matching = self
             .hook_faults
             .iter()
-            .filter(|(_, faults)| faults.prolog.as_ref().is_some_and(&is_meant));
-        meant.map(|(host, _)| *host).collect()
+            .filter(|(_, faults)| faults.prolog.as_ref().is_some_and(&predicate));
+        matching.map(|(host, _)| *host).collect()
     }
 
     /// Concludes that the failed prologs were the fault of these hosts.
-    fn blame_hosts(&mut self, step: &mut Step, hosts: &[HostKey]) {
+    fn drain_faulty_hosts(&mut self, context: &mut ApplyContext, hosts: &[HostKey]) {
         for host in hosts {
             let Some(failure) = self.prolog_failure(*host).cloned() else { continue };
             // Ignore the result: the call fails only if the host is being removed.
-            let _ = self.drain_failed_host(step, *host, &failure.reason);
+            let _ = self.drain_failed_host(context, *host, &failure.reason);
             if failure.is_on_trial {
-                self.release_jobs_held_at(step, *host);
+                self.release_jobs_held_at(context, *host);
             }
         }
     }
@@ -191,7 +201,7 @@ impl Cluster {
     /// Changes a host's faults, and begins or ends its drain to match.
     fn change_hook_faults(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         host: HostKey,
         change: impl FnOnce(&mut HookFaults),
     ) {
@@ -209,47 +219,56 @@ impl Cluster {
                     faults.disabled_nodes = disabled.map(|node| node.key).collect();
                     faults.displaced_plan = self.planned_drain(host).cloned();
                 }
-                self.replace_drain(step, host, Some(PlannedDrain::for_fault(step.now, &reason)));
+                self.replace_drain(
+                    context,
+                    host,
+                    Some(PlannedDrain::for_fault(context.now, &reason)),
+                );
             }
             None => {
-                let plan = faults.displaced_plan.take().map(|plan| plan.restored_at(step.now));
-                self.replace_drain(step, host, plan);
+                let plan = faults.displaced_plan.take().map(|plan| plan.restored_at(context.now));
+                self.replace_drain(context, host, plan);
                 for node in std::mem::take(&mut faults.disabled_nodes) {
                     // Ignore the refusal for a node that has left or is still disabled.
-                    let _ = self.disable_scheduling(step, node, DeallocationOption::TaskCompletion);
+                    let _ =
+                        self.disable_scheduling(context, node, DeallocationOption::TaskCompletion);
                 }
             }
         }
 
         let has_lasting_drain = self.is_draining(host) && faults.drain_reason().is_none();
         if has_lasting_drain || faults == HookFaults::default() {
-            self.forget_hook_faults(step, host);
+            self.clear_hook_faults(context, host);
         } else {
-            step.put(keys::hook_faults(host), &faults);
+            context.put(keys::hook_faults(host), &faults);
             self.hook_faults.insert(host, faults);
         }
     }
 
     pub(super) fn replace_drain(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         host: HostKey,
         drain: Option<PlannedDrain>,
     ) {
         let Some(peer) = self.host(host).map(|host| host.peer.clone()) else { return };
         if self
-            .maintain_host(step, &peer, drain.as_ref().is_some_and(|drain| drain.has_begun))
+            .set_maintenance(context, &peer, drain.as_ref().is_some_and(|drain| drain.has_begun))
             .is_ok()
         {
-            self.set_drain(step, host, drain);
+            self.set_drain(context, host, drain);
         }
     }
 
     /// Leaves the host as it is, drained or not: an operator or a lasting fault has decided about
     /// it.
-    pub(in crate::state) fn forget_hook_faults(&mut self, step: &mut Step, host: HostKey) {
+    pub(in crate::state) fn clear_hook_faults(
+        &mut self,
+        context: &mut ApplyContext,
+        host: HostKey,
+    ) {
         if self.hook_faults.remove(&host).is_some() {
-            step.delete(keys::hook_faults(host));
+            context.delete(keys::hook_faults(host));
         }
     }
 }

@@ -4,15 +4,15 @@
 //! longest earlier length, until one coordinator has been the leader for that long without
 //! interruption.
 
+use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
 use crate::state::keys;
-use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
-use crate::state::step::Step;
+use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
 use serde::{Deserialize, Serialize};
 use std::ops::RangeInclusive;
 
 /// The lengths that a lease may have.
-pub const LEASE_MS: RangeInclusive<u64> = 2_000..=3_600_000;
+pub const LEASE_RANGE_MS: RangeInclusive<u64> = 2_000..=3_600_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::state) struct LeaseSetting {
@@ -46,30 +46,38 @@ impl Cluster {
         LeaseTerms { lease_ms, longest_ms: lease_ms.max(earlier_ms), revision }
     }
 
-    pub(in crate::state) fn set_lease(&mut self, step: &mut Step, lease_ms: u64) -> Reply {
-        if !LEASE_MS.contains(&lease_ms) {
-            let why =
+    pub(in crate::state) fn set_lease(
+        &mut self,
+        context: &mut ApplyContext,
+        lease_ms: u64,
+    ) -> Reply {
+        if !LEASE_RANGE_MS.contains(&lease_ms) {
+            let reason =
                 format!("A lease of {} s is not possible; choose 2 s to 1 h.", lease_ms / 1_000);
-            return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
+            return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(reason));
         }
 
         let before = self.lease_terms(0);
         let revision = before.revision.wrapping_add(1);
         self.store_lease(
-            step,
+            context,
             LeaseSetting { lease_ms, earlier_ms: Some(before.longest_ms), revision },
         )
     }
 
-    pub(in crate::state) fn settle_lease(&mut self, step: &mut Step, revision: u32) -> Reply {
+    pub(in crate::state) fn settle_lease(
+        &mut self,
+        context: &mut ApplyContext,
+        revision: u32,
+    ) -> Reply {
         let setting =
             self.lease.filter(|setting| setting.revision == revision).ok_or(RefusalCode::Fenced)?;
-        self.store_lease(step, LeaseSetting { earlier_ms: None, ..setting })
+        self.store_lease(context, LeaseSetting { earlier_ms: None, ..setting })
     }
 
-    fn store_lease(&mut self, step: &mut Step, setting: LeaseSetting) -> Reply {
-        step.put(keys::lease(), &setting);
+    fn store_lease(&mut self, context: &mut ApplyContext, setting: LeaseSetting) -> Reply {
+        context.put(keys::lease(), &setting);
         self.lease = Some(setting);
-        Ok(Outcome::Done)
+        Ok(CommandOutcome::Done)
     }
 }

@@ -10,11 +10,11 @@
 //! [`Action::CoordinatorLeft`]: crate::state::command::Action::CoordinatorLeft
 
 use super::refuse;
-use crate::state::cluster::{Cluster, Event};
+use crate::state::apply_context::ApplyContext;
+use crate::state::cluster::{Cluster, StateEvent};
 use crate::state::keys;
 use crate::state::records::MemberRecord;
-use crate::state::reply::{MembershipCode as Code, Outcome, Refusal, Reply};
-use crate::state::step::Step;
+use crate::state::reply::{CommandOutcome, MembershipCode as Code, Refusal, Reply};
 use lote_types::model::MemberRole;
 use std::collections::BTreeSet;
 
@@ -42,7 +42,7 @@ impl Cluster {
         self.voters = voters;
     }
 
-    fn votes(&self, member: &MemberRecord) -> bool {
+    fn is_voter(&self, member: &MemberRecord) -> bool {
         // Without Raft there is no voter list, so every coordinator counts as a voter.
         self.voters.is_empty()
             || self.voters.iter().any(|set| member.member.is_some_and(|id| set.contains(&id)))
@@ -51,13 +51,17 @@ impl Cluster {
 
 impl Cluster {
     /// Begins the removal of a coordinator. Idempotent.
-    pub(in crate::state) fn leave_coordinator(&mut self, step: &mut Step, peer: &str) -> Reply {
-        let known = self
+    pub(in crate::state) fn leave_coordinator(
+        &mut self,
+        context: &mut ApplyContext,
+        peer: &str,
+    ) -> Reply {
+        let coordinator = self
             .membership
             .members
             .get(peer)
             .filter(|member| member.role == MemberRole::Coordinator);
-        if known.is_none() {
+        if coordinator.is_none() {
             return Err(refuse(
                 Code::MemberNotFound,
                 format!("no coordinator has the peer id `{peer}`"),
@@ -65,16 +69,16 @@ impl Cluster {
         }
 
         self.check_leave(peer, false)?;
-        self.begin_leave(step, peer);
-        Ok(Outcome::Done)
+        self.begin_leave(context, peer);
+        Ok(CommandOutcome::Done)
     }
 
-    pub(in crate::state) fn begin_leave(&mut self, step: &mut Step, peer: &str) {
+    pub(in crate::state) fn begin_leave(&mut self, context: &mut ApplyContext, peer: &str) {
         if !self.is_leaving(peer) {
-            let since = step.now;
-            step.put(keys::leaving(peer), &since);
+            let since = context.now;
+            context.put(keys::leaving(peer), &since);
             self.membership.leaving.insert(peer.to_owned(), since);
-            step.event(Event::MembersChanged);
+            context.event(StateEvent::MembersChanged);
         }
     }
 
@@ -101,8 +105,8 @@ impl Cluster {
             return Err(refuse(Code::LastCoordinator, detail));
         }
 
-        if self.votes(member)
-            && let Some(other) = self.leaving().find(|other| self.votes(other))
+        if self.is_voter(member)
+            && let Some(other) = self.leaving().find(|other| self.is_voter(other))
         {
             let detail =
                 format!("`{}` is leaving; `{}` can go when it has left", other.name, member.name);
@@ -124,7 +128,11 @@ impl Cluster {
     }
 
     /// Completes the removal, after the leader has taken the coordinator out of Raft.
-    pub(in crate::state) fn coordinator_left(&mut self, step: &mut Step, peer: &str) -> Reply {
+    pub(in crate::state) fn coordinator_left(
+        &mut self,
+        context: &mut ApplyContext,
+        peer: &str,
+    ) -> Reply {
         let leaving = self.leaving().find(|member| member.peer == peer);
         let Some(member) = leaving else {
             return Err(refuse(
@@ -133,11 +141,11 @@ impl Cluster {
             ));
         };
 
-        if !self.voters.is_empty() && self.votes(member) {
+        if !self.voters.is_empty() && self.is_voter(member) {
             return Err(refuse(Code::CoordinatorVotes, format!("`{}` still votes", member.name)));
         }
 
-        self.drop_member(step, peer);
-        Ok(Outcome::Done)
+        self.drop_member(context, peer);
+        Ok(CommandOutcome::Done)
     }
 }

@@ -2,19 +2,19 @@
 //! the host only if the task's time limit ends before the drain begins.
 
 use super::history::HostEvent;
-use crate::state::cluster::{Cluster, Event, LoadError};
+use crate::state::apply_context::ApplyContext;
+use crate::state::cluster::{Cluster, LoadError, StateEvent};
+use crate::state::cluster_version::ClusterVersion;
 use crate::state::index::Deadline;
 use crate::state::keys;
-use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
-use crate::state::step::Step;
-use crate::state::version::ClusterVersion;
+use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
+use lote_types::format::printable;
 use lote_types::model::{HostKey, Timestamp};
-use lote_types::words::printable;
 use serde::{Deserialize, Serialize};
 
 /// Maximum length of a drain's reason, in characters.
 const REASON_MAX: usize = 200;
-const NO_REASON: &str = "drained by an operator";
+const DEFAULT_REASON: &str = "drained by an operator";
 
 /// When and why a host is drained. The record is kept until the host is resumed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,44 +46,44 @@ impl Cluster {
     /// Plans a drain, replacing an earlier plan.
     pub(in crate::state) fn plan_drain(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         peer: &str,
         at: Timestamp,
         reason: &str,
     ) -> Reply {
         if reason.chars().count() > REASON_MAX || reason.contains(char::is_control) {
-            let why =
+            let message =
                 format!("The reason of a drain is one line of at most {REASON_MAX} characters.");
-            return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
+            return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(message));
         }
 
-        let reason = if reason.is_empty() { NO_REASON } else { reason };
+        let reason = if reason.is_empty() { DEFAULT_REASON } else { reason };
         // A host whose drain is planned for later takes tasks until then.
-        let has_begun = at <= step.now;
+        let has_begun = at <= context.now;
         let drain = PlannedDrain {
-            at: at.max(step.now),
+            at: at.max(context.now),
             reason: reason.to_owned(),
             has_begun,
             is_fault: false,
         };
 
         if let Some(host) = self.peers.get(peer).copied()
-            && self.drain_after_reboot(step, host, &drain)
+            && self.drain_after_reboot(context, host, &drain)
         {
-            return Ok(Outcome::Done);
+            return Ok(CommandOutcome::Done);
         }
 
-        self.maintain_host(step, peer, has_begun)?;
+        self.set_maintenance(context, peer, has_begun)?;
         let host = self.peers.get(peer).copied().ok_or(RefusalCode::Fenced)?;
-        self.forget_hook_faults(step, host);
-        self.set_drain(step, host, Some(drain));
-        Ok(Outcome::Done)
+        self.clear_hook_faults(context, host);
+        self.set_drain(context, host, Some(drain));
+        Ok(CommandOutcome::Done)
     }
 
     /// Begins or ends a drain for which an operator has given neither a time nor a reason.
-    pub(in crate::state) fn maintain_on_request(
+    pub(in crate::state) fn set_maintenance_on_request(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         peer: &str,
         begins: bool,
     ) -> Reply {
@@ -99,25 +99,25 @@ impl Cluster {
             && !drain.is_some_and(|drain| drain.has_begun)
         {
             let reason = drain.map(|drain| drain.reason.clone()).unwrap_or_default();
-            return self.plan_drain(step, peer, step.now, &reason);
+            return self.plan_drain(context, peer, context.now, &reason);
         }
 
-        let done = self.maintain_host(step, peer, begins)?;
+        let outcome = self.set_maintenance(context, peer, begins)?;
         if let Some(host) = host {
-            self.forget_hook_faults(step, host);
+            self.clear_hook_faults(context, host);
             if !begins {
-                self.forget_unfit_host(step, host);
+                self.forget_unfit_host(context, host);
             }
         }
 
-        Ok(done)
+        Ok(outcome)
     }
 
     /// Drains a host that has failed, until an operator resumes it. If the host already has such a
     /// drain, the earlier reason is kept.
     pub(in crate::state) fn drain_failed_host(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         host: HostKey,
         reason: &str,
     ) -> Reply {
@@ -125,60 +125,61 @@ impl Cluster {
             return Err(RefusalCode::Fenced.into());
         }
 
-        let drain = PlannedDrain::for_fault(step.now, reason);
-        if self.drain_after_reboot(step, host, &drain) {
-            return Ok(Outcome::Done);
+        let drain = PlannedDrain::for_fault(context.now, reason);
+        if self.drain_after_reboot(context, host, &drain) {
+            return Ok(CommandOutcome::Done);
         }
 
         let peer = self.host(host).ok_or(RefusalCode::Fenced)?.peer.clone();
-        self.maintain_host(step, &peer, true)?;
-        self.forget_hook_faults(step, host);
-        self.set_drain(step, host, Some(drain));
-        Ok(Outcome::Done)
+        self.set_maintenance(context, &peer, true)?;
+        self.clear_hook_faults(context, host);
+        self.set_drain(context, host, Some(drain));
+        Ok(CommandOutcome::Done)
     }
 
     pub(in crate::state) fn begin_planned_drain(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         host: HostKey,
     ) -> Reply {
-        let due = self.planned_drain(host).filter(|drain| !drain.has_begun && drain.at <= step.now);
+        let due =
+            self.planned_drain(host).filter(|drain| !drain.has_begun && drain.at <= context.now);
         let (drain, peer) = due
             .cloned()
             .zip(self.host(host).map(|host| host.peer.clone()))
             .ok_or(RefusalCode::Fenced)?;
 
         // A host that was removed in the meantime needs no drain.
-        let has_begun = self.maintain_host(step, &peer, true).is_ok();
-        self.forget_hook_faults(step, host);
-        self.set_drain(step, host, has_begun.then_some(PlannedDrain { has_begun, ..drain }));
-        Ok(Outcome::Done)
+        let has_begun = self.set_maintenance(context, &peer, true).is_ok();
+        self.clear_hook_faults(context, host);
+        self.set_drain(context, host, has_begun.then_some(PlannedDrain { has_begun, ..drain }));
+        Ok(CommandOutcome::Done)
     }
 
     pub(super) fn set_drain(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         host: HostKey,
         drain: Option<PlannedDrain>,
     ) {
         match (&drain, self.planned_drain(host)) {
-            (Some(drain), _) => step.put(keys::planned_drain(host), drain),
-            (None, Some(_)) => step.delete(keys::planned_drain(host)),
+            (Some(drain), _) => context.put(keys::planned_drain(host), drain),
+            (None, Some(_)) => context.delete(keys::planned_drain(host)),
             (None, None) => return,
         }
 
         if drain.as_ref().is_some_and(|drain| drain.is_fault) {
-            step.event(Event::HostFailed(host));
+            context.event(StateEvent::HostFailed(host));
         }
-        self.note_host_event(
-            step,
+        self.record_host_event(
+            context,
             host,
             drain.clone().map_or(HostEvent::Resumed, HostEvent::Drain),
         );
 
-        self.enter_drain(host, drain);
-        step.event(Event::HostsChanged);
-        step.dispatch.extend(self.nodes_on_host(host).map(|node| node.pool));
+        self.index_drain(host, drain);
+        context.event(StateEvent::HostsChanged);
+        context.dispatch.extend(self.nodes_on_host(host).map(|node| node.pool));
     }
 
     pub(in crate::state) fn load_planned_drain(
@@ -192,11 +193,11 @@ impl Cluster {
             )));
         }
 
-        self.enter_drain(host, Some(drain));
+        self.index_drain(host, Some(drain));
         Ok(())
     }
 
-    fn enter_drain(&mut self, key: HostKey, drain: Option<PlannedDrain>) {
+    fn index_drain(&mut self, key: HostKey, drain: Option<PlannedDrain>) {
         let Some(host) = self.hosts.get_mut(&key) else { return };
         if let Some(old) = std::mem::replace(&mut host.drain, drain) {
             self.deadlines.remove(&(old.at, Deadline::Drain(key)));

@@ -12,13 +12,13 @@
 use super::history::HostEvent;
 use super::planned_drain::PlannedDrain;
 use super::refuse;
+use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
 use crate::state::keys;
 use crate::state::records::{HostRecord, HostState};
-use crate::state::reply::{MembershipCode, Outcome, Refusal, RefusalCode, Reply};
-use crate::state::step::Step;
+use crate::state::reply::{CommandOutcome, MembershipCode, Refusal, RefusalCode, Reply};
 use lote_types::model::{
-    BootReport, HostKey, MachineBoot, REBOOT_PROTOCOL, REBOOT_WITHIN_MS, RebootOrder, Timestamp,
+    BootReport, HostKey, MachineBoot, REBOOT_PROTOCOL, REBOOT_TIMEOUT_MS, RebootOrder, Timestamp,
 };
 use serde::{Deserialize, Serialize};
 
@@ -40,7 +40,7 @@ pub struct PendingReboot {
 
 impl PendingReboot {
     pub fn is_overdue(&self, now: Timestamp) -> bool {
-        self.order.is_some_and(|order| now.since_ms(order.issued) > REBOOT_WITHIN_MS)
+        self.order.is_some_and(|order| now.since_ms(order.issued) > REBOOT_TIMEOUT_MS)
     }
 }
 
@@ -71,42 +71,43 @@ impl Cluster {
     }
 
     fn other_workers_of_machine(&self, host: HostKey) -> impl Iterator<Item = &HostRecord> {
-        let hosts = self.supplies.hosts_of_machine(host).filter_map(|other| self.host(other));
+        let hosts =
+            self.resource_accounting.hosts_of_machine(host).filter_map(|other| self.host(other));
         hosts.filter(move |other| other.key != host && other.state != HostState::Lost)
     }
 
     pub(in crate::state) fn request_reboot(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         peer: &str,
         reason: Option<&str>,
     ) -> Reply {
-        let name = &self.worker(peer)?.name;
-        let never =
+        let name = &self.find_worker(peer)?.name;
+        let not_joined =
             || refuse(MembershipCode::MemberNotFound, format!("`{name}` has not joined yet"));
-        let record = self.host_by_peer(peer).ok_or_else(never)?;
+        let record = self.host_by_peer(peer).ok_or_else(not_joined)?;
         let host = record.key;
 
         let pending = self.pending_reboot(host).cloned();
-        if pending.as_ref().is_some_and(|reboot| !reboot.is_overdue(step.now)) {
-            return Ok(Outcome::Done);
+        if pending.as_ref().is_some_and(|reboot| !reboot.is_overdue(context.now)) {
+            return Ok(CommandOutcome::Done);
         }
         if let Some(obstacle) = self.reboot_obstacle(record) {
-            let why = format!("Lote cannot reboot {name}: {obstacle}.");
-            return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(why));
+            let message = format!("Lote cannot reboot {name}: {obstacle}.");
+            return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(message));
         }
         if let Some(overdue) = pending {
-            self.store_reboot(step, host, PendingReboot { order: None, ..overdue });
-            return Ok(Outcome::Done);
+            self.store_reboot(context, host, PendingReboot { order: None, ..overdue });
+            return Ok(CommandOutcome::Done);
         }
 
         let planned = self.planned_drain(host).filter(|drain| !drain.has_begun);
         let drain_afterwards = planned.or_else(|| self.displaced_plan(host)).cloned();
         let reason =
             reason.map_or_else(|| "reboot".to_owned(), |reason| format!("reboot: {reason}"));
-        self.plan_drain(step, peer, step.now, &reason)?;
-        self.store_reboot(step, host, PendingReboot { order: None, drain_afterwards });
-        Ok(Outcome::Done)
+        self.plan_drain(context, peer, context.now, &reason)?;
+        self.store_reboot(context, host, PendingReboot { order: None, drain_afterwards });
+        Ok(CommandOutcome::Done)
     }
 
     fn reboot_obstacle(&self, host: &HostRecord) -> Option<String> {
@@ -138,25 +139,29 @@ impl Cluster {
         Some(obstacle.to_owned())
     }
 
-    pub(in crate::state) fn issue_reboot(&mut self, step: &mut Step, host: HostKey) -> Reply {
+    pub(in crate::state) fn issue_reboot(
+        &mut self,
+        context: &mut ApplyContext,
+        host: HostKey,
+    ) -> Reply {
         let mut reboot = self.pending_reboot(host).ok_or(RefusalCode::Fenced)?.clone();
         if reboot.order.is_some() || !self.is_ready_to_reboot(host) {
             return Err(RefusalCode::Fenced.into());
         }
 
         let boot = self.boot_of(host).ok_or(RefusalCode::Fenced)?.boot.id;
-        reboot.order = Some(RebootOrder { boot, issued: step.now });
-        self.store_reboot(step, host, reboot);
-        self.note_host_event(step, host, HostEvent::RebootIssued);
-        Ok(Outcome::Done)
+        reboot.order = Some(RebootOrder { boot, issued: context.now });
+        self.store_reboot(context, host, reboot);
+        self.record_host_event(context, host, HostEvent::RebootIssued);
+        Ok(CommandOutcome::Done)
     }
 
     /// Whether the report would change anything. The time of a boot does not count, because it
     /// moves when the clock is set.
-    pub fn is_boot_news(&self, host: HostKey, report: &BootReport) -> bool {
+    pub fn is_new_boot_report(&self, host: HostKey, report: &BootReport) -> bool {
         match report {
-            BootReport::Running(new) => self.boot_of(host).is_none_or(|known| {
-                known.boot.id != new.id || known.boot.has_reboot_command != new.has_reboot_command
+            BootReport::Running(new) => self.boot_of(host).is_none_or(|stored| {
+                stored.boot.id != new.id || stored.boot.has_reboot_command != new.has_reboot_command
             }),
             BootReport::RebootFailed { order, .. } => {
                 self.pending_reboot(host).is_some_and(|reboot| reboot.order == Some(*order))
@@ -164,70 +169,70 @@ impl Cluster {
         }
     }
 
-    pub(in crate::state) fn hear_boot(
+    pub(in crate::state) fn apply_boot_report(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         host: HostKey,
         report: &BootReport,
     ) -> Reply {
-        if self.host(host).is_none() || !self.is_boot_news(host, report) {
+        if self.host(host).is_none() || !self.is_new_boot_report(host, report) {
             return Err(RefusalCode::Fenced.into());
         }
 
         match report {
-            BootReport::Running(boot) => self.note_boot(step, host, boot),
-            BootReport::RebootFailed { reason, .. } => self.fail_reboot(step, host, reason),
+            BootReport::Running(boot) => self.record_boot(context, host, boot),
+            BootReport::RebootFailed { reason, .. } => self.fail_reboot(context, host, reason),
         }
-        Ok(Outcome::Done)
+        Ok(CommandOutcome::Done)
     }
 
-    fn note_boot(&mut self, step: &mut Step, host: HostKey, boot: &MachineBoot) {
-        let known = self.boot_of(host);
-        let has_rebooted = known.is_some_and(|known| known.boot.id != boot.id);
-        let reboots = known.map_or(0, |known| known.reboots.saturating_add(has_rebooted.into()));
+    fn record_boot(&mut self, context: &mut ApplyContext, host: HostKey, boot: &MachineBoot) {
+        let stored = self.boot_of(host);
+        let has_rebooted = stored.is_some_and(|stored| stored.boot.id != boot.id);
+        let reboots = stored.map_or(0, |stored| stored.reboots.saturating_add(has_rebooted.into()));
         let record = BootRecord { boot: boot.clone(), reboots };
-        step.put(keys::host_boot(host), &record);
+        context.put(keys::host_boot(host), &record);
         self.boots.insert(host, record);
         if !has_rebooted {
             return;
         }
 
-        let reboot = self.take_reboot(step, host);
+        let reboot = self.take_reboot(context, host);
         let was_requested = reboot.as_ref().is_some_and(|reboot| reboot.order.is_some());
-        self.note_host_event(
-            step,
+        self.record_host_event(
+            context,
             host,
             HostEvent::Rebooted { kernel: boot.kernel.clone(), was_requested },
         );
         if let Some(reboot) = reboot {
-            let drain = reboot.drain_afterwards.map(|drain| drain.restored_at(step.now));
-            self.replace_drain(step, host, drain);
+            let drain = reboot.drain_afterwards.map(|drain| drain.restored_at(context.now));
+            self.replace_drain(context, host, drain);
         }
     }
 
     /// Called after a restore or recovery, because an operator may have taken a request back in the
     /// state that was lost.
-    pub(super) fn cancel_reboots(&mut self, step: &mut Step) {
+    pub(super) fn cancel_reboots(&mut self, context: &mut ApplyContext) {
         while let Some(host) = self.reboots.keys().next().copied() {
-            self.fail_reboot(step, host, "its reboot was cancelled by a restore of the cluster");
+            self.fail_reboot(context, host, "its reboot was cancelled by a restore of the cluster");
         }
     }
 
-    fn fail_reboot(&mut self, step: &mut Step, host: HostKey, reason: &str) {
-        self.take_reboot(step, host);
-        self.replace_drain(step, host, Some(PlannedDrain::for_fault(step.now, reason)));
+    fn fail_reboot(&mut self, context: &mut ApplyContext, host: HostKey, reason: &str) {
+        self.take_reboot(context, host);
+        self.replace_drain(context, host, Some(PlannedDrain::for_fault(context.now, reason)));
     }
 
     /// Sets a drain aside until the host has rebooted. Returns false if no reboot is pending.
     pub(super) fn drain_after_reboot(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         host: HostKey,
         drain: &PlannedDrain,
     ) -> bool {
         let Some(reboot) = self.pending_reboot(host) else { return false };
         let reboot = PendingReboot { order: reboot.order, drain_afterwards: Some(drain.clone()) };
-        self.store_reboot(step, host, reboot);
+        self.store_reboot(context, host, reboot);
         true
     }
 
@@ -239,14 +244,18 @@ impl Cluster {
         }
     }
 
-    fn store_reboot(&mut self, step: &mut Step, host: HostKey, reboot: PendingReboot) {
-        step.put(keys::reboot(host), &reboot);
+    fn store_reboot(&mut self, context: &mut ApplyContext, host: HostKey, reboot: PendingReboot) {
+        context.put(keys::reboot(host), &reboot);
         self.reboots.insert(host, reboot);
     }
 
-    pub(super) fn take_reboot(&mut self, step: &mut Step, host: HostKey) -> Option<PendingReboot> {
+    pub(super) fn take_reboot(
+        &mut self,
+        context: &mut ApplyContext,
+        host: HostKey,
+    ) -> Option<PendingReboot> {
         let reboot = self.reboots.remove(&host)?;
-        step.delete(keys::reboot(host));
+        context.delete(keys::reboot(host));
         Some(reboot)
     }
 }

@@ -2,17 +2,17 @@
 //! can act as any of its users, so an operator must first mark the worker as trusted.
 
 use super::refuse;
-use crate::state::access::User;
+use crate::state::access::OsUser;
+use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
 use crate::state::keys;
 use crate::state::records::TokenRecord;
-use crate::state::reply::{MembershipCode as Code, Outcome, Reply};
-use crate::state::step::Step;
+use crate::state::reply::{CommandOutcome, MembershipCode as Code, Reply};
 use lote_types::model::{MemberRole, Timestamp, TokenId};
 
 /// Sentinel in the trusted set: records that an operator has trusted or distrusted a worker at
 /// least once. No peer has this id.
-const DECIDED: &str = "";
+const TRUST_CONFIGURED_SENTINEL: &str = "";
 
 impl Cluster {
     /// Whether this worker may vouch for a user's identity. Workers of an embedded cluster always
@@ -32,7 +32,7 @@ impl Cluster {
 
     /// Whether the user's identity is still valid: either no worker asserted it, or that worker is
     /// still trusted.
-    pub fn is_vouched(&self, user: &User) -> bool {
+    pub fn is_vouched(&self, user: &OsUser) -> bool {
         user.by.as_deref().is_none_or(|worker| self.is_trusted(worker))
     }
 
@@ -42,7 +42,7 @@ impl Cluster {
 
     pub(in crate::state) fn add_trust_token(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         id: TokenId,
         secret_hash: [u8; 32],
         expires: Timestamp,
@@ -52,22 +52,22 @@ impl Cluster {
             id,
             secret_hash,
             role: MemberRole::Worker,
-            made: step.now,
+            made: context.now,
             expires,
             uses_left: 1,
             revoked: false,
             note: note.to_owned(),
         };
-        self.add_token(step, record)?;
+        self.add_token(context, record)?;
 
         self.membership.trust_tokens.insert(id);
-        step.put(keys::trust_token(id), &id);
-        Ok(Outcome::Done)
+        context.put(keys::trust_token(id), &id);
+        Ok(CommandOutcome::Done)
     }
 
     pub(in crate::state) fn trust_host(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         peer: &str,
         is_trusted: bool,
     ) -> Reply {
@@ -82,34 +82,34 @@ impl Cluster {
             return Err(refuse(Code::MemberRoleMismatch, detail));
         }
 
-        self.set_trust(step, peer, is_trusted);
-        Ok(Outcome::Done)
+        self.set_trust(context, peer, is_trusted);
+        Ok(CommandOutcome::Done)
     }
 
-    pub(super) fn set_trust(&mut self, step: &mut Step, peer: &str, is_trusted: bool) {
-        if self.membership.trusted.insert(DECIDED.to_owned()) {
-            step.put(keys::trusted(DECIDED), &true);
+    pub(super) fn set_trust(&mut self, context: &mut ApplyContext, peer: &str, is_trusted: bool) {
+        if self.membership.trusted.insert(TRUST_CONFIGURED_SENTINEL.to_owned()) {
+            context.put(keys::trusted(TRUST_CONFIGURED_SENTINEL), &true);
         }
 
         if self.membership.trusted.contains(peer) != is_trusted
             && let Some(host) = self.peers.get(peer).copied()
         {
-            self.note_host_event(step, host, super::history::HostEvent::Trusted(is_trusted));
+            self.record_host_event(context, host, super::history::HostEvent::Trusted(is_trusted));
         }
 
         match is_trusted {
             true if self.membership.trusted.insert(peer.to_owned()) => {
-                step.put(keys::trusted(peer), &true)
+                context.put(keys::trusted(peer), &true)
             }
-            false => self.distrust(step, peer),
+            false => self.distrust(context, peer),
             true => {}
         }
     }
 
     /// Withdraws trust from a peer, even if the peer is no longer a member.
-    pub(super) fn distrust(&mut self, step: &mut Step, peer: &str) {
+    pub(super) fn distrust(&mut self, context: &mut ApplyContext, peer: &str) {
         if self.membership.trusted.remove(peer) {
-            step.delete(keys::trusted(peer));
+            context.delete(keys::trusted(peer));
         }
     }
 }
@@ -121,7 +121,7 @@ mod tests {
     use crate::state::records::ClusterSettings;
     use crate::state::reply::RefusalCode;
     use crate::state::testing::{World, coordinator, worker};
-    use crate::state::{Action, Admission, Replacing};
+    use crate::state::{Action, AdmissionRequest, ReplacementMode};
 
     #[test]
     fn a_token_grants_trust_once() {
@@ -138,7 +138,7 @@ mod tests {
         let join = |peer: &str| Action::MemberAdmit {
             token: Some(TokenClaim { token, secret_hash }),
             admission: Box::new(worker(peer)),
-            replacing: Replacing::AtOnce,
+            replacing: ReplacementMode::AtOnce,
         };
 
         w.ok(Action::TrustTokenAdd { token, secret_hash, expires, note: String::new() });
@@ -159,10 +159,10 @@ mod tests {
     #[test]
     fn a_worker_vouches_for_people_while_the_operator_trusts_it() {
         let mut w = World::new();
-        let admit = |admission: Admission| Action::MemberAdmit {
+        let admit = |admission: AdmissionRequest| Action::MemberAdmit {
             token: None,
             admission: Box::new(admission),
-            replacing: Replacing::AtOnce,
+            replacing: ReplacementMode::AtOnce,
         };
         let trust =
             |peer: &str, is_trusted| Action::HostTrust { peer: peer.to_owned(), is_trusted };

@@ -5,12 +5,12 @@
 
 use super::Person;
 use crate::state::cluster::Cluster;
-use crate::state::index::{Job, ShownState, TaskIndexEntry};
+use crate::state::index::{IndexedJob, TaskIndexEntry, VisibleTaskState};
 use lote_types::model::{AccountId, HostKey, JobKey, TaskKey, Timestamp};
 use std::collections::BTreeMap;
 
 /// The estimated run time of a task whose job and owner have not run any task yet.
-const FIRST_ESTIMATE_MS: u64 = 600_000;
+const DEFAULT_ESTIMATE_MS: u64 = 600_000;
 /// Maximum number of a job's running tasks that are read to find the longest run time. Tasks start
 /// in key order, so the first tasks have run longest.
 const RUNNING_READ_MAX: usize = 8;
@@ -27,7 +27,7 @@ pub(in crate::state) struct RunHistory {
 
 /// Where the expected run time of a task comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Basis {
+pub enum EstimateBasis {
     Limit,
     /// Ended tasks of the same job.
     Job,
@@ -38,14 +38,14 @@ pub enum Basis {
 /// Compares the expected run times of one user's tasks. Of two tasks with the same basis, the one
 /// with more `ms` takes at least as long.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Length {
-    pub basis: Basis,
+pub struct RunTimeRank {
+    pub basis: EstimateBasis,
     pub ms: u64,
 }
 
 /// How long the tasks of one job probably run.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Estimate {
+pub struct RunTimeEstimate {
     /// The longest run time of the job's ended tasks, or else the longer of its owner's last two.
     ended_ms: Option<u64>,
     /// The longest run time so far of the job's running tasks.
@@ -54,9 +54,9 @@ pub struct Estimate {
     pub is_guess: bool,
 }
 
-impl Estimate {
+impl RunTimeEstimate {
     pub fn ms(&self) -> u64 {
-        self.ended_ms.unwrap_or(FIRST_ESTIMATE_MS).max(self.running_ms)
+        self.ended_ms.unwrap_or(DEFAULT_ESTIMATE_MS).max(self.running_ms)
     }
 
     /// Returns a task's estimated end. A task that has exceeded its estimate is expected to take
@@ -72,35 +72,39 @@ impl Estimate {
     }
 }
 
-impl Job {
-    /// The length of a task with this time limit, while another task of the job has run for
+impl IndexedJob {
+    /// The run time rank of a task with this time limit, while another task of the job has run for
     /// `running_ms`.
-    pub(in crate::state) fn length(&self, limit_ms: Option<u64>, running_ms: u64) -> Length {
+    pub(in crate::state) fn run_time_rank(
+        &self,
+        limit_ms: Option<u64>,
+        running_ms: u64,
+    ) -> RunTimeRank {
         match (limit_ms, self.longest_run_ms) {
-            (Some(ms), _) => Length { basis: Basis::Limit, ms },
-            (None, Some(ms)) => Length { basis: Basis::Job, ms: ms.max(running_ms) },
-            (None, None) => Length { basis: Basis::Guess, ms: running_ms },
+            (Some(ms), _) => RunTimeRank { basis: EstimateBasis::Limit, ms },
+            (None, Some(ms)) => RunTimeRank { basis: EstimateBasis::Job, ms: ms.max(running_ms) },
+            (None, None) => RunTimeRank { basis: EstimateBasis::Guess, ms: running_ms },
         }
     }
 }
 
 impl Cluster {
-    pub fn estimate(&self, job: JobKey, now: Timestamp) -> Estimate {
-        let Some(job) = self.jobs.get(&job) else { return Estimate::default() };
+    pub fn estimate(&self, job: JobKey, now: Timestamp) -> RunTimeEstimate {
+        let Some(job) = self.jobs.get(&job) else { return RunTimeEstimate::default() };
         let starts = job
             .held
             .iter()
             .take(RUNNING_READ_MAX)
             .filter_map(|task| self.tasks.get(task)?.running_since());
         let running_ms = starts.min().map_or(0, |started| now.since_ms(started));
-        Estimate { running_ms, ..self.estimate_from_ended(job) }
+        RunTimeEstimate { running_ms, ..self.estimate_from_ended(job) }
     }
 
-    fn estimate_from_ended(&self, job: &Job) -> Estimate {
-        let of_owner =
+    fn estimate_from_ended(&self, job: &IndexedJob) -> RunTimeEstimate {
+        let owner_estimate =
             || self.run_history(job.record.account, &job.owner)?.last_two_ms.into_iter().max();
-        Estimate {
-            ended_ms: job.longest_run_ms.or_else(of_owner),
+        RunTimeEstimate {
+            ended_ms: job.longest_run_ms.or_else(owner_estimate),
             running_ms: 0,
             is_guess: job.longest_run_ms.is_none(),
         }
@@ -132,15 +136,15 @@ impl Cluster {
     }
 
     /// Records an ended task's run time.
-    pub(in crate::state) fn note_run_time(
+    pub(in crate::state) fn record_run_time(
         &mut self,
         task: TaskKey,
         job: JobKey,
         before: Option<TaskIndexEntry>,
         after: Option<TaskIndexEntry>,
     ) {
-        let has_ended = |standing: &TaskIndexEntry| {
-            matches!(standing.shown, ShownState::Succeeded | ShownState::Failed)
+        let has_ended = |entry: &TaskIndexEntry| {
+            matches!(entry.visible_state, VisibleTaskState::Succeeded | VisibleTaskState::Failed)
         };
 
         let ended =
@@ -148,7 +152,7 @@ impl Cluster {
         let Some(took_ms) = ended.map(|ended| ended.times.took_ms).filter(|ms| *ms > 0) else {
             return;
         };
-        let overrun = self.overrun(task, job, took_ms);
+        let overrun = self.find_overrun(task, job, took_ms);
 
         let Some(job) = self.jobs.get_mut(&job) else { return };
         job.longest_run_ms = job.longest_run_ms.max(Some(took_ms));
@@ -163,7 +167,12 @@ impl Cluster {
     }
 
     /// Returns where and when an ended task started, if it had no time limit and overran.
-    fn overrun(&self, task: TaskKey, job: JobKey, took_ms: u64) -> Option<(HostKey, Timestamp)> {
+    fn find_overrun(
+        &self,
+        task: TaskKey,
+        job: JobKey,
+        took_ms: u64,
+    ) -> Option<(HostKey, Timestamp)> {
         if !self.is_overrun(job, took_ms) {
             return None;
         }

@@ -1,28 +1,28 @@
 //! The usage ledger: one entry per job for each day on which one of its runs ended. Kept for
-//! [`KEPT_DAYS`] even if the job is deleted.
+//! [`RETENTION_DAYS`] even if the job is deleted.
 //!
 //! Entries that may still change are in memory and have a row each. Entries of earlier days are
-//! combined into immutable pages ([`Page`]), which are read only to answer queries; so a million
-//! entries take no memory and are read within a second. The state keeps only the last day of each
-//! page, and drops the page when that day is old enough.
+//! combined into immutable pages ([`UsageLedgerPage`]), which are read only to answer queries; so a
+//! million entries take no memory and are read within a second. The state keeps only the last day
+//! of each page, and drops the page when that day is old enough.
 
+use crate::state::apply_context::{ApplyContext, ROW_VERSION};
 use crate::state::cluster::Cluster;
-use crate::state::index::{Hold, ShownState, TaskIndexEntry};
+use crate::state::cluster_version::ClusterVersion;
+use crate::state::index::{OccupancyPhase, TaskIndexEntry, VisibleTaskState};
 use crate::state::keys;
 use crate::state::records::TaskRecord;
-use crate::state::step::{ROW_VERSION, Step};
-use crate::state::version::ClusterVersion;
 use lote_types::model::{AccountId, JobKey, NodeKey, TaskKey, Timestamp, Usage};
 use lote_types::protocol::codec;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-pub const KEPT_DAYS: u32 = 400;
+pub const RETENTION_DAYS: u32 = 400;
 /// Number of ledger entries that are stored together in one row (a page).
 const PAGE_ENTRIES: usize = 500;
 /// Maximum number of ledger entries in memory before some move to a stored page. It exceeds an
 /// account's quota of active jobs.
-const OPEN_MAX: usize = 24_000;
+const OPEN_ENTRIES_MAX: usize = 24_000;
 const DAY_MS: u64 = 86_400_000;
 
 /// Days since 1970, by UTC.
@@ -42,7 +42,7 @@ impl Day {
 
     /// The earliest day whose entries are still kept when `self` is today.
     pub fn first_kept(self) -> Day {
-        Day(self.0.saturating_sub(KEPT_DAYS))
+        Day(self.0.saturating_sub(RETENTION_DAYS))
     }
 }
 
@@ -76,7 +76,7 @@ impl UsageTotals {
 
 /// A job's usage on one day.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entry {
+pub struct UsageLedgerEntry {
     pub day: Day,
     pub key: JobKey,
     pub job: String,
@@ -87,10 +87,10 @@ pub struct Entry {
 
 /// A batch of ledger entries that no longer change, stored in one row.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Page(pub Vec<Entry>);
+pub struct UsageLedgerPage(pub Vec<UsageLedgerEntry>);
 
-impl Page {
-    pub fn decode(row: &[u8]) -> Result<Page, codec::Error> {
+impl UsageLedgerPage {
+    pub fn decode(row: &[u8]) -> Result<UsageLedgerPage, codec::Error> {
         codec::decode(ROW_VERSION, row, codec::LIMIT_DEFAULT)
     }
 }
@@ -98,7 +98,7 @@ impl Page {
 /// The usage ledger of one account.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct UsageLedger {
-    open: BTreeMap<(Day, JobKey), Entry>,
+    open: BTreeMap<(Day, JobKey), UsageLedgerEntry>,
     /// The date of each page's newest entry, by page number.
     pages: BTreeMap<u32, Day>,
 }
@@ -108,56 +108,64 @@ impl UsageLedger {
         self.open.is_empty() && self.pages.is_empty()
     }
 
-    pub(in crate::state) fn load_entry(&mut self, entry: Entry) {
+    pub(in crate::state) fn load_entry(&mut self, entry: UsageLedgerEntry) {
         self.open.insert((entry.day, entry.key), entry);
     }
 
-    pub(in crate::state) fn load_page(&mut self, number: u32, last: Day) {
-        self.pages.insert(number, last);
+    pub(in crate::state) fn load_page(&mut self, number: u32, last_day: Day) {
+        self.pages.insert(number, last_day);
     }
 
     /// Whether to write a page now: past days have enough entries to fill a page, or too many
     /// entries are in memory.
     fn is_page_due(&self, today: Day) -> bool {
-        let is_over = |entry: &(Day, JobKey)| entry.0 < today;
-        self.open.len() > OPEN_MAX || self.open.keys().nth(PAGE_ENTRIES - 1).is_some_and(is_over)
+        let is_past_day = |entry: &(Day, JobKey)| entry.0 < today;
+        self.open.len() > OPEN_ENTRIES_MAX
+            || self.open.keys().nth(PAGE_ENTRIES - 1).is_some_and(is_past_day)
     }
 
     /// Moves the oldest entries into a page if one is due, and drops expired pages.
-    fn tidy(&mut self, step: &mut Step, account: AccountId, today: Day, first_kept: Day) {
+    fn compact(
+        &mut self,
+        context: &mut ApplyContext,
+        account: AccountId,
+        today: Day,
+        first_kept: Day,
+    ) {
         if self.is_page_due(today) {
             let entries = std::iter::from_fn(|| self.open.pop_first());
-            let page = Page(entries.take(PAGE_ENTRIES).map(|(_, entry)| entry).collect());
+            let page =
+                UsageLedgerPage(entries.take(PAGE_ENTRIES).map(|(_, entry)| entry).collect());
             for entry in &page.0 {
-                step.delete(keys::spent(account, entry.day, entry.key));
+                context.delete(keys::ledger_entry(account, entry.day, entry.key));
             }
 
             let number = self.pages.last_key_value().map_or(0, |(number, _)| number + 1);
-            let last = page.0.last().map(|entry| entry.day).unwrap_or_default();
-            step.put(keys::spent_page(account, number), &last);
-            step.put(keys::spent_entries(account, number), &page);
-            self.pages.insert(number, last);
+            let last_day = page.0.last().map(|entry| entry.day).unwrap_or_default();
+            context.put(keys::ledger_page_date(account, number), &last_day);
+            context.put(keys::ledger_page_entries(account, number), &page);
+            self.pages.insert(number, last_day);
         }
 
-        while let Some((number, last)) =
-            self.pages.first_key_value().map(|(number, last)| (*number, *last))
-            && last < first_kept
-            && step.spend()
+        while let Some((number, last_day)) =
+            self.pages.first_key_value().map(|(number, last_day)| (*number, *last_day))
+            && last_day < first_kept
+            && context.spend()
         {
             self.pages.remove(&number);
-            step.delete(keys::spent_page(account, number));
-            step.delete(keys::spent_entries(account, number));
+            context.delete(keys::ledger_page_date(account, number));
+            context.delete(keys::ledger_page_entries(account, number));
         }
     }
 
     /// Deletes all rows of the ledger when its account is removed.
-    pub(in crate::state) fn forget(&self, step: &mut Step, account: AccountId) {
+    pub(in crate::state) fn delete_rows(&self, context: &mut ApplyContext, account: AccountId) {
         for (day, job) in self.open.keys() {
-            step.delete(keys::spent(account, *day, *job));
+            context.delete(keys::ledger_entry(account, *day, *job));
         }
         for number in self.pages.keys() {
-            step.delete(keys::spent_page(account, *number));
-            step.delete(keys::spent_entries(account, *number));
+            context.delete(keys::ledger_page_date(account, *number));
+            context.delete(keys::ledger_page_entries(account, *number));
         }
     }
 }
@@ -168,7 +176,7 @@ pub(in crate::state) struct TaskRunTimes {
     task: TaskKey,
     job: JobKey,
     last_node: Option<NodeKey>,
-    was_given: bool,
+    was_assigned: bool,
     started_before: Option<Timestamp>,
     started: Option<Timestamp>,
     ended: Option<Timestamp>,
@@ -177,12 +185,12 @@ pub(in crate::state) struct TaskRunTimes {
 impl TaskRunTimes {
     /// Copies the fields from a task. `started_before` is the start time of its latest run before
     /// the current change.
-    pub fn of(task: &TaskRecord, started_before: Option<Timestamp>) -> TaskRunTimes {
+    pub fn from_task(task: &TaskRecord, started_before: Option<Timestamp>) -> TaskRunTimes {
         TaskRunTimes {
             task: task.key,
             job: task.job,
             last_node: task.last_node,
-            was_given: task.attempt.0 > 0,
+            was_assigned: task.attempt.0 > 0,
             started_before,
             started: task.started,
             ended: task.ended,
@@ -191,23 +199,28 @@ impl TaskRunTimes {
 }
 
 impl Cluster {
-    /// Adds `spent` to the job's entry for today.
-    pub(in crate::state) fn spend(&mut self, step: &mut Step, job: JobKey, spent: &UsageTotals) {
-        if self.version() < ClusterVersion::V10 || *spent == UsageTotals::default() {
+    /// Adds `totals` to the job's entry for today.
+    pub(in crate::state) fn add_to_ledger(
+        &mut self,
+        context: &mut ApplyContext,
+        job: JobKey,
+        totals: &UsageTotals,
+    ) {
+        if self.version() < ClusterVersion::V10 || *totals == UsageTotals::default() {
             return;
         }
 
         let Some(job) = self.jobs.get(&job) else { return };
         let account_key = job.record.account;
-        let today = Day::of(step.now);
+        let today = Day::of(context.now);
         let key = (today, job.record.key);
         let first_kept = Day::of(self.age_clock()).first_kept();
 
         let Some(account) = self.accounts.get_mut(&account_key) else { return };
-        let is_known = account.ledger.open.contains_key(&key);
-        if !is_known {
-            account.ledger.tidy(step, account_key, today, first_kept);
-            let entry = Entry {
+        let has_entry = account.ledger.open.contains_key(&key);
+        if !has_entry {
+            account.ledger.compact(context, account_key, today, first_kept);
+            let entry = UsageLedgerEntry {
                 day: today,
                 key: job.record.key,
                 job: job.record.id.to_string(),
@@ -219,88 +232,94 @@ impl Cluster {
         }
 
         if let Some(entry) = account.ledger.open.get_mut(&key) {
-            entry.spent.add(spent);
-            step.spent.insert((account_key, key.0, key.1));
+            entry.spent.add(totals);
+            context.spent.insert((account_key, key.0, key.1));
         }
     }
 
     /// Writes the changed entries, once per command.
-    pub(in crate::state) fn write_spent(&self, step: &mut Step) {
-        while let Some((account, day, job)) = step.spent.pop_first() {
+    pub(in crate::state) fn write_ledger_entries(&self, context: &mut ApplyContext) {
+        while let Some((account, day, job)) = context.spent.pop_first() {
             let ledger = self.accounts.get(&account).map(|account| &account.ledger);
             if let Some(entry) = ledger.and_then(|ledger| ledger.open.get(&(day, job))) {
-                step.put(keys::spent(account, day, job), entry);
+                context.put(keys::ledger_entry(account, day, job), entry);
             }
         }
     }
 
     /// Records a task's usage if a run has ended or the task has completed. Called when the task
     /// changes state or is removed.
-    pub(in crate::state) fn note_spent(
+    pub(in crate::state) fn record_task_usage(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         run: TaskRunTimes,
         before: &TaskIndexEntry,
         after: Option<&TaskIndexEntry>,
     ) {
-        let running =
-            |standing: &TaskIndexEntry| standing.held.filter(|(_, hold)| *hold == Hold::Running);
-        let is_over = |standing: &TaskIndexEntry| {
-            matches!(standing.shown, ShownState::Succeeded | ShownState::Failed)
+        let running = |entry: &TaskIndexEntry| {
+            entry.held.filter(|(_, hold)| *hold == OccupancyPhase::Running)
+        };
+        let is_completed = |entry: &TaskIndexEntry| {
+            matches!(entry.visible_state, VisibleTaskState::Succeeded | VisibleTaskState::Failed)
         };
 
         if self.version() < ClusterVersion::V10 || after.and_then(running).is_some() {
             return;
         }
 
-        let mut spent = UsageTotals::default();
+        let mut totals = UsageTotals::default();
         if let Some(after) = after
-            && run.was_given
-            && is_over(after)
-            && !is_over(before)
+            && run.was_assigned
+            && is_completed(after)
+            && !is_completed(before)
         {
-            spent.tasks = 1;
-            spent.failures = u64::from(after.shown == ShownState::Failed);
+            totals.tasks = 1;
+            totals.failures = u64::from(after.visible_state == VisibleTaskState::Failed);
         }
 
         // Detect a short run whose start and end arrived in one report, so that the task was never
         // in the running state.
-        let was_told_late = running(before).is_none() && run.started != run.started_before;
+        let was_reported_late = running(before).is_none() && run.started != run.started_before;
         let (node, from) = match running(before) {
             Some((node, _)) => (Some(node), run.started_before),
-            None => (run.last_node.filter(|_| was_told_late), run.started),
+            None => (run.last_node.filter(|_| was_reported_late), run.started),
         };
 
         if let Some((node, from)) = node.zip(from)
             && let Some(job) = self.jobs.get(&run.job)
-            && let Some(work) = self.work_of(run.task, job, node, before.slots)
+            && let Some(amounts) = self.task_amounts(run.task, job, node, before.slots)
         {
             let from = from.max(self.charged_until(run.task));
-            let ms = run.ended.filter(|_| spent.tasks > 0).unwrap_or(step.now).since_ms(from);
-            spent.core_us = work.amount.millicores.saturating_mul(ms);
-            spent.gpu_ms = work.amount.gpus.saturating_mul(ms);
-            if was_told_late {
-                self.add_use(run.job, work.charged, ms);
+            let duration_ms =
+                run.ended.filter(|_| totals.tasks > 0).unwrap_or(context.now).since_ms(from);
+            totals.core_us = amounts.amount.millicores.saturating_mul(duration_ms);
+            totals.gpu_ms = amounts.amount.gpus.saturating_mul(duration_ms);
+            if was_reported_late {
+                self.charge_short_run(run.job, amounts.charged, duration_ms);
             }
         }
 
-        self.spend(step, run.job, &spent);
+        self.add_to_ledger(context, run.job, &totals);
     }
 
     /// Records the processor time and the peak memory that hosts measured for attempts of a job.
-    pub(in crate::state) fn spend_measured(
+    pub(in crate::state) fn record_measured_usage(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         job: JobKey,
         usage: &Usage,
         peak_mib: u32,
     ) {
         let cpu_ms = usage.user_ms.saturating_add(usage.kernel_ms);
-        self.spend(step, job, &UsageTotals { cpu_ms, peak_mib, ..UsageTotals::default() });
+        self.add_to_ledger(
+            context,
+            job,
+            &UsageTotals { cpu_ms, peak_mib, ..UsageTotals::default() },
+        );
     }
 
     /// Whether the account's ledger lists this page, so that its row should exist.
-    pub fn has_spent_page(&self, account: AccountId, number: u32) -> bool {
+    pub fn has_ledger_page(&self, account: AccountId, number: u32) -> bool {
         self.accounts
             .get(&account)
             .is_some_and(|account| account.ledger.pages.contains_key(&number))
@@ -308,10 +327,10 @@ impl Cluster {
 
     /// Returns an account's usage from day `since`: the in-memory entries, and the numbers of the
     /// stored pages with the other entries.
-    pub fn spent_since(&self, account: AccountId, since: Day) -> (Vec<Entry>, Vec<u32>) {
+    pub fn spent_since(&self, account: AccountId, since: Day) -> (Vec<UsageLedgerEntry>, Vec<u32>) {
         let Some(account) = self.accounts.get(&account) else { return Default::default() };
         let open = account.ledger.open.range((since, JobKey::default())..);
-        let pages = account.ledger.pages.iter().filter(|(_, last)| **last >= since);
+        let pages = account.ledger.pages.iter().filter(|(_, last_day)| **last_day >= since);
         (open.map(|(_, entry)| entry.clone()).collect(), pages.map(|(number, _)| *number).collect())
     }
 }
@@ -321,15 +340,15 @@ mod tests {
     use super::*;
     use crate::state::Action;
     use crate::state::testing::*;
-    use lote_types::model::{AttemptFacts, AttemptRef, Resources};
+    use lote_types::model::{AttemptRef, ReportedAttemptDetails, Resources};
     use lote_types::protocol::host::{AttemptEnd, AttemptReport};
 
     /// All ledger entries from day `since`, both in memory and in pages.
-    fn entries(w: &World, since: Day) -> Vec<Entry> {
+    fn entries(w: &World, since: Day) -> Vec<UsageLedgerEntry> {
         let (mut all, pages) = w.cluster.spent_since(ACCOUNT, since);
         for number in pages {
-            let row = &w.rows[keys::spent_entries(ACCOUNT, number).as_slice()];
-            all.extend(Page::decode(row).unwrap().0);
+            let row = &w.rows[keys::ledger_page_entries(ACCOUNT, number).as_slice()];
+            all.extend(UsageLedgerPage::decode(row).unwrap().0);
         }
         all
     }
@@ -382,8 +401,8 @@ mod tests {
         let used = |attempt: AttemptRef| {
             (attempt, Usage { user_ms: 30, kernel_ms: 5, ..Usage::default() })
         };
-        w.tell(vec![used(first), used(second)], AttemptFacts::of_usage);
-        w.tell(vec![(first, 70), (second, 900), (late, 80)], AttemptFacts::of_peak);
+        w.tell(vec![used(first), used(second)], ReportedAttemptDetails::of_usage);
+        w.tell(vec![(first, 70), (second, 900), (late, 80)], ReportedAttemptDetails::of_peak);
         let all = UsageTotals { cpu_ms: 70, peak_mib: 900, ..asked };
         assert_eq!(sum(&w, Day(0)), all);
         assert_eq!(w.reload().digest(), w.cluster.digest());
@@ -422,14 +441,15 @@ mod tests {
         assert_eq!(sum(&w, today).core_us, 601 * 10 * 1_000);
         assert_eq!(sum(&w, Day(today.0 + 1)).tasks, 1);
         assert_eq!(w.reload().digest(), w.cluster.digest());
-        w.pass_ms(u64::from(KEPT_DAYS) * DAY_MS);
+        w.pass_ms(u64::from(RETENTION_DAYS) * DAY_MS);
         spend(&mut w, "after-a-leap");
         assert_eq!(pages(&w), 1);
         w.pass_ms(crate::state::LEAP_MS);
         spend(&mut w, "much-later");
         assert_eq!(pages(&w), 0);
-        let of_pages =
-            |key: &&Vec<u8>| matches!(keys::split(key), Some((_, keys::Table::SpentEntries, _)));
+        let of_pages = |key: &&Vec<u8>| {
+            matches!(keys::split(key), Some((_, keys::StoreTable::SpentEntries, _)))
+        };
         assert_eq!(w.rows.keys().filter(of_pages).count(), 0);
         assert_eq!(w.reload().digest(), w.cluster.digest());
     }

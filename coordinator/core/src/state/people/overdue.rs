@@ -5,23 +5,23 @@
 //! per user and hour gets this precedence. Otherwise an old sweep would take every GPU that comes
 //! free, and switch fair share off.
 
-use super::{Person, Work};
+use super::{HeldAmounts, Person};
+use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
-use crate::state::index::Job;
+use crate::state::cluster_version::ClusterVersion;
+use crate::state::index::IndexedJob;
 use crate::state::keys;
 use crate::state::query::ReadyPool;
-use crate::state::queue::{EqualJobs, Shape};
-use crate::state::step::Step;
-use crate::state::version::ClusterVersion;
+use crate::state::queue::{JobShape, SameShapeJobs};
 use lote_types::model::{AccountId, JobKey, Timestamp};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 /// Minimum time between two starts of one user's overdue tasks.
-const OVERDUE_EVERY_MS: u64 = 3_600_000;
+const OVERDUE_COOLDOWN_MS: u64 = 3_600_000;
 /// Maximum number of jobs of one kind that the search for an overdue job skips because no machine
 /// could run them.
-const PASSED_MAX: usize = 16;
+const SKIPPED_JOBS_MAX: usize = 16;
 /// This many equal tasks that have all waited too long are a *sweep*.
 const SWEEP_TASKS: u64 = 16;
 /// The same for tasks of one GPU or one core. Larger tasks must collect their resources again each
@@ -33,31 +33,31 @@ const SMALL_SWEEP_TASKS: u64 = 4;
 pub(in crate::state) struct TaskSizes(BTreeMap<[u64; 3], u32>);
 
 impl TaskSizes {
-    fn size(work: Work) -> [u64; 3] {
-        [work.amount.millicores, work.memory_mib, work.amount.gpus]
+    fn size(amounts: HeldAmounts) -> [u64; 3] {
+        [amounts.amount.millicores, amounts.memory_mib, amounts.amount.gpus]
     }
 
-    /// Adds a task (`enter`), or removes one.
-    pub fn shift(&mut self, work: Work, enter: bool) {
-        if work == Work::default() {
+    /// Adds a task (`is_added`), or removes one.
+    pub fn shift(&mut self, amounts: HeldAmounts, is_added: bool) {
+        if amounts == HeldAmounts::default() {
             return;
         }
 
-        let size = TaskSizes::size(work);
+        let size = TaskSizes::size(amounts);
         let count = self.0.entry(size).or_default();
-        *count = if enter { *count + 1 } else { count.saturating_sub(1) };
+        *count = if is_added { *count + 1 } else { count.saturating_sub(1) };
         if *count == 0 {
             self.0.remove(&size);
         }
     }
 
-    fn has_at_least(&self, work: Work) -> bool {
-        let wanted = TaskSizes::size(work);
-        self.0.keys().any(|size| size.iter().zip(wanted).all(|(has, wanted)| *has >= wanted))
+    fn has_at_least(&self, amounts: HeldAmounts) -> bool {
+        let minimum = TaskSizes::size(amounts);
+        self.0.keys().any(|size| size.iter().zip(minimum).all(|(held, minimum)| *held >= minimum))
     }
 }
 
-impl Job {
+impl IndexedJob {
     /// The time since which the job has waited only for capacity or a limit. Valid while the job is
     /// queued.
     pub fn waiting_since(&self) -> Timestamp {
@@ -68,10 +68,10 @@ impl Job {
         self.request().is_some_and(|demand| demand.is_preemptible)
     }
 
-    /// Deletes the row that [`Cluster::note_ready`] wrote for a job that is removed.
-    pub fn forget_ready(&self, step: &mut Step) {
+    /// Deletes the row that [`Cluster::record_ready_since`] wrote for a job that is removed.
+    pub fn delete_ready_since(&self, context: &mut ApplyContext) {
         if self.ready_since.is_some() {
-            step.delete(keys::ready_since(self.record.account, self.record.key));
+            context.delete(keys::ready_since(self.record.account, self.record.key));
         }
     }
 }
@@ -79,18 +79,23 @@ impl Job {
 impl Cluster {
     /// Records the time if the job is about to enter its pool's queue. Most jobs enter it when they
     /// become active, and need no row.
-    pub(in crate::state) fn note_ready(&mut self, step: &mut Step, key: JobKey) {
-        let enters =
-            |job: &&Job| job.queued.is_none() && job.may_start() && step.now > job.waiting_since();
-        let Some(job) = self.jobs.get(&key).map(Box::as_ref).filter(enters) else { return };
+    pub(in crate::state) fn record_ready_since(&mut self, context: &mut ApplyContext, key: JobKey) {
+        let enters_queue = |job: &&IndexedJob| {
+            job.queued.is_none() && job.may_start() && context.now > job.waiting_since()
+        };
+        let Some(job) = self.jobs.get(&key).map(Box::as_ref).filter(enters_queue) else { return };
 
         let pool = self.pool_by_id(job.record.account, &job.record.spec.pool);
-        let claims = job.request().is_some() || pool.is_some_and(|pool| pool.spec.follows_machines);
-        if claims
-            && step.version >= ClusterVersion::V11
+        let claims_resources =
+            job.request().is_some() || pool.is_some_and(|pool| pool.spec.follows_machines);
+        if claims_resources
+            && context.version >= ClusterVersion::V11
             && let Some(job) = self.jobs.get_mut(&key)
         {
-            step.put(keys::ready_since(job.record.account, key), job.ready_since.insert(step.now));
+            context.put(
+                keys::ready_since(job.record.account, key),
+                job.ready_since.insert(context.now),
+            );
         }
     }
 
@@ -106,14 +111,14 @@ impl Cluster {
         person: &Person,
         now: Timestamp,
     ) -> Option<(Timestamp, JobKey)> {
-        let last = self.last_overdue_start(account, person);
+        let last_start = self.last_overdue_start(account, person);
         if self.version() < ClusterVersion::V11
-            || last.is_some_and(|last| now.since_ms(last) < OVERDUE_EVERY_MS)
+            || last_start.is_some_and(|last_start| now.since_ms(last_start) < OVERDUE_COOLDOWN_MS)
         {
             return None;
         }
 
-        let pools = self.planned_pools_of(account);
+        let pools = self.account_planned_pools(account);
         if self.version() < ClusterVersion::V12 {
             return pools.filter_map(|view| view.overdue_at_version_11(person, now)).min();
         }
@@ -123,35 +128,41 @@ impl Cluster {
                 .filter_map(move |(_, jobs)| Some((view.first_overdue(jobs, now)?, view, jobs)))
         });
         let priority = |job: JobKey| Reverse(self.job(job).map(|job| job.spec.priority));
-        let ((since, job), view, equals) =
+        let ((since, job), view, equal_jobs) =
             overdue.min_by_key(|&((since, job), ..)| (priority(job), since, job))?;
 
         // A sweep is overdue again whenever its last task has made way for another overdue job. By
         // its age it would win each time.
-        match last {
-            Some(last) if view.is_sweep(equals, now) => Some((since.max(last), job)),
+        match last_start {
+            Some(last_start) if view.is_sweep(equal_jobs, now) => {
+                Some((since.max(last_start), job))
+            }
             _ => Some((since, job)),
         }
     }
 
     /// Starts the owner's one-hour cooldown if the job, which is about to start a task, is overdue.
-    pub(in crate::state) fn note_overdue_start(&mut self, step: &mut Step, key: JobKey) {
+    pub(in crate::state) fn record_overdue_start(
+        &mut self,
+        context: &mut ApplyContext,
+        key: JobKey,
+    ) {
         let Some(job) = self.jobs.get(&key) else { return };
         let account = job.record.account;
 
         // Check the job's waiting time first, so that ordinary task starts avoid the slower
         // `overdue_job` search.
         let is_old = self.pool_by_id(account, &job.record.spec.pool).is_some_and(|pool| {
-            step.now.since_ms(job.waiting_since()) >= pool.spec.rules.overdue_ms()
+            context.now.since_ms(job.waiting_since()) >= pool.spec.rules.overdue_ms()
         });
         if is_old
             && self
-                .overdue_job(account, &job.owner, step.now)
+                .overdue_job(account, &job.owner, context.now)
                 .is_some_and(|(_, overdue)| overdue == key)
         {
-            step.put(keys::overdue_start(account, job.owner.as_deref()), &self.meta.clock);
+            context.put(keys::overdue_start(account, job.owner.as_deref()), &self.meta.clock);
             if let Some(account) = self.accounts.get_mut(&account) {
-                account.overdue_starts.insert(job.owner.clone(), step.now);
+                account.overdue_starts.insert(job.owner.clone(), context.now);
             }
         }
     }
@@ -162,7 +173,7 @@ impl<'a> ReadyPool<'a> {
     fn ordinary_jobs(
         self,
         person: &Person,
-    ) -> impl Iterator<Item = (&'a Shape, &'a EqualJobs)> + use<'a> {
+    ) -> impl Iterator<Item = (&'a JobShape, &'a SameShapeJobs)> + use<'a> {
         let jobs = self.queue().and_then(|queue| queue.by_owner.get(person));
         let shapes =
             jobs.into_iter().flat_map(|jobs| &jobs.by_shape).map(|(shape, jobs)| (&**shape, jobs));
@@ -170,25 +181,25 @@ impl<'a> ReadyPool<'a> {
     }
 
     /// The first few of `jobs` that have waited long enough to be overdue.
-    fn old_jobs(
+    fn long_waiting_jobs(
         self,
-        jobs: &EqualJobs,
+        jobs: &SameShapeJobs,
         now: Timestamp,
     ) -> impl Iterator<Item = (Timestamp, JobKey)> {
         let overdue_ms = self.pool.spec.rules.overdue_ms();
         jobs.longest_waiting()
             .take_while(move |(since, _)| now.since_ms(*since) >= overdue_ms)
-            .take(PASSED_MAX)
+            .take(SKIPPED_JOBS_MAX)
     }
 
     /// The sizes of the job's next tasks, without tasks that could never run in this pool.
-    fn next_sizes(&self, job: JobKey) -> impl Iterator<Item = Work> {
+    fn next_sizes(&self, job: JobKey) -> impl Iterator<Item = HeldAmounts> {
         self.first_tasks(job)
             .filter_map(|task| Some(self.task_work(&task, self.possible_node(&task)?)))
     }
 
-    fn is_sweep(self, jobs: &EqualJobs, now: Timestamp) -> bool {
-        let old = self.old_jobs(jobs, now).filter_map(|(_, job)| self.cluster.job(job));
+    fn is_sweep(self, jobs: &SameShapeJobs, now: Timestamp) -> bool {
+        let old = self.long_waiting_jobs(jobs, now).filter_map(|(_, job)| self.cluster.job(job));
         let tasks: u64 = old.map(|job| job.counts.active).sum();
         let is_small = || {
             let first =
@@ -200,14 +211,19 @@ impl<'a> ReadyPool<'a> {
         tasks >= SWEEP_TASKS || (tasks >= SMALL_SWEEP_TASKS && is_small())
     }
 
-    fn first_overdue(self, jobs: &EqualJobs, now: Timestamp) -> Option<(Timestamp, JobKey)> {
-        for (since, job) in self.old_jobs(jobs, now) {
-            let owner =
-                self.cluster.accounts.get(&self.pool.account)?.people.get(self.cluster.person(job));
+    fn first_overdue(self, jobs: &SameShapeJobs, now: Timestamp) -> Option<(Timestamp, JobKey)> {
+        for (since, job) in self.long_waiting_jobs(jobs, now) {
+            let owner_usage = self
+                .cluster
+                .accounts
+                .get(&self.pool.account)?
+                .recent_usage
+                .get(self.cluster.person(job));
             let mut sizes = self.next_sizes(job).peekable();
             if sizes.peek().is_some() {
-                let is_served =
-                    owner.is_some_and(|owner| sizes.all(|size| owner.sizes.has_at_least(size)));
+                let is_served = owner_usage.is_some_and(|owner_usage| {
+                    sizes.all(|size| owner_usage.sizes.has_at_least(size))
+                });
                 return (!is_served).then_some((since, job));
             }
         }
@@ -222,9 +238,12 @@ impl<'a> ReadyPool<'a> {
             let shapes = self
                 .ordinary_jobs(person)
                 .filter(|(shape, _)| shape.demand.is_some() == has_demand);
-            let mut old: Vec<_> = shapes.flat_map(|(_, jobs)| self.old_jobs(jobs, now)).collect();
+            let mut old: Vec<_> =
+                shapes.flat_map(|(_, jobs)| self.long_waiting_jobs(jobs, now)).collect();
             old.sort_unstable();
-            old.into_iter().take(PASSED_MAX).find(|(_, job)| self.next_sizes(*job).next().is_some())
+            old.into_iter()
+                .take(SKIPPED_JOBS_MAX)
+                .find(|(_, job)| self.next_sizes(*job).next().is_some())
         };
 
         [true, false].into_iter().filter_map(oldest).min()

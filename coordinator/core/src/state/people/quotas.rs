@@ -1,19 +1,19 @@
 //! Quotas: how much one person may queue, store and keep open, so that no person exhausts shared
 //! resources.
 //!
-//! Operators set them like the limits of [`super::shares`]. A task beyond such a limit waits; a
-//! request beyond a quota is refused.
+//! Operators set them like the limits of [`super::user_limits`]. A task beyond such a limit waits;
+//! a request beyond a quota is refused.
 
-use super::roster::removed;
+use super::roster::removed_user_message;
+use crate::state::apply_context::ApplyContext;
 use crate::state::blobs::BlobAction;
-use crate::state::cluster::{Cluster, Stamp};
+use crate::state::cluster::{Cluster, LogStamp};
+use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::CursorKey;
-use crate::state::index::{Account, Job};
+use crate::state::index::{IndexedAccount, IndexedJob};
 use crate::state::reply::{Refusal, RefusalCode, Reply};
-use crate::state::step::Step;
-use crate::state::version::ClusterVersion;
 use crate::state::{ARRAY_MAX, JOBS_ACTIVE_MAX};
-use lote_types::model::demand::STORAGE_QUOTA;
+use lote_types::model::task_resources::STORAGE_QUOTA;
 use lote_types::model::{AccountId, JobState, Mib};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,34 +55,34 @@ impl Quota {
 
 /// One person's open jobs and waiting tasks in an account. Derived from the records.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Queued {
+pub struct QueuedCounts {
     pub jobs: u32,
     pub tasks: u64,
 }
 
-impl Queued {
-    pub(in crate::state) fn of_schedule(is_counted: bool) -> Queued {
-        Queued { jobs: is_counted.into(), tasks: 0 }
+impl QueuedCounts {
+    pub(in crate::state) fn for_schedule(is_counted: bool) -> QueuedCounts {
+        QueuedCounts { jobs: is_counted.into(), tasks: 0 }
     }
 }
 
-impl Job {
-    pub(in crate::state) fn queued(&self) -> Queued {
+impl IndexedJob {
+    pub(in crate::state) fn queued(&self) -> QueuedCounts {
         let is_open = !matches!(self.record.state, JobState::Completed | JobState::Deleting);
-        Queued {
+        QueuedCounts {
             jobs: crate::state::jobs::counts_as_active(&self.record).into(),
             tasks: if is_open { self.record.counts.active } else { 0 },
         }
     }
 }
 
-impl Account {
+impl IndexedAccount {
     /// Updates the counters after a job or schedule has changed.
-    pub(in crate::state) fn note_queued(
+    pub(in crate::state) fn update_queued_counts(
         &mut self,
         owner: &super::Person,
-        before: Queued,
-        after: Queued,
+        before: QueuedCounts,
+        after: QueuedCounts,
     ) {
         self.jobs_active = self.jobs_active.saturating_add(after.jobs).saturating_sub(before.jobs);
 
@@ -90,7 +90,7 @@ impl Account {
         let sum = self.queued.entry(owner.clone()).or_default();
         sum.jobs = sum.jobs.saturating_add(after.jobs).saturating_sub(before.jobs);
         sum.tasks = sum.tasks.saturating_add(after.tasks).saturating_sub(before.tasks);
-        if *sum == Queued::default() {
+        if *sum == QueuedCounts::default() {
             self.queued.remove(owner);
         }
     }
@@ -106,26 +106,27 @@ impl Cluster {
     /// releases allowed any name for a limit.
     pub fn quota_named(&self, name: &str) -> Option<Quota> {
         let quota = Quota::ALL.into_iter().find(|quota| quota.name() == name)?;
-        (self.version() >= ClusterVersion::V11 && self.limits().all(|(known, ..)| known != name))
-            .then_some(quota)
+        (self.version() >= ClusterVersion::V11
+            && self.limits().all(|(limit_name, ..)| limit_name != name))
+        .then_some(quota)
     }
 
     fn quota(&self, quota: Quota) -> Option<u32> {
-        let set =
-            self.shares.get(quota.name()).filter(|_| self.quota_named(quota.name()).is_some());
-        set.copied().or(quota.by_default())
+        let configured =
+            self.user_limits.get(quota.name()).filter(|_| self.quota_named(quota.name()).is_some());
+        configured.copied().or(quota.by_default())
     }
 
     /// Refuses a request if the user's resulting `total` would exceed the quota.
     pub fn check_quota(&self, quota: Quota, person: &str, total: u64) -> Result<(), Refusal> {
-        let Some(most) = self.quota(quota).map(u64::from).filter(|most| total > *most) else {
+        let Some(limit) = self.quota(quota).map(u64::from).filter(|limit| total > *limit) else {
             return Ok(());
         };
 
-        let shown = |amount| {
+        let format_amount = |amount| {
             if quota == Quota::Storage { Mib(amount).to_string() } else { amount.to_string() }
         };
-        let (what, remedy) = match quota {
+        let (subject, remedy) = match quota {
             Quota::OpenJobs => ("open jobs and schedules", "Let some end or cancel them"),
             Quota::WaitingTasks => ("waiting tasks", "Submit fewer at a time"),
             Quota::Storage => ("of stored files", "Delete files or old jobs"),
@@ -138,15 +139,15 @@ impl Cluster {
         };
 
         Err(Refusal::new(code).because(format!(
-            "`{person}` would have {} {what}, and the limit `{}` allows each person {}. {remedy}, \
+            "`{person}` would have {} {subject}, and the limit `{}` allows each person {}. {remedy}, \
              or ask an operator.",
-            shown(total),
+            format_amount(total),
             quota.name(),
-            shown(most)
+            format_amount(limit)
         )))
     }
 
-    pub fn queued(&self, account: AccountId, person: &str) -> Queued {
+    pub fn queued(&self, account: AccountId, person: &str) -> QueuedCounts {
         self.accounts
             .get(&account)
             .and_then(|account| account.queued.get(person))
@@ -154,59 +155,59 @@ impl Cluster {
             .unwrap_or_default()
     }
 
-    /// Refuses if `new` more jobs or schedules would exceed the owner's quota.
+    /// Refuses if `added` more jobs or schedules would exceed the owner's quota.
     pub(in crate::state) fn check_open_jobs(
         &self,
         account: AccountId,
         owner: Option<&str>,
-        new: u64,
+        added: u64,
     ) -> Result<(), Refusal> {
-        let known = self.accounts.get(&account).ok_or(RefusalCode::AccountNotFound)?;
+        let account_state = self.accounts.get(&account).ok_or(RefusalCode::AccountNotFound)?;
         let active = match owner {
-            _ if self.version() < ClusterVersion::V11 => known.jobs_active,
-            None => known.own_active_jobs(),
+            _ if self.version() < ClusterVersion::V11 => account_state.jobs_active,
+            None => account_state.own_active_jobs(),
             Some(person) => {
                 self.check_not_removed(person)?;
                 return self.check_quota(
                     Quota::OpenJobs,
                     person,
-                    u64::from(self.queued(account, person).jobs) + new,
+                    u64::from(self.queued(account, person).jobs) + added,
                 );
             }
         };
 
-        if u64::from(active) + new > u64::from(self.jobs_active_max()) {
+        if u64::from(active) + added > u64::from(self.jobs_active_max()) {
             Err(RefusalCode::ActiveJobAndScheduleQuotaReached.into())
         } else {
             Ok(())
         }
     }
 
-    /// Refuses if `new` more waiting tasks would exceed the owner's quota. Array tasks that are
+    /// Refuses if `added` more waiting tasks would exceed the owner's quota. Array tasks that are
     /// still being added count too.
     pub(in crate::state) fn check_waiting_tasks(
         &self,
         account: AccountId,
         owner: Option<&str>,
-        new: u64,
+        added: u64,
     ) -> Result<(), Refusal> {
-        let Some(person) = owner.filter(|_| new > 0 && self.version() >= ClusterVersion::V11)
+        let Some(person) = owner.filter(|_| added > 0 && self.version() >= ClusterVersion::V11)
         else {
             return Ok(());
         };
 
-        let is_theirs = |job| {
+        let is_owners_job = |job| {
             self.owner(job) == owner && self.job(job).is_some_and(|job| job.account == account)
         };
-        let to_come = self.cursors.keys().map(|cursor| match *cursor {
-            CursorKey::Array(job) if is_theirs(job) => self.array_left(job),
+        let pending_array_tasks = self.cursors.keys().map(|cursor| match *cursor {
+            CursorKey::Array(job) if is_owners_job(job) => self.array_left(job),
             _ => 0,
         });
 
         self.check_quota(
             Quota::WaitingTasks,
             person,
-            self.queued(account, person).tasks + to_come.sum::<u64>() + new,
+            self.queued(account, person).tasks + pending_array_tasks.sum::<u64>() + added,
         )
     }
 
@@ -227,8 +228,12 @@ impl Cluster {
     }
 
     /// Applies a blob action, unless the container's owner would exceed the storage quota.
-    pub(in crate::state) fn change_blobs(&mut self, step: &mut Step, action: &BlobAction) -> Reply {
-        if let Some((container, growth)) = self.blobs.growth(step.account, action)
+    pub(in crate::state) fn change_blobs(
+        &mut self,
+        context: &mut ApplyContext,
+        action: &BlobAction,
+    ) -> Reply {
+        if let Some((container, growth)) = self.blobs.growth(context.account, action)
             && let Some(person) = container.owner_name()
         {
             // Refuse writes for a removed user, who may still hold a valid signed URL.
@@ -237,28 +242,29 @@ impl Cluster {
                 if !self.counts_distinct_chunks() {
                     self.check_storage(
                         person,
-                        self.blobs.bytes_of(step.account, person).saturating_add(growth),
+                        self.blobs.bytes_of(context.account, person).saturating_add(growth),
                     )?;
                 } else if !container.holds_trees() {
                     self.check_storage(
                         person,
-                        self.blobs.file_bytes_of(step.account, person).saturating_add(growth),
+                        self.blobs.file_bytes_of(context.account, person).saturating_add(growth),
                     )?;
                 }
             }
         }
 
         self.blobs.apply(
-            Stamp { index: step.index, now: step.now },
-            step.account,
+            LogStamp { index: context.index, now: context.now },
+            context.account,
             action,
-            step.batch,
+            context.batch,
         )
     }
 
     fn check_not_removed(&self, person: &str) -> Result<(), Refusal> {
         if self.is_removed(person) {
-            Err(Refusal::new(RefusalCode::PersonalLimitReached).because(removed(person)))
+            Err(Refusal::new(RefusalCode::PersonalLimitReached)
+                .because(removed_user_message(person)))
         } else {
             Ok(())
         }

@@ -1,12 +1,12 @@
 //! The people who have signed in: which user id each name stands for, and whom an operator has
 //! removed.
 
-use crate::state::access::{User, check_user_name};
+use crate::state::access::{OsUser, check_user_name};
+use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
+use crate::state::cluster_version::ClusterVersion;
 use crate::state::keys;
-use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
-use crate::state::step::Step;
-use crate::state::version::ClusterVersion;
+use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
 use lote_types::model::Owner;
 use serde::{Deserialize, Serialize};
 
@@ -31,23 +31,23 @@ pub enum PersonChange {
 impl Cluster {
     pub(in crate::state) fn change_person(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         name: &str,
         change: PersonChange,
     ) -> Reply {
         let refuse =
-            |why: String| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
+            |reason: String| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(reason));
         check_user_name(name)?;
-        let known = self.roster.get(name).copied();
-        if known.is_none() && self.roster.len() >= PEOPLE_MAX {
+        let existing = self.person_records.get(name).copied();
+        if existing.is_none() && self.person_records.len() >= PEOPLE_MAX {
             return refuse(format!("The cluster knows {PEOPLE_MAX} people already."));
         }
 
-        let mut record = known.unwrap_or_default();
+        let mut record = existing.unwrap_or_default();
         match change {
             PersonChange::SignIn { id } => record.first_id = record.first_id.or(Some(id)),
             PersonChange::Remove => record.is_removed = true,
-            PersonChange::Allow if known.is_none() => {
+            PersonChange::Allow if existing.is_none() => {
                 return refuse(format!(
                     "The cluster does not know `{name}`; `lote person list` shows the people."
                 ));
@@ -55,25 +55,25 @@ impl Cluster {
             PersonChange::Allow => record.is_removed = false,
         }
 
-        step.put(keys::person(name), &record);
-        self.roster.insert(name.to_owned(), record);
-        Ok(Outcome::Done)
+        context.put(keys::person(name), &record);
+        self.person_records.insert(name.to_owned(), record);
+        Ok(CommandOutcome::Done)
     }
 
     pub fn roster(&self) -> impl Iterator<Item = (&str, PersonRecord)> {
-        self.roster.iter().map(|(name, record)| (name.as_str(), *record))
+        self.person_records.iter().map(|(name, record)| (name.as_str(), *record))
     }
 
     pub fn is_removed(&self, name: &str) -> bool {
-        self.roster.get(name).is_some_and(|record| record.is_removed)
+        self.person_records.get(name).is_some_and(|record| record.is_removed)
     }
 
     fn first_id(&self, name: &str) -> Option<u32> {
-        self.roster.get(name)?.first_id
+        self.person_records.get(name)?.first_id
     }
 
     /// Whether [`PersonChange::SignIn`] has to be proposed before this user acts.
-    pub fn is_newcomer(&self, user: &User) -> bool {
+    pub fn is_newcomer(&self, user: &OsUser) -> bool {
         self.version() >= ClusterVersion::V11 && self.first_id(&user.name).is_none()
     }
 
@@ -85,7 +85,7 @@ impl Cluster {
 }
 
 /// Returns the error message for a request from a removed user.
-pub fn removed(name: &str) -> String {
+pub fn removed_user_message(name: &str) -> String {
     format!(
         "an operator has removed `{name}` from the cluster; `lote person allow {name}` takes that \
          back"
@@ -117,13 +117,13 @@ mod tests {
     #[test]
     fn a_removed_person_stays_out_until_an_operator_allows_the_name() {
         let mut w = World::new();
-        let ann = User { name: "ann".to_owned(), id: 1_001, by: None };
+        let ann = OsUser { name: "ann".to_owned(), id: 1_001, by: None };
         let account = w.cluster.operator().unwrap();
         assert!(w.act(change(PersonChange::Allow)).is_err());
         w.ok(change(PersonChange::Remove));
         w.ok(change(PersonChange::SignIn { id: ann.id }));
-        assert!(!w.reload().lets_in(account, &ann));
+        assert!(!w.reload().admits_user(account, &ann));
         w.ok(change(PersonChange::Allow));
-        assert!(w.reload().lets_in(account, &ann));
+        assert!(w.reload().admits_user(account, &ann));
     }
 }

@@ -4,7 +4,7 @@
 //! sample is therefore valid for every full minute since the previous sample, and nothing is
 //! written while nothing changes.
 
-use super::recent::RecentUsage;
+use super::recent_usage::RecentUsage;
 use super::{ComputeAmount, Person};
 use crate::state::cluster::Cluster;
 use lote_types::model::{AccountId, Timestamp};
@@ -13,7 +13,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub const KEPT_MINUTES: u32 = 24 * 60;
+pub const RETENTION_MINUTES: u32 = 24 * 60;
 /// Maximum number of users listed in one sample. The remaining, smallest users are summed up in
 /// `others`.
 const PEOPLE_MAX: usize = 15;
@@ -25,7 +25,7 @@ pub fn minute(time: Timestamp) -> u32 {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sample {
+pub struct UsageSample {
     pub minute: u32,
     /// Each user's resources in use, largest first. `None` stands for the account itself.
     pub people: Vec<(Option<String>, ComputeAmount)>,
@@ -33,75 +33,75 @@ pub struct Sample {
     pub others: ComputeAmount,
 }
 
-impl Sample {
-    fn of(minute: u32, people: &BTreeMap<Person, RecentUsage>) -> Sample {
-        let has =
+impl UsageSample {
+    fn from_usage(minute: u32, people: &BTreeMap<Person, RecentUsage>) -> UsageSample {
+        let in_use =
             people.iter().filter(|(_, recent)| recent.running.amount != ComputeAmount::default());
-        let mut has: Vec<(&Person, ComputeAmount)> =
-            has.map(|(person, recent)| (person, recent.running.amount)).collect();
-        has.sort_by_key(|(person, work)| (Reverse((work.millicores, work.gpus)), *person));
+        let mut in_use: Vec<(&Person, ComputeAmount)> =
+            in_use.map(|(person, recent)| (person, recent.running.amount)).collect();
+        in_use.sort_by_key(|(person, amount)| (Reverse((amount.millicores, amount.gpus)), *person));
 
-        let rest = has.split_off(has.len().min(PEOPLE_MAX));
-        Sample {
+        let rest = in_use.split_off(in_use.len().min(PEOPLE_MAX));
+        UsageSample {
             minute,
-            people: has
+            people: in_use
                 .into_iter()
-                .map(|(person, work)| (person.as_deref().map(str::to_owned), work))
+                .map(|(person, amount)| (person.as_deref().map(str::to_owned), amount))
                 .collect(),
             others: rest
                 .into_iter()
-                .fold(ComputeAmount::default(), |sum, (_, work)| sum.plus(work)),
+                .fold(ComputeAmount::default(), |sum, (_, amount)| sum.plus(amount)),
         }
     }
 
     /// The index of the sample's row. A sample for the same minute of a later day overwrites it.
-    pub(in crate::state) fn place(&self) -> u32 {
-        self.minute % KEPT_MINUTES
+    pub(in crate::state) fn position(&self) -> u32 {
+        self.minute % RETENTION_MINUTES
     }
 }
 
 /// The samples of one account.
 #[derive(Debug, Clone, Default)]
-pub(in crate::state) struct Samples {
-    by_place: BTreeMap<u32, Arc<Sample>>,
-    last: Option<u32>,
-    is_new: bool,
+pub(in crate::state) struct UsageSamples {
+    by_position: BTreeMap<u32, Arc<UsageSample>>,
+    last_minute: Option<u32>,
+    is_unwritten: bool,
 }
 
-impl Samples {
-    pub fn all(&self) -> &BTreeMap<u32, Arc<Sample>> {
-        &self.by_place
+impl UsageSamples {
+    pub fn all(&self) -> &BTreeMap<u32, Arc<UsageSample>> {
+        &self.by_position
     }
 
-    pub fn load(&mut self, sample: Sample) {
-        self.last = self.last.max(Some(sample.minute));
-        self.by_place.insert(sample.place(), Arc::new(sample));
+    pub fn load(&mut self, sample: UsageSample) {
+        self.last_minute = self.last_minute.max(Some(sample.minute));
+        self.by_position.insert(sample.position(), Arc::new(sample));
     }
 
     /// Takes a sample unless this minute already has one. Call this before the running resources
     /// change.
-    pub fn note(&mut self, now: Timestamp, people: &BTreeMap<Person, RecentUsage>) {
+    pub fn record(&mut self, now: Timestamp, people: &BTreeMap<Person, RecentUsage>) {
         let minute = minute(now);
-        if self.last < Some(minute) {
-            self.load(Sample::of(minute, people));
-            self.is_new = true;
+        if self.last_minute < Some(minute) {
+            self.load(UsageSample::from_usage(minute, people));
+            self.is_unwritten = true;
         }
     }
 
     /// Returns the latest sample if it has not been written yet, and marks it as written.
-    pub fn take_new(&mut self) -> Option<&Sample> {
-        let place = self.last? % KEPT_MINUTES;
-        std::mem::take(&mut self.is_new)
-            .then(|| self.by_place.get(&place).map(Arc::as_ref))
+    pub fn take_unwritten(&mut self) -> Option<&UsageSample> {
+        let position = self.last_minute? % RETENTION_MINUTES;
+        std::mem::take(&mut self.is_unwritten)
+            .then(|| self.by_position.get(&position).map(Arc::as_ref))
             .flatten()
     }
 }
 
 impl Cluster {
     /// Restores the stored samples, discarding those taken as a side effect of loading tasks.
-    pub(in crate::state) fn load_samples(&mut self, samples: Vec<(AccountId, Sample)>) {
+    pub(in crate::state) fn load_samples(&mut self, samples: Vec<(AccountId, UsageSample)>) {
         for account in self.accounts.values_mut() {
-            account.samples = Samples::default();
+            account.samples = UsageSamples::default();
         }
 
         for (account, sample) in samples {
@@ -112,21 +112,21 @@ impl Cluster {
     }
 
     /// Returns the account's usage history up to `now`.
-    pub fn ran(&self, account: AccountId, now: Timestamp) -> UsageByMinute {
+    pub fn usage_by_minute(&self, account: AccountId, now: Timestamp) -> UsageByMinute {
         let Some(account) = self.accounts.get(&account) else { return UsageByMinute::default() };
-        let known =
-            account.samples.by_place.values().map(|sample| (sample.minute, Arc::clone(sample)));
-        let mut known: BTreeMap<u32, Arc<Sample>> = known.collect();
-        let present = Sample::of(minute(now).saturating_add(1), &account.people);
-        known.insert(present.minute, Arc::new(present));
-        UsageByMinute(known)
+        let samples =
+            account.samples.by_position.values().map(|sample| (sample.minute, Arc::clone(sample)));
+        let mut samples: BTreeMap<u32, Arc<UsageSample>> = samples.collect();
+        let current = UsageSample::from_usage(minute(now).saturating_add(1), &account.recent_usage);
+        samples.insert(current.minute, Arc::new(current));
+        UsageByMinute(samples)
     }
 }
 
 /// The resources that users had in use, by minute. The entry for the next minute holds the current
 /// usage.
 #[derive(Debug, Default)]
-pub struct UsageByMinute(BTreeMap<u32, Arc<Sample>>);
+pub struct UsageByMinute(BTreeMap<u32, Arc<UsageSample>>);
 
 impl UsageByMinute {
     /// The first minute that has a sample.
@@ -135,7 +135,7 @@ impl UsageByMinute {
     }
 
     /// The sample that covers `minute`; `None` if the minute is outside the known range.
-    pub fn at(&self, minute: u32) -> Option<&Sample> {
+    pub fn at(&self, minute: u32) -> Option<&UsageSample> {
         let is_known = self.since().is_some_and(|first| first <= minute);
         self.0.range(minute..).next().filter(|_| is_known).map(|(_, sample)| sample.as_ref())
     }
@@ -149,7 +149,7 @@ mod tests {
 
     /// Each user's millicores at `minute`.
     fn at(w: &World, minute: u32) -> Option<Vec<(Option<String>, u64)>> {
-        let ran = w.cluster.ran(ACCOUNT, w.now);
+        let ran = w.cluster.usage_by_minute(ACCOUNT, w.now);
         Some(
             ran.at(minute)?
                 .people
@@ -200,7 +200,7 @@ mod tests {
             let task = w.task_named("j", "0").key;
             w.run(node, task)
         };
-        for _ in 0..KEPT_MINUTES + 10 {
+        for _ in 0..RETENTION_MINUTES + 10 {
             let attempt = begin(&mut w);
             w.exit(node, attempt, 0);
             w.delete("j").unwrap();
@@ -208,13 +208,13 @@ mod tests {
             w.pass_ms(MINUTE_MS);
         }
         let samples = w.cluster.accounts[&ACCOUNT].samples.all();
-        assert_eq!(samples.len(), KEPT_MINUTES as usize);
+        assert_eq!(samples.len(), RETENTION_MINUTES as usize);
         assert_eq!(w.reload().digest(), w.cluster.digest());
         // Nothing changes for three days, so one sample covers all of them.
         let attempt = begin(&mut w);
-        w.pass_ms(3 * u64::from(KEPT_MINUTES) * MINUTE_MS);
+        w.pass_ms(3 * u64::from(RETENTION_MINUTES) * MINUTE_MS);
         w.exit(node, attempt, 0);
-        let yesterday = minute(w.now) - KEPT_MINUTES;
+        let yesterday = minute(w.now) - RETENTION_MINUTES;
         assert_eq!(at(&w, yesterday).map(|people| people.len()), Some(1));
     }
 }

@@ -7,15 +7,15 @@
 //! ([`Cluster::count_tasks`], [`Cluster::count_pools`]), since that may read more jobs than one
 //! command may. See `docs/development/decisions/0020`.
 
-use crate::autoscale::{Run, SAMPLE_EVERY_MS, Sampled, Samples, Targets};
-use crate::state::cluster::{Cluster, Event};
-use crate::state::command::Condition;
-use crate::state::cursors::Work;
+use crate::autoscale::{FormulaOutcome, SAMPLE_INTERVAL_MS, SampleSource, SampledMetric, Targets};
+use crate::state::apply_context::ApplyContext;
+use crate::state::cluster::{Cluster, StateEvent};
+use crate::state::command::Precondition;
+use crate::state::cursors::CursorOperation;
 use crate::state::keys;
 use crate::state::records::PoolRecord;
-use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply, Version};
-use crate::state::rows::PoolChange;
-use crate::state::step::Step;
+use crate::state::reply::{CommandOutcome, RecordVersion, Refusal, RefusalCode, Reply};
+use crate::state::rows::PoolRowChange;
 use lote_types::model::{
     AccountId, AllocationState, DeallocationOption, JobKey, JobState, NodeState, PoolId, PoolKey,
     PoolState, Span, Timestamp,
@@ -26,15 +26,15 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 pub const INTERVAL_DEFAULT_MS: u64 = 15 * 60_000;
-pub const INTERVAL_LEAST_MS: u64 = 5 * 60_000;
-pub const INTERVAL_MOST_MS: u64 = 168 * 3_600_000;
+pub const INTERVAL_MIN_MS: u64 = 5 * 60_000;
+pub const INTERVAL_MAX_MS: u64 = 168 * 3_600_000;
 /// Delay before the first evaluation after autoscaling is enabled or its interval is set, in
 /// milliseconds.
-pub const FIRST_RUN_MS: u64 = 5_000;
+pub const FIRST_RUN_DELAY_MS: u64 = 5_000;
 /// Minimum time between two changes of a pool's autoscale settings, in milliseconds.
-pub const CHANGE_EVERY_MS: u64 = 30_000;
+pub const CHANGE_COOLDOWN_MS: u64 = 30_000;
 /// Maximum pools sampled per command: each pool writes one row and deletes up to two old rows.
-pub const SAMPLED_MAX: usize = 300;
+pub const POOLS_SAMPLED_MAX: usize = 300;
 /// Maximum jobs that one call of `count_tasks` reads, which bounds how long the state lock is held.
 const JOBS_COUNTED_MAX: usize = 4_096;
 /// How long a resize begun by a formula waits for capacity.
@@ -43,9 +43,9 @@ const RESIZE_TIMEOUT: Span = Span::from_secs(15 * 60);
 /// Time span of the samples that share one row (a block), in milliseconds.
 const BLOCK_MS: u64 = 30 * 60_000;
 /// Number of past half-hour blocks of samples that are kept for a pool with autoscaling.
-const BLOCKS_SCALED: u32 = 48;
+const BLOCKS_WITH_AUTOSCALE: u32 = 48;
 /// Number of past half-hour blocks of samples that are kept for a pool without autoscaling.
-const BLOCKS_OTHER: u32 = 2;
+const BLOCKS_WITHOUT_AUTOSCALE: u32 = 2;
 
 /// A requested change of the autoscale settings. An absent field keeps its value, or gets its
 /// default.
@@ -73,7 +73,7 @@ pub struct ScalingRun {
 }
 
 impl ScalingRun {
-    pub fn new(at: Timestamp, run: &Run) -> ScalingRun {
+    pub fn new(at: Timestamp, run: &FormulaOutcome) -> ScalingRun {
         let error = run.error.as_ref().map(|error| ScalingError {
             code: error.code.name().to_owned(),
             message: error.code.message().to_owned(),
@@ -102,11 +102,11 @@ impl ScalingRecord {
     /// `since`. A single run makes up for all missed runs.
     pub fn due(&self) -> Option<Timestamp> {
         let interval_ms = self.settings.as_ref()?.interval_ms.max(1);
-        let first = self.since.plus_ms(FIRST_RUN_MS);
+        let first = self.since.plus_ms(FIRST_RUN_DELAY_MS);
         let last = self.last_run.as_ref().map(|run| run.at).filter(|at| *at >= first);
         Some(last.map_or(first, |last| {
-            let passed = last.since_ms(self.since) / interval_ms;
-            self.since.plus_ms(interval_ms.saturating_mul(passed + 1))
+            let intervals_passed = last.since_ms(self.since) / interval_ms;
+            self.since.plus_ms(interval_ms.saturating_mul(intervals_passed + 1))
         }))
     }
 }
@@ -128,30 +128,32 @@ pub struct PoolCounts {
 }
 
 impl PoolCounts {
-    fn of(&self, variable: Sampled) -> Option<f64> {
+    fn value(&self, variable: SampledMetric) -> Option<f64> {
         let count = match variable {
-            Sampled::ActiveTasks => self.active,
-            Sampled::RunningTasks => self.running,
-            Sampled::PendingTasks => return Some(f64::from(self.active) + f64::from(self.running)),
-            Sampled::SucceededTasks => self.succeeded,
-            Sampled::FailedTasks => self.failed,
-            Sampled::TaskSlotsPerNode => self.slots_per_node.into(),
-            Sampled::CurrentDedicatedNodes => self.dedicated,
-            Sampled::CurrentLowPriorityNodes => self.low_priority,
-            Sampled::UsableNodeCount => self.usable,
-            Sampled::PreemptedNodeCount => self.preempted,
+            SampledMetric::ActiveTasks => self.active,
+            SampledMetric::RunningTasks => self.running,
+            SampledMetric::PendingTasks => {
+                return Some(f64::from(self.active) + f64::from(self.running));
+            }
+            SampledMetric::SucceededTasks => self.succeeded,
+            SampledMetric::FailedTasks => self.failed,
+            SampledMetric::TaskSlotsPerNode => self.slots_per_node.into(),
+            SampledMetric::CurrentDedicatedNodes => self.dedicated,
+            SampledMetric::CurrentLowPriorityNodes => self.low_priority,
+            SampledMetric::UsableNodeCount => self.usable,
+            SampledMetric::PreemptedNodeCount => self.preempted,
             // The resource usage of nodes is not measured.
-            Sampled::SampleNodeCount
-            | Sampled::CpuPercent
-            | Sampled::WallClockSeconds
-            | Sampled::MemoryBytes
-            | Sampled::DiskBytes
-            | Sampled::DiskReadBytes
-            | Sampled::DiskWriteBytes
-            | Sampled::DiskReadOps
-            | Sampled::DiskWriteOps
-            | Sampled::NetworkInBytes
-            | Sampled::NetworkOutBytes => return None,
+            SampledMetric::SampleNodeCount
+            | SampledMetric::CpuPercent
+            | SampledMetric::WallClockSeconds
+            | SampledMetric::MemoryBytes
+            | SampledMetric::DiskBytes
+            | SampledMetric::DiskReadBytes
+            | SampledMetric::DiskWriteBytes
+            | SampledMetric::DiskReadOps
+            | SampledMetric::DiskWriteOps
+            | SampledMetric::NetworkInBytes
+            | SampledMetric::NetworkOutBytes => return None,
         };
         Some(count.into())
     }
@@ -159,11 +161,11 @@ impl PoolCounts {
 
 /// The samples of a pool, oldest first.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct History(pub Vec<(Timestamp, PoolCounts)>);
+pub struct PoolSampleHistory(pub Vec<(Timestamp, PoolCounts)>);
 
-impl Samples for History {
-    fn of(&self, variable: Sampled) -> Vec<(Timestamp, f64)> {
-        self.0.iter().filter_map(|(at, counts)| Some((*at, counts.of(variable)?))).collect()
+impl SampleSource for PoolSampleHistory {
+    fn of(&self, variable: SampledMetric) -> Vec<(Timestamp, f64)> {
+        self.0.iter().filter_map(|(at, counts)| Some((*at, counts.value(variable)?))).collect()
     }
 }
 
@@ -173,70 +175,71 @@ pub struct TaskSums(BTreeMap<PoolKey, PoolCounts>);
 
 /// A pool's autoscale state: settings, last evaluation and samples.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(in crate::state) struct Scaling {
+pub(in crate::state) struct AutoscaleState {
     pub record: ScalingRecord,
     /// Samples grouped by half-hour block number.
     pub samples: BTreeMap<u32, Vec<(Timestamp, PoolCounts)>>,
 }
 
-impl Scaling {
-    /// The scaling state of a new pool; `pool` is the pool's version.
-    pub fn new(settings: Option<AutoScale>, pool: Version) -> Scaling {
+impl AutoscaleState {
+    /// The scaling state of a new pool.
+    pub fn new(settings: Option<AutoScale>, pool_version: RecordVersion) -> AutoscaleState {
         if settings.is_none() {
-            return Scaling::default();
+            return AutoscaleState::default();
         }
 
         let record = ScalingRecord {
             settings,
-            since: pool.modified,
-            revision: pool.etag,
+            since: pool_version.modified,
+            revision: pool_version.etag,
             ..ScalingRecord::default()
         };
-        Scaling { record, samples: BTreeMap::new() }
+        AutoscaleState { record, samples: BTreeMap::new() }
     }
 
     /// Writes the row of a new pool, if it has a formula.
-    pub fn store_new(&self, step: &mut Step, pool: &PoolRecord) {
-        if self.is_on() {
-            step.put(keys::pool_scaling(pool.account, pool.key), &self.record);
+    pub fn store_new(&self, context: &mut ApplyContext, pool: &PoolRecord) {
+        if self.is_enabled() {
+            context.put(keys::pool_scaling(pool.account, pool.key), &self.record);
         }
     }
 
-    pub fn is_on(&self) -> bool {
+    pub fn is_enabled(&self) -> bool {
         self.record.settings.is_some()
     }
 
     /// Deletes the pool's autoscale settings and samples from the store.
-    pub fn forget(&self, step: &mut Step, account: AccountId, pool: PoolKey) {
+    pub fn delete_rows(&self, context: &mut ApplyContext, account: AccountId, pool: PoolKey) {
         if self.record != ScalingRecord::default() {
-            step.delete(keys::pool_scaling(account, pool));
+            context.delete(keys::pool_scaling(account, pool));
         }
         for block in self.samples.keys() {
-            step.delete(keys::pool_samples(account, pool, *block));
+            context.delete(keys::pool_samples(account, pool, *block));
         }
     }
 
-    fn add(&mut self, step: &mut Step, pool: &PoolRecord, counts: PoolCounts) {
-        let at = Timestamp(step.now.0 / SAMPLE_EVERY_MS * SAMPLE_EVERY_MS);
+    fn add_sample(&mut self, context: &mut ApplyContext, pool: &PoolRecord, counts: PoolCounts) {
+        let at = Timestamp(context.now.0 / SAMPLE_INTERVAL_MS * SAMPLE_INTERVAL_MS);
         let last = self.samples.values().next_back().and_then(|block| block.last());
         if last.is_some_and(|(last, _)| *last >= at) {
             return;
         }
 
-        let number = u32::try_from(at.0 / BLOCK_MS).unwrap_or(u32::MAX);
-        let block = self.samples.entry(number).or_default();
+        let block_number = u32::try_from(at.0 / BLOCK_MS).unwrap_or(u32::MAX);
+        let block = self.samples.entry(block_number).or_default();
         block.push((at, counts));
-        step.put(keys::pool_samples(pool.account, pool.key, number), block);
+        context.put(keys::pool_samples(pool.account, pool.key, block_number), block);
 
-        let kept = if self.is_on() { BLOCKS_SCALED } else { BLOCKS_OTHER };
+        let blocks_to_keep =
+            if self.is_enabled() { BLOCKS_WITH_AUTOSCALE } else { BLOCKS_WITHOUT_AUTOSCALE };
         // Drop at most two blocks, so that a pool whose formula is removed loses its history
         // gradually.
         for _ in 0..2 {
             let Some(oldest) = self.samples.first_entry() else { return };
-            if oldest.key().saturating_add(kept) >= number {
+            if oldest.key().saturating_add(blocks_to_keep) >= block_number {
                 return;
             }
-            step.delete(keys::pool_samples(pool.account, pool.key, *oldest.key()));
+            context.delete(keys::pool_samples(pool.account, pool.key, *oldest.key()));
             oldest.remove();
         }
     }
@@ -251,7 +254,7 @@ fn check_change(pool: &PoolRecord, scaling: &ScalingRecord, now: Timestamp) -> R
         return Err(RefusalCode::PoolBeingResized.into());
     }
 
-    let next = scaling.changed.map(|changed| changed.plus_ms(CHANGE_EVERY_MS));
+    let next = scaling.changed.map(|changed| changed.plus_ms(CHANGE_COOLDOWN_MS));
     if let Some(next) = next.filter(|next| now < *next) {
         let detail =
             format!("the settings were changed less than 30 seconds ago; try again at {next}");
@@ -271,26 +274,26 @@ impl Cluster {
 
     pub(in crate::state) fn change_scaling(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         id: &PoolId,
-        condition: &Condition,
+        condition: &Precondition,
         change: Option<&ScalingChange>,
     ) -> Reply {
-        let version = self.peek_version(step);
-        let pool = self.pool_to_change(step, id, condition)?;
+        let version = self.peek_version(context);
+        let pool = self.pool_to_change(context, id, condition)?;
         let scaling = &mut pool.scaling.record;
         let Some(change) = change else {
             if scaling.settings.is_none() {
-                return Ok(Outcome::Record(pool.record.version));
+                return Ok(CommandOutcome::Record(pool.record.version));
             }
 
             scaling.settings = None;
             scaling.last_run = None;
             pool.record.version = version;
-            return Ok(self.store_scaling(step, id, version));
+            return Ok(self.store_scaling(context, id, version));
         };
 
-        check_change(&pool.record, scaling, step.now)?;
+        check_change(&pool.record, scaling, context.now)?;
         let formula = change.formula.clone();
         let settings = match (&scaling.settings, formula, change.interval_ms) {
             (None, Some(formula), interval_ms) => {
@@ -312,93 +315,98 @@ impl Cluster {
 
         // Giving an interval restarts the evaluation schedule, even if the interval is unchanged.
         if scaling.settings.is_none() || change.interval_ms.is_some() {
-            scaling.since = step.now;
+            scaling.since = context.now;
         }
         scaling.settings = Some(settings);
         scaling.revision = version.etag;
-        scaling.changed = Some(step.now);
+        scaling.changed = Some(context.now);
         pool.record.version = version;
-        Ok(self.store_scaling(step, id, version))
+        Ok(self.store_scaling(context, id, version))
     }
 
-    fn store_scaling(&mut self, step: &mut Step, id: &PoolId, version: Version) -> Outcome {
+    fn store_scaling(
+        &mut self,
+        context: &mut ApplyContext,
+        id: &PoolId,
+        version: RecordVersion,
+    ) -> CommandOutcome {
         self.meta.last_etag = version.etag;
-        if let Some(pool) = self.store_pool(step, id).and_then(|key| self.pools.get(&key)) {
-            step.put(
+        if let Some(pool) = self.store_pool(context, id).and_then(|key| self.pools.get(&key)) {
+            context.put(
                 keys::pool_scaling(pool.record.account, pool.record.key),
                 &pool.scaling.record,
             );
         }
-        Outcome::Record(version)
+        CommandOutcome::Record(version)
     }
 
     /// Records a formula's result, and resizes the pool if the result calls for a change (§1.4).
     /// No-op if no run is due or the settings have changed since.
-    pub(in crate::state) fn scaled_pool(
+    pub(in crate::state) fn apply_scaling_run(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         key: PoolKey,
         revision: u64,
         run: &ScalingRun,
         targets: Targets,
         option: DeallocationOption,
     ) -> Reply {
-        let version = self.peek_version(step);
+        let version = self.peek_version(context);
         let pool = self.pools.get_mut(&key).ok_or(RefusalCode::Fenced)?;
         let scaling = &mut pool.scaling.record;
-        let is_due = scaling.due().is_some_and(|due| due <= step.now);
+        let is_due = scaling.due().is_some_and(|due| due <= context.now);
         if pool.record.state == PoolState::Deleting || scaling.revision != revision || !is_due {
             return Err(RefusalCode::Fenced.into());
         }
 
-        scaling.last_run = Some(ScalingRun { at: step.now, ..run.clone() });
-        step.put(keys::pool_scaling(pool.record.account, key), &*scaling);
+        scaling.last_run = Some(ScalingRun { at: context.now, ..run.clone() });
+        context.put(keys::pool_scaling(pool.record.account, key), &*scaling);
 
         let current = [pool.current(true), pool.current(false)];
         let record = &mut pool.record;
         let is_steady = record.allocation == AllocationState::Steady;
-        let is_same = [record.spec.target_dedicated, record.spec.target_low_priority]
+        let has_same_targets = [record.spec.target_dedicated, record.spec.target_low_priority]
             == [targets.dedicated, targets.low_priority];
-        let lacks = current[0] < targets.dedicated || current[1] < targets.low_priority;
-        let stays = if is_steady {
+        let lacks_nodes = current[0] < targets.dedicated || current[1] < targets.low_priority;
+        let is_unchanged = if is_steady {
             // Retry a failed resize: the missing capacity may be available now.
-            is_same && (!lacks || record.resize_errors.is_empty())
+            has_same_targets && (!lacks_nodes || record.resize_errors.is_empty())
         } else {
-            is_same && record.deallocation == option
+            has_same_targets && record.deallocation == option
         };
 
-        if run.error.is_some() || stays {
-            return Ok(Outcome::Done);
+        if run.error.is_some() || is_unchanged {
+            return Ok(CommandOutcome::Done);
         }
 
         record.spec_mut().resize_timeout = RESIZE_TIMEOUT;
         record.begin_resize(version, targets, option);
-        pool.store(step, PoolChange::Status);
-        step.event(Event::PoolChanged(key));
+        pool.store(context, PoolRowChange::Status);
+        context.event(StateEvent::PoolChanged(key));
         self.meta.last_etag = version.etag;
 
         if !is_steady {
             // The new targets may need nodes that are still draining: cancel their removal. Surplus
             // nodes are then selected again.
-            self.start_pool_cursor(step, key, Work::PoolKeepNodes);
+            self.start_pool_cursor(context, key, CursorOperation::PoolKeepNodes);
         }
 
-        step.pools.insert(key);
-        Ok(Outcome::Done)
+        context.pools.insert(key);
+        Ok(CommandOutcome::Done)
     }
 
     pub(in crate::state) fn sample_pools(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         samples: &[(PoolKey, PoolCounts)],
     ) -> Reply {
-        for (key, counts) in samples.iter().take(SAMPLED_MAX) {
+        for (key, counts) in samples.iter().take(POOLS_SAMPLED_MAX) {
             let Some(pool) = self.pools.get_mut(key) else { continue };
             if pool.record.state == PoolState::Active {
-                pool.scaling.add(step, &pool.record, *counts);
+                pool.scaling.add_sample(context, &pool.record, *counts);
             }
         }
-        Ok(Outcome::Done)
+        Ok(CommandOutcome::Done)
     }
 }
 
@@ -410,14 +418,14 @@ impl Cluster {
     }
 
     /// The stored samples of a pool.
-    pub fn pool_history(&self, pool: PoolKey) -> History {
+    pub fn pool_history(&self, pool: PoolKey) -> PoolSampleHistory {
         let blocks = self.pools.get(&pool).map(|pool| pool.scaling.samples.values());
-        History(blocks.into_iter().flatten().flatten().copied().collect())
+        PoolSampleHistory(blocks.into_iter().flatten().flatten().copied().collect())
     }
 
     /// Pools whose formula is to be evaluated now.
     pub fn scaling_due(&self, now: Timestamp) -> impl Iterator<Item = PoolKey> + use<'_> {
-        let is_due = move |pool: &crate::state::index::Pool| {
+        let is_due = move |pool: &crate::state::index::IndexedPool| {
             pool.record.state == PoolState::Active
                 && pool.scaling.record.due().is_some_and(|due| due <= now)
         };
@@ -437,20 +445,20 @@ impl Cluster {
             };
 
             let sums = sums.0.entry(*pool).or_default();
-            let number = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
+            let to_u32 = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
             let counts = &job.record.counts;
             if job.record.state == JobState::Active {
                 let gangs = job.ready_gangs.iter().filter_map(|task| self.gangs.get(&task));
-                let more: u64 =
+                let extra_instances: u64 =
                     gangs.map(|gang| u64::from(gang.record.instances.saturating_sub(1))).sum();
-                let waiting = job.dependencies.waiting() as u64;
-                let active = counts.active.saturating_sub(waiting).saturating_add(more);
-                sums.active = sums.active.saturating_add(number(active));
+                let waiting = job.dependencies.waiting_count() as u64;
+                let active = counts.active.saturating_sub(waiting).saturating_add(extra_instances);
+                sums.active = sums.active.saturating_add(to_u32(active));
             }
 
-            sums.running = sums.running.saturating_add(number(counts.running));
-            sums.succeeded = sums.succeeded.saturating_add(number(counts.succeeded));
-            sums.failed = sums.failed.saturating_add(number(counts.failed));
+            sums.running = sums.running.saturating_add(to_u32(counts.running));
+            sums.succeeded = sums.succeeded.saturating_add(to_u32(counts.succeeded));
+            sums.failed = sums.failed.saturating_add(to_u32(counts.failed));
         }
 
         last.filter(|last| {
@@ -463,13 +471,13 @@ impl Cluster {
         let active = self.pools.iter().filter(|(_, pool)| pool.record.state == PoolState::Active);
         let counts = active.map(|(key, pool)| {
             let nodes = &pool.counts;
-            let both = |state| nodes.of(true, state) + nodes.of(false, state);
+            let count_in_state = |state| nodes.count(true, state) + nodes.count(false, state);
             let counts = PoolCounts {
                 slots_per_node: pool.record.spec.task_slots_per_node,
                 dedicated: nodes.total(true),
                 low_priority: nodes.total(false),
-                usable: both(NodeState::Idle) + both(NodeState::Running),
-                preempted: both(NodeState::Preempted),
+                usable: count_in_state(NodeState::Idle) + count_in_state(NodeState::Running),
+                preempted: count_in_state(NodeState::Preempted),
                 ..tasks.0.get(key).copied().unwrap_or_default()
             };
             (*key, counts)

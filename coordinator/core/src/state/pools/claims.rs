@@ -5,12 +5,12 @@
 //! because they stay on the nodes longest. Jobs created before cluster version 11 keep the rules of
 //! older releases until they end.
 
-use super::resources::{Claim, TakenResources};
+use super::resources::{ResourceClaim, TakenResources};
+use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
-use crate::state::index::{Job, Needs, Node, TaskIndexEntry};
+use crate::state::index::{IndexedJob, IndexedNode, NodeRequirements, TaskIndexEntry};
 use crate::state::keys;
 use crate::state::records::{SubtaskRecord, TaskRecord};
-use crate::state::step::Step;
 use lote_types::model::{
     HostCapacity, HostKey, JobKey, Machine, NodeKey, PoolKey, Ranks, Resources, TaskKey,
     is_gpu_type,
@@ -19,82 +19,85 @@ use lote_types::model::{
 /// The rule for the size of one task's claim, which depends on the machine and the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClaimSize {
-    least: Resources,
+    minimum: Resources,
     /// The task's slot requirements; set only if each slot counts as one core.
-    slots_as_cores: Option<Needs>,
+    slots_as_cores: Option<NodeRequirements>,
     is_whole_machine: bool,
 }
 
 impl ClaimSize {
     /// The rule for `count` of the task's ranks.
     pub fn part(self, ranks: Ranks, count: u32) -> ClaimSize {
-        ClaimSize { least: ranks.part(&self.least, count), ..self }
+        ClaimSize { minimum: ranks.part(&self.minimum, count), ..self }
     }
 
     /// Computes the claim on a node with `node_slots` slots, whose machine has the total resources
-    /// `has`.
-    pub fn on(&self, has: &Resources, node_slots: u16) -> Resources {
+    /// `capacity`.
+    pub fn on_node(&self, capacity: &Resources, node_slots: u16) -> Resources {
         if self.is_whole_machine {
-            return self.least.at_least(has);
+            return self.minimum.at_least(capacity);
         }
 
         let slots = self.slots_as_cores.map_or(0, |needs| needs.slots(node_slots));
-        Resources { cores: self.least.cores.max(slots.into()), ..self.least }
+        Resources { cores: self.minimum.cores.max(slots.into()), ..self.minimum }
     }
 }
 
 impl Cluster {
     /// Records the last job that reserves resources by the old rules; later jobs use the rules of
     /// cluster version 11.
-    pub(in crate::state) fn begin_new_claims(&mut self, step: &mut Step) {
-        if self.supplies.last_released_job.is_none() {
-            self.supplies.last_released_job = Some(self.meta.last_job);
-            step.put(keys::last_released_job(), &self.meta.last_job);
+    pub(in crate::state) fn begin_new_claims(&mut self, context: &mut ApplyContext) {
+        if self.resource_accounting.last_released_job.is_none() {
+            self.resource_accounting.last_released_job = Some(self.meta.last_job);
+            context.put(keys::last_released_job(), &self.meta.last_job);
         }
     }
 
     /// Whether the job was made at cluster version 11 or later.
-    pub(in crate::state) fn has_new_claims(&self, job: &Job) -> bool {
-        self.supplies.last_released_job.is_some_and(|last| job.record.key > last)
+    pub(in crate::state) fn has_new_claims(&self, job: &IndexedJob) -> bool {
+        self.resource_accounting.last_released_job.is_some_and(|last| job.record.key > last)
     }
 
     /// Returns the rule for the size of a task's claim, which depends on the kind of pool; `None`
     /// if the task claims no resources.
     pub(in crate::state) fn claim_size(
         &self,
-        job: &Job,
+        job: &IndexedJob,
         task: TaskKey,
-        needs: Needs,
-        of_machines: bool,
+        needs: NodeRequirements,
+        follows_machines: bool,
     ) -> Option<ClaimSize> {
-        let asked = job.request().map(|demand| self.wanted(demand, task));
-        if !of_machines {
-            return asked.map(|least| ClaimSize {
-                least,
+        let requested = job.request().map(|request| self.requested_resources(request, task));
+        if !follows_machines {
+            return requested.map(|minimum| ClaimSize {
+                minimum,
                 slots_as_cores: None,
                 is_whole_machine: false,
             });
         }
 
         Some(ClaimSize {
-            least: asked
+            minimum: requested
                 .unwrap_or_default()
                 .at_least(&Resources { cores: 1, ..Resources::default() }),
             slots_as_cores: self.has_new_claims(job).then_some(needs),
-            is_whole_machine: job.request().is_some_and(|demand| demand.is_exclusive),
+            is_whole_machine: job.request().is_some_and(|request| request.is_exclusive),
         })
     }
 
     /// The resources that a task holds, or would hold, on a node.
     pub(in crate::state) fn claimed_on(
         &self,
-        job: &Job,
+        job: &IndexedJob,
         task: TaskKey,
-        needs: Needs,
-        node: &Node,
+        needs: NodeRequirements,
+        node: &IndexedNode,
     ) -> Option<Resources> {
-        let size = self.claim_size(job, task, needs, self.is_of_machines(node.record.pool))?;
-        Some(size.on(&self.supplies.has(node.record.host), node.record.slots))
+        let size = self.claim_size(job, task, needs, self.is_per_machine_pool(node.record.pool))?;
+        Some(size.on_node(
+            &self.resource_accounting.total_resources(node.record.host),
+            node.record.slots,
+        ))
     }
 
     /// The resources and named limits that a task holds on its node.
@@ -102,124 +105,131 @@ impl Cluster {
         &self,
         task: TaskKey,
         job: JobKey,
-        standing: &TaskIndexEntry,
-    ) -> Option<Claim> {
+        entry: &TaskIndexEntry,
+    ) -> Option<ResourceClaim> {
         let job = self.jobs.get(&job)?;
-        let node = self.nodes.get(standing.held?.0)?;
-        let resources = self.claimed_on(job, task, Needs::of(standing.slots), node)?;
+        let node = self.nodes.get(entry.held?.0)?;
+        let resources =
+            self.claimed_on(job, task, NodeRequirements::from_slots(entry.slots), node)?;
 
         let has_subtasks = self.gangs.contains_key(&task) && self.has_new_claims(job);
         let resources = if has_subtasks { Resources::default() } else { resources };
-        Some(Claim { host: node.record.host, resources, limits: job.limits().to_vec() })
+        Some(ResourceClaim { host: node.record.host, resources, limits: job.limits().to_vec() })
     }
 
     /// The resources that a subtask holds. Named limits are excluded, because the parent task holds
     /// them.
-    pub(in crate::state) fn subtask_claim(&self, subtask: &SubtaskRecord) -> Option<Claim> {
+    pub(in crate::state) fn subtask_claim(&self, subtask: &SubtaskRecord) -> Option<ResourceClaim> {
         let job = self
             .jobs
             .get(&subtask.job)
             .filter(|job| subtask.is_open() && self.has_new_claims(job))?;
-        self.member_claim(job, subtask.task, self.nodes.get(subtask.node)?)
+        self.gang_member_claim(job, subtask.task, self.nodes.get(subtask.node)?)
     }
 
     /// The resources that a multi-node task claims on one of its nodes.
-    pub(in crate::state) fn member_claim(
+    pub(in crate::state) fn gang_member_claim(
         &self,
-        job: &Job,
+        job: &IndexedJob,
         task: TaskKey,
-        node: &Node,
-    ) -> Option<Claim> {
+        node: &IndexedNode,
+    ) -> Option<ResourceClaim> {
         let resources = match self.part_on(task, node.record.key) {
             Some(part) => part.resources,
-            None => self.claimed_on(job, task, Needs::of(1), node)?,
+            None => self.claimed_on(job, task, NodeRequirements::from_slots(1), node)?,
         };
-        Some(Claim { host: node.record.host, resources, limits: Vec::new() })
+        Some(ResourceClaim { host: node.record.host, resources, limits: Vec::new() })
     }
 
-    /// Reserves a task's resources when it is assigned to a node (`comes` is true), or releases
+    /// Reserves a task's resources when it is assigned to a node (`is_added` is true), or releases
     /// them when it leaves.
-    pub(in crate::state) fn shift_taken(
+    pub(in crate::state) fn update_task_claim(
         &mut self,
         task: TaskKey,
         job: JobKey,
-        standing: Option<TaskIndexEntry>,
-        comes: bool,
+        entry: Option<TaskIndexEntry>,
+        is_added: bool,
     ) {
-        self.shift_claim(
-            standing.and_then(|standing| self.task_claim(task, job, &standing)),
-            comes,
-        );
+        self.update_claim(entry.and_then(|entry| self.task_claim(task, job, &entry)), is_added);
     }
 
-    pub(in crate::state) fn shift_claim(&mut self, claim: Option<Claim>, comes: bool) {
+    pub(in crate::state) fn update_claim(&mut self, claim: Option<ResourceClaim>, is_added: bool) {
         let Some(claim) = claim else { return };
-        self.supplies.has_released |= !comes;
-        if comes { self.supplies.taken.take(&claim) } else { self.supplies.taken.give_back(&claim) }
+        self.resource_accounting.has_released |= !is_added;
+        if is_added {
+            self.resource_accounting.taken.take(&claim)
+        } else {
+            self.resource_accounting.taken.release(&claim)
+        }
     }
 
     /// If resources were released, wakes every pool whose tasks wait for resources, because pools
     /// share machines and limits.
-    pub(in crate::state) fn wake_planned_pools(&mut self, step: &mut Step) {
-        if std::mem::take(&mut self.supplies.has_released) {
-            step.dispatch.extend(self.planned_pools().map(|view| view.pool.key));
+    pub(in crate::state) fn wake_planned_pools(&mut self, context: &mut ApplyContext) {
+        if std::mem::take(&mut self.resource_accounting.has_released) {
+            context.dispatch.extend(self.planned_pools().map(|view| view.pool.key));
         }
     }
 
     /// Records the machine that a host reports. If its size changed, recomputes the claims and
     /// fair-share charges, which depend on it.
     pub(in crate::state) fn change_machine(&mut self, host: HostKey, capacity: &HostCapacity) {
-        let has_changed = self.supplies.machines.get(&host) != Machine::of(capacity).as_ref();
+        let has_changed =
+            self.resource_accounting.machines.get(&host) != Machine::of(capacity).as_ref();
         let nodes: Vec<_> =
             self.nodes_on_host(host).filter(|_| has_changed).map(|node| node.key).collect();
-        self.recount(&nodes, Cluster::has_new_claims, |cluster| {
-            cluster.supplies.enter_host(host, capacity)
+        self.recount_claims(&nodes, Cluster::has_new_claims, |cluster| {
+            cluster.resource_accounting.index_host(host, capacity)
         });
     }
 
     /// Applies a change that affects these nodes, and recomputes the resource claims and fair-share
     /// charges of their jobs.
-    pub(super) fn recount(
+    pub(super) fn recount_claims(
         &mut self,
         nodes: &[NodeKey],
-        is_affected: fn(&Cluster, &Job) -> bool,
+        is_affected: fn(&Cluster, &IndexedJob) -> bool,
         change: impl FnOnce(&mut Cluster),
     ) {
         let mut tasks = Vec::new();
         let mut subtasks = Vec::new();
         for node in nodes.iter().filter_map(|node| self.nodes.get(*node)) {
-            let counts = |task: &&TaskRecord| {
+            let is_counted = |task: &&TaskRecord| {
                 self.jobs.get(&task.job).is_some_and(|job| is_affected(self, job))
             };
-            let held = node.held.iter().filter_map(|task| self.tasks.get(task)).filter(counts);
-            tasks.extend(held.map(|task| (task.key, task.job, Some(TaskIndexEntry::of(task)))));
+            let held = node.held.iter().filter_map(|task| self.tasks.get(task)).filter(is_counted);
+            tasks.extend(
+                held.map(|task| (task.key, task.job, Some(TaskIndexEntry::from_task(task)))),
+            );
             subtasks.extend(node.subtasks.iter().filter_map(|key| self.subtasks.get(key)).cloned());
         }
 
-        let count = |cluster: &mut Cluster, comes: bool| {
-            for &(task, job, standing) in &tasks {
-                cluster.shift_work(task, job, standing, comes);
-                cluster.shift_taken(task, job, standing, comes);
+        let update_counters = |cluster: &mut Cluster, is_added: bool| {
+            for &(task, job, entry) in &tasks {
+                cluster.update_held_amounts(task, job, entry, is_added);
+                cluster.update_task_claim(task, job, entry, is_added);
             }
             for subtask in &subtasks {
-                cluster.shift_claim(cluster.subtask_claim(subtask), comes);
+                cluster.update_claim(cluster.subtask_claim(subtask), is_added);
             }
         };
 
-        count(self, false);
+        update_counters(self, false);
         change(self);
-        count(self, true);
+        update_counters(self, true);
     }
 
     /// Whether the node's GPUs have the type that the job asks for. Where no machine of the pool
     /// knows its type, any GPU matches.
-    pub(in crate::state) fn has_gpu_type(&self, job: &Job, node: &Node) -> bool {
-        let Some(wanted) = job.request().and_then(|demand| demand.gpu_type.as_deref()) else {
+    pub(in crate::state) fn has_gpu_type(&self, job: &IndexedJob, node: &IndexedNode) -> bool {
+        let Some(requested) = job.request().and_then(|request| request.gpu_type.as_deref()) else {
             return true;
         };
         match self.host(node.record.host).and_then(|host| host.capacity.gpu_type()) {
-            Some(name) if self.supplies.typed.contains(&node.record.host) => {
-                is_gpu_type(name, wanted)
+            Some(name)
+                if self.resource_accounting.hosts_with_gpu_type.contains(&node.record.host) =>
+            {
+                is_gpu_type(name, requested)
             }
             _ => !self.knows_gpu_types(node.record.pool),
         }
@@ -227,8 +237,8 @@ impl Cluster {
 
     /// Whether any machine of the pool knows the type of its GPUs.
     pub fn knows_gpu_types(&self, pool: PoolKey) -> bool {
-        self.supplies
-            .typed
+        self.resource_accounting
+            .hosts_with_gpu_type
             .iter()
             .any(|host| self.nodes_on_host(*host).any(|node| node.pool == pool))
     }
@@ -237,11 +247,11 @@ impl Cluster {
     pub(in crate::state) fn claims_on_node(
         &self,
         node: NodeKey,
-    ) -> impl Iterator<Item = (&TaskRecord, Claim)> {
+    ) -> impl Iterator<Item = (&TaskRecord, ResourceClaim)> {
         self.nodes.get(node).into_iter().flat_map(|node| {
             let tasks = node.held.iter().filter_map(|task| self.tasks.get(task));
             let tasks = tasks.filter_map(|task| {
-                Some((task, self.task_claim(task.key, task.job, &TaskIndexEntry::of(task))?))
+                Some((task, self.task_claim(task.key, task.job, &TaskIndexEntry::from_task(task))?))
             });
 
             let subtasks = node.subtasks.iter().filter_map(|key| self.subtasks.get(key));
@@ -256,14 +266,17 @@ impl Cluster {
         &self,
         host: HostKey,
     ) -> impl Iterator<Item = (&TaskRecord, Resources)> {
-        let nodes = self.supplies.hosts_of_machine(host).flat_map(|host| self.nodes_on_host(host));
+        let nodes = self
+            .resource_accounting
+            .hosts_of_machine(host)
+            .flat_map(|host| self.nodes_on_host(host));
         nodes
             .flat_map(|node| self.claims_on_node(node.key))
             .map(|(task, claim)| (task, claim.resources))
     }
 
     /// Recomputes the resources in use from the records, for comparison with the counters.
-    pub(in crate::state) fn taken_by_records(&self) -> TakenResources {
+    pub(in crate::state) fn taken_from_records(&self) -> TakenResources {
         let mut taken = TakenResources::default();
         for (_, claim) in self.all_nodes().flat_map(|node| self.claims_on_node(node.key)) {
             taken.take(&claim);

@@ -13,16 +13,16 @@
 //! A deallocated node is wiped as for a reimage. Its replacement has no host until a user starts
 //! it.
 
-use super::nodes::{strength, wants_revoke};
-use crate::state::cluster::{Cluster, Event};
+use super::nodes::{deallocation_precedence, wants_revoke};
+use crate::state::apply_context::ApplyContext;
+use crate::state::cluster::{Cluster, StateEvent};
+use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::{CursorKey, NodeChange};
-use crate::state::cursors::NodeWork;
-use crate::state::index::Node;
+use crate::state::cursors::AttemptEndCause;
+use crate::state::index::IndexedNode;
 use crate::state::keys;
 use crate::state::records::{HostState, NodeRecord};
-use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
-use crate::state::step::Step;
-use crate::state::version::ClusterVersion;
+use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
 use lote_types::model::{
     DeallocationOption, NodeKey, NodeState, PoolId, PoolState, SchedulingState, Timestamp,
 };
@@ -66,7 +66,7 @@ impl NodeTransition {
 
     /// Precedence of this request. If a node that still waits for its tasks gets two requests, the
     /// higher value wins.
-    fn reach(self) -> u8 {
+    fn precedence(self) -> u8 {
         match self {
             NodeTransition::Rebooting { .. } => 0,
             NodeTransition::Wiping => 1,
@@ -87,12 +87,12 @@ pub enum NodeOrder {
 impl Cluster {
     pub(in crate::state) fn change_node(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         pool: &PoolId,
         name: &str,
         change: NodeChange,
     ) -> Reply {
-        let pool = self.pool_by_id(step.account, pool).ok_or(RefusalCode::PoolNotFound)?;
+        let pool = self.pool_by_id(context.account, pool).ok_or(RefusalCode::PoolNotFound)?;
         let node = self.node_by_id(pool.key, name).ok_or(RefusalCode::NodeNotFound)?;
         if pool.state == PoolState::Deleting {
             return Err(RefusalCode::PoolBeingDeleted.into());
@@ -100,89 +100,103 @@ impl Cluster {
 
         let key = node.key;
         match change {
-            NodeChange::DisableScheduling(option) => self.disable_scheduling(step, key, option),
-            NodeChange::EnableScheduling => self.enable_scheduling(step, key),
-            NodeChange::Reimage(option) => self.renew(step, key, option, NodeTransition::Wiping),
-            NodeChange::Reboot(option) => {
-                self.renew(step, key, option, NodeTransition::Rebooting { asked: step.now })
+            NodeChange::DisableScheduling(option) => self.disable_scheduling(context, key, option),
+            NodeChange::EnableScheduling => self.enable_scheduling(context, key),
+            NodeChange::Reimage(option) => {
+                self.begin_transition(context, key, option, NodeTransition::Wiping)
             }
+            NodeChange::Reboot(option) => self.begin_transition(
+                context,
+                key,
+                option,
+                NodeTransition::Rebooting { asked: context.now },
+            ),
             NodeChange::Deallocate(option) => {
-                self.renew(step, key, option, NodeTransition::Deallocating)
+                self.begin_transition(context, key, option, NodeTransition::Deallocating)
             }
-            NodeChange::Start => self.start_node(step, key),
+            NodeChange::Start => self.start_node(context, key),
         }
     }
 
     /// Sets a node's scheduling state. Refuses if the node is already in that state or is leaving
     /// its pool.
-    fn set_scheduling(&mut self, step: &mut Step, key: NodeKey, to: SchedulingState) -> Reply {
+    fn set_scheduling(
+        &mut self,
+        context: &mut ApplyContext,
+        key: NodeKey,
+        target: SchedulingState,
+    ) -> Reply {
         let node = self.nodes.get_mut(key).ok_or(RefusalCode::NodeNotFound)?;
         if node.is_leaving() {
             return Err(RefusalCode::OperationNotValidOnNode.into());
         }
-        if node.record.scheduling == to {
+        if node.record.scheduling == target {
             return Err(RefusalCode::NodeAlreadyInTargetSchedulingState.into());
         }
 
-        node.record.scheduling = to;
-        step.node_rows.insert(key);
-        step.nodes.insert(key);
-        Ok(Outcome::Done)
+        node.record.scheduling = target;
+        context.node_rows.insert(key);
+        context.nodes.insert(key);
+        Ok(CommandOutcome::Done)
     }
 
     pub(in crate::state) fn disable_scheduling(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         key: NodeKey,
         option: DeallocationOption,
     ) -> Reply {
-        self.set_scheduling(step, key, SchedulingState::Disabled)?;
-        self.end_attempts_of(step, key, NodeWork::Unscheduled(option));
-        Ok(Outcome::Done)
+        self.set_scheduling(context, key, SchedulingState::Disabled)?;
+        self.end_node_attempts(context, key, AttemptEndCause::Unscheduled(option));
+        Ok(CommandOutcome::Done)
     }
 
-    pub(in crate::state) fn enable_scheduling(&mut self, step: &mut Step, key: NodeKey) -> Reply {
-        self.set_scheduling(step, key, SchedulingState::Enabled)?;
+    pub(in crate::state) fn enable_scheduling(
+        &mut self,
+        context: &mut ApplyContext,
+        key: NodeKey,
+    ) -> Reply {
+        self.set_scheduling(context, key, SchedulingState::Enabled)?;
 
         // Cancel the background operation that ends the node's attempts. Attempts that it has not
         // reached keep running.
-        let of_node = CursorKey::Node(key);
-        if self.cursors.get(&of_node).is_some_and(|cursor| cursor.is_unscheduling()) {
-            self.drop_cursor(step, of_node);
+        let cursor_key = CursorKey::Node(key);
+        if self.cursors.get(&cursor_key).is_some_and(|cursor| cursor.is_unscheduling()) {
+            self.drop_cursor(context, cursor_key);
         }
 
         if let Some(node) = self.nodes.get(key) {
-            step.freed.insert((key, node.record.pool));
+            context.freed.insert((key, node.record.pool));
         }
-        Ok(Outcome::Done)
+        Ok(CommandOutcome::Done)
     }
 
-    fn renew(
+    fn begin_transition(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         key: NodeKey,
         mut option: DeallocationOption,
-        mut renewal: NodeTransition,
+        mut transition: NodeTransition,
     ) -> Reply {
         let node = self.nodes.get_mut(key).ok_or(RefusalCode::NodeNotFound)?;
-        let is_rebooting = matches!(renewal, NodeTransition::Rebooting { .. });
+        let is_rebooting = matches!(transition, NodeTransition::Rebooting { .. });
 
-        let waits = !wants_revoke(&node.record, node.load);
-        match node.renewal {
+        let waits_for_tasks = !wants_revoke(&node.record, node.load);
+        match node.transition {
             None => {}
             // The node still waits for its tasks: the stronger of the two requests wins.
             Some(
                 earlier @ (NodeTransition::Wiping
                 | NodeTransition::Rebooting { .. }
                 | NodeTransition::Deallocating),
-            ) if waits => {
-                if earlier.reach() >= renewal.reach() {
-                    renewal = earlier;
+            ) if waits_for_tasks => {
+                if earlier.precedence() >= transition.precedence() {
+                    transition = earlier;
                 }
                 option = node
                     .record
                     .leaving
-                    .filter(|old| strength(*old) >= strength(option))
+                    .filter(|old| deallocation_precedence(*old) >= deallocation_precedence(option))
                     .unwrap_or(option);
             }
             Some(NodeTransition::Rebooting { .. }) => {
@@ -234,82 +248,84 @@ impl Cluster {
             node.record.scheduling = SchedulingState::Enabled;
         }
 
-        self.set_renewal(step, key, renewal);
-        self.end_attempts_of(step, key, NodeWork::Leaving);
-        Ok(Outcome::Done)
+        self.set_transition(context, key, transition);
+        self.end_node_attempts(context, key, AttemptEndCause::Leaving);
+        Ok(CommandOutcome::Done)
     }
 
     /// Starts a deallocated node: the allocator will look for a host for it.
-    fn start_node(&mut self, step: &mut Step, key: NodeKey) -> Reply {
+    fn start_node(&mut self, context: &mut ApplyContext, key: NodeKey) -> Reply {
         let node = self.nodes.get(key).ok_or(RefusalCode::NodeNotFound)?;
-        if node.renewal != Some(NodeTransition::Deallocated) {
-            let why = "only a node that was deallocated can be started";
-            return Err(Refusal::new(RefusalCode::OperationNotValidOnNode).because(why));
+        if node.transition != Some(NodeTransition::Deallocated) {
+            let reason = "only a node that was deallocated can be started";
+            return Err(Refusal::new(RefusalCode::OperationNotValidOnNode).because(reason));
         }
 
-        self.set_renewal(step, key, NodeTransition::Allocating);
-        step.event(Event::HostsChanged);
-        Ok(Outcome::Done)
+        self.set_transition(context, key, NodeTransition::Allocating);
+        context.event(StateEvent::HostsChanged);
+        Ok(CommandOutcome::Done)
     }
 
-    pub(in crate::state) fn set_renewal(
+    pub(in crate::state) fn set_transition(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         key: NodeKey,
-        renewal: NodeTransition,
+        transition: NodeTransition,
     ) {
         if let Some(node) = self.nodes.get_mut(key) {
-            node.renewal = Some(renewal);
+            node.transition = Some(transition);
         }
-        step.put(keys::renewal(key), &renewal);
-        step.node_rows.insert(key);
-        step.nodes.insert(key);
+        context.put(keys::renewal(key), &transition);
+        context.node_rows.insert(key);
+        context.nodes.insert(key);
     }
 
-    /// Handles a host's report that it has begun to reboot the node. `asked` identifies the reboot
-    /// request.
+    /// Handles a host's report that it has begun to reboot the node. `requested_at` identifies the
+    /// reboot request.
     pub(in crate::state) fn node_rebooted(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         key: NodeKey,
-        asked: Timestamp,
+        requested_at: Timestamp,
     ) -> Reply {
         let node = self.nodes.get_mut(key).ok_or(RefusalCode::NodeNotFound)?;
-        if node.renewal != Some(NodeTransition::Rebooting { asked }) {
-            return Ok(Outcome::Done);
+        if node.transition != Some(NodeTransition::Rebooting { asked: requested_at }) {
+            return Ok(CommandOutcome::Done);
         }
 
         node.record = NodeRecord {
             phase: Some(NodePhase::Starting),
             leaving: None,
-            booted: Some(step.now),
+            booted: Some(context.now),
             start_task: None,
             errors: Vec::new(),
             ..node.record.clone()
         };
 
         // Notify the pool, which may have been waiting for this node.
-        step.event(Event::PoolChanged(node.record.pool));
-        step.node_rows.insert(key);
-        step.nodes.insert(key);
+        context.event(StateEvent::PoolChanged(node.record.pool));
+        context.node_rows.insert(key);
+        context.nodes.insert(key);
 
-        self.forget_renewal(step, key);
-        self.end_attempts_of(step, key, NodeWork::Rebooted);
-        Ok(Outcome::Done)
+        self.clear_transition(context, key);
+        self.end_node_attempts(context, key, AttemptEndCause::Rebooted);
+        Ok(CommandOutcome::Done)
     }
 
     /// Whether a reboot of the node is pending.
     pub(in crate::state) fn is_rebooting(&self, key: NodeKey) -> bool {
         self.nodes
             .get(key)
-            .is_some_and(|node| matches!(node.renewal, Some(NodeTransition::Rebooting { .. })))
+            .is_some_and(|node| matches!(node.transition, Some(NodeTransition::Rebooting { .. })))
     }
 
     /// The order to send to the node's host, once the node has no tasks left to wait for.
     pub fn node_order(&self, key: NodeKey) -> Option<NodeOrder> {
         let node = self.nodes.get(key).filter(|node| wants_revoke(&node.record, node.load))?;
-        match node.renewal {
-            Some(NodeTransition::Rebooting { asked }) => Some(NodeOrder::Reboot { asked }),
+        match node.transition {
+            Some(NodeTransition::Rebooting { asked: requested_at }) => {
+                Some(NodeOrder::Reboot { asked: requested_at })
+            }
             _ => Some(NodeOrder::Revoke),
         }
     }
@@ -321,17 +337,17 @@ impl Cluster {
 
     /// Clears a node's pending reimage, reboot or similar operation, because it has finished or the
     /// node will not return.
-    pub(in crate::state) fn forget_renewal(&mut self, step: &mut Step, key: NodeKey) {
-        let found = self.nodes.get_mut(key).and_then(|node| node.renewal.take());
-        if found.is_some() {
-            step.delete(keys::renewal(key));
+    pub(in crate::state) fn clear_transition(&mut self, context: &mut ApplyContext, key: NodeKey) {
+        let transition = self.nodes.get_mut(key).and_then(|node| node.transition.take());
+        if transition.is_some() {
+            context.delete(keys::renewal(key));
         }
     }
 
     /// Creates the replacement for a wiped node, if it needs one. The replacement of a preempted
     /// node has no host, although its record names the old node's host.
-    pub(in crate::state) fn replace_node(&mut self, step: &mut Step, old: &Node) {
-        let (renewal, state) = match old.renewal {
+    pub(in crate::state) fn replace_node(&mut self, context: &mut ApplyContext, old: &IndexedNode) {
+        let (transition, state) = match old.transition {
             Some(NodeTransition::Wiping) => (NodeTransition::Returning, NodeState::Reimaging),
             Some(NodeTransition::Preempting) => (NodeTransition::Preempted, NodeState::Preempted),
             Some(NodeTransition::Deallocating) => {
@@ -341,28 +357,28 @@ impl Cluster {
         };
 
         let host = old.record.host;
-        let is_wanted = (!self.is_draining(host) || self.is_in_maintenance(host))
+        let needs_replacement = (!self.is_draining(host) || self.is_in_maintenance(host))
             && self
                 .pools
                 .get(&old.record.pool)
                 .is_some_and(|pool| pool.record.state == PoolState::Active);
-        if !is_wanted {
+        if !needs_replacement {
             return;
         }
 
         self.meta.last_node = self.meta.last_node.next();
-        let is_kept_free = self.version() >= ClusterVersion::V9
-            && renewal == NodeTransition::Returning
+        let stays_disabled = self.version() >= ClusterVersion::V9
+            && transition == NodeTransition::Returning
             && self.is_in_maintenance(host);
         let record = NodeRecord {
             key: self.meta.last_node,
-            scheduling: if is_kept_free {
+            scheduling: if stays_disabled {
                 SchedulingState::Disabled
             } else {
                 old.record.scheduling
             },
             state,
-            state_changed: step.now,
+            state_changed: context.now,
             phase: None,
             leaving: None,
             booted: None,
@@ -372,19 +388,23 @@ impl Cluster {
         };
 
         let key = record.key;
-        self.nodes.insert(key, Node::new(record));
-        self.set_renewal(step, key, renewal);
+        self.nodes.insert(key, IndexedNode::new(record));
+        self.set_transition(context, key, transition);
         // Cannot fail: the new node has the same host and pool as the old node.
-        let _ = self.enter_node(key);
-        if renewal == NodeTransition::Returning {
-            step.event(Event::NodeGranted(key));
+        let _ = self.index_node(key);
+        if transition == NodeTransition::Returning {
+            context.event(StateEvent::NodeGranted(key));
         }
     }
 
-    pub(in crate::state) fn allow_reimage(&mut self, step: &mut Step, is_allowed: bool) -> Reply {
+    pub(in crate::state) fn allow_reimage(
+        &mut self,
+        context: &mut ApplyContext,
+        is_allowed: bool,
+    ) -> Reply {
         self.reimage_allowed = is_allowed;
-        step.put(keys::reimage_allowed(), &is_allowed);
-        Ok(Outcome::Done)
+        context.put(keys::reimage_allowed(), &is_allowed);
+        Ok(CommandOutcome::Done)
     }
 
     /// Whether users may reimage nodes; operators always may.
@@ -393,7 +413,7 @@ impl Cluster {
     }
 
     /// Whether a reimage, reboot, preemption or deallocation of the node is pending or in effect.
-    pub fn is_renewed(&self, key: NodeKey) -> bool {
-        self.nodes.get(key).is_some_and(|node| node.renewal.is_some())
+    pub fn has_transition(&self, key: NodeKey) -> bool {
+        self.nodes.get(key).is_some_and(|node| node.transition.is_some())
     }
 }

@@ -3,15 +3,15 @@
 
 use super::node_changes::NodeTransition;
 use crate::scheduling::Catalogue;
-use crate::state::cluster::{Cluster, DepartedNode, Event, LoadError};
+use crate::state::apply_context::ApplyContext;
+use crate::state::cluster::{Cluster, DepartedNode, LoadError, StateEvent};
 use crate::state::command::CursorKey;
-use crate::state::cursors::NodeWork;
-use crate::state::index::{Node, NodeLoad};
+use crate::state::cursors::AttemptEndCause;
+use crate::state::index::{IndexedNode, NodeLoad};
 use crate::state::keys;
 use crate::state::records::{HostState, NodeRecord};
-use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
-use crate::state::rows::PoolChange;
-use crate::state::step::Step;
+use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
+use crate::state::rows::PoolRowChange;
 use lote_types::model::{
     AllocationState, DeallocationOption, HostKey, NodeError, NodeKey, NodeState, PoolKey,
     PoolState, SchedulingState, StartTaskInfo,
@@ -34,11 +34,11 @@ pub struct DispatchNode<'a> {
 }
 
 /// Whether this deallocation option lets running tasks finish before the node is removed.
-fn waits(option: DeallocationOption) -> bool {
+fn waits_for_tasks(option: DeallocationOption) -> bool {
     matches!(option, DeallocationOption::TaskCompletion | DeallocationOption::RetainedData)
 }
 
-pub(in crate::state) fn strength(option: DeallocationOption) -> u8 {
+pub(in crate::state) fn deallocation_precedence(option: DeallocationOption) -> u8 {
     match option {
         DeallocationOption::RetainedData => 0,
         DeallocationOption::TaskCompletion => 1,
@@ -48,12 +48,12 @@ pub(in crate::state) fn strength(option: DeallocationOption) -> u8 {
 }
 
 /// Computes the node state that the API shows.
-pub(in crate::state) fn derive_state(node: &Node, host: HostState) -> NodeState {
-    let renewal = node.renewal;
+pub(in crate::state) fn derive_state(node: &IndexedNode, host: HostState) -> NodeState {
+    let transition = node.transition;
     let load = node.load;
     let node = &node.record;
 
-    match renewal {
+    match transition {
         Some(NodeTransition::Preempting | NodeTransition::Preempted) => {
             return NodeState::Preempted;
         }
@@ -63,7 +63,7 @@ pub(in crate::state) fn derive_state(node: &Node, host: HostState) -> NodeState 
     }
 
     if wants_revoke(node, load) {
-        match renewal {
+        match transition {
             Some(NodeTransition::Deallocating) => return NodeState::Deallocating,
             Some(NodeTransition::Rebooting { .. }) if host == HostState::Joined => {
                 return NodeState::Rebooting;
@@ -77,10 +77,10 @@ pub(in crate::state) fn derive_state(node: &Node, host: HostState) -> NodeState 
     match (host, node.phase) {
         (HostState::Lost, _) => NodeState::Unusable,
         (HostState::Unknown, _) => NodeState::Unknown,
-        (HostState::Joined, None) if renewal == Some(NodeTransition::Starting) => {
+        (HostState::Joined, None) if transition == Some(NodeTransition::Starting) => {
             NodeState::Starting
         }
-        (HostState::Joined, None) if renewal.is_some() => NodeState::Reimaging,
+        (HostState::Joined, None) if transition.is_some() => NodeState::Reimaging,
         (HostState::Joined, None) => NodeState::Creating,
         (HostState::Joined, Some(NodePhase::Starting)) => NodeState::Starting,
         (HostState::Joined, Some(NodePhase::WaitingForStartTask)) => NodeState::WaitingForStartTask,
@@ -99,7 +99,7 @@ pub(in crate::state) fn derive_state(node: &Node, host: HostState) -> NodeState 
 /// Whether the host should give up the node now: the node is leaving and has no running tasks to
 /// wait for.
 pub(in crate::state) fn wants_revoke(node: &NodeRecord, load: NodeLoad) -> bool {
-    node.leaving.is_some_and(|option| !waits(option) || load.tasks() == 0)
+    node.leaving.is_some_and(|option| !waits_for_tasks(option) || load.tasks() == 0)
 }
 
 impl Cluster {
@@ -107,7 +107,7 @@ impl Cluster {
     /// or the host is unavailable.
     pub(in crate::state) fn grant_node(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         pool_key: PoolKey,
         host_key: HostKey,
         node_id: &str,
@@ -115,18 +115,18 @@ impl Cluster {
     ) -> Reply {
         let fenced = || Refusal::new(RefusalCode::Fenced);
         let is_draining = self.is_draining(host_key);
-        let slots = self.is_of_machines(pool_key).then(|| self.slots_on(host_key));
+        let slots = self.is_per_machine_pool(pool_key).then(|| self.slots_on(host_key));
         let host = self.hosts.get_mut(&host_key).ok_or_else(fenced)?;
         let pool = self.pools.get_mut(&pool_key).ok_or_else(fenced)?;
 
         let staying = pool.current(dedicated).saturating_sub(pool.leaving(dedicated));
-        let wanted = pool.record.state == PoolState::Active
+        let may_grant = pool.record.state == PoolState::Active
             && pool.record.allocation == AllocationState::Resizing
             && staying < pool.target(dedicated)
             && host.record.state == HostState::Joined
             && !is_draining
             && !pool.by_name.contains_key(node_id);
-        if !wanted {
+        if !may_grant {
             return Err(fenced());
         }
 
@@ -141,11 +141,11 @@ impl Cluster {
             dedicated,
             slots: slots.unwrap_or(pool.record.spec.task_slots_per_node),
             state: NodeState::Creating,
-            state_changed: step.now,
+            state_changed: context.now,
             phase: None,
             scheduling: SchedulingState::Enabled,
             leaving: None,
-            allocated: step.now,
+            allocated: context.now,
             booted: None,
             start_task: None,
             errors: Vec::new(),
@@ -155,19 +155,19 @@ impl Cluster {
         };
 
         pool.record.next_node_number = pool.record.next_node_number.saturating_add(1);
-        pool.store(step, PoolChange::Status);
-        step.put(keys::node(record.account, key), &record);
-        self.nodes.insert(key, Node::new(record));
+        pool.store(context, PoolRowChange::Status);
+        context.put(keys::node(record.account, key), &record);
+        self.nodes.insert(key, IndexedNode::new(record));
         // Cannot fail: the host and the pool were found above.
-        let _ = self.enter_node(key);
+        let _ = self.index_node(key);
 
-        step.pools.insert(pool_key);
-        step.event(Event::NodeGranted(key));
-        Ok(Outcome::NodeGranted(key))
+        context.pools.insert(pool_key);
+        context.event(StateEvent::NodeGranted(key));
+        Ok(CommandOutcome::NodeGranted(key))
     }
 
     /// Enters a node into the indexes of its pool and host.
-    pub(in crate::state) fn enter_node(&mut self, key: NodeKey) -> Result<(), LoadError> {
+    pub(in crate::state) fn index_node(&mut self, key: NodeKey) -> Result<(), LoadError> {
         let missing = || LoadError::Inconsistent(format!("node {key} has no pool or no host"));
         let node = self.nodes.get(key).ok_or_else(missing)?;
         let has_host = !node.has_no_host();
@@ -189,7 +189,7 @@ impl Cluster {
         pool.nodes.insert(key);
         pool.by_name.insert(node.id.clone(), key);
         pool.in_order.insert((node.allocated, node.id.clone()), key);
-        pool.counts.shift(node.dedicated, node.state, 1);
+        pool.counts.adjust(node.dedicated, node.state, 1);
         pool.leaving[usize::from(!node.dedicated)] += u32::from(is_leaving);
         if let Some(node) = self.nodes.get_mut(key) {
             node.millicores_per_slot = millicores_per_slot;
@@ -199,16 +199,19 @@ impl Cluster {
 
     pub(in crate::state) fn revoke_node(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         key: NodeKey,
         option: DeallocationOption,
     ) -> Reply {
         let node =
             self.nodes.get_mut(key).ok_or_else(|| Refusal::new(RefusalCode::NodeNotFound))?;
         let was_leaving = node.is_leaving();
-        let is_weaker = node.record.leaving.is_some_and(|old| strength(old) >= strength(option));
+        let is_weaker = node
+            .record
+            .leaving
+            .is_some_and(|old| deallocation_precedence(old) >= deallocation_precedence(option));
         if was_leaving && is_weaker {
-            return Ok(Outcome::Done);
+            return Ok(CommandOutcome::Done);
         }
 
         if !is_weaker {
@@ -218,22 +221,26 @@ impl Cluster {
             pool.leaving[usize::from(!node.record.dedicated)] += 1;
         }
 
-        step.node_rows.insert(key);
-        step.nodes.insert(key);
+        context.node_rows.insert(key);
+        context.nodes.insert(key);
 
         // Removal cancels a pending reimage. A node without a host is removed immediately.
-        let is_nowhere = self.has_no_host(key);
-        self.forget_renewal(step, key);
-        self.end_attempts_of(
-            step,
+        let has_no_host = self.has_no_host(key);
+        self.clear_transition(context, key);
+        self.end_node_attempts(
+            context,
             key,
-            if is_nowhere { NodeWork::Gone } else { NodeWork::Leaving },
+            if has_no_host { AttemptEndCause::Gone } else { AttemptEndCause::Leaving },
         );
-        Ok(Outcome::Done)
+        Ok(CommandOutcome::Done)
     }
 
     /// Cancels the removal of a node that still waits for its tasks (`stopresize`).
-    pub(in crate::state) fn keep_node(&mut self, step: &mut Step, key: NodeKey) {
+    pub(in crate::state) fn cancel_node_removal(
+        &mut self,
+        context: &mut ApplyContext,
+        key: NodeKey,
+    ) {
         let Some(node) = self.nodes.get_mut(key) else { return };
         if !node.is_leaving() || wants_revoke(&node.record, node.load) {
             return;
@@ -243,33 +250,37 @@ impl Cluster {
         if let Some(pool) = self.pools.get_mut(&node.record.pool) {
             let leaving = &mut pool.leaving[usize::from(!node.record.dedicated)];
             *leaving = leaving.saturating_sub(1);
-            step.freed.insert((key, node.record.pool));
+            context.freed.insert((key, node.record.pool));
         }
 
-        self.drop_cursor(step, CursorKey::Node(key));
-        step.node_rows.insert(key);
-        step.nodes.insert(key);
+        self.drop_cursor(context, CursorKey::Node(key));
+        context.node_rows.insert(key);
+        context.nodes.insert(key);
     }
 
     /// Handles a node that its host has wiped, or whose host is gone for good. All attempts that it
     /// still held have ended.
-    pub(in crate::state) fn node_gone(&mut self, step: &mut Step, key: NodeKey) -> Reply {
+    pub(in crate::state) fn node_gone(
+        &mut self,
+        context: &mut ApplyContext,
+        key: NodeKey,
+    ) -> Reply {
         let node = self.nodes.get(key).ok_or_else(|| Refusal::new(RefusalCode::NodeNotFound))?;
-        let is_unasked = match node.renewal {
+        let is_unexpected = match node.transition {
             None => node.record.leaving.is_none(),
             Some(NodeTransition::Rebooting { .. }) => true,
-            Some(renewal) => renewal.has_no_host(),
+            Some(transition) => transition.has_no_host(),
         };
-        if is_unasked {
-            self.refill_pool(step, node.record.pool);
+        if is_unexpected {
+            self.refill_pool(context, node.record.pool);
         }
 
-        self.end_attempts_of(step, key, NodeWork::Gone);
-        Ok(Outcome::Done)
+        self.end_node_attempts(context, key, AttemptEndCause::Gone);
+        Ok(CommandOutcome::Done)
     }
 
-    pub(in crate::state) fn remove_node(&mut self, step: &mut Step, key: NodeKey) {
-        self.drop_cursor(step, CursorKey::Node(key));
+    pub(in crate::state) fn remove_node(&mut self, context: &mut ApplyContext, key: NodeKey) {
+        self.drop_cursor(context, CursorKey::Node(key));
         let Some(node) = self.nodes.remove(key) else { return };
         let record = node.record.clone();
 
@@ -281,48 +292,48 @@ impl Cluster {
             pool.nodes.remove(&key);
             pool.by_name.remove(&record.id);
             pool.in_order.remove(&(record.allocated, record.id.clone()));
-            pool.counts.shift(record.dedicated, record.state, -1);
+            pool.counts.adjust(record.dedicated, record.state, -1);
             let leaving = &mut pool.leaving[usize::from(!record.dedicated)];
             *leaving = leaving.saturating_sub(u32::from(node.is_leaving()));
 
             let departed = DepartedNode { pool: pool.record.id.clone(), id: record.id };
-            step.put(keys::departed(key), &departed);
-            self.departed.insert(key, departed);
-            if step.version >= crate::state::ClusterVersion::V12 {
-                step.put(keys::departed_host(key), &record.host);
+            context.put(keys::departed_node(key), &departed);
+            self.departed_nodes.insert(key, departed);
+            if context.version >= crate::state::ClusterVersion::V12 {
+                context.put(keys::departed_host(key), &record.host);
                 self.departed_hosts.insert(key, record.host);
             }
         }
 
-        if self.departed.len() > DEPARTED_MAX
-            && let Some((oldest, _)) = self.departed.pop_first()
+        if self.departed_nodes.len() > DEPARTED_MAX
+            && let Some((oldest, _)) = self.departed_nodes.pop_first()
         {
-            step.delete(keys::departed(oldest));
+            context.delete(keys::departed_node(oldest));
             if self.departed_hosts.remove(&oldest).is_some() {
-                step.delete(keys::departed_host(oldest));
+                context.delete(keys::departed_host(oldest));
             }
         }
 
-        if node.renewal.is_some() {
-            step.delete(keys::renewal(key));
+        if node.transition.is_some() {
+            context.delete(keys::renewal(key));
         }
-        step.delete(keys::node(record.account, key));
+        context.delete(keys::node(record.account, key));
 
-        step.node_rows.remove(&key);
-        step.nodes.remove(&key);
-        step.freed.remove(&(key, record.pool));
-        step.pools.insert(record.pool);
+        context.node_rows.remove(&key);
+        context.nodes.remove(&key);
+        context.freed.remove(&(key, record.pool));
+        context.pools.insert(record.pool);
 
-        step.event(Event::NodeRemoved { pool: record.pool, node: key });
-        step.event(Event::HostsChanged);
+        context.event(StateEvent::NodeRemoved { pool: record.pool, node: key });
+        context.event(StateEvent::HostsChanged);
 
-        self.replace_node(step, &node);
-        self.after_node(step, record.host);
+        self.replace_node(context, &node);
+        self.on_node_removed(context, record.host);
     }
 
     pub(in crate::state) fn report_node(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         key: NodeKey,
         phase: NodePhase,
         start_task: Option<&StartTaskInfo>,
@@ -332,44 +343,44 @@ impl Cluster {
             self.nodes.get_mut(key).ok_or_else(|| Refusal::new(RefusalCode::NodeNotFound))?;
         let became_ready = phase == NodePhase::Ready && node.record.phase != Some(NodePhase::Ready);
         let was_broken = is_broken(node.record.phase, &node.record.errors);
-        let broke = is_broken(Some(phase), errors) && !was_broken;
+        let became_broken = is_broken(Some(phase), errors) && !was_broken;
 
         if node.record.phase.is_none() || phase == NodePhase::Starting {
-            node.record.booted.get_or_insert(step.now);
+            node.record.booted.get_or_insert(context.now);
         }
         node.record.phase = Some(phase);
         node.record.start_task = start_task.cloned();
         node.record.errors = errors.to_vec();
         let pool = node.record.pool;
 
-        let returns =
-            matches!(node.renewal, Some(NodeTransition::Returning | NodeTransition::Starting));
-        step.node_rows.insert(key);
-        step.nodes.insert(key);
+        let is_returning =
+            matches!(node.transition, Some(NodeTransition::Returning | NodeTransition::Starting));
+        context.node_rows.insert(key);
+        context.nodes.insert(key);
 
-        if returns {
-            self.forget_renewal(step, key);
+        if is_returning {
+            self.clear_transition(context, key);
         }
         if became_ready {
-            step.freed.insert((key, pool));
+            context.freed.insert((key, pool));
         }
-        if broke {
-            self.end_attempts_of(step, key, NodeWork::Unusable);
+        if became_broken {
+            self.end_node_attempts(context, key, AttemptEndCause::Unusable);
         }
-        Ok(Outcome::Done)
+        Ok(CommandOutcome::Done)
     }
 
     /// Everything that a dispatcher needs about a node, in one lookup: a dispatcher checks
     /// thousands of nodes a second.
-    pub fn carrier(&self, key: NodeKey) -> Option<DispatchNode<'_>> {
+    pub fn dispatch_node(&self, key: NodeKey) -> Option<DispatchNode<'_>> {
         let node = self.nodes.get(key)?;
-        let accepts = self.accepts(node);
+        let accepts = self.accepts_tasks(node);
         let has_subtasks = !node.subtasks.is_empty();
         Some(DispatchNode { record: &node.record, load: node.load, accepts, has_subtasks })
     }
 
     /// Whether new tasks may be given to the node.
-    pub(in crate::state) fn accepts(&self, node: &Node) -> bool {
+    pub(in crate::state) fn accepts_tasks(&self, node: &IndexedNode) -> bool {
         matches!(node.record.state, NodeState::Idle | NodeState::Running)
             && node.record.leaving.is_none()
             && node.record.scheduling == SchedulingState::Enabled
@@ -378,44 +389,45 @@ impl Cluster {
 
     /// Recomputes the node state that the API shows, and continues a pending removal once no tasks
     /// delay it.
-    pub(in crate::state) fn settle_node(&mut self, step: &mut Step, key: NodeKey) {
+    pub(in crate::state) fn settle_node(&mut self, context: &mut ApplyContext, key: NodeKey) {
         let Some(node) = self.nodes.get_mut(key) else { return };
         let host =
             self.hosts.get(&node.record.host).map_or(HostState::Lost, |host| host.record.state);
-        if host == HostState::Lost && matches!(node.renewal, Some(NodeTransition::Rebooting { .. }))
+        if host == HostState::Lost
+            && matches!(node.transition, Some(NodeTransition::Rebooting { .. }))
         {
             // The node's attempts have ended; cancel the reboot and treat the node like any other
             // lost node.
             node.record.leaving = None;
-            step.node_rows.insert(key);
-            self.forget_renewal(step, key);
+            context.node_rows.insert(key);
+            self.clear_transition(context, key);
         }
 
         let Some(node) = self.nodes.get(key) else { return };
         let state = derive_state(node, host);
-        let busy = self.cursors.contains_key(&CursorKey::Node(key));
-        if wants_revoke(&node.record, node.load) && host == HostState::Lost && !busy {
+        let has_cursor = self.cursors.contains_key(&CursorKey::Node(key));
+        if wants_revoke(&node.record, node.load) && host == HostState::Lost && !has_cursor {
             // Treat the node as wiped, because a lost host cannot confirm the wipe. The host learns
             // of the removal when it returns.
-            self.end_attempts_of(step, key, NodeWork::Gone);
+            self.end_node_attempts(context, key, AttemptEndCause::Gone);
             return;
         }
 
-        let old = node.record.state;
-        if state == old {
+        let old_state = node.record.state;
+        if state == old_state {
             return;
         }
 
         let Some(node) = self.nodes.get_mut(key) else { return };
         node.record.state = state;
-        node.record.state_changed = step.now;
-        step.node_rows.insert(key);
+        node.record.state_changed = context.now;
+        context.node_rows.insert(key);
 
         let record = &node.record;
         let pool_key = record.pool;
         if let Some(pool) = self.pools.get_mut(&pool_key) {
-            pool.counts.shift(record.dedicated, old, -1);
-            pool.counts.shift(record.dedicated, state, 1);
+            pool.counts.adjust(record.dedicated, old_state, -1);
+            pool.counts.adjust(record.dedicated, state, 1);
         }
 
         match state {
@@ -426,13 +438,13 @@ impl Cluster {
             | NodeState::Deallocating
                 if wants_revoke(record, node.load) =>
             {
-                step.event(Event::NodeLeaving(key));
+                context.event(StateEvent::NodeLeaving(key));
             }
             NodeState::Idle => {
-                step.freed.insert((key, pool_key));
+                context.freed.insert((key, pool_key));
             }
-            NodeState::Running if !matches!(old, NodeState::Idle) => {
-                step.freed.insert((key, pool_key));
+            NodeState::Running if !matches!(old_state, NodeState::Idle) => {
+                context.freed.insert((key, pool_key));
             }
             _ => {}
         }

@@ -5,17 +5,17 @@
 //! assignment to a node until its processes have ended, so neither a machine nor a limit is ever
 //! promised twice, whichever pools, nodes and hosts share it.
 
+use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
-use crate::state::index::{Job, Node};
+use crate::state::index::{IndexedJob, IndexedNode};
 use crate::state::records::TaskRecord;
-use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
-use crate::state::rows::JobChange;
-use crate::state::step::Step;
+use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
+use crate::state::rows::JobRowChange;
 use crate::state::tasks::wait_reason::WaitReason;
 use crate::state::{INSTANCES_MAX, keys};
 use lote_types::model::{
-    AccountId, AttemptOutcome, Demand, Grant, HostCapacity, HostKey, JobId, JobKey, Machine,
-    NodeKey, Resources, TaskKey,
+    AccountId, AttemptOutcome, Grant, HostCapacity, HostKey, JobId, JobKey, Machine, NodeKey,
+    Resources, TaskKey, TaskResources,
 };
 use lote_types::spec::TaskSpec;
 use std::cmp::Reverse;
@@ -24,24 +24,25 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Maximum number of named limits in the cluster.
 const LIMITS_MAX: usize = 1_000;
 /// Maximum length of a limit's name, in bytes.
-const NAME_MAX: usize = 64;
+const NAME_BYTES_MAX: usize = 64;
 /// Maximum number of limits that one job may name.
-const NAMED_MAX: usize = 16;
+const LIMITS_PER_JOB_MAX: usize = 16;
 
 pub(in crate::state) fn check_limit_name(name: &str) -> Result<(), Refusal> {
-    let is_name = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-    if !name.is_empty() && name.len() <= NAME_MAX && name.bytes().all(is_name) {
+    let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    if !name.is_empty() && name.len() <= NAME_BYTES_MAX && name.bytes().all(is_name_byte) {
         return Ok(());
     }
 
-    let why =
-        format!("`{name}` cannot name a limit: 1 to {NAME_MAX} letters, digits, - _ and . do.");
-    Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why))
+    let reason = format!(
+        "`{name}` cannot name a limit: 1 to {NAME_BYTES_MAX} letters, digits, - _ and . do."
+    );
+    Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(reason))
 }
 
 /// The machine resources and limits that one task holds, or will hold.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Claim {
+pub struct ResourceClaim {
     pub(super) host: HostKey,
     pub(super) resources: Resources,
     pub(super) limits: Vec<String>,
@@ -55,10 +56,10 @@ pub struct TakenResources {
 }
 
 impl TakenResources {
-    pub fn take(&mut self, claim: &Claim) {
+    pub fn take(&mut self, claim: &ResourceClaim) {
         if !claim.resources.is_nothing() {
-            let of_host = self.hosts.entry(claim.host).or_default();
-            *of_host = of_host.plus(&claim.resources);
+            let on_host = self.hosts.entry(claim.host).or_default();
+            *on_host = on_host.plus(&claim.resources);
         }
 
         for name in &claim.limits {
@@ -67,10 +68,10 @@ impl TakenResources {
     }
 
     /// Releases a claim, and removes entries that drop to zero.
-    pub fn give_back(&mut self, claim: &Claim) {
-        if let Some(of_host) = self.hosts.get_mut(&claim.host) {
-            *of_host = of_host.minus(&claim.resources);
-            if of_host.is_nothing() {
+    pub fn release(&mut self, claim: &ResourceClaim) {
+        if let Some(on_host) = self.hosts.get_mut(&claim.host) {
+            *on_host = on_host.minus(&claim.resources);
+            if on_host.is_nothing() {
                 self.hosts.remove(&claim.host);
             }
         }
@@ -85,11 +86,11 @@ impl TakenResources {
         }
     }
 
-    fn of_host(&self, host: HostKey) -> Resources {
+    fn on_host(&self, host: HostKey) -> Resources {
         self.hosts.get(&host).copied().unwrap_or_default()
     }
 
-    fn of_limit(&self, name: &str) -> u32 {
+    fn limit_usage(&self, name: &str) -> u32 {
         self.limits.get(name).copied().unwrap_or(0)
     }
 }
@@ -100,7 +101,7 @@ pub(in crate::state) struct ResourceAccounting {
     /// For each named limit, the maximum number of tasks that may hold it at once.
     limits: BTreeMap<String, u32>,
     /// The raised memory limit, in MiB, of each task that ran out of memory.
-    grown: BTreeMap<TaskKey, u64>,
+    raised_memory_mib: BTreeMap<TaskKey, u64>,
     /// The last job that was made before cluster version 11, once the cluster is at that version.
     pub last_released_job: Option<JobKey>,
     /// The resources in use. This field and those below are derived from the records and not
@@ -109,7 +110,7 @@ pub(in crate::state) struct ResourceAccounting {
     pub(super) machines: BTreeMap<HostKey, Machine>,
     by_machine: BTreeMap<String, BTreeSet<HostKey>>,
     /// The hosts that know the type of their GPUs.
-    pub(super) typed: BTreeSet<HostKey>,
+    pub(super) hosts_with_gpu_type: BTreeSet<HostKey>,
     /// Whether any task released resources during the current command.
     pub(super) has_released: bool,
 }
@@ -117,23 +118,23 @@ pub(in crate::state) struct ResourceAccounting {
 impl ResourceAccounting {
     /// The stored data, for the state hash; `None` if it is empty, as in most clusters.
     pub fn stored(&self) -> Option<impl std::fmt::Debug> {
-        let is_something = !self.limits.is_empty() || !self.grown.is_empty();
-        is_something.then_some((&self.limits, &self.grown))
+        let has_data = !self.limits.is_empty() || !self.raised_memory_mib.is_empty();
+        has_data.then_some((&self.limits, &self.raised_memory_mib))
     }
 
-    pub fn load_limit(&mut self, name: &[u8], most: u32) -> Result<(), String> {
+    pub fn load_limit(&mut self, name: &[u8], max: u32) -> Result<(), String> {
         let name = std::str::from_utf8(name).map_err(|error| error.to_string())?;
-        self.limits.insert(name.to_owned(), most);
+        self.limits.insert(name.to_owned(), max);
         Ok(())
     }
 
-    pub fn load_grown(&mut self, task: TaskKey, memory_mib: u64) {
-        self.grown.insert(task, memory_mib);
+    pub fn load_raised_memory(&mut self, task: TaskKey, memory_mib: u64) {
+        self.raised_memory_mib.insert(task, memory_mib);
     }
 
     /// Records the machine that a host reports, replacing its earlier report.
-    pub fn enter_host(&mut self, host: HostKey, capacity: &HostCapacity) {
-        self.typed.remove(&host);
+    pub fn index_host(&mut self, host: HostKey, capacity: &HostCapacity) {
+        self.hosts_with_gpu_type.remove(&host);
         if let Some(old) = self.machines.remove(&host)
             && let Some(hosts) = self.by_machine.get_mut(&old.id)
         {
@@ -144,7 +145,7 @@ impl ResourceAccounting {
         }
 
         if let Some(machine) = Machine::of(capacity) {
-            self.typed
+            self.hosts_with_gpu_type
                 .extend((machine.has.gpus > 0 && capacity.gpu_type().is_some()).then_some(host));
             self.by_machine.entry(machine.id.clone()).or_default().insert(host);
             self.machines.insert(host, machine);
@@ -159,23 +160,27 @@ impl ResourceAccounting {
     }
 
     /// The machine resources that a host offers; zero if it does not report its machine.
-    pub fn has(&self, host: HostKey) -> Resources {
+    pub fn total_resources(&self, host: HostKey) -> Resources {
         self.machines.get(&host).map(|machine| machine.has).unwrap_or_default()
     }
 
-    /// The resources reserved on a host's machine, plus `more`: reservations that are not yet
+    /// The resources reserved on a host's machine, plus `pending`: reservations that are not yet
     /// recorded in the cluster state.
-    pub fn taken_on(&self, host: HostKey, more: &TakenResources) -> Resources {
+    pub fn taken_on(&self, host: HostKey, pending: &TakenResources) -> Resources {
         self.hosts_of_machine(host).fold(Resources::default(), |sum, host| {
-            sum.plus(&self.taken.of_host(host)).plus(&more.of_host(host))
+            sum.plus(&self.taken.on_host(host)).plus(&pending.on_host(host))
         })
     }
 
-    /// The total and the free resources of a host's machine. `more` holds reservations not yet
+    /// The total and the free resources of a host's machine. `pending` holds reservations not yet
     /// recorded in the cluster state.
-    fn of_machine(&self, host: HostKey, more: &TakenResources) -> Option<(Resources, Resources)> {
-        let has = self.machines.get(&host)?.has;
-        Some((has, has.minus(&self.taken_on(host, more))))
+    fn total_and_free(
+        &self,
+        host: HostKey,
+        pending: &TakenResources,
+    ) -> Option<(Resources, Resources)> {
+        let total = self.machines.get(&host)?.has;
+        Some((total, total.minus(&self.taken_on(host, pending))))
     }
 }
 
@@ -198,8 +203,8 @@ pub(in crate::state) enum ResourceShortage {
 /// missing GPUs, cores and memory.
 type Closeness = (u8, Reverse<(u32, u32, u64)>);
 
-impl Job {
-    pub fn request(&self) -> Option<&Demand> {
+impl IndexedJob {
+    pub fn request(&self) -> Option<&TaskResources> {
         self.record.spec.request.as_deref()
     }
 
@@ -214,14 +219,14 @@ impl Cluster {
     /// Sets the resource request for each task of a job. Refuses if the job already has tasks.
     pub(in crate::state) fn request_resources(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         id: &JobId,
-        request: &Demand,
+        request: &TaskResources,
     ) -> Reply {
         let refuse =
-            |why: String| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
+            |reason: String| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(reason));
 
-        let key = self.job_takes_tasks(step, id)?;
+        let key = self.find_job_accepting_tasks(context, id)?;
         let Some(job) = self.jobs.get(&key) else { return Err(RefusalCode::JobNotFound.into()) };
         if !job.tasks.is_empty() || !job.arrays.is_empty() {
             return refuse(
@@ -234,38 +239,40 @@ impl Cluster {
             return Err(RefusalCode::JobNotFound.into());
         };
         job.record.spec_mut().request = Some(request);
-        job.store(step, JobChange::Request);
+        job.store(context, JobRowChange::Request);
 
-        Ok(Outcome::Record(job.record.version))
+        Ok(CommandOutcome::Record(job.record.version))
     }
 
     /// Validates a resource request and returns the normalised form that the job stores.
-    pub fn read_request(&self, request: &Demand) -> Result<Box<Demand>, Refusal> {
+    pub fn read_request(&self, request: &TaskResources) -> Result<Box<TaskResources>, Refusal> {
         let refuse =
-            |why: String| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
+            |reason: String| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(reason));
 
         if let Some(missing) =
-            request.limits.iter().find(|name| !self.supplies.limits.contains_key(*name))
+            request.limits.iter().find(|name| !self.resource_accounting.limits.contains_key(*name))
         {
             return refuse(format!(
                 "There is no limit `{missing}`; `lote limit set {missing} N` makes it."
             ));
         }
 
-        if request.limits.len() > NAMED_MAX {
+        if request.limits.len() > LIMITS_PER_JOB_MAX {
             return refuse(format!(
-                "A job can name {NAMED_MAX} limits, not {}.",
+                "A job can name {LIMITS_PER_JOB_MAX} limits, not {}.",
                 request.limits.len()
             ));
         }
 
-        let is_type = |name: &String| {
-            name.len() <= NAME_MAX
+        let is_valid_type = |name: &String| {
+            name.len() <= NAME_BYTES_MAX
                 && name.contains(char::is_alphanumeric)
                 && !name.contains(char::is_control)
         };
-        if let Some(name) =
-            request.gpu_type.as_ref().filter(|name| !is_type(name) || request.resources.gpus == 0)
+        if let Some(name) = request
+            .gpu_type
+            .as_ref()
+            .filter(|name| !is_valid_type(name) || request.resources.gpus == 0)
         {
             return refuse(format!(
                 "{name:?} is no type of GPUs to ask for; write a type and a number, like `a100:2`."
@@ -299,58 +306,60 @@ impl Cluster {
     /// Sets how many tasks of all jobs may hold the limit at a time; `None` removes the limit.
     pub(in crate::state) fn set_limit(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         name: &str,
-        most: Option<u32>,
+        max: Option<u32>,
     ) -> Reply {
         let refuse =
-            |why: String| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
+            |reason: String| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(reason));
 
         check_limit_name(name)?;
-        match most {
+        match max {
             Some(_)
-                if self.supplies.limits.len() >= LIMITS_MAX
-                    && !self.supplies.limits.contains_key(name) =>
+                if self.resource_accounting.limits.len() >= LIMITS_MAX
+                    && !self.resource_accounting.limits.contains_key(name) =>
             {
                 return refuse(format!("There are {LIMITS_MAX} limits already."));
             }
-            Some(most) => {
-                self.supplies.limits.insert(name.to_owned(), most);
-                step.put(keys::limit(name), &most);
+            Some(max) => {
+                self.resource_accounting.limits.insert(name.to_owned(), max);
+                context.put(keys::limit(name), &max);
             }
-            None if self.supplies.limits.remove(name).is_some() => {
-                step.delete(keys::limit(name));
-                if self.shares.remove(name).is_some() {
-                    step.delete(keys::share(name));
+            None if self.resource_accounting.limits.remove(name).is_some() => {
+                context.delete(keys::limit(name));
+                if self.user_limits.remove(name).is_some() {
+                    context.delete(keys::user_limit(name));
                 }
             }
             None => return refuse(format!("There is no limit `{name}`.")),
         }
 
-        Ok(Outcome::Done)
+        Ok(CommandOutcome::Done)
     }
 
     /// The raised memory limit in MiB for retrying a task that ran out of memory; `None` if there
     /// is no such retry.
-    pub(in crate::state) fn grows_to(
+    pub(in crate::state) fn memory_for_retry(
         &self,
         task: TaskKey,
         outcome: &AttemptOutcome,
     ) -> Option<u64> {
         let AttemptOutcome::OverMemory { limit_mib, .. } = outcome else { return None };
-        self.next_memory(task, *limit_mib)
+        self.next_memory_limit(task, *limit_mib)
     }
 
-    fn next_memory(&self, task: TaskKey, limit_mib: u64) -> Option<u64> {
+    fn next_memory_limit(&self, task: TaskKey, limit_mib: u64) -> Option<u64> {
         let job = self.jobs.get(&self.tasks.get(task)?.job)?;
         // Never raise a multi-node task's memory: its other machines may still hold claims of the
         // old size.
-        let grows = |demand: &&Demand| demand.memory_growth > 1 && !self.gangs.contains_key(&task);
+        let grows =
+            |demand: &&TaskResources| demand.memory_growth > 1 && !self.gangs.contains_key(&task);
         let growth = job.request().filter(grows)?.memory_growth;
 
         let pool = self.accounts.get(&job.record.account)?.pools.get(&job.record.spec.pool)?;
         let nodes = self.pools.get(pool)?.nodes.iter().filter_map(|node| self.nodes.get(*node));
-        let machines = nodes.filter_map(|node| self.supplies.machines.get(&node.record.host));
+        let machines =
+            nodes.filter_map(|node| self.resource_accounting.machines.get(&node.record.host));
         let largest = machines.map(|machine| machine.has.memory_mib).max()?;
 
         let next = limit_mib.saturating_mul(growth.into()).min(largest);
@@ -358,26 +367,35 @@ impl Cluster {
     }
 
     /// Stores a task's increased memory. Call this only after the previous attempt has ended.
-    pub(in crate::state) fn grow(&mut self, step: &mut Step, task: TaskKey, memory_mib: u64) {
+    pub(in crate::state) fn raise_memory(
+        &mut self,
+        context: &mut ApplyContext,
+        task: TaskKey,
+        memory_mib: u64,
+    ) {
         let Some(account) = self.tasks.get(task).map(|task| task.account) else { return };
-        step.put(keys::task_memory(account, task), &memory_mib);
-        self.supplies.grown.insert(task, memory_mib);
+        context.put(keys::task_memory(account, task), &memory_mib);
+        self.resource_accounting.raised_memory_mib.insert(task, memory_mib);
     }
 
     /// Forgets the increased memory of a removed task.
-    pub(in crate::state) fn forget_grown(
+    pub(in crate::state) fn forget_raised_memory(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         account: AccountId,
         task: TaskKey,
     ) {
-        if self.supplies.grown.remove(&task).is_some() {
-            step.delete(keys::task_memory(account, task));
+        if self.resource_accounting.raised_memory_mib.remove(&task).is_some() {
+            context.delete(keys::task_memory(account, task));
         }
     }
 
-    pub(in crate::state) fn wanted(&self, request: &Demand, task: TaskKey) -> Resources {
-        let memory_mib = self.supplies.grown.get(&task).copied();
+    pub(in crate::state) fn requested_resources(
+        &self,
+        request: &TaskResources,
+        task: TaskKey,
+    ) -> Resources {
+        let memory_mib = self.resource_accounting.raised_memory_mib.get(&task).copied();
         Resources {
             memory_mib: memory_mib.unwrap_or(request.resources.memory_mib),
             ..request.resources
@@ -386,66 +404,67 @@ impl Cluster {
 
     /// Whether the task once exceeded its memory, and now gets more than the other tasks of its
     /// job.
-    pub(in crate::state) fn has_grown(&self, task: TaskKey) -> bool {
-        self.supplies.grown.contains_key(&task)
+    pub(in crate::state) fn has_raised_memory(&self, task: TaskKey) -> bool {
+        self.resource_accounting.raised_memory_mib.contains_key(&task)
     }
 
-    /// Why a task cannot start on a node that has enough slots. `more` holds reservations not yet
-    /// recorded in the cluster state.
-    pub(in crate::state) fn lack(
+    /// Why a task cannot start on a node that has enough slots. `pending` holds reservations not
+    /// yet recorded in the cluster state.
+    pub(in crate::state) fn find_shortage(
         &self,
-        job: &Job,
+        job: &IndexedJob,
         task: &TaskRecord,
-        node: &Node,
-        more: &TakenResources,
+        node: &IndexedNode,
+        pending: &TakenResources,
     ) -> Option<ResourceShortage> {
-        let wanted = self.claimed_on(job, task.key, job.needs(task), node)?;
+        let needed = self.claimed_on(job, task.key, job.node_requirements(task), node)?;
         for name in job.limits() {
-            if let Some(most) = self.limit_reached(name, 0) {
-                return Some(ResourceShortage::Limit { name: name.clone(), most });
+            if let Some(max) = self.limit_reached(name, 0) {
+                return Some(ResourceShortage::Limit { name: name.clone(), most: max });
             }
         }
 
-        if wanted.is_nothing() {
+        if needed.is_nothing() {
             return None;
         }
-        match self.supplies.of_machine(node.record.host, more) {
+        match self.resource_accounting.total_and_free(node.record.host, pending) {
             None => Some(ResourceShortage::Unknown),
-            Some((_, free)) if wanted.fit_in(&free) => None,
-            Some((has, free)) => Some(ResourceShortage::Resources { has, free }),
+            Some((_, free)) if needed.fit_in(&free) => None,
+            Some((total, free)) => Some(ResourceShortage::Resources { has: total, free }),
         }
     }
 
-    /// Returns a named limit's maximum if the limit is exhausted, counting `more` extra units as
+    /// Returns a named limit's maximum if the limit is exhausted, counting `pending` extra units as
     /// taken. `None` for a removed limit.
-    pub fn limit_reached(&self, name: &str, more: u32) -> Option<u32> {
-        let most = self.supplies.limits.get(name).copied()?;
-        (self.supplies.taken.of_limit(name).saturating_add(more) >= most).then_some(most)
+    pub fn limit_reached(&self, name: &str, pending: u32) -> Option<u32> {
+        let max = self.resource_accounting.limits.get(name).copied()?;
+        (self.resource_accounting.taken.limit_usage(name).saturating_add(pending) >= max)
+            .then_some(max)
     }
 
     /// Explains why a task that needs `machines` machines cannot start although slots are free.
     /// Describes the node that fits best.
-    pub(in crate::state) fn explain_lack<'a>(
+    pub(in crate::state) fn explain_shortage<'a>(
         &self,
-        job: &Job,
+        job: &IndexedJob,
         task: &TaskRecord,
         machines: u16,
-        nodes: impl Iterator<Item = &'a Node>,
+        nodes: impl Iterator<Item = &'a IndexedNode>,
     ) -> Option<WaitReason> {
         let mut best: Option<(Closeness, WaitReason)> = None;
         let mut large_enough = 0_u16;
         let mut with_room = 0_u16;
 
         for node in nodes {
-            let needs = self.claimed_on(job, task.key, job.needs(task), node)?;
-            let missing = |there: &Resources| {
-                let Resources { cores, memory_mib, gpus } = needs.minus(there);
+            let needs = self.claimed_on(job, task.key, job.node_requirements(task), node)?;
+            let missing = |available: &Resources| {
+                let Resources { cores, memory_mib, gpus } = needs.minus(available);
                 Reverse((gpus, cores, memory_mib))
             };
 
-            let found = match self.lack(job, task, node, &TakenResources::default()) {
-                Some(ResourceShortage::Limit { name, most }) => {
-                    return Some(WaitReason::Limit { name, most });
+            let candidate = match self.find_shortage(job, task, node, &TakenResources::default()) {
+                Some(ResourceShortage::Limit { name, most: max }) => {
+                    return Some(WaitReason::Limit { name, most: max });
                 }
                 Some(ResourceShortage::Unknown) => {
                     ((0, missing(&needs)), WaitReason::MachineUnknown)
@@ -464,8 +483,8 @@ impl Cluster {
                 }
             };
 
-            if best.as_ref().is_none_or(|best| found.0 > best.0) {
-                best = Some(found);
+            if best.as_ref().is_none_or(|best| candidate.0 > best.0) {
+                best = Some(candidate);
             }
         }
 
@@ -484,14 +503,14 @@ impl Cluster {
     /// cluster version 11.
     pub(in crate::state) fn check_request(
         &self,
-        job: &Job,
+        job: &IndexedJob,
         task: &TaskSpec,
     ) -> Result<(), Refusal> {
         match job.request() {
             Some(_) if task.multi_instance.is_some() && !self.has_new_claims(job) => {
-                let why = "Tasks of a job that asks for cores, memory, GPUs or limits cannot be \
+                let reason = "Tasks of a job that asks for cores, memory, GPUs or limits cannot be \
                            multi-instance tasks.";
-                Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why))
+                Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(reason))
             }
             _ => Ok(()),
         }
@@ -506,38 +525,40 @@ impl Cluster {
         let Some(request) = request else { return Grant::default() };
 
         let part = node.and_then(|node| self.part_on(task, node));
-        let mut resources = part.map_or_else(|| self.wanted(request, task), |part| part.resources);
+        let mut resources =
+            part.map_or_else(|| self.requested_resources(request, task), |part| part.resources);
 
         let node = node.and_then(|node| self.node(node));
         if let Some(node) =
-            node.filter(|node| request.is_exclusive && self.is_of_machines(node.pool))
+            node.filter(|node| request.is_exclusive && self.is_per_machine_pool(node.pool))
         {
             // The task gets all cores and GPUs. Its memory is limited only if it asked for an
             // amount.
-            resources =
-                resources.at_least(&Resources { memory_mib: 0, ..self.supplies.has(node.host) });
+            resources = resources.at_least(&Resources {
+                memory_mib: 0,
+                ..self.resource_accounting.total_resources(node.host)
+            });
         }
 
-        let has_more_to_come = self.next_memory(task, resources.memory_mib).is_some();
+        let has_more_to_come = self.next_memory_limit(task, resources.memory_mib).is_some();
         Grant { resources, has_more_to_come }
     }
 
     /// The cluster-wide limits: each with its name, its maximum and the units in use.
     pub fn limits(&self) -> impl Iterator<Item = (&str, u32, u32)> {
-        self.supplies
-            .limits
-            .iter()
-            .map(|(name, most)| (name.as_str(), *most, self.supplies.taken.of_limit(name)))
+        self.resource_accounting.limits.iter().map(|(name, max)| {
+            (name.as_str(), *max, self.resource_accounting.taken.limit_usage(name))
+        })
     }
 
     /// The total and the free resources of a host's machine, if the host reports them.
     pub fn machine_of(&self, host: HostKey) -> Option<(Resources, Resources)> {
-        self.supplies.of_machine(host, &TakenResources::default())
+        self.resource_accounting.total_and_free(host, &TakenResources::default())
     }
 
     /// Whether tasks hold more resources than the host's machine has.
     pub(in crate::state) fn is_overcommitted(&self, host: HostKey) -> bool {
-        let machine = self.supplies.machines.get(&host);
+        let machine = self.resource_accounting.machines.get(&host);
         machine.is_some_and(|machine| !self.peak_claims(host).fit_in(&machine.has))
     }
 }
@@ -550,9 +571,9 @@ mod tests {
 
     const MACHINE: Resources = Resources { cores: 4, memory_mib: 8_192, gpus: 1 };
 
-    fn memory(memory_mib: u64) -> Demand {
+    fn memory(memory_mib: u64) -> TaskResources {
         let resources = Resources { memory_mib, ..Resources::default() };
-        Demand { resources, ..Demand::default() }
+        TaskResources { resources, ..TaskResources::default() }
     }
 
     fn why(w: &World, task: TaskKey) -> String {
@@ -600,7 +621,7 @@ mod tests {
         w.pool("p", 1, 8);
         w.machine("p-host-0", MACHINE);
         let node = w.nodes("p")[0];
-        w.asking_job("j", "p", Demand { memory_growth: 2, ..memory(3_000) });
+        w.asking_job("j", "p", TaskResources { memory_growth: 2, ..memory(3_000) });
         let task = w.task("j", "t");
         for (has, has_more_to_come) in [(3_000, true), (6_000, true), (8_192, false)] {
             let resources = Resources { memory_mib: has, ..Resources::default() };
@@ -624,7 +645,7 @@ mod tests {
         assert_eq!(w.cluster.machine_of(w.node(node).host), Some((MACHINE, MACHINE)));
         w.delete("j").unwrap();
         w.obey();
-        assert!(w.cluster.supplies.stored().is_none());
+        assert!(w.cluster.resource_accounting.stored().is_none());
     }
 
     #[test]
@@ -632,14 +653,15 @@ mod tests {
         let mut w = World::new();
         w.pool("p", 2, 4);
         let nodes = w.nodes("p");
-        let licence = Demand { limits: vec!["arnold".to_owned()], ..Demand::default() };
+        let licence =
+            TaskResources { limits: vec!["arnold".to_owned()], ..TaskResources::default() };
         let ask = |job: &str| Action::JobRequest {
             job: job_id(job),
             request: Box::new(licence.clone().into()),
         };
         w.job("a", "p");
         assert!(w.act(ask("a")).unwrap_err().to_string().contains("lote limit set arnold"));
-        let set = |most| Action::LimitSet { name: "arnold".to_owned(), most };
+        let set = |max| Action::LimitSet { name: "arnold".to_owned(), most: max };
         w.ok(set(Some(2)));
         w.ok(ask("a"));
         w.asking_job("b", "p", licence);

@@ -1,19 +1,19 @@
 //! Applies a pool's rules (`lote pool set`): the default pool, and the time limit and memory that
 //! new jobs and tasks get.
 
-use crate::state::cluster::{Cluster, Event};
-use crate::state::command::{Condition, TaskAdd};
-use crate::state::index::Job;
+use crate::state::apply_context::ApplyContext;
+use crate::state::cluster::{Cluster, StateEvent};
+use crate::state::command::{Precondition, TaskAdd};
+use crate::state::index::IndexedJob;
 use crate::state::jobs::auto_pools::is_auto_pool;
 use crate::state::records::PoolRecord;
-use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
-use crate::state::rows::PoolChange;
-use crate::state::step::Step;
+use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
+use crate::state::rows::PoolRowChange;
+use lote_types::format::duration;
 use lote_types::model::{
     AccountId, JobKey, PoolId, PoolKey, PoolRules, PoolState, Span, TaskConstraints,
 };
 use lote_types::spec::{JobSpec, PoolRulesPatch};
-use lote_types::words::duration;
 use std::sync::{Arc, LazyLock};
 
 pub use lote_types::model::pool::FIRST_POOL;
@@ -21,8 +21,8 @@ pub use lote_types::model::pool::FIRST_POOL;
 /// Maximum number of preemptible QOS names in a pool, and of bytes in each.
 const QOS_MAX: usize = 64;
 
-fn invalid(why: String) -> Refusal {
-    Refusal::new(RefusalCode::InvalidPropertyValue).because(why)
+fn invalid(reason: String) -> Refusal {
+    Refusal::new(RefusalCode::InvalidPropertyValue).because(reason)
 }
 
 fn check_rules(rules: &PoolRules) -> Result<(), Refusal> {
@@ -62,42 +62,43 @@ impl Cluster {
     /// Changes a pool's rules. A pool that becomes the default replaces the previous default.
     pub(in crate::state) fn set_pool_rules(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         id: &PoolId,
         patch: &PoolRulesPatch,
     ) -> Reply {
-        let record = &self.pool_to_change(step, id, &Condition::default())?.record;
+        let record = &self.pool_to_change(context, id, &Precondition::default())?.record;
         let key = record.key;
         let rules = record.spec.rules.patched(patch);
         check_rules(&rules)?;
 
-        let was_default = self
-            .pools(step.account, None)
+        let previous_default = self
+            .pools(context.account, None)
             .find(|pool| pool.spec.rules.is_default && pool.key != key);
-        if let Some((other, old)) =
-            was_default.filter(|_| rules.is_default).map(|pool| (pool.key, pool.spec.rules.clone()))
+        if let Some((other, old)) = previous_default
+            .filter(|_| rules.is_default)
+            .map(|pool| (pool.key, pool.spec.rules.clone()))
         {
-            self.store_rules(step, other, PoolRules { is_default: false, ..old });
+            self.store_rules(context, other, PoolRules { is_default: false, ..old });
         }
 
-        self.store_rules(step, key, rules);
-        Ok(Outcome::Done)
+        self.store_rules(context, key, rules);
+        Ok(CommandOutcome::Done)
     }
 
-    fn store_rules(&mut self, step: &mut Step, key: PoolKey, rules: PoolRules) {
+    fn store_rules(&mut self, context: &mut ApplyContext, key: PoolKey, rules: PoolRules) {
         // Lending decides whether the running preemptible tasks count against their owners' limits.
         let mut nodes = Vec::new();
-        if self.lends(key) != rules.lends {
+        if self.pool_lends(key) != rules.lends {
             nodes.extend(self.nodes_of(key, None).map(|node| node.key));
-            step.dispatch.insert(key);
+            context.dispatch.insert(key);
         }
 
-        self.recount(&nodes, Cluster::yields_to_later_jobs, |cluster| {
+        self.recount_claims(&nodes, Cluster::yields_to_later_jobs, |cluster| {
             let Some(pool) = cluster.pools.get_mut(&key) else { return };
             Arc::make_mut(&mut pool.record.spec).rules = rules;
-            pool.store(step, PoolChange::Spec { has_packages: false });
+            pool.store(context, PoolRowChange::Spec { has_packages: false });
         });
-        step.event(Event::PoolChanged(key));
+        context.event(StateEvent::PoolChanged(key));
     }
 
     /// The pool for jobs that name no pool: the operator's choice, or else the oldest pool that a
@@ -109,16 +110,20 @@ impl Cluster {
         })
     }
 
-    pub(in crate::state) fn rules_of(&self, job: &Job) -> &PoolRules {
+    pub(in crate::state) fn rules_of(&self, job: &IndexedJob) -> &PoolRules {
         static NONE: LazyLock<PoolRules> = LazyLock::new(PoolRules::default);
         self.pool_by_id(job.record.account, &job.record.spec.pool)
             .map_or(&NONE, |pool| &pool.spec.rules)
     }
 
     /// Refuses a new task whose time limit exceeds its pool's maximum.
-    pub(in crate::state) fn check_time_limit(&self, job: &Job, asked: Span) -> Result<(), Refusal> {
+    pub(in crate::state) fn check_time_limit(
+        &self,
+        job: &IndexedJob,
+        requested: Span,
+    ) -> Result<(), Refusal> {
         let rules = self.rules_of(job);
-        let limit = rules.time_limit(asked);
+        let limit = rules.time_limit(requested);
         rules.exceeded_by(limit).map_or(Ok(()), |max_ms| {
             Err(invalid(format!(
                 "The time limit is {}, and pool `{}` allows at most {}; ask for less, or ask an \
@@ -140,7 +145,7 @@ impl Cluster {
     /// Applies the pool's default memory per core to a new job, unless the job requests memory or a
     /// whole machine. In a pool with an Azure node size, the default applies only to jobs that
     /// request cores.
-    pub(in crate::state) fn give_default_memory(&self, account: AccountId, spec: &mut JobSpec) {
+    pub(in crate::state) fn apply_default_memory(&self, account: AccountId, spec: &mut JobSpec) {
         let Some(pool) = self.pool_by_id(account, &spec.pool) else { return };
         let Some(per_core) = pool.spec.rules.memory_per_core_mib else { return };
 

@@ -1,6 +1,6 @@
 //! The records of an application and its packages.
 
-use super::super::reply::Version;
+use super::super::reply::RecordVersion;
 use lote_types::model::{AccountId, ApplicationId, PackageVersion, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -18,7 +18,7 @@ pub struct PackageRecord {
 pub struct ApplicationRecord {
     pub account: AccountId,
     pub id: ApplicationId,
-    pub version: Version,
+    pub version: RecordVersion,
     pub display_name: Option<String>,
     /// Whether packages can be replaced and deleted.
     pub allow_updates: bool,
@@ -33,7 +33,7 @@ impl ApplicationRecord {
     }
 
     /// Resolves a version to its package; `None` selects the current default version.
-    pub fn meant(&self, version: Option<&PackageVersion>) -> Option<&PackageRecord> {
+    pub fn resolve_version(&self, version: Option<&PackageVersion>) -> Option<&PackageRecord> {
         self.package(version.or(self.default_version.as_ref())?)
     }
 }

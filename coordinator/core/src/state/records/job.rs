@@ -1,6 +1,6 @@
 //! The job record of the state machine.
 
-use super::super::reply::Version;
+use super::super::reply::RecordVersion;
 use lote_types::model::{
     AccountId, AwaitedJob, DisableTasks, FailureInfo, JobId, JobKey, JobState, NodeKey, Timestamp,
 };
@@ -11,7 +11,7 @@ use std::sync::Arc;
 /// A job's task counts and required slots, by task state. The completed count is `succeeded` +
 /// `failed`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TaskCounts {
+pub struct JobTaskCounts {
     pub active: u64,
     /// Tasks that are preparing or running.
     pub running: u64,
@@ -30,7 +30,7 @@ pub struct JobRecord {
     pub id: JobId,
     /// The job's spec. It is in an `Arc` because replies clone records.
     pub spec: Arc<JobSpec>,
-    pub version: Version,
+    pub version: RecordVersion,
     pub created: Timestamp,
     pub state: JobState,
     pub state_changed: Timestamp,
@@ -53,7 +53,7 @@ pub struct JobRecord {
     /// The job's task counts. They are not stored in the job's row, but rebuilt from the tasks on
     /// load.
     #[serde(skip)]
-    pub counts: TaskCounts,
+    pub counts: JobTaskCounts,
 }
 
 impl JobRecord {

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 /// The addresses at which a coordinator serves clients and joining machines.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Endpoints {
+pub struct CoordinatorEndpoints {
     /// The URL of the Batch API, without a final slash.
     pub batch: String,
     /// The URL of the Blob API, without a final slash.
@@ -26,7 +26,7 @@ pub struct MemberRecord {
     pub addresses: Vec<String>,
     /// A coordinator's service endpoints; `None` for a worker, and until the coordinator has
     /// reported them.
-    pub endpoints: Option<Endpoints>,
+    pub endpoints: Option<CoordinatorEndpoints>,
     /// A coordinator's Raft id. Never reused.
     pub member: Option<u64>,
     /// A hash that identifies the machine on which the member was admitted; empty matches any
@@ -54,7 +54,7 @@ pub struct TokenRecord {
 
 impl TokenRecord {
     /// Whether the token can still admit a new member.
-    pub fn is_good(&self, now: Timestamp) -> bool {
+    pub fn is_usable(&self, now: Timestamp) -> bool {
         !self.revoked && now < self.expires && self.uses_left > 0
     }
 }

@@ -1,6 +1,6 @@
 //! The pool record of the state machine.
 
-use super::super::reply::Version;
+use super::super::reply::RecordVersion;
 use crate::autoscale::Targets;
 use lote_types::model::{
     AccountId, AllocationState, DeallocationOption, PoolId, PoolKey, PoolState, ResizeError,
@@ -17,7 +17,7 @@ pub struct PoolRecord {
     pub id: PoolId,
     /// The pool's spec. It is in an `Arc` because replies clone records.
     pub spec: Arc<PoolSpec>,
-    pub version: Version,
+    pub version: RecordVersion,
     pub created: Timestamp,
     pub state: PoolState,
     pub state_changed: Timestamp,
@@ -38,7 +38,7 @@ impl PoolRecord {
     /// Begins a resize to these targets, and clears the errors of the previous resize.
     pub(in crate::state) fn begin_resize(
         &mut self,
-        version: Version,
+        version: RecordVersion,
         targets: Targets,
         option: DeallocationOption,
     ) {

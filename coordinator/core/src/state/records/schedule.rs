@@ -1,6 +1,6 @@
 //! The job schedule record of the state machine.
 
-use super::super::reply::Version;
+use super::super::reply::RecordVersion;
 use lote_types::model::{
     AccountId, JobId, JobKey, PoolId, ScheduleId, ScheduleKey, ScheduleState, Timestamp,
 };
@@ -15,7 +15,7 @@ pub struct ScheduleRecord {
     pub id: ScheduleId,
     /// The schedule's spec. It is in an `Arc` because replies clone records.
     pub spec: Arc<ScheduleSpec>,
-    pub version: Version,
+    pub version: RecordVersion,
     pub created: Timestamp,
     pub state: ScheduleState,
     pub state_changed: Timestamp,

@@ -66,7 +66,7 @@ impl SubtaskRecord {
     }
 
     /// Whether the subtask was launched and its node has not confirmed its end.
-    pub fn is_out(&self) -> bool {
+    pub fn is_in_flight(&self) -> bool {
         self.is_open() && self.place != SubtaskPlace::Held
     }
 

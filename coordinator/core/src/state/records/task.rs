@@ -1,6 +1,6 @@
 //! The task record of the state machine.
 
-use super::super::reply::Version;
+use super::super::reply::RecordVersion;
 use lote_types::model::{
     AccountId, Attempt, AttemptRef, FailureInfo, JobKey, NodeKey, TaskConstraints, TaskId, TaskKey,
     TaskResult, TaskState, Timestamp,
@@ -65,7 +65,7 @@ impl TaskPlace {
 /// Why the coordinator awaits the end of the latest attempt (number [`TaskRecord::attempt`], on
 /// [`TaskRecord::last_node`]).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Ending {
+pub enum AwaitedEnd {
     /// The node was asked to return the attempt. If the attempt has started, it may finish.
     Recall,
     /// The node was asked to end the attempt; then the task is requeued. Counts in `requeue_count`
@@ -90,7 +90,7 @@ pub struct TaskRecord {
     pub account: AccountId,
     pub job: JobKey,
     pub id: TaskId,
-    pub version: Version,
+    pub version: RecordVersion,
     pub created: Timestamp,
     pub place: TaskPlace,
     pub state_changed: Timestamp,
@@ -112,7 +112,7 @@ pub struct TaskRecord {
     pub exit_code: Option<i32>,
     pub failure: Option<Box<FailureInfo>>,
     /// Why the coordinator waits for the latest attempt to end; `None` if it does not wait.
-    pub ending: Option<Ending>,
+    pub ending: Option<AwaitedEnd>,
     /// The node that the task's `affinityId` named when the task was added. It is only a
     /// preference.
     pub affinity: Option<NodeKey>,
@@ -125,7 +125,7 @@ impl TaskRecord {
         account: AccountId,
         job: JobKey,
         id: TaskId,
-        version: Version,
+        version: RecordVersion,
     ) -> TaskRecord {
         TaskRecord {
             key,
@@ -174,20 +174,20 @@ impl TaskRecord {
             | TaskPlace::Preparing { node, launched: true, .. }
             | TaskPlace::Coordinating { node, launched: true }
             | TaskPlace::Running { node } => Some(node),
-            _ if self.ending == Some(Ending::Closed) => self.last_node,
+            _ if self.ending == Some(AwaitedEnd::Closed) => self.last_node,
             _ => None,
         }
     }
 
     /// The task's preferred node: for a retry the node of the last attempt, otherwise its affinity.
-    pub fn wish(&self) -> Option<NodeKey> {
+    pub fn preferred_node(&self) -> Option<NodeKey> {
         if self.retry_count > 0 { self.last_node } else { self.affinity }
     }
 
     /// Sets `last_retry` to the retry's start time; until the retry starts, it holds the time at
     /// which the retry is due. A later start for another reason, such as a requeue, leaves it
     /// unchanged.
-    pub(in crate::state) fn note_retry(&mut self, started_before: Option<Timestamp>) {
+    pub(in crate::state) fn record_retry_start(&mut self, started_before: Option<Timestamp>) {
         if self.last_retry > started_before && self.started >= self.last_retry {
             self.last_retry = self.started;
         }
@@ -204,16 +204,16 @@ impl TaskRecord {
         }
     }
 
-    /// Records that the latest attempt started at `began`, when its start is reported together with
-    /// its end.
-    pub(in crate::state) fn pass_through_running(&mut self, began: Option<Timestamp>) {
-        if let (Some(began), Some(node)) = (began, self.last_node) {
+    /// Records that the latest attempt started at `started_at`, when its start is reported together
+    /// with its end.
+    pub(in crate::state) fn pass_through_running(&mut self, started_at: Option<Timestamp>) {
+        if let (Some(started_at), Some(node)) = (started_at, self.last_node) {
             // Keep a multi-node task's start time: the task started when its coordination command
             // did.
-            let began_before = matches!(self.place, TaskPlace::Coordinating { .. });
-            self.move_to(TaskPlace::Running { node }, began);
-            if !began_before {
-                self.started = Some(began);
+            let already_started = matches!(self.place, TaskPlace::Coordinating { .. });
+            self.move_to(TaskPlace::Running { node }, started_at);
+            if !already_started {
+                self.started = Some(started_at);
             }
         }
     }

@@ -2,26 +2,26 @@
 //! (`docs/development/decisions/0019`).
 //!
 //! In memory an array task is an ordinary record, and every rule treats it as one. Only its storage
-//! differs: the array's row holds the shared data, and a segment (a *stretch* in the code: up to a
-//! thousand tasks added together) records that the task exists. The task gets its own row when it
-//! first changes; one bit in the segment marks that the task has its own row or was removed.
+//! differs: the array's row holds the shared data, and a segment (or *stretch*: up to a thousand
+//! tasks added together) records that the task exists. The task gets its own row when it first
+//! changes; one bit in the segment marks that the task has its own row or was removed.
 
-use super::check_ties;
+use super::check_dependencies_and_exits;
+use crate::state::apply_context::{ApplyContext, RECORDS_MAX};
 use crate::state::cluster::{Cluster, LoadError};
 use crate::state::command::{CursorKey, SteppedRange, TaskArray};
-use crate::state::cursors::{CursorRecord, Work};
-use crate::state::index::{Empty, Job, TaskIndexEntry};
-use crate::state::jobs::dependencies::canonical;
+use crate::state::cursors::{CursorOperation, CursorRecord};
+use crate::state::index::{ConstEmpty, IndexedJob, TaskIndexEntry};
+use crate::state::jobs::task_dependencies::canonical_number;
 use crate::state::keys;
 use crate::state::records::{TaskPlace, TaskRecord};
-use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply, Version};
-use crate::state::step::{RECORDS_MAX, Step};
+use crate::state::reply::{CommandOutcome, RecordVersion, Refusal, RefusalCode, Reply};
 use lote_types::model::{
     AccountId, EnvironmentSetting, JobId, JobKey, NodeKey, OutputTo, ResourceSource,
-    TaskConstraints, TaskId, TaskKey, TaskTies,
+    TaskConstraints, TaskDependencyRules, TaskId, TaskKey,
 };
+use lote_types::parse::lists::fill_plain;
 use lote_types::spec::TaskSpec;
-use lote_types::typed::lists::fill_plain;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -31,7 +31,7 @@ use std::sync::Arc;
 /// Maximum tasks per array.
 pub const ARRAY_MAX: u32 = 10_000_000;
 /// The environment variable that holds an array task's number.
-const INDEX: &str = "LOTE_ARRAY_INDEX";
+const INDEX_VARIABLE: &str = "LOTE_ARRAY_INDEX";
 /// Placeholder that is replaced by the task's number.
 const PLACEHOLDER: &str = "{}";
 
@@ -44,29 +44,29 @@ impl SteppedRange {
         i32::try_from(last).is_ok().then_some(last)
     }
 
-    fn at(self, place: u32) -> u32 {
-        self.first.saturating_add(self.step.saturating_mul(place))
+    fn number_at(self, index: u32) -> u32 {
+        self.first.saturating_add(self.step.saturating_mul(index))
     }
 
     /// The position in this sequence of the task id `id`, read as a number; `None` if the sequence
     /// does not contain it.
-    fn place_of(self, id: &TaskId) -> Option<u32> {
-        let beyond = u32::try_from(canonical(id)?).ok()?.checked_sub(self.first)?;
-        let place = beyond.checked_div(self.step)?;
-        (beyond % self.step == 0 && place < self.count).then_some(place)
+    fn index_of(self, id: &TaskId) -> Option<u32> {
+        let distance = u32::try_from(canonical_number(id)?).ok()?.checked_sub(self.first)?;
+        let index = distance.checked_div(self.step)?;
+        (distance % self.step == 0 && index < self.count).then_some(index)
     }
 }
 
 impl TaskArray {
-    fn shared_ties(&self) -> Option<Arc<TaskTies>> {
+    fn shared_ties(&self) -> Option<Arc<TaskDependencyRules>> {
         Some(&self.task.ties).filter(|ties| !ties.is_empty()).cloned().map(Arc::new)
     }
 
-    /// The spec of the task at `place`: its number replaces `{}` in the command line, in the names
+    /// The spec of the task at `index`: its number replaces `{}` in the command line, in the names
     /// of input files and in output paths. The spec is computed on each read and is not part of the
     /// state.
-    fn spec(&self, place: u32) -> TaskSpec {
-        let id = TaskId::of_number(self.numbers.at(place));
+    fn spec(&self, index: u32) -> TaskSpec {
+        let id = TaskId::of_number(self.numbers.number_at(index));
         let fill = |text: &mut String| {
             if text.contains(PLACEHOLDER) {
                 *text = fill_plain(text, id.as_str());
@@ -91,15 +91,17 @@ impl TaskArray {
         }
 
         if spec.others.as_str().contains(PLACEHOLDER)
-            && let Some(to) = OutputTo::of(&spec.others)
+            && let Some(output) = OutputTo::of(&spec.others)
         {
-            let to = to.map(|path| fill_plain(&path, id.as_str()));
-            spec.others.set(OutputTo::MEMBER, json!(to));
+            let output = output.map(|path| fill_plain(&path, id.as_str()));
+            spec.others.set(OutputTo::MEMBER, json!(output));
         }
 
-        spec.environment.retain(|setting| setting.name != INDEX);
-        spec.environment
-            .push(EnvironmentSetting { name: INDEX.to_owned(), value: id.as_str().to_owned() });
+        spec.environment.retain(|setting| setting.name != INDEX_VARIABLE);
+        spec.environment.push(EnvironmentSetting {
+            name: INDEX_VARIABLE.to_owned(),
+            value: id.as_str().to_owned(),
+        });
         spec.id = id;
         spec.fill_outputs();
         spec
@@ -129,7 +131,7 @@ pub(in crate::state) struct ArraySegmentRecord {
     place: u32,
     count: u32,
     /// The version that the tasks got when they were added.
-    version: Version,
+    version: RecordVersion,
     /// Whether the tasks had to wait for dependencies when they were added.
     dependent: bool,
     /// One bit per task, starting at the lowest bit of the first byte: set if the task has its own
@@ -156,11 +158,11 @@ impl ArraySegmentRecord {
             return false;
         }
 
-        let at = offset as usize / 8;
-        if self.apart.len() <= at {
-            self.apart.resize(at + 1, 0);
+        let byte_index = offset as usize / 8;
+        if self.apart.len() <= byte_index {
+            self.apart.resize(byte_index + 1, 0);
         }
-        if let Some(byte) = self.apart.get_mut(at) {
+        if let Some(byte) = self.apart.get_mut(byte_index) {
             *byte |= 1 << (offset % 8);
         }
 
@@ -169,7 +171,7 @@ impl ArraySegmentRecord {
 
     /// The record of the task at `offset`, as it was when added.
     fn task(&self, array: &ArrayRecord, offset: u32) -> TaskRecord {
-        let id = TaskId::of_number(array.array.numbers.at(self.place + offset));
+        let id = TaskId::of_number(array.array.numbers.number_at(self.place + offset));
         TaskRecord {
             place: if self.dependent { TaskPlace::Dependent } else { TaskPlace::Ready },
             slots: array.array.task.slots.max(1),
@@ -192,7 +194,7 @@ struct ArraySegment {
 pub(in crate::state) struct Arrays {
     arrays: BTreeMap<TaskKey, Arc<ArrayRecord>>,
     /// Array segments by the key of their first task.
-    stretches: BTreeMap<TaskKey, ArraySegment>,
+    segments: BTreeMap<TaskKey, ArraySegment>,
 }
 
 /// The store rows that exist for a task.
@@ -205,8 +207,8 @@ pub(in crate::state) enum StoredTaskRows {
     None,
 }
 
-impl Empty for Arrays {
-    const EMPTY: &'static Self = &Arrays { arrays: BTreeMap::new(), stretches: BTreeMap::new() };
+impl ConstEmpty for Arrays {
+    const EMPTY: &'static Self = &Arrays { arrays: BTreeMap::new(), segments: BTreeMap::new() };
 }
 
 impl Arrays {
@@ -214,28 +216,28 @@ impl Arrays {
         self.arrays.is_empty()
     }
 
-    fn stretch_of(&self, task: TaskKey) -> Option<(u32, &ArraySegment)> {
-        let (_, stretch) = self.stretches.range(..=task).next_back()?;
-        Some((stretch.record.offset(task)?, stretch))
+    fn segment_of(&self, task: TaskKey) -> Option<(u32, &ArraySegment)> {
+        let (_, segment) = self.segments.range(..=task).next_back()?;
+        Some((segment.record.offset(task)?, segment))
     }
 
-    fn stretch_mut(&mut self, task: TaskKey) -> Option<(u32, &mut ArraySegment)> {
-        let (_, stretch) = self.stretches.range_mut(..=task).next_back()?;
-        Some((stretch.record.offset(task)?, stretch))
+    fn segment_mut(&mut self, task: TaskKey) -> Option<(u32, &mut ArraySegment)> {
+        let (_, segment) = self.segments.range_mut(..=task).next_back()?;
+        Some((segment.record.offset(task)?, segment))
     }
 
     /// Marks an array task as having its own row. Returns the key of its segment, or `None` if the
     /// task was already marked.
     pub fn set_apart(&mut self, task: TaskKey) -> Option<TaskKey> {
-        let (offset, stretch) = self.stretch_mut(task)?;
-        stretch.record.set_apart(offset).then_some(stretch.record.first)
+        let (offset, segment) = self.segment_mut(task)?;
+        segment.record.set_apart(offset).then_some(segment.record.first)
     }
 
     /// Whether an array has no tasks. Assumes that the task keys of different arrays do not
     /// interleave.
-    fn has_none(&self, array: TaskKey) -> bool {
-        let next = self.stretches.range((Bound::Included(array), Bound::Unbounded)).next();
-        next.is_none_or(|(_, stretch)| stretch.record.array != array)
+    fn has_no_tasks(&self, array: TaskKey) -> bool {
+        let next = self.segments.range((Bound::Included(array), Bound::Unbounded)).next();
+        next.is_none_or(|(_, segment)| segment.record.array != array)
     }
 
     /// Checks the invariants of the arrays, for [`crate::state::invariants`].
@@ -244,7 +246,7 @@ impl Arrays {
         cluster: &Cluster,
         is_growing: bool,
     ) -> Result<(), String> {
-        for ArraySegment { record, alive } in self.stretches.values() {
+        for ArraySegment { record, alive } in self.segments.values() {
             let array =
                 self.arrays.get(&record.array).ok_or_else(|| format!("{record:?} has no array"))?;
             let mut found = 0;
@@ -263,9 +265,9 @@ impl Arrays {
             }
         }
 
-        let mut ended = self.arrays.keys().rev().skip(usize::from(is_growing));
-        ended
-            .find(|array| self.has_none(**array))
+        let mut complete_arrays = self.arrays.keys().rev().skip(usize::from(is_growing));
+        complete_arrays
+            .find(|array| self.has_no_tasks(**array))
             .map_or(Ok(()), |array| Err(format!("{array} has no tasks")))
     }
 }
@@ -304,12 +306,19 @@ fn check_shape(array: &TaskArray) -> Result<(), Refusal> {
         );
     }
 
-    let on = &array.task.ties.depends_on;
-    let own = |number: i64| (i64::from(numbers.first)..=i64::from(last)).contains(&number);
-    let meets = on.ranges.iter().any(|range| {
+    let depends_on = &array.task.ties.depends_on;
+    let is_own_number =
+        |number: i64| (i64::from(numbers.first)..=i64::from(last)).contains(&number);
+    let overlaps = depends_on.ranges.iter().any(|range| {
         i64::from(range.start) <= i64::from(last) && i64::from(range.end) >= numbers.first.into()
     });
-    if meets || on.ids.iter().filter_map(TaskId::number).any(|number| own(number.into())) {
+    if overlaps
+        || depends_on
+            .ids
+            .iter()
+            .filter_map(TaskId::number)
+            .any(|number| is_own_number(number.into()))
+    {
         return invalid(format!(
             "tasks {} to {last} are the array's own; they cannot depend on them",
             numbers.first
@@ -323,7 +332,7 @@ impl Cluster {
     /// Refuses an array that the job cannot accept.
     pub(in crate::state) fn check_array(
         &self,
-        job: &Job,
+        job: &IndexedJob,
         array: &TaskArray,
     ) -> Result<(), Refusal> {
         check_shape(array)?;
@@ -334,23 +343,23 @@ impl Cluster {
         }
 
         let numbers = array.numbers;
-        let special = [
+        let chore_ids = [
             job.record.spec.preparation.as_deref().map(|task| &task.spec.id),
             job.record.spec.release.as_deref().map(|task| &task.spec.id),
         ];
-        for id in special.into_iter().flatten().filter(|id| numbers.place_of(id).is_some()) {
+        for id in chore_ids.into_iter().flatten().filter(|id| numbers.index_of(id).is_some()) {
             job.check_task_id(id)?;
         }
 
-        // For a large array in a large job, only the first ids are checked now; `array_slice`
+        // For a large array in a large job, only the first ids are checked now; `add_array_segment`
         // handles the rest.
         let taken = if numbers.count as usize > RECORDS_MAX && job.tasks.len() <= RECORDS_MAX {
-            job.tasks.iter().map(|(id, _)| id).find(|id| numbers.place_of(id).is_some())
+            job.tasks.iter().map(|(id, _)| id).find(|id| numbers.index_of(id).is_some())
         } else {
             let mut ids = (0..numbers.count)
                 .take(RECORDS_MAX)
-                .map(|place| TaskId::of_number(numbers.at(place)));
-            ids.find(|id| job.tasks.has(id))
+                .map(|index| TaskId::of_number(numbers.number_at(index)));
+            ids.find(|id| job.tasks.contains(id))
         };
         if let Some(taken) = taken {
             return refuse(RefusalCode::TaskExists, format!("the job has a task `{taken}`"));
@@ -358,30 +367,30 @@ impl Cluster {
 
         self.check_packages(job.record.account, &array.task.spec.packages)?;
         self.check_time_limit(job, array.task.max_wall_clock)?;
-        check_ties(&job.record, &array.task.ties)
+        check_dependencies_and_exits(&job.record, &array.task.ties)
     }
 
     pub(in crate::state) fn add_array(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         job: &JobId,
         array: &TaskArray,
     ) -> Reply {
-        let key = self.job_takes_tasks(step, job)?;
+        let key = self.find_job_accepting_tasks(context, job)?;
         let job = self.jobs.get(&key).ok_or_else(|| Refusal::new(RefusalCode::JobNotFound))?;
         self.check_array(job, array)?;
-        self.check_waiting_tasks(step.account, self.owner(key), array.numbers.count.into())?;
-        self.insert_array(step, key, array)
+        self.check_waiting_tasks(context.account, self.owner(key), array.numbers.count.into())?;
+        self.insert_array(context, key, array)
     }
 
     /// Inserts an array that the caller has already validated, and starts creating its tasks.
     pub(in crate::state) fn insert_array(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         job_key: JobKey,
         array: &TaskArray,
     ) -> Reply {
-        let affinity = self.named_node(job_key, &array.task.spec.affinity_id);
+        let affinity = self.resolve_affinity(job_key, &array.task.spec.affinity_id);
         let key = self.meta.last_task.next();
         let constraints = self.new_constraints(job_key, &array.task);
         let array = TaskArray {
@@ -400,44 +409,50 @@ impl Cluster {
             affinity,
         };
 
-        step.put_array(&record);
+        context.put_array(&record);
         job.arrays.arrays.insert(key, Arc::new(record));
 
-        self.advance(
-            step,
-            CursorRecord { key: CursorKey::Array(job_key), position: 0, work: Work::Array },
+        self.advance_cursor(
+            context,
+            CursorRecord {
+                key: CursorKey::Array(job_key),
+                position: 0,
+                work: CursorOperation::Array,
+            },
         );
-        Ok(Outcome::Done)
+        Ok(CommandOutcome::Done)
     }
 
     /// Creates the next segment of tasks of the array being added, skipping ids that exist. Returns
     /// whether the array is complete.
-    pub(in crate::state) fn array_slice(
+    pub(in crate::state) fn add_array_segment(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         job_key: JobKey,
         position: &mut u64,
     ) -> bool {
-        self.note_added_tasks(step, job_key);
+        self.on_tasks_added(context, job_key);
         let last = self.jobs.get(&job_key).and_then(|job| job.arrays.arrays.values().next_back());
         let Some(array) = last.cloned() else { return true };
         let numbers = array.array.numbers;
 
-        let place = u32::try_from(*position).unwrap_or(u32::MAX);
-        let count =
-            numbers.count.saturating_sub(place).min(u32::try_from(step.budget).unwrap_or(u32::MAX));
+        let index = u32::try_from(*position).unwrap_or(u32::MAX);
+        let count = numbers
+            .count
+            .saturating_sub(index)
+            .min(u32::try_from(context.budget).unwrap_or(u32::MAX));
         if count == 0 {
-            return place >= numbers.count;
+            return index >= numbers.count;
         }
 
-        step.budget = step.budget.saturating_sub(count as usize);
+        context.budget = context.budget.saturating_sub(count as usize);
         let mut record = ArraySegmentRecord {
             first: self.meta.last_task.next(),
             job: job_key,
             array: array.key,
-            place,
+            place: index,
             count,
-            version: self.next_version(step),
+            version: self.next_version(context),
             dependent: false,
             apart: Vec::new(),
         };
@@ -445,9 +460,10 @@ impl Cluster {
 
         let ties = array.array.shared_ties();
         let mut alive = 0;
-        let named = |offset| (TaskId::of_number(numbers.at(place + offset)), record.key(offset));
+        let id_and_key =
+            |offset| (TaskId::of_number(numbers.number_at(index + offset)), record.key(offset));
         let Some(job) = self.jobs.get_mut(&job_key) else { return true };
-        for taken in job.tasks.insert_new((0..count).map(named).collect()) {
+        for taken in job.tasks.insert_new((0..count).map(id_and_key).collect()) {
             if let Some(offset) = record.offset(taken) {
                 record.set_apart(offset);
             }
@@ -461,49 +477,49 @@ impl Cluster {
             if let Some(ties) = &ties
                 && let Some(job) = self.jobs.get_mut(&job_key)
             {
-                job.dependencies.enter(key, ties.clone());
+                job.dependencies.insert(key, ties.clone());
             }
 
             // One `dependent` flag serves the whole segment: its tasks are the newest, so satisfied
             // dependencies reach them last.
             record.dependent =
-                self.place_by_dependencies(step, job_key, key) == TaskPlace::Dependent;
+                self.state_from_dependencies(context, job_key, key) == TaskPlace::Dependent;
             let task = record.task(&array, offset);
             if let Some(job) = self.jobs.get_mut(&job_key) {
-                job.note_manager(&task.id, key, task.created);
+                job.record_manager(&task.id, key, task.created);
             }
 
-            self.move_standing(key, job_key, None, Some(TaskIndexEntry::of(&task)));
+            self.update_task_indexes(key, job_key, None, Some(TaskIndexEntry::from_task(&task)));
             let id = task.id.clone();
             self.tasks.insert(key, task);
-            self.note_run(step, job_key, &id);
+            self.update_superseded(context, job_key, &id);
             alive += 1;
         }
 
         if let Some(job) = self.jobs.get_mut(&job_key).filter(|_| alive > 0) {
-            step.put(keys::stretch(array.account, record.first), &record);
-            job.arrays.stretches.insert(record.first, ArraySegment { record, alive });
+            context.put(keys::array_segment(array.account, record.first), &record);
+            job.arrays.segments.insert(record.first, ArraySegment { record, alive });
         }
 
-        step.jobs.insert(job_key);
+        context.jobs.insert(job_key);
         *position += u64::from(count);
         *position >= u64::from(numbers.count)
     }
 
     /// Whether the id is reserved for an array task that has not been added yet.
-    pub(in crate::state) fn is_of_pending_array(&self, job: JobKey, id: &TaskId) -> bool {
+    pub(in crate::state) fn is_reserved_by_array(&self, job: JobKey, id: &TaskId) -> bool {
         let Some(cursor) = self.cursors.get(&CursorKey::Array(job)) else { return false };
         let array = self.jobs.get(&job).and_then(|job| job.arrays.arrays.values().next_back());
-        let place = array.and_then(|array| array.array.numbers.place_of(id));
-        place.is_some_and(|place| u64::from(place) >= cursor.position)
+        let index = array.and_then(|array| array.array.numbers.index_of(id));
+        index.is_some_and(|index| u64::from(index) >= cursor.position)
     }
 
     /// Stops adding an array's remaining tasks because the job ends.
-    pub(in crate::state) fn stop_array(&mut self, step: &mut Step, job: JobKey) {
+    pub(in crate::state) fn stop_array(&mut self, context: &mut ApplyContext, job: JobKey) {
         let key = CursorKey::Array(job);
         if self.cursors.contains_key(&key) {
-            self.drop_cursor(step, key);
-            self.drop_empty_array(step, job, None);
+            self.drop_cursor(context, key);
+            self.drop_empty_array(context, job, None);
         }
     }
 
@@ -511,7 +527,7 @@ impl Cluster {
     /// added.
     pub(in crate::state) fn drop_empty_array(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         job_key: JobKey,
         array: Option<TaskKey>,
     ) {
@@ -522,48 +538,48 @@ impl Cluster {
             return;
         };
 
-        if job.arrays.has_none(array) && job.arrays.arrays.remove(&array).is_some() {
-            step.delete(keys::array(job.record.account, array));
+        if job.arrays.has_no_tasks(array) && job.arrays.arrays.remove(&array).is_some() {
+            context.delete(keys::array(job.record.account, array));
         }
     }
 
     /// Removes a task from its array, and returns which rows the task has.
     pub(in crate::state) fn leave_array(
         &mut self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         task: &TaskRecord,
     ) -> StoredTaskRows {
         let Some(job) = self.jobs.get_mut(&task.job) else { return StoredTaskRows::All };
-        let Some((offset, stretch)) = job.arrays.stretch_mut(task.key) else {
+        let Some((offset, segment)) = job.arrays.segment_mut(task.key) else {
             return StoredTaskRows::All;
         };
 
-        let rows = if stretch.record.set_apart(offset) {
+        let rows = if segment.record.set_apart(offset) {
             StoredTaskRows::None
         } else {
             StoredTaskRows::Record
         };
 
-        stretch.alive = stretch.alive.saturating_sub(1);
-        let first = stretch.record.first;
-        let array = stretch.record.array;
-        let is_empty = stretch.alive == 0;
-        step.stretches.insert((task.account, task.job, first));
+        segment.alive = segment.alive.saturating_sub(1);
+        let first = segment.record.first;
+        let array = segment.record.array;
+        let is_empty = segment.alive == 0;
+        context.stretches.insert((task.account, task.job, first));
         if is_empty {
-            job.arrays.stretches.remove(&first);
-            self.drop_empty_array(step, task.job, Some(array));
+            job.arrays.segments.remove(&first);
+            self.drop_empty_array(context, task.job, Some(array));
         }
 
         rows
     }
 
     /// Writes the rows of changed array segments, and deletes the rows of removed segments.
-    pub(in crate::state) fn write_stretches(&self, step: &mut Step) {
-        while let Some((account, job, first)) = step.stretches.pop_first() {
-            let stretch = self.jobs.get(&job).and_then(|job| job.arrays.stretches.get(&first));
-            match stretch {
-                Some(stretch) => step.put(keys::stretch(account, first), &stretch.record),
-                None => step.delete(keys::stretch(account, first)),
+    pub(in crate::state) fn write_array_segments(&self, context: &mut ApplyContext) {
+        while let Some((account, job, first)) = context.stretches.pop_first() {
+            let segment = self.jobs.get(&job).and_then(|job| job.arrays.segments.get(&first));
+            match segment {
+                Some(segment) => context.put(keys::array_segment(account, first), &segment.record),
+                None => context.delete(keys::array_segment(account, first)),
             }
         }
     }
@@ -573,21 +589,21 @@ impl Cluster {
     pub(in crate::state) fn load_arrays(
         &mut self,
         arrays: Vec<ArrayRecord>,
-        stretches: Vec<ArraySegmentRecord>,
+        segments: Vec<ArraySegmentRecord>,
     ) -> Result<(), LoadError> {
-        let lost = |what: &dyn std::fmt::Debug| {
-            LoadError::Inconsistent(format!("nothing has this: {what:?}"))
+        let orphaned = |record: &dyn std::fmt::Debug| {
+            LoadError::Inconsistent(format!("nothing has this: {record:?}"))
         };
 
         for array in arrays {
-            let job = self.jobs.get_mut(&array.job).ok_or_else(|| lost(&array))?;
+            let job = self.jobs.get_mut(&array.job).ok_or_else(|| orphaned(&array))?;
             job.arrays.arrays.insert(array.key, Arc::new(array));
         }
 
-        for record in stretches {
-            let job = self.jobs.get_mut(&record.job).ok_or_else(|| lost(&record))?;
+        for record in segments {
+            let job = self.jobs.get_mut(&record.job).ok_or_else(|| orphaned(&record))?;
             let array =
-                job.arrays.arrays.get(&record.array).cloned().ok_or_else(|| lost(&record))?;
+                job.arrays.arrays.get(&record.array).cloned().ok_or_else(|| orphaned(&record))?;
             if record.count as usize > RECORDS_MAX {
                 return Err(LoadError::Inconsistent(format!(
                     "more tasks than are added at once: {record:?}"
@@ -605,11 +621,11 @@ impl Cluster {
                 }
                 alive += 1;
                 if let Some(ties) = &ties {
-                    job.dependencies.enter(key, ties.clone());
+                    job.dependencies.insert(key, ties.clone());
                 }
             }
 
-            job.arrays.stretches.insert(record.first, ArraySegment { record, alive });
+            job.arrays.segments.insert(record.first, ArraySegment { record, alive });
         }
 
         Ok(())
@@ -619,15 +635,15 @@ impl Cluster {
     /// row.
     pub fn array_task_spec(&self, task: TaskKey) -> Option<TaskSpec> {
         let arrays = &self.jobs.get(&self.tasks.get(task)?.job)?.arrays;
-        let (offset, stretch) = arrays.stretch_of(task)?;
-        let array = &arrays.arrays.get(&stretch.record.array)?.array;
-        Some(array.spec(stretch.record.place + offset))
+        let (offset, segment) = arrays.segment_of(task)?;
+        let array = &arrays.arrays.get(&segment.record.array)?.array;
+        Some(array.spec(segment.record.place + offset))
     }
 
     /// The array that a task belongs to, with the key that identifies the array.
     pub fn array_of(&self, task: TaskKey) -> Option<(TaskKey, &TaskArray)> {
         let arrays = &self.jobs.get(&self.tasks.get(task)?.job)?.arrays;
-        let key = arrays.stretch_of(task)?.1.record.array;
+        let key = arrays.segment_of(task)?.1.record.array;
         Some((key, &arrays.arrays.get(&key)?.array))
     }
 

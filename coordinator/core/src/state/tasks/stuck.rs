@@ -5,8 +5,8 @@
 //! that can be found by reading a few records are detected.
 
 use crate::state::cluster::Cluster;
-use crate::state::index::Job;
-use crate::state::jobs::dependencies::Dependency;
+use crate::state::index::IndexedJob;
+use crate::state::jobs::task_dependencies::Dependency;
 use crate::state::query::WaitReason;
 use crate::state::records::{TaskPlace, TaskRecord};
 use lote_types::model::{JobKey, PoolId, TaskId, TaskKey, TaskState};
@@ -14,11 +14,11 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 /// Length, in tasks, of the longest dependency cycle that is detected.
-const CIRCLE_MAX: usize = 1_000;
+const CYCLE_LENGTH_MAX: usize = 1_000;
 /// Maximum number of tasks listed for a dependency cycle.
-const CIRCLE_SHOWN_MAX: usize = 8;
+const CYCLE_SHOWN_MAX: usize = 8;
 /// Maximum number of dependencies (tasks that others wait for) listed for a job.
-const WAITED_FOR_MAX: usize = 20;
+const DEPENDENCIES_SHOWN_MAX: usize = 20;
 
 /// The reason why a task will never start unless something changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,10 +42,10 @@ impl fmt::Display for NeverStarts {
                 "it needs {needs} slots, and nodes of pool `{pool}` have {slots}: only another \
                  pool or fewer required slots help"
             ),
-            NeverStarts::Blocked { on } => {
+            NeverStarts::Blocked { on: dependency } => {
                 write!(
                     f,
-                    "it depends on {on}, which ended without satisfying it: only its reactivation \
+                    "it depends on {dependency}, which ended without satisfying it: only its reactivation \
                      helps"
                 )
             }
@@ -78,7 +78,7 @@ pub struct WaitingGroup {
 
 impl Cluster {
     /// Returns why a task will never start, if that can be detected.
-    pub fn never(&self, key: TaskKey) -> Option<NeverStarts> {
+    pub fn never_starts(&self, key: TaskKey) -> Option<NeverStarts> {
         let task = self.task(key)?;
         let job = self.jobs.get(&task.job)?;
         match task.place {
@@ -90,9 +90,9 @@ impl Cluster {
         }
     }
 
-    fn never_fits(&self, job: &Job, task: &TaskRecord) -> Option<NeverStarts> {
+    fn never_fits(&self, job: &IndexedJob, task: &TaskRecord) -> Option<NeverStarts> {
         let pool = self.pool_by_id(job.record.account, &job.record.spec.pool)?;
-        let needs = job.needs(task).slots(pool.spec.task_slots_per_node);
+        let needs = job.node_requirements(task).slots(pool.spec.task_slots_per_node);
         let is_too_large = needs > pool.spec.task_slots_per_node;
         is_too_large.then(|| NeverStarts::TooLarge {
             needs,
@@ -101,33 +101,33 @@ impl Cluster {
         })
     }
 
-    fn never_satisfied(&self, job: &Job, task: &TaskRecord) -> Option<NeverStarts> {
-        let on = job.dependencies.watched(task.key)?;
-        let Some(other) = self.named_by(job, on) else {
-            let id = named(on)?;
-            let chores = [
+    fn never_satisfied(&self, job: &IndexedJob, task: &TaskRecord) -> Option<NeverStarts> {
+        let dependency = job.dependencies.watched(task.key)?;
+        let Some(awaited) = self.dependency_task(job, dependency) else {
+            let id = dependency_id(dependency)?;
+            let chore_ids = [
                 job.record.spec.preparation.as_deref().map(|task| &task.spec.id),
                 job.record.spec.release.as_deref().map(|task| &task.spec.id),
             ];
-            return chores.contains(&Some(&id)).then_some(NeverStarts::Taken { id });
+            return chore_ids.contains(&Some(&id)).then_some(NeverStarts::Taken { id });
         };
 
-        if other.state() == TaskState::Completed {
-            return Some(NeverStarts::Blocked { on: on.clone() });
+        if awaited.state() == TaskState::Completed {
+            return Some(NeverStarts::Blocked { on: dependency.clone() });
         }
-        self.circle(job, task)
+        self.find_cycle(job, task)
     }
 
     /// Looks for a dependency cycle through `task`, by following the one dependency that each task
     /// currently waits for.
-    fn circle(&self, job: &Job, task: &TaskRecord) -> Option<NeverStarts> {
+    fn find_cycle(&self, job: &IndexedJob, task: &TaskRecord) -> Option<NeverStarts> {
         let mut through = Vec::new();
         let mut seen = BTreeSet::new();
         let mut next = task;
 
-        while seen.len() < CIRCLE_MAX && seen.insert(next.key) {
-            next = self.named_by(job, job.dependencies.watched(next.key)?)?;
-            if through.len() < CIRCLE_SHOWN_MAX {
+        while seen.len() < CYCLE_LENGTH_MAX && seen.insert(next.key) {
+            next = self.dependency_task(job, job.dependencies.watched(next.key)?)?;
+            if through.len() < CYCLE_SHOWN_MAX {
                 through.push(next.id.clone());
             }
             if next.key == task.key {
@@ -139,26 +139,26 @@ impl Cluster {
     }
 
     /// The task that a dependency names, if it exists.
-    fn named_by(&self, job: &Job, on: &Dependency) -> Option<&TaskRecord> {
-        self.task(job.tasks.get(&named(on)?)?)
+    fn dependency_task(&self, job: &IndexedJob, dependency: &Dependency) -> Option<&TaskRecord> {
+        self.task(job.tasks.get(&dependency_id(dependency)?)?)
     }
 
     /// Groups a job's waiting tasks by reason. The job manager task and the multi-node tasks form
     /// one group each. Other ready tasks are grouped by size, and dependent tasks by the dependency
     /// that they wait for (only the first few dependencies).
     pub fn waiting(&self, job: JobKey) -> impl Iterator<Item = WaitingGroup> {
-        self.jobs.get(&job).into_iter().flat_map(|job| self.waiting_of(job))
+        self.jobs.get(&job).into_iter().flat_map(|job| self.waiting_groups(job))
     }
 
-    fn waiting_of(&self, job: &Job) -> impl Iterator<Item = WaitingGroup> {
+    fn waiting_groups(&self, job: &IndexedJob) -> impl Iterator<Item = WaitingGroup> {
         let manager =
             job.manager.filter(|manager| manager.ready).map(|manager| (Some(manager.task), 1));
         let gangs = (job.ready_gangs.iter().next(), job.ready_gangs.len());
         let ready = job.ready.values().map(|tasks| (tasks.first(), tasks.len()));
-        let dependent = job.dependencies.watchers().take(WAITED_FOR_MAX);
+        let dependent = job.dependencies.watchers().take(DEPENDENCIES_SHOWN_MAX);
         let dependent = dependent.map(|tasks| (tasks.first().copied(), tasks.len()));
 
-        let at_gate = job.dependent.len().saturating_sub(job.dependencies.waiting());
+        let at_gate = job.dependent.len().saturating_sub(job.dependencies.waiting_count());
         let first_at_gate =
             || job.dependent.iter().find(|task| job.dependencies.watched(*task).is_none());
         let gated = ((at_gate > 0).then(first_at_gate).flatten(), at_gate);
@@ -170,15 +170,15 @@ impl Cluster {
                     tasks,
                     example: self.task(first)?.id.clone(),
                     reason: self.explain_task(first)?,
-                    never: self.never(first),
+                    never: self.never_starts(first),
                 })
             },
         )
     }
 }
 
-fn named(on: &Dependency) -> Option<TaskId> {
-    match on {
+fn dependency_id(dependency: &Dependency) -> Option<TaskId> {
+    match dependency {
         Dependency::Id(id) => Some(id.clone()),
         Dependency::Number(number) => TaskId::new(&number.to_string()).ok(),
     }

@@ -1,9 +1,9 @@
 //! Task events for subscribers (`task-execution.md` §17). The state neither acts on events nor
 //! stores them: every coordinator produces the same events, since it applies the same log.
 
-use crate::state::cluster::{Cluster, Event};
+use crate::state::apply_context::ApplyContext;
+use crate::state::cluster::{Cluster, StateEvent};
 use crate::state::records::{ChoreKind, ChoreRecord, TaskRecord};
-use crate::state::step::Step;
 use lote_types::model::{
     AccountId, FailureInfo, JobId, NodeKey, PoolId, TaskId, TaskKey, Timestamp,
 };
@@ -34,7 +34,7 @@ pub enum TaskKind {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TaskEvent {
+pub struct TaskLifecycleEvent {
     /// The index of the log entry. Together with the event's position in that entry, it identifies
     /// the event on every coordinator.
     pub index: u64,
@@ -62,49 +62,49 @@ pub struct TaskEvent {
 
 impl Cluster {
     /// Emits an event with the task's current record.
-    pub(in crate::state) fn tell_task(
+    pub(in crate::state) fn emit_task_event(
         &self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         key: TaskKey,
-        happened: TaskEventKind,
+        event_kind: TaskEventKind,
     ) {
-        self.tell_task_with(step, key, happened, |_| ());
+        self.emit_task_event_with(context, key, event_kind, |_| ());
     }
 
-    pub(in crate::state) fn tell_task_with(
+    pub(in crate::state) fn emit_task_event_with(
         &self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         key: TaskKey,
-        happened: TaskEventKind,
-        more: impl FnOnce(&mut TaskEvent),
+        event_kind: TaskEventKind,
+        adjust: impl FnOnce(&mut TaskLifecycleEvent),
     ) {
-        if !step.batch.tells_of_tasks() {
+        if !context.batch.records_task_events() {
             return;
         }
 
         if let Some(mut event) =
-            self.tasks.get(key).and_then(|task| self.event_of(step, task, happened))
+            self.tasks.get(key).and_then(|task| self.build_task_event(context, task, event_kind))
         {
-            more(&mut event);
-            step.event(Event::Task(Box::new(event)));
+            adjust(&mut event);
+            context.event(StateEvent::Task(Box::new(event)));
         }
     }
 
-    fn event_of(
+    fn build_task_event(
         &self,
-        step: &Step,
+        context: &ApplyContext,
         task: &TaskRecord,
-        happened: TaskEventKind,
-    ) -> Option<TaskEvent> {
+        event_kind: TaskEventKind,
+    ) -> Option<TaskLifecycleEvent> {
         let job = self.jobs.get(&task.job)?;
         let is_manager = job.manager.is_some_and(|manager| manager.task == task.key);
-        let (pool, node) = self.place_of(task.last_node);
+        let (pool, node) = self.pool_and_node_ids(task.last_node);
 
-        Some(TaskEvent {
-            index: step.index,
-            at: step.now,
+        Some(TaskLifecycleEvent {
+            index: context.index,
+            at: context.now,
             account: task.account,
-            happened,
+            happened: event_kind,
             kind: if is_manager { TaskKind::JobManager } else { TaskKind::User },
             job: job.record.id.clone(),
             task: task.id.clone(),
@@ -123,20 +123,20 @@ impl Cluster {
         })
     }
 
-    fn place_of(&self, node: Option<NodeKey>) -> (Option<PoolId>, Option<String>) {
+    fn pool_and_node_ids(&self, node: Option<NodeKey>) -> (Option<PoolId>, Option<String>) {
         let node = node.and_then(|node| self.node(node));
         let pool = node.and_then(|node| self.pool(node.pool)).map(|pool| pool.id.clone());
         (pool, node.map(|node| node.id.clone()))
     }
 
     /// Emits an event for a job preparation or release task.
-    pub(in crate::state) fn tell_chore(
+    pub(in crate::state) fn emit_chore_event(
         &self,
-        step: &mut Step,
+        context: &mut ApplyContext,
         chore: &ChoreRecord,
-        happened: TaskEventKind,
+        event_kind: TaskEventKind,
     ) {
-        if !step.batch.tells_of_tasks() {
+        if !context.batch.records_task_events() {
             return;
         }
 
@@ -155,11 +155,11 @@ impl Cluster {
         };
         let Some(task) = task else { return };
 
-        step.event(Event::Task(Box::new(TaskEvent {
-            index: step.index,
-            at: step.now,
+        context.event(StateEvent::Task(Box::new(TaskLifecycleEvent {
+            index: context.index,
+            at: context.now,
             account: chore.account,
-            happened,
+            happened: event_kind,
             kind,
             job: job.record.id.clone(),
             task: task.clone(),

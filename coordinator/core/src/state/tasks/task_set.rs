@@ -1,32 +1,32 @@
 //! A sparse bit set of tasks, used for a job's ready tasks and a node's tasks. Keys are sequential,
 //! so neighbours share a 64-bit word. New tasks are added at the back, and assigned from the front.
 
-use crate::state::index::Empty;
+use crate::state::index::ConstEmpty;
 use lote_types::model::TaskKey;
 use std::collections::{VecDeque, vec_deque};
 use std::fmt;
 
-const BITS: u64 = 64;
+const WORD_BITS: u64 = 64;
 
 /// A set of tasks in creation order.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct TaskSet {
+pub struct TaskBitSet {
     /// The non-empty words in order, each as its number and one bit per task.
     words: VecDeque<(u64, u64)>,
     len: usize,
 }
 
-fn split(task: TaskKey) -> (u64, u64) {
-    (task.0 / BITS, 1 << (task.0 % BITS))
+fn split_key(task: TaskKey) -> (u64, u64) {
+    (task.0 / WORD_BITS, 1 << (task.0 % WORD_BITS))
 }
 
-impl Empty for TaskSet {
-    const EMPTY: &'static Self = &TaskSet::new();
+impl ConstEmpty for TaskBitSet {
+    const EMPTY: &'static Self = &TaskBitSet::new();
 }
 
-impl TaskSet {
-    pub const fn new() -> TaskSet {
-        TaskSet { words: VecDeque::new(), len: 0 }
+impl TaskBitSet {
+    pub const fn new() -> TaskBitSet {
+        TaskBitSet { words: VecDeque::new(), len: 0 }
     }
 
     /// Returns a word's index, or its insertion point.
@@ -40,29 +40,29 @@ impl TaskSet {
     }
 
     pub fn insert(&mut self, task: TaskKey) {
-        let (number, bit) = split(task);
+        let (number, bit) = split_key(task);
         match self.find(number) {
-            Ok(at) => {
-                let Some((_, word)) = self.words.get_mut(at) else { return };
+            Ok(index) => {
+                let Some((_, word)) = self.words.get_mut(index) else { return };
                 self.len += usize::from(*word & bit == 0);
                 *word |= bit;
             }
-            Err(at) => {
-                self.words.insert(at, (number, bit));
+            Err(index) => {
+                self.words.insert(index, (number, bit));
                 self.len += 1;
             }
         }
     }
 
     pub fn remove(&mut self, task: TaskKey) {
-        let (number, bit) = split(task);
-        let Ok(at) = self.find(number) else { return };
-        let Some((_, word)) = self.words.get_mut(at) else { return };
+        let (number, bit) = split_key(task);
+        let Ok(index) = self.find(number) else { return };
+        let Some((_, word)) = self.words.get_mut(index) else { return };
 
         self.len -= usize::from(*word & bit != 0);
         *word &= !bit;
         if *word == 0 {
-            self.words.remove(at);
+            self.words.remove(index);
         }
 
         // Free the buffer, because every ended job keeps several empty sets.
@@ -72,8 +72,8 @@ impl TaskSet {
     }
 
     pub fn contains(&self, task: TaskKey) -> bool {
-        let (number, bit) = split(task);
-        let word = self.find(number).ok().and_then(|at| self.words.get(at));
+        let (number, bit) = split_key(task);
+        let word = self.find(number).ok().and_then(|index| self.words.get(index));
         word.is_some_and(|(_, word)| word & bit != 0)
     }
 
@@ -90,40 +90,40 @@ impl TaskSet {
     }
 
     pub fn iter(&self) -> Iter<'_> {
-        Iter { words: self.words.iter(), number: 0, word: 0, left: self.len }
+        Iter { words: self.words.iter(), number: 0, word: 0, remaining: self.len }
     }
 
     /// The tasks whose keys are greater than `task`.
     pub fn after(&self, task: TaskKey) -> impl Iterator<Item = TaskKey> {
-        let (number, _) = split(task);
-        let words = self.words.range(self.find(number).unwrap_or_else(|at| at)..);
-        let left = words.clone().map(|(_, word)| word.count_ones() as usize).sum();
-        Iter { words, number: 0, word: 0, left }.skip_while(move |other| *other <= task)
+        let (number, _) = split_key(task);
+        let words = self.words.range(self.find(number).unwrap_or_else(|index| index)..);
+        let remaining = words.clone().map(|(_, word)| word.count_ones() as usize).sum();
+        Iter { words, number: 0, word: 0, remaining }.skip_while(move |other| *other <= task)
     }
 }
 
-impl fmt::Debug for TaskSet {
+impl fmt::Debug for TaskBitSet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_set().entries(self.iter()).finish()
     }
 }
 
-impl FromIterator<TaskKey> for TaskSet {
-    fn from_iter<I: IntoIterator<Item = TaskKey>>(tasks: I) -> TaskSet {
-        let mut set = TaskSet::default();
+impl FromIterator<TaskKey> for TaskBitSet {
+    fn from_iter<I: IntoIterator<Item = TaskKey>>(tasks: I) -> TaskBitSet {
+        let mut set = TaskBitSet::default();
         tasks.into_iter().for_each(|task| set.insert(task));
         set
     }
 }
 
-/// An iterator over a [`TaskSet`].
+/// An iterator over a [`TaskBitSet`].
 #[derive(Debug, Clone)]
 pub struct Iter<'a> {
     words: vec_deque::Iter<'a, (u64, u64)>,
     number: u64,
     /// The bits of the current word that have not been visited yet.
     word: u64,
-    left: usize,
+    remaining: usize,
 }
 
 impl Iterator for Iter<'_> {
@@ -134,14 +134,14 @@ impl Iterator for Iter<'_> {
             (self.number, self.word) = *self.words.next()?;
         }
 
-        let task = TaskKey(self.number * BITS + u64::from(self.word.trailing_zeros()));
+        let task = TaskKey(self.number * WORD_BITS + u64::from(self.word.trailing_zeros()));
         self.word &= self.word - 1;
-        self.left -= 1;
+        self.remaining -= 1;
         Some(task)
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        (self.left, Some(self.left))
+        (self.remaining, Some(self.remaining))
     }
 }
 
@@ -156,7 +156,7 @@ mod tests {
     proptest! {
         #[test]
         fn it_is_what_a_tree_is(changes in proptest::collection::vec((0_u64..400, any::<bool>()), 0..300), from in 0_u64..400) {
-            let (mut set, mut tree) = (TaskSet::default(), BTreeSet::new());
+            let (mut set, mut tree) = (TaskBitSet::default(), BTreeSet::new());
             for (task, is_there) in changes {
                 let task = TaskKey(task * 7);
                 if is_there { set.insert(task) } else { set.remove(task) }

@@ -1,8 +1,8 @@
 //! The reasons why tasks wait, and the messages that explain them.
 
-use crate::state::jobs::dependencies::Dependency;
-use crate::state::jobs::start::Obstacle;
-use crate::state::people::shares::Share;
+use crate::state::jobs::start_conditions::StartObstacle;
+use crate::state::jobs::task_dependencies::Dependency;
+use crate::state::people::user_limits::UserLimit;
 use lote_types::model::{JobState, Mib, NodeKey, PoolId, Resources, TaskState, Timestamp};
 use std::fmt;
 
@@ -13,7 +13,7 @@ pub enum WaitReason {
         state: JobState,
     },
     /// A start condition of the task's job is not met.
-    Start(Obstacle),
+    Start(StartObstacle),
     /// The task's retry is due at `until`.
     Backoff {
         until: Timestamp,
@@ -97,7 +97,7 @@ pub enum WaitReason {
     },
     /// The task would exceed a per-user limit of its owner.
     Share {
-        share: Share,
+        share: UserLimit,
         owner: Option<String>,
         /// The option with which the job could borrow resources that are free now.
         borrows_with: Option<String>,
@@ -157,7 +157,7 @@ impl WaitReason {
             WaitReason::Ranks { is_too_large, .. } => *is_too_large,
             WaitReason::NoPool { .. }
             | WaitReason::NoGpuType { .. }
-            | WaitReason::Start(Obstacle::Never(_) | Obstacle::HeldByCluster(_))
+            | WaitReason::Start(StartObstacle::Never(_) | StartObstacle::HeldByCluster(_))
             | WaitReason::PoolDeleting
             | WaitReason::TooOld
             | WaitReason::TooLarge { .. }

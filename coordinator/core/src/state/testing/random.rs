@@ -6,14 +6,14 @@ mod resources;
 mod scaling;
 mod start;
 
-use crate::state::audit::{Agent, AuditedChange};
+use crate::state::audit::{AuditActor, AuditedChange};
+use crate::state::cluster_version::{self, VersionSupportReport};
 use crate::state::command::{
-    Action, Admission, Command, Condition, CursorKey, FirstTasks, PackageChange, Replacing,
-    ScheduleChange, SteppedRange, TaskAdd, TaskArray, TokenClaim, WholeJob,
+    Action, AdmissionRequest, Command, CursorKey, FirstTasks, JobWithTasks, PackageChange,
+    Precondition, ReplacementMode, ScheduleOperation, SteppedRange, TaskAdd, TaskArray, TokenClaim,
 };
-use crate::state::invariants::Watch;
+use crate::state::invariants::InvariantChecker;
 use crate::state::testing::*;
-use crate::state::version::{self, VersionSupportReport};
 use crate::state::{
     Cluster, ClusterSettings, ClusterVersion, MemberRecord, NodeOrder, TaskPlace, TaskRecord,
 };
@@ -86,8 +86,8 @@ fn membership(cluster: &Cluster, a: u16, b: u16, c: u16) -> Action {
             let secret_hash = [u8::from(c.is_multiple_of(7)); 32];
             let token = a.is_multiple_of(2).then_some(TokenClaim { token, secret_hash });
             let replaces = c.is_multiple_of(8).then(|| (c % 9).to_string());
-            let admission = Box::new(Admission { role, replaces, ..worker(&peer) });
-            Action::MemberAdmit { token, admission, replacing: Replacing::AtOnce }
+            let admission = Box::new(AdmissionRequest { role, replaces, ..worker(&peer) });
+            Action::MemberAdmit { token, admission, replacing: ReplacementMode::AtOnce }
         }
         6 | 7 => Action::TokenAdd {
             token,
@@ -121,12 +121,12 @@ fn membership(cluster: &Cluster, a: u16, b: u16, c: u16) -> Action {
             0 => Action::VersionHold,
             1 | 2 => Action::VersionRelease,
             _ => {
-                let supported = version::supported();
+                let supported = cluster_version::supported();
                 let witness = |member: &MemberRecord| VersionSupportReport {
                     peer: member.peer.clone(),
                     supported,
                 };
-                let to = ClusterVersion(u32::from(a) % (version::NEWEST.0 + 1));
+                let to = ClusterVersion(u32::from(a) % (cluster_version::NEWEST.0 + 1));
                 Action::VersionRaise {
                     to,
                     witnesses: cluster.coordinators().map(witness).collect(),
@@ -151,7 +151,7 @@ fn schedule(cluster: &Cluster, a: u16, b: u16, c: u16) -> Action {
         start_window: c.is_multiple_of(3).then(|| Span::from_ms(i64::from(a))),
         interval: (!c.is_multiple_of(5)).then(|| Span::from_ms(i64::from(b % 5_000))),
     };
-    let condition = Condition::default();
+    let condition = Precondition::default();
     let change = |change| Action::ScheduleChange {
         schedule: id.clone(),
         condition: condition.clone(),
@@ -165,21 +165,21 @@ fn schedule(cluster: &Cluster, a: u16, b: u16, c: u16) -> Action {
         }
         6 if c.is_multiple_of(3) => {
             let job = Some(with_special_tasks(job_spec("any", "p0"), a));
-            change(ScheduleChange::Patch(Box::new(SchedulePatch {
+            change(ScheduleOperation::Patch(Box::new(SchedulePatch {
                 job,
                 ..SchedulePatch::default()
             })))
         }
-        2 => change(ScheduleChange::Disable),
-        3 => change(ScheduleChange::Enable),
+        2 => change(ScheduleOperation::Disable),
+        3 => change(ScheduleOperation::Enable),
         4 if c.is_multiple_of(3) => {
-            change(ScheduleChange::Terminate { force: a.is_multiple_of(2) })
+            change(ScheduleOperation::Terminate { force: a.is_multiple_of(2) })
         }
-        5 if c.is_multiple_of(3) && a.is_multiple_of(4) => change(ScheduleChange::Discard),
-        5 if c.is_multiple_of(3) => change(ScheduleChange::Delete),
+        5 if c.is_multiple_of(3) && a.is_multiple_of(4) => change(ScheduleOperation::Discard),
+        5 if c.is_multiple_of(3) => change(ScheduleOperation::Delete),
         6 => {
             let patch = SchedulePatch { recurrence: Some(recurrence), ..SchedulePatch::default() };
-            change(ScheduleChange::Patch(Box::new(patch)))
+            change(ScheduleOperation::Patch(Box::new(patch)))
         }
         _ => Action::ScheduleCheck { schedule: ScheduleKey(u32::from(a % 6)) },
     }
@@ -255,7 +255,7 @@ fn application(a: u16, b: u16, c: u16) -> Action {
         _ if b.is_multiple_of(2) => {
             return Action::PoolPatch {
                 pool: pool_id(&format!("p{}", a % 2)),
-                condition: Condition::default(),
+                condition: Precondition::default(),
                 patch: Box::new(PoolPatch { packages: Some(packages(a)), ..PoolPatch::default() }),
             };
         }
@@ -278,7 +278,7 @@ fn names(n: u16) -> String {
 }
 
 /// Random dependencies and exit conditions for a task.
-fn ties(n: u16) -> TaskTies {
+fn ties(n: u16) -> TaskDependencyRules {
     let ids = (0..(n % 5).saturating_sub(3)).map(|at| task_id(&names(n / 3 + at * 5))).collect();
     let ranges = (0..(n % 3).saturating_sub(1)).map(|_| {
         let start = i32::from(n / 7 % 5);
@@ -298,7 +298,7 @@ fn ties(n: u16) -> TaskTies {
         codes: vec![(0, options)],
         ..Default::default()
     };
-    TaskTies { depends_on, exit_conditions: n.is_multiple_of(5).then(conditions) }
+    TaskDependencyRules { depends_on, exit_conditions: n.is_multiple_of(5).then(conditions) }
 }
 
 /// A random task array: mostly small, occasionally larger than one command can add.
@@ -311,7 +311,7 @@ fn array(b: u16, c: u16) -> Box<TaskArray> {
             count: u32::from(c % 6),
         },
     };
-    let ties = if b.is_multiple_of(2) { ties(c) } else { TaskTies::default() };
+    let ties = if b.is_multiple_of(2) { ties(c) } else { TaskDependencyRules::default() };
     let mut task =
         TaskAdd { slots: c % 3, max_retry_count: Some(i32::from(b % 4)), ties, ..task_add("any") };
     if c.is_multiple_of(13) {
@@ -321,17 +321,17 @@ fn array(b: u16, c: u16) -> Box<TaskArray> {
 }
 
 /// A job together with its first tasks and the jobs that it waits for.
-fn whole(spec: JobSpec, b: u16, c: u16) -> WholeJob {
+fn whole(spec: JobSpec, b: u16, c: u16) -> JobWithTasks {
     let other = (
         job_id(&format!("j{}", b % 4)),
         pick(&[JobEnd::Any, JobEnd::Succeeded, JobEnd::Failed], c),
     );
-    let request = Demand {
+    let request = TaskResources {
         resources: Resources { cores: u32::from(b % 3), ..Resources::default() },
-        ..Demand::default()
+        ..TaskResources::default()
     };
     let task = |n: u16| TaskAdd { ties: ties(n.wrapping_mul(31)), ..task_add(&names(n)) };
-    WholeJob {
+    JobWithTasks {
         spec: JobSpec { request: c.is_multiple_of(5).then(|| Box::new(request)), ..spec },
         after: if c.is_multiple_of(3) { vec![other] } else { Vec::new() },
         tasks: match c % 2 {
@@ -349,8 +349,8 @@ fn action(cluster: &Cluster, (kind, a, b, c): Op) -> Action {
     };
     let task = task_id(&names(b));
     let condition = match c % 16 {
-        0 => Condition { if_match: Some(vec!["0x1".to_owned()]), ..Condition::default() },
-        _ => Condition::default(),
+        0 => Precondition { if_match: Some(vec!["0x1".to_owned()]), ..Precondition::default() },
+        _ => Precondition::default(),
     };
     let nodes: Vec<_> = cluster.all_nodes().map(|node| node.key).chain([NodeKey(77)]).collect();
     let accepting: Vec<_> =
@@ -455,8 +455,11 @@ fn action(cluster: &Cluster, (kind, a, b, c): Op) -> Action {
                 .job_by_id(ACCOUNT, &job)
                 .is_some_and(|job| job.state == JobState::Completed) =>
         {
-            let agent =
-                if b.is_multiple_of(2) { Agent::Key } else { Agent::Person("anna".to_owned()) };
+            let agent = if b.is_multiple_of(2) {
+                AuditActor::Key
+            } else {
+                AuditActor::Person("anna".to_owned())
+            };
             let deed =
                 AuditedChange { agent, action: "delete job".to_owned(), object: job.to_string() };
             let action = Box::new(Action::JobDelete { job, condition, force: false });
@@ -473,7 +476,7 @@ fn action(cluster: &Cluster, (kind, a, b, c): Op) -> Action {
                 spec.on_all_tasks_complete = AllTasksAction::TerminateJob;
             }
             if let Some(owner) = ["anna", "ben"].get(usize::from(b % 4)) {
-                spec.others = Others::from(format!(r#"{{"owner":"{owner}"}}"#).as_str());
+                spec.others = ExtraProperties::from(format!(r#"{{"owner":"{owner}"}}"#).as_str());
             }
             if b.is_multiple_of(5) {
                 spec.on_task_failure = TaskFailureAction::PerformExitOptionsJobAction;
@@ -633,7 +636,7 @@ fn history_of(
     mut look: impl FnMut(&World),
 ) -> World {
     let mut world = World::new();
-    let mut watch = Watch::every_step();
+    let mut watch = InvariantChecker::every_step();
     let host = world.host("0", 4);
     let (slots, nodes, kinds) = if several { (1, 4, 120) } else { (2, 2, 74) };
     let pool = world
@@ -650,7 +653,7 @@ fn history_of(
         let action = action(&world.cluster, (op.0 % kinds, op.1, op.2, op.3));
         let shown = format!("{action:?}");
         let _ = world.act(action);
-        if let Err(violation) = watch.look(&world.cluster) {
+        if let Err(violation) = watch.check(&world.cluster) {
             panic!("{violation}, after {shown}");
         }
         look(&world);

@@ -1,8 +1,8 @@
 //! Applications and references to their packages (`files-and-storage.md` §8.1, §8.2).
 
-use crate::state::command::{Action, Condition, PackageChange};
+use crate::state::command::{Action, PackageChange, Precondition};
 use crate::state::testing::*;
-use crate::state::{APPLICATIONS_MAX, Outcome, PACKAGES_MAX, RefusalCode, Reply};
+use crate::state::{APPLICATIONS_MAX, CommandOutcome, PACKAGES_MAX, RefusalCode, Reply};
 use lote_types::model::*;
 use lote_types::spec::*;
 
@@ -48,7 +48,7 @@ fn packages_come_are_replaced_and_go() {
     let names: Vec<_> = record.packages.iter().map(|package| package.version.as_str()).collect();
     assert_eq!((record.id.as_str(), names), ("Blender", vec!["2.7", "2.8"]));
     assert_eq!(record.packages[0].activated, w.now);
-    assert_eq!(record.meant(None).unwrap().version, version("2.8"));
+    assert_eq!(record.resolve_version(None).unwrap().version, version("2.8"));
     assert_eq!(w.reload().digest(), w.cluster.digest());
     assert_eq!(
         code(change(&mut w, "blender", PackageChange::Remove)),
@@ -127,7 +127,7 @@ fn references_must_be_there_when_they_are_made() {
     assert_eq!(w.pool_record("p").spec.packages.len(), 2);
     let patch = |packages| Action::PoolPatch {
         pool: pool_id("p"),
-        condition: Condition::default(),
+        condition: Precondition::default(),
         patch: Box::new(PoolPatch { packages: Some(packages), ..PoolPatch::default() }),
     };
     assert_eq!(
@@ -146,7 +146,8 @@ fn references_must_be_there_when_they_are_made() {
         task
     };
     let tasks = vec![task("good", "1"), task("bad", "2")];
-    let Outcome::TasksAdded(results) = w.ok(Action::TasksAdd { job: job_id("j"), tasks }) else {
+    let CommandOutcome::TasksAdded(results) = w.ok(Action::TasksAdd { job: job_id("j"), tasks })
+    else {
         panic!()
     };
     assert!(results[0].1.is_ok());

@@ -1,8 +1,8 @@
 //! Task arrays: their tasks behave like ordinary tasks but take almost no rows in the store.
 
-use crate::state::command::{Action, Condition, CursorKey, SteppedRange, TaskArray};
-use crate::state::invariants::Watch;
-use crate::state::keys::Table;
+use crate::state::command::{Action, CursorKey, Precondition, SteppedRange, TaskArray};
+use crate::state::invariants::InvariantChecker;
+use crate::state::keys::StoreTable;
 use crate::state::testing::*;
 use crate::state::{RefusalCode, TaskPlace};
 use lote_types::model::*;
@@ -11,7 +11,7 @@ use lote_types::spec::*;
 fn array(first: u32, step: u32, count: u32) -> TaskArray {
     let mut task = task_add("any");
     task.spec.command_line = "/bin/echo {} 'of {}'".to_owned();
-    task.spec.others = Others::from(r#"{"outputTo":{"stdout":"/x/{}.out"},"x":{}}"#);
+    task.spec.others = ExtraProperties::from(r#"{"outputTo":{"stdout":"/x/{}.out"},"x":{}}"#);
     TaskArray { numbers: SteppedRange { first, step, count }, task }
 }
 
@@ -19,19 +19,19 @@ fn add(job: &str, array: &TaskArray) -> Action {
     Action::ArrayAdd { job: job_id(job), array: Box::new(array.clone()) }
 }
 
-fn rows(w: &World, tables: &[Table]) -> usize {
+fn rows(w: &World, tables: &[StoreTable]) -> usize {
     w.rows.keys().filter(|key| tables.iter().any(|table| key[4] == *table as u8)).count()
 }
 
-const ARRAYS: [Table; 2] = [Table::Array, Table::Stretch];
+const ARRAYS: [StoreTable; 2] = [StoreTable::Array, StoreTable::Stretch];
 
 /// Asserts that all invariants hold and that a reload from the rows gives the same state.
 fn check(w: &World) {
-    Watch::now_and_then().look(&w.cluster).unwrap();
+    InvariantChecker::now_and_then().check(&w.cluster).unwrap();
     assert_eq!(w.reload().digest(), w.cluster.digest());
 }
 
-fn tied(mut array: TaskArray, ties: TaskTies) -> TaskArray {
+fn tied(mut array: TaskArray, ties: TaskDependencyRules) -> TaskArray {
     array.task.ties = ties;
     array
 }
@@ -46,7 +46,7 @@ fn tasks_of_an_array_are_tasks() {
     check(&w);
     assert_eq!(w.job_record("j").counts.active, 40);
     assert_eq!(w.cluster.task_count(job), 40);
-    assert_eq!((rows(&w, &[Table::Task, Table::TaskSpec]), rows(&w, &ARRAYS)), (0, 2));
+    assert_eq!((rows(&w, &[StoreTable::Task, StoreTable::TaskSpec]), rows(&w, &ARRAYS)), (0, 2));
     let listed: Vec<_> =
         w.cluster.tasks_of(job, Some(&task_id("15"))).map(|task| task.id.to_string()).collect();
     assert_eq!(listed[..2], ["150", "155"]);
@@ -65,11 +65,11 @@ fn tasks_of_an_array_are_tasks() {
     w.report(node, given[0], true, None);
     w.end(node, given[0], exited(0));
     check(&w);
-    assert_eq!(rows(&w, &[Table::Task]), 2, "those to which something happened");
+    assert_eq!(rows(&w, &[StoreTable::Task]), 2, "those to which something happened");
     assert_eq!(w.record(task).place, TaskPlace::Completed { result: TaskResult::Success });
     assert!(w.cluster.array_task_spec(task).is_some(), "it is still known what it ran");
 
-    let condition = Condition::default;
+    let condition = Precondition::default;
     let named = |id: &str| (job_id("j"), task_id(id));
     let (job, task) = named("35");
     w.ok(Action::TaskTerminate { job, task, condition: condition() });
@@ -80,7 +80,7 @@ fn tasks_of_an_array_are_tasks() {
         w.ok(Action::TaskDelete { job, task, condition: condition() });
         check(&w);
     }
-    assert_eq!(rows(&w, &[Table::Task]), 0);
+    assert_eq!(rows(&w, &[StoreTable::Task]), 0);
     assert_eq!(w.job_record("j").counts.active, 36);
     // The id is free again.
     w.task("j", "40");
@@ -89,7 +89,16 @@ fn tasks_of_an_array_are_tasks() {
     w.obey();
     check(&w);
     assert_eq!(
-        rows(&w, &[Table::Task, Table::TaskSpec, Table::Job, Table::Array, Table::Stretch]),
+        rows(
+            &w,
+            &[
+                StoreTable::Task,
+                StoreTable::TaskSpec,
+                StoreTable::Job,
+                StoreTable::Array,
+                StoreTable::Stretch
+            ]
+        ),
         0
     );
 }
@@ -110,7 +119,7 @@ fn a_large_array_comes_in_slices() {
         job: job_id("j"),
         tasks: vec![task_add("2500"), task_add("2501")],
     });
-    let crate::state::Outcome::TasksAdded(results) = taken.unwrap() else {
+    let crate::state::CommandOutcome::TasksAdded(results) = taken.unwrap() else {
         panic!("tasks were added")
     };
     assert_eq!(results[0].1.clone().unwrap_err().code, RefusalCode::TaskExists);
@@ -122,7 +131,7 @@ fn a_large_array_comes_in_slices() {
     // The job stays active until the array's last task is created, even if all existing tasks have
     // completed.
     for task in w.cluster.tasks_of(job, None).map(|task| task.id.clone()).collect::<Vec<_>>() {
-        w.ok(Action::TaskTerminate { job: job_id("j"), task, condition: Condition::default() });
+        w.ok(Action::TaskTerminate { job: job_id("j"), task, condition: Precondition::default() });
     }
     assert_eq!(w.job_record("j").state, JobState::Active);
     w.cluster = w.reload();
@@ -140,11 +149,11 @@ fn a_job_that_ends_gets_no_more_of_its_array() {
     for ends in [
         Action::JobTerminate {
             job: job_id("j"),
-            condition: Condition::default(),
+            condition: Precondition::default(),
             reason: None,
             force: false,
         },
-        Action::JobDelete { job: job_id("j"), condition: Condition::default(), force: false },
+        Action::JobDelete { job: job_id("j"), condition: Precondition::default(), force: false },
     ] {
         let mut w = World::new();
         let job = w.job("j", "p");
@@ -173,7 +182,7 @@ fn arrays_depend_and_are_depended_on() {
             .collect(),
     };
     let after = |first, depends_on| {
-        let ties = TaskTies { depends_on, exit_conditions: None };
+        let ties = TaskDependencyRules { depends_on, exit_conditions: None };
         tied(array(first, 1, 5), ties)
     };
     w.ok(add("j", &after(11, on(&["2"], &[(1, 3)]))));
@@ -193,11 +202,20 @@ fn arrays_depend_and_are_depended_on() {
     w.ok(add("j", &after(21, on(&["2"], &[(1, 3)]))));
     assert_eq!(places(&w, 21), [TaskPlace::Ready; 5]);
     check(&w);
-    w.ok(Action::JobDelete { job: job_id("j"), condition: Condition::default(), force: false });
+    w.ok(Action::JobDelete { job: job_id("j"), condition: Precondition::default(), force: false });
     w.obey();
     assert!(w.cluster.job(job).is_none());
     assert_eq!(
-        rows(&w, &[Table::Task, Table::TaskTies, Table::Array, Table::Stretch, Table::Satisfied]),
+        rows(
+            &w,
+            &[
+                StoreTable::Task,
+                StoreTable::TaskTies,
+                StoreTable::Array,
+                StoreTable::Stretch,
+                StoreTable::Satisfied
+            ]
+        ),
         0
     );
 }
@@ -222,8 +240,10 @@ fn arrays_that_cannot_be_are_refused() {
         RefusalCode::TaskExists
     );
     let ranges = vec![TaskIdRange { start: 20, end: 30 }];
-    let ties =
-        TaskTies { depends_on: DependsOn { ids: Vec::new(), ranges }, exit_conditions: None };
+    let ties = TaskDependencyRules {
+        depends_on: DependsOn { ids: Vec::new(), ranges },
+        exit_conditions: None,
+    };
     assert_eq!(refused(&mut w, &tied(array(30, 1, 2), ties), "the array's own"), invalid);
     let gang = MultiInstance {
         instances: 2,

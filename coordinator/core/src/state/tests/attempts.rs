@@ -4,8 +4,8 @@
 use crate::state::command::{Action, TaskAdd};
 use crate::state::testing::*;
 use crate::state::{
-    Ending, Event, INTERNAL_FAULTS_MAX, PastAttempt, PastOutcome, ROW_VERSION, RefusalCode,
-    TaskPlace, TaskRecord, held_slots_max, keys,
+    AwaitedEnd, INTERNAL_FAULTS_MAX, PastAttempt, PastOutcome, ROW_VERSION, RefusalCode,
+    StateEvent, TaskPlace, TaskRecord, held_slots_max, keys,
 };
 use lote_types::model::*;
 use lote_types::protocol::codec;
@@ -319,8 +319,8 @@ fn spec_e_f8_a_terminate_wins_over_a_later_success() {
     let run = w.run(node, a);
     w.terminate_task("j", "a").unwrap();
     let closed = w.record(a).clone();
-    assert_eq!(closed.ending, Some(Ending::Closed));
-    assert!(w.events.contains(&Event::Kill { node, attempt: run, reason: KillReason::Ended }));
+    assert_eq!(closed.ending, Some(AwaitedEnd::Closed));
+    assert!(w.events.contains(&StateEvent::Kill { node, attempt: run, reason: KillReason::Ended }));
     w.pass_ms(1_000);
     w.exit(node, run, 0);
     assert_eq!(w.record(a), &TaskRecord { ending: None, ..closed });
@@ -406,7 +406,7 @@ fn what_became_of_earlier_attempts_is_kept_for_a_while() {
     let attempt = w.run(node, once);
     w.exit(node, attempt, 0);
     let rows = |w: &World| {
-        let rows = w.rows.iter().filter(|(key, _)| key[4] == keys::Table::PastAttempt as u8);
+        let rows = w.rows.iter().filter(|(key, _)| key[4] == keys::StoreTable::PastAttempt as u8);
         let decode = |value| codec::decode::<PastAttempt>(ROW_VERSION, value, 10_000).unwrap();
         let mut rows: Vec<PastAttempt> = rows.map(|(_, value)| decode(value)).collect();
         rows.sort_by_key(|past| past.attempt);

@@ -1,9 +1,9 @@
 //! Pools that are scaled by a formula (`autoscale.md` §1, §9, §13), as far as the core decides it.
 
-use crate::autoscale::{Sampled, Samples, Targets};
+use crate::autoscale::{SampleSource, SampledMetric, Targets};
 use crate::state::autoscale::{PoolCounts, ScalingChange, ScalingError, ScalingRun, TaskSums};
-use crate::state::command::{Action, Condition};
-use crate::state::keys::{self, Table};
+use crate::state::command::{Action, Precondition};
+use crate::state::keys::{self, StoreTable};
 use crate::state::testing::*;
 use crate::state::{RefusalCode as Code, Reply, TaskPlace};
 use lote_types::model::*;
@@ -26,7 +26,7 @@ fn change(w: &mut World, formula: Option<&str>, minutes: Option<u64>) -> Reply {
     };
     w.act(Action::PoolAutoScale {
         pool: pool_id("p"),
-        condition: Condition::default(),
+        condition: Precondition::default(),
         change: Some(Box::new(change)),
     })
 }
@@ -34,7 +34,7 @@ fn change(w: &mut World, formula: Option<&str>, minutes: Option<u64>) -> Reply {
 fn disable(w: &mut World) -> Reply {
     w.act(Action::PoolAutoScale {
         pool: pool_id("p"),
-        condition: Condition::default(),
+        condition: Precondition::default(),
         change: None,
     })
 }
@@ -238,8 +238,8 @@ fn spec_a_samples_count_what_a_pool_has_to_do() {
     let history = w.cluster.pool_history(key);
     let values =
         |variable| history.of(variable).into_iter().map(|(_, value)| value).collect::<Vec<_>>();
-    assert_eq!(values(Sampled::PendingTasks), [4.0]);
-    assert_eq!(values(Sampled::CpuPercent), [0.0; 0]);
+    assert_eq!(values(SampledMetric::PendingTasks), [4.0]);
+    assert_eq!(values(SampledMetric::CpuPercent), [0.0; 0]);
     w.disable("j", DisableTasks::Wait).unwrap();
     w.pass_ms(30_000);
     assert_eq!(sample(&mut w).active, 0, "tasks of a disabled job wait for it");
@@ -274,11 +274,11 @@ fn spec_a_the_history_is_bounded_and_goes_with_the_pool() {
     let (count, hours) = span(&w);
     assert!((120..=180).contains(&count) && hours == 1, "{count} samples of {hours} hours");
     assert_eq!(w.reload().digest(), w.cluster.digest());
-    w.ok(Action::PoolDelete { pool: pool_id("p"), condition: Condition::default() });
+    w.ok(Action::PoolDelete { pool: pool_id("p"), condition: Precondition::default() });
     assert!(w.cluster.pool(key).is_none());
     let is_left = |row: &Vec<u8>| {
         let (_, table, _) = keys::split(row).unwrap();
-        matches!(table, Table::Pool | Table::PoolScaling | Table::PoolSamples)
+        matches!(table, StoreTable::Pool | StoreTable::PoolScaling | StoreTable::PoolSamples)
     };
     assert!(!w.rows.keys().any(is_left));
 }

@@ -2,13 +2,13 @@
 //! decides).
 
 use crate::scheduling::LaunchBatch;
-use crate::state::command::{Action, Condition, NodeChange, ScheduleChange};
+use crate::state::command::{Action, NodeChange, Precondition, ScheduleOperation};
 use crate::state::testing::*;
 use crate::state::{
-    ChoreKind, ChorePlace, ChoreRecord, Event, RefusalCode, TaskEventKind, TaskPlace,
+    ChoreKind, ChorePlace, ChoreRecord, RefusalCode, StateEvent, TaskEventKind, TaskPlace,
 };
 use lote_types::model::*;
-use lote_types::protocol::host::{LeaderMessage, Part};
+use lote_types::protocol::host::{AttemptRole, LeaderMessage};
 use lote_types::spec::*;
 
 fn preparation() -> PreparationTask {
@@ -96,7 +96,7 @@ fn prepare(w: &mut World, node: NodeKey, exit_code: i32) {
 fn launched(w: &mut World) -> Vec<AttemptRef> {
     let events = w.take_events();
     let attempts = events.into_iter().filter_map(|event| match event {
-        Event::Launch { attempts, .. } => Some(attempts),
+        StateEvent::Launch { attempts, .. } => Some(attempts),
         _ => None,
     });
     attempts.flatten().collect()
@@ -178,7 +178,7 @@ fn spec_e_pr3_pr4_a_node_where_it_failed_is_barred_for_the_job_alone() {
     w.take_events();
     prepare(&mut w, nodes[0], 1);
     let told = w.take_events().into_iter().find_map(|event| match event {
-        Event::Task(event) if event.happened == TaskEventKind::ScheduleFail => event.failure,
+        StateEvent::Task(event) if event.happened == TaskEventKind::ScheduleFail => event.failure,
         _ => None,
     });
     assert_eq!(told.expect("an event").code, "JobPreparationTaskFailed");
@@ -263,7 +263,7 @@ fn the_directory_of_a_preparation_goes_after_its_retention_from_the_end_of_the_j
     w.take_events();
     w.ok(clean.clone());
     let preparation = prepared(&w, node).key;
-    let is_it = |event: &Event| matches!(event, Event::Clean { directory, .. } if directory.task == preparation);
+    let is_it = |event: &StateEvent| matches!(event, StateEvent::Clean { directory, .. } if directory.task == preparation);
     assert!(w.take_events().iter().any(is_it));
     assert_eq!(w.cluster.deadlines().next(), None);
     assert_eq!(code(w.act(clean)), RefusalCode::Fenced, "once is enough");
@@ -406,8 +406,9 @@ fn spec_e_pr9_pr10_how_a_release_ends_does_not_matter_to_its_job() {
     for outcome in [exited(1), AttemptOutcome::WallClock { exit_code: Some(143) }] {
         let (mut w, node) = releasing_world();
         let chore = released(&w, node);
-        let parcel = LaunchBatch::of(&w.cluster, &[chore.attempt_ref()]);
-        let message = parcel.into_message(node, |hot| Some((hot.spec.clone()?, Part::Whole)));
+        let parcel = LaunchBatch::for_attempts(&w.cluster, &[chore.attempt_ref()]);
+        let message =
+            parcel.into_message(node, |hot| Some((hot.spec.clone()?, AttemptRole::Whole)));
         let Some(LeaderMessage::Run(chunk)) = message else { panic!("{message:?}") };
         assert_eq!(chunk.tasks[0].wall_clock_ms, Some(900_000), "its node ends it after that");
         end_chore(&mut w, &chore, outcome);
@@ -522,7 +523,7 @@ fn a_job_that_ends_ends_its_preparations_and_does_not_release_there() {
     w.terminate("j").unwrap();
     assert_eq!(w.record(a).failure.as_ref().unwrap().code, "TaskEnded", "it was seen to prepare");
     let kills: Vec<_> =
-        w.events.iter().filter(|event| matches!(event, Event::Kill { .. })).cloned().collect();
+        w.events.iter().filter(|event| matches!(event, StateEvent::Kill { .. })).cloned().collect();
     assert_eq!(kills.len(), 1, "the preparation, and not the task that never left: {kills:?}");
     w.obey();
     assert_eq!(w.job_record("j").state, JobState::Completed);
@@ -533,7 +534,7 @@ fn a_job_that_ends_ends_its_preparations_and_does_not_release_there() {
 #[test]
 fn a_forced_end_does_not_wait_for_releases() {
     let (mut w, node, _) = prepared_world();
-    let condition = Condition::default();
+    let condition = Precondition::default();
     w.ok(Action::JobTerminate { job: job_id("j"), condition, reason: None, force: true });
     assert_eq!(w.job_record("j").state, JobState::Completed);
     assert!(released(&w, node).is_open(), "it runs all the same");
@@ -584,8 +585,8 @@ fn nobody_but_the_service_says_where_the_preparation_lies() {
         value: value.into(),
     };
     spec.environment.push(setting("elsewhere"));
-    let parcel = LaunchBatch::of(&w.cluster, &[w.record(a).attempt_ref()]);
-    let message = parcel.into_message(node, |_| Some((spec.clone(), Part::Whole)));
+    let parcel = LaunchBatch::for_attempts(&w.cluster, &[w.record(a).attempt_ref()]);
+    let message = parcel.into_message(node, |_| Some((spec.clone(), AttemptRole::Whole)));
     let Some(LeaderMessage::Run(chunk)) = message else { panic!("{message:?}") };
     assert_eq!(chunk.tasks[0].spec.environment, []);
     let own = setting("$AZ_BATCH_NODE_ROOT_DIR/workitems/j/job-1/jobpreparation");
@@ -601,7 +602,11 @@ fn a_job_deleted_by_force_waits_for_no_release() {
             w.obey();
             assert!(released(&w, node).is_open());
         }
-        w.ok(Action::JobDelete { job: job_id("j"), condition: Condition::default(), force: true });
+        w.ok(Action::JobDelete {
+            job: job_id("j"),
+            condition: Precondition::default(),
+            force: true,
+        });
         w.obey();
         assert!(w.cluster.job_by_id(ACCOUNT, &job_id("j")).is_none());
         assert_eq!((w.cluster.all_chores().count(), w.cluster.all_tasks_count()), (0, 0));
@@ -611,7 +616,9 @@ fn a_job_deleted_by_force_waits_for_no_release() {
 
 #[test]
 fn a_schedule_deleted_by_force_waits_for_no_release_of_its_jobs() {
-    for (change, is_left) in [(ScheduleChange::Delete, true), (ScheduleChange::Discard, false)] {
+    for (change, is_left) in
+        [(ScheduleOperation::Delete, true), (ScheduleOperation::Discard, false)]
+    {
         let mut w = World::new();
         w.pool("p", 1, 1);
         let id = ScheduleId::new("s").unwrap();
@@ -625,7 +632,7 @@ fn a_schedule_deleted_by_force_waits_for_no_release_of_its_jobs() {
         let node = w.nodes("p")[0];
         w.assign(node, &[a]);
         prepare(&mut w, node, 0);
-        let condition = Condition::default();
+        let condition = Precondition::default();
         w.ok(Action::ScheduleChange { schedule: id.clone(), condition, change });
         w.obey();
         assert_eq!(w.cluster.schedule_by_id(ACCOUNT, &id).is_some(), is_left);
@@ -642,7 +649,7 @@ fn spec_j_t16_no_task_has_the_id_of_a_preparation_or_release() {
         ("JobRelease", RefusalCode::TaskIdSameAsJobReleaseTask),
     ] {
         match w.ok(Action::TasksAdd { job: job_id("j"), tasks: vec![task_add(id)] }) {
-            crate::state::Outcome::TasksAdded(results) => {
+            crate::state::CommandOutcome::TasksAdded(results) => {
                 assert_eq!(results[0].1.as_ref().unwrap_err().code, expected);
             }
             other => panic!("{other:?}"),

@@ -1,9 +1,9 @@
 //! Corner cases where the rules of jobs, schedules and nodes interact
 //! (`docs/development/decisions/0022-corners-of-jobs.md`).
 
-use crate::state::command::{Action, Condition, ScheduleChange};
+use crate::state::command::{Action, Precondition, ScheduleOperation};
 use crate::state::testing::*;
-use crate::state::{Event, TaskPlace};
+use crate::state::{StateEvent, TaskPlace};
 use lote_types::model::*;
 use lote_types::protocol::host::NodePhase;
 use lote_types::spec::*;
@@ -12,9 +12,9 @@ fn reloads(w: &World) {
     assert_eq!(w.reload().digest(), w.cluster.digest());
 }
 
-fn schedule(w: &mut World, change: ScheduleChange) {
+fn schedule(w: &mut World, change: ScheduleOperation) {
     let schedule = ScheduleId::new("s").unwrap();
-    w.ok(Action::ScheduleChange { schedule, condition: Condition::default(), change });
+    w.ok(Action::ScheduleChange { schedule, condition: Precondition::default(), change });
 }
 
 /// Adds a schedule `s` with this recurrence and lets it create its first job.
@@ -69,7 +69,7 @@ fn the_end_of_a_schedule_does_not_undo_the_deletion_of_its_job() {
     w.delete("s:job-1").unwrap();
     w.obey();
     assert_eq!(w.job_record("s:job-1").state, JobState::Deleting, "its release is out");
-    schedule(&mut w, ScheduleChange::Terminate { force: false });
+    schedule(&mut w, ScheduleOperation::Terminate { force: false });
     w.obey();
     assert_eq!(w.job_record("s:job-1").state, JobState::Deleting);
     let release = w.cluster.all_chores().last().unwrap().attempt_ref();
@@ -94,7 +94,7 @@ fn a_schedule_that_began_in_the_past_makes_no_job_twice() {
     );
     let patch =
         SchedulePatch { recurrence: Some(Recurrence::default()), ..SchedulePatch::default() };
-    schedule(&mut w, ScheduleChange::Patch(Box::new(patch)));
+    schedule(&mut w, ScheduleOperation::Patch(Box::new(patch)));
     w.terminate("s:job-1").unwrap();
     w.obey();
     assert_eq!(w.cluster.all_jobs().count(), 1);
@@ -141,7 +141,7 @@ fn a_task_does_not_become_the_manager_by_its_id() {
     w.ok(Action::TaskDelete {
         job: job_id("j"),
         task: task_id("manager"),
-        condition: Condition::default(),
+        condition: Precondition::default(),
     });
     w.pass_ms(1);
     w.task("j", "manager");
@@ -163,9 +163,9 @@ fn a_lower_limit_takes_back_what_has_not_started() {
     }
     w.take_events();
     let patch = Box::new(JobPatch { max_parallel_tasks: Some(3), ..JobPatch::default() });
-    w.ok(Action::JobPatch { job: job_id("j"), condition: Condition::default(), patch });
+    w.ok(Action::JobPatch { job: job_id("j"), condition: Precondition::default(), patch });
     let recalled = w.take_events().into_iter().filter_map(|event| match event {
-        Event::Recall { attempt, .. } => Some(attempt.task),
+        StateEvent::Recall { attempt, .. } => Some(attempt.task),
         _ => None,
     });
     assert_eq!(recalled.collect::<Vec<_>>(), [tasks[5], tasks[4], tasks[3]]);

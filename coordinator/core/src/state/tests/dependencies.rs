@@ -1,9 +1,9 @@
 //! Tests the scenarios of `jobs-and-tasks.md` §13.3 (only the parts that the state machine
 //! decides), and large dependency fan-outs.
 
-use crate::state::command::{Action, Condition, CursorKey, TaskAdd};
+use crate::state::command::{Action, CursorKey, Precondition, TaskAdd};
 use crate::state::testing::*;
-use crate::state::{Cluster, Outcome, RECORDS_MAX, RefusalCode, TaskPlace};
+use crate::state::{Cluster, CommandOutcome, RECORDS_MAX, RefusalCode, TaskPlace};
 use lote_types::model::*;
 
 /// A pool `p` of one node with `slots` slots, and a job `j` that uses task dependencies.
@@ -17,22 +17,22 @@ fn world(slots: u16) -> (World, NodeKey) {
     (w, node)
 }
 
-fn on(ids: &[&str], ranges: &[(i32, i32)]) -> TaskTies {
+fn on(ids: &[&str], ranges: &[(i32, i32)]) -> TaskDependencyRules {
     let ids = ids.iter().map(|id| task_id(id)).collect();
     let ranges =
         ranges.iter().map(|(start, end)| TaskIdRange { start: *start, end: *end }).collect();
-    TaskTies { depends_on: DependsOn { ids, ranges }, exit_conditions: None }
+    TaskDependencyRules { depends_on: DependsOn { ids, ranges }, exit_conditions: None }
 }
 
-fn when(exit_conditions: ExitConditions) -> TaskTies {
-    TaskTies { exit_conditions: Some(exit_conditions), ..TaskTies::default() }
+fn when(exit_conditions: ExitConditions) -> TaskDependencyRules {
+    TaskDependencyRules { exit_conditions: Some(exit_conditions), ..TaskDependencyRules::default() }
 }
 
 fn options(job: Option<ExitJobAction>, dependency: Option<DependencyAction>) -> ExitOptions {
     ExitOptions { job, dependency }
 }
 
-fn add(w: &mut World, id: &str, ties: TaskTies) -> TaskKey {
+fn add(w: &mut World, id: &str, ties: TaskDependencyRules) -> TaskKey {
     w.ok(Action::TasksAdd { job: job_id("j"), tasks: vec![TaskAdd { ties, ..task_add(id) }] });
     w.task_named("j", id).key
 }
@@ -50,7 +50,7 @@ fn delete(w: &mut World, id: &str) {
     w.ok(Action::TaskDelete {
         job: job_id("j"),
         task: task_id(id),
-        condition: Condition::default(),
+        condition: Precondition::default(),
     });
 }
 
@@ -74,7 +74,8 @@ fn spec_j_d1_d17_what_the_job_did_not_opt_in_to() {
     ];
     for (ties, expected) in cases {
         let tasks = vec![TaskAdd { ties: ties.clone(), ..task_add("b") }, task_add("c")];
-        let Outcome::TasksAdded(results) = w.ok(Action::TasksAdd { job: job_id("j"), tasks })
+        let CommandOutcome::TasksAdded(results) =
+            w.ok(Action::TasksAdd { job: job_id("j"), tasks })
         else {
             panic!("another outcome");
         };
@@ -152,7 +153,7 @@ fn spec_j_d6_d7_d8_what_an_exit_code_says_to_dependents() {
         ..ExitConditions::default()
     };
     for (ties, exit_code, result, released) in [
-        (TaskTies::default(), 1, TaskResult::Failure, false),
+        (TaskDependencyRules::default(), 1, TaskResult::Failure, false),
         (codes(vec![(1, satisfy)]), 1, TaskResult::Failure, true),
         (codes(vec![(1, satisfy)]), 2, TaskResult::Failure, false),
         (when(both.clone()), 0, TaskResult::Success, false),
@@ -258,7 +259,11 @@ fn spec_j_d11_to_d16_what_an_end_says_to_the_job() {
         spec.uses_task_dependencies = true;
         spec.on_task_failure = TaskFailureAction::PerformExitOptionsJobAction;
         w.job_with(spec);
-        let a = add(&mut w, "a", TaskTies { exit_conditions: conditions, ..TaskTies::default() });
+        let a = add(
+            &mut w,
+            "a",
+            TaskDependencyRules { exit_conditions: conditions, ..TaskDependencyRules::default() },
+        );
         let c = w.task("j", "c");
         w.run(node, c);
         let attempt = w.run(node, a);
@@ -330,7 +335,7 @@ fn a_task_ended_while_it_waited_waits_again_when_it_is_reactivated() {
 }
 
 /// Adds `count` tasks (`c0`, `c1`, …) with the same dependencies.
-fn fan_out(w: &mut World, count: usize, ties: &TaskTies) -> Vec<TaskKey> {
+fn fan_out(w: &mut World, count: usize, ties: &TaskDependencyRules) -> Vec<TaskKey> {
     let tasks: Vec<_> =
         (0..count).map(|n| TaskAdd { ties: ties.clone(), ..task_add(&format!("c{n}")) }).collect();
     for part in tasks.chunks(100) {
@@ -383,7 +388,12 @@ fn many_dependents_are_released_in_slices_that_survive_a_restart() {
     assert_eq!(w.reload().digest(), w.cluster.digest());
 }
 
-fn fan_out_named(w: &mut World, name: &str, count: usize, ties: &TaskTies) -> Vec<TaskKey> {
+fn fan_out_named(
+    w: &mut World,
+    name: &str,
+    count: usize,
+    ties: &TaskDependencyRules,
+) -> Vec<TaskKey> {
     (0..count).map(|n| add(w, &format!("{name}{n}"), ties.clone())).collect()
 }
 
@@ -411,14 +421,14 @@ fn a_range_of_many_costs_one_watch_and_goes_with_its_job() {
     w.obey();
     assert!(w.cluster.job_by_id(ACCOUNT, &job_id("j")).is_none());
     let left = w.rows.keys().filter_map(|key| crate::state::keys::split(key));
-    use crate::state::keys::Table;
+    use crate::state::keys::StoreTable;
     let tables = [
-        Table::Task,
-        Table::TaskSpec,
-        Table::TaskTies,
-        Table::Satisfied,
-        Table::Delivery,
-        Table::Cursor,
+        StoreTable::Task,
+        StoreTable::TaskSpec,
+        StoreTable::TaskTies,
+        StoreTable::Satisfied,
+        StoreTable::Delivery,
+        StoreTable::Cursor,
     ];
     let left: Vec<_> = left.filter(|(_, table, _)| tables.contains(table)).collect();
     assert!(left.is_empty(), "{left:?}");

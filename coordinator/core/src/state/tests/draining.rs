@@ -2,7 +2,9 @@
 
 use crate::state::command::{Action, NodeChange};
 use crate::state::testing::*;
-use crate::state::{Event, HostState, MembershipCode, RefusalCode, Replacing, Reply, TaskPlace};
+use crate::state::{
+    HostState, MembershipCode, RefusalCode, ReplacementMode, Reply, StateEvent, TaskPlace,
+};
 use lote_types::model::*;
 
 const PEER: &str = "peer-p-host-0";
@@ -104,7 +106,7 @@ fn force_comes_after_patience_and_an_idle_host_goes_at_once() {
     w.ok(Action::MemberAdmit {
         token: None,
         admission: Box::new(worker(PEER)),
-        replacing: Replacing::AtOnce,
+        replacing: ReplacementMode::AtOnce,
     });
     w.ok(Action::HostLost { host: key });
     w.obey();
@@ -115,11 +117,13 @@ fn force_comes_after_patience_and_an_idle_host_goes_at_once() {
     let peer = w.cluster.hosts().next().unwrap().peer.clone();
     w.take_events();
     drain(&mut w, &peer, false).unwrap();
-    assert!(w.cluster.member(&peer).is_none() && w.take_events().contains(&Event::MembersChanged));
+    assert!(
+        w.cluster.member(&peer).is_none() && w.take_events().contains(&StateEvent::MembersChanged)
+    );
     w.ok(Action::MemberAdmit {
         token: None,
         admission: Box::new(coordinator("c")),
-        replacing: Replacing::AtOnce,
+        replacing: ReplacementMode::AtOnce,
     });
     let refused = code(drain(&mut w, "c", false));
     assert_eq!(refused, RefusalCode::Membership(MembershipCode::MemberRoleMismatch));

@@ -32,13 +32,14 @@ fn rejoin(w: &mut World, host: HostKey, boot: u64) {
 
 /// A job of this person, with one task.
 pub(super) fn task_of(w: &mut World, person: &str, faults: FaultRules) -> TaskKey {
-    let others =
-        Others::from(format!(r#"{{"{}":"{person}"}}"#, crate::state::people::OWNER).as_str());
+    let others = ExtraProperties::from(
+        format!(r#"{{"{}":"{person}"}}"#, crate::state::people::OWNER_PROPERTY).as_str(),
+    );
     w.job_with(JobSpec { faults, others, ..job_spec(person, "p") });
     w.task(person, "t")
 }
 
-fn cannot_enter(lack: SetupLack) -> AttemptOutcome {
+fn cannot_enter(lack: InaccessibleResource) -> AttemptOutcome {
     let failure =
         SetupFailure { exit_code: 126, upload: None, reason: "no /home".to_owned(), lack };
     AttemptOutcome::SetupFailed(Box::new(failure))
@@ -107,11 +108,11 @@ fn a_task_that_can_start_nowhere_fails_and_blames_no_host() {
     let (mut w, nodes) = lab(2);
     let task = task_of(&mut w, "ann", TRIES);
     let attempt = w.run(nodes[0], task);
-    w.end(nodes[0], attempt, cannot_enter(SetupLack::Path));
+    w.end(nodes[0], attempt, cannot_enter(InaccessibleResource::Path));
     assert!(w.assign(nodes[0], &[task]).is_empty());
     assert_eq!(w.reload().digest(), w.cluster.digest());
     let attempt = w.run(nodes[1], task);
-    w.end(nodes[1], attempt, cannot_enter(SetupLack::Path));
+    w.end(nodes[1], attempt, cannot_enter(InaccessibleResource::Path));
     assert_eq!((w.record(task).exit_code, w.record(task).retry_count), (Some(126), 0));
     assert_eq!(w.cluster.proven_start_failures(w.now).count(), 0);
     let next = w.task("ann", "next");
@@ -129,10 +130,11 @@ fn a_host_is_drained_if_two_people_lose_known_folders_but_never_more_than_half_o
         w.exit(nodes[2], attempt, 0);
         w.cluster.planned_drain(w.node(nodes[node]).host).is_some()
     };
-    assert!(!fail_on(0, "ann", SetupLack::KnownFolder));
-    assert!(!fail_on(0, "bob", SetupLack::Path));
-    assert!(fail_on(0, "cleo", SetupLack::KnownFolder));
+    assert!(!fail_on(0, "ann", InaccessibleResource::KnownFolder));
+    assert!(!fail_on(0, "bob", InaccessibleResource::Path));
+    assert!(fail_on(0, "cleo", InaccessibleResource::KnownFolder));
     assert!(
-        !fail_on(1, "dora", SetupLack::KnownFolder) && !fail_on(1, "emil", SetupLack::KnownFolder)
+        !fail_on(1, "dora", InaccessibleResource::KnownFolder)
+            && !fail_on(1, "emil", InaccessibleResource::KnownFolder)
     );
 }

@@ -4,10 +4,12 @@
 mod confirmation;
 
 use crate::state::command::{Action, NodeChange, TaskAdd};
-use crate::state::invariants::Watch;
+use crate::state::invariants::InvariantChecker;
 use crate::state::query::WaitReason;
 use crate::state::testing::*;
-use crate::state::{Event, Outcome, SubtaskPlace, SubtaskRecord, TaskEventKind, TaskPlace};
+use crate::state::{
+    CommandOutcome, StateEvent, SubtaskPlace, SubtaskRecord, TaskEventKind, TaskPlace,
+};
 use lote_types::model::*;
 use lote_types::spec::*;
 
@@ -22,7 +24,7 @@ fn world(nodes: u32) -> (World, Vec<NodeKey>) {
 
 fn assign(w: &mut World, task: TaskKey, nodes: &[NodeKey]) -> Option<AttemptRef> {
     match w.ok(Action::AssignGang { task, nodes: nodes.to_vec() }) {
-        Outcome::Assigned(given) => given.first().copied(),
+        CommandOutcome::Assigned(given) => given.first().copied(),
         other => panic!("{other:?}"),
     }
 }
@@ -53,7 +55,7 @@ fn run(w: &mut World, task: TaskKey) -> AttemptRef {
 /// Takes the pending events and returns the attempts that they launch, with their nodes.
 fn launched(w: &mut World) -> Vec<(NodeKey, AttemptRef)> {
     let events = w.take_events().into_iter().filter_map(|event| match event {
-        Event::Launch { node, attempts } => {
+        StateEvent::Launch { node, attempts } => {
             Some(attempts.into_iter().map(move |attempt| (node, attempt)))
         }
         _ => None,
@@ -65,7 +67,7 @@ fn launched(w: &mut World) -> Vec<(NodeKey, AttemptRef)> {
 fn told(w: &mut World, task: TaskKey) -> Vec<TaskEventKind> {
     let id = w.record(task).id.clone();
     let events = w.take_events().into_iter().filter_map(|event| match event {
-        Event::Task(event) if event.task == id => Some(event.happened),
+        StateEvent::Task(event) if event.task == id => Some(event.happened),
         _ => None,
     });
     events.collect()
@@ -73,14 +75,14 @@ fn told(w: &mut World, task: TaskKey) -> Vec<TaskEventKind> {
 
 /// Asserts that all invariants hold and that a reload from the rows gives the same state.
 fn check(w: &World) {
-    Watch::now_and_then().look(&w.cluster).unwrap();
+    InvariantChecker::now_and_then().check(&w.cluster).unwrap();
     assert_eq!(w.reload().digest(), w.cluster.digest());
 }
 
 /// Takes the pending events and returns the nodes that must kill an attempt.
 fn killed_on(w: &mut World) -> Vec<NodeKey> {
     let events = w.take_events().into_iter().filter_map(|event| match event {
-        Event::Kill { node, .. } => Some(node),
+        StateEvent::Kill { node, .. } => Some(node),
         _ => None,
     });
     events.collect()
@@ -105,7 +107,7 @@ fn a_task_that_fails_through_a_subtask_or_its_upload_has_a_failure_group() {
     assign(&mut w, unstarted, &nodes);
     let second = subtasks(&w, unstarted)[1].attempt_ref();
     w.end(nodes[1], second, AttemptOutcome::NotStarted(no_room.clone()));
-    w.tell(vec![(second, "its own line".to_owned())], AttemptFacts::of_failure);
+    w.tell(vec![(second, "its own line".to_owned())], ReportedAttemptDetails::of_failure);
     w.obey();
 
     let unsaved = w.gang("j", task_add("unsaved"), 2);
@@ -422,8 +424,11 @@ fn every_node_is_prepared_before_the_coordination() {
     });
     let task = w.gang("prepared", task_add("t"), 2);
     let prepare = |w: &mut World, node: NodeKey, exit_code| {
-        let chore =
-            w.cluster.all_chores().find(|chore| chore.node == node && chore.is_out()).cloned();
+        let chore = w
+            .cluster
+            .all_chores()
+            .find(|chore| chore.node == node && chore.is_in_flight())
+            .cloned();
         w.report(node, chore.unwrap().attempt_ref(), true, Some(exited(exit_code)));
     };
     assign(&mut w, task, &nodes).unwrap();

@@ -2,7 +2,7 @@
 
 use super::faults::{TRIES, lab, task_of};
 use crate::state::command::{CursorKey, NodeChange};
-use crate::state::invariants::Watch;
+use crate::state::invariants::InvariantChecker;
 use crate::state::testing::*;
 use crate::state::{Action, TaskPlace};
 use lote_types::model::*;
@@ -41,7 +41,7 @@ fn check(w: &World, hosts: &str, held: &[&str]) {
         held
     );
     assert_eq!(w.reload().digest(), w.cluster.digest());
-    Watch::every_step().look(&w.cluster).unwrap();
+    InvariantChecker::every_step().check(&w.cluster).unwrap();
 }
 
 /// Three hosts, of which the first two are on trial for the job of Bob.

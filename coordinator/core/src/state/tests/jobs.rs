@@ -1,16 +1,16 @@
 //! Tests the scenarios of `jobs-and-tasks.md` §13.1 (only the parts that the state machine
 //! decides).
 
-use crate::state::command::{Action, Condition, TaskAdd};
+use crate::state::command::{Action, Precondition, TaskAdd};
 use crate::state::testing::*;
-use crate::state::{EMPTY_GRACE_MS, Ending, RefusalCode, TaskPlace};
+use crate::state::{AwaitedEnd, EMPTY_GRACE_MS, RefusalCode, TaskPlace};
 use lote_types::model::*;
 use lote_types::spec::*;
 
 fn patch(world: &mut World, job: &str, patch: JobPatch) -> crate::state::Reply {
     world.act(Action::JobPatch {
         job: job_id(job),
-        condition: Condition::default(),
+        condition: Precondition::default(),
         patch: Box::new(patch),
     })
 }
@@ -228,7 +228,7 @@ fn force_does_not_wait_for_nodes() {
     w.job("j", "p");
     let a = w.task("j", "a");
     w.run(node, a);
-    let condition = Condition::default();
+    let condition = Precondition::default();
     let reason = Some("enough".to_owned());
     w.ok(Action::JobTerminate { job: job_id("j"), condition, reason, force: true });
     assert_eq!(w.job_record("j").state, JobState::Completed);
@@ -347,7 +347,7 @@ fn spec_j_j20_a_task_that_waits_for_ever_keeps_the_job() {
     w.exit(node, attempt, 1);
     let job = w.job_record("j");
     assert_eq!((job.state, job.counts.active, job.counts.failed), (JobState::Active, 1, 1));
-    let condition = Condition::default();
+    let condition = Precondition::default();
     w.ok(Action::TaskDelete { job: job_id("j"), task: task_id("b"), condition });
     assert!(w.cluster.task(b).is_none());
     assert_eq!(
@@ -364,7 +364,7 @@ fn spec_j_j22_an_old_etag_changes_nothing() {
     let old = w.job_record("j").version.etag_text();
     patch(&mut w, "j", JobPatch { priority: Some(1), ..JobPatch::default() }).unwrap();
     let before = w.job_record("j").clone();
-    let condition = Condition { if_match: Some(vec![old]), ..Condition::default() };
+    let condition = Precondition { if_match: Some(vec![old]), ..Precondition::default() };
     let job = job_id("j");
     for action in [
         Action::JobPatch { job: job.clone(), condition: condition.clone(), patch: Box::default() },
@@ -431,7 +431,7 @@ fn a_large_job_is_deleted_in_slices() {
     w.obey();
     assert_eq!(w.cluster.all_tasks_count(), 0);
     assert!(w.cluster.job_by_id(ACCOUNT, &job_id("j")).is_none());
-    assert!(!w.rows.keys().any(|key| key[4] == crate::state::keys::Table::TaskSpec as u8));
+    assert!(!w.rows.keys().any(|key| key[4] == crate::state::keys::StoreTable::TaskSpec as u8));
 }
 
 #[test]
@@ -445,7 +445,7 @@ fn a_disable_walks_through_hundreds_of_tasks_that_stay_where_they_are() {
     }
     w.disable("j", DisableTasks::Wait).unwrap();
     let asked = |w: &World| {
-        w.cluster.all_tasks().filter(|task| task.ending == Some(Ending::Recall)).count()
+        w.cluster.all_tasks().filter(|task| task.ending == Some(AwaitedEnd::Recall)).count()
     };
     let cursor = w.cluster.cursors().next().unwrap();
     for (count, more) in [(250, true), (500, true), (600, false)] {
@@ -508,7 +508,7 @@ fn jobs_and_tasks_that_are_ready_come_in_pages() {
     }
     w.ok(Action::JobTerminate {
         job: job_id("b"),
-        condition: Condition::default(),
+        condition: Precondition::default(),
         reason: None,
         force: false,
     });

@@ -1,12 +1,12 @@
 //! Cluster membership: admission, tokens, replacement and removal of members, and which hosts may
 //! join.
 
-use crate::state::command::{Action, Admission, TokenClaim};
-use crate::state::members::{COORDINATORS_MAX, TOKEN_KEPT_MS, TOKENS_MAX};
+use crate::state::command::{Action, AdmissionRequest, TokenClaim};
+use crate::state::members::{COORDINATORS_MAX, TOKEN_RETENTION_MS, TOKENS_MAX};
 use crate::state::testing::*;
 use crate::state::{
-    ClusterSettings, Event, HostState, MembershipCode, Outcome, RefusalCode, Replacing, Reply,
-    TaskPlace,
+    ClusterSettings, CommandOutcome, HostState, MembershipCode, RefusalCode, ReplacementMode,
+    Reply, StateEvent, TaskPlace,
 };
 use lote_types::model::*;
 
@@ -20,26 +20,26 @@ fn token(w: &mut World, id: u64, role: MemberRole, uses: u32) -> TokenId {
     TokenId(id)
 }
 
-fn admit(w: &mut World, token: TokenId, admission: Admission) -> Reply {
+fn admit(w: &mut World, token: TokenId, admission: AdmissionRequest) -> Reply {
     let claim = TokenClaim { token, secret_hash: SECRET };
     w.act(Action::MemberAdmit {
         token: Some(claim),
         admission: Box::new(admission),
-        replacing: Replacing::AtOnce,
+        replacing: ReplacementMode::AtOnce,
     })
 }
 
-fn own(w: &mut World, admission: Admission) -> Reply {
+fn own(w: &mut World, admission: AdmissionRequest) -> Reply {
     w.act(Action::MemberAdmit {
         token: None,
         admission: Box::new(admission),
-        replacing: Replacing::AtOnce,
+        replacing: ReplacementMode::AtOnce,
     })
 }
 
 fn number(reply: Reply) -> u64 {
     match reply {
-        Ok(Outcome::MemberAdmitted { member: Some(number) }) => number,
+        Ok(CommandOutcome::MemberAdmitted { member: Some(number) }) => number,
         other => panic!("{other:?}"),
     }
 }
@@ -78,9 +78,9 @@ fn a_cluster_has_one_name() {
         Action::ClusterInit { settings: Box::new(settings) }
     };
     let mut w = World::new();
-    assert_eq!(w.act(settings("a")), Ok(Outcome::Done));
-    assert!(w.take_events().contains(&Event::MembersChanged));
-    assert_eq!(w.act(settings("a")), Ok(Outcome::Done));
+    assert_eq!(w.act(settings("a")), Ok(CommandOutcome::Done));
+    assert!(w.take_events().contains(&StateEvent::MembersChanged));
+    assert_eq!(w.act(settings("a")), Ok(CommandOutcome::Done));
     assert_eq!(membership(w.act(settings("b"))), MembershipCode::ClusterMismatch);
     assert_eq!(w.cluster.settings().map(|s| s.cluster_id.as_str()), Some("a"));
     assert_eq!(w.reload().digest(), w.cluster.digest());
@@ -108,7 +108,7 @@ fn every_token_that_is_no_good_is_refused_by_its_own_name() {
     let guessed = Action::MemberAdmit {
         token: Some(claim),
         admission: Box::new(worker("p")),
-        replacing: Replacing::AtOnce,
+        replacing: ReplacementMode::AtOnce,
     };
     assert_eq!(membership(w.act(guessed)), MembershipCode::TokenNotFound);
     assert_eq!(digest(&w).0, before.0);
@@ -129,7 +129,8 @@ fn a_lost_answer_may_be_asked_for_again() {
     assert_eq!(number(admit(&mut w, id, coordinator("a"))), 1);
     assert_eq!(number(admit(&mut w, id, coordinator("b"))), 2);
     assert_eq!(uses_left(&w, id), 0);
-    let moved = Admission { addresses: vec!["/ip4/10.0.0.9/tcp/1".to_owned()], ..coordinator("a") };
+    let moved =
+        AdmissionRequest { addresses: vec!["/ip4/10.0.0.9/tcp/1".to_owned()], ..coordinator("a") };
     assert_eq!(
         number(admit(&mut w, id, moved.clone())),
         1,
@@ -138,7 +139,7 @@ fn a_lost_answer_may_be_asked_for_again() {
     assert_eq!(w.cluster.member("a").map(|m| &m.addresses), Some(&moved.addresses));
     assert_eq!(membership(admit(&mut w, id, coordinator("c"))), MembershipCode::TokenUsedUp);
     // A copy of the identity on another machine does not count as a repeated request.
-    let copy = Admission { machine: "other".to_owned(), ..coordinator("a") };
+    let copy = AdmissionRequest { machine: "other".to_owned(), ..coordinator("a") };
     assert_eq!(membership(admit(&mut w, id, copy)), MembershipCode::TokenUsedUp);
     assert_eq!(w.reload().digest(), w.cluster.digest());
 }
@@ -146,13 +147,16 @@ fn a_lost_answer_may_be_asked_for_again() {
 #[test]
 fn a_coordinator_takes_the_place_of_another_in_one_step() {
     let mut w = World::new();
-    let named = |peer: &str, name: &str| Admission { name: name.to_owned(), ..coordinator(peer) };
+    let named =
+        |peer: &str, name: &str| AdmissionRequest { name: name.to_owned(), ..coordinator(peer) };
     for n in 1..=COORDINATORS_MAX {
         assert_eq!(number(own(&mut w, named(&format!("p{n}"), &format!("c{n}")))), n as u64);
     }
     assert_eq!(membership(own(&mut w, coordinator("p6"))), MembershipCode::MemberQuotaReached);
-    let instead =
-        |peer: &str, of: &str| Admission { replaces: Some(of.to_owned()), ..named(peer, "c2") };
+    let instead = |peer: &str, of: &str| AdmissionRequest {
+        replaces: Some(of.to_owned()),
+        ..named(peer, "c2")
+    };
     assert_eq!(membership(own(&mut w, instead("p6", "nobody"))), MembershipCode::MemberNotFound);
     assert_eq!(number(own(&mut w, instead("p6", "c2"))), 6, "numbers never come back");
     assert_eq!(number(own(&mut w, instead("p6", "c2"))), 6, "asked again");
@@ -166,7 +170,7 @@ fn a_coordinator_takes_the_place_of_another_in_one_step() {
     );
     let peers: Vec<_> = w.cluster.coordinators().map(|m| m.peer.as_str()).collect();
     assert_eq!(peers, ["p1", "p5", "p6", "p7", "p8"]);
-    let worker = Admission { replaces: Some("p1".to_owned()), ..worker("w") };
+    let worker = AdmissionRequest { replaces: Some("p1".to_owned()), ..worker("w") };
     assert_eq!(membership(own(&mut w, worker)), MembershipCode::MemberRoleMismatch);
     assert_eq!(w.reload().digest(), w.cluster.digest());
 }
@@ -262,7 +266,7 @@ fn whoever_leaves_is_gone_when_raft_has_let_it_go() {
     w.take_events();
     w.cluster.set_voters(vec![[1].into()]);
     left(&mut w, "c3").unwrap();
-    assert!(w.take_events().contains(&Event::MembersChanged));
+    assert!(w.take_events().contains(&StateEvent::MembersChanged));
     assert!(w.cluster.member("c3").is_none() && w.cluster.leaving().next().is_none());
     assert_eq!(membership(left(&mut w, "c3")), MembershipCode::MemberNotFound);
     assert_eq!(w.reload().digest(), w.cluster.digest());
@@ -274,11 +278,12 @@ fn whoever_leaves_is_gone_when_raft_has_let_it_go() {
 #[test]
 fn whoever_is_replaced_leaves_in_two_steps_as_well() {
     let replace = |w: &mut World, peer: &str, replaced: &str| {
-        let admission = Admission { replaces: Some(replaced.to_owned()), ..coordinator(peer) };
+        let admission =
+            AdmissionRequest { replaces: Some(replaced.to_owned()), ..coordinator(peer) };
         w.act(Action::MemberAdmit {
             token: None,
             admission: Box::new(admission),
-            replacing: Replacing::InTwoSteps,
+            replacing: ReplacementMode::InTwoSteps,
         })
     };
     let mut w = coordinators(5, &[&[1, 2, 3, 4, 5]], &[]);
@@ -302,7 +307,7 @@ fn whoever_is_replaced_leaves_in_two_steps_as_well() {
 fn only_an_admitted_worker_on_its_own_machine_gets_in() {
     let mut w = World::new();
     own(&mut w, coordinator("c")).unwrap();
-    own(&mut w, Admission { machine: "m1".to_owned(), ..worker("w") }).unwrap();
+    own(&mut w, AdmissionRequest { machine: "m1".to_owned(), ..worker("w") }).unwrap();
     assert_eq!(membership(present(&mut w, "stranger", "m1")), MembershipCode::HostNotAdmitted);
     assert_eq!(membership(present(&mut w, "c", "m1")), MembershipCode::HostNotAdmitted);
     assert_eq!(membership(present(&mut w, "w", "m2")), MembershipCode::HostIdentityCopied);
@@ -332,7 +337,7 @@ fn a_removed_host_loses_everything_at_once() {
         AllocationState::Resizing,
         "and the pool fills up"
     );
-    assert!(w.take_events().contains(&Event::MembersChanged));
+    assert!(w.take_events().contains(&StateEvent::MembersChanged));
     assert_eq!(membership(present(&mut w, "peer-p-host-0", "")), MembershipCode::HostNotAdmitted);
     assert_eq!(w.reload().digest(), w.cluster.digest());
     // Admitted again, the worker is the same host as before, without its nodes.
@@ -348,7 +353,7 @@ fn tokens_are_bounded_and_go_a_day_after_they_expire() {
     for id in 0..TOKENS_MAX as u64 {
         token(&mut w, id, MemberRole::Worker, 1);
     }
-    let expires = w.now.plus_ms(2 * HOUR_MS + TOKEN_KEPT_MS);
+    let expires = w.now.plus_ms(2 * HOUR_MS + TOKEN_RETENTION_MS);
     let role = MemberRole::Worker;
     let note = String::new();
     let more = |id| Action::TokenAdd {
@@ -361,7 +366,7 @@ fn tokens_are_bounded_and_go_a_day_after_they_expire() {
     };
     assert_eq!(membership(w.act(more(0))), MembershipCode::TokenExists);
     assert_eq!(membership(w.act(more(5_000))), MembershipCode::TokenQuotaReached);
-    w.pass_ms(HOUR_MS + TOKEN_KEPT_MS);
+    w.pass_ms(HOUR_MS + TOKEN_RETENTION_MS);
     assert_eq!(
         membership(w.act(more(5_000))),
         MembershipCode::TokenQuotaReached,
@@ -375,7 +380,7 @@ fn tokens_are_bounded_and_go_a_day_after_they_expire() {
 
 #[test]
 fn one_that_founds_alone_has_the_number_that_replication_gave_it() {
-    let founded = |w: &mut World, admission: Admission, member: u64| {
+    let founded = |w: &mut World, admission: AdmissionRequest, member: u64| {
         w.act(Action::CoordinatorFounded { admission: Box::new(admission), member })
     };
     let mut w = World::new();
@@ -388,7 +393,7 @@ fn one_that_founds_alone_has_the_number_that_replication_gave_it() {
         ("a worker's peer", coordinator("w"), 4, MembershipCode::MemberRoleMismatch),
         (
             "instead of another",
-            Admission { replaces: Some("a".to_owned()), ..coordinator("c") },
+            AdmissionRequest { replaces: Some("a".to_owned()), ..coordinator("c") },
             4,
             MembershipCode::MemberRoleMismatch,
         ),
@@ -402,11 +407,11 @@ fn one_that_founds_alone_has_the_number_that_replication_gave_it() {
 
     w.take_events();
     assert_eq!(number(founded(&mut w, coordinator("c"), 7)), 7, "recovered");
-    assert!(w.take_events().contains(&Event::MembersChanged));
+    assert!(w.take_events().contains(&StateEvent::MembersChanged));
     let peers: Vec<_> = w.cluster.members().map(|m| (m.peer.as_str(), m.member)).collect();
     assert_eq!(peers, [("c", Some(7)), ("w", None)], "the workers stay, the others are gone");
     assert_eq!(number(founded(&mut w, coordinator("c"), 7)), 7, "asked again");
-    assert!(!w.take_events().contains(&Event::MembersChanged));
+    assert!(!w.take_events().contains(&StateEvent::MembersChanged));
     assert_eq!(number(own(&mut w, coordinator("c"))), 7, "its announcement keeps the number");
     assert_eq!(number(own(&mut w, coordinator("a"))), 8, "one of the old ones is a newcomer");
     assert_eq!(number(founded(&mut w, coordinator("e"), 9)), 9, "restored on another machine");

@@ -4,8 +4,8 @@
 use crate::state::blobs::{BlobAction, Headers};
 use crate::state::command::{Action, TaskAdd};
 use crate::state::testing::*;
-use crate::state::{Condition, Outcome, RefusalCode};
-use lote_types::content::manifest::Tree;
+use crate::state::{CommandOutcome, Precondition, RefusalCode};
+use lote_types::content::manifest::ChunkLayout;
 use lote_types::content::{ChunkId, Manifest};
 use lote_types::model::*;
 
@@ -38,12 +38,12 @@ impl Outputs {
         let content = Manifest {
             length: self.written,
             root: ChunkId([self.written as u8; 32]),
-            tree: Tree::Chunk,
+            tree: ChunkLayout::Chunk,
         };
         let put = BlobAction::Put {
             container: "cont".to_owned(),
             blob: "out".to_owned(),
-            condition: Condition::default(),
+            condition: Precondition::default(),
             content,
             headers: Headers::default(),
             metadata: Vec::new(),
@@ -55,7 +55,7 @@ impl Outputs {
         let is_written = self.content() == Some(self.written);
         assert_eq!(reply.is_ok(), is_written, "{reply:?}");
         match reply {
-            Ok(Outcome::Blob(_)) => Ok(()),
+            Ok(CommandOutcome::Blob(_)) => Ok(()),
             Ok(other) => panic!("{other:?}"),
             Err(refusal) => Err(refusal.code),
         }
@@ -188,7 +188,7 @@ fn nothing_but_a_blob_is_an_output() {
     let task = o.w.task("j", "a");
     let attempt = o.w.run(node, task);
     let delete =
-        BlobAction::ContainerDelete { name: "cont".to_owned(), condition: Condition::default() };
+        BlobAction::ContainerDelete { name: "cont".to_owned(), condition: Precondition::default() };
     let producer = Producer { node, attempt };
     let peer = o.peer(node);
     let reply = o.w.act(Action::Output { producer, peer, put: Box::new(delete) });

@@ -1,24 +1,24 @@
 //! Tests the scenarios of `pools-and-nodes.md` §19 (only the parts that the state machine decides).
 
-use crate::state::command::{Action, Condition};
+use crate::state::command::{Action, Precondition};
 use crate::state::testing::*;
-use crate::state::{Event, RefusalCode, TaskPlace};
+use crate::state::{RefusalCode, StateEvent, TaskPlace};
 use lote_types::model::*;
 use lote_types::protocol::host::NodePhase;
 use lote_types::spec::*;
 
 fn stop_resize(w: &mut World, pool: &str) -> crate::state::Reply {
-    w.act(Action::PoolStopResize { pool: pool_id(pool), condition: Condition::default() })
+    w.act(Action::PoolStopResize { pool: pool_id(pool), condition: Precondition::default() })
 }
 
 fn delete_pool(w: &mut World, pool: &str) -> crate::state::Reply {
-    w.act(Action::PoolDelete { pool: pool_id(pool), condition: Condition::default() })
+    w.act(Action::PoolDelete { pool: pool_id(pool), condition: Precondition::default() })
 }
 
 fn patch_pool(w: &mut World, pool: &str, patch: PoolPatch) -> crate::state::Reply {
     w.act(Action::PoolPatch {
         pool: pool_id(pool),
-        condition: Condition::default(),
+        condition: Precondition::default(),
         patch: Box::new(patch),
     })
 }
@@ -56,7 +56,7 @@ fn spec_p_p1_growth_to_the_target() {
     assert_eq!(allocation(&w, "p"), AllocationState::Steady);
     let counts = w.cluster.node_counts(pool);
     assert_eq!(
-        (counts.total(true), counts.of(true, NodeState::Idle), counts.total(false)),
+        (counts.total(true), counts.count(true, NodeState::Idle), counts.total(false)),
         (2, 1, 0)
     );
     let more = Action::NodeGrant { pool, host, node_id: "tvm-x".to_owned(), dedicated: true };
@@ -254,7 +254,7 @@ fn spec_p_p9_single_nodes_are_removed() {
     let remove = |w: &mut World, nodes: &[&String]| {
         w.act(Action::NodesRemove {
             pool: pool_id("p"),
-            condition: Condition::default(),
+            condition: Precondition::default(),
             nodes: nodes.iter().copied().cloned().collect(),
             timeout: Span::from_secs(900),
             option: DeallocationOption::Requeue,
@@ -311,7 +311,7 @@ fn a_node_runs_while_it_holds_a_task_and_pages_are_in_order() {
     w.take_events();
     w.exit(nodes[1], run, 0);
     assert_eq!(w.node(nodes[1]).state, NodeState::Idle);
-    assert!(w.take_events().contains(&Event::NodeFreed { pool, node: nodes[1] }));
+    assert!(w.take_events().contains(&StateEvent::NodeFreed { pool, node: nodes[1] }));
     let first = w.node(nodes[0]);
     let rest: Vec<_> = w
         .cluster

@@ -5,7 +5,7 @@ use crate::state::command::{Action, Command, IdempotencyKey};
 use crate::state::testing::random::{Op, history, history_with_chores, numbers};
 use crate::state::testing::*;
 use crate::state::{
-    Batch, ChoreKind, ChorePlace, Cluster, Ending, Obstacle, TaskPlace, TaskRecord,
+    AwaitedEnd, ChoreKind, ChorePlace, Cluster, StartObstacle, TaskPlace, TaskRecord, WriteBatch,
 };
 use lote_types::model::*;
 use proptest::prelude::*;
@@ -24,7 +24,7 @@ fn check(ops: &[Op]) {
                 rows.iter().map(|(key, value): (&Vec<u8>, &Vec<u8>)| (key.clone(), value.clone()));
             again = Cluster::load(stored).expect("rows that load");
         }
-        let mut batch = Batch::default();
+        let mut batch = WriteBatch::default();
         let command = Command::decode(&command.encode(again.version()).expect("a small command"))
             .expect("it decodes");
         let _ = again.apply(*stamp, &command, &mut batch);
@@ -111,8 +111,8 @@ fn random_histories_reach_the_interesting_places() {
                 let why =
                     world.cluster.explain_gate(task).filter(|_| task.place == TaskPlace::Dependent);
                 for (goal, fact) in [
-                    ("held apart", why == Some(Obstacle::Held)),
-                    ("waits for a counterpart", matches!(why, Some(Obstacle::Awaits { .. }))),
+                    ("held apart", why == Some(StartObstacle::Held)),
+                    ("waits for a counterpart", matches!(why, Some(StartObstacle::Awaits { .. }))),
                     (
                         "skipped with its counterpart",
                         task.failure.as_ref().is_some_and(|why| why.code == FailureInfo::SKIPPED),
@@ -129,12 +129,17 @@ fn random_histories_reach_the_interesting_places() {
                     task.retry_count > 0,
                     task.requeue_count > 0,
                     matches!(task.place, TaskPlace::Waiting { .. }),
-                    task.ending == Some(Ending::Closed),
+                    task.ending == Some(AwaitedEnd::Closed),
                     matches!(
                         task.ending,
-                        Some(Ending::Recall | Ending::Requeue | Ending::Recover | Ending::Again)
+                        Some(
+                            AwaitedEnd::Recall
+                                | AwaitedEnd::Requeue
+                                | AwaitedEnd::Recover
+                                | AwaitedEnd::Again
+                        )
                     ),
-                    task.ending == Some(Ending::Lost),
+                    task.ending == Some(AwaitedEnd::Lost),
                     task.place == TaskPlace::Dependent,
                     matches!(task.place, TaskPlace::Preparing { .. }),
                 ];

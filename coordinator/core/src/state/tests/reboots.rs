@@ -4,7 +4,7 @@ use crate::state::members::history::HISTORY_MAX;
 use crate::state::testing::*;
 use crate::state::{Action, Reply};
 use lote_types::model::{
-    BootReport, HostKey, KernelBootId, MachineBoot, REBOOT_WITHIN_MS, Timestamp,
+    BootReport, HostKey, KernelBootId, MachineBoot, REBOOT_TIMEOUT_MS, Timestamp,
 };
 use lote_types::protocol::host::{PROTOCOL, PROTOCOL_LABEL};
 
@@ -114,11 +114,12 @@ fn an_overdue_reboot_can_be_repeated_and_its_late_failure_is_ignored() {
     assert!(is_issued(&mut w));
     let order = w.cluster.pending_reboot(HOST).unwrap().order.unwrap();
 
-    w.pass_ms(REBOOT_WITHIN_MS + 1);
+    w.pass_ms(REBOOT_TIMEOUT_MS + 1);
     request(&mut w).unwrap();
     assert!(is_issued(&mut w));
     assert!(
-        !w.cluster.is_boot_news(HOST, &BootReport::RebootFailed { order, reason: String::new() })
+        !w.cluster
+            .is_new_boot_report(HOST, &BootReport::RebootFailed { order, reason: String::new() })
     );
 }
 

@@ -6,9 +6,9 @@
 //! keeps the set of satisfied ids and rechecks everything each time. `PROPTEST_CASES` sets the
 //! number of histories.
 
-use crate::state::command::{Action, Condition, TaskAdd};
+use crate::state::command::{Action, Precondition, TaskAdd};
 use crate::state::testing::*;
-use crate::state::{Outcome, TaskPlace, TaskRecord};
+use crate::state::{CommandOutcome, TaskPlace, TaskRecord};
 use lote_types::model::*;
 use lote_types::spec::JobPatch;
 use proptest::prelude::*;
@@ -55,7 +55,7 @@ enum State {
 
 #[derive(Debug, Clone)]
 struct ModelTask {
-    ties: TaskTies,
+    ties: TaskDependencyRules,
     retries_max: i32,
     retries: u32,
     state: State,
@@ -246,12 +246,12 @@ impl StateAndModel {
         let mut both = StateAndModel { w, node, model, told: Vec::new() };
         if ends_when_done {
             // Add a first task, because a job without tasks would end at once.
-            both.add("c", TaskTies::default(), 0);
+            both.add("c", TaskDependencyRules::default(), 0);
             let patch = JobPatch {
                 on_all_tasks_complete: Some(AllTasksAction::TerminateJob),
                 ..JobPatch::default()
             };
-            let condition = Condition::default();
+            let condition = Precondition::default();
             both.w.ok(Action::JobPatch { job: job_id("j"), condition, patch: Box::new(patch) });
             both.model.ends_when_done = true;
         }
@@ -266,7 +266,7 @@ impl StateAndModel {
         self.w.task_named("j", id)
     }
 
-    fn add(&mut self, id: &'static str, ties: TaskTies, retries_max: i32) {
+    fn add(&mut self, id: &'static str, ties: TaskDependencyRules, retries_max: i32) {
         if self.model.tasks.contains_key(id)
             || !self.takes_tasks()
             || ties.depends_on.names(&task_id(id))
@@ -279,7 +279,7 @@ impl StateAndModel {
             tasks: vec![TaskAdd { ties: ties.clone(), ..add }],
         });
         assert!(
-            matches!(&added, Outcome::TasksAdded(all) if all.iter().all(|(_, result)| result.is_ok())),
+            matches!(&added, CommandOutcome::TasksAdded(all) if all.iter().all(|(_, result)| result.is_ok())),
             "{added:?}"
         );
         self.model
@@ -294,7 +294,7 @@ impl StateAndModel {
         }
         let any: Vec<&'static str> = self.model.tasks.keys().copied().collect();
         let running = self.model.with(State::Running);
-        let condition = Condition::default();
+        let condition = Precondition::default();
         match what % 16 {
             0..=5 => {
                 let ready: Vec<_> = any.into_iter().filter(|id| self.model.is_ready(id)).collect();
@@ -466,7 +466,7 @@ fn conditions() -> BoxedStrategy<ExitConditions> {
     conditions.boxed()
 }
 
-fn ties(acts_on_exits: bool) -> BoxedStrategy<TaskTies> {
+fn ties(acts_on_exits: bool) -> BoxedStrategy<TaskDependencyRules> {
     let ids = prop::collection::vec(prop::sample::select(IDS.as_slice()), 0..3);
     let ranges = prop::collection::vec((0..5_i32, 0..2_i32), 0..2);
     let all = (ids, ranges, prop::option::of(conditions()));
@@ -488,7 +488,7 @@ fn ties(acts_on_exits: bool) -> BoxedStrategy<TaskTies> {
         };
         let exit_conditions =
             if acts_on_exits { conditions } else { conditions.map(without_actions) };
-        TaskTies { depends_on, exit_conditions }
+        TaskDependencyRules { depends_on, exit_conditions }
     });
     ties.boxed()
 }
@@ -498,7 +498,7 @@ fn ties(acts_on_exits: bool) -> BoxedStrategy<TaskTies> {
 struct History {
     acts_on_exits: bool,
     ends_when_done: bool,
-    tasks: Vec<(&'static str, TaskTies, i32)>,
+    tasks: Vec<(&'static str, TaskDependencyRules, i32)>,
     /// The number of tasks added before the first step.
     first: usize,
     steps: Vec<(u8, u8, u8)>,

@@ -2,7 +2,7 @@
 
 use crate::state::command::{Action, Command, IdempotencyKey};
 use crate::state::testing::*;
-use crate::state::{Batch, Cluster, Outcome, Stamp, keys};
+use crate::state::{Cluster, CommandOutcome, LogStamp, WriteBatch, keys};
 
 #[test]
 fn the_same_key_answers_as_before_without_applying() {
@@ -21,13 +21,13 @@ fn the_same_key_answers_as_before_without_applying() {
     let rows = w.rows.clone();
     assert_eq!(w.apply(add(77_000, &["a", "b", "c"])).unwrap(), first);
     assert_eq!(w.rows, rows);
-    let Outcome::TasksAdded(results) = first else { panic!("no results") };
+    let CommandOutcome::TasksAdded(results) = first else { panic!("no results") };
     assert_eq!(results.iter().filter(|(_, result)| result.is_ok()).count(), 2);
     // A replica that was rebuilt from its rows gives the same reply.
     let mut reloaded = w.reload();
     let stamp = w.log.last().unwrap().0;
-    let again = reloaded.apply(stamp, &add(77_000, &["a", "b", "c"]), &mut Batch::default());
-    assert_eq!(again, Ok(Outcome::TasksAdded(results)));
+    let again = reloaded.apply(stamp, &add(77_000, &["a", "b", "c"]), &mut WriteBatch::default());
+    assert_eq!(again, Ok(CommandOutcome::TasksAdded(results)));
     let refused = w.apply(Command {
         action: Action::JobAdd { spec: Box::new(job_spec("j", "p")) },
         ..add(77_001, &[])
@@ -65,8 +65,8 @@ fn commands_of_one_entry_write_the_counters_once_and_last() {
         })
         .collect();
     for entry in [&commands[..2], &commands[2..]] {
-        let stamp = Stamp { index: 9, now: START };
-        let mut batch = Batch::default();
+        let stamp = LogStamp { index: 9, now: START };
+        let mut batch = WriteBatch::default();
         for command in entry {
             cluster.apply(stamp, command, &mut batch).unwrap();
         }

@@ -1,6 +1,6 @@
 //! Scenarios of `jobs-and-tasks.md` §13.5: schedules and their jobs over simulated hours.
 
-use crate::state::command::{Action, Condition, ScheduleChange};
+use crate::state::command::{Action, Precondition, ScheduleOperation};
 use crate::state::testing::*;
 use crate::state::{Deadline, RefusalCode, Reply, ScheduleRecord};
 use lote_types::model::*;
@@ -88,11 +88,11 @@ impl Scheduled {
         self.w.obey();
     }
 
-    fn change(&mut self, change: ScheduleChange) -> Reply {
+    fn change(&mut self, change: ScheduleOperation) -> Reply {
         let schedule = ScheduleId::new("s").unwrap();
         let reply = self.w.act(Action::ScheduleChange {
             schedule,
-            condition: Condition::default(),
+            condition: Precondition::default(),
             change,
         });
         self.w.obey();
@@ -142,7 +142,7 @@ fn spec_j_r5_one_shot() {
     s.until(7);
     s.finish(1);
     assert_eq!((s.state(), s.record().ended), (ScheduleState::Completed, Some(s.w.now)));
-    assert_eq!(code(s.change(ScheduleChange::Disable)), RefusalCode::JobScheduleCompleted);
+    assert_eq!(code(s.change(ScheduleOperation::Disable)), RefusalCode::JobScheduleCompleted);
 }
 
 #[test]
@@ -176,12 +176,12 @@ fn spec_j_r7_r8_disabled_and_enabled_again() {
     for (enabled_at, expected) in [(12, vec![0, 12, 20]), (16, vec![0, 20])] {
         let mut s = Scheduled::every(10, Some(5));
         s.until(2);
-        s.change(ScheduleChange::Disable).unwrap();
+        s.change(ScheduleOperation::Disable).unwrap();
         assert_eq!(s.w.job_record("s:job-1").state, JobState::Active, "R8: its job goes on");
         s.finish(1);
         s.until(enabled_at);
         assert_eq!(s.made_at(), [0]);
-        s.change(ScheduleChange::Enable).unwrap();
+        s.change(ScheduleOperation::Enable).unwrap();
         if enabled_at == 12 {
             s.finish(2);
         }
@@ -202,10 +202,10 @@ fn spec_j_r9_terminating_takes_the_job_along() {
     let task = s.w.task("s:job-1", "t");
     s.w.run(node, task);
     let schedule = ScheduleId::new("s").unwrap();
-    let change = ScheduleChange::Terminate { force: false };
-    s.w.ok(Action::ScheduleChange { schedule, condition: Condition::default(), change });
+    let change = ScheduleOperation::Terminate { force: false };
+    s.w.ok(Action::ScheduleChange { schedule, condition: Precondition::default(), change });
     assert_eq!(s.state(), ScheduleState::Terminating);
-    assert_eq!(code(s.change(ScheduleChange::Enable)), RefusalCode::JobScheduleBeingTerminated);
+    assert_eq!(code(s.change(ScheduleOperation::Enable)), RefusalCode::JobScheduleBeingTerminated);
     s.w.obey();
     let job = s.w.job_record("s:job-1");
     assert_eq!(
@@ -221,7 +221,7 @@ fn spec_j_r10_a_patch_is_for_jobs_to_come() {
     let mut s = Scheduled::every(10, None);
     let job = JobSpec { priority: 7, ..job_spec("any", "q") };
     let patch = SchedulePatch { job: Some(job), ..SchedulePatch::default() };
-    s.change(ScheduleChange::Patch(Box::new(patch))).unwrap();
+    s.change(ScheduleOperation::Patch(Box::new(patch))).unwrap();
     s.until(2);
     s.finish(1);
     s.until(10);
@@ -237,7 +237,7 @@ fn a_schedule_without_recurrence_put_over_one_with_jobs_completes() {
     let mut s = Scheduled::every(10, None);
     let patch =
         SchedulePatch { recurrence: Some(Recurrence::default()), ..SchedulePatch::default() };
-    s.change(ScheduleChange::Patch(Box::new(patch))).unwrap();
+    s.change(ScheduleOperation::Patch(Box::new(patch))).unwrap();
     s.until(30);
     assert_eq!(s.state(), ScheduleState::Active);
     s.finish(1);
@@ -265,12 +265,12 @@ fn spec_j_r13_deleting_takes_everything_along() {
             s.finish(number);
         }
     }
-    s.change(ScheduleChange::Delete).unwrap();
+    s.change(ScheduleOperation::Delete).unwrap();
     assert_eq!(s.w.cluster.all_jobs().count(), 0);
     assert_eq!(s.w.cluster.all_tasks_count(), 0);
     assert!(s.w.cluster.schedule_by_id(ACCOUNT, &ScheduleId::new("s").unwrap()).is_none());
     assert_eq!(s.w.cluster.cursors().count(), 0);
-    assert_eq!(code(s.change(ScheduleChange::Delete)), RefusalCode::JobScheduleNotFound);
+    assert_eq!(code(s.change(ScheduleOperation::Delete)), RefusalCode::JobScheduleNotFound);
     // The name is free again, and job numbers restart at 1.
     s.w.ok(Action::ScheduleAdd { spec: Box::new(spec(Some(10), None)) });
     assert_eq!(s.jobs().into_iter().map(|(id, _)| id).collect::<Vec<_>>(), ["s:job-1"]);
@@ -384,6 +384,6 @@ fn each_job_is_followed_by_its_notification() {
     assert_eq!(first.spec.environment[0].value, "s:job-1: 0 succeeded, 0 failed");
     assert_eq!(s.made_at(), [0, 0, 10, 10], "a notification that has not run delays no job");
 
-    s.change(ScheduleChange::Delete).unwrap();
+    s.change(ScheduleOperation::Delete).unwrap();
     assert!(s.w.cluster.job_by_id(ACCOUNT, &job_id("s:job-2-notify")).is_none());
 }

@@ -1,7 +1,7 @@
 //! Tests the scenarios of `jobs-and-tasks.md` §13.4 and §13.5 on managers and auto pools (only the
 //! parts that the state machine decides).
 
-use crate::state::command::{Action, Condition, PackageChange, ScheduleChange};
+use crate::state::command::{Action, PackageChange, Precondition, ScheduleOperation};
 use crate::state::testing::*;
 use crate::state::{POOLS_MAX, RefusalCode, Reply, TaskPlace};
 use lote_types::model::*;
@@ -157,7 +157,7 @@ fn a_manager_that_is_ended_or_deleted_by_hand_ends_its_job_and_one_that_is_disab
         if delete {
             let job = job_id("j");
             let task = task_id("manager");
-            let condition = Condition::default();
+            let condition = Precondition::default();
             w.ok(Action::TaskDelete { job, task, condition });
         } else {
             w.terminate_task("j", "manager").unwrap();
@@ -244,7 +244,7 @@ fn of_an_auto_pool_only_keep_alive_changes_and_only_if_it_is_the_jobs_own() {
     let mut change = |auto: AutoPool| {
         w.act(Action::JobPatch {
             job: job_id("j"),
-            condition: Condition::default(),
+            condition: Precondition::default(),
             patch: Box::new(JobPatch {
                 priority: Some(7),
                 auto_pool: Some(Box::new(auto)),
@@ -266,7 +266,7 @@ fn of_an_auto_pool_only_keep_alive_changes_and_only_if_it_is_the_jobs_own() {
     w.job("k", "p");
     let refused = w.act(Action::JobPatch {
         job: job_id("k"),
-        condition: Condition::default(),
+        condition: Precondition::default(),
         patch: Box::new(JobPatch {
             auto_pool: Some(Box::new(auto(PoolLifetime::Job, false))),
             ..JobPatch::default()
@@ -278,7 +278,7 @@ fn of_an_auto_pool_only_keep_alive_changes_and_only_if_it_is_the_jobs_own() {
 fn move_to(w: &mut World, job: &str, pool: &PoolId) -> Reply {
     w.disable(job, DisableTasks::Wait).unwrap();
     let patch = Box::new(JobPatch { pool: Some(pool.clone()), ..JobPatch::default() });
-    w.act(Action::JobPatch { job: job_id(job), condition: Condition::default(), patch })
+    w.act(Action::JobPatch { job: job_id(job), condition: Precondition::default(), patch })
 }
 
 #[test]
@@ -298,11 +298,15 @@ fn scheduled(w: &mut World, job: JobSpec) -> Reply {
 }
 
 fn replace_job(schedule: &ScheduleId, job: JobSpec) -> Action {
-    let change = ScheduleChange::Patch(Box::new(SchedulePatch {
+    let change = ScheduleOperation::Patch(Box::new(SchedulePatch {
         job: Some(job),
         ..SchedulePatch::default()
     }));
-    Action::ScheduleChange { schedule: schedule.clone(), condition: Condition::default(), change }
+    Action::ScheduleChange {
+        schedule: schedule.clone(),
+        condition: Precondition::default(),
+        change,
+    }
 }
 
 /// A job `j` with this auto pool.
@@ -365,8 +369,8 @@ fn spec_j_r11_jobs_of_a_schedule_share_a_pool_that_goes_with_it() {
     assert_eq!(pool_of(&w, "s:job-2"), pool);
     assert!(w.cluster.pool_by_id(ACCOUNT, &pool).is_some());
     reloads(&w);
-    let change = ScheduleChange::Terminate { force: false };
-    w.ok(Action::ScheduleChange { schedule: id, condition: Condition::default(), change });
+    let change = ScheduleOperation::Terminate { force: false };
+    w.ok(Action::ScheduleChange { schedule: id, condition: Precondition::default(), change });
     w.obey();
     assert!(w.cluster.pool_by_id(ACCOUNT, &pool).is_none());
     reloads(&w);
@@ -409,8 +413,8 @@ fn a_deleted_schedule_takes_its_pool_along() {
     let pool = pool_of(&w, "s:job-1");
     w.ok(Action::ScheduleChange {
         schedule: id.clone(),
-        condition: Condition::default(),
-        change: ScheduleChange::Delete,
+        condition: Precondition::default(),
+        change: ScheduleOperation::Delete,
     });
     w.obey();
     assert!(w.cluster.schedule_by_id(ACCOUNT, &id).is_none());

@@ -1,9 +1,9 @@
 //! Tests start conditions (hold, begin time and dependencies), separately and combined, and job
 //! retries.
 
-use crate::leader::due;
-use crate::state::command::{FirstTasks, SteppedRange, TaskArray, WholeJob};
-use crate::state::invariants::Watch;
+use crate::leader::due_commands;
+use crate::state::command::{FirstTasks, JobWithTasks, SteppedRange, TaskArray};
+use crate::state::invariants::InvariantChecker;
 use crate::state::testing::*;
 use crate::state::{Action, ClusterVersion, RefusalCode, Reply, TaskPlace};
 use lote_types::model::*;
@@ -28,7 +28,7 @@ fn make_with(w: &mut World, spec: JobSpec, first: u32, count: u32) -> Reply {
     let array =
         TaskArray { numbers: SteppedRange { first, step: 1, count }, task: task_add("any") };
     let tasks = FirstTasks::Array(Box::new(array));
-    w.act(Action::JobsMake { jobs: vec![WholeJob { spec, after: Vec::new(), tasks }] })
+    w.act(Action::JobsMake { jobs: vec![JobWithTasks { spec, after: Vec::new(), tasks }] })
 }
 
 fn make(w: &mut World, id: &str, count: u32, start: StartConditions) {
@@ -36,8 +36,8 @@ fn make(w: &mut World, id: &str, count: u32, start: StartConditions) {
     check(w);
 }
 
-fn on(job: &str, until: Until) -> JobDependency {
-    JobDependency::new(OtherJob::Id(job_id(job)), until)
+fn on(job: &str, until: DependencyEvent) -> JobDependency {
+    JobDependency::new(DependencyTarget::Id(job_id(job)), until)
 }
 
 fn after<const N: usize>(after: [JobDependency; N]) -> StartConditions {
@@ -55,7 +55,7 @@ fn change(w: &mut World, job: &str, change: StartChange) -> Reply {
 }
 
 fn check(w: &World) {
-    Watch::every_step().look(&w.cluster).unwrap();
+    InvariantChecker::every_step().check(&w.cluster).unwrap();
     assert_eq!(w.reload().digest(), w.cluster.digest());
 }
 
@@ -88,9 +88,11 @@ fn the_three_conditions_are_lifted_one_by_one_in_any_order() {
         |w| drop(change(w, "j", StartChange::Release(Vec::new())).unwrap()),
         |w| end(w, "first", "1", 0),
         |w| {
-            assert_eq!(due::commands(w.now, &w.cluster), []);
+            assert_eq!(due_commands::commands(w.now, &w.cluster), []);
             w.pass_ms(60_000);
-            due::commands(w.now, &w.cluster).into_iter().for_each(|(_, action)| drop(w.ok(action)));
+            due_commands::commands(w.now, &w.cluster)
+                .into_iter()
+                .for_each(|(_, action)| drop(w.ok(action)));
         },
     ];
     for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
@@ -98,9 +100,9 @@ fn the_three_conditions_are_lifted_one_by_one_in_any_order() {
         make(&mut w, "first", 1, free());
         let not_before = Some(w.now.plus_ms(60_000));
         let all = StartConditions {
-            hold: Hold::of_job(true),
+            hold: UserHold::of_job(true),
             not_before,
-            ..after([on("first", Until::Succeeded)])
+            ..after([on("first", DependencyEvent::Succeeded)])
         };
         make(&mut w, "j", 1, all);
         for lift in order {
@@ -117,7 +119,7 @@ fn azure_disables_by_a_hold_and_enables_by_lifting_everything() {
     let mut w = world();
     make(&mut w, "first", 1, free());
     for job in ["held", "enabled", "released"] {
-        make(&mut w, job, 1, after([on("first", Until::Ended)]));
+        make(&mut w, job, 1, after([on("first", DependencyEvent::Ended)]));
         w.disable(job, DisableTasks::Wait).unwrap();
     }
     w.enable("enabled").unwrap();
@@ -141,7 +143,7 @@ fn a_waiting_job_of_version_10_can_be_held_after_the_upgrade() {
     let too_early = RefusalCode::OperationInvalidForCurrentState;
     assert_eq!(code(change(&mut w, "j", StartChange::Hold(Vec::new()))), too_early);
     assert_eq!(
-        code(make_with(&mut w, spec("new", after([on("first", Until::Ended)])), 1, 1)),
+        code(make_with(&mut w, spec("new", after([on("first", DependencyEvent::Ended)])), 1, 1)),
         too_early
     );
     w.ok(Action::VersionRaise { to: ClusterVersion::V11, witnesses: Vec::new() });
@@ -160,11 +162,11 @@ fn a_job_waits_for_a_start_for_one_task_or_for_any() {
     let of_task = |until| JobDependency { task: Some(task_id("1")), ..on("a", until) };
     let either = || StartConditions {
         after_any: true,
-        ..after([of_task(Until::Failed), on("b", Until::Succeeded)])
+        ..after([of_task(DependencyEvent::Failed), on("b", DependencyEvent::Succeeded)])
     };
-    make(&mut w, "started", 1, after([on("a", Until::Started)]));
-    make(&mut w, "task", 1, after([of_task(Until::Succeeded)]));
-    make(&mut w, "not", 1, after([of_task(Until::Failed)]));
+    make(&mut w, "started", 1, after([on("a", DependencyEvent::Started)]));
+    make(&mut w, "task", 1, after([of_task(DependencyEvent::Succeeded)]));
+    make(&mut w, "not", 1, after([of_task(DependencyEvent::Failed)]));
     make(&mut w, "either", 1, either());
     end(&mut w, "a", "1", 0);
     assert!(is_ready(&w, "task", "1") && w.job_record("not").is_skipped());
@@ -180,7 +182,8 @@ fn a_job_that_can_never_start_is_skipped_or_refused_or_waits() {
     let mut w = world();
     make(&mut w, "bad", 1, free());
     end(&mut w, "bad", "1", 1);
-    let wish = |if_never| StartConditions { if_never, ..after([on("bad", Until::Succeeded)]) };
+    let wish =
+        |if_never| StartConditions { if_never, ..after([on("bad", DependencyEvent::Succeeded)]) };
     assert_eq!(
         code(make_with(&mut w, spec("j", wish(IfNever::Refuse)), 1, 1)),
         RefusalCode::JobDependencyFailed
@@ -203,23 +206,29 @@ fn wrong_conditions_are_refused_and_change_nothing() {
     let mut w = world();
     make(&mut w, "a", 1_500, free());
     w.obey();
-    make(&mut w, "b", 1, after([on("a", Until::Started)]));
+    make(&mut w, "b", 1, after([on("a", DependencyEvent::Started)]));
     let before = w.job_record("a").clone();
     let all = |jobs: Vec<JobDependency>| StartChange::After { jobs, any: false };
     let invalid = RefusalCode::InvalidPropertyValue;
     for (wrong, expected) in [
-        (all(vec![on("b", Until::Ended)]), invalid),
-        (all(vec![on("nobody", Until::Ended)]), RefusalCode::JobNotFound),
+        (all(vec![on("b", DependencyEvent::Ended)]), invalid),
+        (all(vec![on("nobody", DependencyEvent::Ended)]), RefusalCode::JobNotFound),
         (
-            all(vec![JobDependency::new(OtherJob::Number(JobKey(99)), Until::Ended)]),
+            all(vec![JobDependency::new(
+                DependencyTarget::Number(JobKey(99)),
+                DependencyEvent::Ended,
+            )]),
             RefusalCode::JobNotFound,
         ),
         (
-            all(vec![JobDependency { task: Some(task_id("7")), ..on("b", Until::Ended) }]),
+            all(vec![JobDependency {
+                task: Some(task_id("7")),
+                ..on("b", DependencyEvent::Ended)
+            }]),
             RefusalCode::TaskNotFound,
         ),
-        (all(vec![on("b", Until::Ended); 101]), invalid),
-        (StartChange::After { jobs: vec![on("b", Until::Each); 2], any: true }, invalid),
+        (all(vec![on("b", DependencyEvent::Ended); 101]), invalid),
+        (StartChange::After { jobs: vec![on("b", DependencyEvent::Each); 2], any: true }, invalid),
         (StartChange::Hold(vec![task_id("0")]), RefusalCode::TaskNotFound),
         (StartChange::Hold((1..=1_001).map(TaskId::of_number).collect()), invalid),
     ] {
@@ -234,8 +243,11 @@ fn singletons_of_one_name_and_owner_run_one_after_the_other() {
     for (id, owner) in [("one", "anna"), ("other", "ben"), ("two", "anna"), ("three", "anna")] {
         let spec = JobSpec {
             display_name: Some("fit".to_owned()),
-            others: Others::from(format!(r#"{{"owner":"{owner}"}}"#).as_str()),
-            ..spec(id, after([JobDependency::new(OtherJob::Singleton, Until::Ended)]))
+            others: ExtraProperties::from(format!(r#"{{"owner":"{owner}"}}"#).as_str()),
+            ..spec(
+                id,
+                after([JobDependency::new(DependencyTarget::Singleton, DependencyEvent::Ended)]),
+            )
         };
         make_with(&mut w, spec, 1, 1).unwrap();
     }
@@ -252,7 +264,7 @@ fn singletons_of_one_name_and_owner_run_one_after_the_other() {
 #[test]
 fn one_task_of_a_large_held_array_is_released() {
     let mut w = world();
-    make(&mut w, "j", 700, StartConditions { hold: Hold::of_job(true), ..free() });
+    make(&mut w, "j", 700, StartConditions { hold: UserHold::of_job(true), ..free() });
     change(&mut w, "j", StartChange::Release(vec![task_id("2")])).unwrap();
     assert_eq!(state(&w, "j"), JobState::Disabled, "until every other task is at its gate");
     w.obey();
@@ -275,7 +287,7 @@ fn each_task_waits_for_its_counterpart() {
     let mut w = world();
     make(&mut w, "a", 3, free());
     end(&mut w, "a", "1", 0);
-    make(&mut w, "b", 4, after([on("a", Until::Each)]));
+    make(&mut w, "b", 4, after([on("a", DependencyEvent::Each)]));
     assert!(is_ready(&w, "b", "1"));
     assert_eq!(why(&w, "b", "2"), "it begins when task `2` of job `a` has succeeded");
     assert_eq!(why(&w, "b", "4"), "its job begins when job `a` has ended");
@@ -297,7 +309,7 @@ fn each_task_waits_for_its_counterpart() {
 fn a_large_array_follows_a_smaller_one_that_succeeds() {
     let mut w = world();
     make(&mut w, "a", 1, free());
-    make(&mut w, "b", 1_300, after([on("a", Until::Each)]));
+    make(&mut w, "b", 1_300, after([on("a", DependencyEvent::Each)]));
     end(&mut w, "a", "1", 0);
     w.obey();
     check(&w);
@@ -309,7 +321,8 @@ fn a_large_array_follows_a_smaller_one_that_succeeds() {
 fn a_retry_repairs_its_job_for_those_that_wait() {
     let mut w = world();
     make(&mut w, "a", 3, free());
-    let needs_a = |if_never| StartConditions { if_never, ..after([on("a", Until::Succeeded)]) };
+    let needs_a =
+        |if_never| StartConditions { if_never, ..after([on("a", DependencyEvent::Succeeded)]) };
     make(&mut w, "waits", 1, needs_a(IfNever::Wait));
     make(&mut w, "skipped", 1, needs_a(IfNever::Skip));
     for (task, exit_code) in [("1", 0), ("2", 1), ("3", 1)] {

@@ -29,8 +29,10 @@ fn world() -> World {
 /// Adds a task that needs `slots` slots and depends on the tasks in `on`.
 fn add(w: &mut World, id: &str, slots: u16, on: &[&str]) -> TaskKey {
     let ids = on.iter().map(|id| task_id(id)).collect();
-    let ties =
-        TaskTies { depends_on: DependsOn { ids, ranges: Vec::new() }, ..TaskTies::default() };
+    let ties = TaskDependencyRules {
+        depends_on: DependsOn { ids, ranges: Vec::new() },
+        ..TaskDependencyRules::default()
+    };
     let task = TaskAdd { slots, ..task_add(id) };
     w.ok(Action::TasksAdd { job: job_id("j"), tasks: vec![TaskAdd { ties, ..task }] });
     w.task_named("j", id).key
@@ -62,7 +64,7 @@ fn what_waits_for_ever_and_what_does_not() {
         ("behind", 1, &["a"], None),
     ] {
         let task = add(&mut w, id, slots, on);
-        let found = w.cluster.never(task).map(|never| never.to_string());
+        let found = w.cluster.never_starts(task).map(|never| never.to_string());
         match expected {
             None => assert_eq!(found, None, "{id}"),
             Some(words) => {
@@ -70,7 +72,7 @@ fn what_waits_for_ever_and_what_does_not() {
             }
         }
     }
-    let circle = w.cluster.never(w.task_named("j", "a").key).unwrap().to_string();
+    let circle = w.cluster.never_starts(w.task_named("j", "a").key).unwrap().to_string();
     assert!(circle.contains("by way of `c`, `b`, `a`"), "{circle}");
     let job = w.job_record("j").key;
     let waiting: Vec<_> = w.cluster.waiting(job).collect();

@@ -1,9 +1,9 @@
 //! Tests the scenarios of `jobs-and-tasks.md` §13.2 and §13.4 (only the parts that the state
 //! machine decides).
 
-use crate::state::command::{Action, Condition, TaskAdd};
+use crate::state::command::{Action, Precondition, TaskAdd};
 use crate::state::testing::*;
-use crate::state::{Event, Outcome, RefusalCode, TaskPlace};
+use crate::state::{CommandOutcome, RefusalCode, StateEvent, TaskPlace};
 use lote_types::model::*;
 use lote_types::protocol::host::KillReason;
 use lote_types::spec::*;
@@ -87,7 +87,7 @@ fn a_task_that_is_requeued_runs_again_however_it_ends() {
     let (mut w, node) = one_node(1);
     let a = w.task("j", "a");
     let requeue = |w: &mut World| {
-        let condition = Condition::default();
+        let condition = Precondition::default();
         w.act(Action::TaskRequeue { job: job_id("j"), task: task_id("a"), condition })
     };
     requeue(&mut w).unwrap();
@@ -100,8 +100,11 @@ fn a_task_that_is_requeued_runs_again_however_it_ends() {
         let run = w.run(node, a);
         w.take_events();
         requeue(&mut w).unwrap();
-        let kills =
-            w.take_events().into_iter().filter(|event| matches!(event, Event::Kill { .. })).count();
+        let kills = w
+            .take_events()
+            .into_iter()
+            .filter(|event| matches!(event, StateEvent::Kill { .. }))
+            .count();
         assert_eq!((kills, w.record(a).place), (1, TaskPlace::Running { node }));
         w.end(node, run, outcome);
         assert_eq!((w.record(a).place, w.record(a).requeue_count), (TaskPlace::Ready, count));
@@ -145,7 +148,7 @@ fn spec_j_t7_tasks_capture_the_retry_count_of_their_job() {
     let patch = lote_types::spec::JobPatch { constraints: Some(constraints), ..Default::default() };
     w.ok(Action::JobPatch {
         job: job_id("j"),
-        condition: Condition::default(),
+        condition: Precondition::default(),
         patch: Box::new(patch),
     });
     let b = w.task("j", "b");
@@ -166,13 +169,13 @@ fn spec_j_t8_t10_each_task_of_a_collection_stands_alone() {
         job: job_id("j"),
         tasks: vec![task_add("a"), task_add("b"), task_add("A")],
     };
-    let Outcome::TasksAdded(results) = w.ok(add.clone()) else { panic!("no results") };
+    let CommandOutcome::TasksAdded(results) = w.ok(add.clone()) else { panic!("no results") };
     let codes = |results: Vec<(TaskId, Result<_, crate::state::Refusal>)>| {
         results.into_iter().map(|(_, result)| result.err().map(|r| r.code)).collect::<Vec<_>>()
     };
     let exists = Some(RefusalCode::TaskExists);
     assert_eq!(codes(results), [None, exists, exists]);
-    let Outcome::TasksAdded(results) = w.ok(add) else { panic!("no results") };
+    let CommandOutcome::TasksAdded(results) = w.ok(add) else { panic!("no results") };
     assert_eq!(codes(results), [exists, exists, exists]);
     assert_eq!(w.cluster.task_count(w.job_record("j").key), 2);
 }
@@ -225,15 +228,15 @@ fn spec_j_t14_deleting_a_running_task() {
     let a = w.task("j", "a");
     let run = w.run(node, a);
     w.take_events();
-    let condition = Condition::default();
+    let condition = Precondition::default();
     w.ok(Action::TaskDelete { job: job_id("j"), task: task_id("A"), condition });
     assert!(w.cluster.task(a).is_none());
     let events = w.take_events();
-    assert!(events.contains(&Event::Kill { node, attempt: run, reason: KillReason::Fenced }));
+    assert!(events.contains(&StateEvent::Kill { node, attempt: run, reason: KillReason::Fenced }));
     assert!(
         events
             .iter()
-            .any(|e| matches!(e, Event::Clean { directory, .. } if directory.task_id == "a"))
+            .any(|e| matches!(e, StateEvent::Clean { directory, .. } if directory.task_id == "a"))
     );
     w.exit(node, run, 0);
     assert!(w.cluster.task(a).is_none());
@@ -254,7 +257,7 @@ fn spec_j_t15_put_replaces_all_constraints() {
         w.act(Action::TaskPut {
             job: job_id("j"),
             task: task_id("a"),
-            condition: Condition::default(),
+            condition: Precondition::default(),
             max_wall_clock: Span::UNLIMITED,
             retention: Span::from_secs(3_600),
             max_retry_count: None,
@@ -264,7 +267,7 @@ fn spec_j_t15_put_replaces_all_constraints() {
     let limits = w.record(a).constraints;
     assert_eq!(limits.retention, Span::from_secs(3_600));
     assert_eq!((limits.max_wall_clock, limits.max_retry_count), (Span::UNLIMITED, 0));
-    assert!(w.take_events().contains(&Event::WallClock {
+    assert!(w.take_events().contains(&StateEvent::WallClock {
         node,
         attempt: run,
         wall_clock_ms: None
@@ -345,5 +348,5 @@ fn affinity_names_a_node_or_nothing() {
     };
     let a = w.task_with("j", add("a", &format!("TVM:{id}")));
     let b = w.task_with("j", add("b", "TVM:tvm-unknown"));
-    assert_eq!((w.record(a).wish(), w.record(b).wish()), (Some(node), None));
+    assert_eq!((w.record(a).preferred_node(), w.record(b).preferred_node()), (Some(node), None));
 }

@@ -1,6 +1,6 @@
 //! Totals of tasks' run and wait times (`jobs-and-tasks.md` §11).
 
-use crate::state::command::{Action, Condition, TaskAdd};
+use crate::state::command::{Action, Precondition, TaskAdd};
 use crate::state::testing::*;
 use lote_types::model::*;
 
@@ -42,7 +42,7 @@ fn all_attempts_count_and_waiting_ends_with_the_latest_start() {
     w.ok(Action::TaskDelete {
         job: job_id("j"),
         task: task_id("a"),
-        condition: Condition::default(),
+        condition: Precondition::default(),
     });
     assert_eq!(seconds(&w), (5, 14, 0));
 }

@@ -1,10 +1,10 @@
 //! The cluster version: which builds may run at it, and when it is raised.
 
+use crate::state::cluster_version::*;
 use crate::state::command::Action;
 use crate::state::testing::*;
-use crate::state::version::*;
-use crate::state::{LoadError, MembershipCode, Outcome, RefusalCode, Replacing};
-use lote_types::protocol::build::Build;
+use crate::state::{CommandOutcome, LoadError, MembershipCode, RefusalCode, ReplacementMode};
+use lote_types::protocol::build::BuildReport;
 use std::collections::BTreeMap;
 
 fn range(oldest: u32, newest: u32) -> SupportedVersions {
@@ -15,7 +15,7 @@ fn admit(w: &mut World, peer: &str) {
     w.ok(Action::MemberAdmit {
         token: None,
         admission: Box::new(coordinator(peer)),
-        replacing: Replacing::AtOnce,
+        replacing: ReplacementMode::AtOnce,
     });
 }
 
@@ -68,7 +68,7 @@ fn what_the_version_comes_to() {
             .map(|&(peer, oldest, newest)| (peer.to_owned(), range(oldest, newest)))
             .collect();
         let current = (current > 0).then_some(ClusterVersion(current));
-        let found = prospect(current, held, coordinators.iter().copied(), &said);
+        let found = plan_upgrade(current, held, coordinators.iter().copied(), &said);
         assert_eq!(found, expected, "at {current:?}, held {held}, {coordinators:?}, {told:?}");
     }
 }
@@ -111,7 +111,7 @@ fn what_a_build_says_of_itself_reads_back_and_nonsense_does_not() {
     ] {
         assert_eq!(parse_build_text(text), None, "{text}");
     }
-    let long = Build { software: "x".repeat(65), oldest: 1, newest: 2 };
+    let long = BuildReport { software: "x".repeat(65), oldest: 1, newest: 2 };
     assert_eq!(read_build(&long), None);
 }
 
@@ -120,7 +120,7 @@ fn the_version_is_raised_by_the_word_of_every_coordinator_and_never_lowered() {
     let mut w = World::unsaid();
     admit(&mut w, "a");
     admit(&mut w, "b");
-    assert_eq!((w.cluster.version(), w.cluster.version_said()), (ClusterVersion::V8, None));
+    assert_eq!((w.cluster.version(), w.cluster.recorded_version()), (ClusterVersion::V8, None));
     let raise = |w: &mut World, to: u32, told: &[(&str, u32, u32)]| {
         w.act(Action::VersionRaise { to: ClusterVersion(to), witnesses: witnesses(told) })
     };
@@ -133,12 +133,12 @@ fn the_version_is_raised_by_the_word_of_every_coordinator_and_never_lowered() {
     let both = [("a", 8, 9), ("b", 8, 10), ("gone", 8, 8)];
     // The initial version (8) is recorded by a `VersionRaise` command, just like a later version.
     for to in [8, 9] {
-        assert_eq!(raise(&mut w, to, &both), Ok(Outcome::Done));
-        assert_eq!(w.cluster.version_said(), Some(ClusterVersion(to)));
+        assert_eq!(raise(&mut w, to, &both), Ok(CommandOutcome::Done));
+        assert_eq!(w.cluster.recorded_version(), Some(ClusterVersion(to)));
     }
     // A repeated and an outdated `VersionRaise` command both succeed and change nothing.
     for to in [9, 8] {
-        assert_eq!(raise(&mut w, to, &both), Ok(Outcome::Done));
+        assert_eq!(raise(&mut w, to, &both), Ok(CommandOutcome::Done));
         assert_eq!(w.cluster.version(), ClusterVersion::V9);
     }
     let reloaded = w.reload();

@@ -5,17 +5,17 @@ use crate::state::access::AccessChange;
 use crate::state::autoscale::{PoolCounts, ScalingChange, ScalingRun};
 use crate::state::blobs::BlobAction;
 use crate::state::certificates::CertificateChange;
+use crate::state::cluster_version::{ClusterVersion, VersionSupportReport};
 use crate::state::command::{
-    Admission, Condition, CursorKey, IdempotencyKey, KeyChange, NodeChange, PackageChange,
-    SteppedRange, TokenClaim,
+    AdmissionRequest, CursorKey, IdempotencyKey, KeyChange, NodeChange, PackageChange,
+    Precondition, SteppedRange, TokenClaim,
 };
 use crate::state::records::ClusterSettings;
-use crate::state::version::{ClusterVersion, VersionSupportReport};
 use lote_types::model::{
     AccountId, ApplicationId, AttemptRef, BootId, DeallocationOption, DisableTasks, HostCapacity,
     HostKey, JobEnd, JobId, JobKey, MemberRole, NodeError, NodeKey, PackageReference, PoolId,
-    PoolKey, Producer, ResizeError, ScheduleId, ScheduleKey, Span, StartTaskInfo, TaskId, TaskKey,
-    TaskTies, Timestamp, TokenId, Usage,
+    PoolKey, Producer, ResizeError, ScheduleId, ScheduleKey, Span, StartTaskInfo,
+    TaskDependencyRules, TaskId, TaskKey, Timestamp, TokenId, Usage,
 };
 use lote_types::protocol::host::{AttemptReport, NodePhase};
 use lote_types::versions::job::{
@@ -43,12 +43,12 @@ pub enum Action {
     },
     PoolPatch {
         pool: PoolId,
-        condition: Condition,
+        condition: Precondition,
         patch: Box<PoolPatch>,
     },
     PoolResize {
         pool: PoolId,
-        condition: Condition,
+        condition: Precondition,
         dedicated: Option<u32>,
         low_priority: Option<u32>,
         timeout: Span,
@@ -56,11 +56,11 @@ pub enum Action {
     },
     PoolStopResize {
         pool: PoolId,
-        condition: Condition,
+        condition: Precondition,
     },
     PoolDelete {
         pool: PoolId,
-        condition: Condition,
+        condition: Precondition,
     },
     PoolSettled {
         pool: PoolKey,
@@ -104,27 +104,27 @@ pub enum Action {
     },
     JobPatch {
         job: JobId,
-        condition: Condition,
+        condition: Precondition,
         patch: Box<JobPatch>,
     },
     JobDisable {
         job: JobId,
-        condition: Condition,
+        condition: Precondition,
         tasks: DisableTasks,
     },
     JobEnable {
         job: JobId,
-        condition: Condition,
+        condition: Precondition,
     },
     JobTerminate {
         job: JobId,
-        condition: Condition,
+        condition: Precondition,
         reason: Option<String>,
         force: bool,
     },
     JobDelete {
         job: JobId,
-        condition: Condition,
+        condition: Precondition,
         force: bool,
     },
     JobExpire {
@@ -140,7 +140,7 @@ pub enum Action {
     TaskPut {
         job: JobId,
         task: TaskId,
-        condition: Condition,
+        condition: Precondition,
         max_wall_clock: Span,
         retention: Span,
         max_retry_count: Option<i32>,
@@ -148,17 +148,17 @@ pub enum Action {
     TaskTerminate {
         job: JobId,
         task: TaskId,
-        condition: Condition,
+        condition: Precondition,
     },
     TaskReactivate {
         job: JobId,
         task: TaskId,
-        condition: Condition,
+        condition: Precondition,
     },
     TaskDelete {
         job: JobId,
         task: TaskId,
-        condition: Condition,
+        condition: Precondition,
     },
     Assign {
         node: NodeKey,
@@ -195,7 +195,7 @@ pub enum Action {
     },
     MemberAdmit {
         token: Option<TokenClaim>,
-        admission: Box<Admission>,
+        admission: Box<AdmissionRequest>,
     },
     MemberRemove {
         peer: String,
@@ -210,7 +210,7 @@ pub enum Action {
         machine: String,
     },
     CoordinatorFounded {
-        admission: Box<Admission>,
+        admission: Box<AdmissionRequest>,
         member: u64,
     },
     VersionRaise {
@@ -221,14 +221,14 @@ pub enum Action {
     VersionRelease,
     TiedTasksAdd {
         job: JobId,
-        tasks: Vec<(TaskAdd, TaskTies)>,
+        tasks: Vec<(TaskAdd, TaskDependencyRules)>,
     },
     ScheduleAdd {
         spec: Box<ScheduleSpec>,
     },
     ScheduleChange {
         schedule: ScheduleId,
-        condition: Condition,
+        condition: Precondition,
         change: ScheduleChange,
     },
     ScheduleCheck {
@@ -242,7 +242,7 @@ pub enum Action {
     },
     MemberReplace {
         token: Option<TokenClaim>,
-        admission: Box<Admission>,
+        admission: Box<AdmissionRequest>,
     },
     HostDrain {
         peer: String,
@@ -259,7 +259,7 @@ pub enum Action {
     },
     JobPatchWith {
         job: JobId,
-        condition: Condition,
+        condition: Precondition,
         patch: Box<JobPatch>,
         auto_pool: Box<AutoPool>,
     },
@@ -269,13 +269,13 @@ pub enum Action {
     },
     SchedulePatchWith {
         schedule: ScheduleId,
-        condition: Condition,
+        condition: Precondition,
         patch: Box<SchedulePatch>,
         extras: Vec<JobExtra>,
     },
     TasksAddWith {
         job: JobId,
-        tasks: Vec<(TaskAdd, TaskTies, Vec<TaskExtra>)>,
+        tasks: Vec<(TaskAdd, TaskDependencyRules, Vec<TaskExtra>)>,
     },
     PoolAddWith {
         spec: Box<PoolSpec>,
@@ -283,7 +283,7 @@ pub enum Action {
     },
     PoolPatchWith {
         pool: PoolId,
-        condition: Condition,
+        condition: Precondition,
         patch: Box<PoolPatch>,
         packages: Vec<PackageReference>,
     },
@@ -328,7 +328,7 @@ pub enum Action {
     },
     PoolAutoScale {
         pool: PoolId,
-        condition: Condition,
+        condition: Precondition,
         change: Option<Box<ScalingChange>>,
     },
     PoolScaled {
@@ -346,7 +346,7 @@ pub enum Action {
     },
     NodesRemove {
         pool: PoolId,
-        condition: Condition,
+        condition: Precondition,
         nodes: Vec<String>,
         timeout: Span,
         option: DeallocationOption,
@@ -421,6 +421,6 @@ pub struct TaskAdd {
 pub struct TaskArray {
     pub numbers: SteppedRange,
     pub task: TaskAdd,
-    pub ties: TaskTies,
+    pub ties: TaskDependencyRules,
     pub extras: Vec<TaskExtra>,
 }

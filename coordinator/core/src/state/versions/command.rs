@@ -1,14 +1,14 @@
 //! Converts commands to and from the format of the older releases.
 
-use super::{VERSION, action as released};
+use super::{RELEASED_FORMAT_VERSION, action as released};
 use crate::state::audit::AuditedChange;
+use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::{
-    Action, Command, Replacing, SIZE_MAX, ScheduleChange, TaskAdd, TaskArray,
+    Action, Command, ReplacementMode, SIZE_MAX, ScheduleOperation, TaskAdd, TaskArray,
 };
-use crate::state::version::ClusterVersion;
-use lote_types::model::{AttemptFacts, AttemptRef, JobId, TaskTies};
+use lote_types::model::{AttemptRef, JobId, ReportedAttemptDetails, TaskDependencyRules};
 use lote_types::protocol::codec;
-use lote_types::versions::host::FactList;
+use lote_types::versions::host::AttemptDetailList;
 use lote_types::versions::job::{JobPatch, JobSpec, SchedulePatch, ScheduleSpec};
 use lote_types::versions::pool::{PoolPatch, PoolSpec};
 use lote_types::versions::task::{TaskExtra, TaskSpec};
@@ -25,8 +25,10 @@ pub fn encode(command: &Command) -> Option<Vec<u8>> {
     let released = released::Command { account, key, action };
 
     match &command.action {
-        Action::By { deed, .. } => codec::encode(AUDITED_VERSION, &(deed, released)).ok(),
-        _ => codec::encode(VERSION, &released).ok(),
+        Action::By { deed: audit_entry, .. } => {
+            codec::encode(AUDITED_VERSION, &(audit_entry, released)).ok()
+        }
+        _ => codec::encode(RELEASED_FORMAT_VERSION, &released).ok(),
     }
 }
 
@@ -35,21 +37,21 @@ pub fn encode_without_loss(command: &Command) -> Option<Vec<u8>> {
     let bytes = encode(command)?;
     // If the command is too large even in this shortest format, return it anyway, so that the
     // refusal states the smallest size.
-    let is_whole =
-        bytes.len() as u64 > SIZE_MAX || decode(&bytes).is_ok_and(|read| read == *command);
-    is_whole.then_some(bytes)
+    let is_lossless =
+        bytes.len() as u64 > SIZE_MAX || decode(&bytes).is_ok_and(|decoded| decoded == *command);
+    is_lossless.then_some(bytes)
 }
 
 pub fn decode(bytes: &[u8]) -> Result<Command, codec::Error> {
-    let (deed, command): (Option<Box<AuditedChange>>, released::Command) =
-        match codec::version_of(bytes) {
+    let (audit_entry, command): (Option<Box<AuditedChange>>, released::Command) =
+        match codec::schema_version(bytes) {
             Some(AUDITED_VERSION) => codec::decode(AUDITED_VERSION, bytes, SIZE_MAX)
-                .map(|(deed, command)| (Some(deed), command))?,
-            _ => (None, codec::decode(VERSION, bytes, SIZE_MAX)?),
+                .map(|(audit_entry, command)| (Some(audit_entry), command))?,
+            _ => (None, codec::decode(RELEASED_FORMAT_VERSION, bytes, SIZE_MAX)?),
         };
 
-    let action = match (deed, from_released(command.action)) {
-        (Some(deed), action) => Action::By { deed, action: Box::new(action) },
+    let action = match (audit_entry, from_released(command.action)) {
+        (Some(audit_entry), action) => Action::By { deed: audit_entry, action: Box::new(action) },
         (None, action) => action,
     };
     Ok(Command { account: command.account, key: command.key, action })
@@ -97,10 +99,10 @@ fn from_released(action: released::Action) -> Action {
     let add_tasks = |job, tasks: Vec<_>| Action::TasksAdd { job, tasks };
     convert!(action, Old => Action, {
         Old::Blob(action) => Action::Blob(action),
-        Old::Used { attempts } => Action::Facts { attempts: FactList::Used(attempts).into() },
-        Old::Contained { attempts } => Action::Facts { attempts: FactList::Contained(attempts).into() },
-        Old::Failed { attempts } => Action::Facts { attempts: FactList::Said(attempts).into() },
-        Old::Peaked { attempts } => Action::Facts { attempts: FactList::Peaked(attempts).into() },
+        Old::Used { attempts } => Action::Facts { attempts: AttemptDetailList::Used(attempts).into() },
+        Old::Contained { attempts } => Action::Facts { attempts: AttemptDetailList::Contained(attempts).into() },
+        Old::Failed { attempts } => Action::Facts { attempts: AttemptDetailList::Said(attempts).into() },
+        Old::Peaked { attempts } => Action::Facts { attempts: AttemptDetailList::Peaked(attempts).into() },
         Old::PoolAdd { spec } => Action::PoolAdd { spec: Box::new(spec.join(Vec::new())) },
         Old::PoolAddWith { spec, extras } => Action::PoolAdd { spec: Box::new(spec.join(extras)) },
         Old::PoolPatch { pool, condition, patch } => {
@@ -123,11 +125,11 @@ fn from_released(action: released::Action) -> Action {
             Action::ScheduleChange { schedule, condition, change: change.into() }
         }
         Old::SchedulePatchWith { schedule, condition, patch, extras } => {
-            let change = ScheduleChange::Patch(Box::new(patch.join(extras)));
+            let change = ScheduleOperation::Patch(Box::new(patch.join(extras)));
             Action::ScheduleChange { schedule, condition, change }
         }
         Old::TasksAdd { job, tasks } => {
-            add_tasks(job, tasks.into_iter().map(|task| join(task, TaskTies::default(), Vec::new())).collect())
+            add_tasks(job, tasks.into_iter().map(|task| join(task, TaskDependencyRules::default(), Vec::new())).collect())
         }
         Old::TiedTasksAdd { job, tasks } => {
             add_tasks(job, tasks.into_iter().map(|(task, ties)| join(task, ties, Vec::new())).collect())
@@ -143,10 +145,10 @@ fn from_released(action: released::Action) -> Action {
             Action::HostJoined { peer, name, boot, capacity, address, software, machine: Some(machine) }
         }
         Old::MemberAdmit { token, admission } => {
-            Action::MemberAdmit { token, admission, replacing: Replacing::AtOnce }
+            Action::MemberAdmit { token, admission, replacing: ReplacementMode::AtOnce }
         }
         Old::MemberReplace { token, admission } => {
-            Action::MemberAdmit { token, admission, replacing: Replacing::InTwoSteps }
+            Action::MemberAdmit { token, admission, replacing: ReplacementMode::InTwoSteps }
         }
     })
 }
@@ -155,11 +157,11 @@ fn to_released(action: Action) -> Option<released::Action> {
     use released::Action as Old;
     Some(convert!(action, Action => Old, {
         Action::Blob(action) => Old::Blob(action),
-        Action::Facts { attempts } => match one_list(&attempts)? {
-            FactList::Used(attempts) => Old::Used { attempts },
-            FactList::Contained(attempts) => Old::Contained { attempts },
-            FactList::Said(attempts) => Old::Failed { attempts },
-            FactList::Peaked(attempts) => Old::Peaked { attempts },
+        Action::Facts { attempts } => match single_fact_list(&attempts)? {
+            AttemptDetailList::Used(attempts) => Old::Used { attempts },
+            AttemptDetailList::Contained(attempts) => Old::Contained { attempts },
+            AttemptDetailList::Said(attempts) => Old::Failed { attempts },
+            AttemptDetailList::Peaked(attempts) => Old::Peaked { attempts },
         },
         Action::PoolAdd { spec } => match PoolSpec::split(*spec) {
             (spec, extras) if extras.is_empty() => Old::PoolAdd { spec: Box::new(spec) },
@@ -185,17 +187,17 @@ fn to_released(action: Action) -> Option<released::Action> {
         },
         Action::ScheduleChange { schedule, condition, change } => {
             let change = match change {
-                ScheduleChange::Patch(patch) => match SchedulePatch::split(*patch) {
+                ScheduleOperation::Patch(patch) => match SchedulePatch::split(*patch) {
                     (patch, extras) if extras.is_empty() => released::ScheduleChange::Patch(Box::new(patch)),
                     (patch, extras) => {
                         return Some(Old::SchedulePatchWith { schedule, condition, patch: Box::new(patch), extras });
                     }
                 },
-                ScheduleChange::Disable => released::ScheduleChange::Disable,
-                ScheduleChange::Enable => released::ScheduleChange::Enable,
-                ScheduleChange::Terminate { force } => released::ScheduleChange::Terminate { force },
-                ScheduleChange::Delete => released::ScheduleChange::Delete,
-                ScheduleChange::Discard => released::ScheduleChange::Discard,
+                ScheduleOperation::Disable => released::ScheduleChange::Disable,
+                ScheduleOperation::Enable => released::ScheduleChange::Enable,
+                ScheduleOperation::Terminate { force } => released::ScheduleChange::Terminate { force },
+                ScheduleOperation::Delete => released::ScheduleChange::Delete,
+                ScheduleOperation::Discard => released::ScheduleChange::Discard,
             };
             Old::ScheduleChange { schedule, condition, change }
         }
@@ -206,8 +208,8 @@ fn to_released(action: Action) -> Option<released::Action> {
             Some(machine) => Old::HostPresented { peer, name, boot, capacity, address, software, machine },
         },
         Action::MemberAdmit { token, admission, replacing } => match replacing {
-            Replacing::AtOnce => Old::MemberAdmit { token, admission },
-            Replacing::InTwoSteps => Old::MemberReplace { token, admission },
+            ReplacementMode::AtOnce => Old::MemberAdmit { token, admission },
+            ReplacementMode::InTwoSteps => Old::MemberReplace { token, admission },
         },
         _ => return None,
     }))
@@ -215,20 +217,22 @@ fn to_released(action: Action) -> Option<released::Action> {
 
 /// Converts attempt details to the list of one old-format command; `None` if they mix kinds or
 /// include a kind that the old format lacks.
-fn one_list(attempts: &[(AttemptRef, AttemptFacts)]) -> Option<FactList> {
+fn single_fact_list(
+    attempts: &[(AttemptRef, ReportedAttemptDetails)],
+) -> Option<AttemptDetailList> {
     if attempts.iter().any(|(_, facts)| facts.others.is_some()) {
         return None;
     }
 
-    let mut lists = FactList::split(attempts);
-    (lists.len() < 2).then(|| lists.pop().unwrap_or(FactList::Used(Vec::new())))
+    let mut lists = AttemptDetailList::split(attempts);
+    (lists.len() < 2).then(|| lists.pop().unwrap_or(AttemptDetailList::Used(Vec::new())))
 }
 
 /// Returns the lowest cluster version that supports a command with these attempt details.
-pub fn facts_since(attempts: &[(AttemptRef, AttemptFacts)]) -> ClusterVersion {
-    match one_list(attempts) {
-        Some(FactList::Used(_) | FactList::Contained(_)) => ClusterVersion::V8,
-        Some(FactList::Said(_) | FactList::Peaked(_)) => ClusterVersion::V9,
+pub fn facts_since(attempts: &[(AttemptRef, ReportedAttemptDetails)]) -> ClusterVersion {
+    match single_fact_list(attempts) {
+        Some(AttemptDetailList::Used(_) | AttemptDetailList::Contained(_)) => ClusterVersion::V8,
+        Some(AttemptDetailList::Said(_) | AttemptDetailList::Peaked(_)) => ClusterVersion::V9,
         None => ClusterVersion::V10,
     }
 }
@@ -262,13 +266,13 @@ pub fn has_extras(tasks: &[TaskAdd]) -> bool {
     })
 }
 
-fn split(task: TaskAdd) -> (released::TaskAdd, TaskTies, Vec<TaskExtra>) {
+fn split(task: TaskAdd) -> (released::TaskAdd, TaskDependencyRules, Vec<TaskExtra>) {
     let TaskAdd { spec, slots, max_wall_clock, retention, max_retry_count, ties } = task;
     let (spec, extras) = TaskSpec::split(spec);
     (released::TaskAdd { spec, slots, max_wall_clock, retention, max_retry_count }, ties, extras)
 }
 
-fn join(task: released::TaskAdd, ties: TaskTies, extras: Vec<TaskExtra>) -> TaskAdd {
+fn join(task: released::TaskAdd, ties: TaskDependencyRules, extras: Vec<TaskExtra>) -> TaskAdd {
     let released::TaskAdd { spec, slots, max_wall_clock, retention, max_retry_count } = task;
     TaskAdd { spec: spec.join(extras), slots, max_wall_clock, retention, max_retry_count, ties }
 }
@@ -286,17 +290,17 @@ impl From<released::TaskArray> for TaskArray {
     }
 }
 
-impl From<released::ScheduleChange> for ScheduleChange {
-    fn from(change: released::ScheduleChange) -> ScheduleChange {
+impl From<released::ScheduleChange> for ScheduleOperation {
+    fn from(change: released::ScheduleChange) -> ScheduleOperation {
         match change {
             released::ScheduleChange::Patch(patch) => {
-                ScheduleChange::Patch(Box::new(patch.join(Vec::new())))
+                ScheduleOperation::Patch(Box::new(patch.join(Vec::new())))
             }
-            released::ScheduleChange::Disable => ScheduleChange::Disable,
-            released::ScheduleChange::Enable => ScheduleChange::Enable,
-            released::ScheduleChange::Terminate { force } => ScheduleChange::Terminate { force },
-            released::ScheduleChange::Delete => ScheduleChange::Delete,
-            released::ScheduleChange::Discard => ScheduleChange::Discard,
+            released::ScheduleChange::Disable => ScheduleOperation::Disable,
+            released::ScheduleChange::Enable => ScheduleOperation::Enable,
+            released::ScheduleChange::Terminate { force } => ScheduleOperation::Terminate { force },
+            released::ScheduleChange::Delete => ScheduleOperation::Delete,
+            released::ScheduleChange::Discard => ScheduleOperation::Discard,
         }
     }
 }

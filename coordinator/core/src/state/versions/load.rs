@@ -2,11 +2,11 @@
 //! releases.
 
 use super::rows::ReleasedRows;
-use super::{VERSION, records as released};
+use super::{RELEASED_FORMAT_VERSION, records as released};
 use crate::state::cluster::LoadError;
-use crate::state::index::{Job, Pool, Schedule};
-use crate::state::keys::Table;
-use crate::state::records::{JobRecord, PoolRecord, ScheduleRecord, TaskCounts};
+use crate::state::index::{IndexedJob, IndexedPool, IndexedSchedule};
+use crate::state::keys::StoreTable;
+use crate::state::records::{JobRecord, JobTaskCounts, PoolRecord, ScheduleRecord};
 use crate::state::tasks::arrays::ArrayRecord;
 use lote_types::protocol::codec;
 use lote_types::spec;
@@ -18,37 +18,37 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 fn decode<T: DeserializeOwned>(row: &[u8]) -> Result<T, codec::Error> {
-    codec::decode(VERSION, row, codec::LIMIT_DEFAULT)
+    codec::decode(RELEASED_FORMAT_VERSION, row, codec::LIMIT_DEFAULT)
 }
 
 pub fn is_released(row: &[u8]) -> bool {
-    codec::version_of(row) == Some(VERSION)
+    codec::schema_version(row) == Some(RELEASED_FORMAT_VERSION)
 }
 
-pub fn task_spec(row: &[u8], extras: Option<&[u8]>) -> Result<spec::TaskSpec, codec::Error> {
+pub fn decode_task_spec(row: &[u8], extras: Option<&[u8]>) -> Result<spec::TaskSpec, codec::Error> {
     Ok(decode::<TaskSpec>(row)?.join(extras.map(decode).transpose()?.unwrap_or_default()))
 }
 
-pub fn array(row: &[u8]) -> Result<ArrayRecord, codec::Error> {
+pub fn decode_array(row: &[u8]) -> Result<ArrayRecord, codec::Error> {
     let released::ArrayRecord { key, account, job, array, constraints, affinity } = decode(row)?;
     Ok(ArrayRecord { key, account, job, array: array.into(), constraints, affinity })
 }
 
 /// The three old-format rows (record, cold fields, extras) of each pool, job or schedule, indexed
 /// by key suffix.
-struct Parts<Record, Cold, Extras> {
+struct RecordParts<Record, Cold, Extras> {
     records: BTreeMap<Vec<u8>, Record>,
     cold: BTreeMap<Vec<u8>, Cold>,
     extras: BTreeMap<Vec<u8>, Extras>,
 }
 
-impl<Record, Cold, Extras> Default for Parts<Record, Cold, Extras> {
+impl<Record, Cold, Extras> Default for RecordParts<Record, Cold, Extras> {
     fn default() -> Self {
-        Parts { records: BTreeMap::new(), cold: BTreeMap::new(), extras: BTreeMap::new() }
+        RecordParts { records: BTreeMap::new(), cold: BTreeMap::new(), extras: BTreeMap::new() }
     }
 }
 
-impl<Record, Cold, Extras: Default> Parts<Record, Cold, Extras> {
+impl<Record, Cold, Extras: Default> RecordParts<Record, Cold, Extras> {
     fn take(&mut self) -> impl Iterator<Item = (Record, Option<Cold>, Extras)> {
         std::mem::take(&mut self.records).into_iter().map(|(key, record)| {
             (record, self.cold.remove(&key), self.extras.remove(&key).unwrap_or_default())
@@ -60,15 +60,20 @@ impl<Record, Cold, Extras: Default> Parts<Record, Cold, Extras> {
 /// several rows.
 #[derive(Default)]
 pub struct ReleasedRecords {
-    pools: Parts<released::PoolRecord, PoolCold, Vec<PoolExtra>>,
-    jobs: Parts<released::JobRecord, JobCold, Vec<JobExtra>>,
-    schedules: Parts<released::ScheduleRecord, ScheduleCold, released::ScheduleExtras>,
+    pools: RecordParts<released::PoolRecord, PoolCold, Vec<PoolExtra>>,
+    jobs: RecordParts<released::JobRecord, JobCold, Vec<JobExtra>>,
+    schedules: RecordParts<released::ScheduleRecord, ScheduleCold, released::ScheduleExtras>,
 }
 
 impl ReleasedRecords {
     /// Stores an old-format pool, job or schedule row; returns `false` for any other row. `key`
     /// excludes the account and table prefix.
-    pub fn read(&mut self, table: Table, key: &[u8], row: &[u8]) -> Result<bool, codec::Error> {
+    pub fn read(
+        &mut self,
+        table: StoreTable,
+        key: &[u8],
+        row: &[u8],
+    ) -> Result<bool, codec::Error> {
         fn insert<T: DeserializeOwned>(
             rows: &mut BTreeMap<Vec<u8>, T>,
             key: &[u8],
@@ -79,39 +84,43 @@ impl ReleasedRecords {
         }
 
         match table {
-            Table::Pool if is_released(row) => insert(&mut self.pools.records, key, row),
-            Table::PoolCold => insert(&mut self.pools.cold, key, row),
-            Table::PoolExtras => insert(&mut self.pools.extras, key, row),
-            Table::Job if is_released(row) => insert(&mut self.jobs.records, key, row),
-            Table::JobCold => insert(&mut self.jobs.cold, key, row),
-            Table::JobExtras => insert(&mut self.jobs.extras, key, row),
-            Table::Schedule if is_released(row) => insert(&mut self.schedules.records, key, row),
-            Table::ScheduleCold => insert(&mut self.schedules.cold, key, row),
-            Table::ScheduleExtras => insert(&mut self.schedules.extras, key, row),
+            StoreTable::Pool if is_released(row) => insert(&mut self.pools.records, key, row),
+            StoreTable::PoolCold => insert(&mut self.pools.cold, key, row),
+            StoreTable::PoolExtras => insert(&mut self.pools.extras, key, row),
+            StoreTable::Job if is_released(row) => insert(&mut self.jobs.records, key, row),
+            StoreTable::JobCold => insert(&mut self.jobs.cold, key, row),
+            StoreTable::JobExtras => insert(&mut self.jobs.extras, key, row),
+            StoreTable::Schedule if is_released(row) => {
+                insert(&mut self.schedules.records, key, row)
+            }
+            StoreTable::ScheduleCold => insert(&mut self.schedules.cold, key, row),
+            StoreTable::ScheduleExtras => insert(&mut self.schedules.extras, key, row),
             _ => Ok(false),
         }
     }
 
-    pub fn pools(&mut self) -> impl Iterator<Item = Pool> {
+    pub fn pools(&mut self) -> impl Iterator<Item = IndexedPool> {
         self.pools
             .take()
-            .map(|(record, cold, extras)| pool(record, cold.unwrap_or_default(), extras))
+            .map(|(record, cold, extras)| join_pool(record, cold.unwrap_or_default(), extras))
     }
 
-    pub fn jobs(&mut self) -> impl Iterator<Item = Job> {
-        self.jobs.take().map(|(record, cold, extras)| job(record, cold.unwrap_or_default(), extras))
+    pub fn jobs(&mut self) -> impl Iterator<Item = IndexedJob> {
+        self.jobs
+            .take()
+            .map(|(record, cold, extras)| join_job(record, cold.unwrap_or_default(), extras))
     }
 
-    pub fn schedules(&mut self) -> Result<Vec<Schedule>, LoadError> {
-        let whole = |(record, cold, extras): (released::ScheduleRecord, Option<_>, _)| {
+    pub fn schedules(&mut self) -> Result<Vec<IndexedSchedule>, LoadError> {
+        let assemble = |(record, cold, extras): (released::ScheduleRecord, Option<_>, _)| {
             let missing = format!("schedule {} does not say what its jobs are", record.key);
-            Ok(schedule(record, cold.ok_or(LoadError::Inconsistent(missing))?, extras))
+            Ok(join_schedule(record, cold.ok_or(LoadError::Inconsistent(missing))?, extras))
         };
-        self.schedules.take().map(whole).collect()
+        self.schedules.take().map(assemble).collect()
     }
 }
 
-fn pool(row: released::PoolRecord, cold: PoolCold, extras: Vec<PoolExtra>) -> Pool {
+fn join_pool(row: released::PoolRecord, cold: PoolCold, extras: Vec<PoolExtra>) -> IndexedPool {
     let spec = PoolSpec {
         id: row.id.clone(),
         vm_size: row.vm_size,
@@ -142,10 +151,10 @@ fn pool(row: released::PoolRecord, cold: PoolCold, extras: Vec<PoolExtra>) -> Po
         next_node_number: row.next_node_number,
     };
 
-    Pool { released: Some(ReleasedRows(extras)), ..Pool::new(record) }
+    IndexedPool { legacy_rows: Some(ReleasedRows(extras)), ..IndexedPool::new(record) }
 }
 
-fn job(row: released::JobRecord, cold: JobCold, extras: Vec<JobExtra>) -> Job {
+fn join_job(row: released::JobRecord, cold: JobCold, extras: Vec<JobExtra>) -> IndexedJob {
     let spec = JobSpec {
         id: row.id.clone(),
         pool: row.pool,
@@ -176,7 +185,7 @@ fn job(row: released::JobRecord, cold: JobCold, extras: Vec<JobExtra>) -> Job {
         preparations_removed: None,
         disable_tasks: row.disable_tasks,
         empty_grace_until: row.empty_grace_until,
-        counts: TaskCounts::default(),
+        counts: JobTaskCounts::default(),
     };
 
     for extra in &extras {
@@ -188,32 +197,35 @@ fn job(row: released::JobRecord, cold: JobCold, extras: Vec<JobExtra>) -> Job {
         }
     }
 
-    Job { released: Some(ReleasedRows(extras)), ..Job::new(record) }
+    IndexedJob { legacy_rows: Some(ReleasedRows(extras)), ..IndexedJob::new(record) }
 }
 
-fn schedule(
+fn join_schedule(
     row: released::ScheduleRecord,
     cold: ScheduleCold,
-    beside: released::ScheduleExtras,
-) -> Schedule {
+    extras_row: released::ScheduleExtras,
+) -> IndexedSchedule {
     let spec = ScheduleSpec { id: row.id.clone(), recurrence: row.recurrence, cold };
     let record = ScheduleRecord {
         key: row.key,
         account: row.account,
         id: row.id,
-        spec: Arc::new(spec.join(beside.extras.clone())),
+        spec: Arc::new(spec.join(extras_row.extras.clone())),
         version: row.version,
         created: row.created,
         state: row.state,
         state_changed: row.state_changed,
         previous_state: row.previous_state,
         ended: row.ended,
-        shared_pool: beside.pool,
+        shared_pool: extras_row.pool,
         jobs_made: row.jobs_made,
         served: row.served,
         latest: row.latest,
         wake: row.wake,
     };
 
-    Schedule { released: Some(ReleasedRows(beside.extras)), ..Schedule::new(record) }
+    IndexedSchedule {
+        legacy_rows: Some(ReleasedRows(extras_row.extras)),
+        ..IndexedSchedule::new(record)
+    }
 }

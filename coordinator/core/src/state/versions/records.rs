@@ -1,7 +1,7 @@
 //! An exact copy of the pool, job, schedule and array records that release 430dd06 stores.
 
 use super::action::TaskArray;
-use crate::state::reply::Version;
+use crate::state::reply::RecordVersion;
 use lote_types::model::{
     AccountId, AllTasksAction, AllocationState, DeallocationOption, DisableTasks, FillType,
     JobConstraints, JobId, JobKey, JobOrder, JobState, NodeKey, PoolId, PoolKey, PoolState,
@@ -16,7 +16,7 @@ pub struct PoolRecord {
     pub key: PoolKey,
     pub account: AccountId,
     pub id: PoolId,
-    pub version: Version,
+    pub version: RecordVersion,
     pub created: Timestamp,
     pub state: PoolState,
     pub state_changed: Timestamp,
@@ -41,7 +41,7 @@ pub struct JobRecord {
     pub key: JobKey,
     pub account: AccountId,
     pub id: JobId,
-    pub version: Version,
+    pub version: RecordVersion,
     pub created: Timestamp,
     pub state: JobState,
     pub state_changed: Timestamp,
@@ -65,7 +65,7 @@ pub struct ScheduleRecord {
     pub key: ScheduleKey,
     pub account: AccountId,
     pub id: ScheduleId,
-    pub version: Version,
+    pub version: RecordVersion,
     pub created: Timestamp,
     pub state: ScheduleState,
     pub state_changed: Timestamp,

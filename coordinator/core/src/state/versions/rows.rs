@@ -4,11 +4,11 @@
 //! ("cold") fields, and a list of fields added later ("extras"). A task's spec has up to two rows.
 
 use super::records as released;
-use crate::state::index::{Job, Pool, Schedule};
-use crate::state::keys::{self, RowKey, Table};
+use crate::state::apply_context::ApplyContext;
+use crate::state::index::{IndexedJob, IndexedPool, IndexedSchedule};
+use crate::state::keys::{self, RowKey, StoreTable};
 use crate::state::records::{JobRecord, PoolRecord, ScheduleRecord};
-use crate::state::rows::{JobChange, PoolChange, ScheduleChange};
-use crate::state::step::Step;
+use crate::state::rows::{JobRowChange, PoolRowChange, ScheduleRowChange};
 use crate::state::tasks::arrays::ArrayRecord;
 use lote_types::model::{AccountId, TaskKey};
 use lote_types::spec;
@@ -25,114 +25,120 @@ pub struct ReleasedRows<Extra>(pub(super) Vec<Extra>);
 pub type PoolRows = ReleasedRows<PoolExtra>;
 pub type JobRows = ReleasedRows<JobExtra>;
 
-fn stored<Extra>(rows: &mut Option<ReleasedRows<Extra>>) -> &mut Vec<Extra> {
+fn stored_extras<Extra>(rows: &mut Option<ReleasedRows<Extra>>) -> &mut Vec<Extra> {
     &mut rows.get_or_insert(ReleasedRows(Vec::new())).0
 }
 
 /// Returns the keys of a pool's two additional old-format rows: `PoolCold` and `PoolExtras`.
-pub fn beside_pool(pool: &PoolRecord) -> [RowKey; 2] {
-    [Table::PoolCold, Table::PoolExtras]
+pub fn pool_side_keys(pool: &PoolRecord) -> [RowKey; 2] {
+    [StoreTable::PoolCold, StoreTable::PoolExtras]
         .map(|table| keys::key(pool.account, table, &pool.key.0.to_be_bytes()))
 }
 
-pub fn beside_job(job: &JobRecord) -> [RowKey; 2] {
-    [Table::JobCold, Table::JobExtras]
+pub fn job_side_keys(job: &JobRecord) -> [RowKey; 2] {
+    [StoreTable::JobCold, StoreTable::JobExtras]
         .map(|table| keys::key(job.account, table, &job.key.0.to_be_bytes()))
 }
 
-pub fn beside_schedule(schedule: &ScheduleRecord) -> [RowKey; 2] {
+pub fn schedule_side_keys(schedule: &ScheduleRecord) -> [RowKey; 2] {
     let key = |table| keys::key(schedule.account, table, &schedule.key.0.to_be_bytes());
-    [Table::ScheduleCold, Table::ScheduleExtras].map(key)
+    [StoreTable::ScheduleCold, StoreTable::ScheduleExtras].map(key)
 }
 
-pub fn beside_task(account: AccountId, task: TaskKey) -> RowKey {
-    keys::key(account, Table::TaskExtras, &task.0.to_be_bytes())
+pub fn task_extras_key(account: AccountId, task: TaskKey) -> RowKey {
+    keys::key(account, StoreTable::TaskExtras, &task.0.to_be_bytes())
 }
 
-pub fn put_pool(step: &mut Step, pool: &mut Pool, change: PoolChange) {
+pub fn put_pool(context: &mut ApplyContext, pool: &mut IndexedPool, change: PoolRowChange) {
     let record = &pool.record;
-    let extras = stored(&mut pool.released);
-    step.put(keys::pool(record.account, record.key), &released::PoolRecord::from(record));
-    if change == PoolChange::Status {
+    let extras = stored_extras(&mut pool.legacy_rows);
+    context.put(keys::pool(record.account, record.key), &released::PoolRecord::from(record));
+    if change == PoolRowChange::Status {
         return;
     }
 
-    let [cold_key, extras_key] = beside_pool(record);
+    let [cold_key, extras_key] = pool_side_keys(record);
     let (spec, new_extras) = PoolSpec::split(spec::PoolSpec::clone(&record.spec));
-    step.put(cold_key, &spec.cold);
+    context.put(cold_key, &spec.cold);
 
     match change {
-        PoolChange::New => {
-            pool.scaling.store_new(step, record);
+        PoolRowChange::New => {
+            pool.scaling.store_new(context, record);
             *extras = new_extras;
         }
-        PoolChange::Spec { has_packages: true } => {
+        PoolRowChange::Spec { has_packages: true } => {
             extras.retain(|extra| !matches!(extra, PoolExtra::Packages(_)));
             extras.insert(0, PoolExtra::Packages(record.spec.packages.clone()));
         }
-        PoolChange::Spec { has_packages: false } | PoolChange::Status => return,
+        PoolRowChange::Spec { has_packages: false } | PoolRowChange::Status => return,
     }
 
     if !extras.is_empty() {
-        step.put(extras_key, extras);
+        context.put(extras_key, extras);
     }
 }
 
-pub fn delete_pool(step: &mut Step, pool: &PoolRecord, rows: &PoolRows) {
-    step.delete(keys::pool(pool.account, pool.key));
-    delete_beside(step, beside_pool(pool), rows);
+pub fn delete_pool(context: &mut ApplyContext, pool: &PoolRecord, rows: &PoolRows) {
+    context.delete(keys::pool(pool.account, pool.key));
+    delete_side_rows(context, pool_side_keys(pool), rows);
 }
 
-fn delete_beside<Extra>(step: &mut Step, [cold, extras]: [RowKey; 2], rows: &ReleasedRows<Extra>) {
-    step.delete(cold);
+fn delete_side_rows<Extra>(
+    context: &mut ApplyContext,
+    [cold, extras]: [RowKey; 2],
+    rows: &ReleasedRows<Extra>,
+) {
+    context.delete(cold);
     if !rows.0.is_empty() {
-        step.delete(extras);
+        context.delete(extras);
     }
 }
 
-pub fn put_job(step: &mut Step, job: &mut Job, change: JobChange) {
+pub fn put_job(context: &mut ApplyContext, job: &mut IndexedJob, change: JobRowChange) {
     let record = &job.record;
-    let extras = stored(&mut job.released);
-    let put_record = |step: &mut Step| {
-        step.put(keys::job(record.account, record.key), &released::JobRecord::from(record));
+    let extras = stored_extras(&mut job.legacy_rows);
+    let put_record = |context: &mut ApplyContext| {
+        context.put(keys::job(record.account, record.key), &released::JobRecord::from(record));
     };
-    let [cold_key, extras_key] = beside_job(record);
+    let [cold_key, extras_key] = job_side_keys(record);
     let split = || JobSpec::split(spec::JobSpec::clone(&record.spec));
 
     match change {
-        JobChange::Record => return put_record(step),
-        JobChange::Description => return step.put(cold_key, &split().0.cold),
-        JobChange::New => {
+        JobRowChange::Record => return put_record(context),
+        JobRowChange::Description => return context.put(cold_key, &split().0.cold),
+        JobRowChange::New => {
             let (spec, new_extras) = split();
-            put_record(step);
-            step.put(cold_key, &spec.cold);
+            put_record(context);
+            context.put(cold_key, &spec.cold);
             *extras = new_extras;
             extras.extend(record.scheduling_error.clone().map(JobExtra::SchedulingError));
             if extras.is_empty() {
                 return;
             }
         }
-        JobChange::KeepAlive => {
+        JobRowChange::KeepAlive => {
             for extra in extras.iter_mut() {
                 if let (JobExtra::AutoPool(stored), Some(auto)) = (extra, &record.spec.auto_pool) {
                     stored.keep_alive = auto.keep_alive;
                 }
             }
         }
-        JobChange::Awaited if record.awaited.is_empty() => {
+        JobRowChange::Awaited if record.awaited.is_empty() => {
             extras.retain(|extra| !matches!(extra, JobExtra::Awaits(_)));
         }
-        JobChange::Awaited => move_to_end(extras, Some(JobExtra::Awaits(record.awaited.clone()))),
-        JobChange::Request => {
+        JobRowChange::Awaited => {
+            move_to_end(extras, Some(JobExtra::Awaits(record.awaited.clone())))
+        }
+        JobRowChange::Request => {
             let demand = record.spec.request.as_deref().cloned();
             move_to_end(extras, demand.map(|demand| JobExtra::Request(Box::new(demand.into()))));
         }
-        JobChange::PreparationsRemoved => {
+        JobRowChange::PreparationsRemoved => {
             move_to_end(extras, record.preparations_removed.map(JobExtra::PreparationsRemoved));
         }
     }
 
-    if extras.is_empty() { step.delete(extras_key) } else { step.put(extras_key, extras) }
+    if extras.is_empty() { context.delete(extras_key) } else { context.put(extras_key, extras) }
 }
 
 /// Appends `new`, if any, to `extras` and removes the existing item of the same variant.
@@ -142,31 +148,35 @@ fn move_to_end(extras: &mut Vec<JobExtra>, new: Option<JobExtra>) {
     extras.push(new);
 }
 
-pub fn delete_job(step: &mut Step, job: &JobRecord, rows: &JobRows) {
-    step.delete(keys::job(job.account, job.key));
-    delete_beside(step, beside_job(job), rows);
+pub fn delete_job(context: &mut ApplyContext, job: &JobRecord, rows: &JobRows) {
+    context.delete(keys::job(job.account, job.key));
+    delete_side_rows(context, job_side_keys(job), rows);
 }
 
-pub fn put_schedule(step: &mut Step, schedule: &mut Schedule, change: ScheduleChange) {
+pub fn put_schedule(
+    context: &mut ApplyContext,
+    schedule: &mut IndexedSchedule,
+    change: ScheduleRowChange,
+) {
     let record = &schedule.record;
-    let extras = stored(&mut schedule.released);
-    let [cold_key, extras_key] = beside_schedule(record);
+    let extras = stored_extras(&mut schedule.legacy_rows);
+    let [cold_key, extras_key] = schedule_side_keys(record);
     let split = || ScheduleSpec::split(spec::ScheduleSpec::clone(&record.spec));
 
-    if matches!(change, ScheduleChange::New | ScheduleChange::Record) {
-        step.put(
+    if matches!(change, ScheduleRowChange::New | ScheduleRowChange::Record) {
+        context.put(
             keys::schedule(record.account, record.key),
             &released::ScheduleRecord::from(record),
         );
     }
-    if matches!(change, ScheduleChange::New | ScheduleChange::Description) {
-        step.put(cold_key, &split().0.cold);
+    if matches!(change, ScheduleRowChange::New | ScheduleRowChange::Description) {
+        context.put(cold_key, &split().0.cold);
     }
 
     let writes_extras = match change {
-        ScheduleChange::Record | ScheduleChange::Description => false,
-        ScheduleChange::SharedPool => true,
-        ScheduleChange::New | ScheduleChange::Job => {
+        ScheduleRowChange::Record | ScheduleRowChange::Description => false,
+        ScheduleRowChange::SharedPool => true,
+        ScheduleRowChange::New | ScheduleRowChange::Job => {
             let old = std::mem::replace(extras, split().1);
             !old.is_empty() || !extras.is_empty()
         }
@@ -174,32 +184,37 @@ pub fn put_schedule(step: &mut Step, schedule: &mut Schedule, change: ScheduleCh
     if writes_extras {
         let row =
             released::ScheduleExtras { extras: extras.clone(), pool: record.shared_pool.clone() };
-        step.put(extras_key, &row);
+        context.put(extras_key, &row);
     }
 }
 
-pub fn delete_schedule(step: &mut Step, schedule: &ScheduleRecord, rows: &JobRows) {
-    let [cold_key, extras_key] = beside_schedule(schedule);
+pub fn delete_schedule(context: &mut ApplyContext, schedule: &ScheduleRecord, rows: &JobRows) {
+    let [cold_key, extras_key] = schedule_side_keys(schedule);
     if !rows.0.is_empty() || schedule.shared_pool.is_some() {
-        step.delete(extras_key);
+        context.delete(extras_key);
     }
-    step.delete(keys::schedule(schedule.account, schedule.key));
-    step.delete(cold_key);
+    context.delete(keys::schedule(schedule.account, schedule.key));
+    context.delete(cold_key);
 }
 
-pub fn put_task_spec(step: &mut Step, account: AccountId, task: TaskKey, spec: &spec::TaskSpec) {
+pub fn put_task_spec(
+    context: &mut ApplyContext,
+    account: AccountId,
+    task: TaskKey,
+    spec: &spec::TaskSpec,
+) {
     let (spec, extras) = TaskSpec::split(spec.clone());
-    step.put(keys::task_spec(account, task), &spec);
+    context.put(keys::task_spec(account, task), &spec);
     if !extras.is_empty() {
-        step.put(beside_task(account, task), &extras);
+        context.put(task_extras_key(account, task), &extras);
     }
 }
 
-pub fn put_array(step: &mut Step, array: &ArrayRecord) {
+pub fn put_array(context: &mut ApplyContext, array: &ArrayRecord) {
     let ArrayRecord { key, account, job, array, constraints, affinity } = array.clone();
     let row =
         released::ArrayRecord { key, account, job, array: array.into(), constraints, affinity };
-    step.put(keys::array(account, key), &row);
+    context.put(keys::array(account, key), &row);
 }
 
 impl From<&PoolRecord> for released::PoolRecord {

@@ -1,8 +1,10 @@
-use crate::state::audit::{Agent, AuditedChange};
-use crate::state::command::{Action, Command, IdempotencyKey, SIZE_MAX, ScheduleChange, TaskAdd};
-use crate::state::keys::{self, Table};
+use crate::state::audit::{AuditActor, AuditedChange};
+use crate::state::command::{
+    Action, Command, IdempotencyKey, SIZE_MAX, ScheduleOperation, TaskAdd,
+};
+use crate::state::keys::{self, StoreTable};
 use crate::state::testing::*;
-use crate::state::{ClusterVersion, Condition, Outcome, read_task_spec};
+use crate::state::{ClusterVersion, CommandOutcome, Precondition, read_task_spec};
 use lote_types::model::*;
 use lote_types::protocol::codec;
 use lote_types::spec::*;
@@ -12,8 +14,8 @@ fn raise(w: &mut World, to: ClusterVersion) {
 }
 
 /// The version byte of each row that holds a spec or part of a spec.
-fn spec_rows(w: &World) -> Vec<(Table, u8)> {
-    use Table::*;
+fn spec_rows(w: &World) -> Vec<(StoreTable, u8)> {
+    use StoreTable::*;
     let tables = [
         Pool,
         PoolCold,
@@ -59,15 +61,15 @@ fn released_world() -> World {
     w
 }
 
-fn change_schedule(w: &mut World, change: ScheduleChange) {
+fn change_schedule(w: &mut World, change: ScheduleOperation) {
     let schedule = ScheduleId::new("s").unwrap();
-    w.ok(Action::ScheduleChange { schedule, condition: Condition::default(), change });
+    w.ok(Action::ScheduleChange { schedule, condition: Precondition::default(), change });
 }
 
 fn delete_all(w: &mut World) {
     w.delete("j").unwrap();
-    change_schedule(w, ScheduleChange::Delete);
-    w.ok(Action::PoolDelete { pool: pool_id("p"), condition: Condition::default() });
+    change_schedule(w, ScheduleOperation::Delete);
+    w.ok(Action::PoolDelete { pool: pool_id("p"), condition: Precondition::default() });
     w.obey();
 }
 
@@ -86,13 +88,13 @@ fn a_record_gets_one_row_with_its_first_change_after_the_raise() {
 
     w.resize("p", 0, DeallocationOption::Requeue).unwrap();
     w.disable("j", DisableTasks::Wait).unwrap();
-    change_schedule(&mut w, ScheduleChange::Disable);
+    change_schedule(&mut w, ScheduleOperation::Disable);
     let today = [
-        (Table::Pool, 2),
-        (Table::Job, 2),
-        (Table::TaskSpec, 1),
-        (Table::Schedule, 2),
-        (Table::TaskExtras, 1),
+        (StoreTable::Pool, 2),
+        (StoreTable::Job, 2),
+        (StoreTable::TaskSpec, 1),
+        (StoreTable::Schedule, 2),
+        (StoreTable::TaskExtras, 1),
     ];
     assert_eq!(spec_rows(&w), today);
     let reloaded = w.reload();
@@ -132,17 +134,20 @@ fn an_add_that_is_proposed_twice_gets_the_first_answer() {
     let action = Action::TasksAdd { job: job_id("j"), tasks: vec![with_token("t")] };
     let command = Command { account: ACCOUNT, key: IdempotencyKey(u128::MAX), action };
     let first = w.apply(command.clone());
-    assert!(matches!(&first, Ok(Outcome::TasksAdded(added)) if added[0].1.is_ok()), "{first:?}");
+    assert!(
+        matches!(&first, Ok(CommandOutcome::TasksAdded(added)) if added[0].1.is_ok()),
+        "{first:?}"
+    );
     assert_eq!(w.apply(command), first);
 }
 
 #[test]
 fn a_command_that_is_nested_too_deeply_is_an_error() {
-    use crate::state::audit::{Agent, AuditedChange};
+    use crate::state::audit::{AuditActor, AuditedChange};
     use crate::state::blobs::BlobAction;
     let by = |depth: usize| {
         let deed = Box::new(AuditedChange {
-            agent: Agent::Key,
+            agent: AuditActor::Key,
             action: String::new(),
             object: String::new(),
         });
@@ -176,7 +181,7 @@ fn the_largest_commands_of_the_release_still_fit() {
         spec: Box::new(JobSpec { display_name: Some(text.clone()), ..job_spec("j", "p") }),
     };
     let deed = Box::new(AuditedChange {
-        agent: Agent::Key,
+        agent: AuditActor::Key,
         action: "create job".into(),
         object: "j".into(),
     });

@@ -1,10 +1,10 @@
 //! Parses certificate requests and the certificate references of pools.
 
-use super::{Members, body};
+use super::{ValidatedObject, parse_body};
 use crate::api::batch::errors::Error;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD as BASE64;
-use lote_types::model::Others;
+use lote_types::model::ExtraProperties;
 use serde_json::{Value, json};
 
 const DATA_MAX: usize = 10 * 1024;
@@ -12,7 +12,7 @@ const DATA_MAX: usize = 10 * 1024;
 /// Parses `POST /certificates` into the thumbprint and the public data. Lote never needs the
 /// private key, so it drops the key.
 pub fn add(bytes: &[u8]) -> Result<(String, Vec<u8>), Error> {
-    let mut certificate = body(bytes, "CertificateAddParameter")?;
+    let mut certificate = parse_body(bytes, "CertificateAddParameter")?;
     let thumbprint = take_thumbprint(&mut certificate)?;
 
     let data = certificate.required_text("data")?;
@@ -28,7 +28,7 @@ pub fn add(bytes: &[u8]) -> Result<(String, Vec<u8>), Error> {
 }
 
 /// Normalises a thumbprint to its stored form.
-pub fn thumbprint(algorithm: &str, text: &str) -> Result<String, Error> {
+pub fn normalise_thumbprint(algorithm: &str, text: &str) -> Result<String, Error> {
     if !algorithm.eq_ignore_ascii_case("sha1") {
         return Err(Error::property("thumbprintAlgorithm", algorithm, "it must be sha1"));
     }
@@ -42,15 +42,15 @@ pub fn thumbprint(algorithm: &str, text: &str) -> Result<String, Error> {
     }
 }
 
-fn take_thumbprint(members: &mut Members) -> Result<String, Error> {
-    thumbprint(
-        &members.required_text("thumbprintAlgorithm")?,
-        &members.required_text("thumbprint")?,
+fn take_thumbprint(object: &mut ValidatedObject) -> Result<String, Error> {
+    normalise_thumbprint(
+        &object.required_text("thumbprintAlgorithm")?,
+        &object.required_text("thumbprint")?,
     )
 }
 
 /// Normalises the thumbprints in a pool's `certificateReferences` to their stored form.
-pub fn normalise_references(pool: &mut Members) -> Result<(), Error> {
+pub fn normalise_references(pool: &mut ValidatedObject) -> Result<(), Error> {
     if !pool.has("certificateReferences") {
         return Ok(());
     }
@@ -68,7 +68,7 @@ pub fn normalise_references(pool: &mut Members) -> Result<(), Error> {
 }
 
 /// The thumbprints of the certificates that a stored pool references.
-pub fn referenced(pool: &Others) -> Vec<String> {
+pub fn referenced_thumbprints(pool: &ExtraProperties) -> Vec<String> {
     let references: Vec<Value> = pool.get("certificateReferences").unwrap_or_default();
     references
         .iter()

@@ -23,18 +23,18 @@ const RECURRENCE_MIN: Span = Span::from_secs(60);
 const LOCAL_IMAGE_KINDS: [&str; 7] =
     ["containers-storage", "dir", "docker-archive", "docker-daemon", "oci", "oci-archive", "sif"];
 
-pub fn path(parent: &str, name: &str) -> String {
+pub fn property_path(parent: &str, name: &str) -> String {
     if parent.is_empty() { name.to_owned() } else { format!("{parent}.{name}") }
 }
 
 fn invalid(parent: &str, name: &str, value: &dyn Display, reason: &str) -> Error {
-    Error::property(&path(parent, name), &value.to_string(), reason)
+    Error::property(&property_path(parent, name), &value.to_string(), reason)
 }
 
 fn invalid_constraint(parent: &str, name: &str, value: &dyn Display, reason: &str) -> Error {
-    Error::of_property(
+    Error::property_with_code(
         Code::InvalidConstraintValue,
-        &path(parent, name),
+        &property_path(parent, name),
         &value.to_string(),
         reason,
     )
@@ -55,7 +55,7 @@ pub fn required_text(parent: &str, name: &str, text: &str) -> Result<(), Error> 
     without_nul(parent, name, text)
 }
 
-pub fn within<T>(
+pub fn in_range<T>(
     parent: &str,
     name: &str,
     number: i64,
@@ -79,9 +79,9 @@ pub fn id<T>(
     parent: &str,
     name: &str,
     text: &str,
-    new: impl Fn(&str) -> Result<T, InvalidName>,
+    parse: impl Fn(&str) -> Result<T, InvalidName>,
 ) -> Result<T, Error> {
-    new(text).map_err(|error| invalid(parent, name, &text, &error.to_string()))
+    parse(text).map_err(|error| invalid(parent, name, &text, &error.to_string()))
 }
 
 /// Parses the id of a new job. Refuses `:`, which is reserved for the ids that schedules generate.
@@ -115,9 +115,8 @@ pub fn metadata(parent: &str, items: &[MetadataItem]) -> Result<(), Error> {
         } else {
             continue;
         };
-        return Err(
-            Error::new(code).with("PropertyName", path(parent, &format!("metadata[{index}].name")))
-        );
+        return Err(Error::new(code)
+            .with("PropertyName", property_path(parent, &format!("metadata[{index}].name"))));
     }
 
     Ok(())
@@ -135,9 +134,9 @@ pub fn priority(parent: &str, number: i64) -> Result<i16, Error> {
     i16::try_from(number).ok().filter(|priority| (-1000..=1000).contains(priority)).ok_or_else(
         || {
             let reason = "it must be from -1000 to 1000";
-            Error::of_property(
+            Error::property_with_code(
                 Code::OutOfRangePriority,
-                &path(parent, "priority"),
+                &property_path(parent, "priority"),
                 &number.to_string(),
                 reason,
             )
@@ -177,7 +176,7 @@ pub fn wall_clock(parent: &str, span: Option<Span>) -> Result<Span, Error> {
 
 /// Checks the slots that a task takes; `None` is one slot.
 pub fn slots(parent: &str, number: Option<i64>, is_multi_instance: bool) -> Result<u16, Error> {
-    let slots = within(parent, "requiredSlots", number.unwrap_or(1), 1..=u16::MAX)?;
+    let slots = in_range(parent, "requiredSlots", number.unwrap_or(1), 1..=u16::MAX)?;
     if is_multi_instance && slots != 1 {
         let reason = "a multi-instance task takes one slot on each of its nodes";
         return Err(invalid(parent, "requiredSlots", &slots, reason));
@@ -186,7 +185,7 @@ pub fn slots(parent: &str, number: Option<i64>, is_multi_instance: bool) -> Resu
 }
 
 pub fn instances(parent: &str, number: i64) -> Result<u16, Error> {
-    within(parent, "numberOfInstances", number, 1..=INSTANCES_MAX)
+    in_range(parent, "numberOfInstances", number, 1..=INSTANCES_MAX)
 }
 
 pub fn image(parent: &str, image: &str) -> Result<(), Error> {
@@ -201,12 +200,12 @@ pub fn image(parent: &str, image: &str) -> Result<(), Error> {
 
 pub fn terminal(parent: &str, rows: i64, columns: i64, term: String) -> Result<Terminal, Error> {
     let size = TerminalSize {
-        rows: within(parent, "rows", rows, 1..=Terminal::SIDE_MAX)?,
-        columns: within(parent, "columns", columns, 1..=Terminal::SIDE_MAX)?,
+        rows: in_range(parent, "rows", rows, 1..=Terminal::SIDE_MAX)?,
+        columns: in_range(parent, "columns", columns, 1..=Terminal::SIDE_MAX)?,
     };
 
-    let is_name = |letter: u8| letter.is_ascii_alphanumeric() || b"-+._".contains(&letter);
-    if term.len() > TERM_MAX || !term.bytes().all(is_name) {
+    let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"-+._".contains(&byte);
+    if term.len() > TERM_MAX || !term.bytes().all(is_name_byte) {
         return Err(invalid(parent, "term", &term, "it is no name of a terminal"));
     }
     Ok(Terminal { size, term })
@@ -221,7 +220,7 @@ pub fn warning(
     if signal_number(&signal).is_none() {
         return Err(invalid(parent, "signal", &signal, "it is no signal, as `USR1` or `10` are"));
     }
-    let seconds = within(parent, "seconds", seconds, 0..=WarnBefore::SECONDS_MAX)?;
+    let seconds = in_range(parent, "seconds", seconds, 0..=WarnBefore::SECONDS_MAX)?;
     Ok(WarnBefore { signal, seconds, shell_only })
 }
 

@@ -1,7 +1,7 @@
 //! Parses container settings in requests, and formats them for responses
 //! (`pools-and-nodes.md` §14).
 
-use super::{Members, checks};
+use super::{ValidatedObject, checks};
 use crate::api::batch::errors::Error;
 use lote_types::model::{Container, ContainerSettings, Mount, MountSource, Registry};
 use serde_json::{Value, json};
@@ -9,12 +9,12 @@ use serde_json::{Value, json};
 const MOUNTS: &str = "containerHostBatchBindMounts";
 
 /// Parses the task's `containerSettings`, if present.
-pub fn container(task: &mut Members) -> Result<Option<Container>, Error> {
+pub fn container(task: &mut ValidatedObject) -> Result<Option<Container>, Error> {
     let Some(mut settings) = task.object("containerSettings") else { return Ok(None) };
     let registries = settings.object("registry").map(registry).transpose()?;
 
     // An empty list differs from an absent list: it means that nothing is mounted.
-    let listed = settings.has(MOUNTS);
+    let has_mounts = settings.has(MOUNTS);
     let mounts =
         settings.objects(MOUNTS).into_iter().map(mount).collect::<Result<Vec<Mount>, Error>>()?;
 
@@ -24,7 +24,7 @@ pub fn container(task: &mut Members) -> Result<Option<Container>, Error> {
     let in_image_directory =
         settings.text("workingDirectory").as_deref() == Some("containerImageDefault");
 
-    if listed
+    if has_mounts
         && !in_image_directory
         && !mounts.iter().any(|mount| mount.source == MountSource::Task)
     {
@@ -40,11 +40,11 @@ pub fn container(task: &mut Members) -> Result<Option<Container>, Error> {
     Ok(Some(Container {
         settings: ContainerSettings { image, run_options, in_image_directory },
         registries: registries.into_iter().collect(),
-        mounts: listed.then_some(mounts),
+        mounts: has_mounts.then_some(mounts),
     }))
 }
 
-fn mount(mut mount: Members) -> Result<Mount, Error> {
+fn mount(mut mount: ValidatedObject) -> Result<Mount, Error> {
     let source = mount.required_text("source")?;
     let known = MountSource::ALL.into_iter().find(|known| known.as_str() == source);
     let source = known.ok_or_else(|| {
@@ -54,8 +54,8 @@ fn mount(mut mount: Members) -> Result<Mount, Error> {
 }
 
 /// Parses a task's registry, or an entry of a pool's `containerRegistries`.
-pub fn registry(mut registry: Members) -> Result<Registry, Error> {
-    registry.refuse_unbuilt(&["identityReference"])?;
+pub fn registry(mut registry: ValidatedObject) -> Result<Registry, Error> {
+    registry.refuse_unimplemented(&["identityReference"])?;
 
     let server = registry.text("registryServer").unwrap_or_default();
     let server = server.trim_start_matches("https://").trim_end_matches('/');
@@ -71,21 +71,21 @@ pub fn registry(mut registry: Members) -> Result<Registry, Error> {
         return Err(Error::property(&registry.path("username"), &username, "it contains `:`"));
     }
 
-    let found = Registry { server, username, password };
-    if !found.has_good_name() {
+    let parsed = Registry { server, username, password };
+    if !parsed.has_good_name() {
         return Err(Error::property(
             &registry.path("registryServer"),
-            &found.server,
+            &parsed.server,
             "it names no server",
         ));
     }
-    Ok(found)
+    Ok(parsed)
 }
 
 /// Formats container settings for responses, without the password.
-pub fn shown(container: &Container) -> Value {
+pub fn to_json(container: &Container) -> Value {
     let Container { settings, registries, mounts } = container;
-    let mut shown = json!({
+    let mut value = json!({
         "imageName": settings.image,
         "workingDirectory": match settings.in_image_directory {
             true => "containerImageDefault",
@@ -94,13 +94,13 @@ pub fn shown(container: &Container) -> Value {
     });
 
     if !settings.run_options.is_empty() {
-        shown["containerRunOptions"] = settings.run_options.as_str().into();
+        value["containerRunOptions"] = settings.run_options.as_str().into();
     }
 
     if let Some(registry) = registries.first() {
-        shown["registry"] = json!({ "registryServer": registry.server });
+        value["registry"] = json!({ "registryServer": registry.server });
         if !registry.username.is_empty() {
-            shown["registry"]["username"] = registry.username.as_str().into();
+            value["registry"]["username"] = registry.username.as_str().into();
         }
     }
 
@@ -108,8 +108,8 @@ pub fn shown(container: &Container) -> Value {
         let mounts = mounts
             .iter()
             .map(|mount| json!({ "source": mount.source.as_str(), "isReadOnly": mount.read_only }));
-        shown[MOUNTS] = mounts.collect();
+        value[MOUNTS] = mounts.collect();
     }
 
-    shown
+    value
 }

@@ -1,8 +1,10 @@
 //! Parses job requests: add, patch, put, disable, terminate (`jobs-and-tasks.md` §2, §3).
 
-use super::parts::{display_name, environment, metadata, name, retry_count, wall_clock};
-use super::special::SpecialTasks;
-use super::{Members, body, checks, optional_body, pool, special, unread};
+use super::common::{display_name, environment, metadata, required_name, retry_count, wall_clock};
+use super::manager_tasks::SpecialTasks;
+use super::{
+    ValidatedObject, checks, manager_tasks, missing_secrets, parse_body, parse_optional_body, pool,
+};
 use crate::api::batch::errors::Error;
 use lote_types::model::{
     AllTasksAction, DisableTasks, JobConstraints, JobId, PoolId, TaskFailureAction,
@@ -11,18 +13,18 @@ use lote_types::spec::{AutoPool, JobPatch, JobSpec, PoolLifetime};
 
 /// Job properties stored as raw JSON ([`Others`](lote_types::model::Others)). The owner is not
 /// listed: it is derived from the caller.
-const OTHERS: [&str; 5] = ["networkConfiguration", "share", "keep", "hosts", "enableAt"];
+const EXTRA_PROPERTIES: [&str; 5] = ["networkConfiguration", "share", "keep", "hosts", "enableAt"];
 const TERMINATE_REASON_MAX: usize = 1_024;
 /// Maximum length of `autoPoolIdPrefix`, in characters.
 const PREFIX_MAX: usize = 20;
 
 /// JSON pointer to the auto pool in a job's body.
-const MADE_POOL: &str = "/poolInfo/autoPoolSpecification/pool";
+const AUTO_POOL_POINTER: &str = "/poolInfo/autoPoolSpecification/pool";
 
 /// Parses the body of `POST /jobs`.
 pub fn add(bytes: &[u8]) -> Result<JobSpec, Error> {
-    let mut job = body(bytes, "BatchJobCreateOptions")?;
-    let id = name(&mut job, "id", checks::new_job_id)?;
+    let mut job = parse_body(bytes, "BatchJobCreateOptions")?;
+    let id = required_name(&mut job, "id", checks::new_job_id)?;
     let spec = spec(&mut job, id)?;
 
     if spec.auto_pool.as_ref().is_some_and(|auto| auto.lifetime == PoolLifetime::JobSchedule) {
@@ -35,8 +37,8 @@ pub fn add(bytes: &[u8]) -> Result<JobSpec, Error> {
 
 /// Reads all of a job's spec except its id; a schedule's `jobSpecification` has the same
 /// properties.
-pub fn spec(job: &mut Members, id: JobId) -> Result<JobSpec, Error> {
-    let SpecialTasks { manager, preparation, release } = special::tasks(job)?;
+pub fn spec(job: &mut ValidatedObject, id: JobId) -> Result<JobSpec, Error> {
+    let SpecialTasks { manager, preparation, release } = manager_tasks::tasks(job)?;
     let (pool, auto_pool) =
         match pool_info(job)?.ok_or_else(|| Error::missing(&job.path("poolInfo")))? {
             PoolInfo::Named(pool) => (pool, None),
@@ -76,7 +78,7 @@ pub fn spec(job: &mut Members, id: JobId) -> Result<JobSpec, Error> {
         display_name: display_name(job)?,
         environment: environment(job, "commonEnvironmentSettings")?,
         metadata: metadata(job)?,
-        others: job.others(&OTHERS),
+        others: job.extra_properties(&EXTRA_PROPERTIES),
     })
 }
 
@@ -84,12 +86,15 @@ pub fn spec(job: &mut Members, id: JobId) -> Result<JobSpec, Error> {
 pub fn patch(bytes: &[u8]) -> Result<JobPatch, Error> {
     // Registry passwords may get placeholders too, because `keepAlive` is the only property of an
     // auto pool that can change.
-    let mut job = body(&unread::fill(bytes, MADE_POOL, true), "BatchJobUpdateOptions")?;
+    let mut job = parse_body(
+        &missing_secrets::insert_placeholders(bytes, AUTO_POOL_POINTER, true),
+        "BatchJobUpdateOptions",
+    )?;
 
-    let new_metadata = job.has("metadata");
+    let has_metadata = job.has("metadata");
     let items = metadata(&mut job)?;
-    let others = job.changed_others(&OTHERS);
-    let (pool, auto_pool) = split(pool_info(&mut job)?);
+    let extra_properties = job.changed_extra_properties(&EXTRA_PROPERTIES);
+    let (pool, auto_pool) = split_pool_info(pool_info(&mut job)?);
 
     Ok(JobPatch {
         may_idle: None,
@@ -103,8 +108,8 @@ pub fn patch(bytes: &[u8]) -> Result<JobPatch, Error> {
         constraints: constraints(&mut job)?,
         pool,
         on_all_tasks_complete: on_all_tasks_complete(&mut job),
-        metadata: new_metadata.then_some(items),
-        others,
+        metadata: has_metadata.then_some(items),
+        others: extra_properties,
         auto_pool,
     })
 }
@@ -112,9 +117,12 @@ pub fn patch(bytes: &[u8]) -> Result<JobPatch, Error> {
 /// Parses the body of `PUT /jobs/{id}`: replaces every updatable property. Newer clients send the
 /// whole job as they read it; properties that cannot be updated are ignored.
 pub fn put(bytes: &[u8]) -> Result<JobPatch, Error> {
-    let mut job = body(&unread::fill(bytes, MADE_POOL, true), "BatchJob")?;
+    let mut job = parse_body(
+        &missing_secrets::insert_placeholders(bytes, AUTO_POOL_POINTER, true),
+        "BatchJob",
+    )?;
     let pool = pool_info(&mut job)?.ok_or_else(|| Error::missing("poolInfo"))?;
-    let (pool, auto_pool) = split(Some(pool));
+    let (pool, auto_pool) = split_pool_info(Some(pool));
 
     Ok(JobPatch {
         may_idle: None,
@@ -138,7 +146,7 @@ pub fn put(bytes: &[u8]) -> Result<JobPatch, Error> {
 
 /// Parses the body of `POST /jobs/{id}/disable`.
 pub fn disable(bytes: &[u8]) -> Result<DisableTasks, Error> {
-    let mut disable = body(bytes, "BatchJobDisableOptions")?;
+    let mut disable = parse_body(bytes, "BatchJobDisableOptions")?;
     match disable.text("disableTasks").as_deref() {
         Some("requeue") => Ok(DisableTasks::Requeue),
         Some("terminate") => Ok(DisableTasks::Terminate),
@@ -149,7 +157,7 @@ pub fn disable(bytes: &[u8]) -> Result<DisableTasks, Error> {
 
 /// Parses the body of `POST /jobs/{id}/terminate` and returns the reason, if one was given.
 pub fn terminate(bytes: &[u8]) -> Result<Option<String>, Error> {
-    let mut terminate = optional_body(bytes, "BatchJobTerminateOptions")?;
+    let mut terminate = parse_optional_body(bytes, "BatchJobTerminateOptions")?;
     let reason = terminate.text("terminateReason").filter(|reason| !reason.is_empty());
     match reason {
         Some(text) if text.chars().count() > TERMINATE_REASON_MAX => {
@@ -166,7 +174,7 @@ enum PoolInfo {
     Auto(Box<AutoPool>),
 }
 
-fn split(info: Option<PoolInfo>) -> (Option<PoolId>, Option<Box<AutoPool>>) {
+fn split_pool_info(info: Option<PoolInfo>) -> (Option<PoolId>, Option<Box<AutoPool>>) {
     match info {
         None => (None, None),
         Some(PoolInfo::Named(pool)) => (Some(pool), None),
@@ -175,7 +183,7 @@ fn split(info: Option<PoolInfo>) -> (Option<PoolId>, Option<Box<AutoPool>>) {
 }
 
 /// Reads an auto pool, which is created for jobs (`jobs-and-tasks.md` §8).
-fn auto_pool(mut auto: Members) -> Result<AutoPool, Error> {
+fn auto_pool(mut auto: ValidatedObject) -> Result<AutoPool, Error> {
     let prefix = auto.text("autoPoolIdPrefix").unwrap_or_default();
     if prefix.chars().count() > PREFIX_MAX {
         let reason = format!("it has more than {PREFIX_MAX} characters");
@@ -200,7 +208,7 @@ fn auto_pool(mut auto: Members) -> Result<AutoPool, Error> {
 }
 
 /// Parses `poolInfo`, which must have exactly one of `poolId` and `autoPoolSpecification`.
-fn pool_info(job: &mut Members) -> Result<Option<PoolInfo>, Error> {
+fn pool_info(job: &mut ValidatedObject) -> Result<Option<PoolInfo>, Error> {
     let Some(mut info) = job.object("poolInfo") else { return Ok(None) };
     if info.has("poolId") == info.has("autoPoolSpecification") {
         let reason = "exactly one of poolId and autoPoolSpecification must be given";
@@ -210,20 +218,20 @@ fn pool_info(job: &mut Members) -> Result<Option<PoolInfo>, Error> {
     if let Some(auto) = info.object("autoPoolSpecification") {
         return Ok(Some(PoolInfo::Auto(Box::new(auto_pool(auto)?))));
     }
-    name(&mut info, "poolId", PoolId::new).map(|id| Some(PoolInfo::Named(id)))
+    required_name(&mut info, "poolId", PoolId::new).map(|id| Some(PoolInfo::Named(id)))
 }
 
-fn priority(job: &mut Members) -> Result<Option<i16>, Error> {
+fn priority(job: &mut ValidatedObject) -> Result<Option<i16>, Error> {
     job.integer("priority").map(|number| checks::priority(&job.path, number)).transpose()
 }
 
-fn max_parallel_tasks(job: &mut Members) -> Result<Option<i32>, Error> {
+fn max_parallel_tasks(job: &mut ValidatedObject) -> Result<Option<i32>, Error> {
     job.integer("maxParallelTasks")
         .map(|number| checks::max_parallel_tasks(&job.path, number))
         .transpose()
 }
 
-fn constraints(job: &mut Members) -> Result<Option<JobConstraints>, Error> {
+fn constraints(job: &mut ValidatedObject) -> Result<Option<JobConstraints>, Error> {
     let Some(mut constraints) = job.object("constraints") else { return Ok(None) };
     Ok(Some(JobConstraints {
         max_wall_clock: wall_clock(&mut constraints)?,
@@ -231,7 +239,7 @@ fn constraints(job: &mut Members) -> Result<Option<JobConstraints>, Error> {
     }))
 }
 
-fn on_all_tasks_complete(job: &mut Members) -> Option<AllTasksAction> {
+fn on_all_tasks_complete(job: &mut ValidatedObject) -> Option<AllTasksAction> {
     match job.text("onAllTasksComplete")?.as_str() {
         "terminatejob" => Some(AllTasksAction::TerminateJob),
         _ => Some(AllTasksAction::NoAction),

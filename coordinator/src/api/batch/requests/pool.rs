@@ -1,11 +1,11 @@
 //! Parses pool requests: add, patch, update properties, resize (`pools-and-nodes.md` §4, §6).
 
+use super::common::{display_name, metadata, packages, required_name, start_task};
 use super::container::registry;
-use super::parts::{display_name, metadata, name, packages, start_task};
-use super::{Members, autoscale, body, certificate, unread};
+use super::{ValidatedObject, autoscale, certificate, missing_secrets, parse_body};
 use crate::api::batch::errors::{Code, Error};
-use lote_core::state::machines;
-use lote_core::state::machines::WHOLE_MACHINE;
+use lote_core::state::per_machine;
+use lote_core::state::per_machine::WHOLE_MACHINE;
 use lote_types::model::{DeallocationOption, FillType, JobOrder, PoolId, Registry, Span};
 use lote_types::spec::{PoolPatch, PoolSpec};
 use serde_json::Value;
@@ -14,8 +14,8 @@ use std::collections::BTreeSet;
 /// Maximum number of dedicated nodes, and of low-priority nodes, in one pool
 /// (`pools-and-nodes.md` §2.2).
 pub const NODES_MAX: i64 = 10_000;
-pub const SLOTS_MAX: i64 = machines::SLOTS_MAX as i64;
-const RESIZE_TIMEOUT_LEAST: Span = Span::from_secs(5 * 60);
+pub const SLOTS_MAX: i64 = per_machine::SLOTS_MAX as i64;
+const RESIZE_TIMEOUT_MIN: Span = Span::from_secs(5 * 60);
 const USER_ACCOUNTS_MAX: usize = 100;
 /// Maximum length of a user account's name, in characters.
 const USER_NAME_MAX: usize = 20;
@@ -24,7 +24,7 @@ const MOUNTS_MAX: usize = 10;
 
 /// Pool properties stored as raw JSON ([`Others`](lote_types::model::Others)) and returned by GET,
 /// even if Lote does not use them (`batch-wire.md` §13).
-const OTHERS: [&str; 12] = [
+const EXTRA_PROPERTIES: [&str; 12] = [
     "certificateReferences",
     "virtualMachineConfiguration",
     "cloudServiceConfiguration",
@@ -40,12 +40,12 @@ const OTHERS: [&str; 12] = [
 ];
 
 /// Maximum number of nodes in one `removenodes` request.
-const REMOVED_MAX: usize = 100;
+const REMOVED_NODES_MAX: usize = 100;
 
 /// Parses the body of `POST /pools`.
 pub fn add(bytes: &[u8]) -> Result<PoolSpec, Error> {
-    let mut pool = body(bytes, "BatchPoolCreateOptions")?;
-    let id = name(&mut pool, "id", PoolId::new)?;
+    let mut pool = parse_body(bytes, "BatchPoolCreateOptions")?;
+    let id = required_name(&mut pool, "id", PoolId::new)?;
     let mut spec = spec(&mut pool, id)?;
 
     if spec.vm_size.eq_ignore_ascii_case(WHOLE_MACHINE) {
@@ -55,7 +55,7 @@ pub fn add(bytes: &[u8]) -> Result<PoolSpec, Error> {
                           nodes and no formula";
             return Err(Error::property("vmSize", &spec.vm_size, reason));
         }
-        spec.task_slots_per_node = machines::SLOTS_MAX;
+        spec.task_slots_per_node = per_machine::SLOTS_MAX;
         spec.follows_machines = true;
     }
 
@@ -63,7 +63,7 @@ pub fn add(bytes: &[u8]) -> Result<PoolSpec, Error> {
 }
 
 /// Reads all of a pool's spec except its id; an auto pool has the same properties.
-pub fn spec(pool: &mut Members, id: PoolId) -> Result<PoolSpec, Error> {
+pub fn spec(pool: &mut ValidatedObject, id: PoolId) -> Result<PoolSpec, Error> {
     let registries = registries(pool)?;
     certificate::normalise_references(pool)?;
     let vm_size = pool.required_text("vmSize")?;
@@ -86,7 +86,7 @@ pub fn spec(pool: &mut Members, id: PoolId) -> Result<PoolSpec, Error> {
             }
         };
 
-    check_others(pool)?;
+    check_extra_properties(pool)?;
     let (fill_type, job_order) = scheduling_policy(pool);
     let packages = packages(pool)?;
 
@@ -109,59 +109,63 @@ pub fn spec(pool: &mut Members, id: PoolId) -> Result<PoolSpec, Error> {
         packages,
         registries,
         metadata: metadata(pool)?,
-        others: pool.others(&OTHERS),
+        others: pool.extra_properties(&EXTRA_PROPERTIES),
     })
 }
 
 /// Parses the body of `PATCH /pools/{id}`. Only the given properties change.
 pub fn patch(bytes: &[u8]) -> Result<PoolPatch, Error> {
-    let mut pool = body(&unread::fill(bytes, "", false), "BatchPoolUpdateOptions")?;
+    let mut pool = parse_body(
+        &missing_secrets::insert_placeholders(bytes, "", false),
+        "BatchPoolUpdateOptions",
+    )?;
     certificate::normalise_references(&mut pool)?;
 
-    let new_packages = pool.has("applicationPackageReferences");
+    let has_packages = pool.has("applicationPackageReferences");
     let packages = packages(&mut pool)?;
 
     if !registries(&mut pool)?.is_empty() {
-        return Err(Error::not_built(
+        return Err(Error::not_implemented(
             "virtualMachineConfiguration.containerConfiguration.containerRegistries",
         ));
     }
     if pool.has("virtualMachineConfiguration") && !check_image(&mut pool)? {
-        return Err(Error::not_built("virtualMachineConfiguration.imageReference"));
+        return Err(Error::not_implemented("virtualMachineConfiguration.imageReference"));
     }
 
-    check_others(&pool)?;
+    check_extra_properties(&pool)?;
     let (fill_type, job_order) = scheduling_policy(&mut pool);
     let vm_size = if pool.has("vmSize") { Some(pool.required_text("vmSize")?) } else { None };
-    let new_metadata = pool.has("metadata");
+    let has_metadata = pool.has("metadata");
     let items = metadata(&mut pool)?;
-    let others = pool.changed_others(&OTHERS);
+    let extra_properties = pool.changed_extra_properties(&EXTRA_PROPERTIES);
 
     Ok(PoolPatch {
-        packages: new_packages.then_some(packages),
+        packages: has_packages.then_some(packages),
         start_task: start_task(&mut pool)?.map(Some),
-        metadata: new_metadata.then_some(items),
+        metadata: has_metadata.then_some(items),
         display_name: display_name(&mut pool)?,
         vm_size,
         task_slots_per_node: slots(&mut pool)?,
         fill_type,
         job_order,
         inter_node_communication: pool.boolean("enableInterNodeCommunication"),
-        others,
+        others: extra_properties,
     })
 }
 
 /// Parses the body of `POST /pools/{id}/updateproperties`, which replaces the packages, metadata
 /// and start task. An absent start task is removed.
 pub fn update_properties(bytes: &[u8]) -> Result<PoolPatch, Error> {
-    let mut pool = body(bytes, "BatchPoolReplaceOptions")?;
+    let mut pool = parse_body(bytes, "BatchPoolReplaceOptions")?;
     certificate::normalise_references(&mut pool)?;
     let packages = packages(&mut pool)?;
     Ok(PoolPatch {
         packages: Some(packages),
         start_task: Some(start_task(&mut pool)?),
         metadata: Some(metadata(&mut pool)?),
-        others: pool.changed_others(&["targetNodeCommunicationMode", "certificateReferences"]),
+        others: pool
+            .changed_extra_properties(&["targetNodeCommunicationMode", "certificateReferences"]),
         ..PoolPatch::default()
     })
 }
@@ -177,13 +181,13 @@ pub struct Resize {
 
 /// Parses the body of `POST /pools/{id}/resize`.
 pub fn resize(bytes: &[u8]) -> Result<Resize, Error> {
-    let mut resize = body(bytes, "BatchPoolResizeOptions")?;
+    let mut resize = parse_body(bytes, "BatchPoolResizeOptions")?;
     let (dedicated, low_priority) = targets(&mut resize)?;
     if dedicated.is_none() && low_priority.is_none() {
         return Err(Error::missing("targetDedicatedNodes"));
     }
 
-    let option = super::node::option(&mut resize, "nodeDeallocationOption");
+    let option = super::node::deallocation_option(&mut resize, "nodeDeallocationOption");
     Ok(Resize { dedicated, low_priority, timeout: resize_timeout(&mut resize)?, option })
 }
 
@@ -197,42 +201,42 @@ pub struct RemoveNodes {
 
 /// Parses the body of `POST /pools/{id}/removenodes`.
 pub fn remove_nodes(bytes: &[u8]) -> Result<RemoveNodes, Error> {
-    let mut remove = body(bytes, "BatchNodeRemoveOptions")?;
+    let mut remove = parse_body(bytes, "BatchNodeRemoveOptions")?;
     let nodes = remove.texts("nodeList");
-    if !(1..=REMOVED_MAX).contains(&nodes.len()) {
-        let reason = format!("it must name 1 to {REMOVED_MAX} nodes");
+    if !(1..=REMOVED_NODES_MAX).contains(&nodes.len()) {
+        let reason = format!("it must name 1 to {REMOVED_NODES_MAX} nodes");
         return Err(Error::property("nodeList", &nodes.len().to_string(), reason));
     }
 
-    let option = super::node::option(&mut remove, "nodeDeallocationOption");
+    let option = super::node::deallocation_option(&mut remove, "nodeDeallocationOption");
     Ok(RemoveNodes { nodes, timeout: resize_timeout(&mut remove)?, option })
 }
 
-fn targets(members: &mut Members) -> Result<(Option<u32>, Option<u32>), Error> {
-    let mut target = |name| members.within(name, 0, NODES_MAX);
+fn targets(object: &mut ValidatedObject) -> Result<(Option<u32>, Option<u32>), Error> {
+    let mut target = |name| object.integer_in_range(name, 0, NODES_MAX);
     let dedicated = target("targetDedicatedNodes")?;
     let low_priority = target("targetLowPriorityNodes")?;
     let number = |target: Option<i64>| target.and_then(|target| u32::try_from(target).ok());
     Ok((number(dedicated), number(low_priority)))
 }
 
-fn slots(members: &mut Members) -> Result<Option<u16>, Error> {
-    let older = members.within("maxTasksPerNode", 1, SLOTS_MAX)?;
-    let slots = members.within("taskSlotsPerNode", 1, SLOTS_MAX)?;
-    Ok(slots.or(older).and_then(|slots| u16::try_from(slots).ok()))
+fn slots(object: &mut ValidatedObject) -> Result<Option<u16>, Error> {
+    let legacy_slots = object.integer_in_range("maxTasksPerNode", 1, SLOTS_MAX)?;
+    let slots = object.integer_in_range("taskSlotsPerNode", 1, SLOTS_MAX)?;
+    Ok(slots.or(legacy_slots).and_then(|slots| u16::try_from(slots).ok()))
 }
 
-fn resize_timeout(members: &mut Members) -> Result<Span, Error> {
-    let timeout = members.span("resizeTimeout").unwrap_or(PoolSpec::DEFAULT_RESIZE_TIMEOUT);
-    if timeout < RESIZE_TIMEOUT_LEAST {
-        let reason = format!("it must be {RESIZE_TIMEOUT_LEAST} or more");
+fn resize_timeout(object: &mut ValidatedObject) -> Result<Span, Error> {
+    let timeout = object.span("resizeTimeout").unwrap_or(PoolSpec::DEFAULT_RESIZE_TIMEOUT);
+    if timeout < RESIZE_TIMEOUT_MIN {
+        let reason = format!("it must be {RESIZE_TIMEOUT_MIN} or more");
         return Err(Error::property("resizeTimeout", &timeout.to_string(), reason));
     }
     Ok(timeout)
 }
 
-fn scheduling_policy(members: &mut Members) -> (Option<FillType>, Option<JobOrder>) {
-    let Some(mut policy) = members.object("taskSchedulingPolicy") else { return (None, None) };
+fn scheduling_policy(object: &mut ValidatedObject) -> (Option<FillType>, Option<JobOrder>) {
+    let Some(mut policy) = object.object("taskSchedulingPolicy") else { return (None, None) };
 
     let fill_type = match policy.text("nodeFillType").as_deref() {
         Some("pack") => FillType::Pack,
@@ -247,17 +251,17 @@ fn scheduling_policy(members: &mut Members) -> (Option<FillType>, Option<JobOrde
 
 /// Parses the registries from which nodes may pull images. The JSON property is kept, so that GET
 /// can return it without passwords.
-fn registries(pool: &mut Members) -> Result<Vec<Registry>, Error> {
+fn registries(pool: &mut ValidatedObject) -> Result<Vec<Registry>, Error> {
     const MACHINE: &str = "virtualMachineConfiguration";
     const CONTAINERS: &str = "containerConfiguration";
 
     let Some(mut machine) = pool.object(MACHINE) else { return Ok(Vec::new()) };
-    let shown = machine.peek(CONTAINERS).cloned();
+    let original = machine.peek(CONTAINERS).cloned();
     let containers = machine.object(CONTAINERS);
     let registries = containers.map(|mut containers| containers.objects("containerRegistries"));
 
-    if let Some(shown) = shown {
-        machine.set_default(CONTAINERS, shown);
+    if let Some(original) = original {
+        machine.set_default(CONTAINERS, original);
     }
     pool.put_back(MACHINE, machine);
 
@@ -266,7 +270,7 @@ fn registries(pool: &mut Members) -> Result<Vec<Registry>, Error> {
 
 /// Whether a Linux host can stand in for the VM image. Refuses images that exist only in a cloud
 /// account.
-fn check_image(pool: &mut Members) -> Result<bool, Error> {
+fn check_image(pool: &mut ValidatedObject) -> Result<bool, Error> {
     const NAME: &str = "virtualMachineConfiguration";
     let mut machine = pool.object(NAME).ok_or_else(|| Error::missing(NAME))?;
 
@@ -282,51 +286,52 @@ fn check_image(pool: &mut Members) -> Result<bool, Error> {
 
     let mut image =
         machine.object("imageReference").ok_or_else(|| Error::missing("imageReference"))?;
-    for member in ["virtualMachineImageId", "sharedGalleryImageId", "communityGalleryImageId"] {
-        if let Some(id) = image.text(member) {
+    for property in ["virtualMachineImageId", "sharedGalleryImageId", "communityGalleryImageId"] {
+        if let Some(id) = image.text(property) {
             let reason =
                 "images of a cloud account are not available here; name publisher, offer and sku";
-            return Err(Error::property(&image.path(member), &id, reason));
+            return Err(Error::property(&image.path(property), &id, reason));
         }
     }
 
-    for member in ["publisher", "offer", "sku"] {
-        if !image.has(member) {
-            return Err(Error::missing(&image.path(member)));
+    for property in ["publisher", "offer", "sku"] {
+        if !image.has(property) {
+            return Err(Error::missing(&image.path(property)));
         }
     }
     image.set_default("version", "latest".into());
 
-    let names = ["publisher", "offer"].map(|member| {
-        image.peek(member).and_then(Value::as_str).unwrap_or_default().to_ascii_lowercase()
+    let names = ["publisher", "offer"].map(|property| {
+        image.peek(property).and_then(Value::as_str).unwrap_or_default().to_ascii_lowercase()
     });
-    let windows = sku.contains("windows") || names.iter().any(|name| name.contains("windows"));
+    let is_windows = sku.contains("windows") || names.iter().any(|name| name.contains("windows"));
 
     machine.put_back("imageReference", image);
     pool.put_back(NAME, machine);
-    Ok(!windows)
+    Ok(!is_windows)
 }
 
 /// Validates a few properties that Lote does not use, because clients expect invalid values to be
 /// refused.
-fn check_others(pool: &Members) -> Result<(), Error> {
-    let at = |path: &str| {
+fn check_extra_properties(pool: &ValidatedObject) -> Result<(), Error> {
+    let value_at = |path: &str| {
         let mut parts = path.split('.');
         let first = parts.next().and_then(|name| pool.peek(name));
         parts.fold(first, |value, name| value.and_then(|value| value.get(name)))
     };
-    let items =
-        |path: &str| at(path).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
-    let at_most = |path: &str, most: usize| match items(path).len() {
-        count if count > most => {
-            Err(Error::property(path, &count.to_string(), format!("at most {most} are allowed")))
+    let items = |path: &str| {
+        value_at(path).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default()
+    };
+    let check_length = |path: &str, max: usize| match items(path).len() {
+        count if count > max => {
+            Err(Error::property(path, &count.to_string(), format!("at most {max} are allowed")))
         }
         _ => Ok(()),
     };
 
-    at_most("networkConfiguration.endpointConfiguration.inboundNATPools", NAT_POOLS_MAX)?;
-    at_most("userAccounts", USER_ACCOUNTS_MAX)?;
-    at_most("mountConfiguration", MOUNTS_MAX)?;
+    check_length("networkConfiguration.endpointConfiguration.inboundNATPools", NAT_POOLS_MAX)?;
+    check_length("userAccounts", USER_ACCOUNTS_MAX)?;
+    check_length("mountConfiguration", MOUNTS_MAX)?;
 
     for disk in items("virtualMachineConfiguration.dataDisks") {
         let lun = disk.get("lun").and_then(Value::as_i64).unwrap_or(0);
@@ -339,28 +344,28 @@ fn check_others(pool: &Members) -> Result<(), Error> {
     let mut users = BTreeSet::new();
     for account in items("userAccounts") {
         let name = account.get("name").and_then(Value::as_str).unwrap_or_default();
-        let refused = |reason: String| Err(Error::property("userAccounts.name", name, reason));
+        let invalid = |reason: String| Err(Error::property("userAccounts.name", name, reason));
         if !(1..=USER_NAME_MAX).contains(&name.chars().count()) {
-            return refused(format!("it must have 1 to {USER_NAME_MAX} characters"));
+            return invalid(format!("it must have 1 to {USER_NAME_MAX} characters"));
         }
         if !users.insert(name) {
-            return refused("there are two accounts of this name".to_owned());
+            return invalid("there are two accounts of this name".to_owned());
         }
 
         let linux = account.get("linuxUserConfiguration");
-        let has = |member: &str| linux.is_some_and(|linux| linux.get(member).is_some());
-        for member in ["uid", "gid"] {
+        let has = |property: &str| linux.is_some_and(|linux| linux.get(property).is_some());
+        for property in ["uid", "gid"] {
             if let Some(id) =
-                linux.and_then(|linux| linux.get(member)).filter(|id| id.as_u64().is_none())
+                linux.and_then(|linux| linux.get(property)).filter(|id| id.as_u64().is_none())
             {
-                let path = format!("userAccounts.linuxUserConfiguration.{member}");
+                let path = format!("userAccounts.linuxUserConfiguration.{property}");
                 return Err(Error::property(&path, &id.to_string(), "it must not be negative"));
             }
         }
 
         if has("uid") != has("gid") {
             let reason = "uid and gid must be given together or not at all";
-            return Err(Error::of_property(
+            return Err(Error::property_with_code(
                 Code::InvalidPropertyValue,
                 "userAccounts.linuxUserConfiguration",
                 "",

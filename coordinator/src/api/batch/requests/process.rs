@@ -1,7 +1,7 @@
 //! Lote's extensions to Azure Batch for a task's process: output files, a warning signal before the
 //! time limit, and a terminal.
 
-use super::{Members, checks};
+use super::{ValidatedObject, checks};
 use crate::api::batch::errors::Error;
 use lote_types::model::{OutputTo, Terminal, WarnBefore};
 use serde_json::{Map, Value, json};
@@ -11,58 +11,61 @@ const PATH_MAX: usize = 4_095;
 
 /// Validates `outputTo`, `warnBefore` and `terminal`, and returns them in the form in which they
 /// are stored and shown.
-pub fn process(task: &mut Members, is_in_container: bool) -> Result<Map<String, Value>, Error> {
-    let mut found = Map::new();
-    if let Some(to) = task.object(OutputTo::MEMBER).map(output_to).transpose()? {
+pub fn parse_extensions(
+    task: &mut ValidatedObject,
+    is_in_container: bool,
+) -> Result<Map<String, Value>, Error> {
+    let mut properties = Map::new();
+    if let Some(destination) = task.object(OutputTo::MEMBER).map(output_to).transpose()? {
         if is_in_container {
             let reason = "the output of a container goes into the directory of its task";
             return Err(Error::property(&task.path(OutputTo::MEMBER), "", reason));
         }
-        found.insert(OutputTo::MEMBER.to_owned(), json!(to));
+        properties.insert(OutputTo::MEMBER.to_owned(), json!(destination));
     }
 
     if let Some(warning) = task.object(WarnBefore::MEMBER).map(warn_before).transpose()? {
-        found.insert(WarnBefore::MEMBER.to_owned(), json!(warning));
+        properties.insert(WarnBefore::MEMBER.to_owned(), json!(warning));
     }
 
     if let Some(terminal) = task.object(Terminal::MEMBER).map(terminal).transpose()? {
-        if is_in_container || found.contains_key(OutputTo::MEMBER) {
+        if is_in_container || properties.contains_key(OutputTo::MEMBER) {
             let reason =
                 "a task in a container, or with files for its output, cannot have a terminal";
             return Err(Error::property(&task.path(Terminal::MEMBER), "", reason));
         }
-        found.insert(Terminal::MEMBER.to_owned(), json!(terminal));
+        properties.insert(Terminal::MEMBER.to_owned(), json!(terminal));
     }
 
-    Ok(found)
+    Ok(properties)
 }
 
-fn terminal(mut terminal: Members) -> Result<Terminal, Error> {
+fn terminal(mut terminal: ValidatedObject) -> Result<Terminal, Error> {
     let rows = terminal.integer("rows").unwrap_or(1);
     let columns = terminal.integer("columns").unwrap_or(1);
     let term = terminal.text("term").unwrap_or_default();
     checks::terminal(&terminal.path, rows, columns, term)
 }
 
-fn output_to(mut to: Members) -> Result<OutputTo, Error> {
-    let append = to.boolean("append").unwrap_or(false);
+fn output_to(mut object: ValidatedObject) -> Result<OutputTo, Error> {
+    let append = object.boolean("append").unwrap_or(false);
     let mut path = |name: &str| {
-        let Some(path) = to.text(name) else { return Ok(None) };
-        let path = to.without_nul(name, path)?;
+        let Some(path) = object.text(name) else { return Ok(None) };
+        let path = object.without_nul(name, path)?;
 
-        let refused = |reason: String| Err(Error::property(&to.path(name), &path, reason));
+        let invalid = |reason: String| Err(Error::property(&object.path(name), &path, reason));
         if !path.starts_with('/') || path.ends_with('/') {
-            return refused("it must be the whole path of a file, from `/` on".to_owned());
+            return invalid("it must be the whole path of a file, from `/` on".to_owned());
         }
         if path.len() > PATH_MAX {
-            return refused(format!("it has more than {PATH_MAX} bytes"));
+            return invalid(format!("it has more than {PATH_MAX} bytes"));
         }
         Ok(Some(path))
     };
     Ok(OutputTo { stdout: path("stdout")?, stderr: path("stderr")?, append })
 }
 
-fn warn_before(mut warning: Members) -> Result<WarnBefore, Error> {
+fn warn_before(mut warning: ValidatedObject) -> Result<WarnBefore, Error> {
     let signal = warning.required_text("signal")?;
     let seconds = warning.integer("seconds").unwrap_or(0);
     let shell_only = warning.boolean("shellOnly").unwrap_or(false);

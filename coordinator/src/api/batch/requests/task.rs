@@ -1,22 +1,22 @@
 //! Parses task requests: add one, add many, update (`jobs-and-tasks.md` §5).
 
-use super::container::{container, shown as shown_container};
-use super::parts::{
-    constraint, display_name, environment, name, output_files, packages, resource_file,
-    resource_files, retry_count, user_identity, wall_clock,
+use super::common::{
+    constraint_error, display_name, environment, output_files, packages, required_name,
+    resource_file, resource_files, retry_count, user_identity, wall_clock,
 };
-use super::process::process;
-use super::ties::ties;
-use super::{Members, body, checks, json};
+use super::container::{container, to_json as shown_container};
+use super::dependencies::parse_ties;
+use super::process::parse_extensions;
+use super::{ValidatedObject, checks, parse_body, parse_json};
 use crate::api::batch::errors::{Code, Error};
 use lote_core::state::command::TaskAdd;
 use lote_types::model::{
-    Container, Others, PackageReference, Span, TaskConstraints, TaskId, Terminal,
+    Container, ExtraProperties, PackageReference, Span, TaskConstraints, TaskId, Terminal,
 };
 use lote_types::spec::{MultiInstance, TaskSpec};
 use serde_json::{Map, Value};
 
-const TOKEN: &str = "authenticationTokenSettings";
+const TOKEN_SETTINGS: &str = "authenticationTokenSettings";
 pub(crate) const MULTI_INSTANCE: &str = "multiInstanceSettings";
 
 /// Maximum number of tasks in one `addtaskcollection` request.
@@ -24,12 +24,12 @@ pub const COLLECTION_MAX: usize = 100;
 
 /// Parses the body of `POST /jobs/{id}/tasks`.
 pub fn add(bytes: &[u8]) -> Result<TaskAdd, Error> {
-    build(body(bytes, "BatchTaskCreateOptions")?)
+    parse_task(parse_body(bytes, "BatchTaskCreateOptions")?)
 }
 
 /// One task of an `addtaskcollection` request: its id as sent, and the parsed task or the error.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Item {
+pub struct TaskCollectionItem {
     pub id: String,
     pub task: Result<TaskAdd, Error>,
 }
@@ -37,8 +37,8 @@ pub struct Item {
 /// Parses the body of `POST /jobs/{id}/addtaskcollection`. An invalid task fails alone; an
 /// unreadable body, an unknown property or too many tasks fail the whole request
 /// (`jobs-and-tasks.md` §5.5).
-pub fn collection(bytes: &[u8]) -> Result<Vec<Item>, Error> {
-    let Value::Object(mut body) = json(bytes)? else {
+pub fn collection(bytes: &[u8]) -> Result<Vec<TaskCollectionItem>, Error> {
+    let Value::Object(mut body) = parse_json(bytes)? else {
         return Err(Error::new(Code::InvalidRequestBody).because("The body must be an object."));
     };
 
@@ -56,45 +56,46 @@ pub fn collection(bytes: &[u8]) -> Result<Vec<Item>, Error> {
         return Err(Error::property("value", &items.len().to_string(), reason));
     }
 
-    items.into_iter().map(item).collect()
+    items.into_iter().map(parse_item).collect()
 }
 
-fn item(value: Value) -> Result<Item, Error> {
+fn parse_item(value: Value) -> Result<TaskCollectionItem, Error> {
     let id = value.get("id").and_then(Value::as_str).map(str::to_owned);
-    let task = Members::of("BatchTaskCreateOptions", value).and_then(build);
+    let task = ValidatedObject::new("BatchTaskCreateOptions", value).and_then(parse_task);
     match (id, task) {
-        (Some(id), Err(error)) if !concerns_the_request(error.code) => {
-            Ok(Item { id, task: Err(error) })
+        (Some(id), Err(error)) if !fails_whole_request(error.code) => {
+            Ok(TaskCollectionItem { id, task: Err(error) })
         }
-        (Some(id), Ok(task)) => Ok(Item { id, task: Ok(task) }),
+        (Some(id), Ok(task)) => Ok(TaskCollectionItem { id, task: Ok(task) }),
         (_, Err(error)) => Err(error),
         (None, Ok(_)) => Err(Error::missing("value.id")),
     }
 }
 
-fn concerns_the_request(code: Code) -> bool {
+fn fails_whole_request(code: Code) -> bool {
     matches!(code, Code::UnsupportedProperty | Code::InvalidRequestBody | Code::InternalError)
 }
 
-fn build(mut task: Members) -> Result<TaskAdd, Error> {
+fn parse_task(mut task: ValidatedObject) -> Result<TaskAdd, Error> {
     let (multi_instance, as_sent) = multi_instance(&mut task)?.unzip();
-    let CommandSetup { packages, has_token, container, mut shown } = setup(&mut task)?;
+    let CommandSetup { packages, has_token, container, shown: mut echoed } =
+        command_setup(&mut task)?;
     // A multi-instance task needs a command line: its container starts with the coordination
     // command, not the image's own.
     let may_be_empty = multi_instance.is_none() && container.is_some();
-    shown.extend(process(&mut task, container.is_some())?);
+    echoed.extend(parse_extensions(&mut task, container.is_some())?);
 
-    let id = name(&mut task, "id", TaskId::new)?;
+    let id = required_name(&mut task, "id", TaskId::new)?;
     let (max_wall_clock, retention, max_retry_count) = constraints(&mut task)?;
     let slots = task.integer("requiredSlots");
     let slots = checks::slots(&task.path, slots, multi_instance.is_some())?;
 
     if let Some(as_sent) = as_sent {
-        if shown.contains_key(Terminal::MEMBER) {
+        if echoed.contains_key(Terminal::MEMBER) {
             let reason = "a multi-instance task cannot have a terminal";
             return Err(Error::property(Terminal::MEMBER, "", reason));
         }
-        shown.insert(MULTI_INSTANCE.into(), as_sent);
+        echoed.insert(MULTI_INSTANCE.into(), as_sent);
     }
 
     let affinity = task.object("affinityInfo").and_then(|mut affinity| affinity.text("affinityId"));
@@ -103,7 +104,7 @@ fn build(mut task: Members) -> Result<TaskAdd, Error> {
         max_wall_clock,
         retention,
         max_retry_count,
-        ties: ties(&mut task, &id)?,
+        ties: parse_ties(&mut task, &id)?,
         spec: TaskSpec {
             id,
             display_name: display_name(&mut task)?,
@@ -120,15 +121,15 @@ fn build(mut task: Members) -> Result<TaskAdd, Error> {
             user_identity: user_identity(&mut task)?,
             has_token,
             affinity_id: affinity.unwrap_or_default(),
-            others: Others::new(shown),
+            others: ExtraProperties::new(echoed),
         },
     })
 }
 
 /// Parses a task's multi-instance settings, if any. Also returns them as JSON for GET responses.
-fn multi_instance(task: &mut Members) -> Result<Option<(MultiInstance, Value)>, Error> {
-    let shown = task.peek(MULTI_INSTANCE).cloned();
-    let (Some(mut settings), Some(mut shown)) = (task.object(MULTI_INSTANCE), shown) else {
+fn multi_instance(task: &mut ValidatedObject) -> Result<Option<(MultiInstance, Value)>, Error> {
+    let as_sent = task.peek(MULTI_INSTANCE).cloned();
+    let (Some(mut settings), Some(mut as_sent)) = (task.object(MULTI_INSTANCE), as_sent) else {
         return Ok(None);
     };
 
@@ -141,8 +142,8 @@ fn multi_instance(task: &mut Members) -> Result<Option<(MultiInstance, Value)>, 
         coordination_command: settings.required_text("coordinationCommandLine")?,
     };
 
-    shown["numberOfInstances"] = settings.instances.into();
-    Ok(Some((settings, shown)))
+    as_sent["numberOfInstances"] = settings.instances.into();
+    Ok(Some((settings, as_sent)))
 }
 
 /// The packages, token and container that a task or a job manager needs for its command.
@@ -154,7 +155,7 @@ pub struct CommandSetup {
     pub shown: Map<String, Value>,
 }
 
-pub fn setup(task: &mut Members) -> Result<CommandSetup, Error> {
+pub fn command_setup(task: &mut ValidatedObject) -> Result<CommandSetup, Error> {
     Ok(CommandSetup::new(packages(task)?, has_token(task)?, container(task)?))
 }
 
@@ -164,28 +165,28 @@ impl CommandSetup {
         has_token: bool,
         container: Option<Container>,
     ) -> CommandSetup {
-        let mut shown = Map::new();
+        let mut echoed = Map::new();
 
         if !packages.is_empty() {
-            shown.insert(
+            echoed.insert(
                 "applicationPackageReferences".into(),
-                packages.iter().map(shown_package).collect(),
+                packages.iter().map(package_to_json).collect(),
             );
         }
         if has_token {
-            shown.insert(TOKEN.into(), serde_json::json!({ "access": ["job"] }));
+            echoed.insert(TOKEN_SETTINGS.into(), serde_json::json!({ "access": ["job"] }));
         }
         if let Some(container) = &container {
-            shown.insert("containerSettings".into(), shown_container(container));
+            echoed.insert("containerSettings".into(), shown_container(container));
         }
 
-        CommandSetup { packages, has_token, container: container.map(Box::new), shown }
+        CommandSetup { packages, has_token, container: container.map(Box::new), shown: echoed }
     }
 }
 
 /// Reads `commandLine`. `may_be_empty` is for container tasks, because only an image has a default
 /// command.
-pub fn command_line(task: &mut Members, may_be_empty: bool) -> Result<String, Error> {
+pub fn command_line(task: &mut ValidatedObject, may_be_empty: bool) -> Result<String, Error> {
     const NAME: &str = "commandLine";
     let is_empty = task.peek(NAME).and_then(Value::as_str) == Some("");
     if may_be_empty && is_empty {
@@ -195,21 +196,23 @@ pub fn command_line(task: &mut Members, may_be_empty: bool) -> Result<String, Er
     }
 }
 
-fn shown_package(reference: &PackageReference) -> Value {
-    let mut shown = serde_json::json!({ "applicationId": reference.application.as_str() });
+fn package_to_json(reference: &PackageReference) -> Value {
+    let mut value = serde_json::json!({ "applicationId": reference.application.as_str() });
     if let Some(version) = &reference.version {
-        shown["version"] = version.as_str().into();
+        value["version"] = version.as_str().into();
     }
-    shown
+    value
 }
 
-fn has_token(task: &mut Members) -> Result<bool, Error> {
-    let access =
-        task.object(TOKEN).map(|mut settings| settings.texts("access")).unwrap_or_default();
+fn has_token(task: &mut ValidatedObject) -> Result<bool, Error> {
+    let access = task
+        .object(TOKEN_SETTINGS)
+        .map(|mut settings| settings.texts("access"))
+        .unwrap_or_default();
     match access.iter().find(|access| *access != "job") {
         None => Ok(!access.is_empty()),
         Some(other) => {
-            let path = format!("{}.access", task.path(TOKEN));
+            let path = format!("{}.access", task.path(TOKEN_SETTINGS));
             Err(Error::property(&path, other, "access can be given to the job alone"))
         }
     }
@@ -222,10 +225,10 @@ pub type Constraints = (Span, Span, Option<i32>);
 /// absent ones. Newer clients send back the whole task from a GET; properties that cannot be
 /// updated are ignored.
 pub fn put(bytes: &[u8]) -> Result<Constraints, Error> {
-    constraints(&mut body(bytes, "BatchTask")?)
+    constraints(&mut parse_body(bytes, "BatchTask")?)
 }
 
-pub fn constraints(task: &mut Members) -> Result<Constraints, Error> {
+pub fn constraints(task: &mut ValidatedObject) -> Result<Constraints, Error> {
     let Some(mut constraints) = task.object("constraints") else {
         return Ok((Span::UNLIMITED, TaskConstraints::DEFAULT_RETENTION, None));
     };
@@ -233,7 +236,7 @@ pub fn constraints(task: &mut Members) -> Result<Constraints, Error> {
     let max_wall_clock = wall_clock(&mut constraints)?;
     let retention = constraints.span("retentionTime").unwrap_or(TaskConstraints::DEFAULT_RETENTION);
     if retention < Span::default() {
-        return Err(constraint(
+        return Err(constraint_error(
             &constraints,
             "retentionTime",
             &retention.to_string(),

@@ -1,37 +1,37 @@
 //! Certificates of older API versions. They are stored, listed and referenced by pools, but never
 //! installed on nodes.
 
-use super::{collect, element, field, page_answer};
-use crate::api::batch::call::Call;
+use super::{collect_page, field, page_response, resource_response};
+use crate::api::batch::call::BatchCall;
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::json::{Object, name_value};
-use crate::api::batch::lookup::slice;
+use crate::api::batch::json::{ObjectWriter, name_value};
+use crate::api::batch::lookup::collect_slice;
 use crate::api::batch::requests::certificate as requests;
-use crate::api::batch::response::Answer;
-use crate::api::odata::{Field, Kind, Operators, Value};
+use crate::api::batch::response::BatchResponse;
+use crate::api::odata::{FilterField, FilterFieldKind, FilterOperators, FilterValue};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD as BASE64;
 use lote_core::state::Action;
 use lote_core::state::certificates::{Certificate, CertificateChange};
-use lote_types::model::Others;
+use lote_types::model::ExtraProperties;
 
-const FIELDS: [Field; 2] = [
-    field("state", Kind::Text, Operators::Equality),
-    field("stateTransitionTime", Kind::Time, Operators::Ordered),
+const FILTER_FIELDS: [FilterField; 2] = [
+    field("state", FilterFieldKind::Text, FilterOperators::Equality),
+    field("stateTransitionTime", FilterFieldKind::Time, FilterOperators::Ordered),
 ];
 
 /// A certificate, with the pools that prevent its deletion.
-struct View {
+struct CertificateView {
     certificate: Certificate,
     pools: Vec<String>,
 }
 
-impl View {
+impl CertificateView {
     fn state(&self) -> &'static str {
         if self.certificate.deletion_failed.is_some() { "deletefailed" } else { "active" }
     }
 
-    fn write(&self, object: &mut Object, base: &str) {
+    fn write(&self, object: &mut ObjectWriter, base: &str) {
         let Certificate { thumbprint, public_data, added, deletion_failed } = &self.certificate;
         object.text("thumbprint", thumbprint);
         object.text("thumbprintAlgorithm", "sha1");
@@ -61,17 +61,20 @@ fn url(base: &str, thumbprint: &str) -> String {
 }
 
 /// The thumbprint in the request's path.
-fn named(call: &Call<'_>) -> Result<String, Error> {
-    requests::thumbprint(call.parameter(0), call.parameter(1))
+fn thumbprint_in_path(call: &BatchCall<'_>) -> Result<String, Error> {
+    requests::normalise_thumbprint(call.parameter(0), call.parameter(1))
         .map_err(|_| Code::CertificateNotFound.into())
 }
 
-async fn change(call: &Call<'_>, change: CertificateChange) -> Result<Answer, Error> {
-    call.propose(Action::CertificateChange { change }).await?;
-    Ok(Answer::empty(200).header("dataserviceid", call.address.clone()))
+async fn change(
+    call: &BatchCall<'_>,
+    propose_change: CertificateChange,
+) -> Result<BatchResponse, Error> {
+    call.propose(Action::CertificateChange { change: propose_change }).await?;
+    Ok(BatchResponse::empty(200).header("dataserviceid", call.address.clone()))
 }
 
-pub async fn add(call: &Call<'_>) -> Result<Answer, Error> {
+pub async fn add(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
     let (thumbprint, public_data) = requests::add(&call.body)?;
     let location = url(&call.base, &thumbprint);
     Ok(change(call, CertificateChange::Add { thumbprint, public_data })
@@ -79,75 +82,77 @@ pub async fn add(call: &Call<'_>) -> Result<Answer, Error> {
         .header("location", location))
 }
 
-pub async fn delete(call: &Call<'_>) -> Result<Answer, Error> {
-    change(call, CertificateChange::Delete { thumbprint: named(call)? }).await
+pub async fn delete(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
+    change(call, CertificateChange::Delete { thumbprint: thumbprint_in_path(call)? }).await
 }
 
-pub async fn keep(call: &Call<'_>) -> Result<Answer, Error> {
-    change(call, CertificateChange::Keep { thumbprint: named(call)? }).await
+pub async fn cancel_deletion(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
+    change(call, CertificateChange::Keep { thumbprint: thumbprint_in_path(call)? }).await
 }
 
-pub async fn list(call: &Call<'_>) -> Result<Answer, Error> {
-    let filter = call.query.filter(&FIELDS)?;
-    let page = collect(call, super::PAGE_MAX, |cluster, after, most| {
-        let view = |known: &Certificate| View {
-            certificate: known.clone(),
-            pools: cluster.pools_with_certificate(call.account, &known.thumbprint).collect(),
+pub async fn list(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
+    let filter = call.query.filter(&FILTER_FIELDS)?;
+    let page = collect_page(call, super::PAGE_MAX, |cluster, cursor, limit| {
+        let view = |certificate: &Certificate| CertificateView {
+            certificate: certificate.clone(),
+            pools: cluster.pools_with_certificate(call.account, &certificate.thumbprint).collect(),
         };
-        let passes = |view: &View| {
-            let member = |path: &str| match path {
-                "state" => Value::Text(view.state()),
-                _ => {
-                    Value::Time(view.certificate.deletion_failed.unwrap_or(view.certificate.added))
-                }
+        let matches = |view: &CertificateView| {
+            let property = |path: &str| match path {
+                "state" => FilterValue::Text(view.state()),
+                _ => FilterValue::Time(
+                    view.certificate.deletion_failed.unwrap_or(view.certificate.added),
+                ),
             };
-            filter.as_ref().is_none_or(|filter| filter.matches(&member))
+            filter.as_ref().is_none_or(|filter| filter.matches(&property))
         };
 
-        let rest = cluster
+        let remaining = cluster
             .certificates(call.account)
-            .filter(|one| after.is_none_or(|it| one.thumbprint.as_str() > it));
-        Ok(slice(
-            rest,
-            most,
+            .filter(|stored| cursor.is_none_or(|last| stored.thumbprint.as_str() > last));
+        Ok(collect_slice(
+            remaining,
+            limit,
             |_| true,
-            |one| one.thumbprint.clone(),
-            |one| Some(view(one)).filter(passes),
+            |stored| stored.thumbprint.clone(),
+            |stored| Some(view(stored)).filter(matches),
         ))
     });
 
-    Ok(page_answer(call, "certificates", page.await?, |object, view| {
+    Ok(page_response(call, "certificates", page.await?, |object, view| {
         view.write(object, &call.base)
     }))
 }
 
-pub async fn get(call: &Call<'_>) -> Result<Answer, Error> {
-    let thumbprint = named(call)?;
+pub async fn get(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
+    let thumbprint = thumbprint_in_path(call)?;
     let found = call.read(|cluster| {
         let certificate = cluster
             .certificates(call.account)
-            .find(|known| known.thumbprint == thumbprint)?
+            .find(|stored| stored.thumbprint == thumbprint)?
             .clone();
         let pools = cluster.pools_with_certificate(call.account, &thumbprint).collect();
-        Some(View { certificate, pools })
+        Some(CertificateView { certificate, pools })
     });
 
     let view = found.await?.ok_or(Code::CertificateNotFound)?;
-    Ok(element(call, "certificates/@Element", |object| view.write(object, &call.base)))
+    Ok(resource_response(call, "certificates/@Element", |object| view.write(object, &call.base)))
 }
 
 /// Refuses a pool that references unknown certificates.
-pub async fn check(call: &Call<'_>, pool: &Others) -> Result<(), Error> {
-    let named = requests::referenced(pool);
-    if named.is_empty() {
+pub async fn check_references(call: &BatchCall<'_>, pool: &ExtraProperties) -> Result<(), Error> {
+    let referenced = requests::referenced_thumbprints(pool);
+    if referenced.is_empty() {
         return Ok(());
     }
 
     let missing = call.read(|cluster| {
-        let is_there = |wanted: &String| {
-            cluster.certificates(call.account).any(|known| known.thumbprint == *wanted)
+        let exists = |thumbprint: &String| {
+            cluster
+                .certificates(call.account)
+                .any(|certificate| certificate.thumbprint == *thumbprint)
         };
-        named.into_iter().find(|wanted| !is_there(wanted))
+        referenced.into_iter().find(|thumbprint| !exists(thumbprint))
     });
     match missing.await? {
         None => Ok(()),

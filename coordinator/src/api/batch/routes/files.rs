@@ -1,27 +1,29 @@
 //! Files of tasks and nodes (`files-and-storage.md` §7). Both are files below a directory of some
 //! node; only the directory differs.
 
-use super::{field, list_answer};
-use crate::api::batch::answers::file as answers;
-use crate::api::batch::call::Call;
+use super::{field, list_response};
+use crate::api::batch::call::BatchCall;
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::files::Listing;
+use crate::api::batch::files::NodeFileListRequest;
 use crate::api::batch::lookup;
-use crate::api::batch::requests::parts::stays_inside;
-use crate::api::batch::response::{Answer, Body, row};
-use crate::api::odata::{Field, Kind, Operators};
+use crate::api::batch::requests::common::stays_inside;
+use crate::api::batch::response::{BatchResponse, BatchResponseBody, row};
+use crate::api::batch::responses::file as answers;
+use crate::api::odata::{FilterField, FilterFieldKind, FilterOperators};
 use futures::StreamExt;
 use lote_core::state::{Cluster, TaskPlace};
 use lote_types::model::{NodeKey, task_directory};
-use lote_types::protocol::files::{Error as FileError, Properties};
+use lote_types::protocol::files::{Error as FileError, NodeFileProperties};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-const FIELDS: [Field; 1] = [field("name", Kind::Text, Operators::Prefix)];
+const FILTER_FIELDS: [FilterField; 1] =
+    [field("name", FilterFieldKind::Text, FilterOperators::Prefix)];
 /// The characters that are percent-encoded in a file's URL.
-const PATH: AsciiSet =
+const PATH_ENCODE_SET: AsciiSet =
     NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
 /// The characters that are percent-encoded in a header that carries a URL.
-const HEADER: AsciiSet = NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+const HEADER_ENCODE_SET: AsciiSet =
+    NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// The node and directory that hold the requested files.
 #[derive(Debug)]
@@ -32,17 +34,17 @@ pub struct FileLocation {
     /// URL of the file operations of this task or node.
     url: String,
     /// Whether the retention time of the task has passed.
-    retention_over: bool,
+    is_retention_over: bool,
     /// The file path that the client requested; empty for list requests.
     path: String,
 }
 
 /// Locates a task's files: the directory of its latest attempt.
-pub async fn of_task(call: &Call<'_>) -> Result<FileLocation, Error> {
-    let look = |cluster: &Cluster| {
+pub async fn locate_for_task(call: &BatchCall<'_>) -> Result<FileLocation, Error> {
+    let find_task = |cluster: &Cluster| {
         lookup::task(cluster, call.account, call.parameter(0), call.parameter(1))
     };
-    let task = call.read(look).await??;
+    let task = call.read(find_task).await??;
 
     let is_completed = matches!(task.record.place, TaskPlace::Completed { .. });
     // Fall back to the last assigned node: a task that was terminated right after starting may
@@ -51,13 +53,13 @@ pub async fn of_task(call: &Call<'_>) -> Result<FileLocation, Error> {
     let node = task
         .place
         .as_ref()
-        .and_then(|place| place.key)
+        .and_then(|node| node.key)
         .or(last_node)
         .ok_or(Code::TaskFilesUnavailable)?;
 
     let ended = task.record.ended.filter(|_| is_completed);
     let retention_ms = task.record.constraints.retention.as_limit_ms();
-    let over = |ended: lote_types::model::Timestamp| {
+    let has_expired = |ended: lote_types::model::Timestamp| {
         retention_ms.is_some_and(|ms| ended.plus_ms(ms) < call.now)
     };
 
@@ -65,39 +67,39 @@ pub async fn of_task(call: &Call<'_>) -> Result<FileLocation, Error> {
         node,
         directory: task_directory(&task.job, &task.record.id),
         url: format!("{}/jobs/{}/tasks/{}/files", call.base, task.job, task.record.id),
-        retention_over: ended.is_some_and(over),
-        path: path(call.parameter(2))?,
+        is_retention_over: ended.is_some_and(has_expired),
+        path: normalise_path(call.parameter(2))?,
     })
 }
 
 /// Locates a node's files: its root directory.
-pub async fn of_node(call: &Call<'_>) -> Result<FileLocation, Error> {
-    let look = |cluster: &Cluster| {
+pub async fn locate_for_node(call: &BatchCall<'_>) -> Result<FileLocation, Error> {
+    let find_node = |cluster: &Cluster| {
         let (pool, node) =
             lookup::node_record(cluster, call.account, call.parameter(0), call.parameter(1))?;
-        let url = super::super::answers::node::url(&call.base, pool.id.as_str(), &node.id);
+        let url = super::super::responses::node::url(&call.base, pool.id.as_str(), &node.id);
         Ok::<_, Error>((node.key, format!("{url}/files")))
     };
-    let (node, url) = call.read(look).await??;
+    let (node, url) = call.read(find_node).await??;
 
-    let path = path(call.parameter(2))?;
-    Ok(FileLocation { node, directory: String::new(), url, retention_over: false, path })
+    let path = normalise_path(call.parameter(2))?;
+    Ok(FileLocation { node, directory: String::new(), url, is_retention_over: false, path })
 }
 
 /// Collapses repeated slashes, and refuses a path that leaves its directory. The result is empty
 /// for the directory itself. Backslashes are kept, because a file name may contain them.
-fn path(given: &str) -> Result<String, Error> {
-    if !stays_inside(given.trim_start_matches(['/', '\\'])) {
+fn normalise_path(requested: &str) -> Result<String, Error> {
+    if !stays_inside(requested.trim_start_matches(['/', '\\'])) {
         return Err(
             Error::new(Code::InvalidUri).because("The path of a file must not contain `..`.")
         );
     }
 
-    let path = clean(given, &['/']);
+    let path = collapse_separators(requested, &['/']);
     Ok(if path.chars().all(|c| c == '\\') { String::new() } else { path })
 }
 
-fn clean(path: &str, separators: &[char]) -> String {
+fn collapse_separators(path: &str, separators: &[char]) -> String {
     let parts = path.split(separators).filter(|part| !part.is_empty() && *part != ".");
     parts.collect::<Vec<_>>().join("/")
 }
@@ -105,27 +107,30 @@ fn clean(path: &str, separators: &[char]) -> String {
 impl FileLocation {
     /// The requested file's path below the node's root. The base directory itself does not count as
     /// a file.
-    fn file(&self) -> Result<String, Error> {
+    fn requested_file(&self) -> Result<String, Error> {
         if self.path.is_empty() {
             return Err(Code::FileNotFound.into());
         }
-        Ok(self.below(&self.path))
+        Ok(self.path_from_root(&self.path))
     }
 
-    /// Calls `ask` for the requested file. If no file has that exact name, treats backslashes as
-    /// the directory separators of a Windows client.
-    async fn ask<T>(&self, ask: impl AsyncFn(String) -> Result<T, FileError>) -> Result<T, Error> {
-        let found = match ask(self.file()?).await {
+    /// Calls `with_file` for the requested file. If no file has that exact name, treats backslashes
+    /// as the directory separators of a Windows client.
+    async fn ask<T>(
+        &self,
+        with_file: impl AsyncFn(String) -> Result<T, FileError>,
+    ) -> Result<T, Error> {
+        let result = match with_file(self.requested_file()?).await {
             Err(FileError::NotFound) if self.path.contains('\\') => {
-                ask(self.below(&clean(&self.path, &['/', '\\']))).await
+                with_file(self.path_from_root(&collapse_separators(&self.path, &['/', '\\']))).await
             }
-            found => found,
+            result => result,
         };
-        found.map_err(|error| self.refuse(error))
+        result.map_err(|error| self.to_api_error(error))
     }
 
     /// Converts `path` into a path relative to the node's root.
-    fn below(&self, path: &str) -> String {
+    fn path_from_root(&self, path: &str) -> String {
         match (self.directory.is_empty(), path.is_empty()) {
             (true, _) => path.to_owned(),
             (false, true) => self.directory.clone(),
@@ -133,13 +138,13 @@ impl FileLocation {
         }
     }
 
-    fn url_of(&self, path: &str) -> String {
-        format!("{}/{}", self.url, utf8_percent_encode(path, &PATH))
+    fn file_url(&self, path: &str) -> String {
+        format!("{}/{}", self.url, utf8_percent_encode(path, &PATH_ENCODE_SET))
     }
 
-    fn refuse(&self, error: FileError) -> Error {
+    fn to_api_error(&self, error: FileError) -> Error {
         match error {
-            FileError::NotFound if self.retention_over => Code::TaskFilesCleanedup.into(),
+            FileError::NotFound if self.is_retention_over => Code::TaskFilesCleanedup.into(),
             FileError::NotFound => Code::FileNotFound.into(),
             FileError::NodeUnavailable if self.directory.is_empty() => {
                 Error::new(Code::OperationNotValidOnNode).because("The node does not answer now.")
@@ -163,9 +168,14 @@ impl FileLocation {
     }
 
     /// Adds the response headers that describe a file.
-    fn describe(&self, answer: Answer, properties: &Properties) -> Answer {
-        let encoded = utf8_percent_encode(&self.url_of(&self.path), &HEADER).to_string();
-        answer
+    fn add_file_headers(
+        &self,
+        response: BatchResponse,
+        properties: &NodeFileProperties,
+    ) -> BatchResponse {
+        let encoded =
+            utf8_percent_encode(&self.file_url(&self.path), &HEADER_ENCODE_SET).to_string();
+        response
             .header("last-modified", properties.modified.to_http_date())
             // Send the modification time: Linux does not report a creation time, but .NET clients
             // fail without this header.
@@ -183,13 +193,13 @@ impl FileLocation {
 
 /// A byte range: a start with an exclusive end, or a number of bytes at the end of the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Range {
+enum RequestedFileRange {
     From(u64, Option<u64>),
     Last(u64),
 }
 
 /// Parses the header `ocp-range: bytes=a-b`, whose bounds are inclusive.
-fn range(call: &Call) -> Result<Option<Range>, Error> {
+fn requested_range(call: &BatchCall) -> Result<Option<RequestedFileRange>, Error> {
     let Some(text) = call.headers.get("ocp-range").and_then(|value| value.to_str().ok()) else {
         return Ok(None);
     };
@@ -198,7 +208,7 @@ fn range(call: &Call) -> Result<Option<Range>, Error> {
         .ok_or_else(|| Error::new(Code::InvalidRange).with("HeaderValue", text))
 }
 
-fn parse_range(text: &str) -> Option<Range> {
+fn parse_range(text: &str) -> Option<RequestedFileRange> {
     let (unit, range) = text.trim().split_once('=')?;
     let (first, last) = range.split_once('-')?;
     if !unit.trim().eq_ignore_ascii_case("bytes") {
@@ -206,18 +216,18 @@ fn parse_range(text: &str) -> Option<Range> {
     }
 
     match (first.trim(), last.trim()) {
-        ("", last) => last.parse().ok().filter(|count| *count > 0).map(Range::Last),
-        (first, "") => Some(Range::From(first.parse().ok()?, None)),
+        ("", last) => last.parse().ok().filter(|count| *count > 0).map(RequestedFileRange::Last),
+        (first, "") => Some(RequestedFileRange::From(first.parse().ok()?, None)),
         (first, last) => {
             let first: u64 = first.parse().ok()?;
             let last: u64 = last.parse().ok()?;
-            (first <= last).then(|| Range::From(first, Some(last.saturating_add(1))))
+            (first <= last).then(|| RequestedFileRange::From(first, Some(last.saturating_add(1))))
         }
     }
 }
 
 /// Checks the two date conditions of a file read. An unmet condition gives 304 or 412.
-fn check_dates(call: &Call, properties: &Properties) -> Result<(), Error> {
+fn check_dates(call: &BatchCall, properties: &NodeFileProperties) -> Result<(), Error> {
     let condition = call.condition()?;
     let seconds = |time: lote_types::model::Timestamp| time.0 / 1000;
     let modified = seconds(properties.modified);
@@ -231,51 +241,60 @@ fn check_dates(call: &Call, properties: &Properties) -> Result<(), Error> {
 }
 
 /// Streams a file. The status is 200 even for a range (`batch-wire.md` §5).
-pub async fn get(call: &Call<'_>, place: &FileLocation) -> Result<Answer, Error> {
-    let wanted = range(call)?;
-    let stat = || place.ask(async |path| call.api.files.stat(place.node, &path).await);
-    let (start, end) = match wanted {
+pub async fn get(call: &BatchCall<'_>, location: &FileLocation) -> Result<BatchResponse, Error> {
+    let requested = requested_range(call)?;
+    let stat = || location.ask(async |path| call.api.files.stat(location.node, &path).await);
+    let (start, end) = match requested {
         None => (0, None),
-        Some(Range::From(start, end)) => (start, end),
-        Some(Range::Last(count)) => {
+        Some(RequestedFileRange::From(start, end)) => (start, end),
+        Some(RequestedFileRange::Last(count)) => {
             let properties = stat().await?;
             (properties.length.saturating_sub(count), None)
         }
     };
 
-    let content =
-        place.ask(async |path| call.api.files.read(place.node, &path, start, end).await).await?;
+    let content = location
+        .ask(async |path| call.api.files.read(location.node, &path, start, end).await)
+        .await?;
     if content.properties.directory {
         return Err(Code::FileNotFound.into());
     }
     check_dates(call, &content.properties)?;
 
-    let body = Body::File { length: content.length, bytes: content.bytes };
-    Ok(place.describe(Answer { status: 200, headers: Vec::new(), body }, &content.properties))
+    let body = BatchResponseBody::File { length: content.length, bytes: content.bytes };
+    Ok(location.add_file_headers(
+        BatchResponse { status: 200, headers: Vec::new(), body },
+        &content.properties,
+    ))
 }
 
 /// Responds with only the file's headers, including its real length.
-pub async fn properties(call: &Call<'_>, place: &FileLocation) -> Result<Answer, Error> {
-    let properties = place.ask(async |path| call.api.files.stat(place.node, &path).await).await?;
+pub async fn properties(
+    call: &BatchCall<'_>,
+    location: &FileLocation,
+) -> Result<BatchResponse, Error> {
+    let properties =
+        location.ask(async |path| call.api.files.stat(location.node, &path).await).await?;
     check_dates(call, &properties)?;
 
     let length = if properties.directory { 0 } else { properties.length };
-    let body = Body::File { length, bytes: futures::stream::empty().boxed() };
-    Ok(place.describe(Answer { status: 200, headers: Vec::new(), body }, &properties))
+    let body = BatchResponseBody::File { length, bytes: futures::stream::empty().boxed() };
+    Ok(location
+        .add_file_headers(BatchResponse { status: 200, headers: Vec::new(), body }, &properties))
 }
 
-pub async fn delete(call: &Call<'_>, place: &FileLocation) -> Result<Answer, Error> {
+pub async fn delete(call: &BatchCall<'_>, location: &FileLocation) -> Result<BatchResponse, Error> {
     let recursive = call.query.boolean("recursive")?;
-    place.ask(async |path| call.api.files.delete(place.node, &path, recursive).await).await?;
-    Ok(Answer::empty(200))
+    location.ask(async |path| call.api.files.delete(location.node, &path, recursive).await).await?;
+    Ok(BatchResponse::empty(200))
 }
 
 /// Lists the directory, recursively if requested. A prefix with slashes selects a subdirectory.
-pub async fn list(call: &Call<'_>, place: &FileLocation) -> Result<Answer, Error> {
-    let wanted = call.query.max_results(super::PAGE_MAX)?;
-    let after = call.query.after()?;
+pub async fn list(call: &BatchCall<'_>, location: &FileLocation) -> Result<BatchResponse, Error> {
+    let limit = call.query.max_results(super::PAGE_MAX)?;
+    let cursor = call.query.after()?;
     let recursive = call.query.boolean("recursive")?;
-    let filter = call.query.filter(&FIELDS)?;
+    let filter = call.query.filter(&FILTER_FIELDS)?;
 
     let prefix = match &filter {
         None => String::new(),
@@ -289,40 +308,41 @@ pub async fn list(call: &Call<'_>, place: &FileLocation) -> Result<Answer, Error
 
     if !stays_inside(&prefix) {
         // Return an empty list: no file that this request may list has such a prefix.
-        return Ok(list_answer(call, "files", &[], None));
+        return Ok(list_response(call, "files", &[], None));
     }
 
-    let (narrowed, prefix) = match prefix.rsplit_once('/') {
+    let (subdirectory, prefix) = match prefix.rsplit_once('/') {
         Some((directory, rest)) => (format!("{directory}/"), rest.to_owned()),
         None => (String::new(), prefix),
     };
-    let listing = Listing {
-        path: place.below(narrowed.trim_end_matches('/')),
+    let listing = NodeFileListRequest {
+        path: location.path_from_root(subdirectory.trim_end_matches('/')),
         prefix,
         recursive,
-        after: after.map(|name| name.strip_prefix(&narrowed).map(str::to_owned).unwrap_or(name)),
-        max: u32::try_from(wanted).unwrap_or(u32::MAX),
+        after: cursor
+            .map(|name| name.strip_prefix(&subdirectory).map(str::to_owned).unwrap_or(name)),
+        max: u32::try_from(limit).unwrap_or(u32::MAX),
     };
 
-    let (entries, more) = match call.api.files.list(place.node, listing).await {
-        Ok(found) => found,
+    let (entries, has_more) = match call.api.files.list(location.node, listing).await {
+        Ok(page) => page,
         // Return an empty list if the prefix names a missing directory.
-        Err(FileError::NotFound) if !narrowed.is_empty() => (Vec::new(), false),
-        Err(error) => return Err(place.refuse(error)),
+        Err(FileError::NotFound) if !subdirectory.is_empty() => (Vec::new(), false),
+        Err(error) => return Err(location.to_api_error(error)),
     };
 
     let select = call.query.select();
     let mut rows = Vec::with_capacity(entries.len());
     let mut last = None;
     for entry in entries {
-        let name = format!("{narrowed}{}", entry.name);
+        let name = format!("{subdirectory}{}", entry.name);
         rows.push(row(select.as_ref(), |object| {
-            answers::write(object, &place.url_of(&name), &name, &entry.properties);
+            answers::write(object, &location.file_url(&name), &name, &entry.properties);
         }));
         last = Some(name);
     }
 
-    Ok(list_answer(call, "files", &rows, last.filter(|_| more)))
+    Ok(list_response(call, "files", &rows, last.filter(|_| has_more)))
 }
 
 #[cfg(test)]
@@ -331,13 +351,14 @@ mod tests {
 
     #[test]
     fn ranges() {
-        let check =
-            |text: &str, expected: Option<Range>| assert_eq!(parse_range(text), expected, "{text}");
-        check("bytes=0-1023", Some(Range::From(0, Some(1024))));
-        check("Bytes = 5-5", Some(Range::From(5, Some(6))));
-        check("bytes=7-", Some(Range::From(7, None)));
-        check("bytes=-9", Some(Range::Last(9)));
-        check("bytes=0-18446744073709551615", Some(Range::From(0, Some(u64::MAX))));
+        let check = |text: &str, expected: Option<RequestedFileRange>| {
+            assert_eq!(parse_range(text), expected, "{text}")
+        };
+        check("bytes=0-1023", Some(RequestedFileRange::From(0, Some(1024))));
+        check("Bytes = 5-5", Some(RequestedFileRange::From(5, Some(6))));
+        check("bytes=7-", Some(RequestedFileRange::From(7, None)));
+        check("bytes=-9", Some(RequestedFileRange::Last(9)));
+        check("bytes=0-18446744073709551615", Some(RequestedFileRange::From(0, Some(u64::MAX))));
         for bad in [
             "",
             "bytes",
@@ -355,14 +376,14 @@ mod tests {
 
     #[test]
     fn paths_keep_inside() {
-        assert_eq!(path("wd\\out.txt").unwrap(), "wd\\out.txt");
-        assert_eq!(path("/wd//a/").unwrap(), "wd/a");
-        assert_eq!(path("./wd/./a").unwrap(), "wd/a");
+        assert_eq!(normalise_path("wd\\out.txt").unwrap(), "wd\\out.txt");
+        assert_eq!(normalise_path("/wd//a/").unwrap(), "wd/a");
+        assert_eq!(normalise_path("./wd/./a").unwrap(), "wd/a");
         for directory in ["", "/", ".", "./", "\\"] {
-            assert_eq!(path(directory).unwrap(), "", "{directory}");
+            assert_eq!(normalise_path(directory).unwrap(), "", "{directory}");
         }
         for bad in ["..", "a/../b", "a\\..\\..\\b"] {
-            assert_eq!(path(bad).unwrap_err().code, Code::InvalidUri, "{bad}");
+            assert_eq!(normalise_path(bad).unwrap_err().code, Code::InvalidUri, "{bad}");
         }
     }
 }

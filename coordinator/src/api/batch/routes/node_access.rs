@@ -1,36 +1,36 @@
 //! Node logins and log uploads. The node's host carries out both.
 
-use super::element;
-use crate::api::batch::call::Call;
+use super::resource_response;
+use crate::api::batch::call::BatchCall;
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::lookup;
 use crate::api::batch::requests::node as requests;
-use crate::api::batch::response::Answer;
+use crate::api::batch::response::BatchResponse;
 use crate::api::batch::views::NodeView;
 use lote_core::state::Cluster;
-use lote_types::protocol::files::{Error as FileError, Login};
+use lote_types::protocol::files::{Error as FileError, LoginChange};
 
-async fn node(call: &Call<'_>) -> Result<NodeView, Error> {
-    let look = |cluster: &Cluster| {
+async fn read_node(call: &BatchCall<'_>) -> Result<NodeView, Error> {
+    let find_node = |cluster: &Cluster| {
         lookup::node(cluster, call.account, call.parameter(0), call.parameter(1))
     };
-    call.read(look).await?
+    call.read(find_node).await?
 }
 
 /// Returns a node that allows logins, and the port of its SSH server.
-async fn open_node(call: &Call<'_>) -> Result<(NodeView, u16), Error> {
-    let node = node(call).await?;
-    let closed = || {
+async fn node_with_logins(call: &BatchCall<'_>) -> Result<(NodeView, u16), Error> {
+    let node = read_node(call).await?;
+    let logins_disabled = || {
         Error::new(Code::OperationNotValidOnNode).because(
             "Nobody may log in to nodes of its machine, whose worker was started without \
              --node-users.",
         )
     };
-    let port = node.login_port.ok_or_else(closed)?;
+    let port = node.login_port.ok_or_else(logins_disabled)?;
     Ok((node, port))
 }
 
-fn refuse(error: FileError) -> Error {
+fn to_api_error(error: FileError) -> Error {
     match error {
         FileError::LoginExists => Code::NodeUserExists.into(),
         FileError::LoginNotFound => Code::NodeUserNotFound.into(),
@@ -41,52 +41,56 @@ fn refuse(error: FileError) -> Error {
     }
 }
 
-async fn login(call: &Call<'_>, login: Login) -> Result<Answer, Error> {
-    let (node, _) = open_node(call).await?;
-    call.api.files.login(node.record.key, login).await.map_err(refuse)?;
-    Ok(Answer::empty(200).header("dataserviceid", call.address.clone()))
+async fn login(
+    call: &BatchCall<'_>,
+    send_login_change: LoginChange,
+) -> Result<BatchResponse, Error> {
+    let (node, _) = node_with_logins(call).await?;
+    call.api.files.login(node.record.key, send_login_change).await.map_err(to_api_error)?;
+    Ok(BatchResponse::empty(200).header("dataserviceid", call.address.clone()))
 }
 
-pub async fn add_user(call: &Call<'_>) -> Result<Answer, Error> {
+pub async fn add_user(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
     login(call, requests::add_login(&call.body, call.now)?).await
 }
 
-pub async fn change_user(call: &Call<'_>) -> Result<Answer, Error> {
+pub async fn change_user(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
     login(call, requests::change_login(&call.body, call.parameter(2), call.now)?).await
 }
 
-pub async fn remove_user(call: &Call<'_>) -> Result<Answer, Error> {
-    login(call, Login::Remove { name: call.parameter(2).to_owned() }).await
+pub async fn remove_user(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
+    login(call, LoginChange::Remove { name: call.parameter(2).to_owned() }).await
 }
 
-pub async fn remote_login(call: &Call<'_>) -> Result<Answer, Error> {
-    let (node, port) = open_node(call).await?;
-    Ok(element(call, "nodes/@Element", |object| {
+pub async fn remote_login(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
+    let (node, port) = node_with_logins(call).await?;
+    Ok(resource_response(call, "nodes/@Element", |object| {
         object.text("remoteLoginIPAddress", &node.address);
         object.count("remoteLoginPort", port.into());
     }))
 }
 
 /// Responds as Azure does for Linux nodes.
-pub async fn remote_desktop(call: &Call<'_>) -> Result<Answer, Error> {
-    node(call).await?;
-    let remedy = "Nodes run Linux, which has no remote desktop; ask for the remote login settings.";
-    Err(Error::new(Code::OperationNotValidOnNode).because(remedy))
+pub async fn remote_desktop(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
+    read_node(call).await?;
+    let detail = "Nodes run Linux, which has no remote desktop; ask for the remote login settings.";
+    Err(Error::new(Code::OperationNotValidOnNode).because(detail))
 }
 
-pub async fn upload_logs(call: &Call<'_>) -> Result<Answer, Error> {
-    let node = node(call).await?;
+pub async fn upload_logs(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
+    let node = read_node(call).await?;
     let directory = format!("{}/{}/{}", node.pool, node.record.id, uuid::Uuid::new_v4());
     let logs = requests::upload_logs(&call.body, directory.clone(), call.now)?;
     if !node.sends_logs {
-        let remedy = "The worker of the node's machine is of an older build, which sends no logs; \
+        let detail = "The worker of the node's machine is of an older build, which sends no logs; \
                       upgrade it.";
-        return Err(Error::new(Code::OperationNotValidOnNode).because(remedy));
+        return Err(Error::new(Code::OperationNotValidOnNode).because(detail));
     }
 
-    let files = call.api.files.upload_logs(node.record.key, logs).await.map_err(refuse)?;
-    Ok(element(call, "UploadBatchServiceLogsResult", |object| {
+    let file_count =
+        call.api.files.upload_logs(node.record.key, logs).await.map_err(to_api_error)?;
+    Ok(resource_response(call, "UploadBatchServiceLogsResult", |object| {
         object.text("virtualDirectoryName", &directory);
-        object.count("numberOfFilesUploaded", files.into());
+        object.count("numberOfFilesUploaded", file_count.into());
     }))
 }

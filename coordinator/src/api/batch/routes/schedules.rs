@@ -1,48 +1,51 @@
 //! Job schedules (`jobs-and-tasks.md` §10).
 
-use super::{collect, created, expand_stats, field, page_of, selected, written};
-use crate::api::batch::access::{AccessProperties, keep_owner, take};
-use crate::api::batch::answers::schedule as answers;
-use crate::api::batch::call::Call;
+use super::{
+    changed_response, collect_page, created_response, expand_stats, field, partial_page_response,
+    partial_resource_response,
+};
+use crate::api::batch::access::{AccessProperties, authorize_new_job, keep_owner};
+use crate::api::batch::call::BatchCall;
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::json::{Object, Select};
+use crate::api::batch::json::{ObjectWriter, Select};
 use crate::api::batch::lookup;
 use crate::api::batch::requests::schedule as requests;
-use crate::api::batch::response::Answer;
-use crate::api::batch::views::{JobView, ScheduleView};
-use crate::api::odata::{Field, Kind, Operators};
-use lote_core::state::command::ScheduleChange;
+use crate::api::batch::response::BatchResponse;
+use crate::api::batch::responses::schedule as answers;
+use crate::api::batch::views::{BatchJobView, ScheduleView};
+use crate::api::odata::{FilterField, FilterFieldKind, FilterOperators};
+use lote_core::state::command::ScheduleOperation;
 use lote_core::state::{Action, Cluster};
 use lote_types::model::{ScheduleId, UserIdentity};
 use lote_types::spec::{JobSpec, SchedulePatch};
 
-const FIELDS: [Field; 8] = [
-    field("id", Kind::Text, Operators::OrderedAndPrefix),
-    field("state", Kind::Text, Operators::Equality),
-    field("stateTransitionTime", Kind::Time, Operators::Ordered),
-    field("creationTime", Kind::Time, Operators::Ordered),
-    field("lastModified", Kind::Time, Operators::Ordered),
-    field("executionInfo/endTime", Kind::Time, Operators::Ordered),
-    field("schedule/doNotRunUntil", Kind::Time, Operators::Ordered),
-    field("schedule/doNotRunAfter", Kind::Time, Operators::Ordered),
+const FILTER_FIELDS: [FilterField; 8] = [
+    field("id", FilterFieldKind::Text, FilterOperators::OrderedAndPrefix),
+    field("state", FilterFieldKind::Text, FilterOperators::Equality),
+    field("stateTransitionTime", FilterFieldKind::Time, FilterOperators::Ordered),
+    field("creationTime", FilterFieldKind::Time, FilterOperators::Ordered),
+    field("lastModified", FilterFieldKind::Time, FilterOperators::Ordered),
+    field("executionInfo/endTime", FilterFieldKind::Time, FilterOperators::Ordered),
+    field("schedule/doNotRunUntil", FilterFieldKind::Time, FilterOperators::Ordered),
+    field("schedule/doNotRunAfter", FilterFieldKind::Time, FilterOperators::Ordered),
 ];
 
 /// The schedule id in the path; an invalid id is reported as not found.
-fn named(call: &Call) -> Result<ScheduleId, Error> {
+fn schedule_id_in_path(call: &BatchCall) -> Result<ScheduleId, Error> {
     Ok(ScheduleId::new(call.parameter(0)).map_err(|_| Code::JobScheduleNotFound)?)
 }
 
-pub async fn add(call: &Call<'_>) -> Result<Answer, Error> {
+pub async fn add(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
     let mut spec = requests::add(&call.body)?;
-    take(&call.who, &mut spec.job)?;
-    let resource = answers::url(&call.base, spec.id.as_str());
+    authorize_new_job(&call.who, &mut spec.job)?;
+    let url = answers::url(&call.base, spec.id.as_str());
     let outcome = call.propose(Action::ScheduleAdd { spec: Box::new(spec) }).await?;
-    Ok(created(&outcome, resource))
+    Ok(created_response(&outcome, url))
 }
 
 /// The properties that a user may see of other users' schedules. The jobs of those schedules are
 /// listed separately.
-const OUTLINE: [&str; 9] = [
+const PUBLIC_PROPERTIES: [&str; 9] = [
     "id",
     "url",
     "eTag",
@@ -54,11 +57,11 @@ const OUTLINE: [&str; 9] = [
     "executionInfo",
 ];
 
-fn shown(call: &Call, schedule: &ScheduleView) -> Option<Select> {
-    call.select(&AccessProperties::of(&schedule.record.spec.job), &OUTLINE)
+fn visible_properties(call: &BatchCall, schedule: &ScheduleView) -> Option<Select> {
+    call.select(&AccessProperties::of(&schedule.record.spec.job), &PUBLIC_PROPERTIES)
 }
 
-fn write(object: &mut Object, call: &Call, schedule: &ScheduleView) {
+fn write(object: &mut ObjectWriter, call: &BatchCall, schedule: &ScheduleView) {
     answers::write(object, &call.base, call.version, schedule);
     let url = answers::url(&call.base, schedule.record.id.as_str());
     if let Some(stats) = &schedule.stats {
@@ -67,55 +70,72 @@ fn write(object: &mut Object, call: &Call, schedule: &ScheduleView) {
 }
 
 /// Adds the schedule's statistics if the request asks for them.
-async fn expand(call: &Call<'_>, schedule: &mut ScheduleView) -> Result<(), Error> {
+async fn load_stats(call: &BatchCall<'_>, schedule: &mut ScheduleView) -> Result<(), Error> {
     if call.query.expands_stats()? {
         schedule.stats = Some(lookup::schedule_stats(&call.api.engine, &schedule.record).await);
     }
     Ok(())
 }
 
-pub async fn list(call: &Call<'_>) -> Result<Answer, Error> {
-    let filter = call.query.filter(&FIELDS)?;
-    let page = collect(call, super::PAGE_MAX, |cluster, after, most| {
-        lookup::schedules(cluster, call.account, after, most, filter.as_ref())
+pub async fn list(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
+    let filter = call.query.filter(&FILTER_FIELDS)?;
+    let page = collect_page(call, super::PAGE_MAX, |cluster, cursor, limit| {
+        lookup::schedules(cluster, call.account, cursor, limit, filter.as_ref())
     });
     let mut page = page.await?;
     for schedule in &mut page.0 {
-        expand(call, schedule).await?;
+        load_stats(call, schedule).await?;
     }
 
-    let write = |object: &mut Object, item: &ScheduleView| write(object, call, item);
-    Ok(page_of(call, "jobschedules", page, |item| shown(call, item), write))
+    let write = |object: &mut ObjectWriter, item: &ScheduleView| write(object, call, item);
+    Ok(partial_page_response(
+        call,
+        "jobschedules",
+        page,
+        |item| visible_properties(call, item),
+        write,
+    ))
 }
 
-pub async fn get(call: &Call<'_>) -> Result<Answer, Error> {
+pub async fn get(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
     call.query.expands_stats()?;
-    let look = |cluster: &Cluster| lookup::schedule(cluster, call.account, call.parameter(0));
-    let mut schedule = call.read(look).await??;
+    let find_schedule =
+        |cluster: &Cluster| lookup::schedule(cluster, call.account, call.parameter(0));
+    let mut schedule = call.read(find_schedule).await??;
     call.check_read(schedule.record.version)?;
-    expand(call, &mut schedule).await?;
+    load_stats(call, &mut schedule).await?;
 
-    let select = shown(call, &schedule);
-    let answer =
-        selected(call, "jobschedules/@Element", select, |object| write(object, call, &schedule));
-    Ok(answer.version(schedule.record.version))
+    let select = visible_properties(call, &schedule);
+    let response = partial_resource_response(call, "jobschedules/@Element", select, |object| {
+        write(object, call, &schedule)
+    });
+    Ok(response.version(schedule.record.version))
 }
 
-pub async fn exists(call: &Call<'_>) -> Result<Answer, Error> {
-    let look = |cluster: &Cluster| lookup::schedule(cluster, call.account, call.parameter(0));
-    let version = call.read(look).await??.record.version;
+pub async fn exists(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
+    let find_schedule =
+        |cluster: &Cluster| lookup::schedule(cluster, call.account, call.parameter(0));
+    let version = call.read(find_schedule).await??.record.version;
     call.check_read(version)?;
-    Ok(Answer::empty(200).version(version))
+    Ok(BatchResponse::empty(200).version(version))
 }
 
-async fn change(call: &Call<'_>, change: ScheduleChange) -> Result<Answer, Error> {
-    let schedule = named(call)?;
+async fn change(
+    call: &BatchCall<'_>,
+    propose_change: ScheduleOperation,
+) -> Result<BatchResponse, Error> {
+    let schedule = schedule_id_in_path(call)?;
     let condition = call.condition()?;
-    let outcome = call.propose(Action::ScheduleChange { schedule, condition, change }).await?;
-    Ok(written(&outcome, call.address.clone()))
+    let outcome = call
+        .propose(Action::ScheduleChange { schedule, condition, change: propose_change })
+        .await?;
+    Ok(changed_response(&outcome, call.address.clone()))
 }
 
-async fn change_whole(call: &Call<'_>, mut patch: SchedulePatch) -> Result<Answer, Error> {
+async fn apply_patch(
+    call: &BatchCall<'_>,
+    mut patch: SchedulePatch,
+) -> Result<BatchResponse, Error> {
     if let Some(job) = &mut patch.job {
         keep_owner(&call.who, &call.subject, job)?;
         let stored = call
@@ -123,7 +143,7 @@ async fn change_whole(call: &Call<'_>, mut patch: SchedulePatch) -> Result<Answe
             .await??;
         keep_hidden_settings(&stored.record.spec.job, job)?;
     }
-    change(call, ScheduleChange::Patch(Box::new(patch))).await
+    change(call, ScheduleOperation::Patch(Box::new(patch))).await
 }
 
 /// Keeps the settings of `lote schedule create` that Azure's JSON cannot express, if a client
@@ -151,53 +171,61 @@ fn keep_hidden_settings(stored: &JobSpec, job: &mut JobSpec) -> Result<(), Error
 
     // The person's voucher covered the stored job, and no other.
     if names_person && job != stored {
-        let why = "the jobs run as a person, who has to change them with `lote schedule create \
+        let reason = "the jobs run as a person, who has to change them with `lote schedule create \
                    --replace`";
-        return Err(Error::property("jobSpecification", "", why));
+        return Err(Error::property("jobSpecification", "", reason));
     }
     Ok(())
 }
 
-pub async fn patch(call: &Call<'_>) -> Result<Answer, Error> {
-    change_whole(call, requests::patch(&call.body)?).await
+pub async fn patch(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
+    apply_patch(call, requests::patch(&call.body)?).await
 }
 
-pub async fn put(call: &Call<'_>) -> Result<Answer, Error> {
-    change_whole(call, requests::put(&call.body)?).await
+pub async fn put(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
+    apply_patch(call, requests::put(&call.body)?).await
 }
 
-pub async fn disable(call: &Call<'_>) -> Result<Answer, Error> {
-    change(call, ScheduleChange::Disable).await
+pub async fn disable(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
+    change(call, ScheduleOperation::Disable).await
 }
 
-pub async fn enable(call: &Call<'_>) -> Result<Answer, Error> {
-    change(call, ScheduleChange::Enable).await
+pub async fn enable(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
+    change(call, ScheduleOperation::Enable).await
 }
 
-pub async fn terminate(call: &Call<'_>) -> Result<Answer, Error> {
+pub async fn terminate(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
     let force = call.query.boolean("force")?;
-    change(call, ScheduleChange::Terminate { force }).await
+    change(call, ScheduleOperation::Terminate { force }).await
 }
 
-pub async fn delete(call: &Call<'_>) -> Result<Answer, Error> {
+pub async fn delete(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
     let force = call.query.boolean("force")?;
-    change(call, if force { ScheduleChange::Discard } else { ScheduleChange::Delete }).await?;
-    Ok(Answer::empty(202))
+    change(call, if force { ScheduleOperation::Discard } else { ScheduleOperation::Delete })
+        .await?;
+    Ok(BatchResponse::empty(202))
 }
 
 /// Lists the jobs that the schedule created, in the order of creation.
-pub async fn jobs(call: &Call<'_>) -> Result<Answer, Error> {
-    let filter = call.query.filter(&super::jobs::FIELDS)?;
-    let page = collect(call, super::PAGE_MAX, |cluster, after, most| {
+pub async fn jobs(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
+    let filter = call.query.filter(&super::jobs::FILTER_FIELDS)?;
+    let page = collect_page(call, super::PAGE_MAX, |cluster, cursor, limit| {
         lookup::jobs_of_schedule(
             cluster,
             call.account,
             call.parameter(0),
-            after,
-            most,
+            cursor,
+            limit,
             filter.as_ref(),
         )
     });
-    let write = |object: &mut Object, job: &JobView| super::jobs::write(object, call, job);
-    Ok(page_of(call, "jobs", page.await?, |job| super::jobs::shown(call, job), write))
+    let write =
+        |object: &mut ObjectWriter, job: &BatchJobView| super::jobs::write(object, call, job);
+    Ok(partial_page_response(
+        call,
+        "jobs",
+        page.await?,
+        |job| super::jobs::visible_properties(call, job),
+        write,
+    ))
 }

@@ -1,44 +1,47 @@
 //! Tasks (`jobs-and-tasks.md` §5).
 
-use super::jobs::named as named_job;
-use super::{collect, created, expand_stats, field, list_answer, page_of, selected, written};
-use crate::api::batch::answers::task as answers;
-use crate::api::batch::call::Call;
+use super::jobs::job_id_in_path as named_job;
+use super::{
+    changed_response, collect_page, created_response, expand_stats, field, list_response,
+    partial_page_response, partial_resource_response,
+};
+use crate::api::batch::call::BatchCall;
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::json::Object;
+use crate::api::batch::json::ObjectWriter;
 use crate::api::batch::lookup;
 use crate::api::batch::requests::task::{self as requests};
-use crate::api::batch::response::Answer;
-use crate::api::batch::views::{TaskView, TaskWithSpec};
-use crate::api::native::needs::only_for_operators;
-use crate::api::native::pool_rules::needs_an_operator;
-use crate::api::odata::{Field, Kind, Operators};
-use crate::auth::rights::{Right, may};
+use crate::api::batch::response::BatchResponse;
+use crate::api::batch::responses::task as answers;
+use crate::api::batch::views::{BatchTaskView, TaskWithSpec};
+use crate::api::native::change_resources::operator_required;
+use crate::api::native::pool_rules::operator_required_reason;
+use crate::api::odata::{FilterField, FilterFieldKind, FilterOperators};
+use crate::auth::rights::{Right, is_allowed};
 use lote_core::state::command::{SIZE_MAX, TaskAdd};
-use lote_core::state::reply::Version;
+use lote_core::state::reply::RecordVersion;
 use lote_core::state::{
-    Action, Cluster, ClusterVersion, Outcome, PAST_ATTEMPTS_MAX, ROW_VERSION, command, keys,
+    Action, Cluster, ClusterVersion, CommandOutcome, PAST_ATTEMPTS_MAX, ROW_VERSION, command, keys,
 };
 use lote_types::model::{Attempt, TaskId, Usage};
 use lote_types::protocol::codec;
 use lote_types::spec::TaskSpec;
 use std::cell::OnceCell;
 
-const FIELDS: [Field; 10] = [
-    field("id", Kind::Text, Operators::OrderedAndPrefix),
-    field("state", Kind::Text, Operators::Equality),
-    field("stateTransitionTime", Kind::Time, Operators::Ordered),
-    field("creationTime", Kind::Time, Operators::Ordered),
-    field("lastModified", Kind::Time, Operators::Ordered),
-    field("lastModifiedTime", Kind::Time, Operators::Ordered),
-    field("executionInfo/startTime", Kind::Time, Operators::Ordered),
-    field("executionInfo/endTime", Kind::Time, Operators::Ordered),
-    field("executionInfo/exitCode", Kind::Number, Operators::Ordered),
-    field("executionInfo/result", Kind::Text, Operators::Equality),
+const FILTER_FIELDS: [FilterField; 10] = [
+    field("id", FilterFieldKind::Text, FilterOperators::OrderedAndPrefix),
+    field("state", FilterFieldKind::Text, FilterOperators::Equality),
+    field("stateTransitionTime", FilterFieldKind::Time, FilterOperators::Ordered),
+    field("creationTime", FilterFieldKind::Time, FilterOperators::Ordered),
+    field("lastModified", FilterFieldKind::Time, FilterOperators::Ordered),
+    field("lastModifiedTime", FilterFieldKind::Time, FilterOperators::Ordered),
+    field("executionInfo/startTime", FilterFieldKind::Time, FilterOperators::Ordered),
+    field("executionInfo/endTime", FilterFieldKind::Time, FilterOperators::Ordered),
+    field("executionInfo/exitCode", FilterFieldKind::Number, FilterOperators::Ordered),
+    field("executionInfo/result", FilterFieldKind::Text, FilterOperators::Equality),
 ];
 
 /// The properties that a user may see of other users' tasks.
-const OUTLINE: [&str; 12] = [
+const PUBLIC_PROPERTIES: [&str; 12] = [
     "id",
     "url",
     "eTag",
@@ -54,24 +57,26 @@ const OUTLINE: [&str; 12] = [
 ];
 
 /// Bytes reserved in a command for everything but its tasks: account, key, job, lengths.
-const COMMAND_OVERHEAD: u64 = 256;
+const COMMAND_OVERHEAD_BYTES: u64 = 256;
 
 /// The task id in the path; an invalid id is reported as not found.
-fn named(call: &Call) -> Result<TaskId, Error> {
+fn task_id_in_path(call: &BatchCall) -> Result<TaskId, Error> {
     Ok(TaskId::new(call.parameter(1)).map_err(|_| Code::TaskNotFound)?)
 }
 
-fn url(call: &Call, task: &str) -> String {
+fn url(call: &BatchCall, task: &str) -> String {
     answers::url(&call.base, call.parameter(0), task)
 }
 
-pub async fn add(call: &Call<'_>) -> Result<Answer, Error> {
+pub async fn add(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
     let task = requests::add(&call.body)?;
-    let resource = url(call, task.spec.id.as_str());
+    let task_url = url(call, task.spec.id.as_str());
     let action = Action::TasksAdd { job: named_job(call)?, tasks: vec![task] };
     match call.propose(action).await? {
-        Outcome::TasksAdded(results) => match results.into_iter().next() {
-            Some((_, Ok(version))) => Ok(created(&Outcome::Record(version), resource)),
+        CommandOutcome::TasksAdded(results) => match results.into_iter().next() {
+            Some((_, Ok(version))) => {
+                Ok(created_response(&CommandOutcome::Record(version), task_url))
+            }
             Some((_, Err(refusal))) => Err(refusal.into()),
             None => Err(Code::InternalError.into()),
         },
@@ -80,11 +85,11 @@ pub async fn add(call: &Call<'_>) -> Result<Answer, Error> {
 }
 
 /// The id and the result of one task in an `addtaskcollection` request.
-type ItemResult = (String, Result<Version, Error>);
+type ItemResult = (String, Result<RecordVersion, Error>);
 
 /// Adds up to a hundred tasks. Invalid tasks get their error at once. The rest are proposed in
 /// order, in as few commands as possible, without waiting between commands.
-pub async fn add_collection(call: &Call<'_>) -> Result<Answer, Error> {
+pub async fn add_collection(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
     let job = named_job(call)?;
     let items = requests::collection(&call.body)?;
 
@@ -102,24 +107,24 @@ pub async fn add_collection(call: &Call<'_>) -> Result<Answer, Error> {
 
     if tasks.is_empty() {
         // Nothing to propose, but the job must still exist and accept tasks.
-        let look = |cluster: &Cluster| {
+        let check_job = |cluster: &Cluster| {
             lookup::job_record(cluster, call.account, call.parameter(0))
                 .map(|job| job.takes_tasks())
         };
-        call.read(look).await???;
+        call.read(check_job).await???;
     }
 
-    let proposals = split(tasks, call.body.len() as u64).into_iter().map(|part| {
-        let (places, part): (Vec<usize>, Vec<TaskAdd>) = part.into_iter().unzip();
-        let ids: Vec<String> = part.iter().map(|task| task.spec.id.to_string()).collect();
-        let action = Action::TasksAdd { job: job.clone(), tasks: part };
-        async move { (places, ids, call.propose(action).await) }
+    let proposals = split_into_batches(tasks, call.body.len() as u64).into_iter().map(|batch| {
+        let (indexes, batch): (Vec<usize>, Vec<TaskAdd>) = batch.into_iter().unzip();
+        let ids: Vec<String> = batch.iter().map(|task| task.spec.id.to_string()).collect();
+        let action = Action::TasksAdd { job: job.clone(), tasks: batch };
+        async move { (indexes, ids, call.propose(action).await) }
     });
 
-    for (places, ids, outcome) in futures::future::join_all(proposals).await {
-        let outcomes = each(outcome, ids.len())?;
-        for ((place, id), outcome) in places.into_iter().zip(ids).zip(outcomes) {
-            if let Some(result) = results.get_mut(place) {
+    for (indexes, ids, outcome) in futures::future::join_all(proposals).await {
+        let outcomes = task_results(outcome, ids.len())?;
+        for ((index, id), outcome) in indexes.into_iter().zip(ids).zip(outcomes) {
+            if let Some(result) = results.get_mut(index) {
                 *result = Some((id, outcome));
             }
         }
@@ -128,20 +133,20 @@ pub async fn add_collection(call: &Call<'_>) -> Result<Answer, Error> {
     let rows: Vec<Vec<u8>> = results
         .iter()
         .flatten()
-        .map(|result| super::row(None, |object| item_result(object, call, result)))
+        .map(|result| super::row(None, |object| write_item_result(object, call, result)))
         .collect();
-    Ok(list_answer(call, "taskaddresult", &rows, None))
+    Ok(list_response(call, "taskaddresult", &rows, None))
 }
 
 /// Converts one command's outcome into a result for each of its tasks. "Too large" fails only these
 /// tasks, so that the request's other tasks are still added; any other error fails the whole
 /// request.
-fn each(
-    outcome: Result<Outcome, Error>,
+fn task_results(
+    outcome: Result<CommandOutcome, Error>,
     count: usize,
-) -> Result<Vec<Result<Version, Error>>, Error> {
+) -> Result<Vec<Result<RecordVersion, Error>>, Error> {
     match outcome {
-        Ok(Outcome::TasksAdded(results)) => {
+        Ok(CommandOutcome::TasksAdded(results)) => {
             Ok(results.into_iter().map(|(_, result)| result.map_err(Error::from)).collect())
         }
         Ok(_) => Err(Code::InternalError.into()),
@@ -152,36 +157,37 @@ fn each(
 
 /// Splits tasks into batches that each fit into one command. Encoded tasks are at most a few times
 /// as large as the request's JSON, so the tasks of a small body need not be measured.
-fn split<T>(tasks: Vec<(T, TaskAdd)>, body_bytes: u64) -> Vec<Vec<(T, TaskAdd)>> {
+fn split_into_batches<T>(tasks: Vec<(T, TaskAdd)>, body_bytes: u64) -> Vec<Vec<(T, TaskAdd)>> {
     const PER_TASK: u64 = 128;
     const GROWTH_MAX: u64 = 5;
 
-    let room = SIZE_MAX - COMMAND_OVERHEAD;
+    let capacity = SIZE_MAX - COMMAND_OVERHEAD_BYTES;
     if tasks.is_empty() {
         return Vec::new();
     }
-    if GROWTH_MAX * body_bytes + PER_TASK * tasks.len() as u64 <= room {
+    if GROWTH_MAX * body_bytes + PER_TASK * tasks.len() as u64 <= capacity {
         return vec![tasks];
     }
 
-    let mut parts = vec![Vec::new()];
+    let mut batches = vec![Vec::new()];
     let mut used = 0;
-    for (place, task) in tasks {
-        let size = codec::encode(command::VERSION, &task).map_or(room, |bytes| bytes.len() as u64);
-        if used + size > room && used > 0 {
-            parts.push(Vec::new());
+    for (index, task) in tasks {
+        let size =
+            codec::encode(command::VERSION, &task).map_or(capacity, |bytes| bytes.len() as u64);
+        if used + size > capacity && used > 0 {
+            batches.push(Vec::new());
             used = 0;
         }
         used += size;
-        if let Some(part) = parts.last_mut() {
-            part.push((place, task));
+        if let Some(batch) = batches.last_mut() {
+            batch.push((index, task));
         }
     }
 
-    parts
+    batches
 }
 
-fn item_result(object: &mut Object, call: &Call, (id, result): &ItemResult) {
+fn write_item_result(object: &mut ObjectWriter, call: &BatchCall, (id, result): &ItemResult) {
     let status = match result {
         Ok(_) => "success",
         Err(error) if error.code.status() >= 500 && error.code != Code::NotImplemented => {
@@ -202,37 +208,37 @@ fn item_result(object: &mut Object, call: &Call, (id, result): &ItemResult) {
     }
 }
 
-fn write(object: &mut Object, call: &Call, whole: &TaskWithSpec) {
-    answers::write(object, &call.base, whole);
-    expand_stats(object, call, &url(call, whole.task.record.id.as_str()), &whole.task.stats);
+fn write(object: &mut ObjectWriter, call: &BatchCall, view: &TaskWithSpec) {
+    answers::write(object, &call.base, view);
+    expand_stats(object, call, &url(call, view.task.record.id.as_str()), &view.task.stats);
 }
 
-pub async fn list(call: &Call<'_>) -> Result<Answer, Error> {
-    let filter = call.query.filter(&FIELDS)?;
-    let page = collect(call, super::PAGE_MAX, |cluster, after, most| {
-        lookup::tasks(cluster, call.account, call.parameter(0), after, most, filter.as_ref())
+pub async fn list(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
+    let filter = call.query.filter(&FILTER_FIELDS)?;
+    let page = collect_page(call, super::PAGE_MAX, |cluster, cursor, limit| {
+        lookup::tasks(cluster, call.account, call.parameter(0), cursor, limit, filter.as_ref())
     });
     let (tasks, next) = page.await?;
 
-    let select = call.select(&call.subject, &OUTLINE);
-    let cold = answers::needs_cold(select.as_ref());
-    let mut whole = Vec::with_capacity(tasks.len());
+    let select = call.select(&call.subject, &PUBLIC_PROPERTIES);
+    let needs_spec = answers::needs_spec(select.as_ref());
+    let mut views = Vec::with_capacity(tasks.len());
     for mut task in tasks {
         read_usage(call, &mut task)?;
-        let spec = if cold { read_cold(call, &task)? } else { None };
+        let spec = if needs_spec { read_spec(call, &task)? } else { None };
         // Skip a task whose spec is not on disk: it was just deleted, or its creation is not
         // acknowledged yet.
-        if spec.is_some() || !cold {
-            whole.push(TaskWithSpec { task, spec });
+        if spec.is_some() || !needs_spec {
+            views.push(TaskWithSpec { task, spec });
         }
     }
 
-    let write = |object: &mut Object, task: &TaskWithSpec| write(object, call, task);
-    Ok(page_of(call, "tasks", (whole, next), |_| select.clone(), write))
+    let write = |object: &mut ObjectWriter, task: &TaskWithSpec| write(object, call, task);
+    Ok(partial_page_response(call, "tasks", (views, next), |_| select.clone(), write))
 }
 
 /// Adds the usage of the task's latest attempts, if the client asks for statistics.
-fn read_usage(call: &Call, task: &mut TaskView) -> Result<(), Error> {
+fn read_usage(call: &BatchCall, task: &mut BatchTaskView) -> Result<(), Error> {
     if !call.query.expands_stats().unwrap_or(false) {
         return Ok(());
     }
@@ -254,43 +260,45 @@ fn read_usage(call: &Call, task: &mut TaskView) -> Result<(), Error> {
     Ok(())
 }
 
-fn read_cold(call: &Call, task: &TaskView) -> Result<Option<TaskSpec>, Error> {
+fn read_spec(call: &BatchCall, task: &BatchTaskView) -> Result<Option<TaskSpec>, Error> {
     Ok(call.api.engine.task_spec(call.account, task.record.key)?)
 }
 
-async fn read_task(call: &Call<'_>) -> Result<TaskView, Error> {
-    let look = |cluster: &Cluster| {
+async fn read_task(call: &BatchCall<'_>) -> Result<BatchTaskView, Error> {
+    let find_task = |cluster: &Cluster| {
         lookup::task(cluster, call.account, call.parameter(0), call.parameter(1))
     };
-    call.read(look).await?
+    call.read(find_task).await?
 }
 
-pub async fn get(call: &Call<'_>) -> Result<Answer, Error> {
+pub async fn get(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
     call.query.expands_stats()?;
     let mut task = read_task(call).await?;
     let version = task.record.version;
     call.check_read(version)?;
 
     read_usage(call, &mut task)?;
-    let select = call.select(&call.subject, &OUTLINE);
-    let spec = if answers::needs_cold(select.as_ref()) {
-        Some(read_cold(call, &task)?.ok_or(Code::TaskNotFound)?)
+    let select = call.select(&call.subject, &PUBLIC_PROPERTIES);
+    let spec = if answers::needs_spec(select.as_ref()) {
+        Some(read_spec(call, &task)?.ok_or(Code::TaskNotFound)?)
     } else {
         None
     };
 
-    let whole = TaskWithSpec { task, spec };
-    let answer = selected(call, "tasks/@Element", select, |object| write(object, call, &whole));
-    Ok(answer.version(version))
+    let view = TaskWithSpec { task, spec };
+    let response = partial_resource_response(call, "tasks/@Element", select, |object| {
+        write(object, call, &view)
+    });
+    Ok(response.version(version))
 }
 
 /// Lists a task's subtasks, without subtask 0 (on the primary node). The list is empty for a
 /// single-node task.
-pub async fn subtasks(call: &Call<'_>) -> Result<Answer, Error> {
-    let look = |cluster: &Cluster| {
+pub async fn subtasks(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
+    let find_subtasks = |cluster: &Cluster| {
         lookup::subtasks(cluster, call.account, call.parameter(0), call.parameter(1))
     };
-    let (task, subtasks) = call.read(look).await??;
+    let (task, subtasks) = call.read(find_subtasks).await??;
 
     let select = call.query.select();
     let write = |subtask| {
@@ -299,66 +307,66 @@ pub async fn subtasks(call: &Call<'_>) -> Result<Answer, Error> {
         })
     };
     let rows: Vec<Vec<u8>> = subtasks.iter().map(write).collect();
-    Ok(list_answer(call, "subtasks", &rows, None))
+    Ok(list_response(call, "subtasks", &rows, None))
 }
 
-pub async fn put(call: &Call<'_>) -> Result<Answer, Error> {
+pub async fn put(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
     let (max_wall_clock, retention, max_retry_count) = requests::put(&call.body)?;
     let job = named_job(call)?;
-    let task = named(call)?;
+    let task = task_id_in_path(call)?;
     let condition = call.condition()?;
 
-    if !may(&call.who, Right::Operate, None, false) {
-        let why = call.api.engine.read(|cluster| {
+    if !is_allowed(&call.who, Right::Operate, None, false) {
+        let reason = call.api.engine.read(|cluster| {
             let task = cluster.task_by_id(cluster.job_by_id(call.account, &job)?.key, &task)?;
-            needs_an_operator(cluster, task, max_wall_clock, &OnceCell::new())
+            operator_required_reason(cluster, task, max_wall_clock, &OnceCell::new())
         });
-        if let Some(why) = why {
-            return Err(only_for_operators(&task, &why));
+        if let Some(reason) = reason {
+            return Err(operator_required(&task, &reason));
         }
     }
 
     let action =
         Action::TaskPut { job, task, condition, max_wall_clock, retention, max_retry_count };
-    Ok(written(&call.propose(action).await?, call.address.clone()))
+    Ok(changed_response(&call.propose(action).await?, call.address.clone()))
 }
 
-pub async fn terminate(call: &Call<'_>) -> Result<Answer, Error> {
+pub async fn terminate(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
     let job = named_job(call)?;
-    let task = named(call)?;
+    let task = task_id_in_path(call)?;
     let condition = call.condition()?;
     let outcome = call.propose(Action::TaskTerminate { job, task, condition }).await?;
-    Ok(written(&outcome, call.address.clone()))
+    Ok(changed_response(&outcome, call.address.clone()))
 }
 
-pub async fn reactivate(call: &Call<'_>) -> Result<Answer, Error> {
+pub async fn reactivate(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
     let job = named_job(call)?;
-    let task = named(call)?;
+    let task = task_id_in_path(call)?;
     let condition = call.condition()?;
     let outcome = call.propose(Action::TaskReactivate { job, task, condition }).await?;
-    Ok(written(&outcome, call.address.clone()))
+    Ok(changed_response(&outcome, call.address.clone()))
 }
 
 /// A Lote extension: as [`reactivate`], but a running task is ended first.
-pub async fn requeue(call: &Call<'_>) -> Result<Answer, Error> {
+pub async fn requeue(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
     if call.api.engine.version() < ClusterVersion::V10 {
-        let why = "Tasks are requeued from cluster version 10 on.";
-        return Err(Error::new(Code::NotImplemented).because(why));
+        let reason = "Tasks are requeued from cluster version 10 on.";
+        return Err(Error::new(Code::NotImplemented).because(reason));
     }
 
     let job = named_job(call)?;
-    let task = named(call)?;
+    let task = task_id_in_path(call)?;
     let condition = call.condition()?;
     let outcome = call.propose(Action::TaskRequeue { job, task, condition }).await?;
-    Ok(written(&outcome, call.address.clone()))
+    Ok(changed_response(&outcome, call.address.clone()))
 }
 
-pub async fn delete(call: &Call<'_>) -> Result<Answer, Error> {
+pub async fn delete(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
     let job = named_job(call)?;
-    let task = named(call)?;
+    let task = task_id_in_path(call)?;
     let condition = call.condition()?;
     call.propose(Action::TaskDelete { job, task, condition }).await?;
-    Ok(Answer::empty(200))
+    Ok(BatchResponse::empty(200))
 }
 
 #[cfg(test)]
@@ -377,14 +385,14 @@ mod tests {
     fn parts_keep_their_order_and_fit_into_commands() {
         let check = |sizes: &[usize], expected: &[usize]| {
             let tasks: Vec<_> = sizes.iter().map(|size| task(*size)).enumerate().collect();
-            let parts = split(tasks, sizes.iter().sum::<usize>() as u64);
+            let parts = split_into_batches(tasks, sizes.iter().sum::<usize>() as u64);
             assert_eq!(parts.iter().map(Vec::len).collect::<Vec<_>>(), expected, "{sizes:?}");
-            let order: Vec<usize> = parts.iter().flatten().map(|(place, _)| *place).collect();
+            let order: Vec<usize> = parts.iter().flatten().map(|(index, _)| *index).collect();
             assert_eq!(order, (0..sizes.len()).collect::<Vec<_>>());
-            for part in parts {
-                let tasks: Vec<TaskAdd> = part.into_iter().map(|(_, task)| task).collect();
-                let fits =
-                    codec::encode(1, &tasks).unwrap().len() as u64 + COMMAND_OVERHEAD <= SIZE_MAX;
+            for batch in parts {
+                let tasks: Vec<TaskAdd> = batch.into_iter().map(|(_, task)| task).collect();
+                let fits = codec::encode(1, &tasks).unwrap().len() as u64 + COMMAND_OVERHEAD_BYTES
+                    <= SIZE_MAX;
                 assert!(fits || tasks.len() == 1);
             }
         };

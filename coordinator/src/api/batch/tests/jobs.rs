@@ -1,7 +1,7 @@
 //! Tests of jobs and their task counts.
 
 use super::server::{Server, conforms};
-use crate::pools::old_jobs::sweep;
+use crate::actors::job_retention::sweep;
 use lote_core::state::Action;
 use lote_core::state::blobs::BlobAction;
 use lote_core::state::testing::{ACCOUNT, START, World, exited, job_spec};
@@ -226,7 +226,7 @@ async fn old_jobs_are_deleted_with_files_that_no_other_names() {
     let common = "lote-files-common";
     let hers = "lote-files-hers";
     for (name, owner) in [(own, None), (common, None), ("thesis", None), (hers, Some("ann"))] {
-        let metadata = lote_core::state::blobs::owners::own(
+        let metadata = lote_core::state::blobs::owners::with_owner(
             Vec::new(),
             owner.map(lote_types::model::Owner::named).as_ref(),
         );

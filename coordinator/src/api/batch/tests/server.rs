@@ -1,13 +1,15 @@
 //! An in-process test server, and a client that signs its requests.
 
-use crate::api::batch::files::{Content, Listing, Logs, NodeFiles};
+use crate::api::batch::files::{
+    LogUploadRequest, NodeFileAccess, NodeFileContent, NodeFileListRequest,
+};
 use crate::api::batch::schema::{check, schema};
 use crate::api::batch::{BatchApi, service};
 use crate::api::native::monitoring::Monitoring;
-use crate::api::native::{self, Metrics};
+use crate::api::native::{self, PrometheusMetrics};
 use crate::auth::{encode_signature, query_pairs, sign};
 use crate::engine::{Engine, direct};
-use crate::store::{self, Store, Write};
+use crate::sled_store::{self, RowStore, RowWrite};
 use actix_web::dev::ServiceResponse;
 use actix_web::http::Method;
 use actix_web::{App, test};
@@ -16,7 +18,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use lote_core::state::testing::World;
 use lote_types::model::{NodeKey, Timestamp};
-use lote_types::protocol::files::{Entry, Error, Login, Properties};
+use lote_types::protocol::files::{Error, LoginChange, NodeFileEntry, NodeFileProperties};
 use parking_lot::RwLock;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -29,8 +31,8 @@ pub const NOW: Timestamp = Timestamp(1_700_003_600_000);
 #[derive(Debug, Default)]
 struct Rows(RwLock<BTreeMap<Vec<u8>, Vec<u8>>>);
 
-impl Store for Rows {
-    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, store::Error> {
+impl RowStore for Rows {
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, sled_store::Error> {
         Ok(self.0.read().get(key).cloned())
     }
 
@@ -39,11 +41,11 @@ impl Store for Rows {
         _: &[u8],
         _: Option<&[u8]>,
         _: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), store::Error> {
+    ) -> Result<(), sled_store::Error> {
         Ok(())
     }
 
-    fn write(&self, batch: &[Write]) -> Result<(), store::Error> {
+    fn write(&self, batch: &[RowWrite]) -> Result<(), sled_store::Error> {
         let mut rows = self.0.write();
         for (key, value) in batch {
             match value {
@@ -54,7 +56,7 @@ impl Store for Rows {
         Ok(())
     }
 
-    fn flush(&self) -> Result<(), store::Error> {
+    fn flush(&self) -> Result<(), sled_store::Error> {
         Ok(())
     }
 }
@@ -65,15 +67,15 @@ impl Store for Rows {
 pub struct FakeFiles(pub RwLock<BTreeMap<(NodeKey, String), Vec<u8>>>);
 
 impl FakeFiles {
-    fn properties(directory: bool, length: u64) -> Properties {
+    fn properties(directory: bool, length: u64) -> NodeFileProperties {
         let mode = if directory { 0o040_755 } else { 0o100_644 };
-        Properties { directory, length, modified: Timestamp(1_700_000_000_000), mode }
+        NodeFileProperties { directory, length, modified: Timestamp(1_700_000_000_000), mode }
     }
 }
 
 #[async_trait]
-impl NodeFiles for FakeFiles {
-    async fn stat(&self, node: NodeKey, path: &str) -> Result<Properties, Error> {
+impl NodeFileAccess for FakeFiles {
+    async fn stat(&self, node: NodeKey, path: &str) -> Result<NodeFileProperties, Error> {
         let files = self.0.read();
         if !files.keys().any(|(found, _)| *found == node) {
             return Err(Error::NodeUnavailable);
@@ -93,7 +95,7 @@ impl NodeFiles for FakeFiles {
         path: &str,
         start: u64,
         end: Option<u64>,
-    ) -> Result<Content, Error> {
+    ) -> Result<NodeFileContent, Error> {
         let properties = self.stat(node, path).await?;
         let length = properties.length;
         let end = end.unwrap_or(length).min(length);
@@ -104,16 +106,20 @@ impl NodeFiles for FakeFiles {
         let wanted = Bytes::from(bytes).slice(start as usize..end as usize);
         let length = wanted.len() as u64;
         let bytes = futures::stream::once(async { Ok(wanted) }).boxed();
-        Ok(Content { properties, start, length, bytes })
+        Ok(NodeFileContent { properties, start, length, bytes })
     }
 
-    async fn list(&self, node: NodeKey, listing: Listing) -> Result<(Vec<Entry>, bool), Error> {
+    async fn list(
+        &self,
+        node: NodeKey,
+        listing: NodeFileListRequest,
+    ) -> Result<(Vec<NodeFileEntry>, bool), Error> {
         if !self.stat(node, &listing.path).await?.directory {
             return Err(Error::NotFound);
         }
         let below = format!("{}/", listing.path);
         let files = self.0.read();
-        let mut found: BTreeMap<String, Properties> = BTreeMap::new();
+        let mut found: BTreeMap<String, NodeFileProperties> = BTreeMap::new();
         for ((owner, path), bytes) in files.iter() {
             let Some(name) = path.strip_prefix(&below).filter(|_| *owner == node) else { continue };
             let parts: Vec<&str> = name.split('/').collect();
@@ -127,8 +133,8 @@ impl NodeFiles for FakeFiles {
             .filter(|(name, _)| listing.recursive || !name.contains('/'))
             .filter(|(name, _)| name.starts_with(&listing.prefix))
             .filter(|(name, _)| listing.after.as_ref().is_none_or(|after| name > after))
-            .map(|(name, properties)| Entry { name, properties });
-        let page: Vec<Entry> = entries.by_ref().take(listing.max as usize).collect();
+            .map(|(name, properties)| NodeFileEntry { name, properties });
+        let page: Vec<NodeFileEntry> = entries.by_ref().take(listing.max as usize).collect();
         Ok((page, entries.next().is_some()))
     }
 
@@ -144,11 +150,11 @@ impl NodeFiles for FakeFiles {
         Ok(())
     }
 
-    async fn upload_logs(&self, _: NodeKey, _: Logs) -> Result<u32, Error> {
+    async fn upload_logs(&self, _: NodeKey, _: LogUploadRequest) -> Result<u32, Error> {
         Err(Error::NodeUnavailable)
     }
 
-    async fn login(&self, _: NodeKey, _: Login) -> Result<(), Error> {
+    async fn login(&self, _: NodeKey, _: LoginChange) -> Result<(), Error> {
         Err(Error::NodeUnavailable)
     }
 }
@@ -192,7 +198,7 @@ impl Answer {
 /// Checks a response against the schema.
 #[track_caller]
 pub fn conforms(model: &str, value: &Value) {
-    let complaints = check::complaints(schema(), model, value, true);
+    let complaints = check::find_violations(schema(), model, value, true);
     assert!(complaints.is_empty(), "{complaints:#?}\n{value:#}");
 }
 
@@ -228,7 +234,8 @@ impl Server {
 
     fn with_engine(engine: Engine) -> Server {
         let files = Arc::new(FakeFiles::default());
-        let mut api = BatchApi::new(engine.clone(), files.clone(), Arc::new(Metrics::default()));
+        let mut api =
+            BatchApi::new(engine.clone(), files.clone(), Arc::new(PrometheusMetrics::default()));
         api.clock = Arc::new(|| NOW);
         Server { engine, files, api }
     }

@@ -531,7 +531,7 @@ async fn checksums_of_bodies_and_ranges() {
 
 #[actix_rt::test]
 async fn structured_bodies_both_ways() {
-    use super::super::structured::{Decoder, Encoder, HEADER, LENGTH_HEADER, VALUE};
+    use super::super::structured_body::{Decoder, Encoder, HEADER, LENGTH_HEADER, VALUE};
     let rig = Rig::new();
     rig.create("cont").await;
     let content: Vec<u8> = (0..5_000_000_u32).map(|n| (n % 241) as u8).collect();

@@ -1,9 +1,9 @@
 //! An in-process test server, and a client with a separate implementation of signing.
 
 use super::super::{BlobApi, service};
-use crate::auth::bearer::{Bearer, Container};
-use crate::data::backend::{AccountAccess, Backend};
-use crate::data::storage::Storage;
+use crate::auth::bearer::{AllowedContainer, Bearer};
+use crate::chunks::backend::{AccountAccess, Backend};
+use crate::chunks::storage::FileStorage;
 use crate::engine::Unavailable;
 use actix_web::body::to_bytes;
 use actix_web::dev::ServiceResponse;
@@ -15,9 +15,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hmac::{Hmac, Mac};
 use lote_core::state::access::Rights;
-use lote_core::state::audit::Agent;
-use lote_core::state::blobs::{BlobAction, Blobs};
-use lote_core::state::{Batch, Reply, Stamp};
+use lote_core::state::audit::AuditActor;
+use lote_core::state::blobs::{BlobAction, BlobCatalog};
+use lote_core::state::{LogStamp, Reply, WriteBatch};
 use lote_shared::chunks::ChunkStore;
 use lote_types::model::{AccountId, JobKey, Producer, Timestamp};
 use parking_lot::Mutex;
@@ -30,7 +30,7 @@ pub const KEY: &[u8] = b"first key";
 
 /// A backend that keeps blob records without a log or a cluster.
 pub struct Local {
-    blobs: Mutex<Blobs>,
+    blobs: Mutex<BlobCatalog>,
     clock: Arc<AtomicU64>,
     /// Number of actions to refuse as if another client had just staged or appended a block.
     pub disturb: AtomicU64,
@@ -63,9 +63,10 @@ impl Backend for Local {
             "task" => Rights::Job(JobKey(1)),
             _ => return None,
         };
-        let container = |name: &str, read_only| Container { name: name.to_owned(), read_only };
+        let container =
+            |name: &str, read_only| AllowedContainer { name: name.to_owned(), read_only };
         let containers = vec![container("input", true), container("output", false)];
-        let agent = Agent::Token("ci".to_owned());
+        let agent = AuditActor::Token("ci".to_owned());
         Some(Bearer {
             account: AccountId(1),
             name: ACCOUNT.to_owned(),
@@ -81,7 +82,7 @@ impl Backend for Local {
         (number == 7).then_some(Rights::All)
     }
 
-    fn look(&self, look: &mut dyn FnMut(&Blobs)) {
+    fn look(&self, look: &mut dyn FnMut(&BlobCatalog)) {
         look(&self.blobs.lock());
     }
 
@@ -99,7 +100,7 @@ impl Backend for Local {
 
     async fn propose(&self, account: AccountId, action: BlobAction) -> Result<Reply, Unavailable> {
         let now = Timestamp(self.clock.load(Ordering::SeqCst));
-        let mut batch = Batch::default();
+        let mut batch = WriteBatch::default();
         let mut blobs = self.blobs.lock();
         if matches!(action, BlobAction::Put { composed: Some(_), .. } | BlobAction::Append { .. })
             && self
@@ -109,7 +110,7 @@ impl Backend for Local {
         {
             return Ok(Err(lote_core::state::RefusalCode::Fenced.into()));
         }
-        let reply = blobs.apply(Stamp { index: 1, now }, account, &action, &mut batch);
+        let reply = blobs.apply(LogStamp { index: 1, now }, account, &action, &mut batch);
         match self.unanswered.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1))
         {
             Ok(_) => Err(Unavailable::NoQuorum),
@@ -172,7 +173,7 @@ impl Rig {
         let chunks = ChunkStore::open(folder.path()).unwrap();
         let clock = Arc::new(AtomicU64::new(1_752_580_800_000));
         let local = Arc::new(Local {
-            blobs: Mutex::new(Blobs::default()),
+            blobs: Mutex::new(BlobCatalog::default()),
             clock: clock.clone(),
             disturb: AtomicU64::new(0),
             unanswered: AtomicU64::new(0),
@@ -180,7 +181,7 @@ impl Rig {
         });
         let reading = clock.clone();
         let now = move || Timestamp(reading.load(Ordering::SeqCst));
-        let api = BlobApi::new(Storage::new(local.clone(), chunks, now), ACCOUNT);
+        let api = BlobApi::new(FileStorage::new(local.clone(), chunks, now), ACCOUNT);
         Rig { api, local, clock, folder }
     }
 

@@ -1,23 +1,23 @@
 //! Describes the jobs that the cluster itself holds.
 
-use crate::restored::RELEASE;
+use crate::hold_after_restore::RELEASE_COMMAND;
 use lote_core::state::{Cluster, JobRecord};
 use lote_types::model::AccountId;
 use lote_types::spec::ClusterHold;
 
 /// How many jobs a sentence names.
-const NAMED_MAX: usize = 10;
+const LISTED_JOBS_MAX: usize = 10;
 
-/// Returns one sentence for each kind of hold, about the jobs of the accounts that the viewer
-/// `sees`.
-pub(super) fn sentences(cluster: &Cluster, sees: impl Fn(AccountId) -> bool) -> Vec<String> {
-    let held = cluster.jobs_held_by_cluster().filter(|job| sees(job.account));
+/// Returns one sentence for each kind of hold, about the jobs of the accounts that the viewer may
+/// see.
+pub(super) fn describe(cluster: &Cluster, is_visible: impl Fn(AccountId) -> bool) -> Vec<String> {
+    let held = cluster.jobs_held_by_cluster().filter(|job| is_visible(job.account));
     let (restored, failed): (Vec<_>, Vec<_>) = held.partition(|job| job.is_held_after_restore());
 
     let mut sentences = Vec::new();
     if !restored.is_empty() {
         sentences.push(format!(
-            "{} held since the restore, and may have run after the backup (`{RELEASE}`)",
+            "{} held since the restore, and may have run after the backup (`{RELEASE_COMMAND}`)",
             subject(&restored)
         ));
     }
@@ -44,11 +44,15 @@ fn prolog_failure(cluster: &Cluster, job: &JobRecord) -> Option<String> {
 
 /// `job 1 is`, or `jobs 1, 2 are`.
 fn subject(jobs: &[&JobRecord]) -> String {
-    let numbers =
-        jobs.iter().take(NAMED_MAX).map(|job| job.key.to_string()).collect::<Vec<_>>().join(", ");
+    let numbers = jobs
+        .iter()
+        .take(LISTED_JOBS_MAX)
+        .map(|job| job.key.to_string())
+        .collect::<Vec<_>>()
+        .join(", ");
     match jobs.len() {
         1 => format!("job {numbers} is"),
-        count if count <= NAMED_MAX => format!("jobs {numbers} are"),
-        count => format!("jobs {numbers} and {} more are", count - NAMED_MAX),
+        count if count <= LISTED_JOBS_MAX => format!("jobs {numbers} are"),
+        count => format!("jobs {numbers} and {} more are", count - LISTED_JOBS_MAX),
     }
 }

@@ -3,13 +3,13 @@
 use super::search;
 use crate::api::batch::access::{self, AccessProperties};
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{BatchApi, Caller, SignedJson};
+use crate::api::batch::{BatchApi, BatchCaller, SignedJson};
 use crate::api::native::refuse;
-use crate::auth::rights::{Right, Thing};
+use crate::auth::rights::{ResourceRef, Right};
 use actix_web::{HttpResponse, web};
 use futures::{StreamExt, stream};
-use lote_api::filter::{Cancellation, Cancelled, JobFilter};
-use lote_core::state::command::Condition;
+use lote_api::job_filter::{CancelRequest, CancelResponse, QueueFilter};
+use lote_core::state::command::Precondition;
 use lote_core::state::{Action, Cluster, JobRecord};
 use lote_types::model::{JobKey, JobState};
 use lote_types::spec::slurm::ELEMENT_NUMBERS;
@@ -17,14 +17,14 @@ use lote_types::spec::slurm::ELEMENT_NUMBERS;
 /// Maximum number of jobs for one request, so that the request ends within seconds.
 const JOBS_MAX: usize = 20_000;
 /// Number of commands proposed concurrently, so that they share one log write.
-const PROPOSALS_AT_ONCE: usize = 128;
+const CONCURRENT_PROPOSALS_MAX: usize = 128;
 const REASONS_MAX: usize = 20;
 /// Maximum number of tasks examined to distinguish an array from a job with named tasks.
-const LOOKED_AT_MAX: usize = 1_000;
+const EXAMINED_TASKS_MAX: usize = 1_000;
 
 pub(super) async fn cancel(
-    caller: Caller,
-    SignedJson(request): SignedJson<Cancellation>,
+    caller: BatchCaller,
+    SignedJson(request): SignedJson<CancelRequest>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
     match cancel_all(&caller, request, &api).await {
@@ -34,69 +34,76 @@ pub(super) async fn cancel(
 }
 
 async fn cancel_all(
-    caller: &Caller,
-    request: Cancellation,
+    caller: &BatchCaller,
+    request: CancelRequest,
     api: &BatchApi,
-) -> Result<Cancelled, Error> {
-    let Cancellation { filter, after } = request;
-    let filter = JobFilter { open: true, since: 0, ..filter };
+) -> Result<CancelResponse, Error> {
+    let CancelRequest { filter, after } = request;
+    let filter = QueueFilter { open: true, since: 0, ..filter };
     if filter
-        == (JobFilter { open: true, with_unowned: filter.with_unowned, ..JobFilter::default() })
+        == (QueueFilter { open: true, with_unowned: filter.with_unowned, ..QueueFilter::default() })
     {
-        let why = "The filter has no condition; name jobs, users, names, pools or states.";
-        return Err(Error::new(Code::InvalidRequestBody).because(why));
+        let message = "The filter has no condition; name jobs, users, names, pools or states.";
+        return Err(Error::new(Code::InvalidRequestBody).because(message));
     }
 
     api.engine.linearize().await?;
     // Refuse the number of a single array task: it would select the whole array and cancel the
     // other tasks too.
-    let is_of_task = |number: &&u64| {
+    let is_task_number = |number: &&u64| {
         ELEMENT_NUMBERS.contains(*number)
             && api
                 .engine
                 .read(|cluster| cluster.job_by_slurm_number(**number))
                 .is_some_and(|job| u64::from(job.0) != **number)
     };
-    if let Some(number) = filter.numbers.iter().find(is_of_task) {
+    if let Some(number) = filter.numbers.iter().find(is_task_number) {
         return Err(Error::new(Code::InvalidRequestBody)
             .because(format!("{number} is the number of a task; name its job, or end the task.")));
     }
 
     let (found, has_more) =
         search::find(&api.engine, caller, &filter, after.as_ref(), JOBS_MAX).await;
-    let mut answer =
-        Cancelled { next: found.last().filter(|_| has_more).cloned(), ..Cancelled::default() };
+    let mut summary = CancelResponse {
+        next: found.last().filter(|_| has_more).cloned(),
+        ..CancelResponse::default()
+    };
 
-    let calls = stream::iter(found).map(|place| cancel_one(caller, JobKey(place.job), api));
-    let mut outcomes = calls.buffered(PROPOSALS_AT_ONCE);
+    let cancellations =
+        stream::iter(found).map(|cursor| cancel_job(caller, JobKey(cursor.job), api));
+    let mut outcomes = cancellations.buffered(CONCURRENT_PROPOSALS_MAX);
     while let Some(outcome) = outcomes.next().await {
         match outcome? {
-            Outcome::Cancelled => answer.cancelled += 1,
-            Outcome::WasOver => {}
-            Outcome::Refused(error) => {
-                answer.refused += 1;
-                if answer.reasons.len() < REASONS_MAX {
+            JobCancelOutcome::Cancelled => summary.cancelled += 1,
+            JobCancelOutcome::AlreadyEnded => {}
+            JobCancelOutcome::Refused(error) => {
+                summary.refused += 1;
+                if summary.reasons.len() < REASONS_MAX {
                     let text = error.text();
                     let detail = text.strip_prefix(error.code.sentence()).unwrap_or(&text).trim();
                     let reason = if detail.is_empty() { text.as_str() } else { detail };
-                    answer.reasons.push(format!("{reason} ({})", error.code.as_str()));
+                    summary.reasons.push(format!("{reason} ({})", error.code.as_str()));
                 }
             }
         }
     }
 
-    Ok(answer)
+    Ok(summary)
 }
 
-enum Outcome {
+enum JobCancelOutcome {
     Cancelled,
-    WasOver,
+    AlreadyEnded,
     Refused(Error),
 }
 
 /// Cancels one job. Returns an error only if the cluster cannot accept commands.
-async fn cancel_one(caller: &Caller, key: JobKey, api: &BatchApi) -> Result<Outcome, Error> {
-    let judged = api.engine.read(|cluster| {
+async fn cancel_job(
+    caller: &BatchCaller,
+    key: JobKey,
+    api: &BatchApi,
+) -> Result<JobCancelOutcome, Error> {
+    let checked = api.engine.read(|cluster| {
         let job = cluster
             .job(key)
             .map(|job| cluster.current_run(job))
@@ -105,25 +112,29 @@ async fn cancel_one(caller: &Caller, key: JobKey, api: &BatchApi) -> Result<Outc
         let allowed = access::check(
             &caller.who(cluster),
             Right::Change,
-            Thing::Job(job.id.as_str()),
+            ResourceRef::Job(job.id.as_str()),
             &subject,
         );
         Some(allowed.map(|()| job.id.clone()))
     });
-    let job = match judged {
+    let job = match checked {
         Some(Ok(job)) => job,
-        Some(Err(error)) => return Ok(Outcome::Refused(error)),
-        None => return Ok(Outcome::WasOver),
+        Some(Err(error)) => return Ok(JobCancelOutcome::Refused(error)),
+        None => return Ok(JobCancelOutcome::AlreadyEnded),
     };
 
-    let action =
-        Action::JobTerminate { job, condition: Condition::default(), reason: None, force: false };
+    let action = Action::JobTerminate {
+        job,
+        condition: Precondition::default(),
+        reason: None,
+        force: false,
+    };
     Ok(match api.engine.propose(caller.account, action).await? {
-        Ok(_) => Outcome::Cancelled,
+        Ok(_) => JobCancelOutcome::Cancelled,
         Err(_) if !api.engine.read(|cluster| cluster.job(key).is_some_and(is_open)) => {
-            Outcome::WasOver
+            JobCancelOutcome::AlreadyEnded
         }
-        Err(refusal) => Outcome::Refused(refusal.into()),
+        Err(refusal) => JobCancelOutcome::Refused(refusal.into()),
     })
 }
 
@@ -138,8 +149,8 @@ fn is_queued(cluster: &Cluster, job: &JobRecord) -> bool {
     let has_named_tasks = || {
         cluster
             .tasks_of(job.key, None)
-            .take(LOOKED_AT_MAX)
-            .any(|task| super::number_of(task).is_none())
+            .take(EXAMINED_TASKS_MAX)
+            .any(|task| super::array_number(task).is_none())
     };
 
     let ended = counts.succeeded + counts.failed;

@@ -3,47 +3,47 @@
 //! An index lists unfinished jobs first, then ended jobs from the latest. A job that ends during a
 //! search therefore moves to a place that the search has yet to reach, and is not missed.
 
-use crate::api::batch::Caller;
-use crate::api::native::jobs::standing;
+use crate::api::batch::BatchCaller;
+use crate::api::native::jobs::job_status;
 use crate::engine::Engine;
-use lote_api::filter::{Cursor, JobFilter};
+use lote_api::job_filter::{JobCursor, QueueFilter};
 use lote_core::state;
-use lote_core::state::{Cluster, JobRecord, NOT_YET};
+use lote_core::state::{Cluster, JobRecord, NOT_ENDED};
 use lote_types::model::{JobId, JobKey, JobState, Timestamp};
 use std::ops::ControlFlow;
 
 /// Number of job numbers looked up per hold of the state's lock.
-const NUMBERS_AT_ONCE: usize = 1_000;
+const NUMBER_BATCH_SIZE: usize = 1_000;
 
-/// Returns the search positions of up to `most` jobs that follow `after`, and whether more jobs
+/// Returns the search positions of up to `limit` jobs that follow `after`, and whether more jobs
 /// follow.
 pub(super) async fn find(
     engine: &Engine,
-    caller: &Caller,
-    filter: &JobFilter,
-    after: Option<&Cursor>,
-    most: usize,
-) -> (Vec<Cursor>, bool) {
+    caller: &BatchCaller,
+    filter: &QueueFilter,
+    after: Option<&JobCursor>,
+    limit: usize,
+) -> (Vec<JobCursor>, bool) {
     let mut found = if filter.numbers.is_empty() && filter.ids.is_empty() {
-        by_index(engine, caller, filter, after, most + 1).await
+        find_by_index(engine, caller, filter, after, limit + 1).await
     } else {
-        by_list(engine, caller, filter, after, most + 1).await
+        find_listed(engine, caller, filter, after, limit + 1).await
     };
 
-    let has_more = found.len() > most;
-    found.truncate(most);
+    let has_more = found.len() > limit;
+    found.truncate(limit);
     (found, has_more)
 }
 
-async fn by_list(
+async fn find_listed(
     engine: &Engine,
-    caller: &Caller,
-    filter: &JobFilter,
-    after: Option<&Cursor>,
-    most: usize,
-) -> Vec<Cursor> {
+    caller: &BatchCaller,
+    filter: &QueueFilter,
+    after: Option<&JobCursor>,
+    limit: usize,
+) -> Vec<JobCursor> {
     let mut keys = Vec::new();
-    for numbers in filter.numbers.chunks(NUMBERS_AT_ONCE) {
+    for numbers in filter.numbers.chunks(NUMBER_BATCH_SIZE) {
         engine.read(|cluster| {
             keys.extend(
                 numbers.iter().filter_map(|number| Some(cluster.job_by_slurm_number(*number)?.0)),
@@ -61,30 +61,33 @@ async fn by_list(
     keys.dedup();
 
     let mut found = Vec::new();
-    let looking = engine.by_turns(|cluster, turn| {
-        while let Some(key) = keys.pop().filter(|_| found.len() < most) {
-            if cluster.job(JobKey(key)).is_some_and(|job| passes(cluster, caller, filter, job)) {
-                found.push(Cursor { job: key, ..Cursor::default() });
+    let scan = engine.read_in_batches(|cluster, budget| {
+        while let Some(key) = keys.pop().filter(|_| found.len() < limit) {
+            if cluster
+                .job(JobKey(key))
+                .is_some_and(|job| matches_filter(cluster, caller, filter, job))
+            {
+                found.push(JobCursor { job: key, ..JobCursor::default() });
             }
-            if turn.is_over() {
+            if budget.is_over() {
                 return ControlFlow::Continue(());
             }
         }
         ControlFlow::Break(())
     });
-    looking.await;
+    scan.await;
 
     found
 }
 
-async fn by_index(
+async fn find_by_index(
     engine: &Engine,
-    caller: &Caller,
-    filter: &JobFilter,
-    after: Option<&Cursor>,
-    most: usize,
-) -> Vec<Cursor> {
-    let since = if filter.open { NOT_YET } else { Timestamp(filter.since) };
+    caller: &BatchCaller,
+    filter: &QueueFilter,
+    after: Option<&JobCursor>,
+    limit: usize,
+) -> Vec<JobCursor> {
+    let since = if filter.open { NOT_ENDED } else { Timestamp(filter.since) };
     // A job counts as open until its results are copied to the submitter's folder.
     let since = engine.read(|cluster| {
         let waiting = cluster
@@ -100,32 +103,32 @@ async fn by_index(
         let mut before = after
             .filter(|after| after.index == index)
             .map(|after| (Timestamp(after.end), JobKey(after.job)));
-        let looking = engine.by_turns(|cluster, turn| {
+        let scan = engine.read_in_batches(|cluster, budget| {
             for (end, job) in cluster.jobs_in(caller.account, group, since, before) {
-                if found.len() == most {
+                if found.len() == limit {
                     break;
                 }
 
                 before = Some((end, job.key));
-                if passes(cluster, caller, filter, job) {
-                    found.push(Cursor { index, end: end.0, job: job.key.0, task: None });
+                if matches_filter(cluster, caller, filter, job) {
+                    found.push(JobCursor { index, end: end.0, job: job.key.0, task: None });
                 }
-                if turn.is_over() {
+                if budget.is_over() {
                     return ControlFlow::Continue(());
                 }
             }
             ControlFlow::Break(())
         });
-        looking.await;
+        scan.await;
     }
 
     found
 }
 
 /// The indexes that together hold all jobs of a filter.
-fn indexes(filter: &JobFilter) -> Vec<state::JobFilter<'_>> {
-    fn distinct(words: &[String]) -> impl Iterator<Item = &str> {
-        words.iter().map(String::as_str).collect::<std::collections::BTreeSet<_>>().into_iter()
+fn indexes(filter: &QueueFilter) -> Vec<state::JobFilter<'_>> {
+    fn distinct(names: &[String]) -> impl Iterator<Item = &str> {
+        names.iter().map(String::as_str).collect::<std::collections::BTreeSet<_>>().into_iter()
     }
 
     if !filter.names.is_empty() {
@@ -140,15 +143,20 @@ fn indexes(filter: &JobFilter) -> Vec<state::JobFilter<'_>> {
 
 /// Whether a job matches the filter. Uses only data that the caller may see, so a filter cannot
 /// reveal the name of another person's job.
-fn passes(cluster: &Cluster, caller: &Caller, filter: &JobFilter, job: &JobRecord) -> bool {
-    let is_of_user = || match cluster.owner(job.key) {
+fn matches_filter(
+    cluster: &Cluster,
+    caller: &BatchCaller,
+    filter: &QueueFilter,
+    job: &JobRecord,
+) -> bool {
+    let matches_user = || match cluster.owner(job.key) {
         Some(owner) => filter.users.iter().any(|user| user == owner),
         None if filter.with_unowned => true,
-        None => job.spec.slurm_order().is_some_and(|order| filter.users.contains(&order.user)),
+        None => job.spec.slurm_options().is_some_and(|order| filter.users.contains(&order.user)),
     };
-    let is_named = || {
-        let name = super::name_for(cluster, caller, job);
-        filter.names.iter().any(|wanted| wanted == name)
+    let matches_name = || {
+        let name = super::visible_name(cluster, caller, job);
+        filter.names.iter().any(|candidate| candidate == name)
     };
 
     let run = cluster.current_run(job);
@@ -159,7 +167,7 @@ fn passes(cluster: &Cluster, caller: &Caller, filter: &JobFilter, job: &JobRecor
             && !cluster.is_delivering(job.key, None))
         && (filter.pools.is_empty()
             || filter.pools.iter().any(|pool| pool == job.spec.pool.as_str()))
-        && (filter.users.is_empty() || is_of_user())
-        && (filter.names.is_empty() || is_named())
-        && (filter.states.is_empty() || filter.states.contains(&standing(cluster, job)))
+        && (filter.users.is_empty() || matches_user())
+        && (filter.names.is_empty() || matches_name())
+        && (filter.states.is_empty() || filter.states.contains(&job_status(cluster, job)))
 }

@@ -2,7 +2,7 @@
 
 use crate::api::batch::errors::Error;
 use crate::api::batch::requests::checks;
-use lote_api::submission::Store;
+use lote_api::submission::ResultUpload;
 use lote_types::model::{
     ContainerDestination, OutputFile, ResourceFile, ResourceSource, UploadCondition,
 };
@@ -14,8 +14,8 @@ const INPUT_MODE: u32 = 0o755;
 
 /// Builds a task's resource file from `CONTAINER` or `CONTAINER/PREFIX`. The files keep their
 /// names.
-pub fn input(from: &str) -> Result<ResourceFile, Error> {
-    let (container, prefix) = from.split_once('/').unwrap_or((from, ""));
+pub fn input_file(location: &str) -> Result<ResourceFile, Error> {
+    let (container, prefix) = location.split_once('/').unwrap_or((location, ""));
     checks::required_text("resourceFiles", "autoStorageContainerName", container)?;
 
     let source =
@@ -23,19 +23,24 @@ pub fn input(from: &str) -> Result<ResourceFile, Error> {
     Ok(ResourceFile { source, file_path: String::new(), file_mode: INPUT_MODE })
 }
 
-/// The inverse of [`input`]; `None` if the file has another form.
-pub fn input_of(file: &ResourceFile) -> Option<String> {
+/// The inverse of [`input_file`]; `None` if the file has another form.
+pub fn input_location(file: &ResourceFile) -> Option<String> {
     let ResourceSource::AutoStorage { container, prefix } = &file.source else { return None };
-    let from = if prefix.is_empty() { container.clone() } else { format!("{container}/{prefix}") };
-    (input(&from).ok()? == *file).then_some(from)
+    let location =
+        if prefix.is_empty() { container.clone() } else { format!("{container}/{prefix}") };
+    (input_file(&location).ok()? == *file).then_some(location)
 }
 
 /// Builds the files that each task stores when it ends, below the ids of the job and the task.
-pub(super) fn outputs(store: &Store, job: &str) -> Result<Vec<OutputFile>, Error> {
-    store.patterns.iter().map(|pattern| output(&store.url, pattern, job, PLACEHOLDER)).collect()
+pub(super) fn output_files(store: &ResultUpload, job: &str) -> Result<Vec<OutputFile>, Error> {
+    store
+        .patterns
+        .iter()
+        .map(|pattern| output_file(&store.url, pattern, job, PLACEHOLDER))
+        .collect()
 }
 
-fn output(url: &str, pattern: &str, job: &str, task: &str) -> Result<OutputFile, Error> {
+fn output_file(url: &str, pattern: &str, job: &str, task: &str) -> Result<OutputFile, Error> {
     checks::required_text("outputFiles", "filePattern", pattern)?;
     checks::required_text("outputFiles", "containerUrl", url)?;
 
@@ -52,8 +57,8 @@ fn output(url: &str, pattern: &str, job: &str, task: &str) -> Result<OutputFile,
 }
 
 /// The container of a file that `--store` gave to this task; `None` if the file has another form.
-pub fn store_container_of<'a>(file: &'a OutputFile, job: &str, task: &str) -> Option<&'a str> {
-    if output(&file.destination.url, &file.pattern, job, task).ok()? != *file {
+pub fn store_container<'a>(file: &'a OutputFile, job: &str, task: &str) -> Option<&'a str> {
+    if output_file(&file.destination.url, &file.pattern, job, task).ok()? != *file {
         return None;
     }
 
@@ -68,15 +73,18 @@ mod tests {
     #[test]
     fn files_are_read_back_as_they_were_submitted() {
         for from in ["scenes", "scenes/shot-12/", "scenes/{}"] {
-            assert_eq!(input_of(&input(from).unwrap()).as_deref(), Some(from));
+            assert_eq!(input_location(&input_file(from).unwrap()).as_deref(), Some(from));
         }
         assert_eq!(
-            input_of(&ResourceFile { file_path: "x".to_owned(), ..input("scenes").unwrap() }),
+            input_location(&ResourceFile {
+                file_path: "x".to_owned(),
+                ..input_file("scenes").unwrap()
+            }),
             None
         );
 
-        let file = output("http://h/a/frames?sig=x", "out/*.png", "job", "7").unwrap();
-        assert_eq!(store_container_of(&file, "job", "7"), Some("frames"));
-        assert_eq!(store_container_of(&file, "job", "8"), None);
+        let file = output_file("http://h/a/frames?sig=x", "out/*.png", "job", "7").unwrap();
+        assert_eq!(store_container(&file, "job", "7"), Some("frames"));
+        assert_eq!(store_container(&file, "job", "8"), None);
     }
 }

@@ -5,9 +5,9 @@
 
 use crate::api::batch::access::AccessProperties;
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{BatchApi, Caller, lookup};
+use crate::api::batch::{BatchApi, BatchCaller, lookup};
 use crate::api::native::refuse;
-use crate::api::retries::{self, RunKind};
+use crate::api::retries::{self, RerunKind};
 use actix_web::{HttpResponse, web};
 use lote_api::submission::NextRun;
 use lote_core::state::{Cluster, ClusterVersion, JobRecord};
@@ -15,19 +15,23 @@ use lote_types::model::JobState;
 use lote_types::spec::JobSpec;
 
 /// The properties that later runs inherit from the job's first run.
-const INHERITED: [&str; 2] = ["share", "keep"];
+const INHERITED_PROPERTIES: [&str; 2] = ["share", "keep"];
 
-fn refusal(job: &str, why: &str) -> Error {
+fn cannot_resume(job: &str, reason: &str) -> Error {
     Error::new(Code::OperationInvalidForCurrentState)
-        .because(format!("The job `{job}` cannot be resumed: {why}."))
+        .because(format!("The job `{job}` cannot be resumed: {reason}."))
 }
 
 /// Finds the job, if the caller may resume it.
-fn resumable<'a>(cluster: &'a Cluster, caller: &Caller, id: &str) -> Result<&'a JobRecord, Error> {
+fn find_resumable<'a>(
+    cluster: &'a Cluster,
+    caller: &BatchCaller,
+    id: &str,
+) -> Result<&'a JobRecord, Error> {
     let job =
         cluster.job(lookup::job_key(cluster, caller.account, id)?).ok_or(Code::JobNotFound)?;
 
-    let why = if job.state == JobState::Deleting {
+    let reason = if job.state == JobState::Deleting {
         return Err(Code::JobBeingDeleted.into());
     } else if cluster.version() < ClusterVersion::V11 {
         "the cluster has to be upgraded first (`lote upgrade status`)"
@@ -44,25 +48,28 @@ fn resumable<'a>(cluster: &'a Cluster, caller: &Caller, id: &str) -> Result<&'a 
         return Ok(job);
     };
 
-    Err(refusal(id, why))
+    Err(cannot_resume(id, reason))
 }
 
 pub(super) async fn next_run(
-    caller: Caller,
+    caller: BatchCaller,
     id: web::Path<String>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
     let next = async {
         api.engine.linearize().await?;
         api.engine.read(|cluster| {
-            let job = resumable(cluster, &caller, &id)?;
+            let job = find_resumable(cluster, &caller, &id)?;
             let is_growing =
                 |run: &JobRecord| run.spec.is_partial || cluster.array_left(run.key) > 0;
             if cluster.runs(job.key).any(|run| run.takes_tasks().is_ok() && is_growing(run)) {
-                return Err(refusal(&id, "its tasks are still being added; try again in a moment"));
+                return Err(cannot_resume(
+                    &id,
+                    "its tasks are still being added; try again in a moment",
+                ));
             }
 
-            Ok(NextRun { id: retries::free_id(cluster, job, RunKind::Resume)?.to_string() })
+            Ok(NextRun { id: retries::next_run_id(cluster, job, RerunKind::Resume)?.to_string() })
         })
     };
 
@@ -75,16 +82,16 @@ pub(super) async fn next_run(
 /// Makes `run` a part of the job `id`, and returns that job.
 pub(super) fn attach(
     cluster: &Cluster,
-    caller: &Caller,
+    caller: &BatchCaller,
     id: &str,
     run: &mut JobSpec,
 ) -> Result<JobRecord, Error> {
-    let job = resumable(cluster, caller, id)?;
-    for name in INHERITED {
+    let job = find_resumable(cluster, caller, id)?;
+    for name in INHERITED_PROPERTIES {
         if job.spec.others.get(name) == Some(true) {
             run.others.set(name, true.into());
         } else if run.others.get(name) == Some(true) {
-            return Err(refusal(
+            return Err(cannot_resume(
                 id,
                 &format!(
                     "--{name} holds for the whole job; run `lote job set {id} --{name} true` first"

@@ -3,28 +3,28 @@
 //! The submission's task becomes the manager task of each job, because that is the only task which
 //! a schedule stores.
 
-use super::template::{self, span};
+use super::template::{self, span_from_secs};
 use super::{check_image, check_key, effective_person, propose_once, specs, versions, warnings};
+use crate::actors::job_retention::files_container;
 use crate::api::batch::access::{self, AccessProperties};
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::requests::checks;
 use crate::api::batch::requests::schedule::PLACEHOLDER_ID;
-use crate::api::batch::{BatchApi, Caller, SignedJson};
-use crate::api::native::people::{self, VouchedRequest};
+use crate::api::batch::{BatchApi, BatchCaller, SignedJson};
 use crate::api::native::refuse;
-use crate::auth::rights::{Right, Thing, Who};
-use crate::pools::old_jobs::files_in;
+use crate::api::native::vouched_tasks::{self, VouchedRequest};
+use crate::auth::rights::{Principal, ResourceRef, Right};
 use actix_web::{HttpResponse, web};
-use lote_api::schedule::{ScheduleReceipt, ScheduleSubmission, ScheduleTimes, UnfitOption};
+use lote_api::schedule::{ScheduleReceipt, ScheduleSubmission, ScheduleTimes, UnschedulableOption};
 use lote_api::submission::{Notification, Submission};
-use lote_core::state::command::ScheduleChange;
-use lote_core::state::{Action, Cluster, ClusterVersion, Condition, ScheduleRecord};
+use lote_core::state::command::ScheduleOperation;
+use lote_core::state::{Action, Cluster, ClusterVersion, Precondition, ScheduleRecord};
 use lote_types::model::{AccountId, IfCutOff, Person, Recurrence, ScheduleId, Timestamp};
 use lote_types::spec::{JobSpec, ManagerTask, SchedulePatch, ScheduleSpec};
 use serde_json::Value;
 
 pub(super) async fn post(
-    caller: Caller,
+    caller: BatchCaller,
     SignedJson(body): SignedJson<Value>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
@@ -43,7 +43,7 @@ pub(super) async fn post(
 /// the jobs run as that user.
 pub async fn submit(
     api: &BatchApi,
-    caller: &Caller,
+    caller: &BatchCaller,
     request: &ScheduleSubmission,
     person: Option<&Person>,
 ) -> Result<ScheduleReceipt, Error> {
@@ -53,10 +53,10 @@ pub async fn submit(
 
     // Catch up with the leader to see the latest schedules and limits.
     api.engine.linearize().await?;
-    let who = api.engine.read(|cluster| caller.who(cluster));
+    let principal = api.engine.read(|cluster| caller.who(cluster));
     let version = api.engine.version();
     let person = effective_person(&request.job, person, version);
-    let mut job = job_spec(&request.job, &who, person)?;
+    let mut job = job_spec(&request.job, &principal, person)?;
     job.faults.tries_other_hosts = version >= ClusterVersion::V12;
 
     let mut receipt = ScheduleReceipt::default();
@@ -64,12 +64,13 @@ pub async fn submit(
         // Only a warning, because the option may come from a variable that the user sets for all
         // jobs.
         Some(_) if version < ClusterVersion::V12 => {
-            let why = "--notify is ignored, because the cluster is not upgraded yet (`lote \
+            let warning = "--notify is ignored, because the cluster is not upgraded yet (`lote \
                        upgrade status`)";
-            receipt.warnings.push(why.to_owned());
+            receipt.warnings.push(warning.to_owned());
         }
-        Some(wanted) => {
-            job.notification = Some(Box::new(notification(request, wanted, &who, person)?))
+        Some(notify) => {
+            job.notification =
+                Some(Box::new(notification_spec(request, notify, &principal, person)?))
         }
         None => {}
     }
@@ -78,36 +79,36 @@ pub async fn submit(
         versions::convert_scheduled_job(&request.job, &mut job, version)?;
     }
 
-    let existing = api.engine.read(|cluster| find(cluster, caller.account, &id).cloned());
+    let existing = api.engine.read(|cluster| find_schedule(cluster, caller.account, &id).cloned());
     let replaced = if request.replaces { existing } else { None };
     match &replaced {
-        Some(old) => inherit_owner(api, &who, person, old, &mut job)?,
-        None => access::take(&who, &mut job)?,
+        Some(old) => inherit_owner(api, &principal, person, old, &mut job)?,
+        None => access::authorize_new_job(&principal, &mut job)?,
     }
 
     api.engine.read(|cluster| {
         // The state checks a job's request when the job is added, but not when a schedule creates
         // the job.
         job.request =
-            job.request.as_deref().map(|demand| cluster.read_request(demand)).transpose()?;
+            job.request.as_deref().map(|resources| cluster.read_request(resources)).transpose()?;
         check_image(cluster, caller.account, &request.job, &job)
     })?;
 
     let action = if replaced.is_some() {
         let patch = SchedulePatch { recurrence: Some(recurrence), job: Some(job), metadata: None };
-        let change = ScheduleChange::Patch(Box::new(patch));
-        Action::ScheduleChange { schedule: id.clone(), condition: Condition::default(), change }
+        let change = ScheduleOperation::Patch(Box::new(patch));
+        Action::ScheduleChange { schedule: id.clone(), condition: Precondition::default(), change }
     } else {
         Action::ScheduleAdd { spec: Box::new(ScheduleSpec::new(id.clone(), recurrence, job)) }
     };
 
-    let key = format!("schedule {id} {:?} {who:?} {}", caller.account, request.job.key);
+    let key = format!("schedule {id} {:?} {principal:?} {}", caller.account, request.job.key);
     propose_once(api, caller.account, key, action).await?;
 
     if let Some(old) = replaced {
-        receipt.replaced_files = files_in(&old.spec.job.metadata).map(str::to_owned);
+        receipt.replaced_files = files_container(&old.spec.job.metadata).map(str::to_owned);
     } else if let Some((first, _)) =
-        api.engine.read(|cluster| find(cluster, caller.account, &id)?.latest.clone())
+        api.engine.read(|cluster| find_schedule(cluster, caller.account, &id)?.latest.clone())
     {
         receipt.warnings.extend(api.engine.read(|cluster| warnings(cluster, first)));
     }
@@ -115,7 +116,7 @@ pub async fn submit(
     Ok(receipt)
 }
 
-fn find<'a>(
+fn find_schedule<'a>(
     cluster: &'a Cluster,
     account: AccountId,
     id: &ScheduleId,
@@ -127,22 +128,26 @@ fn recurrence(times: ScheduleTimes) -> Result<Recurrence, Error> {
     let recurrence = Recurrence {
         not_before: times.start_after.map(|at| at.min(Timestamp::MAX)),
         not_after: times.end.map(|at| at.min(Timestamp::MAX)),
-        start_window: times.window_s.map(span),
-        interval: times.every_s.map(span),
+        start_window: times.window_s.map(span_from_secs),
+        interval: times.every_s.map(span_from_secs),
     };
     checks::recurrence("schedule", recurrence)
 }
 
 /// Builds the spec from which the schedule creates its jobs.
-fn job_spec(submission: &Submission, who: &Who, person: Option<&Person>) -> Result<JobSpec, Error> {
-    if let Some(option) = UnfitOption::of(submission) {
+fn job_spec(
+    submission: &Submission,
+    principal: &Principal,
+    person: Option<&Person>,
+) -> Result<JobSpec, Error> {
+    if let Some(option) = UnschedulableOption::find_in(submission) {
         return Err(Error::new(Code::InvalidPropertyValue).because(option.to_string()));
     }
 
     let submission = Submission { id: PLACEHOLDER_ID.to_owned(), ..submission.clone() };
-    let (mut job, mut task) = template::build(&submission, who, person)?;
+    let (mut job, mut task) = template::build(&submission, principal, person)?;
     task.spec.fill_outputs();
-    specs::conversion(&submission)(&mut task.spec);
+    specs::spec_converter(&submission)(&mut task.spec);
 
     // The pool's rule does not apply: a schedule never runs two copies of its command, unless its
     // user has accepted that.
@@ -163,10 +168,10 @@ fn job_spec(submission: &Submission, who: &Who, person: Option<&Person>) -> Resu
 }
 
 /// Builds the template of the jobs that report the end of the schedule's jobs.
-fn notification(
+fn notification_spec(
     request: &ScheduleSubmission,
-    wanted: &Notification,
-    who: &Who,
+    notification: &Notification,
+    principal: &Principal,
     person: Option<&Person>,
 ) -> Result<JobSpec, Error> {
     if ScheduleId::new(&Notification::id(&request.id)).is_err() {
@@ -177,13 +182,13 @@ fn notification(
         ));
     }
 
-    let mut own = specs::notification_submission(&request.job, wanted);
-    own.environment.extend(wanted.environment.iter().cloned());
-    if own.process.folder.is_some() {
-        own.hosts.clone_from(&request.job.hosts);
+    let mut submission = specs::notification_submission(&request.job, notification);
+    submission.environment.extend(notification.environment.iter().cloned());
+    if submission.process.folder.is_some() {
+        submission.hosts.clone_from(&request.job.hosts);
     }
 
-    let mut job = job_spec(&own, who, person)?;
+    let mut job = job_spec(&submission, principal, person)?;
     job.faults.tries_other_hosts = true;
     Ok(job)
 }
@@ -192,13 +197,13 @@ fn notification(
 /// owner.
 fn inherit_owner(
     api: &BatchApi,
-    who: &Who,
+    principal: &Principal,
     person: Option<&Person>,
     old: &ScheduleRecord,
     job: &mut JobSpec,
 ) -> Result<(), Error> {
     let subject = AccessProperties::of(&old.spec.job);
-    access::check(who, Right::Change, Thing::Schedule(old.id.as_str()), &subject)?;
-    people::check_same_person(api, &subject, person)?;
-    access::keep_owner(who, &subject, job)
+    access::check(principal, Right::Change, ResourceRef::Schedule(old.id.as_str()), &subject)?;
+    vouched_tasks::check_same_person(api, &subject, person)?;
+    access::keep_owner(principal, &subject, job)
 }

@@ -3,40 +3,40 @@
 use super::template;
 use crate::api::batch::access;
 use crate::api::batch::errors::Error;
-use crate::auth::rights::Who;
-use lote_api::submission::{Notification, SINGLE_TASKS_MAX, Submission, Tasks};
+use crate::auth::rights::Principal;
+use lote_api::submission::{Notification, SINGLE_TASKS_MAX, Submission, SubmissionTasks};
 use lote_core::state::Cluster;
-use lote_core::state::command::{FirstTasks, SteppedRange, TaskAdd, TaskArray, WholeJob};
+use lote_core::state::command::{FirstTasks, JobWithTasks, SteppedRange, TaskAdd, TaskArray};
 use lote_types::model::{
     AccountId, AllTasksAction, EnvironmentSetting, FaultRules, IfCutOff, JobEnd, JobId,
     MetadataItem, NOTIFY_METADATA, OutputTo, Person, ResourceSource, TaskId,
 };
+use lote_types::parse::lists::{SweepEntry, fill_plain};
+use lote_types::parse::numbers::NumberRange;
+use lote_types::parse::shell;
 use lote_types::protocol::folder::FOLDER_PROTOCOL;
 use lote_types::protocol::results::RESULTS_PROTOCOL;
-use lote_types::spec::folder::{Awaited, Snapshot};
-use lote_types::spec::process::Process;
-use lote_types::spec::slurm::Order;
-use lote_types::spec::slurm::mail::Event;
+use lote_types::spec::process::ProcessSettings;
+use lote_types::spec::slurm::SlurmJobOptions;
+use lote_types::spec::slurm::mail::MailEvent;
+use lote_types::spec::snapshot::{AwaitedResults, Snapshot};
 use lote_types::spec::{JobSpec, TaskSpec};
-use lote_types::typed::lists::{Entry, fill_plain};
-use lote_types::typed::numbers::Range;
-use lote_types::typed::shell;
 use lote_types::versions::process::to_shell_line;
 
 /// The environment variable that gives a task its array index.
-pub const INDEX: &str = "LOTE_ARRAY_INDEX";
+pub const ARRAY_INDEX_VARIABLE: &str = "LOTE_ARRAY_INDEX";
 /// The environment variable that gives a task its input line.
-pub const ENTRY: &str = "LOTE_ENTRY";
+pub const ENTRY_VARIABLE: &str = "LOTE_ENTRY";
 /// Maximum length of a task's name, in characters.
-const NAME_MAX: usize = 1_000;
+const NAME_CHARS_MAX: usize = 1_000;
 /// Maximum length of a task's id.
-const WIDTH_MAX: usize = 64;
+const ID_WIDTH_MAX: usize = 64;
 /// Number of retries of a notification, because the receiving service may be briefly unavailable.
 const NOTIFICATION_RETRIES: i32 = 5;
 
 /// The specs of one submission.
 #[derive(Debug, Clone)]
-pub struct Specs<'a> {
+pub struct SubmissionSpecs<'a> {
     pub submission: &'a Submission,
     pub job: JobSpec,
     /// The job's dependencies in the format of earlier releases; used only below cluster
@@ -44,32 +44,34 @@ pub struct Specs<'a> {
     pub after: Vec<(JobId, JobEnd)>,
     /// The template of all tasks.
     pub task: TaskAdd,
-    pub notification: Option<WholeJob>,
+    pub notification: Option<JobWithTasks>,
     /// Converts a task's spec to the stored format of the current cluster version.
     pub convert: fn(&mut TaskSpec),
 }
 
-impl<'a> Specs<'a> {
+impl<'a> SubmissionSpecs<'a> {
     /// Builds the specs. `person` is the user whose identity a worker has confirmed.
-    pub fn of(
+    pub fn new(
         submission: &'a Submission,
-        who: &Who,
+        principal: &Principal,
         person: Option<&Person>,
-    ) -> Result<Specs<'a>, Error> {
+    ) -> Result<SubmissionSpecs<'a>, Error> {
         check_tasks(submission)?;
-        let (job, task) = owned_job(submission, who, person)?;
+        let (job, task) = owned_job(submission, principal, person)?;
         let notification = match &submission.notification {
-            Some(wanted) => Some(notification_job(submission, wanted, &job.id, who, person)?),
+            Some(requested) => {
+                Some(notification_job(submission, requested, &job.id, principal, person)?)
+            }
             None => None,
         };
 
-        Ok(Specs {
+        Ok(SubmissionSpecs {
             submission,
             job,
             after: Vec::new(),
             task,
             notification,
-            convert: conversion(submission),
+            convert: spec_converter(submission),
         })
     }
 
@@ -88,9 +90,9 @@ impl<'a> Specs<'a> {
 
         if let Some(notification) = &mut self.notification {
             let needs_results =
-                self.submission.notification.as_ref().is_some_and(|wanted| !wanted.is_mail);
+                self.submission.notification.as_ref().is_some_and(|requested| !requested.is_mail);
             let after = needs_results
-                .then(|| Awaited { job: self.job.id.clone(), is_each: false })
+                .then(|| AwaitedResults { job: self.job.id.clone(), is_each: false })
                 .into_iter()
                 .collect();
             notification.spec.snapshot =
@@ -138,17 +140,17 @@ impl<'a> Specs<'a> {
         account: AccountId,
         id: &JobId,
     ) -> bool {
-        let wanted = self.notification.as_ref().map(|job| &job.spec);
+        let expected = self.notification.as_ref().map(|job| &job.spec);
         let found = cluster.job_by_id(account, id).map(|job| &job.spec);
-        wanted.zip(found).is_some_and(|(wanted, found)| {
-            wanted.metadata == found.metadata && wanted.others == found.others
+        expected.zip(found).is_some_and(|(expected, found)| {
+            expected.metadata == found.metadata && expected.others == found.others
         })
     }
 
-    fn ranges(&self) -> impl Iterator<Item = Range> + use<'a> {
-        let ranges: &[Range] = match &self.submission.tasks {
-            Tasks::Numbers { ranges, .. } => ranges,
-            Tasks::One | Tasks::List { .. } => &[],
+    fn ranges(&self) -> impl Iterator<Item = NumberRange> + use<'a> {
+        let ranges: &[NumberRange] = match &self.submission.tasks {
+            SubmissionTasks::Numbers { ranges, .. } => ranges,
+            SubmissionTasks::One | SubmissionTasks::List { .. } => &[],
         };
         ranges.iter().copied()
     }
@@ -156,11 +158,11 @@ impl<'a> Specs<'a> {
     /// The task ranges that are stored as arrays, with one spec each.
     pub fn arrays(&self) -> impl Iterator<Item = TaskArray> {
         self.ranges().filter(|range| self.submission.is_array(*range)).map(|range| {
-            let small = |number: u64| u32::try_from(number).unwrap_or(u32::MAX);
+            let to_u32 = |number: u64| u32::try_from(number).unwrap_or(u32::MAX);
             let numbers = SteppedRange {
-                first: small(range.first),
-                step: small(range.step),
-                count: small(range.count()),
+                first: to_u32(range.first),
+                step: to_u32(range.step),
+                count: to_u32(range.count()),
             };
 
             let mut task = self.task.clone();
@@ -171,54 +173,57 @@ impl<'a> Specs<'a> {
 
     /// The tasks that are not part of a task array.
     pub fn singles(&self) -> Box<dyn Iterator<Item = TaskAdd> + '_> {
-        self.singles_and(false)
+        self.single_tasks(false)
     }
 
     /// As `singles`; `with_arrays` also expands the arrays into single tasks.
-    pub(super) fn singles_and(&self, with_arrays: bool) -> Box<dyn Iterator<Item = TaskAdd> + '_> {
+    pub(super) fn single_tasks(&self, with_arrays: bool) -> Box<dyn Iterator<Item = TaskAdd> + '_> {
         let command = &self.submission.command;
         match &self.submission.tasks {
-            Tasks::One => Box::new(std::iter::once(self.one("1", command, None, None))),
-            Tasks::List { first, entries } => {
-                Box::new(entries.iter().enumerate().map(move |(at, entry)| {
-                    let chosen =
-                        self.submission.resumes.as_ref().and_then(|resume| resume.ids.get(at));
-                    let number = chosen.copied().unwrap_or(first + at as u64);
-                    let mut task = self.one(
+            SubmissionTasks::One => {
+                Box::new(std::iter::once(self.build_task("1", command, None, None)))
+            }
+            SubmissionTasks::List { first, entries } => {
+                Box::new(entries.iter().enumerate().map(move |(index, entry)| {
+                    let resumed_id =
+                        self.submission.resumes.as_ref().and_then(|resume| resume.ids.get(index));
+                    let number = resumed_id.copied().unwrap_or(first + index as u64);
+                    let mut task = self.build_task(
                         &number.to_string(),
                         &entry.command,
-                        Some((ENTRY, &entry.name)),
+                        Some((ENTRY_VARIABLE, &entry.name)),
                         entry.output.as_deref(),
                     );
-                    task.spec.display_name = Some(entry.name.chars().take(NAME_MAX).collect());
+                    task.spec.display_name =
+                        Some(entry.name.chars().take(NAME_CHARS_MAX).collect());
                     task
                 }))
             }
-            Tasks::Numbers { width, .. } => {
+            SubmissionTasks::Numbers { width, .. } => {
                 let ranges = self
                     .ranges()
                     .filter(move |range| with_arrays || !self.submission.is_array(*range));
-                Box::new(ranges.flat_map(Range::numbers).map(move |number| {
+                Box::new(ranges.flat_map(NumberRange::numbers).map(move |number| {
                     let id = format!("{number:0width$}");
                     // Leave a Slurm script's arguments unchanged: the script reads its task number
                     // from a variable.
-                    let words = if self.task.spec.is_of_slurm() {
+                    let arguments = if self.task.spec.is_of_slurm() {
                         command.clone()
                     } else {
                         command.iter().map(|word| fill_plain(word, &id)).collect()
                     };
-                    self.one(&id, &words, Some((INDEX, &id)), None)
+                    self.build_task(&id, &arguments, Some((ARRAY_INDEX_VARIABLE, &id)), None)
                 }))
             }
         }
     }
 
-    /// Builds one task. `own` is the variable that holds the task's own number or input line.
-    fn one(
+    /// Builds one task. `variable` holds the task's own number or input line.
+    fn build_task(
         &self,
         id: &str,
         command: &[String],
-        own: Option<(&str, &str)>,
+        variable: Option<(&str, &str)>,
         output: Option<&OutputTo>,
     ) -> TaskAdd {
         let mut task = self.task.clone();
@@ -232,7 +237,7 @@ impl<'a> Specs<'a> {
         }
         spec.fill_outputs();
 
-        if let Some((name, value)) = own {
+        if let Some((name, value)) = variable {
             spec.environment
                 .push(EnvironmentSetting { name: name.to_owned(), value: value.to_owned() });
             for file in &mut spec.resource_files {
@@ -248,16 +253,16 @@ impl<'a> Specs<'a> {
 }
 
 fn check_tasks(submission: &Submission) -> Result<(), Error> {
-    let refuse = |why: &str| Err(Error::property("tasks", "", why));
-    let is_number = |number: u64| i32::try_from(number).is_ok();
+    let refuse = |reason: &str| Err(Error::property("tasks", "", reason));
+    let is_valid_id = |number: u64| i32::try_from(number).is_ok();
 
     let singles = match &submission.tasks {
-        Tasks::One => 1,
-        Tasks::Numbers { ranges, width } => {
-            let is_range = |range: &Range| {
-                range.step > 0 && range.first <= range.last && is_number(range.last)
+        SubmissionTasks::One => 1,
+        SubmissionTasks::Numbers { ranges, width } => {
+            let is_valid_range = |range: &NumberRange| {
+                range.step > 0 && range.first <= range.last && is_valid_id(range.last)
             };
-            if *width > WIDTH_MAX || !ranges.iter().all(is_range) {
+            if *width > ID_WIDTH_MAX || !ranges.iter().all(is_valid_range) {
                 return refuse(
                     "a range must rise in steps of at least 1 to at most 2147483647, with at most \
                      64 digits",
@@ -270,21 +275,21 @@ fn check_tasks(submission: &Submission) -> Result<(), Error> {
                 .map(|range| range.count())
                 .sum()
         }
-        Tasks::List { first, entries } => {
-            let mut words =
+        SubmissionTasks::List { first, entries } => {
+            let mut texts =
                 entries.iter().flat_map(|entry| entry.command.iter().chain([&entry.name]));
-            if words.any(|word| word.contains('\0'))
+            if texts.any(|word| word.contains('\0'))
                 || entries.iter().any(|entry| entry.command.is_empty())
             {
                 return refuse("each entry of a list needs a command, without NUL characters");
             }
-            if !is_number(*first) {
+            if !is_valid_id(*first) {
                 return refuse("the ids of a list must begin at 2147483647 at most");
             }
 
-            let fit =
-                |ids: &[u64]| ids.len() == entries.len() && ids.iter().copied().all(is_number);
-            if submission.resumes.as_ref().is_some_and(|resume| !fit(&resume.ids)) {
+            let are_valid_ids =
+                |ids: &[u64]| ids.len() == entries.len() && ids.iter().copied().all(is_valid_id);
+            if submission.resumes.as_ref().is_some_and(|resume| !are_valid_ids(&resume.ids)) {
                 return refuse("each entry of a resumed list needs an id of at most 2147483647");
             }
 
@@ -304,7 +309,7 @@ fn check_tasks(submission: &Submission) -> Result<(), Error> {
 
 /// Checks the entries' own output files. They only replace files of the job, so the job's other
 /// checks cover them.
-fn check_outputs(submission: &Submission, entries: &[Entry]) -> Result<(), Error> {
+fn check_outputs(submission: &Submission, entries: &[SweepEntry]) -> Result<(), Error> {
     for output in entries.iter().filter_map(|entry| entry.output.as_deref()) {
         if !submission.has_output_per_entry || submission.process.output.is_none() {
             return Err(Error::property(
@@ -314,8 +319,9 @@ fn check_outputs(submission: &Submission, entries: &[Entry]) -> Result<(), Error
             ));
         }
 
-        let process = Process { output: Some(output.clone()), ..Process::default() };
-        process.check().map_err(|why| Error::property("tasks", "", why))?;
+        let process =
+            ProcessSettings { output: Some(output.clone()), ..ProcessSettings::default() };
+        process.check().map_err(|reason| Error::property("tasks", "", reason))?;
     }
     Ok(())
 }
@@ -323,63 +329,64 @@ fn check_outputs(submission: &Submission, entries: &[Entry]) -> Result<(), Error
 /// Builds a job that belongs to the caller, and the template of its tasks.
 fn owned_job(
     submission: &Submission,
-    who: &Who,
+    principal: &Principal,
     person: Option<&Person>,
 ) -> Result<(JobSpec, TaskAdd), Error> {
-    let (mut job, task) = template::build(submission, who, person)?;
-    access::take(who, &mut job)?;
+    let (mut job, task) = template::build(submission, principal, person)?;
+    access::authorize_new_job(principal, &mut job)?;
     Ok((job, task))
 }
 
 /// The ends of a job that its notification reports. `mails_about` is set if the notification is
 /// Slurm's mail.
-pub(crate) fn notified_end(mails_about: Option<&Order>) -> JobEnd {
-    let mail = mails_about.and_then(|order| order.rare().mail.as_ref());
-    let is_for_failures = mail.is_some_and(|mail| !mail.is_for_any(&[Event::End]));
+pub(crate) fn notified_end(mails_about: Option<&SlurmJobOptions>) -> JobEnd {
+    let mail = mails_about.and_then(|options| options.rare().mail.as_ref());
+    let is_for_failures = mail.is_some_and(|mail| !mail.is_for_any(&[MailEvent::End]));
     if is_for_failures { JobEnd::Failed } else { JobEnd::Any }
 }
 
 /// Builds the job that reports on the end of the job `about`.
 fn notification_job(
     submission: &Submission,
-    wanted: &Notification,
+    notification: &Notification,
     about: &JobId,
-    who: &Who,
+    principal: &Principal,
     person: Option<&Person>,
-) -> Result<WholeJob, Error> {
-    let own = notification_submission(submission, wanted);
-    let end = notified_end(own.process.mails_about.as_deref());
+) -> Result<JobWithTasks, Error> {
+    let own_submission = notification_submission(submission, notification);
+    let end = notified_end(own_submission.process.mails_about.as_deref());
 
-    let (mut spec, mut task) = owned_job(&own, who, person)?;
+    let (mut spec, mut task) = owned_job(&own_submission, principal, person)?;
 
     spec.on_all_tasks_complete = AllTasksAction::TerminateJob;
     spec.metadata
         .push(MetadataItem { name: NOTIFY_METADATA.to_owned(), value: submission.id.clone() });
-    task.spec.environment.extend(wanted.environment.iter().cloned());
-    Ok(WholeJob { spec, after: vec![(about.clone(), end)], tasks: FirstTasks::Few(vec![task]) })
+    task.spec.environment.extend(notification.environment.iter().cloned());
+    Ok(JobWithTasks { spec, after: vec![(about.clone(), end)], tasks: FirstTasks::Few(vec![task]) })
 }
 
 /// The submission of a notification: it runs where and as whom the submitted job runs.
 pub(super) fn notification_submission(
     submission: &Submission,
-    wanted: &Notification,
+    notification: &Notification,
 ) -> Submission {
-    let Process { folder, umask, functions, checks_tmpdir, slurm, .. } = submission.process.clone();
-    let mails_about = if wanted.is_mail { slurm } else { None };
+    let ProcessSettings { folder, umask, functions, checks_tmpdir, slurm, .. } =
+        submission.process.clone();
+    let mails_about = if notification.is_mail { slurm } else { None };
 
     Submission {
-        name: wanted.is_mail.then(|| "mail".to_owned()),
+        name: notification.is_mail.then(|| "mail".to_owned()),
         id: Notification::id(&submission.id),
         pool: submission.pool.clone(),
         priority: submission.priority,
-        command: wanted.command.clone(),
-        process: Process {
+        command: notification.command.clone(),
+        process: ProcessSettings {
             folder,
             umask,
             functions,
             checks_tmpdir,
             mails_about,
-            ..Process::default()
+            ..ProcessSettings::default()
         },
         environment: submission.environment.clone(),
         retries: NOTIFICATION_RETRIES,
@@ -389,7 +396,7 @@ pub(super) fn notification_submission(
 }
 
 /// Returns the function that gives a finished task its stored form.
-pub(super) fn conversion(submission: &Submission) -> fn(&mut TaskSpec) {
+pub(super) fn spec_converter(submission: &Submission) -> fn(&mut TaskSpec) {
     // The keeper cannot apply process settings inside a container, so convert them to a shell line.
     if submission.image.is_some() { to_shell_line } else { |_| {} }
 }

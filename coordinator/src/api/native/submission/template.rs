@@ -1,26 +1,26 @@
 //! Builds the spec of a [`Submission`]'s job, and the template of its tasks. Pure.
 
-use super::{files, weigh};
+use super::{estimate_size, files};
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::requests::checks;
 use crate::api::batch::requests::task::{CommandSetup, MULTI_INSTANCE};
-use crate::api::native::people;
-use crate::auth::rights::Who;
-use lote_api::submission::{Submission, Tasks};
+use crate::api::native::vouched_tasks;
+use crate::auth::rights::Principal;
+use lote_api::submission::{Submission, SubmissionTasks};
 use lote_core::state::command::TaskAdd;
-use lote_core::state::people::SHARE;
+use lote_core::state::people::SHARE_PROPERTY;
 use lote_types::model::{
-    Container, ContainerSettings, FILES_METADATA, MetadataItem, Others, Person, PoolId, Span,
-    TaskConstraints, TaskId, TaskTies, Terminal, WarnBefore,
+    Container, ContainerSettings, ExtraProperties, FILES_METADATA, MetadataItem, Person, PoolId,
+    Span, TaskConstraints, TaskDependencyRules, TaskId, Terminal, WarnBefore,
 };
-use lote_types::spec::process::Process;
-use lote_types::spec::slurm::GATHER;
+use lote_types::parse::shell;
+use lote_types::spec::process::ProcessSettings;
+use lote_types::spec::slurm::GATHER_COMMAND;
 use lote_types::spec::{JobSpec, MultiInstance, TaskSpec};
-use lote_types::typed::shell;
 use serde_json::json;
 
 /// Maximum size of the variables in bytes, because no log command can hold more.
-const VARIABLES_MAX: usize = 256 * 1_024;
+const VARIABLE_BYTES_MAX: usize = 256 * 1_024;
 /// The first host protocol version that supports Slurm scripts, terminals and warning signals
 /// (release 8974e15).
 const SLURM_PROTOCOL: u32 = 10;
@@ -32,20 +32,21 @@ const STEPS_PROTOCOL: u32 = 11;
 /// whose identity a worker has confirmed.
 pub(super) fn build(
     submission: &Submission,
-    who: &Who,
+    principal: &Principal,
     person: Option<&Person>,
 ) -> Result<(JobSpec, TaskAdd), Error> {
     check_size_of_variables(submission)?;
-    submission.process.check().map_err(|why| Error::property("process", "", why))?;
+    submission.process.check().map_err(|reason| Error::property("process", "", reason))?;
     check_combinations(submission)?;
 
-    let mut job = job(submission)?;
-    let mut task = task(submission)?;
+    let mut job = job_spec(submission)?;
+    let mut task = task_template(submission)?;
 
     // Store the variables in the task's spec if the task runs as a person, because another user
     // could create a job of this name with other variables. Do the same for a single Slurm script
     // to save memory: job specs stay in memory, but task specs only on disk.
-    let is_single_script = submission.process.slurm.is_some() && submission.tasks == Tasks::One;
+    let is_single_script =
+        submission.process.slurm.is_some() && submission.tasks == SubmissionTasks::One;
     let (property, variables) = if person.is_some() || is_single_script {
         ("environmentSettings", &mut task.spec.environment)
     } else {
@@ -57,7 +58,7 @@ pub(super) fn build(
     variables.clone_from(&submission.environment);
 
     if let Some(person) = person {
-        people::run_as(&mut task, person, who)?;
+        vouched_tasks::run_as(&mut task, person, principal)?;
         task.spec.is_person_optional = submission.is_person_optional;
     }
 
@@ -66,12 +67,12 @@ pub(super) fn build(
 
 fn check_size_of_variables(submission: &Submission) -> Result<(), Error> {
     let all = || submission.environment.iter().chain(&submission.process.functions);
-    let bytes: usize = all().map(weigh).sum();
-    if bytes > VARIABLES_MAX
+    let bytes: usize = all().map(estimate_size).sum();
+    if bytes > VARIABLE_BYTES_MAX
         && let Some(largest) = all().max_by_key(|variable| variable.value.len())
     {
         return Err(Error::new(Code::RequestBodyTooLarge).because(format!(
-            "The job's variables have {bytes} bytes, and the limit is {VARIABLES_MAX}; the \
+            "The job's variables have {bytes} bytes, and the limit is {VARIABLE_BYTES_MAX}; the \
              largest is `{}`. Unset some, or name those that the job needs with --export or --env.",
             largest.name
         )));
@@ -82,8 +83,8 @@ fn check_size_of_variables(submission: &Submission) -> Result<(), Error> {
 fn check_combinations(submission: &Submission) -> Result<(), Error> {
     let Submission { process, terminal, .. } = submission;
     if terminal.is_some() && process.output.is_some() {
-        let why = "a task with files for its output cannot have a terminal";
-        return Err(Error::property(Terminal::MEMBER, "", why));
+        let reason = "a task with files for its output cannot have a terminal";
+        return Err(Error::property(Terminal::MEMBER, "", reason));
     }
 
     let needs_host = process.folder.is_some()
@@ -91,26 +92,29 @@ fn check_combinations(submission: &Submission) -> Result<(), Error> {
         || process.slurm.is_some()
         || terminal.is_some();
     if needs_host && let Some(image) = &submission.image {
-        let why = "a task in a container has no terminal, and no folder or output file on the host";
-        return Err(Error::property("image", image, why));
+        let reason =
+            "a task in a container has no terminal, and no folder or output file on the host";
+        return Err(Error::property("image", image, reason));
     }
 
-    let has_ranks = submission.request.as_ref().is_some_and(|demand| demand.ranks.is_some());
+    let has_ranks = submission.request.as_ref().is_some_and(|request| request.ranks.is_some());
     if has_ranks && (process.slurm.is_none() || submission.nodes() > 1) {
-        let why = "only a job from Slurm's commands that names no number of nodes can be divided";
-        return Err(Error::property("ranks", "", why));
+        let reason =
+            "only a job from Slurm's commands that names no number of nodes can be divided";
+        return Err(Error::property("ranks", "", reason));
     }
 
-    let grows = submission.request.as_ref().is_some_and(|demand| demand.memory_growth > 0);
-    if submission.no_requeue && (submission.retries != 0 || grows) {
-        let why = "a job that must not run twice cannot have retries";
-        return Err(Error::property("noRequeue", "true", why));
+    let has_memory_growth =
+        submission.request.as_ref().is_some_and(|request| request.memory_growth > 0);
+    if submission.no_requeue && (submission.retries != 0 || has_memory_growth) {
+        let reason = "a job that must not run twice cannot have retries";
+        return Err(Error::property("noRequeue", "true", reason));
     }
 
     Ok(())
 }
 
-fn job(submission: &Submission) -> Result<JobSpec, Error> {
+fn job_spec(submission: &Submission) -> Result<JobSpec, Error> {
     let id = checks::id("", "id", &submission.id, checks::new_job_id)?;
     let pool = checks::id("poolInfo", "poolId", &submission.pool, PoolId::new)?;
     let mut job = JobSpec {
@@ -131,7 +135,7 @@ fn job(submission: &Submission) -> Result<JobSpec, Error> {
         ..JobSpec::new(id, pool)
     };
     job.constraints.max_wall_clock =
-        checks::wall_clock("constraints", submission.deadline_s.map(span))?;
+        checks::wall_clock("constraints", submission.deadline_s.map(span_from_secs))?;
 
     if let Some(container) = &submission.sent {
         job.metadata
@@ -143,7 +147,7 @@ fn job(submission: &Submission) -> Result<JobSpec, Error> {
         job.others.set("hosts", json!(hosts));
     }
     if submission.share {
-        job.others.set(SHARE, true.into());
+        job.others.set(SHARE_PROPERTY, true.into());
     }
     if submission.keep {
         job.others.set("keep", true.into());
@@ -155,7 +159,7 @@ fn job(submission: &Submission) -> Result<JobSpec, Error> {
 /// The oldest version of the hosts' protocol whose workers can run the job.
 fn worker_protocol(submission: &Submission) -> u32 {
     let slurm = submission.process.slurm.as_ref();
-    if submission.nodes() > 1 || slurm.is_some_and(|order| order.rare().needs_version_11()) {
+    if submission.nodes() > 1 || slurm.is_some_and(|options| options.rare().needs_version_11()) {
         STEPS_PROTOCOL
     } else if slurm.is_some() || submission.terminal.is_some() || submission.warning.is_some() {
         SLURM_PROTOCOL
@@ -164,20 +168,23 @@ fn worker_protocol(submission: &Submission) -> u32 {
     }
 }
 
-fn task(submission: &Submission) -> Result<TaskAdd, Error> {
+fn task_template(submission: &Submission) -> Result<TaskAdd, Error> {
     let retention = match submission.output_time_s {
-        Some(seconds) => span(seconds),
+        Some(seconds) => span_from_secs(seconds),
         None if submission.keep => TaskConstraints::KEPT_RETENTION,
         None => TaskConstraints::DEFAULT_RETENTION,
     };
 
     Ok(TaskAdd {
         spec: task_spec(submission)?,
-        max_wall_clock: checks::wall_clock("constraints", submission.time_limit_s.map(span))?,
+        max_wall_clock: checks::wall_clock(
+            "constraints",
+            submission.time_limit_s.map(span_from_secs),
+        )?,
         retention,
         max_retry_count: Some(checks::retry_count("constraints", submission.retries.into())?),
         slots: checks::slots("", submission.slots.map(i64::from), submission.nodes() > 1)?,
-        ties: TaskTies::default(),
+        ties: TaskDependencyRules::default(),
     })
 }
 
@@ -187,38 +194,39 @@ fn task_spec(submission: &Submission) -> Result<TaskSpec, Error> {
     let setup = CommandSetup::new(
         Vec::new(),
         has_token,
-        submission.image.as_deref().map(container).transpose()?,
+        submission.image.as_deref().map(container_spec).transpose()?,
     );
 
     let mut spec = TaskSpec {
-        process: process(submission),
+        process: process_settings(submission),
         container: setup.container,
         has_token,
         resource_files: submission
             .inputs
             .iter()
-            .map(|from| files::input(from))
+            .map(|location| files::input_file(location))
             .collect::<Result<_, _>>()?,
-        others: Others::new(setup.shown),
+        others: ExtraProperties::new(setup.shown),
         ..TaskSpec::new(TaskId::of_number(1), command_line(submission)?)
     };
 
     if let Some(store) = &submission.store {
-        let whole_job = submission.resumes.as_ref().map_or(&submission.id, |resume| &resume.job);
-        spec.output_files = files::outputs(store, whole_job)?;
+        let original_job = submission.resumes.as_ref().map_or(&submission.id, |resume| &resume.job);
+        spec.output_files = files::output_files(store, original_job)?;
     }
 
     if submission.nodes() > 1 {
         let instances = checks::instances(MULTI_INSTANCE, submission.nodes().into())?;
         let settings = MultiInstance {
             instances,
-            coordination_command: GATHER.to_owned(),
+            coordination_command: GATHER_COMMAND.to_owned(),
             common_files: Vec::new(),
         };
         spec.multi_instance = Some(Box::new(settings));
 
-        let shown = json!({ "numberOfInstances": instances, "coordinationCommandLine": GATHER });
-        spec.others.set(MULTI_INSTANCE, shown);
+        let properties =
+            json!({ "numberOfInstances": instances, "coordinationCommandLine": GATHER_COMMAND });
+        spec.others.set(MULTI_INSTANCE, properties);
     }
 
     if let Some(WarnBefore { signal, seconds, shell_only }) = submission.warning.clone() {
@@ -236,10 +244,10 @@ fn task_spec(submission: &Submission) -> Result<TaskSpec, Error> {
 
 fn command_line(submission: &Submission) -> Result<String, Error> {
     let command = match &submission.tasks {
-        Tasks::List { entries, .. } => {
+        SubmissionTasks::List { entries, .. } => {
             entries.first().map_or(&submission.command, |entry| &entry.command)
         }
-        Tasks::One | Tasks::Numbers { .. } => &submission.command,
+        SubmissionTasks::One | SubmissionTasks::Numbers { .. } => &submission.command,
     };
 
     // Nodes split the line with the same quoting rules, so every argument arrives unchanged.
@@ -252,7 +260,7 @@ fn command_line(submission: &Submission) -> Result<String, Error> {
     Ok(line)
 }
 
-fn container(image: &str) -> Result<Container, Error> {
+fn container_spec(image: &str) -> Result<Container, Error> {
     checks::image("containerSettings", image)?;
     let settings = ContainerSettings {
         image: image.to_owned(),
@@ -262,14 +270,14 @@ fn container(image: &str) -> Result<Container, Error> {
     Ok(Container { settings, registries: Vec::new(), mounts: None })
 }
 
-fn process(submission: &Submission) -> Option<Box<Process>> {
-    let is_preemptible = submission.request.as_ref().is_some_and(|demand| demand.is_preemptible);
+fn process_settings(submission: &Submission) -> Option<Box<ProcessSettings>> {
+    let is_preemptible = submission.request.as_ref().is_some_and(|request| request.is_preemptible);
     let warns_of_requeue = is_preemptible && submission.warning.is_some();
-    let process = Process { warns_of_requeue, ..submission.process.clone() };
-    (process != Process::default()).then(|| Box::new(process))
+    let process = ProcessSettings { warns_of_requeue, ..submission.process.clone() };
+    (process != ProcessSettings::default()).then(|| Box::new(process))
 }
 
-pub(super) fn span(seconds: u64) -> Span {
+pub(super) fn span_from_secs(seconds: u64) -> Span {
     i64::try_from(seconds).map_or(Span::UNLIMITED, Span::from_secs)
 }
 
@@ -282,7 +290,7 @@ mod tests {
     fn build_with(fields: Value) -> Result<(JobSpec, TaskAdd), Error> {
         let mut all = json!({ "id": "j", "pool": "p", "command": ["echo", "a b"] });
         all.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
-        build(&serde_json::from_value(all).unwrap(), &Who::Operator, None)
+        build(&serde_json::from_value(all).unwrap(), &Principal::Operator, None)
     }
 
     #[test]

@@ -2,74 +2,89 @@
 //! format of earlier releases, and refuses options that the old format cannot express.
 
 use super::JobWriter;
-use super::specs::Specs;
+use super::specs::SubmissionSpecs;
 use crate::api::batch::errors::{Code, Error};
 use lote_api::submission::Submission;
-use lote_core::state::command::{FirstTasks, WholeJob};
-use lote_core::state::{Action, ClusterVersion, Condition};
+use lote_core::state::command::{FirstTasks, JobWithTasks};
+use lote_core::state::{Action, ClusterVersion, Precondition};
 use lote_types::model::{
     AllTasksAction, DisableTasks, FaultRules, IfCutOff, JobEnd, JobId, UserIdentity,
 };
-use lote_types::spec::{IfNever, JobDependency, JobSpec, OtherJob, StartConditions, Until};
+use lote_types::spec::{
+    DependencyEvent, DependencyTarget, IfNever, JobDependency, JobSpec, StartConditions,
+};
 use lote_types::versions::process::to_shell_line;
 
 /// Maximum size of an array from `sbatch`. Its tasks are stored one by one, since each has its own
 /// output file in its command line.
 const SLURM_ARRAY_MAX: u64 = 10_000;
 
-fn not_yet(what: &str, version: ClusterVersion) -> Error {
+fn upgrade_required(feature: &str, version: ClusterVersion) -> Error {
     Error::new(Code::InvalidPropertyValue).because(format!(
-        "{what} needs a newer cluster version than {version}; `lote upgrade status` shows what \
+        "{feature} needs a newer cluster version than {version}; `lote upgrade status` shows what \
          keeps the cluster there."
     ))
 }
 
 pub(super) async fn submit(
     writer: &JobWriter<'_>,
-    specs: &mut Specs<'_>,
+    specs: &mut SubmissionSpecs<'_>,
     version: ClusterVersion,
 ) -> Result<(), Error> {
     let submission = specs.submission;
     let StartConditions { hold, cluster_hold: _, not_before, after, after_any, if_never } =
         &submission.start;
     let is_disabled = hold.all || not_before.is_some();
-    let is_combined =
-        [hold.all, not_before.is_some(), !after.is_empty()].iter().filter(|is| **is).count() > 1;
+    let is_combined = [hold.all, not_before.is_some(), !after.is_empty()]
+        .iter()
+        .filter(|is_set| **is_set)
+        .count()
+        > 1;
     if is_combined || *after_any || !hold.except.is_empty() || *if_never == IfNever::Wait {
-        return Err(not_yet("This combination of a hold, a begin time and dependencies", version));
+        return Err(upgrade_required(
+            "This combination of a hold, a begin time and dependencies",
+            version,
+        ));
     }
 
-    let is_of_slurm = specs.task.spec.is_of_slurm();
-    if is_of_slurm && submission.tasks.count() > SLURM_ARRAY_MAX {
-        return Err(not_yet(&format!("An array of more than {SLURM_ARRAY_MAX} scripts"), version));
+    let is_slurm_job = specs.task.spec.is_of_slurm();
+    if is_slurm_job && submission.tasks.count() > SLURM_ARRAY_MAX {
+        return Err(upgrade_required(
+            &format!("An array of more than {SLURM_ARRAY_MAX} scripts"),
+            version,
+        ));
     }
 
-    if submission.request.as_ref().is_some_and(|demand| !demand.is_released()) {
-        return Err(not_yet("A GPU type, a whole machine or a preemptible job", version));
+    if submission.request.as_ref().is_some_and(|request| !request.is_released()) {
+        return Err(upgrade_required("A GPU type, a whole machine or a preemptible job", version));
     }
-    if submission.process.slurm.as_ref().is_some_and(|order| order.rare().needs_version_11()) {
-        return Err(not_yet("A job with --input or --ntasks-per-gpu", version));
+    if submission.process.slurm.as_ref().is_some_and(|options| options.rare().needs_version_11()) {
+        return Err(upgrade_required("A job with --input or --ntasks-per-gpu", version));
     }
     if submission.terminal.is_some() && submission.nodes() > 1 {
-        return Err(not_yet("A terminal for a job on several nodes", version));
+        return Err(upgrade_required("A terminal for a job on several nodes", version));
     }
     if submission.if_cut_off == Some(IfCutOff::Run) {
-        return Err(not_yet("A job that keeps running when its worker is cut off", version));
+        return Err(upgrade_required(
+            "A job that keeps running when its worker is cut off",
+            version,
+        ));
     }
 
-    let is_of_person = matches!(specs.task.spec.user_identity, UserIdentity::Person(_));
+    let runs_as_person = matches!(specs.task.spec.user_identity, UserIdentity::Person(_));
     if version < ClusterVersion::V9
-        && (is_of_person || submission.request.is_some() || !after.is_empty())
+        && (runs_as_person || submission.request.is_some() || !after.is_empty())
     {
-        return Err(not_yet(
+        return Err(upgrade_required(
             "A job that runs as you, reserves resources or waits for another job",
             version,
         ));
     }
 
-    let after = after
-        .iter()
-        .map(|on| awaited(writer, on).ok_or_else(|| not_yet("This dependency", version)));
+    let after = after.iter().map(|dependency| {
+        legacy_dependency(writer, dependency)
+            .ok_or_else(|| upgrade_required("This dependency", version))
+    });
     specs.after = after.collect::<Result<_, _>>()?;
 
     (specs.job.start, specs.job.worker_protocol) = (None, 0);
@@ -77,7 +92,7 @@ pub(super) async fn submit(
     if let Some(at) = not_before {
         specs.job.others.set("enableAt", at.to_string().into());
     }
-    if let Some(WholeJob { tasks: FirstTasks::Few(tasks), .. }) = &mut specs.notification {
+    if let Some(JobWithTasks { tasks: FirstTasks::Few(tasks), .. }) = &mut specs.notification {
         tasks.iter_mut().for_each(|task| to_shell_line(&mut task.spec));
     }
 
@@ -88,9 +103,9 @@ pub(super) async fn submit(
 
     specs.convert = to_shell_line;
     if submission.continues {
-        return fill(writer, specs, is_of_slurm).await;
+        return add_tasks(writer, specs, is_slurm_job).await;
     }
-    if version == ClusterVersion::V10 && !is_of_slurm && !is_disabled {
+    if version == ClusterVersion::V10 && !is_slurm_job && !is_disabled {
         return writer.create(specs).await;
     }
 
@@ -117,31 +132,33 @@ pub(super) async fn submit(
         }
 
         if is_disabled {
-            let condition = Condition::default();
+            let condition = Precondition::default();
             let tasks = DisableTasks::Requeue;
             writer.propose(Action::JobDisable { job: job.clone(), condition, tasks }).await?;
         }
 
-        if let Some(WholeJob { spec, after, tasks: FirstTasks::Few(tasks) }) =
+        if let Some(JobWithTasks { spec, after, tasks: FirstTasks::Few(tasks) }) =
             specs.notification.clone()
         {
-            let own = JobWriter {
+            let notification_writer = JobWriter {
                 job: spec.id.clone(),
                 key: format!("notify {}", writer.key),
-                count: 0.into(),
+                command_count: 0.into(),
                 ..*writer
             };
             let spec =
                 Box::new(JobSpec { on_all_tasks_complete: AllTasksAction::NoAction, ..spec });
-            own.propose(Action::JobAdd { spec }).await?;
-            own.propose(Action::JobFollow { job: own.job.clone(), others: after }).await?;
-            own.add(std::iter::empty(), tasks.into_iter().peekable(), true).await?;
+            notification_writer.propose(Action::JobAdd { spec }).await?;
+            notification_writer
+                .propose(Action::JobFollow { job: notification_writer.job.clone(), others: after })
+                .await?;
+            notification_writer.add(std::iter::empty(), tasks.into_iter().peekable(), true).await?;
         }
 
-        fill(writer, specs, is_of_slurm).await
+        add_tasks(writer, specs, is_slurm_job).await
     };
 
-    writer.or_delete(rest.await, specs).await
+    writer.delete_if_refused(rest.await, specs).await
 }
 
 /// Gives the job of a schedule the form of earlier releases.
@@ -151,15 +168,21 @@ pub(super) fn convert_scheduled_job(
     version: ClusterVersion,
 ) -> Result<(), Error> {
     if job.request.is_some() || submission.hosts.is_some() {
-        return Err(not_yet("A schedule that reserves resources or chooses machines", version));
+        return Err(upgrade_required(
+            "A schedule that reserves resources or chooses machines",
+            version,
+        ));
     }
     if job.faults != FaultRules::default() || submission.warning.is_some() {
-        return Err(not_yet("A schedule with --if-cut-off run, --no-requeue or --signal", version));
+        return Err(upgrade_required(
+            "A schedule with --if-cut-off run, --no-requeue or --signal",
+            version,
+        ));
     }
 
     if let Some(manager) = &mut job.manager {
         if matches!(manager.spec.user_identity, UserIdentity::Person(_)) {
-            return Err(not_yet("A schedule that runs as you", version));
+            return Err(upgrade_required("A schedule that runs as you", version));
         }
         to_shell_line(&mut manager.spec);
     }
@@ -167,31 +190,38 @@ pub(super) fn convert_scheduled_job(
 }
 
 /// Adds the tasks to a job that exists.
-async fn fill(writer: &JobWriter<'_>, specs: &Specs<'_>, is_of_slurm: bool) -> Result<(), Error> {
+async fn add_tasks(
+    writer: &JobWriter<'_>,
+    specs: &SubmissionSpecs<'_>,
+    is_slurm_job: bool,
+) -> Result<(), Error> {
     let mut numbered = specs.clone();
-    numbered.task.spec.set_slurm_numbers(writer.number()?.0.into(), 0);
-    let singles = numbered.singles_and(is_of_slurm);
-    let arrays = numbered.arrays().filter(|_| !is_of_slurm);
+    numbered.task.spec.set_slurm_numbers(writer.job_key()?.0.into(), 0);
+    let singles = numbered.single_tasks(is_slurm_job);
+    let arrays = numbered.arrays().filter(|_| !is_slurm_job);
     writer.add(arrays, singles.peekable(), !specs.submission.has_more).await
 }
 
 /// Converts a dependency to the format of earlier releases; `None` if that format cannot express
 /// it.
-fn awaited(writer: &JobWriter<'_>, dependency: &JobDependency) -> Option<(JobId, JobEnd)> {
+fn legacy_dependency(
+    writer: &JobWriter<'_>,
+    dependency: &JobDependency,
+) -> Option<(JobId, JobEnd)> {
     let end = match dependency.until {
         _ if dependency.task.is_some() => return None,
-        Until::Succeeded => JobEnd::Succeeded,
-        Until::Failed => JobEnd::Failed,
-        Until::Ended => JobEnd::Any,
-        Until::Started | Until::Each => return None,
+        DependencyEvent::Succeeded => JobEnd::Succeeded,
+        DependencyEvent::Failed => JobEnd::Failed,
+        DependencyEvent::Ended => JobEnd::Any,
+        DependencyEvent::Started | DependencyEvent::Each => return None,
     };
 
     let id = match &dependency.on {
-        OtherJob::Id(id) => id.clone(),
-        OtherJob::Number(key) => writer.api.engine.read(|cluster| {
+        DependencyTarget::Id(id) => id.clone(),
+        DependencyTarget::Number(key) => writer.api.engine.read(|cluster| {
             cluster.job(*key).filter(|job| job.account == writer.account).map(|job| job.id.clone())
         })?,
-        OtherJob::Singleton => return None,
+        DependencyTarget::Singleton => return None,
     };
     Some((id, end))
 }

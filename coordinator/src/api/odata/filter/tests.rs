@@ -3,32 +3,53 @@
 use super::*;
 use proptest::prelude::*;
 
-const FIELDS: [Field; 7] = [
-    Field { path: "id", kind: Kind::Text, operators: Operators::OrderedAndPrefix },
-    Field { path: "state", kind: Kind::Text, operators: Operators::Equality },
-    Field { path: "creationTime", kind: Kind::Time, operators: Operators::Ordered },
-    Field { path: "executionInfo/exitCode", kind: Kind::Number, operators: Operators::Ordered },
-    Field { path: "enableAutoScale", kind: Kind::Boolean, operators: Operators::Equality },
-    Field { path: "poolId", kind: Kind::Text, operators: Operators::Equal },
-    Field { path: "name", kind: Kind::Text, operators: Operators::Prefix },
+const FIELDS: [FilterField; 7] = [
+    FilterField {
+        path: "id",
+        kind: FilterFieldKind::Text,
+        operators: FilterOperators::OrderedAndPrefix,
+    },
+    FilterField {
+        path: "state",
+        kind: FilterFieldKind::Text,
+        operators: FilterOperators::Equality,
+    },
+    FilterField {
+        path: "creationTime",
+        kind: FilterFieldKind::Time,
+        operators: FilterOperators::Ordered,
+    },
+    FilterField {
+        path: "executionInfo/exitCode",
+        kind: FilterFieldKind::Number,
+        operators: FilterOperators::Ordered,
+    },
+    FilterField {
+        path: "enableAutoScale",
+        kind: FilterFieldKind::Boolean,
+        operators: FilterOperators::Equality,
+    },
+    FilterField { path: "poolId", kind: FilterFieldKind::Text, operators: FilterOperators::Equal },
+    FilterField { path: "name", kind: FilterFieldKind::Text, operators: FilterOperators::Prefix },
 ];
 
 /// Looks up a property of the test record: `Task-7`, active, created at 2025-01-01T12:00Z, with
 /// exit code 3 and no pool.
-fn member(path: &str) -> Value<'static> {
+fn member(path: &str) -> FilterValue<'static> {
     match path {
-        "id" => Value::Text("Task-7"),
-        "state" => Value::Text("active"),
-        "creationTime" => Value::time(Timestamp::parse("2025-01-01T12:00:00Z")),
-        "executionInfo/exitCode" => Value::Number(3),
-        "enableAutoScale" => Value::Boolean(false),
-        "name" => Value::Text("wd/out'1.txt"),
-        _ => Value::Absent,
+        "id" => FilterValue::Text("Task-7"),
+        "state" => FilterValue::Text("active"),
+        "creationTime" => FilterValue::time(Timestamp::parse("2025-01-01T12:00:00Z")),
+        "executionInfo/exitCode" => FilterValue::Number(3),
+        "enableAutoScale" => FilterValue::Boolean(false),
+        "name" => FilterValue::Text("wd/out'1.txt"),
+        _ => FilterValue::Absent,
     }
 }
 
 fn check(text: &str, expected: bool) {
-    let filter = Filter::parse(text, &FIELDS).unwrap_or_else(|error| panic!("{text}: {error}"));
+    let filter =
+        ODataFilter::parse(text, &FIELDS).unwrap_or_else(|error| panic!("{text}: {error}"));
     assert_eq!(filter.matches(&member), expected, "{text}");
 }
 
@@ -59,21 +80,21 @@ fn typical_filters() {
 
 #[test]
 fn what_is_absent_equals_nothing_and_differs_from_all() {
-    let absent = |_: &str| Value::Absent;
+    let absent = |_: &str| FilterValue::Absent;
     for (text, expected) in [
         ("executionInfo/exitCode eq 0", false),
         ("executionInfo/exitCode ne 0", true),
         ("executionInfo/exitCode lt 5", false),
         ("startswith(id,'')", false),
     ] {
-        assert_eq!(Filter::parse(text, &FIELDS).unwrap().matches(&absent), expected, "{text}");
+        assert_eq!(ODataFilter::parse(text, &FIELDS).unwrap().matches(&absent), expected, "{text}");
     }
 }
 
 #[test]
 fn refusals_say_where() {
     let check = |text: &str, position: usize| {
-        let error = Filter::parse(text, &FIELDS).expect_err(text);
+        let error = ODataFilter::parse(text, &FIELDS).expect_err(text);
         assert_eq!(error.position, position, "{text}: {error}");
     };
     check("", 0);
@@ -100,18 +121,18 @@ fn refusals_say_where() {
 #[test]
 fn length_depth_and_number_are_bounded() {
     let nested = |depth: usize| "(".repeat(depth) + "id eq 'a'" + &")".repeat(depth);
-    assert!(Filter::parse(&nested(DEPTH_MAX), &FIELDS).is_ok());
-    assert!(Filter::parse(&nested(DEPTH_MAX + 1), &FIELDS).is_err());
+    assert!(ODataFilter::parse(&nested(DEPTH_MAX), &FIELDS).is_ok());
+    assert!(ODataFilter::parse(&nested(DEPTH_MAX + 1), &FIELDS).is_err());
     let many = |count: usize| vec!["id eq 'a'"; count].join(" or ");
-    assert!(Filter::parse(&many(COMPARISONS_MAX), &FIELDS).is_ok());
-    assert!(Filter::parse(&many(COMPARISONS_MAX + 1), &FIELDS).is_err());
-    assert!(Filter::parse(&format!("id eq '{}'", "a".repeat(LENGTH_MAX)), &FIELDS).is_err());
+    assert!(ODataFilter::parse(&many(COMPARISONS_MAX), &FIELDS).is_ok());
+    assert!(ODataFilter::parse(&many(COMPARISONS_MAX + 1), &FIELDS).is_err());
+    assert!(ODataFilter::parse(&format!("id eq '{}'", "a".repeat(LENGTH_MAX)), &FIELDS).is_err());
 }
 
 #[test]
 fn pinned_values_are_an_upper_bound() {
     let pinned = |text: &str| {
-        let pinned = Filter::parse(text, &FIELDS).unwrap().pinned("state");
+        let pinned = ODataFilter::parse(text, &FIELDS).unwrap().pinned("state");
         pinned.map(|set| set.into_iter().collect::<Vec<_>>().join(","))
     };
     assert_eq!(pinned("state eq 'Active'").as_deref(), Some("active"));
@@ -119,7 +140,7 @@ fn pinned_values_are_an_upper_bound() {
     assert_eq!(pinned("id eq 'x' and (state eq 'a' or state eq 'b')").as_deref(), Some("a,b"));
     assert_eq!(pinned("state eq 'a' or id eq 'x'"), None);
     assert_eq!(pinned("state ne 'a'"), None);
-    let filter = Filter::parse("startswith(name,'wd/')", &FIELDS).unwrap();
+    let filter = ODataFilter::parse("startswith(name,'wd/')", &FIELDS).unwrap();
     assert_eq!(filter.only_prefix("name"), Some("wd/"));
     assert_eq!(filter.only_prefix("id"), None);
 }
@@ -160,28 +181,28 @@ fn piece() -> impl Strategy<Value = String> {
 proptest! {
     #[test]
     fn no_text_makes_it_panic(text in any::<String>()) {
-        let _ = Filter::parse(&text, &FIELDS).map(|filter| filter.matches(&member));
+        let _ = ODataFilter::parse(&text, &FIELDS).map(|filter| filter.matches(&member));
     }
 
     #[test]
     fn no_near_filter_makes_it_panic(pieces in proptest::collection::vec(piece(), 0..24), glue in "[ ]?") {
-        let _ = Filter::parse(&pieces.join(&glue), &FIELDS).map(|filter| filter.matches(&member));
+        let _ = ODataFilter::parse(&pieces.join(&glue), &FIELDS).map(|filter| filter.matches(&member));
     }
 
     /// A filter can match any string once its quotes are doubled.
     #[test]
     fn quoted_texts_come_back(text in "[^\u{0}]{0,40}") {
-        let filter = Filter::parse(&format!("startswith(name,'{}')", text.replace('\'', "''")), &FIELDS).unwrap();
+        let filter = ODataFilter::parse(&format!("startswith(name,'{}')", text.replace('\'', "''")), &FIELDS).unwrap();
         prop_assert_eq!(filter.only_prefix("name"), Some(text.as_str()));
     }
 
     #[test]
     fn comparisons_agree_with_numbers(a in -50_i64..50, b in -50_i64..50) {
-        let member = |_: &str| Value::Number(a);
+        let member = |_: &str| FilterValue::Number(a);
         for (word, expected) in
             [("eq", a == b), ("ne", a != b), ("gt", a > b), ("ge", a >= b), ("lt", a < b), ("le", a <= b)]
         {
-            let filter = Filter::parse(&format!("executionInfo/exitCode {word} {b}"), &FIELDS).unwrap();
+            let filter = ODataFilter::parse(&format!("executionInfo/exitCode {word} {b}"), &FIELDS).unwrap();
             prop_assert_eq!(filter.matches(&member), expected);
         }
     }

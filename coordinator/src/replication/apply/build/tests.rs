@@ -2,15 +2,15 @@
 //! the entry where its build began, regardless of later entries.
 
 use super::*;
-use crate::replication::apply::applier::{Home, MemoryHome};
+use crate::replication::apply::applier::{MemoryStoreFactory, StoreFactory};
 use crate::replication::apply::snapshot::Snapshots;
-use crate::replication::folder::room::Room;
+use crate::replication::data_dir::disk_space::DiskSpaceCheck;
 use crate::replication::log::EntryId;
 use crate::replication::payload::Payload;
 use crate::replication::tests::toy::{Toy, command};
-use crate::replication::types::{TypeConfig, from_id};
-use crate::store::{MemoryStore, Write, rows};
-use lote_core::state::version::NEWEST;
+use crate::replication::types::{TypeConfig, from_entry_id};
+use crate::sled_store::{MemoryStore, RowWrite, rows};
+use lote_core::state::cluster_version::NEWEST;
 use lote_types::model::Timestamp;
 use openraft::storage::{RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, Snapshot};
@@ -26,14 +26,14 @@ fn entry(index: u64) -> openraft::Entry<TypeConfig> {
     let names = (0..200).map(|n| format!("{:04}", (index * 7_919 + n * 37) % 4_000));
     let commands: Vec<Vec<u8>> = names.map(|name| command(&name).encode(NEWEST).unwrap()).collect();
     let payload = Payload::new(Timestamp(index), commands.iter().map(Vec::as_slice));
-    let log_id = from_id(EntryId { term: 1, node: 1, index });
+    let log_id = from_entry_id(EntryId { term: 1, node: 1, index });
     openraft::Entry { log_id, payload: EntryPayload::Normal(payload) }
 }
 
 fn applier(folder: &Path) -> (Arc<Toy>, Applier<Toy>) {
     let toy = Arc::new(Toy::new());
     let snapshots = Snapshots::open(&folder.join("snapshots")).unwrap();
-    (toy.clone(), Applier::open(toy, Box::new(MemoryHome), snapshots).unwrap())
+    (toy.clone(), Applier::open(toy, Box::new(MemoryStoreFactory), snapshots).unwrap())
 }
 
 /// The expected rows and position: the result of applying entries `0..=upto` with no build in
@@ -92,9 +92,9 @@ fn whatever_is_applied_between_slices_the_snapshot_is_of_its_entry() {
             }
             for _ in 0..slices {
                 match applier.next_slice(begun.number).unwrap() {
-                    Slice::Rows(rows) => writer.write(&rows).unwrap(),
-                    Slice::Last => break 'build,
-                    Slice::Superseded => panic!("nothing was installed"),
+                    SnapshotSlice::Rows(rows) => writer.write(&rows).unwrap(),
+                    SnapshotSlice::Last => break 'build,
+                    SnapshotSlice::Superseded => panic!("nothing was installed"),
                 }
                 count += 1;
             }
@@ -160,13 +160,13 @@ async fn a_snapshot_that_is_installed_ends_the_build() {
         let mut is_last = false;
         for _ in 0..slices {
             match applier.next_slice(number).unwrap() {
-                Slice::Rows(rows) => writer.write(&rows).unwrap(),
+                SnapshotSlice::Rows(rows) => writer.write(&rows).unwrap(),
                 _ => is_last = true,
             }
         }
         assert_eq!(is_last, slices == 100);
         applier.install(&other.meta.snapshot_id, &other.snapshot).unwrap();
-        assert_eq!(applier.next_slice(number).unwrap(), Slice::Superseded);
+        assert_eq!(applier.next_slice(number).unwrap(), SnapshotSlice::Superseded);
         let built = if is_last {
             Some((position, writer.finish().unwrap()))
         } else {
@@ -217,9 +217,10 @@ async fn a_build_for_which_there_was_no_room_is_begun_anew_by_itself() {
     let folder = tempfile::tempdir().unwrap();
     let left = Arc::new(AtomicI64::new(0));
     let asked = left.clone();
-    let room = Room::scripted(move |_| asked.fetch_add(1, Ordering::Relaxed) > 0);
+    let room = DiskSpaceCheck::scripted(move |_| asked.fetch_add(1, Ordering::Relaxed) > 0);
     let snapshots = Snapshots::open(&folder.path().join("snapshots")).unwrap().with_room(room);
-    let applier = Applier::open(Arc::new(Toy::new()), Box::new(MemoryHome), snapshots).unwrap();
+    let applier =
+        Applier::open(Arc::new(Toy::new()), Box::new(MemoryStoreFactory), snapshots).unwrap();
     let (mut machine, thread) = StateMachine::on_thread(applier).unwrap();
     apply(&mut machine, 0..30).await;
     let building = tokio::spawn(build_snapshot(machine.clone()));
@@ -239,14 +240,14 @@ async fn a_build_for_which_there_was_no_room_is_begun_anew_by_itself() {
 #[test]
 fn entries_wait_while_too_much_is_kept_aside() {
     let store = Arc::new(MemoryStore::new());
-    let count = KEPT_BYTES_MAX / (1024 * 1024) + 2;
-    let row = |n: usize| -> Write { (vec![n as u8], Some(vec![0; 1024 * 1024])) };
-    let batch: Vec<Write> = (0..count).map(row).collect();
+    let count = SAVED_BYTES_MAX / (1024 * 1024) + 2;
+    let row = |n: usize| -> RowWrite { (vec![n as u8], Some(vec![0; 1024 * 1024])) };
+    let batch: Vec<RowWrite> = (0..count).map(row).collect();
     store.write(&batch).unwrap();
-    let view = View::default();
-    let mut build = Build::new(1, store);
+    let view = ApplierStatus::default();
+    let mut build = RunningBuild::new(1, store);
     let is_waiting = || {
-        let mut waiting = std::pin::pin!(view.unpressed());
+        let mut waiting = std::pin::pin!(view.wait_until_unblocked());
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
         waiting.as_mut().poll(&mut context).is_pending()
     };
@@ -257,7 +258,7 @@ fn entries_wait_while_too_much_is_kept_aside() {
     assert!(is_waiting());
     let mut slices = 0;
     while is_waiting() {
-        assert!(matches!(build.next_slice(&view).unwrap(), Slice::Rows(_)));
+        assert!(matches!(build.next_slice(&view).unwrap(), SnapshotSlice::Rows(_)));
         slices += 1;
     }
     assert!(slices <= 2, "{slices}");
@@ -267,9 +268,10 @@ fn entries_wait_while_too_much_is_kept_aside() {
 
 #[test]
 fn slices_grow_with_what_is_kept_aside() {
-    let sizes: BTreeMap<usize, SliceMax> = [0, KEPT_BYTES_MAX / 2, KEPT_BYTES_MAX, usize::MAX]
-        .map(|kept| (kept, slice_max(kept)))
-        .into();
+    let sizes: BTreeMap<usize, RowSliceLimits> =
+        [0, SAVED_BYTES_MAX / 2, SAVED_BYTES_MAX, usize::MAX]
+            .map(|kept| (kept, slice_max(kept)))
+            .into();
     let rows: Vec<usize> = sizes.values().map(|max| max.rows / SLICE.rows).collect();
     let bytes: Vec<usize> = sizes.values().map(|max| max.bytes / SLICE.bytes).collect();
     assert_eq!((rows, bytes), (vec![1, 4, 8, 8], vec![1, 4, 8, 8]));
@@ -282,11 +284,11 @@ struct StoreCountingHome {
     fresh: i64,
 }
 
-impl Home for StoreCountingHome {
-    fn fresh(&mut self) -> Result<Arc<dyn Store>, Error> {
+impl StoreFactory for StoreCountingHome {
+    fn fresh(&mut self) -> Result<Arc<dyn RowStore>, Error> {
         self.fresh = 1;
         self.open.fetch_add(1, Ordering::Relaxed);
-        MemoryHome.fresh()
+        MemoryStoreFactory.fresh()
     }
     fn adopt(&mut self) -> Result<(), Error> {
         self.discard();
@@ -307,7 +309,7 @@ async fn a_snapshot_from_elsewhere_is_prepared_with_room_or_not_at_all() {
         let commands: Vec<Vec<u8>> =
             names.map(|name| command(&name).encode(NEWEST).unwrap()).collect();
         let payload = Payload::new(Timestamp(index), commands.iter().map(Vec::as_slice));
-        let log_id = from_id(EntryId { term: 1, node: 1, index });
+        let log_id = from_entry_id(EntryId { term: 1, node: 1, index });
         openraft::Entry { log_id, payload: EntryPayload::Normal(payload) }
     };
     let entries: Vec<openraft::Entry<TypeConfig>> = (0..2).map(large).collect();
@@ -318,7 +320,7 @@ async fn a_snapshot_from_elsewhere_is_prepared_with_room_or_not_at_all() {
     let folder = tempfile::tempdir().unwrap();
     let has_room = Arc::new(AtomicBool::new(false));
     let asked = has_room.clone();
-    let room = Room::scripted(move |_| asked.load(Ordering::Relaxed));
+    let room = DiskSpaceCheck::scripted(move |_| asked.load(Ordering::Relaxed));
     let snapshots = Snapshots::open(&folder.path().join("snapshots")).unwrap().with_room(room);
     let home = StoreCountingHome::default();
     let open = home.open.clone();

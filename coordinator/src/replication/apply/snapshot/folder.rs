@@ -1,18 +1,18 @@
 //! Manages the folder of snapshots, and tracks the current snapshot.
 
-use super::{Error, Writer, verify};
+use super::{Error, SnapshotWriter, verify};
 use crate::replication::apply::applied::Applied;
-use crate::replication::folder::room::Room;
+use crate::replication::data_dir::disk_space::DiskSpaceCheck;
 use crate::replication::log::EntryId;
 use crate::replication::log::disk::{create_folder, sync_folder};
-use crate::store::{self, Store};
+use crate::sled_store::{self, RowStore};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 const SUFFIX: &str = ".snapshot";
 const TEMPORARY_SUFFIX: &str = ".new";
 /// The number of rows per write when a snapshot is built without concurrent log entries.
-const PIECE_ROWS: usize = 1_024;
+const ROWS_PER_WRITE: usize = 1_024;
 
 /// openraft's handle to a snapshot: the path of its file, which may not be written yet.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -35,21 +35,21 @@ pub struct Snapshots {
     folder: PathBuf,
     current: Option<(Applied, PathBuf)>,
     received: u64,
-    room: Room,
+    disk_space: DiskSpaceCheck,
 }
 
 impl Snapshots {
     /// Finds the newest snapshot, and removes older and unfinished ones.
     pub fn open(folder: &Path) -> Result<Snapshots, Error> {
-        let at = |source| Error::Io { path: folder.to_owned(), source };
-        create_folder(folder).map_err(at)?;
+        let io_error = |source| Error::Io { path: folder.to_owned(), source };
+        create_folder(folder).map_err(io_error)?;
 
         let mut current: Option<(Applied, PathBuf)> = None;
-        for entry in fs::read_dir(folder).map_err(at)? {
-            let path = entry.map_err(at)?.path();
+        for entry in fs::read_dir(folder).map_err(io_error)? {
+            let path = entry.map_err(io_error)?.path();
             let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
             if name.ends_with(TEMPORARY_SUFFIX) {
-                fs::remove_file(&path).map_err(at)?;
+                fs::remove_file(&path).map_err(io_error)?;
             } else if name.ends_with(SUFFIX) {
                 // Verify the whole file, because the header alone could name a position that the
                 // file does not hold.
@@ -57,7 +57,7 @@ impl Snapshots {
                     Ok(position) => position,
                     Err(Error::Damaged { path, why }) => {
                         tracing::warn!(path = %path.display(), why, "setting a damaged snapshot aside");
-                        fs::rename(&path, path.with_extension("damaged")).map_err(at)?;
+                        fs::rename(&path, path.with_extension("damaged")).map_err(io_error)?;
                         continue;
                     }
                     Err(error) => return Err(error),
@@ -71,22 +71,27 @@ impl Snapshots {
                 };
                 // Remove the older snapshot, which a crash left behind after the newer snapshot was
                 // renamed.
-                old.map_or(Ok(()), fs::remove_file).map_err(at)?;
+                old.map_or(Ok(()), fs::remove_file).map_err(io_error)?;
             }
         }
 
-        Ok(Snapshots { folder: folder.to_owned(), current, received: 0, room: Room::boundless() })
+        Ok(Snapshots {
+            folder: folder.to_owned(),
+            current,
+            received: 0,
+            disk_space: DiskSpaceCheck::unlimited(),
+        })
     }
 
     /// Sets the check for free disk space.
     #[must_use]
-    pub fn with_room(self, room: Room) -> Snapshots {
-        Snapshots { room, ..self }
+    pub fn with_room(self, disk_space: DiskSpaceCheck) -> Snapshots {
+        Snapshots { disk_space, ..self }
     }
 
     /// Returns the check for disk space that precedes large writes.
-    pub fn room(&self) -> Room {
-        self.room.clone()
+    pub fn room(&self) -> DiskSpaceCheck {
+        self.disk_space.clone()
     }
 
     /// The position and file of the newest snapshot.
@@ -118,13 +123,13 @@ impl Snapshots {
     pub fn writer(
         &self,
         position: &Applied,
-    ) -> impl FnOnce() -> Result<Writer, Error> + Send + use<> {
+    ) -> impl FnOnce() -> Result<SnapshotWriter, Error> + Send + use<> {
         let folder = self.folder.clone();
-        let room = self.room.clone();
+        let disk_space = self.disk_space.clone();
         let position = position.clone();
-        let names =
+        let paths =
             (folder.join(format!("{}{TEMPORARY_SUFFIX}", position.name())), self.path(&position));
-        move || Writer::create(&folder, names, &position, room)
+        move || SnapshotWriter::create(&folder, paths, &position, disk_space)
     }
 
     fn path(&self, position: &Applied) -> PathBuf {
@@ -132,18 +137,18 @@ impl Snapshots {
     }
 
     /// Writes all rows as the snapshot at `position`. The store must not change during the call.
-    pub fn build(&mut self, position: &Applied, store: &dyn Store) -> Result<(), Error> {
+    pub fn build(&mut self, position: &Applied, store: &dyn RowStore) -> Result<(), Error> {
         let mut writer = self.writer(position)()?;
-        let mut piece = Vec::with_capacity(PIECE_ROWS);
-        for row in store::rows(store) {
-            piece.push(row?);
-            if piece.len() == PIECE_ROWS {
-                writer.write(&piece)?;
-                piece.clear();
+        let mut rows = Vec::with_capacity(ROWS_PER_WRITE);
+        for row in sled_store::rows(store) {
+            rows.push(row?);
+            if rows.len() == ROWS_PER_WRITE {
+                writer.write(&rows)?;
+                rows.clear();
             }
         }
 
-        writer.write(&piece)?;
+        writer.write(&rows)?;
         let path = writer.finish()?;
         if let Some(old) = self.keep(position.clone(), path) {
             // Ignore a failed removal: it only wastes space until the next start removes the file.
@@ -176,12 +181,12 @@ impl Snapshots {
         };
 
         let path = self.path(&position);
-        let at = |source| Error::Io { path: path.clone(), source };
-        File::open(&temporary).and_then(|file| file.sync_all()).map_err(at)?;
+        let io_error = |source| Error::Io { path: path.clone(), source };
+        File::open(&temporary).and_then(|file| file.sync_all()).map_err(io_error)?;
         if temporary != path {
-            fs::rename(&temporary, &path).map_err(at)?;
+            fs::rename(&temporary, &path).map_err(io_error)?;
         }
-        sync_folder(&self.folder).map_err(at)?;
+        sync_folder(&self.folder).map_err(io_error)?;
 
         // The state moves to this position, so this snapshot replaces any locally built one.
         if let Some((_, old)) = self.current.replace((position, path.clone()))

@@ -2,20 +2,20 @@
 //! leaves no file behind.
 
 use super::*;
-use crate::store::{MemoryStore, rows};
+use crate::sled_store::{MemoryStore, rows};
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 fn filled() -> MemoryStore {
     let store = MemoryStore::new();
-    let batch: Vec<StoreWrite> =
+    let batch: Vec<RowWrite> =
         (0..300_u32).map(|n| (n.to_be_bytes().to_vec(), Some(vec![n as u8; n as usize]))).collect();
     store.write(&batch).unwrap();
     store
 }
 
-fn all(store: &dyn Store) -> Vec<(Vec<u8>, Vec<u8>)> {
+fn all(store: &dyn RowStore) -> Vec<(Vec<u8>, Vec<u8>)> {
     rows(store).map(Result::unwrap).collect()
 }
 
@@ -76,11 +76,11 @@ fn a_snapshot_for_which_there_is_no_room_leaves_the_old_one_and_nothing_else() {
     let folder = tempfile::tempdir().unwrap();
     let left = std::sync::Arc::new(AtomicI64::new(i64::MAX));
     let looked = left.clone();
-    let room = Room::scripted(move |_| looked.fetch_sub(1, Ordering::Relaxed) > 0);
+    let room = DiskSpaceCheck::scripted(move |_| looked.fetch_sub(1, Ordering::Relaxed) > 0);
     let mut snapshots = Snapshots::open(folder.path()).unwrap().with_room(room);
     // Enough rows for several checks of the free disk space.
     let store = MemoryStore::new();
-    let batch: Vec<StoreWrite> =
+    let batch: Vec<RowWrite> =
         (0..16_u32).map(|n| (n.to_be_bytes().to_vec(), Some(vec![n as u8; 1024 * 1024]))).collect();
     store.write(&batch).unwrap();
     snapshots.build(&Applied::at_index(1), &store).unwrap();

@@ -1,59 +1,67 @@
 //! Writes one snapshot file in pieces. An unfinished file has a temporary name, and is deleted when
 //! its writer is dropped.
 
-use super::{END, Error, Hashing, MAGIC, VERSION};
+use super::{END_MARKER, Error, HashingStream, MAGIC, VERSION};
 use crate::private_file;
 use crate::replication::apply::applied::Applied;
-use crate::replication::folder::room::Room;
+use crate::replication::data_dir::disk_space::DiskSpaceCheck;
 use crate::replication::log::disk::sync_folder;
-use crate::store::Row;
+use crate::sled_store::Row;
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 
 /// Bytes written between two checks of the free disk space.
-const LOOK_EVERY_BYTES: u64 = 4 * 1024 * 1024;
+const SPACE_CHECK_INTERVAL_BYTES: u64 = 4 * 1024 * 1024;
 
 /// Writes one snapshot file.
-pub struct Writer {
+pub struct SnapshotWriter {
     folder: PathBuf,
     temporary: PathBuf,
     path: PathBuf,
-    out: Hashing<BufWriter<File>>,
+    out: HashingStream<BufWriter<File>>,
     rows: u64,
     /// Bytes that may be written before the next check of the free disk space.
-    allowed: u64,
-    room: Room,
+    bytes_until_check: u64,
+    disk_space: DiskSpaceCheck,
     is_finished: bool,
 }
 
-impl Writer {
+impl SnapshotWriter {
     pub(super) fn create(
         folder: &Path,
         (temporary, path): (PathBuf, PathBuf),
         position: &Applied,
-        room: Room,
-    ) -> Result<Writer, Error> {
-        if !room.has(LOOK_EVERY_BYTES) {
+        disk_space: DiskSpaceCheck,
+    ) -> Result<SnapshotWriter, Error> {
+        if !disk_space.has_space_for(SPACE_CHECK_INTERVAL_BYTES) {
             return Err(Error::NoRoom { path });
         }
 
         let file = private_file::create(&temporary).map_err(|error| Error::io(&path, error))?;
-        let out = Hashing {
+        let out = HashingStream {
             inner: BufWriter::with_capacity(1 << 20, file),
             hasher: blake3::Hasher::new(),
         };
         let folder = folder.to_owned();
-        let allowed = LOOK_EVERY_BYTES;
-        let mut writer =
-            Writer { folder, temporary, path, out, rows: 0, allowed, room, is_finished: false };
+        let bytes_until_check = SPACE_CHECK_INTERVAL_BYTES;
+        let mut writer = SnapshotWriter {
+            folder,
+            temporary,
+            path,
+            out,
+            rows: 0,
+            bytes_until_check,
+            disk_space,
+            is_finished: false,
+        };
 
         let position = position.encode().map_err(|error| writer.error(io::Error::other(error)))?;
-        let mut head = Vec::from(MAGIC);
-        head.extend_from_slice(&VERSION.to_le_bytes());
-        head.extend_from_slice(&(position.len() as u32).to_le_bytes());
-        head.extend_from_slice(&position);
-        writer.out.write_all(&head).map_err(|error| writer.error(error))?;
+        let mut header = Vec::from(MAGIC);
+        header.extend_from_slice(&VERSION.to_le_bytes());
+        header.extend_from_slice(&(position.len() as u32).to_le_bytes());
+        header.extend_from_slice(&position);
+        writer.out.write_all(&header).map_err(|error| writer.error(error))?;
         Ok(writer)
     }
 
@@ -67,13 +75,13 @@ impl Writer {
             self.write_row(key, value).map_err(|error| self.error(error))?;
 
             let size = (key.len() + value.len() + 8) as u64;
-            if size > self.allowed {
-                if !self.room.has(size + LOOK_EVERY_BYTES) {
+            if size > self.bytes_until_check {
+                if !self.disk_space.has_space_for(size + SPACE_CHECK_INTERVAL_BYTES) {
                     return Err(Error::NoRoom { path: self.path.clone() });
                 }
-                self.allowed = size + LOOK_EVERY_BYTES;
+                self.bytes_until_check = size + SPACE_CHECK_INTERVAL_BYTES;
             }
-            self.allowed -= size;
+            self.bytes_until_check -= size;
         }
         Ok(())
     }
@@ -89,8 +97,8 @@ impl Writer {
     /// Completes the file and renames it. The file is durable under its final name when this
     /// returns.
     pub fn finish(mut self) -> Result<PathBuf, Error> {
-        let mut end = || -> io::Result<()> {
-            self.out.write_all(&END.to_le_bytes())?;
+        let mut complete = || -> io::Result<()> {
+            self.out.write_all(&END_MARKER.to_le_bytes())?;
             self.out.write_all(&self.rows.to_le_bytes())?;
             let hash = self.out.hasher.finalize();
             self.out.inner.write_all(hash.as_bytes())?;
@@ -100,14 +108,14 @@ impl Writer {
             sync_folder(&self.folder)
         };
 
-        let ended = end();
-        ended.map_err(|error| self.error(error))?;
+        let result = complete();
+        result.map_err(|error| self.error(error))?;
         self.is_finished = true;
         Ok(self.path.clone())
     }
 }
 
-impl Drop for Writer {
+impl Drop for SnapshotWriter {
     fn drop(&mut self) {
         if !self.is_finished {
             let _ = fs::remove_file(&self.temporary);

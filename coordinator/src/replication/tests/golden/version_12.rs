@@ -10,9 +10,9 @@ mod scheduling;
 mod upkeep;
 
 use lab::{Lab, cores, preemptible};
-use lote_core::state::invariants::Watch;
-use lote_core::state::keys::Table;
-use lote_core::state::preemption::PREEMPTED_AFTER_MS;
+use lote_core::state::invariants::InvariantChecker;
+use lote_core::state::keys::StoreTable;
+use lote_core::state::preemption::RUN_BEFORE_PREEMPTION_MS;
 use lote_core::state::testing::*;
 use lote_core::state::{Action, ClusterVersion, RefusalCode, keys};
 use lote_types::model::*;
@@ -77,7 +77,7 @@ pub fn history() -> World {
 /// Checks the invariants, and that the rows hold the whole state.
 #[track_caller]
 fn check(w: &World) {
-    Watch::every_step().look(&w.cluster).unwrap();
+    InvariantChecker::every_step().check(&w.cluster).unwrap();
     assert_eq!(w.reload().digest(), w.cluster.digest());
 }
 
@@ -85,7 +85,7 @@ fn is_raised(w: &World) -> bool {
     w.cluster.version() >= ClusterVersion::V12
 }
 
-fn count_rows(w: &World, table: Table) -> usize {
+fn count_rows(w: &World, table: StoreTable) -> usize {
     w.rows.keys().filter(|key| keys::split(key).is_some_and(|(_, found, _)| found == table)).count()
 }
 
@@ -111,7 +111,7 @@ fn raise(w: &mut World) {
 
     let new = lab.task(w, "new", preemptible(2));
     let attempts = vec![across, w.run(node, new)];
-    w.pass_ms(PREEMPTED_AFTER_MS);
+    w.pass_ms(RUN_BEFORE_PREEMPTION_MS);
     let later = lab.task(w, "later", cores(4));
     w.ok(Action::MakeRoom { job: w.record(later).job, attempts });
     w.obey();

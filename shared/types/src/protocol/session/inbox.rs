@@ -1,11 +1,11 @@
 //! Tracks which messages have arrived, and which are durable and need no resending.
 
-use super::{Error, Limits};
+use super::{Error, SessionLimits};
 use std::collections::BTreeSet;
 
 /// Whether an arriving message is to be handled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Accept {
+pub enum AcceptOutcome {
     New,
     /// The message was resent after a reconnect, and had already arrived.
     Duplicate,
@@ -16,33 +16,33 @@ pub enum Accept {
 /// All messages up to `received` have arrived. All messages up to `durable` have a durable effect,
 /// so the sender may drop them. Messages become durable in any order.
 #[derive(Debug)]
-pub struct Inbox {
+pub struct MessageInbox {
     received: u64,
     durable: u64,
     /// The numbers of messages that became durable out of order; all are in
     /// `durable + 2 ..= received`.
-    ahead: BTreeSet<u64>,
+    out_of_order: BTreeSet<u64>,
     held_max: u64,
 }
 
-impl Inbox {
-    pub(super) fn new(limits: Limits) -> Self {
+impl MessageInbox {
+    pub(super) fn new(limits: SessionLimits) -> Self {
         Self {
             received: 0,
             durable: 0,
-            ahead: BTreeSet::new(),
+            out_of_order: BTreeSet::new(),
             held_max: limits.messages_max.max(1) as u64,
         }
     }
 
     /// Checks an arriving message's number, and records a `New` message as received.
-    pub fn accept(&mut self, number: u64) -> Result<Accept, Error> {
+    pub fn accept(&mut self, number: u64) -> Result<AcceptOutcome, Error> {
         let expected = self.received + 1;
         if number == 0 || number > expected {
             return Err(Error::Gap { number, expected });
         }
         if number < expected {
-            return Ok(Accept::Duplicate);
+            return Ok(AcceptOutcome::Duplicate);
         }
 
         let held = self.received - self.durable;
@@ -51,7 +51,7 @@ impl Inbox {
         }
 
         self.received = number;
-        Ok(Accept::New)
+        Ok(AcceptOutcome::New)
     }
 
     /// Marks a received message's effect as durable. Returns the new level to acknowledge, if the
@@ -61,20 +61,20 @@ impl Inbox {
             return Err(Error::DurableBeforeReceived { number, received: self.received });
         }
 
-        let before = self.durable;
+        let old_level = self.durable;
         // Fast path: messages usually become durable in their order of arrival.
         if number == self.durable + 1 {
             self.durable = number;
         } else if number > self.durable {
-            self.ahead.insert(number);
+            self.out_of_order.insert(number);
         }
 
-        while self.ahead.first() == Some(&(self.durable + 1)) {
-            self.ahead.pop_first();
+        while self.out_of_order.first() == Some(&(self.durable + 1)) {
+            self.out_of_order.pop_first();
             self.durable += 1;
         }
 
-        Ok((self.durable > before).then_some(self.durable))
+        Ok((self.durable > old_level).then_some(self.durable))
     }
 
     /// Number of the last message that arrived; 0 = none.

@@ -23,13 +23,13 @@
 //! after the ping was sent, which was before the quorum was asked.
 
 use crate::model::HostKey;
-use crate::protocol::host::Lease;
+use crate::protocol::host::LeaseRenewal;
 use std::collections::BTreeMap;
 
 /// The safety margin that is added to 1.1 lease periods before a host counts as lost.
 const GRACE_MS: u64 = 1_000;
 /// The minimum time that a host waits for a renewal before it abandons a session.
-const PATIENCE_MIN_MS: u64 = 3_000;
+const RENEWAL_TIMEOUT_MIN_MS: u64 = 3_000;
 
 /// The time from a host's last confirmed lease renewal until the leader may count the host as lost.
 pub fn lost_after_ms(lease_ms: u64) -> u64 {
@@ -40,7 +40,7 @@ pub fn lost_after_ms(lease_ms: u64) -> u64 {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LeaseClock {
     /// The latest clock reading that was sent in a ping.
-    asked_ms: Option<u64>,
+    last_ping_ms: Option<u64>,
     deadline_ms: Option<u64>,
 }
 
@@ -52,13 +52,13 @@ impl LeaseClock {
 
     /// Records that a ping was sent at `sent_ms`.
     pub fn asked(&mut self, sent_ms: u64) {
-        self.asked_ms = self.asked_ms.max(Some(sent_ms));
+        self.last_ping_ms = self.last_ping_ms.max(Some(sent_ms));
     }
 
     /// Handles the answer to a ping, and returns whether the deadline moved. Late or outdated
     /// answers do not move it, and an answer to a ping that was never sent is ignored.
-    pub fn renewed(&mut self, lease: &Lease) -> bool {
-        if Some(lease.sent_ms) > self.asked_ms {
+    pub fn renewed(&mut self, lease: &LeaseRenewal) -> bool {
+        if Some(lease.sent_ms) > self.last_ping_ms {
             return false;
         }
 
@@ -82,11 +82,11 @@ impl LeaseClock {
     /// renewal, the coordinator no longer leads or has lost its quorum, and the host needs the
     /// other half to find a new leader before its tasks must end. Short leases leave no time for
     /// that; there a minimum wait allows for a busy machine.
-    pub fn patience(&self, now_ms: u64, lease_ms: u64) -> u64 {
-        let patience_ms = (lease_ms / 2).max(PATIENCE_MIN_MS);
+    pub fn renewal_timeout_ms(&self, now_ms: u64, lease_ms: u64) -> u64 {
+        let timeout_ms = (lease_ms / 2).max(RENEWAL_TIMEOUT_MIN_MS);
         let renewed_ms =
             self.deadline_ms.map_or(now_ms, |deadline_ms| deadline_ms.saturating_sub(lease_ms));
-        renewed_ms.saturating_add(patience_ms).saturating_sub(now_ms)
+        renewed_ms.saturating_add(timeout_ms).saturating_sub(now_ms)
     }
 
     /// Returns the interval between pings: a third of the lease.
@@ -97,21 +97,21 @@ impl LeaseClock {
 
 /// The leader's side: which hosts are silent or lost. Rebuilt for each term.
 #[derive(Debug)]
-pub struct LeaseBook {
+pub struct LeaseTable {
     lease_ms: u64,
     elected_ms: u64,
-    hosts: BTreeMap<HostKey, Entry>,
+    hosts: BTreeMap<HostKey, HostLeaseEntry>,
 }
 
 #[derive(Debug)]
-struct Entry {
+struct HostLeaseEntry {
     /// When the host was last heard from.
     heard_ms: u64,
     /// The time from which the host counts as lost; never decreases.
     lost_ms: u64,
 }
 
-impl LeaseBook {
+impl LeaseTable {
     /// Creates the lease records of a newly elected leader. `lease_ms` is the longest lease that
     /// may be in force.
     pub fn new(elected_ms: u64, lease_ms: u64) -> Self {
@@ -140,7 +140,7 @@ impl LeaseBook {
     pub fn watch(&mut self, host: HostKey, now_ms: u64) {
         let from_ms = now_ms.max(self.elected_ms);
         let lost_ms = from_ms.saturating_add(lost_after_ms(self.lease_ms));
-        self.hosts.entry(host).or_insert(Entry { heard_ms: from_ms, lost_ms });
+        self.hosts.entry(host).or_insert(HostLeaseEntry { heard_ms: from_ms, lost_ms });
     }
 
     /// Handles a host's ping at `now_ms`. `quorum_ms` is the *send* time of the last heartbeat that
@@ -174,13 +174,13 @@ impl LeaseBook {
         self.hosts_where(|entry| now_ms.saturating_sub(entry.heard_ms) >= self.lease_ms / 2)
     }
 
-    /// The next time at which [`LeaseBook::lost`] may name a further host.
+    /// The next time at which [`LeaseTable::lost`] may name a further host.
     pub fn next_loss_ms(&self, now_ms: u64) -> Option<u64> {
         self.hosts.values().map(|entry| entry.lost_ms).filter(|lost_ms| *lost_ms > now_ms).min()
     }
 
     /// For display: each host, how long it has been silent, and the time until it counts as lost.
-    pub fn facts(&self, now_ms: u64) -> impl Iterator<Item = (HostKey, u64, u64)> {
+    pub fn host_statuses(&self, now_ms: u64) -> impl Iterator<Item = (HostKey, u64, u64)> {
         self.hosts.iter().map(move |(host, entry)| {
             (*host, now_ms.saturating_sub(entry.heard_ms), entry.lost_ms.saturating_sub(now_ms))
         })
@@ -191,7 +191,7 @@ impl LeaseBook {
         self.hosts.remove(&host);
     }
 
-    fn hosts_where(&self, matches: impl Fn(&Entry) -> bool) -> Vec<HostKey> {
+    fn hosts_where(&self, matches: impl Fn(&HostLeaseEntry) -> bool) -> Vec<HostKey> {
         self.hosts.iter().filter(|(_, entry)| matches(entry)).map(|(host, _)| *host).collect()
     }
 }
@@ -204,8 +204,8 @@ mod tests {
 
     const LEASE_MS: u64 = 60_000;
 
-    fn lease(sent_ms: u64, lease_ms: u64) -> Lease {
-        Lease { sent_ms, lease_ms, now: Timestamp::default() }
+    fn lease(sent_ms: u64, lease_ms: u64) -> LeaseRenewal {
+        LeaseRenewal { sent_ms, lease_ms, now: Timestamp::default() }
     }
 
     #[test]
@@ -229,29 +229,32 @@ mod tests {
     #[test]
     fn a_session_without_renewals_is_given_up_while_there_is_time() {
         let mut clock = LeaseClock::new();
-        assert_eq!(clock.patience(5, LEASE_MS), 30_000, "there was none yet");
+        assert_eq!(clock.renewal_timeout_ms(5, LEASE_MS), 30_000, "there was none yet");
         clock.asked(1_000);
         clock.renewed(&lease(1_000, LEASE_MS));
         assert_eq!(
-            [1_000, 30_999, 31_000, 99_000].map(|now| clock.patience(now, LEASE_MS)),
+            [1_000, 30_999, 31_000, 99_000].map(|now| clock.renewal_timeout_ms(now, LEASE_MS)),
             [30_000, 1, 0, 0]
         );
         // A leader that has lost its quorum grants only the rest of the lease, which does not count
         // as a renewal.
         clock.asked(25_000);
         clock.renewed(&lease(25_000, 37_000));
-        assert_eq!(clock.patience(25_000, LEASE_MS), 7_000);
+        assert_eq!(clock.renewal_timeout_ms(25_000, LEASE_MS), 7_000);
         // With a short lease, the minimum wait applies.
         let mut clock = LeaseClock::new();
         clock.asked(1_000);
         clock.renewed(&lease(1_000, 2_000));
-        assert_eq!([1_000, 3_999, 4_000].map(|now| clock.patience(now, 2_000)), [3_000, 1, 0]);
+        assert_eq!(
+            [1_000, 3_999, 4_000].map(|now| clock.renewal_timeout_ms(now, 2_000)),
+            [3_000, 1, 0]
+        );
     }
 
     #[test]
     fn a_host_is_lost_a_lease_and_a_tenth_and_a_second_after_its_renewal() {
         let host = HostKey(1);
-        let mut book = LeaseBook::new(0, LEASE_MS);
+        let mut book = LeaseTable::new(0, LEASE_MS);
         assert_eq!(book.renew(host, 100_000, 100_000), Some(LEASE_MS));
         assert_eq!(book.lost(166_999), []);
         assert_eq!(book.next_loss_ms(100_000), Some(167_000));
@@ -266,7 +269,7 @@ mod tests {
 
     #[test]
     fn nobody_is_lost_before_a_lease_and_a_tenth_after_an_election() {
-        let mut book = LeaseBook::new(500_000, LEASE_MS);
+        let mut book = LeaseTable::new(500_000, LEASE_MS);
         book.watch(HostKey(1), 500_010);
         // Add one host with a time before the election, and another host with a time after it.
         book.watch(HostKey(2), 0);
@@ -279,7 +282,7 @@ mod tests {
     #[test]
     fn a_leader_that_lost_its_quorum_grants_less_and_then_nothing() {
         let host = HostKey(1);
-        let mut book = LeaseBook::new(0, LEASE_MS);
+        let mut book = LeaseTable::new(0, LEASE_MS);
         book.watch(host, 0);
         let quorum_ms = 100_000;
         assert_eq!(book.renew(host, 100_200, quorum_ms), Some(LEASE_MS - 200));
@@ -297,7 +300,7 @@ mod tests {
     #[test]
     fn a_shorter_lease_takes_nothing_back() {
         let host = HostKey(1);
-        let mut book = LeaseBook::new(0, LEASE_MS);
+        let mut book = LeaseTable::new(0, LEASE_MS);
         book.renew(host, 100_000, 100_000).unwrap();
         book.set_lease_ms(2_000);
         assert_eq!(book.renew(host, 100_500, 100_500), Some(2_000));
@@ -308,7 +311,7 @@ mod tests {
     #[test]
     fn absurd_numbers_do_not_wrap() {
         let host = HostKey(1);
-        let mut book = LeaseBook::new(u64::MAX - 1, u64::MAX);
+        let mut book = LeaseTable::new(u64::MAX - 1, u64::MAX);
         book.watch(host, u64::MAX);
         assert_eq!(book.renew(host, u64::MAX, 0), None);
         let mut clock = LeaseClock::new();
@@ -333,9 +336,9 @@ mod tests {
                 speeds.map(|per_mille| move |real_ms: u64| 10_000_000 + real_ms * per_mille / 1_000);
             let host = HostKey(1);
             let mut clock = LeaseClock::new();
-            let mut old = LeaseBook::new(0, lease_ms);
+            let mut old = LeaseTable::new(0, lease_ms);
             // The quorum cannot have confirmed the old leader after it elected the new one.
-            let mut new = LeaseBook::new(new_clock(elected_at), lease_ms);
+            let mut new = LeaseTable::new(new_clock(elected_at), lease_ms);
             new.watch(host, new_clock(elected_at));
             let mut deadline_by_old = None;
             for (sent, there, back, age) in pings {

@@ -1,20 +1,20 @@
 //! Outgoing messages, kept until the peer acknowledges them as durable.
 
-use super::{Error, Limits};
+use super::{Error, SessionLimits};
 use std::collections::VecDeque;
 
 /// Pushed messages that are not acknowledged, bounded by count and by size.
 #[derive(Debug)]
-pub struct Outbox<M> {
+pub struct MessageOutbox<M> {
     /// The unacknowledged messages in order. The first has the number `acknowledged + 1`.
-    waiting: VecDeque<Waiting<M>>,
+    pending: VecDeque<UnackedMessage<M>>,
     acknowledged: u64,
     bytes: u64,
-    limits: Limits,
+    limits: SessionLimits,
 }
 
 #[derive(Debug)]
-struct Waiting<M> {
+struct UnackedMessage<M> {
     message: M,
     size_bytes: u64,
 }
@@ -22,30 +22,30 @@ struct Waiting<M> {
 /// The outbox is full because the peer does not keep up. Holds the rejected message.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{messages} messages of {bytes} bytes wait for their acknowledgement")]
-pub struct Full<M> {
+pub struct OutboxFull<M> {
     pub message: M,
     /// The number of messages already in the outbox.
     pub messages: usize,
     pub bytes: u64,
 }
 
-impl<M> Outbox<M> {
-    pub(super) fn new(limits: Limits) -> Self {
-        Self { waiting: VecDeque::new(), acknowledged: 0, bytes: 0, limits }
+impl<M> MessageOutbox<M> {
+    pub(super) fn new(limits: SessionLimits) -> Self {
+        Self { pending: VecDeque::new(), acknowledged: 0, bytes: 0, limits }
     }
 
     /// Queues a message and returns its sequence number. `size_bytes` counts against the size
     /// limit. An empty outbox takes any message, so that a large one cannot be stuck for ever; the
     /// frame limit bounds it.
-    pub fn push(&mut self, message: M, size_bytes: u64) -> Result<u64, Full<M>> {
-        let fits = self.waiting.len() < self.limits.messages_max
+    pub fn push(&mut self, message: M, size_bytes: u64) -> Result<u64, OutboxFull<M>> {
+        let fits = self.pending.len() < self.limits.messages_max
             && self.bytes.saturating_add(size_bytes) <= self.limits.bytes_max;
-        if !fits && !self.waiting.is_empty() {
-            return Err(Full { message, messages: self.waiting.len(), bytes: self.bytes });
+        if !fits && !self.pending.is_empty() {
+            return Err(OutboxFull { message, messages: self.pending.len(), bytes: self.bytes });
         }
 
         self.bytes = self.bytes.saturating_add(size_bytes);
-        self.waiting.push_back(Waiting { message, size_bytes });
+        self.pending.push_back(UnackedMessage { message, size_bytes });
         Ok(self.pushed())
     }
 
@@ -57,7 +57,7 @@ impl<M> Outbox<M> {
         }
 
         while self.acknowledged < up_to {
-            let Some(first) = self.waiting.pop_front() else { break };
+            let Some(first) = self.pending.pop_front() else { break };
             self.bytes = self.bytes.saturating_sub(first.size_bytes);
             self.acknowledged += 1;
         }
@@ -67,22 +67,22 @@ impl<M> Outbox<M> {
     /// The unacknowledged messages with their numbers, in order, for resending after a reconnect.
     pub fn unacked(&self) -> impl ExactSizeIterator<Item = (u64, &M)> {
         let first = self.acknowledged + 1;
-        self.waiting
+        self.pending
             .iter()
             .enumerate()
-            .map(move |(index, waiting)| (first + index as u64, &waiting.message))
+            .map(move |(index, entry)| (first + index as u64, &entry.message))
     }
 
     /// Returns the unacknowledged message with this number, so that a sender can send each message
     /// once without copying it.
     pub fn get(&self, number: u64) -> Option<&M> {
         let index = number.checked_sub(self.acknowledged + 1)?;
-        self.waiting.get(usize::try_from(index).ok()?).map(|waiting| &waiting.message)
+        self.pending.get(usize::try_from(index).ok()?).map(|entry| &entry.message)
     }
 
     /// Number of the last message pushed; 0 = none.
     pub fn pushed(&self) -> u64 {
-        self.acknowledged + self.waiting.len() as u64
+        self.acknowledged + self.pending.len() as u64
     }
 
     /// Everything up to this number is acknowledged; 0 = nothing.
@@ -91,10 +91,10 @@ impl<M> Outbox<M> {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.waiting.is_empty()
+        self.pending.is_empty()
     }
 
     pub(super) fn into_messages(self) -> Vec<M> {
-        self.waiting.into_iter().map(|waiting| waiting.message).collect()
+        self.pending.into_iter().map(|entry| entry.message).collect()
     }
 }

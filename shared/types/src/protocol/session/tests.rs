@@ -4,15 +4,15 @@ use super::*;
 use proptest::prelude::*;
 use std::collections::VecDeque;
 
-const LIMITS: Limits = Limits { messages_max: 8, bytes_max: 100 };
+const LIMITS: SessionLimits = SessionLimits { messages_max: 8, bytes_max: 100 };
 
-fn unacked(outbox: &Outbox<u32>) -> Vec<(u64, u32)> {
+fn unacked(outbox: &MessageOutbox<u32>) -> Vec<(u64, u32)> {
     outbox.unacked().map(|(number, message)| (number, *message)).collect()
 }
 
 #[test]
 fn an_outbox_numbers_from_one_and_forgets_what_is_acknowledged() {
-    let mut outbox = Outbox::new(LIMITS);
+    let mut outbox = MessageOutbox::new(LIMITS);
     assert_eq!([70, 71, 72].map(|message| outbox.push(message, 1).unwrap()), [1, 2, 3]);
     outbox.ack(2).unwrap();
     assert_eq!(unacked(&outbox), [(3, 72)]);
@@ -30,15 +30,15 @@ fn an_outbox_numbers_from_one_and_forgets_what_is_acknowledged() {
 
 #[test]
 fn an_outbox_is_bounded_by_count_and_by_size() {
-    let mut outbox = Outbox::new(LIMITS);
+    let mut outbox = MessageOutbox::new(LIMITS);
     for message in 0..8 {
         outbox.push(message, 1).unwrap();
     }
-    assert_eq!(outbox.push(8, 1), Err(Full { message: 8, messages: 8, bytes: 8 }));
+    assert_eq!(outbox.push(8, 1), Err(OutboxFull { message: 8, messages: 8, bytes: 8 }));
     outbox.ack(1).unwrap();
     assert_eq!(outbox.push(8, 93), Ok(9));
     outbox.ack(2).unwrap();
-    assert_eq!(outbox.push(9, 2), Err(Full { message: 9, messages: 7, bytes: 99 }));
+    assert_eq!(outbox.push(9, 2), Err(OutboxFull { message: 9, messages: 7, bytes: 99 }));
     outbox.ack(9).unwrap();
     assert_eq!(outbox.push(9, u64::MAX), Ok(10), "an empty outbox takes anything");
     assert!(outbox.push(10, 0).is_err());
@@ -48,18 +48,18 @@ fn an_outbox_is_bounded_by_count_and_by_size() {
 
 #[test]
 fn an_inbox_tells_new_from_known_and_refuses_gaps() {
-    let mut inbox = Inbox::new(LIMITS);
+    let mut inbox = MessageInbox::new(LIMITS);
     assert_eq!(inbox.accept(2), Err(Error::Gap { number: 2, expected: 1 }));
     assert_eq!(inbox.accept(0), Err(Error::Gap { number: 0, expected: 1 }));
-    assert_eq!(inbox.accept(1), Ok(Accept::New));
-    assert_eq!(inbox.accept(1), Ok(Accept::Duplicate));
-    assert_eq!(inbox.accept(2), Ok(Accept::New));
+    assert_eq!(inbox.accept(1), Ok(AcceptOutcome::New));
+    assert_eq!(inbox.accept(1), Ok(AcceptOutcome::Duplicate));
+    assert_eq!(inbox.accept(2), Ok(AcceptOutcome::New));
     assert_eq!((inbox.received_level(), inbox.durable_level()), (2, 0));
 }
 
 #[test]
 fn durability_in_any_order_acknowledges_what_is_contiguous() {
-    let mut inbox = Inbox::new(LIMITS);
+    let mut inbox = MessageInbox::new(LIMITS);
     for number in 1..=5 {
         inbox.accept(number).unwrap();
     }
@@ -72,7 +72,7 @@ fn durability_in_any_order_acknowledges_what_is_contiguous() {
 
 #[test]
 fn a_peer_that_ignores_acknowledgements_is_stopped() {
-    let mut inbox = Inbox::new(LIMITS);
+    let mut inbox = MessageInbox::new(LIMITS);
     for number in 1..=8 {
         inbox.accept(number).unwrap();
     }
@@ -80,7 +80,7 @@ fn a_peer_that_ignores_acknowledgements_is_stopped() {
     inbox.durable(2).unwrap();
     assert!(inbox.accept(9).is_err(), "a hole acknowledges nothing");
     inbox.durable(1).unwrap();
-    assert_eq!(inbox.accept(9), Ok(Accept::New));
+    assert_eq!(inbox.accept(9), Ok(AcceptOutcome::New));
 }
 
 /// Runs a complete handshake between the host and the leader.
@@ -88,15 +88,15 @@ fn shake_hands(
     host: &mut Session<u32>,
     leader: &mut Session<u32>,
     fresh: u64,
-) -> (Resumed<u32>, Resumed<u32>) {
+) -> (ResumeOutcome<u32>, ResumeOutcome<u32>) {
     let (answer, at_leader) = leader.on_offer(host.offer(), SessionId(fresh)).unwrap();
     let at_host = host.on_answer(answer).unwrap();
     assert!(host.id().is_some() && host.id() == leader.id());
     (at_host, at_leader)
 }
 
-fn restarted(messages: &[u32]) -> Resumed<u32> {
-    Resumed::Restarted { unacknowledged: messages.to_vec() }
+fn restarted(messages: &[u32]) -> ResumeOutcome<u32> {
+    ResumeOutcome::Restarted { unacknowledged: messages.to_vec() }
 }
 
 #[test]
@@ -111,10 +111,13 @@ fn a_reconnect_goes_on_and_makes_up_for_lost_acknowledgements() {
     leader.inbox.durable(1).unwrap();
     leader.inbox.durable(2).unwrap();
     // The acknowledgement is lost with the stream.
-    assert_eq!(shake_hands(&mut host, &mut leader, 2), (Resumed::Continued, Resumed::Continued));
+    assert_eq!(
+        shake_hands(&mut host, &mut leader, 2),
+        (ResumeOutcome::Continued, ResumeOutcome::Continued)
+    );
     assert_eq!(host.id(), Some(SessionId(1)));
     assert_eq!(unacked(&host.outbox), [(3, 12)]);
-    assert_eq!(leader.inbox.accept(3), Ok(Accept::Duplicate));
+    assert_eq!(leader.inbox.accept(3), Ok(AcceptOutcome::Duplicate));
 }
 
 #[test]
@@ -135,19 +138,19 @@ fn a_side_that_restarted_begins_with_one_again() {
     let mut successor = Session::new(LIMITS);
     assert_eq!(shake_hands(&mut host, &mut successor, 2), (restarted(&[11, 12]), restarted(&[])));
     assert_eq!(host.outbox.push(11, 1), Ok(1));
-    assert_eq!(successor.inbox.accept(1), Ok(Accept::New));
+    assert_eq!(successor.inbox.accept(1), Ok(AcceptOutcome::New));
     successor.outbox.push(20, 1).unwrap();
-    assert_eq!(host.inbox.accept(1), Ok(Accept::New));
+    assert_eq!(host.inbox.accept(1), Ok(AcceptOutcome::New));
 
     // The host's process has restarted.
     let mut host = Session::new(LIMITS);
     assert_eq!(shake_hands(&mut host, &mut successor, 3), (restarted(&[]), restarted(&[20])));
     assert_eq!(host.outbox.push(30, 1), Ok(1));
-    assert_eq!(successor.inbox.accept(1), Ok(Accept::New));
+    assert_eq!(successor.inbox.accept(1), Ok(AcceptOutcome::New));
 
     // The old leader is elected again, and its old session state is discarded.
     assert_eq!(shake_hands(&mut host, &mut leader, 4), (restarted(&[30]), restarted(&[20])));
-    assert_eq!(leader.inbox.accept(1), Ok(Accept::New));
+    assert_eq!(leader.inbox.accept(1), Ok(AcceptOutcome::New));
 }
 
 #[test]
@@ -173,18 +176,18 @@ fn lies_in_a_handshake_end_the_session() {
     let mut leader = Session::new(LIMITS);
     shake_hands(&mut host, &mut leader, 1);
     leader.outbox.push(20, 1).unwrap();
-    let lie = Resume { session: Some(SessionId(1)), durable: 2 };
+    let lie = SessionResume { session: Some(SessionId(1)), durable: 2 };
     assert_eq!(leader.on_offer(lie, SessionId(2)), Err(Error::AckOfUnsent { up_to: 2, pushed: 1 }));
     assert_eq!(shake_hands(&mut host, &mut leader, 3), (restarted(&[]), restarted(&[20])));
-    assert_eq!(host.on_answer(Resume { session: None, durable: 0 }), Err(Error::NoSession));
+    assert_eq!(host.on_answer(SessionResume { session: None, durable: 0 }), Err(Error::NoSession));
     assert_eq!(host.offer().session, None);
 }
 
 /// A frame on the simulated stream.
 #[derive(Debug, Clone, Copy)]
 enum Wire {
-    Offer(Resume),
-    Answer(Resume),
+    Offer(SessionResume),
+    Answer(SessionResume),
     Message(u64, u32),
     Ack(u64),
 }
@@ -240,16 +243,16 @@ impl Side {
         out.extend(level.filter(|_| self.ready).map(Wire::Ack));
     }
 
-    fn on_resumed(&mut self, resumed: Resumed<u32>, out: &mut VecDeque<Wire>) {
+    fn on_resumed(&mut self, resumed: ResumeOutcome<u32>, out: &mut VecDeque<Wire>) {
         self.ready = true;
         match resumed {
-            Resumed::Continued => {
+            ResumeOutcome::Continued => {
                 out.push_back(Wire::Ack(self.session.inbox.durable_level()));
                 out.extend(
                     self.session.outbox.unacked().map(|(number, m)| Wire::Message(number, *m)),
                 );
             }
-            Resumed::Restarted { unacknowledged } => {
+            ResumeOutcome::Restarted { unacknowledged } => {
                 self.restarts += 1;
                 // Drop the pending message numbers, which belonged to the old session.
                 self.undurable.clear();
@@ -273,7 +276,7 @@ impl Side {
                 self.on_resumed(resumed, out);
             }
             Wire::Message(number, message) => {
-                if self.session.inbox.accept(number).unwrap() == Accept::New {
+                if self.session.inbox.accept(number).unwrap() == AcceptOutcome::New {
                     self.heard.push(message);
                     self.undurable.push((number, message));
                 }

@@ -3,13 +3,13 @@
 use serde::{Deserialize, Serialize};
 
 /// Name of the label of hosts that have a `sendmail`.
-pub const LABEL: &str = "lote.mail";
+pub const MAIL_LABEL: &str = "lote.mail";
 const ADDRESSES_MAX: usize = 10;
 const ADDRESS_BYTES_MAX: usize = 254;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum Event {
+pub enum MailEvent {
     Begin,
     End,
     Fail,
@@ -21,13 +21,13 @@ pub enum Event {
 #[serde(rename_all = "camelCase", default)]
 pub struct Mail {
     pub to: Vec<String>,
-    pub events: Vec<Event>,
+    pub events: Vec<MailEvent>,
     /// Whether mail is sent for each task of an array, instead of for the whole array.
     pub is_for_each_task: bool,
 }
 
 impl Mail {
-    pub fn is_for_any(&self, events: &[Event]) -> bool {
+    pub fn is_for_any(&self, events: &[MailEvent]) -> bool {
         events.iter().any(|event| self.events.contains(event))
     }
 

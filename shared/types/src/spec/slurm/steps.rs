@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 pub const FOLDER: &str = "slurm-steps";
 /// The log of step records, relative to the task's directory.
 pub const LOG: &str = "slurm-steps/log";
-pub const PIPE_END: &str = ".signals";
+pub const PIPE_SUFFIX: &str = ".signals";
 /// The maximum size of a step log that the cluster stores. A longer log is read from the task's
 /// machine.
 pub const REPORTED_BYTES_MAX: u64 = 48 << 10;
@@ -17,7 +17,7 @@ pub const REPORTED_BYTES_MAX: u64 = 48 << 10;
 /// The pipe of a running step. Its `srun` reads each byte as a signal number to send to the step's
 /// tasks.
 pub fn signal_pipe(step: u64) -> String {
-    format!("{FOLDER}/{step}{PIPE_END}")
+    format!("{FOLDER}/{step}{PIPE_SUFFIX}")
 }
 
 /// The record of one `srun` step. Times are in milliseconds since 1970.
@@ -42,7 +42,7 @@ pub struct StepRecord {
 pub struct StepEnd {
     pub at: u64,
     /// The worst exit status among the step's tasks.
-    pub exit: Exit,
+    pub exit: StepExit,
     pub cause: StepCause,
     pub user_ms: u64,
     pub kernel_ms: u64,
@@ -80,14 +80,14 @@ impl OverMemory {
 
 /// How a process ended: with a code, or by a signal.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Exit {
+pub struct StepExit {
     pub code: u8,
     pub signal: u8,
 }
 
-impl Exit {
-    pub fn of_code(code: u8) -> Exit {
-        Exit { code, signal: 0 }
+impl StepExit {
+    pub fn of_code(code: u8) -> StepExit {
+        StepExit { code, signal: 0 }
     }
 
     /// The code that a shell reports.
@@ -96,7 +96,7 @@ impl Exit {
     }
 }
 
-impl std::fmt::Display for Exit {
+impl std::fmt::Display for StepExit {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}:{}", self.code, self.signal)
     }

@@ -1,8 +1,8 @@
 //! Tests that no job starves beside sweeps, reservations and long queues.
 
 use super::lab::*;
-use crate::scheduling::planner::{Planner, Purpose};
-use crate::scheduling::{explain_turn, places};
+use crate::scheduling::planner::{PlanPurpose, ResourcePlanner};
+use crate::scheduling::{explain_queue_position, queue_positions};
 use crate::state::testing::*;
 use crate::state::{Action, ClusterVersion};
 use lote_types::model::Resources;
@@ -107,9 +107,9 @@ fn explanations_follow_the_order_of_the_planner() {
     lab.submit("new", Ask::of("ben", size(1, 1)));
 
     let new = lab.w.job_record("new").key;
-    let told = explain_turn(&lab.w.cluster, new, lab.w.now, Some("ben")).unwrap();
+    let told = explain_queue_position(&lab.w.cluster, new, lab.w.now, Some("ben")).unwrap();
     assert!(told.ends_with("you 0: anna is first in the queue"), "{told}");
-    assert_eq!(places(&lab.w.cluster, lab.w.pool_key("main"), lab.w.now, 9)[&new], 2);
+    assert_eq!(queue_positions(&lab.w.cluster, lab.w.pool_key("main"), lab.w.now, 9)[&new], 2);
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn a_plan_tries_no_more_tasks_when_the_queue_is_longer() {
         lab.submit("short", small.limit(5));
         lab.submit("other", Ask::of("carl", Resources { memory_mib: 1, ..size(1, 0) }).limit(5));
         assert_eq!(["short", "other"].map(|id| lab.starts(id)), [[0], [0]], "behind {jobs} jobs");
-        Planner::new(lab.w.now, &lab.w.cluster, None, Purpose::Forecast).run().misses
+        ResourcePlanner::new(lab.w.now, &lab.w.cluster, None, PlanPurpose::Forecast).run().misses
     };
     assert_eq!(tries(12), tries(1_200));
 }

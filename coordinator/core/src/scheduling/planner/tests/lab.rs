@@ -1,13 +1,13 @@
 //! A simulated cluster for the planner's tests: machines `m0`, `m1`, … in the pool `main`, on which
 //! tasks run for a given number of minutes.
 
-use crate::leader::due;
-use crate::scheduling::{Decision, Dispatcher, Forecast};
-use crate::state::command::{FirstTasks, TaskAdd, WholeJob};
-use crate::state::invariants::Watch;
-use crate::state::machines::SLOTS_MAX;
+use crate::leader::due_commands;
+use crate::scheduling::{DispatchDecision, Dispatcher, Forecast};
+use crate::state::command::{FirstTasks, JobWithTasks, TaskAdd};
+use crate::state::invariants::InvariantChecker;
+use crate::state::per_machine::SLOTS_MAX;
 use crate::state::testing::*;
-use crate::state::{Action, Event};
+use crate::state::{Action, StateEvent};
 use lote_types::model::*;
 use lote_types::protocol::host::{PROTOCOL, PROTOCOL_LABEL};
 use lote_types::spec::{JobSpec, MultiInstance, PoolRulesPatch, PoolSpec};
@@ -23,7 +23,7 @@ pub fn size(cores: u32, gpus: u32) -> Resources {
 #[derive(Debug, Clone)]
 pub struct Ask {
     pub spec: JobSpec,
-    pub demand: Demand,
+    pub demand: TaskResources,
     pub tasks: usize,
     pub machines: u16,
     pub slots: u16,
@@ -34,12 +34,12 @@ pub struct Ask {
 impl Ask {
     pub fn of(owner: &str, resources: Resources) -> Ask {
         let spec = JobSpec {
-            others: Others::from(format!(r#"{{"owner":"{owner}"}}"#).as_str()),
+            others: ExtraProperties::from(format!(r#"{{"owner":"{owner}"}}"#).as_str()),
             ..job_spec("j", "main")
         };
         Ask {
             spec,
-            demand: Demand { resources, ..Demand::default() },
+            demand: TaskResources { resources, ..TaskResources::default() },
             tasks: 1,
             machines: 1,
             slots: 1,
@@ -81,11 +81,11 @@ impl Ask {
     }
 
     pub fn exclusive(self) -> Ask {
-        Ask { demand: Demand { is_exclusive: true, ..self.demand }, ..self }
+        Ask { demand: TaskResources { is_exclusive: true, ..self.demand }, ..self }
     }
 
     pub fn preemptible(self) -> Ask {
-        Ask { demand: Demand { is_preemptible: true, ..self.demand }, ..self }
+        Ask { demand: TaskResources { is_preemptible: true, ..self.demand }, ..self }
     }
 
     /// Makes each core a rank.
@@ -95,11 +95,11 @@ impl Ask {
             machines_max: 200,
             is_memory_per_machine: false,
         };
-        Ask { demand: Demand { ranks: Some(ranks), ..self.demand }, ..self }
+        Ask { demand: TaskResources { ranks: Some(ranks), ..self.demand }, ..self }
     }
 
     pub fn gpu_type(self, name: &str) -> Ask {
-        Ask { demand: Demand { gpu_type: Some(name.to_owned()), ..self.demand }, ..self }
+        Ask { demand: TaskResources { gpu_type: Some(name.to_owned()), ..self.demand }, ..self }
     }
 
     fn task(&self, number: usize) -> TaskAdd {
@@ -117,10 +117,11 @@ impl Ask {
 
     /// The command that creates the job with its first task.
     pub fn action(&self, id: &str) -> Action {
-        let request = (self.demand != Demand::default()).then(|| Box::new(self.demand.clone()));
+        let request =
+            (self.demand != TaskResources::default()).then(|| Box::new(self.demand.clone()));
         let spec = JobSpec { id: job_id(id), request, ..self.spec.clone() };
         Action::JobsMake {
-            jobs: vec![WholeJob {
+            jobs: vec![JobWithTasks {
                 spec,
                 after: Vec::new(),
                 tasks: FirstTasks::Few(vec![self.task(0)]),
@@ -234,7 +235,7 @@ impl Lab {
     }
 
     pub fn check(&self) {
-        Watch::now_and_then().look(&self.w.cluster).unwrap();
+        InvariantChecker::now_and_then().check(&self.w.cluster).unwrap();
         assert_eq!(self.w.reload().digest(), self.w.cluster.digest());
     }
 
@@ -285,7 +286,7 @@ impl Lab {
                 self.w.exit(node, attempt, 0);
                 self.start_queued(node);
             }
-            for (_, action) in due::commands(self.w.now, &self.w.cluster) {
+            for (_, action) in due_commands::commands(self.w.now, &self.w.cluster) {
                 self.w.ok(action);
             }
             self.dispatch();
@@ -316,7 +317,7 @@ impl Lab {
             }
             for (dispatcher, decisions) in self.dispatchers.iter_mut().zip(plans) {
                 for decision in decisions {
-                    if let Decision::Recall { node, attempts } = decision {
+                    if let DispatchDecision::Recall { node, attempts } = decision {
                         let queue = self.queued.entry(node).or_default();
                         let given_back = queue.iter().filter(|attempt| attempts.contains(attempt));
                         given_back.for_each(|attempt| {
@@ -326,13 +327,14 @@ impl Lab {
                         continue;
                     }
                     let outcome = self.w.ok(decision.command(&self.w.cluster).unwrap().1);
-                    let accepted = |count: usize| matches!(&outcome, crate::state::Outcome::Assigned(given) if given.len() == count);
+                    let accepted = |count: usize| matches!(&outcome, crate::state::CommandOutcome::Assigned(given) if given.len() == count);
                     match decision {
-                        Decision::Assign { node, tasks } => {
+                        DispatchDecision::Assign { node, tasks } => {
                             assert!(accepted(tasks.len()), "the state refused some of {tasks:?}");
                             dispatcher.on_assign_result(node, &tasks);
                         }
-                        Decision::AssignGang { task, .. } | Decision::AssignParts { task, .. } => {
+                        DispatchDecision::AssignGang { task, .. }
+                        | DispatchDecision::AssignParts { task, .. } => {
                             assert!(accepted(1), "the state refused task {task}");
                             dispatcher.on_gang_result(task);
                         }
@@ -347,11 +349,11 @@ impl Lab {
         while !self.w.events.is_empty() {
             for event in self.w.take_events() {
                 match event {
-                    Event::Launch { node, attempts } => {
+                    StateEvent::Launch { node, attempts } => {
                         self.queued.entry(node).or_default().extend(attempts);
                         self.start_queued(node);
                     }
-                    Event::Kill { node, attempt, .. } => {
+                    StateEvent::Kill { node, attempt, .. } => {
                         let job = self
                             .w
                             .cluster
@@ -361,7 +363,7 @@ impl Lab {
                         self.w.end(node, attempt, killed());
                         self.start_queued(node);
                     }
-                    Event::ConfirmIdle { node, attempt, question } => {
+                    StateEvent::ConfirmIdle { node, attempt, question } => {
                         let report = IdleReport {
                             attempt,
                             idle: self.idle.get(&attempt).copied(),
@@ -369,7 +371,7 @@ impl Lab {
                         };
                         self.w.ok(Action::IdleReport { node, report });
                     }
-                    Event::NodeFreed { node, .. } => self
+                    StateEvent::NodeFreed { node, .. } => self
                         .dispatchers
                         .iter_mut()
                         .for_each(|dispatcher| dispatcher.on_node_changed(node)),
@@ -435,11 +437,11 @@ impl Lab {
     }
 
     pub fn forecast(&self) -> Forecast {
-        Forecast::of(&self.w.cluster, self.w.now)
+        Forecast::compute(&self.w.cluster, self.w.now)
     }
 
     pub fn reserved(&self) -> Vec<String> {
-        let told = |reservation: &crate::scheduling::Reservation| {
+        let told = |reservation: &crate::scheduling::TaskReservation| {
             let job = &self.w.cluster.job(reservation.job).unwrap().id;
             format!("{job} on {}", self.names(reservation.hosts.iter().copied()).join(", "))
         };

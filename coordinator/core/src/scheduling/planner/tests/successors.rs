@@ -64,7 +64,7 @@ fn the_state_refuses_a_successor_behind_a_task_of_several_cores() {
     let tasks = lab.w.cluster.tasks_ready(job, Default::default()).map(|task| task.key).collect();
     assert_eq!(
         lab.w.ok(Action::Assign { node, tasks }),
-        crate::state::Outcome::Assigned(Vec::new())
+        crate::state::CommandOutcome::Assigned(Vec::new())
     );
 }
 

@@ -24,7 +24,7 @@ fn a_sweep_goes_on_while_an_overdue_job_waits_for_a_task_without_a_limit() {
     lab.pass(14);
     assert_eq!(lab.starts("sweep").len(), 1 + 7 + 7);
     assert_eq!(
-        Forecast::held_up(&lab.w.cluster, ACCOUNT, lab.w.now),
+        Forecast::overdue_warnings(&lab.w.cluster, ACCOUNT, lab.w.now),
         ["ben's job `large` is overdue, and waits for a task of anna's job `notebook`, which has \
           no time limit"]
     );

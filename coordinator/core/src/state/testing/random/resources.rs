@@ -4,11 +4,11 @@
 use super::{Op, attempts, outcome};
 use crate::state::access::{AccessChange, AccessToken, Rights};
 use crate::state::command::Action;
-use crate::state::people::recent::TurnRules;
+use crate::state::people::recent_usage::FairShareRules;
 use crate::state::testing::capacity;
 use lote_types::model::{
-    AttemptFacts, AttemptOutcome, HostCapacity, JobId, Machine, NodeKey, Others, Resources,
-    Timestamp, Usage,
+    AttemptOutcome, ExtraProperties, HostCapacity, JobId, Machine, NodeKey, ReportedAttemptDetails,
+    Resources, Timestamp, Usage,
 };
 use lote_types::versions::job::ResourceRequest;
 
@@ -38,7 +38,10 @@ pub fn action(
     let name = format!("l{}", b % 2);
     match a % 7 {
         6 if b.is_multiple_of(5) => Action::TurnsSet {
-            rules: TurnRules { half_life_hours: u32::from(c % 200), gpu_cores: u32::from(c % 30) },
+            rules: FairShareRules {
+                half_life_hours: u32::from(c % 200),
+                gpu_cores: u32::from(c % 30),
+            },
         },
         6 => {
             // Allow at least four cores, so that multi-node tasks can still run.
@@ -69,14 +72,14 @@ pub fn action(
         }
         _ => {
             let facts = match (a % 7, b % 4) {
-                (4, 0) => AttemptFacts::of_peak(b.into()),
-                (4, 1) => AttemptFacts {
+                (4, 0) => ReportedAttemptDetails::of_peak(b.into()),
+                (4, 1) => ReportedAttemptDetails {
                     usage: Some(Usage { user_ms: c.into(), ..Usage::default() }),
-                    ..AttemptFacts::of_others(Others::from(
+                    ..ReportedAttemptDetails::of_others(ExtraProperties::from(
                         format!(r#"{{"signal":{}}}"#, c % 32).as_str(),
                     ))
                 },
-                _ => AttemptFacts::of_failure(format!("line {b}: {}", c % 3)),
+                _ => ReportedAttemptDetails::of_failure(format!("line {b}: {}", c % 3)),
             };
             let attempts =
                 attempts(cluster, node, b, c).into_iter().map(|attempt| (attempt, facts.clone()));

@@ -4,7 +4,7 @@ use super::{OPTIONS, pick};
 use crate::autoscale::Targets;
 use crate::state::Cluster;
 use crate::state::autoscale::{PoolCounts, ScalingChange, ScalingRun};
-use crate::state::command::{Action, Condition};
+use crate::state::command::{Action, Precondition};
 use crate::state::testing::ACCOUNT;
 use lote_types::model::*;
 
@@ -12,7 +12,7 @@ use lote_types::model::*;
 pub(super) fn action(
     cluster: &Cluster,
     pool: PoolId,
-    condition: Condition,
+    condition: Precondition,
     b: u16,
     c: u16,
 ) -> Action {

@@ -2,13 +2,19 @@
 
 use super::{names, pick, whole};
 use crate::state::Cluster;
-use crate::state::command::{Action, CursorKey, WholeJob};
+use crate::state::command::{Action, CursorKey, JobWithTasks};
 use crate::state::testing::*;
 use lote_types::model::*;
 use lote_types::spec::*;
 
-const UNTIL: [Until; 6] =
-    [Until::Started, Until::Succeeded, Until::Failed, Until::Ended, Until::Each, Until::Each];
+const UNTIL: [DependencyEvent; 6] = [
+    DependencyEvent::Started,
+    DependencyEvent::Succeeded,
+    DependencyEvent::Failed,
+    DependencyEvent::Ended,
+    DependencyEvent::Each,
+    DependencyEvent::Each,
+];
 
 /// Picks a task id, usually of a task that exists in the job.
 fn task_of(cluster: &Cluster, job: &JobId, n: u16) -> TaskId {
@@ -24,15 +30,16 @@ fn dependencies(cluster: &Cluster, b: u16, c: u16) -> Vec<JobDependency> {
     let one = |n: u16| {
         let other = job_id(&format!("j{}", n % 3));
         match n / 3 % 8 {
-            0 => JobDependency::new(OtherJob::Singleton, Until::Ended),
-            1 => {
-                JobDependency::new(OtherJob::Number(JobKey(u32::from(n % 5))), pick(&UNTIL, n / 24))
-            }
+            0 => JobDependency::new(DependencyTarget::Singleton, DependencyEvent::Ended),
+            1 => JobDependency::new(
+                DependencyTarget::Number(JobKey(u32::from(n % 5))),
+                pick(&UNTIL, n / 24),
+            ),
             2 | 3 => JobDependency {
                 task: Some(task_of(cluster, &other, c)),
-                ..JobDependency::new(OtherJob::Id(other), pick(&UNTIL[..4], n / 24))
+                ..JobDependency::new(DependencyTarget::Id(other), pick(&UNTIL[..4], n / 24))
             },
-            _ => JobDependency::new(OtherJob::Id(other), pick(&UNTIL, n / 24)),
+            _ => JobDependency::new(DependencyTarget::Id(other), pick(&UNTIL, n / 24)),
         }
     };
     [b / 16, c].into_iter().take(pick(&[0, 1, 1, 1, 2], c / 7)).map(one).collect()
@@ -52,7 +59,7 @@ pub(super) fn action(cluster: &Cluster, job: JobId, a: u16, b: u16, c: u16) -> A
         10 => return Action::Continue { cursor: CursorKey::Gates(key) },
         kind => {
             let start = StartConditions {
-                hold: Hold {
+                hold: UserHold {
                     all: c.is_multiple_of(7),
                     except: tasks.into_iter().take(usize::from(c % 5 == 1)).collect(),
                 },
@@ -70,7 +77,7 @@ pub(super) fn action(cluster: &Cluster, job: JobId, a: u16, b: u16, c: u16) -> A
                 retry_of: (kind > 13).then_some(key),
                 ..job_spec(&format!("j{}", a / 8 % 3), "p0")
             };
-            let job = WholeJob { after: Vec::new(), ..whole(spec, a / 32, c / 2) };
+            let job = JobWithTasks { after: Vec::new(), ..whole(spec, a / 32, c / 2) };
             return Action::JobsMake { jobs: vec![job] };
         }
     };

@@ -3,15 +3,15 @@
 use super::is_raised;
 use super::lab::{Lab, cores, submit};
 use lote_core::state::blobs::{BlobAction, Headers};
-use lote_core::state::folders::CONTAINERS;
+use lote_core::state::results::CONTAINER_PREFIX;
 use lote_core::state::testing::*;
-use lote_core::state::{Action, Condition, RefusalCode};
-use lote_shared::chunks::{Manifest, Position, Tree, tree};
+use lote_core::state::{Action, Precondition, RefusalCode};
+use lote_shared::chunks::{ChunkLayout, ChunkPosition, Manifest, hash_tree};
 use lote_types::model::*;
 use lote_types::protocol::delivery::Delivery;
-use lote_types::protocol::results::{ResultFacts, ResultKind, ResultTicket};
+use lote_types::protocol::results::{ResultKind, ResultMetadata, ResultTicket};
 use lote_types::spec::JobSpec;
-use lote_types::spec::folder::{FolderIdentity, NOT_STORED, SentTree, Snapshot};
+use lote_types::spec::snapshot::{FolderIdentity, NOT_STORED, SentTree, Snapshot};
 
 pub const DISK_FULL: &str = "the disk is full";
 const MIB: u64 = 1 << 20;
@@ -39,8 +39,8 @@ pub fn with_snapshot(w: &World, spec: JobSpec, courier: NodeKey) -> JobSpec {
 fn content(length: u64) -> Manifest {
     Manifest {
         length,
-        root: tree::chunk_id(&length.to_le_bytes(), Position::Whole),
-        tree: Tree::Chunk,
+        root: hash_tree::chunk_id(&length.to_le_bytes(), ChunkPosition::Whole),
+        tree: ChunkLayout::Chunk,
     }
 }
 
@@ -53,7 +53,7 @@ fn change_blobs(w: &mut World, actions: Vec<BlobAction>) {
 /// After the raise, `apply` counts only a person's ordinary files.
 pub fn storage_quota(w: &mut World) {
     let owner = format!("zoe-{}", w.cluster.version());
-    let [results, files] = [CONTAINERS, "files"].map(|kind| {
+    let [results, files] = [CONTAINER_PREFIX, "files"].map(|kind| {
         let name = format!("{kind}-{owner}");
         let metadata = vec![("Owner".to_owned(), owner.clone())];
         change_blobs(w, vec![BlobAction::ContainerCreate { name: name.clone(), metadata }]);
@@ -63,7 +63,7 @@ pub fn storage_quota(w: &mut World) {
         w.act(Action::Blob(Box::new(BlobAction::Put {
             container: container.to_owned(),
             blob: blob.to_owned(),
-            condition: Condition::default(),
+            condition: Precondition::default(),
             content: content(MIB),
             headers: Headers::default(),
             metadata: Vec::new(),
@@ -87,7 +87,7 @@ fn run_with_ticket(w: &mut World, node: NodeKey, task: TaskKey) -> ResultTicket 
 fn store(w: &mut World, ticket: &ResultTicket, kind: ResultKind) {
     let host = w.cluster.host(w.node(ticket.producer.node).host).unwrap();
     let slot = w.cluster.result_slot(ticket.producer, Some(ticket), &host.peer).unwrap();
-    let facts = ResultFacts { kind, umask: Some(0o22), ..ResultFacts::default() };
+    let facts = ResultMetadata { kind, umask: Some(0o22), ..ResultMetadata::default() };
     let actions = slot.store(content(100), facts).unwrap();
     change_blobs(w, actions);
 }

@@ -3,9 +3,9 @@
 use super::folders::{DISK_FULL, not_stored, with_snapshot};
 use super::lab::{Lab, MACHINE, cores, failure_line, rejoin};
 use super::{check, count_rows, is_raised};
-use lote_core::state::keys::Table;
+use lote_core::state::keys::StoreTable;
 use lote_core::state::testing::*;
-use lote_core::state::{Action, Outcome, SubtaskRecord};
+use lote_core::state::{Action, CommandOutcome, SubtaskRecord};
 use lote_types::model::*;
 use lote_types::spec::JobSpec;
 
@@ -20,7 +20,7 @@ pub fn add(w: &mut World, spec: JobSpec) -> TaskKey {
 }
 
 fn assign(w: &mut World, task: TaskKey, nodes: [NodeKey; 2]) -> bool {
-    w.ok(Action::AssignGang { task, nodes: nodes.to_vec() }) != Outcome::Assigned(Vec::new())
+    w.ok(Action::AssignGang { task, nodes: nodes.to_vec() }) != CommandOutcome::Assigned(Vec::new())
 }
 
 fn start(w: &mut World, task: TaskKey) {
@@ -53,9 +53,12 @@ pub fn confirmed_exit(w: &mut World) {
     let task = add(w, lab.spec("native", cores(2)));
     run(w, task, nodes);
     end_command(w, task, exited(3));
-    w.tell(vec![(w.record(task).attempt_ref(), "no input".to_owned())], AttemptFacts::of_failure);
+    w.tell(
+        vec![(w.record(task).attempt_ref(), "no input".to_owned())],
+        ReportedAttemptDetails::of_failure,
+    );
     assert_eq!(w.record(task).state() == TaskState::Running, is_raised(w));
-    assert_eq!(count_rows(w, Table::GangEnd), usize::from(is_raised(w)));
+    assert_eq!(count_rows(w, StoreTable::GangEnd), usize::from(is_raised(w)));
     check(w);
 
     w.obey();
@@ -92,8 +95,12 @@ pub fn missing_folder(w: &mut World) {
     let task = add(w, lab.spec("wide", cores(2)));
     let fail_on = |w: &mut World, node| {
         let reason = "no /home".to_owned();
-        let failure =
-            SetupFailure { exit_code: 126, upload: None, reason, lack: SetupLack::KnownFolder };
+        let failure = SetupFailure {
+            exit_code: 126,
+            upload: None,
+            reason,
+            lack: InaccessibleResource::KnownFolder,
+        };
         assert!(assign(w, task, [first, node]));
         end_subtask(w, task, AttemptOutcome::SetupFailed(Box::new(failure)));
         w.obey();
@@ -117,7 +124,7 @@ pub fn failed_subtask(w: &mut World) {
     let task = add(w, lab.spec("wide", cores(2)));
     assert!(assign(w, task, nodes));
     let attempt = end_subtask(w, task, exited(2));
-    w.tell(vec![(attempt, "no agent".to_owned())], AttemptFacts::of_failure);
+    w.tell(vec![(attempt, "no agent".to_owned())], ReportedAttemptDetails::of_failure);
     assert_eq!(failure_line(w, task), is_raised(w).then_some("no agent"));
 }
 
@@ -160,7 +167,7 @@ pub fn cancelled_exit(w: &mut World) {
     run(w, task, nodes);
     end_command(w, task, exited(0));
     w.terminate_task(&lab.job("wide"), "t").unwrap();
-    assert_eq!((w.record(task).held_by(), count_rows(w, Table::GangEnd)), (None, 0));
+    assert_eq!((w.record(task).held_by(), count_rows(w, StoreTable::GangEnd)), (None, 0));
 }
 
 /// A task runs in unequal parts, and then again on a single machine.
@@ -168,19 +175,19 @@ pub fn division(w: &mut World) {
     let (lab, [first, second, third]) = Lab::new(w, "divided");
     let ranks = Some(Ranks { count: 4, machines_max: 2, is_memory_per_machine: false });
     let resources = Resources { cores: 4, memory_mib: 1_000, gpus: 0 };
-    let task = lab.task(w, "ranks", Demand { resources, ranks, ..Demand::default() });
+    let task = lab.task(w, "ranks", TaskResources { resources, ranks, ..TaskResources::default() });
 
     let too_few_ranks = vec![(first, 2), (second, 1)];
     let too_many_machines = vec![(first, 2), (second, 1), (third, 1)];
     let same_machine = vec![(first, 2), (first, 2)];
     for parts in [too_few_ranks, too_many_machines, same_machine] {
-        assert_eq!(w.ok(Action::AssignParts { task, parts }), Outcome::Assigned(Vec::new()));
+        assert_eq!(w.ok(Action::AssignParts { task, parts }), CommandOutcome::Assigned(Vec::new()));
     }
 
     w.ok(Action::AssignParts { task, parts: vec![(first, 3), (second, 1)] });
     start(w, task);
     assert_eq!(w.cluster.part_on(task, second).unwrap().resources.memory_mib, 250);
-    assert_eq!(count_rows(w, Table::Division), 1);
+    assert_eq!(count_rows(w, StoreTable::Division), 1);
     check(w);
 
     // Claims are not stored, so they reach the state hash through the tasks that fit.
@@ -190,5 +197,5 @@ pub fn division(w: &mut World) {
     end_subtask(w, task, SHUT_DOWN);
     w.obey();
     w.run(third, task);
-    assert_eq!(count_rows(w, Table::Division), 0);
+    assert_eq!(count_rows(w, StoreTable::Division), 0);
 }

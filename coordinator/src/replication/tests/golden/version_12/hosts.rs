@@ -3,7 +3,7 @@
 use super::lab::{Lab, MACHINE, cores, rejoin};
 use super::{check, count_rows, is_raised};
 use lote_core::state::command::{CursorKey, NodeChange};
-use lote_core::state::keys::Table;
+use lote_core::state::keys::StoreTable;
 use lote_core::state::testing::*;
 use lote_core::state::{Action, RefusalCode};
 use lote_types::model::*;
@@ -58,7 +58,7 @@ pub fn health(w: &mut World) {
     }
     w.ok(Action::HostMaintain { peer: peer(w, maintained), begins: true });
     assert_eq!(drains(w, &nodes), "ddD");
-    assert_eq!(count_rows(w, Table::HookFaults), 2);
+    assert_eq!(count_rows(w, StoreTable::HookFaults), 2);
     check(w);
 
     let [.., refused] =

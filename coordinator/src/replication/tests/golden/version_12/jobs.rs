@@ -3,10 +3,10 @@
 use super::folders::{DISK_FULL, not_stored};
 use super::lab::{Lab, cores, failure_line, submit};
 use super::{check, count_rows, is_raised};
-use lote_core::state::command::ScheduleChange;
-use lote_core::state::keys::Table;
+use lote_core::state::command::ScheduleOperation;
+use lote_core::state::keys::StoreTable;
 use lote_core::state::testing::*;
-use lote_core::state::{Action, Condition, INTERNAL_FAULTS_MAX, keys};
+use lote_core::state::{Action, INTERNAL_FAULTS_MAX, Precondition, keys};
 use lote_types::model::*;
 use lote_types::spec::*;
 
@@ -14,9 +14,9 @@ pub fn eligible(w: &mut World) {
     let (lab, []) = Lab::new(w, "eligible");
     let id = lab.job("held");
     let start =
-        StartConditions { hold: Hold::of_job(true), ..StartConditions::default() }.for_spec();
+        StartConditions { hold: UserHold::of_job(true), ..StartConditions::default() }.for_spec();
     let task = submit(w, JobSpec { start, ..lab.spec("held", cores(2)) });
-    let rows = count_rows(w, Table::Eligible);
+    let rows = count_rows(w, StoreTable::Eligible);
 
     w.pass_ms(10_000);
     w.ok(Action::JobStart { job: job_id(&id), change: StartChange::Release(Vec::new()) });
@@ -25,7 +25,7 @@ pub fn eligible(w: &mut World) {
 
     w.delete(&id).unwrap();
     w.obey();
-    assert_eq!(count_rows(w, Table::Eligible), rows);
+    assert_eq!(count_rows(w, StoreTable::Eligible), rows);
 }
 
 /// A job's waiting time starts again when the job asks for more resources or more time.
@@ -43,7 +43,7 @@ pub fn growth(w: &mut World) {
         w.ok(Action::TaskPut {
             job: job_id(&lab.job("longer")),
             task: task_id("t"),
-            condition: Condition::default(),
+            condition: Precondition::default(),
             max_wall_clock: Span::from_secs(seconds),
             retention: Span::UNLIMITED,
             max_retry_count: None,
@@ -107,7 +107,7 @@ pub fn schedules(w: &mut World) {
     let id = ScheduleId::new("often").unwrap();
     let change = |change| Action::ScheduleChange {
         schedule: id.clone(),
-        condition: Condition::default(),
+        condition: Precondition::default(),
         change,
     };
 
@@ -128,13 +128,13 @@ pub fn schedules(w: &mut World) {
     assert_eq!(w.job_record("often:job-1-notify").state, JobState::Active);
 
     let patch = SchedulePatch { recurrence: None, job: Some(template(2)), metadata: None };
-    w.ok(change(ScheduleChange::Patch(Box::new(patch))));
+    w.ok(change(ScheduleOperation::Patch(Box::new(patch))));
     w.pass_ms(600_000);
     w.ok(Action::ScheduleCheck { schedule });
     assert_eq!(w.job_record("often:job-2-notify").spec.priority, 2);
     check(w);
 
-    w.ok(change(ScheduleChange::Delete));
+    w.ok(change(ScheduleOperation::Delete));
     w.obey();
     assert!(w.cluster.job_by_id(ACCOUNT, &job_id("often:job-2-notify")).is_none());
 }

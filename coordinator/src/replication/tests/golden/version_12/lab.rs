@@ -1,12 +1,12 @@
 //! Gives each part of the history its own pool, machines and people, so that the parts do not
 //! affect each other.
 
-use lote_core::state::machines::SLOTS_MAX;
+use lote_core::state::per_machine::SLOTS_MAX;
 use lote_core::state::testing::*;
-use lote_core::state::{Action, Condition};
+use lote_core::state::{Action, Precondition};
 use lote_types::model::*;
 use lote_types::protocol::host::PROTOCOL_LABEL;
-use lote_types::spec::folder::MOUNTS_LABEL;
+use lote_types::spec::snapshot::MOUNTS_LABEL;
 use lote_types::spec::{JobPatch, JobSpec, PoolRulesPatch, PoolSpec};
 
 pub const MACHINE: Resources = Resources { cores: 4, memory_mib: 8_192, gpus: 2 };
@@ -40,12 +40,12 @@ impl Lab {
     }
 
     /// A job as Lote's own commands submit it.
-    pub fn spec(&self, name: &str, demand: Demand) -> JobSpec {
+    pub fn spec(&self, name: &str, demand: TaskResources) -> JobSpec {
         self.spec_of(name, name, demand)
     }
 
     /// A job that has the same owner as the job `owner`.
-    pub fn spec_of(&self, owner: &str, name: &str, demand: Demand) -> JobSpec {
+    pub fn spec_of(&self, owner: &str, name: &str, demand: TaskResources) -> JobSpec {
         let mut spec = job_spec(&self.job(name), &self.pool);
         spec.set_owner(Some(&Owner { name: self.job(owner), later_id: None }));
         spec.faults.tries_other_hosts = true;
@@ -54,13 +54,13 @@ impl Lab {
     }
 
     /// Adds the job `name` with the task `t`.
-    pub fn task(&self, w: &mut World, name: &str, demand: Demand) -> TaskKey {
+    pub fn task(&self, w: &mut World, name: &str, demand: TaskResources) -> TaskKey {
         submit(w, self.spec(name, demand))
     }
 
     pub fn patch(&self, w: &mut World, name: &str, patch: JobPatch) {
         let job = job_id(&self.job(name));
-        w.ok(Action::JobPatch { job, condition: Condition::default(), patch: Box::new(patch) });
+        w.ok(Action::JobPatch { job, condition: Precondition::default(), patch: Box::new(patch) });
     }
 
     /// Changes the pool's rules, and returns all of them.
@@ -87,12 +87,15 @@ pub fn rejoin(w: &mut World, host: HostKey, has: Resources) {
     w.ok(host_joined(&host.peer, &host.name, host.boot.0, capacity));
 }
 
-pub fn cores(cores: u32) -> Demand {
-    Demand { resources: Resources { cores, ..Resources::default() }, ..Demand::default() }
+pub fn cores(cores: u32) -> TaskResources {
+    TaskResources {
+        resources: Resources { cores, ..Resources::default() },
+        ..TaskResources::default()
+    }
 }
 
-pub fn preemptible(count: u32) -> Demand {
-    Demand { is_preemptible: true, ..cores(count) }
+pub fn preemptible(count: u32) -> TaskResources {
+    TaskResources { is_preemptible: true, ..cores(count) }
 }
 
 /// The line of the first failure group of the task's job.

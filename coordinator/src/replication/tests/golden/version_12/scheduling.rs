@@ -2,11 +2,11 @@
 
 use super::lab::{Lab, MACHINE, cores, preemptible, submit};
 use super::{check, count_rows, is_raised};
-use lote_core::state::command::{FirstTasks, WholeJob};
-use lote_core::state::keys::Table;
-use lote_core::state::preemption::PREEMPTED_AFTER_MS;
+use lote_core::state::command::{FirstTasks, JobWithTasks};
+use lote_core::state::keys::StoreTable;
+use lote_core::state::preemption::RUN_BEFORE_PREEMPTION_MS;
 use lote_core::state::testing::*;
-use lote_core::state::{Action, Event, keys};
+use lote_core::state::{Action, StateEvent, keys};
 use lote_types::model::*;
 use lote_types::spec::{JobPatch, JobSpec, PoolRulesPatch};
 
@@ -56,7 +56,7 @@ pub fn new_fields(w: &mut World) {
     }
 
     let spec = JobSpec { is_interactive: true, ..lab.spec("shell", cores(1)) };
-    let job = WholeJob { spec, after: Vec::new(), tasks: FirstTasks::Few(vec![task_add("t")]) };
+    let job = JobWithTasks { spec, after: Vec::new(), tasks: FirstTasks::Few(vec![task_add("t")]) };
     w.ok(Action::JobsMake { jobs: vec![job] });
     assert!(w.job_record(&lab.job("shell")).spec.is_interactive);
 }
@@ -74,7 +74,7 @@ pub fn lending(w: &mut World) {
     let attempts = vec![first, w.run(node, beyond)];
     check(w);
 
-    w.pass_ms(PREEMPTED_AFTER_MS);
+    w.pass_ms(RUN_BEFORE_PREEMPTION_MS);
     let waits = lab.task(w, "waits", cores(2));
     w.ok(Action::MakeRoom { job: w.record(waits).job, attempts });
     w.obey();
@@ -93,15 +93,16 @@ pub fn idle_gpus(w: &mut World) {
         w,
         PoolRulesPatch { reclaim_idle_s: Some(Some(600)), ..PoolRulesPatch::default() },
     );
-    let [idles, waits] = ["idles", "waits"]
-        .map(|name| lab.task(w, name, Demand { resources: MACHINE, ..Demand::default() }));
+    let [idles, waits] = ["idles", "waits"].map(|name| {
+        lab.task(w, name, TaskResources { resources: MACHINE, ..TaskResources::default() })
+    });
     let attempt = w.run(node, idles);
     let waiter = w.record(waits).job;
 
     let span = IdleSpan { since: w.now, until: w.now.plus_ms(300_000) };
     for idle in [Some(span), None, Some(span)] {
         w.ok(Action::IdleReport { node, report: IdleReport { attempt, idle, answers: None } });
-        assert_eq!(count_rows(w, Table::Idle), usize::from(idle.is_some()));
+        assert_eq!(count_rows(w, StoreTable::Idle), usize::from(idle.is_some()));
     }
     check(w);
 
@@ -110,7 +111,7 @@ pub fn idle_gpus(w: &mut World) {
     let reclaim = |w: &mut World, delay_ms| {
         w.ok(Action::MakeRoom { job: waiter, attempts: vec![attempt] });
         let is_asked =
-            w.take_events().iter().any(|event| matches!(event, Event::ConfirmIdle { .. }));
+            w.take_events().iter().any(|event| matches!(event, StateEvent::ConfirmIdle { .. }));
         let answers = Some(IdleQuestion { waiter, asked: w.now });
         w.pass_ms(delay_ms);
         w.ok(Action::IdleReport {
@@ -129,7 +130,7 @@ pub fn idle_gpus(w: &mut World) {
     assert_eq!(reclaim(w, 5_001), (true, TaskState::Running));
     assert_eq!(reclaim(w, 5_000), (true, TaskState::Completed));
     w.obey();
-    assert_eq!(count_rows(w, Table::Idle), 0);
+    assert_eq!(count_rows(w, StoreTable::Idle), 0);
     w.run(node, waits);
 }
 
@@ -147,7 +148,7 @@ pub fn successors(w: &mut World) {
         [("large", slot_mib + 1, false), ("small", slot_mib, is_raised(w))]
     {
         let resources = Resources { cores: 1, memory_mib, gpus: 0 };
-        let task = lab.task(w, name, Demand { resources, ..Demand::default() });
+        let task = lab.task(w, name, TaskResources { resources, ..TaskResources::default() });
         assert!(w.assign(of_wide, &[task]).is_empty());
         assert_eq!(w.assign(of_small, &[task]).len(), usize::from(may_wait));
     }

@@ -3,12 +3,12 @@
 
 use super::lab::{Lab, MACHINE, cores, rejoin};
 use super::{check, count_rows, is_raised};
-use lote_core::state::keys::Table;
+use lote_core::state::keys::StoreTable;
 use lote_core::state::members::history::{HISTORY_MAX, HostEvent};
 use lote_core::state::testing::*;
 use lote_core::state::{
-    Action, ClusterSettings, Condition, HostRecord, MembershipCode, RefusalCode, Replacing,
-    TokenClaim,
+    Action, ClusterSettings, HostRecord, MembershipCode, Precondition, RefusalCode,
+    ReplacementMode, TokenClaim,
 };
 use lote_types::model::*;
 
@@ -39,7 +39,7 @@ pub fn host_history(w: &mut World) {
     w.ok(host_joined(&peer, &name, 2, capacity));
     w.ok(Action::HostCondition {
         host,
-        condition: HostCondition { usable_gpus: 1, ..HostCondition::default() },
+        condition: HostHealth { usable_gpus: 1, ..HostHealth::default() },
     });
     w.ok(Action::HostTrust { peer: peer.clone(), is_trusted: true });
     for begins in [true, false] {
@@ -74,7 +74,7 @@ pub fn full_history(w: &mut World) {
 pub fn departed_node(w: &mut World) {
     let (_, [node]) = Lab::new(w, "departed");
     let pool = w.cluster.pool(w.node(node).pool).unwrap().id.clone();
-    w.ok(Action::PoolDelete { pool, condition: Condition::default() });
+    w.ok(Action::PoolDelete { pool, condition: Precondition::default() });
     w.obey();
     assert!(w.cluster.node(node).is_none());
     assert_eq!(w.cluster.host_of_node(node).is_some(), is_raised(w));
@@ -104,7 +104,7 @@ pub fn reboot(w: &mut World) {
     w.ok(Action::HostMaintain { peer, begins: true });
     report_boot(w, host, 3, true);
     assert!(w.cluster.has_lasting_drain(host));
-    assert_eq!(count_rows(w, Table::PendingReboot), 0);
+    assert_eq!(count_rows(w, StoreTable::PendingReboot), 0);
 }
 
 /// A reboot is taken back, and the next one is repeated and then fails.
@@ -123,7 +123,7 @@ pub fn failed_reboot(w: &mut World) {
     assert_eq!(w.cluster.pending_reboot(host), None);
 
     let overdue = issue(w);
-    w.pass_ms(REBOOT_WITHIN_MS + 1);
+    w.pass_ms(REBOOT_TIMEOUT_MS + 1);
     for (order, counts) in [(overdue, false), (issue(w), true)] {
         let report = BootReport::RebootFailed { order, reason: "access denied".to_owned() };
         assert_eq!(w.act(Action::HostBoot { host, report }).is_ok(), counts);
@@ -153,7 +153,7 @@ pub fn survey(w: &mut World) {
     rejoin(w, host, MACHINE);
     assert_eq!(w.cluster.host_survey(host), Some(&survey));
     w.machine(&name, MACHINE);
-    assert_eq!(count_rows(w, Table::HostSurvey), 0);
+    assert_eq!(count_rows(w, StoreTable::HostSurvey), 0);
 }
 
 pub fn backup(w: &mut World) {
@@ -174,7 +174,7 @@ pub fn trust_token(w: &mut World) {
     let join = |peer| Action::MemberAdmit {
         token: Some(TokenClaim { token, secret_hash }),
         admission: Box::new(worker(peer)),
-        replacing: Replacing::AtOnce,
+        replacing: ReplacementMode::AtOnce,
     };
 
     w.ok(Action::TrustTokenAdd {
@@ -207,5 +207,5 @@ pub fn disturbed_reboots(w: &mut World) {
     report_boot(w, failed, 2, true);
     w.ok(Action::CoordinatorFounded { admission: Box::new(coordinator("restored")), member: 1 });
     assert_eq!(hosts.map(|host| w.cluster.planned_drain(host).unwrap().is_fault), [true; 2]);
-    assert_eq!(count_rows(w, Table::PendingReboot), 0);
+    assert_eq!(count_rows(w, StoreTable::PendingReboot), 0);
 }

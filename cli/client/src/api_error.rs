@@ -1,0 +1,287 @@
+//! Turns the cluster's refusals into messages that name the job, pool or file and suggest a next
+//! step.
+
+use super::{Method, batch_error_message};
+use lote_api::errors::Code;
+use lote_types::model::pool::POOLS_MAX;
+use percent_encoding::percent_decode_str;
+use serde_json::Value;
+use std::fmt::{self, Display, Formatter};
+
+/// An older coordinator answers an unknown route with one of these codes.
+pub const UNKNOWN_ROUTE_CODES: [&str; 3] = ["InvalidUri", "UnsupportedHttpVerb", "NotImplemented"];
+
+/// An error response from the cluster.
+#[derive(Debug)]
+pub struct ApiError {
+    pub(super) method: Method,
+    pub(super) path: String,
+    pub status: u16,
+    pub code: String,
+    pub(super) message: String,
+    /// The id of the resource that the request tried to create.
+    pub(super) new_resource_id: String,
+}
+
+impl std::error::Error for ApiError {}
+
+impl Display for ApiError {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        let ApiError { method, path, status, code, message, .. } = self;
+        match self.cause() {
+            Some(cause) => write!(f, "{cause} ({code})"),
+            None => write!(f, "{message} ({method} {path}: {status} {code})"),
+        }
+    }
+}
+
+/// Returns the part of an error message that follows the standard sentence of its code.
+fn detail<'a>(code: &str, message: &'a str) -> &'a str {
+    let known = Code::ALL.iter().find(|known| known.as_str() == code);
+    known
+        .and_then(|known| message.strip_prefix(known.sentence()))
+        .unwrap_or(message)
+        .trim()
+        .trim_end_matches('.')
+}
+
+/// The detail of a refusal's message; empty if the error is not a refusal.
+pub fn error_detail(error: &anyhow::Error) -> &str {
+    error.downcast_ref::<ApiError>().map_or("", |refused| detail(&refused.code, &refused.message))
+}
+
+/// Formats the error of one item in a bulk response: its detail and its code.
+pub fn format_item_error(error: &Value) -> String {
+    let code = error["code"].as_str().unwrap_or_default();
+    let message = batch_error_message(error);
+    let detail = detail(code, &message);
+    format!("{} ({code})", if detail.is_empty() { &message } else { detail })
+}
+
+impl ApiError {
+    /// Whether the same request may succeed a little later, or at another coordinator.
+    pub(super) fn is_busy(&self) -> bool {
+        self.status == 429 || self.status >= 500
+    }
+
+    /// Returns the path segment after `kind`, or else the id of the resource that the request tried
+    /// to create.
+    fn resource_name(&self, kind: &str) -> String {
+        let path = self.path.split('?').next().unwrap_or_default();
+        // Rewrite the path of a node action to the path of the node itself.
+        let path = match path.strip_prefix("/lote/nodes/").and_then(|names| names.split_once('/')) {
+            Some((pool, node)) => format!("/pools/{pool}/nodes/{node}"),
+            None => path.to_owned(),
+        };
+
+        let mut parts = path.split('/').skip_while(|part| *part != kind).skip(1);
+        let name = parts.next().filter(|name| !name.is_empty()).unwrap_or(&self.new_resource_id);
+        percent_decode_str(name).decode_utf8_lossy().into_owned()
+    }
+
+    /// The cause in the user's terms. `None` for a fault of the service, where the operator needs
+    /// to see the failed request.
+    fn cause(&self) -> Option<String> {
+        let detail = detail(&self.code, &self.message);
+        if !detail.is_empty() {
+            return (self.status < 500).then(|| detail.to_owned());
+        }
+
+        let name = |kind| self.resource_name(kind);
+        Some(match self.code.as_str() {
+            "JobNotFound" => format!("there is no job `{}`", name("jobs")),
+            "JobExists" => format!("there is a job `{}` already", name("jobs")),
+            "JobBeingDeleted" => format!("the job `{}` is still being deleted", name("jobs")),
+            "JobCompleted" | "JobTerminating" => format!("the job `{}` has ended", name("jobs")),
+            "JobScheduleNotFound" => format!("there is no schedule `{}`", name("jobschedules")),
+            "JobScheduleExists" => {
+                format!("there is a schedule `{}` already", name("jobschedules"))
+            }
+            "JobScheduleCompleted" => format!("the schedule `{}` has ended", name("jobschedules")),
+            "TaskNotFound" => format!("the job `{}` has no task `{}`", name("jobs"), name("tasks")),
+            "PoolNotFound" => format!("there is no pool `{}`", name("pools")),
+            "PoolExists" => format!("there is a pool `{}` already", name("pools")),
+            "PoolBeingDeleted" => format!("the pool `{}` is still being deleted", name("pools")),
+            "NodeNotFound" => {
+                format!("the pool `{}` has no node `{}`", name("pools"), name("nodes"))
+            }
+            "FileNotFound" => format!("there is no file `{}`", name("files")),
+            "ApplicationNotFound" => format!("there is no application `{}`", name("applications")),
+            "ActiveJobAndScheduleQuotaReached" => {
+                "the account has as many active jobs as it may have".to_owned()
+            }
+            "PoolQuotaReached" => {
+                format!("the account has {POOLS_MAX} pools, and may not have more")
+            }
+            "AuthenticationFailed" => "the cluster does not accept the account's key, or the \
+                                       clocks here and there differ by minutes"
+                .to_owned(),
+            _ if self.status < 500 && !self.message.is_empty() => {
+                self.message.trim_end_matches('.').to_owned()
+            }
+            _ => return None,
+        })
+    }
+
+    /// Suggests a next step, if there is one that any user can take.
+    pub fn next_step(&self) -> Option<String> {
+        let inspected =
+            self.path.strip_prefix("/lote/inspect/").and_then(|path| path.split('/').next());
+        let code = match inspected {
+            Some("jobs") => "JobNotFound",
+            Some("tasks") => "TaskNotFound",
+            Some("pools") => "PoolNotFound",
+            Some("nodes") => "NodeNotFound",
+            _ => &self.code,
+        };
+
+        // The name as it appears in a suggested command.
+        let name = |kind: &str, placeholder: &str| match self.resource_name(kind) {
+            name if name.is_empty() || inspected.is_some() => placeholder.to_owned(),
+            name => shell_words::quote(&name).into_owned(),
+        };
+
+        Some(match code {
+            "InvalidUri" if self.path.starts_with("/lote/") => {
+                "the cluster may be older than this command; `lote upgrade status` shows its builds"
+                    .to_owned()
+            }
+            "JobNotFound" => "`lote job list` shows the jobs".to_owned(),
+            "JobScheduleNotFound" => "`lote schedule list` shows the schedules".to_owned(),
+            "JobScheduleExists" => "choose another name, or change it with --replace".to_owned(),
+            "PoolNotFound" => "`lote pool list` shows the pools".to_owned(),
+            "ApplicationNotFound" => "`lote app list` shows the applications".to_owned(),
+            "TaskNotFound" => format!("`lote job tasks {}` shows its tasks", name("jobs", "JOB")),
+            "NodeNotFound" => format!("`lote node list {}` shows its nodes", name("pools", "POOL")),
+            "FileNotFound" => {
+                "what a task writes to its working folder is in wd/, as in wd/result.txt".to_owned()
+            }
+            "JobExists" => format!(
+                "choose another --id, or remove it with `lote job delete {}` if it is yours; \
+                 --name need not be unique; `lote job submit --resume` runs only the commands \
+                 that it lacks",
+                name("jobs", "JOB")
+            ),
+            "JobBeingDeleted" => "try again in a moment, or choose another --id".to_owned(),
+            "PoolExists" => format!(
+                "choose another name, or change its size with `lote pool resize {} --nodes N`",
+                name("pools", "POOL")
+            ),
+            "PoolBeingDeleted" => {
+                "try again when `lote pool list` does not show it any more".to_owned()
+            }
+            "ActiveJobAndScheduleQuotaReached" => "one job can have many tasks: `--each FILE` \
+                                                   makes one for each line, `--array 1-1000` for \
+                                                   each number"
+                .to_owned(),
+            "TaskFilesUnavailable" => "files of tasks are on their nodes: this one is gone or \
+                                       does not answer now (`lote node list POOL`); what is to \
+                                       outlive its node is uploaded by the task"
+                .to_owned(),
+            "AuthenticationFailed" => {
+                "`lote.env` in the cluster's data folder has the key that counts".to_owned()
+            }
+            _ => return None,
+        })
+    }
+}
+
+/// Formats an error for people: first the cause, then the context unless that is obvious.
+pub fn format_error(error: &anyhow::Error) -> String {
+    let Some(refused) = error.downcast_ref::<ApiError>() else { return format!("{error:#}") };
+    let cause = refused.to_string();
+
+    let contexts = error.chain().map(ToString::to_string).take_while(|message| *message != cause);
+    let (options, actions): (Vec<String>, Vec<String>) =
+        contexts.partition(|message| message.starts_with("--"));
+
+    let prefix: String = options.iter().map(|option| format!("{option}: ")).collect();
+    let suffix: String = actions
+        .iter()
+        .filter(|_| refused.status != 404)
+        .map(|actions| format!("; {actions}"))
+        .collect();
+    format!("{prefix}{cause}{suffix}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn refused(method: Method, path: &str, made: &str, code: Code, detail: &str) -> ApiError {
+        ApiError {
+            method,
+            path: path.to_owned(),
+            status: code.status(),
+            code: code.as_str().to_owned(),
+            message: format!("{} {detail}", code.sentence()).trim_end().to_owned(),
+            new_resource_id: made.to_owned(),
+        }
+    }
+
+    #[test]
+    fn the_cause_comes_first_and_names_what_it_is_about() {
+        for (refused, cause, next) in [
+            (
+                refused(Method::POST, "/pools", "mine", Code::PoolExists, ""),
+                "there is a pool `mine` already (PoolExists)",
+                "`lote pool resize mine",
+            ),
+            (
+                refused(Method::GET, "/jobs/a%20b/tasks/7/files/x?a=b", "", Code::TaskNotFound, ""),
+                "the job `a b` has no task `7` (TaskNotFound)",
+                "`lote job tasks 'a b'`",
+            ),
+            (
+                refused(Method::POST, "/lote/nodes/p/n1", "", Code::NodeNotFound, ""),
+                "the pool `p` has no node `n1` (NodeNotFound)",
+                "`lote node list p`",
+            ),
+            (
+                refused(Method::POST, "/jobs", "j", Code::ActiveJobAndScheduleQuotaReached, ""),
+                "the account has as many active jobs as it may have",
+                "--array",
+            ),
+            (
+                refused(
+                    Method::POST,
+                    "/jobs",
+                    "a b",
+                    Code::InvalidPropertyValue,
+                    "id: `a b` contains ` `",
+                ),
+                "id: `a b` contains ` ` (InvalidPropertyValue)",
+                "",
+            ),
+            (
+                refused(Method::GET, "/jobs", "", Code::InternalError, ""),
+                "Server encountered an internal error. Please try again after some time. (GET \
+                 /jobs: 500 InternalError)",
+                "",
+            ),
+        ] {
+            assert!(refused.to_string().starts_with(cause), "{refused}");
+            assert!(
+                refused.next_step().unwrap_or_default().contains(next),
+                "{:?}",
+                refused.next_step()
+            );
+        }
+        let missing =
+            || anyhow::Error::new(refused(Method::GET, "/jobs/x", "", Code::JobNotFound, ""));
+        assert_eq!(
+            format_error(&missing().context("looking")),
+            "there is no job `x` (JobNotFound)"
+        );
+        let busy = refused(Method::POST, "/jobs/x", "", Code::JobBeingTerminated, "");
+        assert_eq!(
+            format_error(&anyhow::Error::new(busy).context("ending the job")),
+            "The specified job is being terminated (JobBeingTerminated); ending the job"
+        );
+        assert_eq!(
+            format_error(&missing().context("--after")),
+            "--after: there is no job `x` (JobNotFound)"
+        );
+        assert_eq!(format_error(&anyhow::anyhow!("a").context("b")), "b: a");
+    }
+}

@@ -1,0 +1,287 @@
+//! `lote account`: accounts and their keys.
+
+use crate::admin::account_token::{self, AccountTokenCommand};
+use anyhow::{Context, ensure};
+use lote_api::accounts::{AccountKeys, AccountList, AccountSummary, NewAccount, NewKey};
+use lote_client::Client;
+use lote_client::data_dir::{self, CA_FILE, write_gitignore};
+use lote_client::env_file::{self, ClientEndpoints, ENV_FILE, format_env};
+use lote_client::options::{ClientOptions, client, print_json_value};
+use lote_client::private_file::write_private;
+use lote_terminal::output::{self, OutputFormat, one_line, print_result, table};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+#[derive(Debug, clap::Subcommand)]
+pub enum AccountCommand {
+    /// Create an account with pools, jobs and files of its own on the same machines.
+    Add {
+        /// 3 to 24 lowercase letters and digits
+        name: String,
+        /// Folder to create with the account's `lote.env`. Commands take it as `--data-dir FOLDER`
+        /// [default: ./NAME]
+        #[arg(long, value_name = "FOLDER")]
+        to: Option<PathBuf>,
+        #[command(flatten)]
+        common: ClientOptions,
+    },
+    /// List the accounts.
+    List {
+        #[command(flatten)]
+        common: ClientOptions,
+    },
+    /// Let a user of the machines use an account. They choose it with `LOTE_ACCOUNT=NAME`; the
+    /// first account is for all.
+    Allow {
+        /// Name of the account
+        name: String,
+        /// Name of the user
+        user: String,
+        #[command(flatten)]
+        common: ClientOptions,
+    },
+    /// Stop letting a user of the machines use an account.
+    Disallow {
+        /// Name of the account
+        name: String,
+        /// Name of the user
+        user: String,
+        #[command(flatten)]
+        common: ClientOptions,
+    },
+    /// Remove an account that has no pools, jobs or files.
+    Remove {
+        /// Name of the account
+        name: String,
+        #[command(flatten)]
+        common: ClientOptions,
+    },
+    /// Manage the account's one or two keys.
+    #[command(subcommand)]
+    Key(AccountKeyCommand),
+    /// Manage access tokens, for programs with fewer rights than the key gives.
+    #[command(subcommand)]
+    Token(AccountTokenCommand),
+}
+
+#[derive(Debug, clap::Subcommand)]
+pub enum AccountKeyCommand {
+    /// Create a second key and print it. Coordinators write it into their `lote.env`.
+    Add {
+        #[command(flatten)]
+        common: ClientOptions,
+    },
+    /// List the ids of the keys, newest first.
+    List {
+        #[command(flatten)]
+        common: ClientOptions,
+    },
+    /// Remove a key. Programs that use it are refused, and so are signed URLs and task tokens made
+    /// with it.
+    Remove {
+        /// Id of the key, from `lote account key list`
+        id: String,
+        #[command(flatten)]
+        common: ClientOptions,
+    },
+}
+
+fn users_path(account: &str, user: &str) -> String {
+    format!(
+        "/lote/accounts/{}/users/{}",
+        lote_client::encode_segment(account),
+        lote_client::encode_segment(user)
+    )
+}
+
+pub fn main(command: AccountCommand) -> anyhow::Result<ExitCode> {
+    lote_client::runtime::block_on(async move {
+        let command = match command {
+            AccountCommand::Key(command) => command,
+            AccountCommand::Token(command) => return account_token::main(command).await,
+            AccountCommand::Add { name, to, common } => {
+                add(&name, &to.unwrap_or_else(|| PathBuf::from(&name)), &common).await?;
+                return Ok(ExitCode::SUCCESS);
+            }
+            AccountCommand::List { common } => {
+                let AccountList { accounts } = client(&common)?.fetch("/lote/accounts").await?;
+                let row = |account: &AccountSummary| {
+                    let operator = if account.is_operator { "runs the cluster" } else { "" };
+                    vec![
+                        one_line(&account.name),
+                        account.pools.to_string(),
+                        account.jobs.to_string(),
+                        operator.to_owned(),
+                    ]
+                };
+                output::print_list(
+                    common.output,
+                    "accounts",
+                    &accounts,
+                    &["ACCOUNT", "POOLS", "JOBS", ""],
+                    row,
+                )?;
+                return Ok(ExitCode::SUCCESS);
+            }
+            AccountCommand::Allow { name, user, common } => {
+                let response = client(&common)?.post(&users_path(&name, &user), &json!({})).await?;
+                let text = format!("{user} can use account {name}, with LOTE_ACCOUNT={name}");
+                print_result(common.output, &serde_json::from_slice::<Value>(&response)?, &text)?;
+                return Ok(ExitCode::SUCCESS);
+            }
+            AccountCommand::Disallow { name, user, common } => {
+                let response = client(&common)?.delete(&users_path(&name, &user)).await?;
+                let text = format!("{user} can no longer use account {name} without its key");
+                print_result(common.output, &serde_json::from_slice::<Value>(&response)?, &text)?;
+                return Ok(ExitCode::SUCCESS);
+            }
+            AccountCommand::Remove { name, common } => {
+                client(&common)?
+                    .delete(&format!("/lote/accounts/{}", lote_client::encode_segment(&name)))
+                    .await?;
+                print_result(
+                    common.output,
+                    &json!({ "removed": name }),
+                    &format!("account {name} is removed"),
+                )?;
+                return Ok(ExitCode::SUCCESS);
+            }
+        };
+
+        match command {
+            AccountKeyCommand::Add { common } => {
+                let response = client(&common)?.post("/lote/account/keys", &json!({})).await?;
+                let response: NewKey = serde_json::from_slice(&response)?;
+                print_result(common.output, &json!(response), &response.key)?;
+                if common.output == OutputFormat::Text {
+                    eprintln!(
+                        "lote: key {} is good from now on, and so is the one before until it is \
+                         removed",
+                        response.id
+                    );
+                }
+            }
+            AccountKeyCommand::List { common } => {
+                let response = client(&common)?.get("/lote/account/keys").await?;
+                let rows = AccountKeys::deserialize(&response)?.keys.into_iter().map(|key| {
+                    let mark = if key.is_newest { "newest" } else { "" };
+                    vec![key.id, mark.to_owned()]
+                });
+                match common.output {
+                    OutputFormat::Json => print_json_value(&response)?,
+                    OutputFormat::Text => {
+                        println!("{}", table(&["KEY", ""], &rows.collect::<Vec<_>>()))
+                    }
+                }
+            }
+            AccountKeyCommand::Remove { id, common } => {
+                client(&common)?
+                    .delete(&format!("/lote/account/keys/{}", lote_client::encode_segment(&id)))
+                    .await?;
+                print_result(
+                    common.output,
+                    &json!({ "removed": id }),
+                    &format!("key {id} is removed"),
+                )?;
+            }
+        }
+
+        Ok(ExitCode::SUCCESS)
+    })?
+}
+
+/// Creates an account, and the folder with its client settings.
+async fn add(name: &str, folder: &Path, common: &ClientOptions) -> anyhow::Result<()> {
+    let client = client(common)?;
+    ensure!(
+        !folder.exists(),
+        "{} is there already; choose another folder with --to",
+        folder.display()
+    );
+
+    let is_https = client.batch_endpoint.starts_with("https:");
+    let authority = common.data_dir.join(CA_FILE);
+    let authority = is_https
+        .then(|| {
+            std::fs::read(&authority).with_context(|| format!("reading {}", authority.display()))
+        })
+        .transpose()?;
+
+    // Create the folder before the account, because the cluster returns the key only once.
+    std::fs::create_dir_all(folder.parent().unwrap_or(folder))
+        .and_then(|()| std::fs::create_dir(folder))
+        .with_context(|| format!("making {}", folder.display()))?;
+    let folder = std::fs::canonicalize(folder)?;
+
+    let path = format!("/lote/accounts/{}", lote_client::encode_segment(name));
+    let created = async {
+        write_gitignore(&folder)?;
+        let created = client.post(&path, &json!({})).await?;
+        let written = write_settings(&client, &folder, name, &created, authority.as_deref());
+        if written.is_err() {
+            client
+                .delete(&path)
+                .await
+                .context("removing the account, whose key could not be written")?;
+        }
+        written
+    };
+
+    let file = match created.await {
+        Ok(file) => file,
+        Err(error) => {
+            let _ = std::fs::remove_dir_all(&folder);
+            return Err(error);
+        }
+    };
+
+    let report = json!({ "name": name, "settings": file });
+    print_result(
+        common.output,
+        &report,
+        &format!("account {name} is there; its users need {}", folder.display()),
+    )
+}
+
+/// Writes the new account's `lote.env`, and returns its path.
+fn write_settings(
+    client: &Client,
+    folder: &Path,
+    name: &str,
+    response: &[u8],
+    authority: Option<&[u8]>,
+) -> anyhow::Result<PathBuf> {
+    let NewAccount { key, .. } =
+        serde_json::from_slice(response).context("reading the new account's key")?;
+    let account = data_dir::EmbeddedAccount { name: name.to_owned(), key };
+
+    let ca_file = authority.map(|_| folder.join(CA_FILE));
+    if let Some((file, authority)) = ca_file.as_ref().zip(authority) {
+        std::fs::write(file, authority).with_context(|| format!("writing {}", file.display()))?;
+    }
+
+    let endpoints = ClientEndpoints {
+        batch: client.batch_endpoint.clone(),
+        blob: blob_endpoint_for(&client.blob_endpoint, &client.account, name),
+        ca_file,
+        others: client.others(),
+    };
+
+    let variables = env_file::client_variables(folder, &account, &endpoints)?;
+    let file = folder.join(ENV_FILE);
+    write_private(&file, format_env(&variables).as_bytes())?;
+    Ok(file)
+}
+
+/// Derives another account's Blob endpoint from ours, which has the account in its path or in its
+/// host name.
+fn blob_endpoint_for(endpoint: &str, own_account: &str, other_account: &str) -> String {
+    match endpoint.strip_suffix(&format!("/{own_account}")) {
+        Some(base) => format!("{base}/{other_account}"),
+        None => {
+            endpoint.replacen(&format!("://{own_account}."), &format!("://{other_account}."), 1)
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! `lote account token`: access tokens, which programs use instead of the account's key.
+
+use lote_api::accounts::{AccessTokenRequest, AccessTokenSummary, AccessTokens, NewAccessToken};
+use lote_api::states::RightsKind;
+use lote_client::encode_segment;
+use lote_client::jobs::reference;
+use lote_client::options::{ClientOptions, client};
+use lote_terminal::output::{self, one_line};
+use lote_types::parse::duration::Seconds;
+use serde_json::json;
+use std::process::ExitCode;
+
+const SECONDS_PER_DAY: u64 = 24 * 60 * 60;
+
+#[derive(Debug, clap::Subcommand)]
+pub enum AccountTokenCommand {
+    /// Create a token and print it; it cannot be shown again. Use it as a bearer token, or as
+    /// IDENTITY_HEADER or AZURE_CLIENT_SECRET with `DefaultAzureCredential`.
+    Issue {
+        /// Name of the token: letters, digits, `-`, `_` and `.`
+        name: String,
+        /// Allow reading only
+        #[arg(long, conflicts_with = "job")]
+        read_only: bool,
+        /// Allow access to this job, its tasks and their files only
+        #[arg(long, value_name = "JOB")]
+        job: Option<String>,
+        /// How long the token is valid, e.g. 12h, 30d. It ends earlier if the key that signed it is
+        /// removed
+        #[arg(long, default_value = "30d")]
+        expires: Seconds,
+        #[command(flatten)]
+        common: ClientOptions,
+    },
+    /// List the valid tokens, without their secrets.
+    List {
+        #[command(flatten)]
+        common: ClientOptions,
+    },
+    /// Revoke a token.
+    Revoke {
+        /// Name of the token
+        name: String,
+        #[command(flatten)]
+        common: ClientOptions,
+    },
+}
+
+pub async fn main(command: AccountTokenCommand) -> anyhow::Result<ExitCode> {
+    match command {
+        AccountTokenCommand::Issue { name, read_only, mut job, expires, common } => {
+            let client = client(&common)?;
+            if let Some(job) = &mut job {
+                *job = reference::resolve_exact(&client, job).await?;
+            }
+
+            let rights = match (&job, read_only) {
+                (Some(_), _) => RightsKind::Job,
+                (None, true) => RightsKind::Read,
+                (None, false) => RightsKind::All,
+            };
+            // Older coordinators accept only whole days.
+            let days = (expires.0 % SECONDS_PER_DAY == 0).then_some(expires.0 / SECONDS_PER_DAY);
+            let seconds = days.is_none().then_some(expires.0);
+            let request = AccessTokenRequest { name, rights: rights.into(), job, days, seconds };
+
+            let response = client.post("/lote/access", &json!(request)).await?;
+            let issued: NewAccessToken = serde_json::from_slice(&response)?;
+            output::print_result(common.output, &json!(issued), &issued.token)?;
+        }
+        AccountTokenCommand::List { common } => {
+            let AccessTokens { tokens } = client(&common)?.fetch("/lote/access").await?;
+            let row = |token: &AccessTokenSummary| {
+                let rights = match (&token.job, &token.person) {
+                    (Some(job), _) => format!("job {job}"),
+                    (None, Some(person)) => format!("user {person}"),
+                    (None, None) => token.rights.to_string(),
+                };
+                vec![one_line(&token.name), one_line(&rights), one_line(&token.expires)]
+            };
+            output::print_list(
+                common.output,
+                "tokens",
+                &tokens,
+                &["TOKEN", "FOR", "EXPIRES"],
+                row,
+            )?;
+        }
+        AccountTokenCommand::Revoke { name, common } => {
+            client(&common)?.delete(&format!("/lote/access/{}", encode_segment(&name))).await?;
+            output::print_result(
+                common.output,
+                &json!({ "revoked": name }),
+                &format!("token {name} is revoked"),
+            )?;
+        }
+    }
+
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,198 @@
+//! `lote events`: prints task events as they happen.
+
+use lote_api::events::{AuditEntries, AuditEntry, DiagnosticEvent, EventPage};
+use lote_api::states::AgentKind;
+use lote_client::jobs::reference;
+use lote_client::options::{ClientOptions, client, plain_failure, plain_sentence};
+use lote_client::{Client, is_transient};
+use lote_terminal::output::{OutputFormat, one_line, or_dash};
+use serde::Deserialize;
+use serde_json::Value;
+use std::process::ExitCode;
+use std::time::Duration;
+
+/// The long-poll timeout for new events, in seconds.
+const LONG_POLL_SECONDS: u64 = 20;
+/// Maximum number of pages to fetch. This covers a coordinator's stored events, unless new events
+/// arrive faster than they are read.
+const PAGES_MAX: usize = 20;
+/// Maximum number of audit log entries to show.
+const AUDIT_ENTRIES_MAX: usize = 1_000;
+/// How long to wait before a coordinator that does not answer is asked again.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Debug, clap::Args)]
+pub struct EventsArguments {
+    /// Only events of this job
+    #[arg(long)]
+    job: Option<String>,
+    /// Keep printing until Ctrl-C
+    #[arg(long, short)]
+    follow: bool,
+    /// Start after the event with this id
+    #[arg(long)]
+    after: Option<String>,
+    /// Show only this many of the latest events
+    #[arg(long, value_name = "COUNT")]
+    tail: Option<usize>,
+    /// Show who changed what in the last 90 days instead: jobs, pools, machines, tokens, containers
+    #[arg(long, conflicts_with_all = ["follow", "after"])]
+    audit: bool,
+    #[command(flatten)]
+    common: ClientOptions,
+}
+
+pub fn main(mut arguments: EventsArguments) -> anyhow::Result<ExitCode> {
+    lote_client::runtime::block_on(async move {
+        let client = client(&arguments.common)?;
+        if let Some(job) = &mut arguments.job {
+            *job = reference::resolve_lenient(&client, job).await?;
+        }
+
+        if arguments.audit {
+            return print_audit_log(&client, &arguments).await;
+        }
+
+        let mut after = arguments.after.clone();
+        let mut backlog = Vec::new();
+        for _ in 0..PAGES_MAX {
+            match fetch_page(&client, &arguments, &mut after, 0).await {
+                Ok(page) if page.is_empty() => break,
+                Ok(mut page) => backlog.append(&mut page),
+                // With a known position, resume from there once a coordinator answers again.
+                Err(error) if arguments.follow && after.is_some() && is_transient(&error) => break,
+                Err(error) => return Err(error),
+            }
+        }
+
+        let first = arguments.tail.map_or(0, |tail| backlog.len().saturating_sub(tail));
+        print_events(arguments.common.output, &backlog[first..])?;
+        if !arguments.follow {
+            return Ok(ExitCode::SUCCESS);
+        }
+
+        loop {
+            match fetch_page(&client, &arguments, &mut after, LONG_POLL_SECONDS).await {
+                Ok(events) => print_events(arguments.common.output, &events)?,
+                // The coordinator may be restarting, so retry transient errors only.
+                Err(error) if is_transient(&error) => {
+                    eprintln!("lote: {error:#}");
+                    tokio::time::sleep(RETRY_INTERVAL).await;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    })?
+}
+
+/// Prints the audit log, oldest entry first.
+async fn print_audit_log(client: &Client, arguments: &EventsArguments) -> anyhow::Result<ExitCode> {
+    let mut path = format!("/lote/audit?most={}", arguments.tail.unwrap_or(AUDIT_ENTRIES_MAX));
+    if let Some(job) = &arguments.job {
+        path.push_str(&format!("&job={job}"));
+    }
+
+    let AuditEntries { entries } = client.fetch(&path).await?;
+    for entry in entries.iter().rev() {
+        match arguments.common.output {
+            OutputFormat::Json => println!("{}", serde_json::to_value(entry)?),
+            OutputFormat::Text => println!("{}", format_audit_entry(entry)),
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn format_audit_entry(entry: &AuditEntry) -> String {
+    let name = or_dash(entry.by.as_ref());
+    let agent = match entry.kind.known() {
+        Some(AgentKind::Person) => name,
+        Some(AgentKind::Key) => "the account's key".to_owned(),
+        _ => format!("{} {name}", entry.kind),
+    };
+
+    let mut line = format!("{} {agent}: {}", entry.time, entry.action);
+    if !entry.object.is_empty() {
+        line.push_str(&format!(" {}", entry.machine.as_ref().unwrap_or(&entry.object)));
+    }
+    if entry.count > 1 {
+        line.push_str(&format!(", {} times since {}", entry.count, entry.first));
+    }
+    one_line(&line)
+}
+
+/// The events are raw, so that `--output json` keeps the fields of other builds.
+fn print_events(output: OutputFormat, events: &[Value]) -> anyhow::Result<()> {
+    for event in events {
+        match output {
+            OutputFormat::Json => println!("{event}"),
+            OutputFormat::Text => {
+                println!("{}", format_event(&DiagnosticEvent::deserialize(event)?))
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Fetches the events that follow `after`, and advances `after` to the last of them.
+async fn fetch_page(
+    client: &Client,
+    arguments: &EventsArguments,
+    after: &mut Option<String>,
+    wait_seconds: u64,
+) -> anyhow::Result<Vec<Value>> {
+    let mut path = format!("/lote/events?wait={wait_seconds}");
+    for (name, value) in [("after", after.as_deref()), ("job", arguments.job.as_deref())] {
+        if let Some(value) = value {
+            path.push_str(&format!("&{name}={value}"));
+        }
+    }
+
+    let page: EventPage<Value> = client.fetch(&path).await?;
+    if page.missed {
+        eprintln!("lote: some events were missed");
+    }
+    *after = page.next.or(after.take());
+    Ok(page.events)
+}
+
+fn format_event(event: &DiagnosticEvent) -> String {
+    let task = &event.properties;
+    let name = event.operation_name.trim_end_matches("Event");
+    let mut line = format!(
+        "{} {name:<18} {}/{} attempt {}",
+        event.time, task.job_id, task.id, task.system_task_version
+    );
+
+    if let Some(node) = &task.node_info.node_id {
+        line.push_str(&format!(" on {}", plain_sentence(node)));
+    }
+    if let Some(code) = task.execution_info.exit_code {
+        line.push_str(&format!(", exit code {code}"));
+    }
+    if let Some(Some(failure)) = &task.execution_info.scheduling_error {
+        line.push_str(&format!(", {}", plain_failure(&failure.code, &failure.message)));
+    }
+    one_line(&line)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn an_event_is_a_line() {
+        let event = json!({ "time": "noon", "operationName": "TaskFailEvent", "properties": {
+            "jobId": "j", "id": "t", "systemTaskVersion": 2, "nodeInfo": { "nodeId": "tvm-1" },
+            "executionInfo": { "exitCode": 3, "schedulingError": { "code": "FailureExitCode" } } } });
+        let expected =
+            "noon TaskFail           j/t attempt 2 on tvm-1, exit code 3, FailureExitCode";
+        assert_eq!(format_event(&DiagnosticEvent::deserialize(&event).unwrap()), expected);
+        let entry = json!({ "time": "noon", "first": "dawn", "count": 2, "kind": "person", "by": "anna",
+            "action": "retry tasks", "object": "fit" });
+        assert_eq!(
+            format_audit_entry(&AuditEntry::deserialize(&entry).unwrap()),
+            "noon anna: retry tasks fit, 2 times since dawn"
+        );
+    }
+}

@@ -1,0 +1,191 @@
+//! `lote host show` and `lote host reboot`.
+
+use super::members::format_load;
+use crate::times;
+use anyhow::{Context, bail};
+use lote_api::hosts::{HostDetails, JobOnHost, RebootPhase, path};
+use lote_client::api_error::UNKNOWN_ROUTE_CODES;
+use lote_client::options::{ClientOptions, client};
+use lote_client::{Client, encode_segment, error_code, is_transient, members};
+use lote_shared::clock;
+use lote_terminal::output::{self, TableColumn, one_line, or_dash};
+use lote_types::format;
+use lote_types::model::REBOOT_TIMEOUT_MS;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+pub async fn show(common: &ClientOptions, host: &str) -> anyhow::Result<()> {
+    let response = fetch_details(&client(common)?, host).await?;
+    let details =
+        HostDetails::deserialize(&response).context("reading the coordinator's answer")?;
+
+    let mut sections = vec![render_properties(&details)];
+    if !details.jobs.is_empty() {
+        sections.push(jobs(&details.jobs));
+    }
+    sections.push(render_history(&details));
+    output::print_result(common.output, &response, &sections.join("\n\n"))
+}
+
+async fn fetch_details(client: &Client, host: &str) -> anyhow::Result<Value> {
+    match client.get(&path(&encode_segment(host))).await {
+        Err(error) if UNKNOWN_ROUTE_CODES.contains(&error_code(&error)) => {
+            bail!("the coordinator is older than this `lote`; upgrade it, or use `lote host list`")
+        }
+        response => response,
+    }
+}
+
+fn render_properties(details: &HostDetails) -> String {
+    let summary = &details.summary;
+    let ago = |at: &str| times::ago(&at.into());
+    let state =
+        if details.is_removed { "removed".to_owned() } else { or_dash(summary.state.as_ref()) };
+    let drain = summary
+        .drain
+        .as_ref()
+        .map(|drain| format!("{} ({})", drain.reason, times::when(&drain.at.as_str().into())));
+    let load = summary.load.as_ref().map(|load| {
+        let [cpu, memory, disk] = format_load(Some(load));
+        format!("CPU {cpu}, memory {memory}, disk {disk}")
+    });
+
+    let properties = [
+        ("worker", Some(summary.name.clone())),
+        ("state", Some(state)),
+        ("drain", drain),
+        ("reboot", details.reboot.map(describe_reboot_phase)),
+        ("machine", summary.machine.clone()),
+        ("GPU type", summary.gpu_type.clone()),
+        ("free", summary.free.clone()),
+        ("in use", load),
+        ("labels", summary.labels.as_ref().map(|labels| labels.join(", "))),
+        ("pools", Some(details.pools.join(", "))),
+        ("tasks", Some(details.tasks.to_string())),
+        ("folders", summary.no_snapshots.as_ref().map(|reason| format!("no snapshots: {reason}"))),
+        ("booted", details.booted.as_deref().map(ago)),
+        ("kernel", details.kernel.clone()),
+        ("software", Some(details.software.clone())),
+        ("peer", details.peer.clone()),
+    ];
+    let faults = summary.faults.iter().map(|fault| ("fault", Some(fault.message.clone())));
+    let lines = properties.into_iter().chain(faults).filter_map(|(name, value)| {
+        let value = value.filter(|value| !value.is_empty())?;
+        Some(format!("{name:<9} {}", one_line(&value)))
+    });
+    lines.collect::<Vec<_>>().join("\n")
+}
+
+fn describe_reboot_phase(phase: RebootPhase) -> String {
+    match phase {
+        RebootPhase::Requested => "waits until the machine is idle".to_owned(),
+        RebootPhase::Issued => "under way".to_owned(),
+        RebootPhase::Overdue => format!("not finished within {}", format::age(REBOOT_TIMEOUT_MS)),
+    }
+}
+
+fn jobs(render_jobs: &[JobOnHost]) -> String {
+    let row = |job: &JobOnHost| {
+        vec![
+            job.number.to_string(),
+            one_line(&job.job),
+            or_dash(job.owner.as_ref()),
+            job.tasks.to_string(),
+        ]
+    };
+    let columns = [
+        TableColumn::Number("NUMBER"),
+        TableColumn::Name("JOB"),
+        TableColumn::Whole("OWNER"),
+        TableColumn::Number("TASKS"),
+    ];
+    output::table(&columns, &render_jobs.iter().map(row).collect::<Vec<_>>())
+}
+
+fn render_history(details: &HostDetails) -> String {
+    let entries = match details.history.as_deref() {
+        None => {
+            return "the history begins at cluster version 12 (`lote upgrade status`)".to_owned();
+        }
+        Some([]) => return "no events yet".to_owned(),
+        Some(entries) => entries,
+    };
+
+    let rows: Vec<_> =
+        entries.iter().map(|entry| vec![one_line(&entry.time), one_line(&entry.text)]).collect();
+    output::table(&[TableColumn::Whole("TIME"), TableColumn::Whole("EVENT")], &rows)
+}
+
+pub async fn reboot(
+    common: &ClientOptions,
+    host: &str,
+    reason: Option<String>,
+    should_wait: bool,
+) -> anyhow::Result<()> {
+    let client = client(common)?;
+    let (peer, before) = members::reboot(&client, common, host, reason).await?;
+    let plan = match before.tasks {
+        0 => format!("{host} reboots now, and gets tasks again when it is back"),
+        tasks => format!(
+            "{host} gets no more tasks, and reboots when its {tasks} task(s) have ended; `{}` \
+             takes that back",
+            common.host_command("resume", host)
+        ),
+    };
+    if !should_wait {
+        return output::print_result(
+            common.output,
+            &json!({ "peer": peer, "hasRebooted": false }),
+            &plan,
+        );
+    }
+
+    eprintln!("{plan}");
+    let after = wait_for_reboot(&client, &peer)
+        .await
+        .with_context(|| format!("waiting for the reboot of {host}"))?;
+
+    let drain = after.summary.drain.map(|drain| one_line(&drain.reason));
+    if after.reboots == before.reboots {
+        bail!(
+            "{host} has not rebooted: {}",
+            drain.as_deref().unwrap_or("an operator has resumed or removed it")
+        );
+    }
+
+    let text = match drain {
+        None => format!("{host} has rebooted, and gets tasks again"),
+        Some(reason) => format!("{host} has rebooted, and has another drain: {reason}"),
+    };
+    output::print_result(common.output, &json!({ "peer": peer, "hasRebooted": true }), &text)
+}
+
+/// Polls until the reboot is no longer pending.
+async fn wait_for_reboot(client: &Client, peer: &str) -> anyhow::Result<HostDetails> {
+    let mut last_answered = clock::monotonic();
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let is_in_time =
+            clock::monotonic() < last_answered + Duration::from_millis(REBOOT_TIMEOUT_MS);
+        let details = match fetch_details(client, peer).await {
+            // The coordinator may run on the machine that reboots.
+            Err(error) if is_transient(&error) && is_in_time => continue,
+            response => HostDetails::deserialize(response?)?,
+        };
+        last_answered = clock::monotonic();
+
+        match details.reboot {
+            None => return Ok(details),
+            Some(RebootPhase::Overdue) => {
+                bail!(
+                    "{}; the worker is resumed if it still returns",
+                    describe_reboot_phase(RebootPhase::Overdue)
+                )
+            }
+            Some(RebootPhase::Requested | RebootPhase::Issued) => {}
+        }
+    }
+}

@@ -1,0 +1,502 @@
+//! `lote inspect`: shows why a task waits, how its attempts ended, and the state of a pool or node.
+
+use anyhow::Context;
+use lote_api::inspect::{JobDetails, TaskDetails};
+use lote_api::job_overview::{self, JobOverview};
+use lote_api::jobs::JobSummary;
+use lote_api::nodes::{ActorGroup, NodeDetails, NodeSummary, PoolDetails};
+use lote_api::resource_usage::{JobUse, MachineUse};
+use lote_api::tasks::TaskStatus;
+use lote_client::jobs::{details, reference, runs};
+use lote_client::options::{ClientOptions, plain_sentence, stdout_is_terminal};
+use lote_client::{Client, api_error, encode_segment, error_code};
+use lote_terminal::output::{OutputFormat, one_line, or_dash, plain, print_result, table};
+use serde::Deserialize;
+use serde_json::Value;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+/// Maximum number of nodes whose failures are shown.
+const FAILURES_SHOWN_MAX: usize = 3;
+const NOT_THE_LEADER: &str = "another coordinator leads and gives out its tasks; ask that one for \
+                              more (`lote status` shows who leads)";
+
+#[derive(Debug, clap::Args)]
+pub struct InspectArguments {
+    /// Data folder of the cluster
+    #[arg(long, env = "LOTE_DATA_DIR", default_value = ".lote", value_parser = lote_client::data_dir::parser(), global = true)]
+    data_dir: PathBuf,
+    #[arg(long, value_enum, default_value_t, global = true)]
+    output: OutputFormat,
+    #[command(subcommand)]
+    subject: InspectSubject,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum InspectSubject {
+    /// Show what the tasks of a job wait for, and which will never start.
+    Job {
+        /// Id of the job, @NUMBER or @last
+        job: String,
+    },
+    /// Show why a task waits, or how each of its attempts ended.
+    Task {
+        /// Id of the job, @NUMBER or @last
+        job: String,
+        /// Id of the task
+        task: String,
+    },
+    /// Show a pool's nodes and their tasks.
+    Pool {
+        /// Id of the pool
+        pool: String,
+    },
+    /// Show the tasks on a node.
+    Node {
+        /// Id of the pool
+        pool: String,
+        /// Id of the node
+        node: String,
+    },
+}
+
+pub fn main(arguments: InspectArguments) -> anyhow::Result<ExitCode> {
+    lote_client::runtime::block_on(show(arguments))?.map(|()| ExitCode::SUCCESS)
+}
+
+pub async fn show_job(
+    job: String,
+    ClientOptions { data_dir, output }: ClientOptions,
+) -> anyhow::Result<()> {
+    show(InspectArguments { data_dir, output, subject: InspectSubject::Job { job } }).await
+}
+
+async fn show(arguments: InspectArguments) -> anyhow::Result<()> {
+    let client = Client::from_data_dir(&arguments.data_dir)?;
+    let output = arguments.output;
+    match &arguments.subject {
+        InspectSubject::Job { job } => {
+            print_job(&client, &reference::resolve_lenient(&client, job).await?, output).await
+        }
+        InspectSubject::Task { job, task } => {
+            print_task(&client, &reference::resolve_lenient(&client, job).await?, task, output)
+                .await
+        }
+        InspectSubject::Pool { pool } => {
+            let response = inspect(&client, &format!("pools/{pool}")).await?;
+            print_result(output, &response, &render_pool(&PoolDetails::deserialize(&response)?))
+        }
+        InspectSubject::Node { pool, node } => {
+            let node = super::node::resolve_node_id(&client, pool, node).await?;
+            let response = inspect(&client, &format!("nodes/{pool}/{node}")).await?;
+            print_result(output, &response, &render_node(&NodeDetails::deserialize(&response)?))
+        }
+    }
+}
+
+/// Returns the raw answer, so that `--output json` keeps the fields of other builds.
+async fn inspect(client: &Client, subject: &str) -> anyhow::Result<Value> {
+    client.get(&format!("/lote/inspect/{subject}")).await.context("asking the coordinator")
+}
+
+/// Usage is optional: the caller may not be allowed to read it, and older coordinators lack it.
+async fn fetch_usage(client: &Client, batch_path: &str) -> Value {
+    client.get(&format!("/lote{batch_path}/use")).await.unwrap_or_default()
+}
+
+async fn print_job(client: &Client, id: &str, output: OutputFormat) -> anyhow::Result<()> {
+    let mut response = inspect(client, &format!("jobs/{id}")).await?;
+    let usage = fetch_usage(client, &format!("/jobs/{}", encode_segment(id))).await;
+    let overview: Option<JobOverview> =
+        match client.fetch(&job_overview::path(&encode_segment(id))).await {
+            Err(error) if api_error::UNKNOWN_ROUTE_CODES.contains(&error_code(&error)) => None,
+            found => Some(found?),
+        };
+
+    if output == OutputFormat::Json {
+        response["use"] = usage;
+        response["overview"] = serde_json::to_value(overview)?;
+        return lote_client::options::print_json_value(&response);
+    }
+
+    let mut job = JobDetails::deserialize(&response)?;
+    let active_in_run = add_retries(client, id, &mut job).await?;
+    let mut lines = match &overview {
+        Some(overview) if stdout_is_terminal() => {
+            render_job_for_terminal(&job, overview, active_in_run)
+        }
+        _ => [render_job_counts(&job), render_waiting_tasks(&job, active_in_run)].concat(),
+    };
+    lines.extend(render_job_notes(&job, JobUse::deserialize(&usage).ok()));
+    println!("{}", lines.join("\n"));
+    Ok(())
+}
+
+/// The properties of a task that only the Batch API has.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct BatchTaskProperties {
+    command_line: Option<String>,
+    display_name: Option<String>,
+}
+
+async fn print_task(
+    client: &Client,
+    job: &str,
+    task: &str,
+    output: OutputFormat,
+) -> anyhow::Result<()> {
+    // Inspect the task's latest run. Fall back to the first run if the caller may not read the
+    // job's tasks.
+    let run = runs::find_latest_run(client, job, task).await.unwrap_or_else(|_| job.to_owned());
+    let mut response = inspect(client, &format!("tasks/{run}/{task}")).await?;
+    let path = format!("/jobs/{}/tasks/{}", encode_segment(&run), encode_segment(task));
+    let command: BatchTaskProperties =
+        client.fetch(&format!("{path}?$select=commandLine,displayName")).await?;
+    let usage = fetch_usage(client, &path).await;
+
+    let machines = Vec::<MachineUse>::deserialize(&usage).unwrap_or_default();
+    let text = render_task(TaskDetails::deserialize(&response)?, &command, &machines);
+
+    response["command"] = command.command_line.into();
+    response["name"] = command.display_name.into();
+    response["use"] = usage;
+    print_result(output, &response, &text)
+}
+
+/// Gives a job the counts that `lote job list` shows, and the wait reasons of its current run.
+/// Returns the number of active tasks in that run.
+async fn add_retries(client: &Client, id: &str, job: &mut JobDetails) -> anyhow::Result<u64> {
+    let Some(summary) = &job.with_retries else { return Ok(job.counts.active) };
+    job.counts = summary.counts.unwrap_or(job.counts);
+
+    let runs = runs::fetch(client, id).await?;
+    if runs.retries.is_empty() {
+        return Ok(job.counts.active);
+    }
+
+    let current = details(client, &runs.current).await?;
+    (job.waiting, job.turn) = (current.waiting, current.turn);
+    Ok(current.counts.active)
+}
+
+/// Formats names and their values, one pair per line.
+fn align_pairs(pairs: &[(&str, String)]) -> Vec<String> {
+    let width = pairs.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
+    pairs.iter().map(|(name, value)| format!("{name:<width$}  {value}")).collect()
+}
+
+fn table_or(if_empty: &str, headings: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
+    let rows: Vec<_> = rows.collect();
+    if rows.is_empty() { if_empty.to_owned() } else { table(headings, &rows) }
+}
+
+fn state_label(job: &JobDetails) -> String {
+    one_line(
+        &job.with_retries.as_ref().map_or_else(|| job.state.to_string(), JobSummary::status_text),
+    )
+}
+
+fn task_counts(job: &JobDetails) -> [(&'static str, u64); 4] {
+    let has_ended = job.with_retries.as_ref().is_some_and(|summary| summary.ended.is_some());
+    let active = if has_ended { TaskStatus::NotRun } else { TaskStatus::Waiting };
+    [
+        (active.word(), job.counts.active),
+        ("running", job.counts.running),
+        (TaskStatus::Done.word(), job.counts.succeeded),
+        ("failed", job.counts.failed),
+    ]
+}
+
+fn render_job_for_terminal(
+    job: &JobDetails,
+    overview: &JobOverview,
+    active_in_run: u64,
+) -> Vec<String> {
+    let mut pairs = vec![("job", format!("@{} ({})", job.number, job.job))];
+    pairs.extend(overview.name.clone().filter(|name| *name != job.job).map(|name| ("name", name)));
+    pairs.extend(
+        job.with_retries.as_ref().and_then(|summary| Some(("owner", summary.owner.clone()?))),
+    );
+    pairs.push(("state", state_label(job)));
+
+    let counts = task_counts(job).into_iter().filter(|(_, count)| *count > 0);
+    if counts.clone().map(|(_, count)| count).sum::<u64>() > 1 {
+        let counts: Vec<String> = counts.map(|(label, count)| format!("{count} {label}")).collect();
+        pairs.push(("tasks", counts.join(", ")));
+    }
+    pairs.extend([("pool", job.pool.clone()), ("priority", job.priority.to_string())]);
+    pairs.extend(overview.facts());
+
+    let mut lines: Vec<String> = align_pairs(&pairs).iter().map(|line| one_line(line)).collect();
+    if active_in_run > 0 {
+        lines.extend(render_waiting_tasks(job, active_in_run));
+    }
+    lines
+}
+
+fn render_job_counts(job: &JobDetails) -> Vec<String> {
+    let mut pairs = vec![
+        ("job", one_line(&job.job)),
+        ("state", state_label(job)),
+        ("pool", one_line(&job.pool)),
+        ("priority", job.priority.to_string()),
+    ];
+    pairs.extend(task_counts(job).map(|(label, count)| (label, count.to_string())));
+    align_pairs(&pairs)
+}
+
+fn render_waiting_tasks(job: &JobDetails, active_in_run: u64) -> Vec<String> {
+    let mut lines = vec![String::new()];
+    let assigned =
+        active_in_run.saturating_sub(job.waiting.iter().map(|waiting| waiting.tasks).sum());
+    let rows = job.waiting.iter().map(|group| {
+        vec![group.tasks.to_string(), one_line(&group.example), plain_sentence(&group.because)]
+    });
+    let if_empty = if assigned > 0 { "no other task waits" } else { "no task waits" };
+    lines.push(table_or(if_empty, &["TASKS", "FIRST", "WAITS BECAUSE"], rows));
+    if assigned > 0 {
+        lines.push(format!("{assigned} more are with their nodes, which will start them"));
+    }
+    lines
+}
+
+fn render_job_notes(job: &JobDetails, usage: Option<JobUse>) -> Vec<String> {
+    let mut lines = Vec::new();
+    lines.extend(usage.iter().flat_map(|usage| &usage.idle).map(|warning| one_line(warning)));
+    lines.extend(usage.filter(|usage| usage.measured > 0).map(|usage| usage.to_string()));
+    lines.extend(job.turn.clone());
+    lines.extend(
+        job.results
+            .iter()
+            .flat_map(|report| report.sentences(&job.job))
+            .map(|line| one_line(&line)),
+    );
+
+    for waiting in &job.waiting {
+        if let Some(reason) = &waiting.for_ever {
+            lines.push(one_line(&format!("{} waits for ever: {reason}", waiting.example)));
+        }
+    }
+    lines
+}
+
+fn render_task(
+    task: TaskDetails,
+    command: &BatchTaskProperties,
+    machines: &[MachineUse],
+) -> String {
+    let mut lines = align_pairs(&[
+        ("task", one_line(&task.task)),
+        ("job", one_line(&task.job)),
+        ("pool", one_line(&task.pool)),
+        ("state", one_line(task.standing.map_or(task.state.as_str(), |status| status.word()))),
+        ("since", one_line(&task.state_changed)),
+        ("slots", task.required_slots.to_string()),
+    ]);
+
+    let waits_because = task.waits_because.as_deref().map(plain_sentence);
+    let failure = task.failure.as_deref().map(plain_sentence);
+    let optional = [
+        ("name", command.display_name.as_deref()),
+        ("command", command.command_line.as_deref()),
+        ("waits because", waits_because.as_deref()),
+        ("waits for ever", task.waits_for_ever.as_deref()),
+        ("failed with", failure.as_deref()),
+    ];
+    lines.extend(
+        optional
+            .into_iter()
+            .filter_map(|(name, text)| Some(format!("{name}: {}", one_line(text?)))),
+    );
+    lines.extend(
+        machines.iter().flat_map(MachineUse::lines).map(|line| format!("uses on {}", plain(&line))),
+    );
+
+    if let Some(input) = &task.input {
+        lines.push(format!("takes {} large files, {} bytes", input.files, input.bytes));
+        lines.push(String::new());
+        lines.push(table_or(
+            "no node of the pool is known to hold any of it",
+            &["NODE THAT HOLDS OF IT", "BYTES"],
+            input
+                .held_by
+                .iter()
+                .map(|held| vec![plain_sentence(&held.node), held.bytes.to_string()]),
+        ));
+    }
+
+    lines.push(String::new());
+    let more = (task.attempts_given as usize).saturating_sub(task.attempts.len());
+    let attempts = task.attempts.into_iter().map(|attempt| {
+        vec![
+            attempt.attempt.to_string(),
+            plain_sentence(&attempt.node),
+            or_dash(attempt.started),
+            or_dash(attempt.ended),
+            or_dash(attempt.exit_code),
+            or_dash(attempt.peak_memory),
+            one_line(&attempt.outcome),
+        ]
+    });
+    let headings = ["ATTEMPT", "NODE", "STARTED", "ENDED", "EXIT CODE", "MEMORY", "OUTCOME"];
+    lines.push(table_or("no attempt has started", &headings, attempts));
+    if more > 0 {
+        lines.push(format!("{more} more: given back unstarted, or too long ago to be kept"));
+    }
+
+    lines.join("\n")
+}
+
+/// Describes the failures of a pool's nodes, one on each line.
+pub fn render_node_failures(pool: &PoolDetails) -> Vec<String> {
+    let line = |node: &NodeSummary| {
+        Some(plain_sentence(&format!("{}: {}", node.node, node.failure.as_ref()?)))
+    };
+    let mut failed = pool.nodes.iter().filter_map(line);
+    let mut lines: Vec<String> = failed.by_ref().take(FAILURES_SHOWN_MAX).collect();
+
+    let more = failed.count();
+    if more > 0 {
+        lines.push(format!("{more} more nodes failed"));
+    }
+    lines
+}
+
+fn render_pool(pool: &PoolDetails) -> String {
+    let mut lines = align_pairs(&[
+        ("pool", one_line(&pool.pool)),
+        ("state", one_line(pool.state.as_str())),
+        ("allocation", one_line(pool.allocation.as_str())),
+        ("target nodes", pool.target.to_string()),
+        ("tasks ready", or_dash(pool.tasks_ready)),
+    ]);
+
+    lines.extend(pool.no_room.iter().map(|reason| format!("gets no nodes: {reason}")));
+    lines.extend(
+        pool.resize_errors.iter().map(|error| format!("resize error: {}", one_line(error))),
+    );
+    if let Some(run) = &pool.scaled_by_formula {
+        lines.extend(align_pairs(&[
+            ("formula ran", or_dash(run.last_run.as_ref())),
+            ("came to", or_dash(run.results.as_ref())),
+            ("failed", or_dash(run.error.as_ref())),
+            ("runs next", or_dash(run.next_run.as_ref())),
+        ]));
+    }
+
+    lines.push(String::new());
+    lines.extend(
+        pool.group.as_ref().map_or_else(|| vec![NOT_THE_LEADER.to_owned()], render_pool_actors),
+    );
+
+    let headings = [
+        "NODE",
+        "STATE",
+        "HOST",
+        "SCHEDULING",
+        "TAKES TASKS",
+        "SLOTS",
+        "RUNNING",
+        "NOT STARTED",
+        "ENDING",
+    ];
+    let rows = pool.nodes.iter().map(|node| {
+        vec![
+            plain_sentence(&node.node),
+            one_line(node.state.as_str()),
+            or_dash(node.host.as_ref()),
+            one_line(node.scheduling.as_str()),
+            node.takes_tasks.to_string(),
+            node.slots.to_string(),
+            node.running.to_string(),
+            node.not_started.to_string(),
+            node.ending.to_string(),
+        ]
+    });
+    lines.push(String::new());
+    lines.push(table_or("no nodes", &headings, rows));
+    lines.extend(render_node_failures(pool));
+    lines.join("\n")
+}
+
+fn render_pool_actors(group: &ActorGroup) -> Vec<String> {
+    align_pairs(&[
+        ("group generation", group.generation.to_string()),
+        ("restarts in the last minute", group.restarts_last_minute.to_string()),
+        ("waits for its back-off", group.waits_for_back_off.to_string()),
+        ("last failure", or_dash(group.last_failure.as_ref())),
+        ("nodes asking for work", or_dash(group.nodes_asking)),
+        ("proposals in flight", or_dash(group.proposals_in_flight)),
+        ("tasks assigned by this generation", or_dash(group.assigned_by_this_generation)),
+    ])
+}
+
+fn render_node(node: &NodeDetails) -> String {
+    let mut lines = align_pairs(&[
+        ("node", plain_sentence(&node.node)),
+        ("pool", one_line(&node.pool)),
+        ("host", or_dash(node.host.as_ref())),
+        ("peer", or_dash(node.peer.as_ref())),
+        ("state", one_line(node.state.as_str())),
+        ("since", one_line(&node.state_changed)),
+        ("scheduling", one_line(node.scheduling.as_str())),
+        ("takes tasks", node.takes_tasks.to_string()),
+        ("slots", node.slots.to_string()),
+        ("tasks run", node.tasks_run.to_string()),
+    ]);
+    lines.extend(node.failure.as_deref().map(plain_sentence));
+    for error in node.errors.iter().filter(|error| Some(*error) != node.failure.as_ref()) {
+        lines.push(format!("error: {}", one_line(error)));
+    }
+
+    let rows = node.holds.iter().map(|held| {
+        vec![
+            or_dash(held.job.as_ref()),
+            one_line(&held.task),
+            held.attempt.to_string(),
+            held.slots.to_string(),
+            held.started.to_string(),
+            or_dash(held.ending.as_ref()),
+        ]
+    });
+    lines.push(String::new());
+    lines.push(table_or(
+        "it holds no task",
+        &["JOB", "TASK", "ATTEMPT", "SLOTS", "STARTED", "ENDING"],
+        rows,
+    ));
+    lines.join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_waiting_task_tells_its_reason_and_its_attempts() {
+        let attempt = json!({ "attempt": 2, "node": "tvm-1", "started": "s", "ended": "e", "exitCode": 3, "peakMemory": "199 MiB",
+            "outcome": "ended by itself, retried" });
+        let found = json!({ "task": "t", "job": "j", "pool": "p", "state": "active", "stateChanged": "c",
+            "requiredSlots": 4, "waitsBecause": "needs 4 slots, largest free node has 2", "failure": null,
+            "attempts": [attempt], "attemptsGiven": 3 });
+        expect_test::expect![[r"
+            task   t
+            job    j
+            pool   p
+            state  active
+            since  c
+            slots  4
+            waits because: needs 4 slots, largest free node has 2
+
+            ATTEMPT  NODE   STARTED  ENDED  EXIT CODE  MEMORY   OUTCOME
+            2        tvm-1  s        e      3          199 MiB  ended by itself, retried
+            2 more: given back unstarted, or too long ago to be kept"]]
+        .assert_eq(&render_task(
+            TaskDetails::deserialize(&found).unwrap(),
+            &BatchTaskProperties::default(),
+            &[],
+        ));
+    }
+}

@@ -1,0 +1,679 @@
+//! `lote token` and `lote host`: join tokens, and listing, draining and removing members.
+
+use crate::times;
+use lote_api::members::{
+    ANY_SIZE, ClusterTimeStatus, CreatedJoinToken, JoinTokenList, JoinTokenRequest, LeaseStatus,
+    LoadSummary, MachineSummary, MaintenanceRequest, MaintenanceResponse, MemberDetails,
+    MemberListing, MemberRemoval, TokenView,
+};
+use lote_api::states::MemberState;
+use lote_api::status::shared_mark;
+use lote_client::Client;
+use lote_client::members::{
+    DRAIN_POLL_INTERVAL, find, members, prefer_workers, request_maintenance, role_and_state,
+};
+use lote_client::options::{ClientOptions, client, print_json_value};
+use lote_terminal::output::{self, OutputFormat, TableColumn, one_line, or_dash};
+use lote_types::model::{MemberRole, TokenId};
+use lote_types::parse::duration::Seconds;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::process::ExitCode;
+
+/// How many polls in a row may fail.
+const POLL_FAILURES_MAX: u32 = 20;
+
+#[derive(Debug, clap::Subcommand)]
+pub enum JoinTokenCommand {
+    /// Create a token that lets machines join the cluster.
+    Create {
+        /// Role of the machines that join: worker or coordinator.
+        #[arg(long, default_value = "worker")]
+        role: MemberRole,
+        /// Number of machines that may join with it.
+        #[arg(long, default_value_t = 1)]
+        uses: u32,
+        /// How long the token is valid, e.g. 90s, 10m, 1h, 2d.
+        #[arg(long, default_value = "1h")]
+        expires: Seconds,
+        /// Trust the one worker that joins with it, as `lote host trust` does.
+        #[arg(long)]
+        trust: bool,
+        /// Note shown in `lote token list`.
+        #[arg(long, default_value = "")]
+        note: String,
+        #[command(flatten)]
+        common: ClientOptions,
+    },
+    /// List the join tokens, without their secrets.
+    List {
+        #[command(flatten)]
+        common: ClientOptions,
+    },
+    /// Revoke a join token.
+    Revoke {
+        /// Id of the token, from `lote token list`
+        id: TokenId,
+        #[command(flatten)]
+        common: ClientOptions,
+    },
+}
+
+#[derive(Debug, clap::Subcommand)]
+pub enum HostCommand {
+    /// List coordinators and workers with their state.
+    List {
+        #[command(flatten)]
+        common: ClientOptions,
+    },
+    /// Show a worker's machine, its jobs and its history.
+    Show {
+        /// Name or peer id of the host.
+        host: String,
+        #[command(flatten)]
+        common: ClientOptions,
+    },
+    /// Assign no more tasks to a worker, e.g. before its machine is serviced; running tasks finish.
+    Drain {
+        /// Name or peer id of the host.
+        host: String,
+        /// Begin at this time, e.g. 2026-12-24T08:00Z or 8h from now. Until then a task starts
+        /// there only if its time limit ends earlier
+        #[arg(long, value_name = "TIME")]
+        at: Option<crate::times::FutureTime>,
+        /// Reason to show in `lote status`, `lote host list` and `sinfo -R`
+        #[arg(long, value_name = "TEXT")]
+        reason: Option<String>,
+        /// Wait until no task runs there.
+        #[arg(long)]
+        wait: bool,
+        #[command(flatten)]
+        common: ClientOptions,
+    },
+    /// Drain a worker, reboot its machine once it is idle, and resume it.
+    Reboot {
+        /// Name or peer id of the host.
+        host: String,
+        /// Reason to show in `lote host show`, `lote status` and `sinfo -R`
+        #[arg(long, value_name = "TEXT")]
+        reason: Option<String>,
+        /// Wait until the machine is back.
+        #[arg(long)]
+        wait: bool,
+        #[command(flatten)]
+        common: ClientOptions,
+    },
+    /// Assign tasks to a drained worker again.
+    Resume {
+        /// Name or peer id of the host.
+        host: String,
+        #[command(flatten)]
+        common: ClientOptions,
+    },
+    /// Compare the cluster's time with the coordinator's clock.
+    Clock {
+        /// Set the cluster's time back to that clock, after a start with a clock that was ahead
+        #[arg(long)]
+        set: bool,
+        #[command(flatten)]
+        common: ClientOptions,
+    },
+    /// Show or change the lease: how long a worker may be cut off before it ends tasks that have
+    /// `--if-cut-off stop`.
+    Lease {
+        /// The new lease, 2s to 1h
+        time: Option<lote_types::parse::duration::Seconds>,
+        #[command(flatten)]
+        common: ClientOptions,
+    },
+    /// Allow logins from a worker's machine: its Unix users use the cluster under their own names,
+    /// without a key.
+    #[command(visible_alias = "allow-logins")]
+    Trust {
+        /// Name or peer id of the host.
+        host: String,
+        #[command(flatten)]
+        common: ClientOptions,
+    },
+    /// Refuse logins from a worker's machine, and end the logins that were made there.
+    #[command(visible_alias = "refuse-logins")]
+    Distrust {
+        /// Name or peer id of the host.
+        host: String,
+        #[command(flatten)]
+        common: ClientOptions,
+    },
+    /// Remove a host from the cluster; its tasks are requeued on other workers first.
+    Remove {
+        /// Name or peer id of the host.
+        host: String,
+        /// Disconnect a worker at once; its tasks start elsewhere when its lease ends.
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        common: ClientOptions,
+    },
+}
+
+pub fn token(command: JoinTokenCommand) -> anyhow::Result<ExitCode> {
+    lote_client::runtime::block_on(async move {
+        match command {
+            JoinTokenCommand::Create { role, uses, expires, trust, note, common } => {
+                let body = json!(JoinTokenRequest {
+                    role,
+                    uses,
+                    expires_seconds: expires.0,
+                    note,
+                    grants_trust: trust
+                });
+                let created: Value =
+                    serde_json::from_slice(&client(&common)?.post("/lote/tokens", &body).await?)?;
+
+                match common.output {
+                    OutputFormat::Json => print_json_value(&created)?,
+                    // Print only the token, so that a script can capture it.
+                    OutputFormat::Text => {
+                        println!("{}", CreatedJoinToken::deserialize(&created)?.token)
+                    }
+                }
+            }
+            JoinTokenCommand::List { common } => {
+                let listing = client(&common)?.get("/lote/tokens").await?;
+                let JoinTokenList { tokens } = JoinTokenList::deserialize(&listing)?;
+
+                let row = |token: TokenView| {
+                    let [id, role, state, note] =
+                        [token.id.clone(), token.admits(), token.state.to_string(), token.note]
+                            .map(|text| one_line(&text));
+                    vec![
+                        id,
+                        role,
+                        state,
+                        token.uses_left.to_string(),
+                        times::when(&Value::from(token.expires)),
+                        note,
+                    ]
+                };
+
+                let columns = [
+                    TableColumn::Whole("TOKEN"),
+                    TableColumn::Whole("ROLE"),
+                    TableColumn::Whole("STATE"),
+                    TableColumn::Number("USES LEFT"),
+                    TableColumn::Number("EXPIRES"),
+                    TableColumn::Words("NOTE"),
+                ];
+
+                let rows: Vec<_> = tokens.into_iter().map(row).collect();
+                let text = if rows.is_empty() {
+                    "no tokens".to_owned()
+                } else {
+                    output::table(&columns, &rows)
+                };
+                output::print_result(common.output, &listing, &text)?;
+            }
+            JoinTokenCommand::Revoke { id, common } => {
+                client(&common)?.delete(&format!("/lote/tokens/{id}")).await?;
+                match common.output {
+                    OutputFormat::Json => print_json_value(&json!({ "revoked": id.to_string() }))?,
+                    OutputFormat::Text => println!("token {id} is revoked"),
+                }
+            }
+        }
+
+        Ok(ExitCode::SUCCESS)
+    })?
+}
+
+pub fn host(command: HostCommand) -> anyhow::Result<ExitCode> {
+    lote_client::runtime::block_on(async move {
+        match command {
+            HostCommand::List { common } => {
+                let client = client(&common)?;
+                // Only operators see addresses and ids.
+                let member_list = match client.get("/lote/members").await {
+                    Ok(member_list) => member_list,
+                    Err(error) if lote_client::is_transient(&error) => return Err(error),
+                    Err(error) => client.get("/lote/machines").await.map_err(|_| error)?,
+                };
+
+                output::print_result(
+                    common.output,
+                    &member_list,
+                    &render_member_list(&MemberListing::deserialize(&member_list)?.members),
+                )?;
+            }
+            HostCommand::Drain { host, at, reason, wait, common } => {
+                let body = MaintenanceRequest { begins: true, at: at.map(|at| at.0.0), reason };
+                let (client, peer, response) = request_maintenance(&common, &host, &body).await?;
+                if wait {
+                    let is_drained =
+                        |member: &MemberDetails| member.public.is_in(MemberState::Drained);
+                    wait_until(&client, &peer, &host, |member| member.is_none_or(is_drained))
+                        .await?;
+                }
+
+                let maintained = MaintenanceResponse::deserialize(&response)?;
+                let text = match maintained.busy_nodes {
+                    _ if let Some(at) = at.filter(|_| !maintained.in_maintenance && !wait) => {
+                        format!(
+                            "{host} is drained at {}; `{}` takes that back",
+                            at.0,
+                            common.host_command("resume", &host)
+                        )
+                    }
+                    busy if busy > 0 && !wait => format!(
+                        "{host} gets no more tasks; {busy} of its nodes still run some, and `lote \
+                         host list` shows when it is drained"
+                    ),
+                    _ => format!(
+                        "{host} is drained; `{}` gives it tasks again",
+                        common.host_command("resume", &host)
+                    ),
+                };
+                output::print_result(common.output, &response, &text)?;
+            }
+            HostCommand::Show { host, common } => super::host::show(&common, &host).await?,
+            HostCommand::Reboot { host, reason, wait, common } => {
+                super::host::reboot(&common, &host, reason, wait).await?
+            }
+            HostCommand::Resume { host, common } => {
+                let (.., response) =
+                    request_maintenance(&common, &host, &MaintenanceRequest::default()).await?;
+                output::print_result(
+                    common.output,
+                    &response,
+                    &format!("{host} gets tasks again"),
+                )?;
+            }
+            HostCommand::Clock { set, common } => show_or_set_clock(&common, set).await?,
+            HostCommand::Lease { time, common } => {
+                show_or_set_lease(&common, time.map(|time| time.0.saturating_mul(1_000))).await?
+            }
+            HostCommand::Trust { host, common } => set_trust(&common, &host, true).await?,
+            HostCommand::Distrust { host, common } => set_trust(&common, &host, false).await?,
+            HostCommand::Remove { host, force, common } => {
+                let client = client(&common)?;
+                let member_list = members(&client).await?;
+                let peer = find(&member_list, &host, |peer| common.host_command("remove", peer))?;
+
+                let query = if force { "?force=true" } else { "" };
+                let response = client.delete(&format!("/lote/members/{peer}{query}")).await?;
+                let mut response: Value = serde_json::from_slice(&response)?;
+                let removal = MemberRemoval::deserialize(&response)?;
+
+                if let (Some(token), OutputFormat::Text) = (&removal.revoked_token, common.output) {
+                    eprintln!(
+                        "lote: token {token}, with which it joined, was good for more machines \
+                         and is revoked: it could have come back with it"
+                    );
+                }
+
+                if removal.draining.is_some() {
+                    wait_until_gone(&client, &peer, &host, removal.nodes, common.output).await?;
+                    let removed = Some(peer.clone());
+                    let revoked_token = removal.revoked_token;
+                    response =
+                        json!(MemberRemoval { removed, revoked_token, ..MemberRemoval::default() });
+                }
+
+                match common.output {
+                    OutputFormat::Json => print_json_value(&response)?,
+                    OutputFormat::Text if removal.leaving.is_some() => {
+                        println!(
+                            "{host} ({peer}) is leaving, and has to run until it is out, which \
+                             `lote host list` of another coordinator shows: {} are copied to \
+                             others first, and one that is to vote in its place has to have \
+                             caught up",
+                            match removal.needed_for_chunks.flatten() {
+                                Some(chunks) =>
+                                    format!("{chunks} chunks that lie on too few others"),
+                                None => "chunks that lie on too few others".to_owned(),
+                            }
+                        );
+                    }
+                    OutputFormat::Text if removal.nodes_until_lease_ends.unwrap_or(0) > 0 => {
+                        println!(
+                            "{host} ({peer}) is removed; what it ran starts elsewhere when its \
+                             lease is over"
+                        );
+                    }
+                    OutputFormat::Text => println!("{host} ({peer}) is removed"),
+                }
+            }
+        }
+
+        Ok(ExitCode::SUCCESS)
+    })?
+}
+
+async fn show_or_set_clock(common: &ClientOptions, should_set: bool) -> anyhow::Result<()> {
+    let client = client(common)?;
+    let response = if should_set {
+        serde_json::from_slice(&client.post("/lote/clock", &json!({})).await?)?
+    } else {
+        client.get("/lote/clock").await?
+    };
+
+    let ClusterTimeStatus { clock, ahead_ms } = ClusterTimeStatus::deserialize(&response)?;
+    let relation = match ahead_ms {
+        0..1_000 => "not ahead of".to_owned(),
+        ms => format!("{} ahead of", lote_types::format::age(ms)),
+    };
+    output::print_result(
+        common.output,
+        &response,
+        &format!("the cluster's time is {relation} the coordinator's clock, {}", one_line(&clock)),
+    )
+}
+
+async fn show_or_set_lease(common: &ClientOptions, lease_ms: Option<u64>) -> anyhow::Result<()> {
+    let client = client(common)?;
+    let response = match lease_ms {
+        Some(lease_ms) => serde_json::from_slice(
+            &client.post("/lote/lease", &json!({ "leaseMs": lease_ms })).await?,
+        )?,
+        None => client.get("/lote/lease").await?,
+    };
+
+    let LeaseStatus { lease_ms, longest_ms } = LeaseStatus::deserialize(&response)?;
+    let [lease, longest] = [lease_ms, longest_ms].map(lote_types::format::duration);
+    let text = if lease == longest {
+        format!("the lease is {lease}")
+    } else {
+        format!("the lease is {lease}; a worker may still hold one of {longest}")
+    };
+    output::print_result(common.output, &response, &text)
+}
+
+async fn set_trust(common: &ClientOptions, host: &str, is_trusted: bool) -> anyhow::Result<()> {
+    let client = client(common)?;
+    let mut all_members = members(&client).await?;
+    prefer_workers(&mut all_members, host);
+    let verb = if is_trusted { "trust" } else { "distrust" };
+    let peer = find(&all_members, host, |peer| common.host_command(verb, peer))?;
+
+    let response = client
+        .post(&format!("/lote/members/{peer}/trust"), &json!({ "isTrusted": is_trusted }))
+        .await?;
+
+    let text = if is_trusted {
+        format!(
+            "users of {host} can use the cluster under their own names; its administrator can use \
+             it under each of them"
+        )
+    } else {
+        format!("users of {host} can no longer use the cluster without a key or a token")
+    };
+    output::print_result(common.output, &serde_json::from_slice::<Value>(&response)?, &text)?;
+
+    let hosts = lote_client::members::hosts(&client).await?;
+    let root_hosts = hosts.iter().filter(|host| matches!(host.user(), Some((0, _))));
+    let root_hosts: Vec<String> = root_hosts.map(|host| one_line(&host.name)).collect();
+    if is_trusted && !root_hosts.is_empty() {
+        eprintln!(
+            "lote: tasks on {} run as root, so everyone who may use the cluster can do anything \
+             there; `lote worker --task-users people` changes that",
+            root_hosts.join(", ")
+        );
+    }
+    Ok(())
+}
+
+/// Waits while the host gives up its nodes, at most until its lease expires. The removal continues
+/// if the command is interrupted.
+async fn wait_until_gone(
+    client: &Client,
+    peer: &str,
+    host: &str,
+    nodes: Option<usize>,
+    output: OutputFormat,
+) -> anyhow::Result<()> {
+    let mut last_reported = None;
+    let mut report = |nodes: Option<usize>| {
+        let nodes = nodes.unwrap_or(0);
+        if output == OutputFormat::Text && last_reported != Some(nodes) {
+            eprintln!("{host} is draining: {nodes} nodes to give up");
+            last_reported = Some(nodes);
+        }
+    };
+
+    report(nodes);
+    wait_until(client, peer, host, |member| {
+        member.is_none_or(|member| {
+            report(member.public.nodes);
+            false
+        })
+    })
+    .await
+}
+
+/// Polls a member until the condition holds. The member may leave the cluster during the wait.
+async fn wait_until(
+    client: &Client,
+    peer: &str,
+    host: &str,
+    mut is_done: impl FnMut(Option<&MemberDetails>) -> bool,
+) -> anyhow::Result<()> {
+    let mut failures = 0;
+    loop {
+        tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
+        let members = match members(client).await {
+            Ok(found) => found,
+            // Retry, because a leader election may be under way.
+            Err(_) if failures < POLL_FAILURES_MAX => {
+                failures += 1;
+                continue;
+            }
+            Err(error) => return Err(error.context(format!("{host} goes on draining"))),
+        };
+
+        failures = 0;
+        if is_done(members.iter().find(|member| member.peer == peer)) {
+            return Ok(());
+        }
+    }
+}
+
+/// The text of `lote host list`.
+fn render_member_list(members: &[MemberDetails]) -> String {
+    if members.is_empty() {
+        return "no members".to_owned();
+    }
+
+    let (columns, row) = member_table(members);
+    let mut text = output::table(&columns, &members.iter().map(row).collect::<Vec<_>>());
+
+    let mut capacities = members.iter().filter_map(|member| member.public.room_for_nodes.as_ref());
+    if capacities.any(|capacity| capacity.starts_with(ANY_SIZE)) {
+        text +=
+            "\n\n`lote up` offers nodes more cores than the machine has, so that cloud sizes fit.";
+    }
+    text
+}
+
+/// The columns of the member table, and a function that formats a row. People need peer ids only
+/// for members that share a name.
+fn member_table(
+    members: &[MemberDetails],
+) -> (Vec<TableColumn<'static>>, impl Fn(&MemberDetails) -> Vec<String>) {
+    let machines = || members.iter().map(|member| &member.public);
+    let mut names: Vec<_> = machines().map(|member| (member.role.as_str(), &member.name)).collect();
+    names.sort_unstable();
+    let has_duplicate_names = names.windows(2).any(|pair| pair[0] == pair[1]);
+
+    let mut columns = vec![
+        TableColumn::Name("NAME"),
+        TableColumn::Whole("STATE"),
+        TableColumn::Number("NODES"),
+        TableColumn::Words("ROOM FOR NODES"),
+        TableColumn::Words("FREE FOR TASKS"),
+    ];
+
+    // Members of earlier builds do not report their load.
+    let has_loads = machines().any(|member| member.load.is_some());
+    if has_loads {
+        columns.extend(["CPU", "MEMORY", "DISK"].map(TableColumn::Number));
+    }
+
+    let notes = |member: &MachineSummary| {
+        let gpu_type = member.gpu_type.as_ref().map(|name| format!("gpu={name}"));
+        let labels = member.labels.iter().flatten().map(|label| one_line(label));
+        let labels = labels.filter(|label| Some(label) != gpu_type.as_ref());
+        let drain = member
+            .drain
+            .as_ref()
+            .map(|drain| one_line(&format!("drain at {} {}", drain.at, drain.reason)));
+        let mounts = member.no_snapshots.as_ref().map(|reason| format!("no snapshots: {reason}"));
+        gpu_type
+            .clone()
+            .into_iter()
+            .chain(labels)
+            .chain(drain)
+            .chain(mounts)
+            .collect::<Vec<_>>()
+            .join(", ")
+    };
+
+    // To save width, omit the size column if every machine's size equals its free capacity.
+    let has_sizes =
+        machines().any(|member| member.machine.is_some() && member.machine != member.free);
+    let has_notes = machines().any(|member| !notes(member).is_empty());
+
+    let limits = |member: &MachineSummary| {
+        let memory = if member.kernel_limits? { "kernel" } else { "meter" };
+        Some(if member.gpu_filter == Some(true) {
+            format!("{memory}, GPU filter")
+        } else {
+            memory.to_owned()
+        })
+    };
+    let has_limits = machines().any(|member| limits(member).is_some());
+
+    columns.extend(has_limits.then_some(TableColumn::Words("LIMITS")));
+    columns.extend(has_sizes.then_some(TableColumn::Words("MACHINE")));
+    columns.extend(has_notes.then_some(TableColumn::Words("LABELS")));
+    columns.extend(has_duplicate_names.then_some(TableColumn::Whole("PEER")));
+
+    let row = move |MemberDetails { public: member, peer, .. }: &MemberDetails| {
+        // Drop the explanatory words, because a terminal has room only for the numbers.
+        let shorten = |text: &Option<String>| {
+            or_dash(text.as_ref()).replace(ANY_SIZE, "").replace(" of memory", "")
+        };
+        let reserved = if member.is_reserved { " (reserved)" } else { "" };
+        let mut row = vec![
+            one_line(&member.name),
+            role_and_state(member),
+            or_dash(member.nodes),
+            shorten(&member.room_for_nodes),
+            shorten(&member.free) + shared_mark(member.shares_machine) + reserved,
+        ];
+        if has_loads {
+            row.extend(format_load(member.load.as_ref()));
+        }
+        row.extend(has_limits.then(|| limits(member).unwrap_or_else(|| "-".to_owned())));
+        row.extend(has_sizes.then(|| shorten(&member.machine)));
+        row.extend(has_notes.then(|| output::plain(notes(member).trim_end())));
+        row.extend(
+            has_duplicate_names.then(|| or_dash(Some(peer).filter(|peer| !peer.is_empty()))),
+        );
+        row
+    };
+
+    (columns, row)
+}
+
+/// How much of a machine's processors, memory and disk is in use.
+pub(super) fn format_load(load: Option<&LoadSummary>) -> [String; 3] {
+    let percents = load.map(LoadSummary::percents).unwrap_or_default();
+    percents.map(|part| part.map_or_else(|| "-".to_owned(), |percent| format!("{percent} %")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(member: Value) -> MemberDetails {
+        MemberDetails::deserialize(member).unwrap()
+    }
+
+    #[test]
+    fn cores_that_are_shared_or_not_real_are_marked() {
+        let real =
+            render_member_list(&[read(json!({ "free": "2 cores", "roomForNodes": "2 cores" }))]);
+        assert!(!real.contains("shared") && !real.contains("lote up"), "{real}");
+        let worker = json!({ "free": "2 cores", "sharesMachine": true, "roomForNodes": "any size, up to 32 cores" });
+        let of_up = render_member_list(&[read(worker)]);
+        assert!(
+            of_up.contains("2 cores (shared)") && of_up.contains("more cores than the machine"),
+            "{of_up}"
+        );
+    }
+
+    #[test]
+    fn machines_say_how_much_of_them_is_in_use() {
+        let load = json!({ "cpuPercent": 7, "memoryUsedMiB": 1, "memoryMiB": 4, "diskUsedMiB": 3, "diskMiB": 0 });
+        let members = [json!({ "name": "a", "load": load }), json!({ "name": "b" })].map(read);
+        assert_eq!(format_load(members[0].public.load.as_ref()), ["7 %", "25 %", "-"]);
+        let (columns, row) = member_table(&members);
+        assert_eq!(
+            (columns.len(), &row(&members[1])[5..]),
+            (8, &["-", "-", "-"].map(str::to_owned)[..])
+        );
+    }
+
+    #[test]
+    fn only_namesakes_have_their_ids_beside_them() {
+        let member = |name: &str, role: &str, peer: &str| {
+            read(
+                json!({ "name": name, "role": role, "peer": peer, "free": "2 cores, 4 GiB of memory" }),
+            )
+        };
+        let alone = [member("m", "coordinator", "p1"), member("m", "worker", "p2")];
+        let (columns, row) = member_table(&alone);
+        assert_eq!(
+            (columns.len(), row(&alone[1])),
+            (5, ["m", "worker", "-", "-", "2 cores, 4 GiB"].map(str::to_owned).to_vec())
+        );
+        let namesakes = [member("m", "worker", "p1"), member("m", "worker", "p2")];
+        assert_eq!(member_table(&namesakes).1(&namesakes[1]).last().unwrap(), "p2");
+    }
+
+    #[test]
+    fn a_member_is_found_by_name_or_id_if_it_is_one() {
+        let found = json!({ "members": [
+            { "peer": "p1", "name": "a", "role": "worker", "state": "joined" },
+            { "peer": "p2", "name": "b", "role": "coordinator", "state": null, "admitted": "Monday" },
+            { "peer": "p3", "name": "b", "role": "worker", "state": "lost", "admitted": "Tuesday" },
+        ] });
+        let found: Vec<MemberDetails> = MemberListing::deserialize(found).unwrap().members;
+        let find = |wanted| find(&found, wanted, |peer| format!("lote host remove {peer}"));
+        assert_eq!(find("a").unwrap(), "p1");
+        assert_eq!(find("p3").unwrap(), "p3");
+        assert!(find("c").unwrap_err().to_string().contains("host list"));
+        assert_eq!(
+            find("b").unwrap_err().to_string(),
+            "2 members are called `b`. Say which one:\n  coordinator, a member since Monday:\n    \
+             lote host remove p2\n  worker, lost, a member since Tuesday:\n    lote host remove p3"
+        );
+    }
+
+    #[test]
+    fn only_workers_are_drained_and_the_one_that_lives_is_meant() {
+        let member = |peer: &str, name: &str, role: &str, state: &str| {
+            read(json!({ "peer": peer, "name": name, "role": role, "state": state }))
+        };
+        let all = [
+            member("p1", "m", "coordinator", "-"),
+            member("p2", "m", "worker", "lost"),
+            member("p3", "m", "worker", "joined"),
+            member("p4", "c", "coordinator", "-"),
+            member("p5", "w", "worker", "lost"),
+        ];
+        for (name, expected) in [("m", "p3"), ("c", "p4"), ("w", "p5"), ("p1", "p1")] {
+            let mut members = all.to_vec();
+            prefer_workers(&mut members, name);
+            assert_eq!(find(&members, name, str::to_owned).unwrap(), expected);
+        }
+    }
+}

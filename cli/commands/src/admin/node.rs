@@ -1,0 +1,226 @@
+//! `lote node`: operator actions on single nodes.
+
+use crate::admin::inspect;
+use lote_api::nodes::PoolDetails;
+use lote_api::wording;
+use lote_client::options::{ClientOptions, client, plain_sentence};
+use lote_client::{Client, encode_segment, error_code};
+use lote_terminal::output::{
+    self, OutputFormat, TableColumn, cell, one_line, or_dash, print_result,
+};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+
+/// The ways to treat the tasks that run on the node.
+#[derive(Debug, Clone, Copy, Default, clap::ValueEnum)]
+pub enum RunningTaskPolicy {
+    /// End the tasks and run them elsewhere.
+    #[default]
+    Requeue,
+    /// End the tasks without running them again.
+    Terminate,
+    /// Wait for the tasks to finish.
+    Taskcompletion,
+}
+
+impl RunningTaskPolicy {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            RunningTaskPolicy::Requeue => "requeue",
+            RunningTaskPolicy::Terminate => "terminate",
+            RunningTaskPolicy::Taskcompletion => "taskcompletion",
+        }
+    }
+}
+
+/// The arguments that name a node.
+#[derive(Debug, clap::Args)]
+pub struct NodeArguments {
+    /// Id of the pool
+    pool: String,
+    /// Id of the node, from `lote node list`
+    node: String,
+    #[command(flatten)]
+    common: ClientOptions,
+}
+
+/// The arguments of an action that affects a node's running tasks.
+#[derive(Debug, clap::Args)]
+pub struct NodeActionArguments {
+    #[command(flatten)]
+    target: NodeArguments,
+    /// How to treat the tasks that run on the node.
+    #[arg(long, value_enum, default_value_t)]
+    tasks: RunningTaskPolicy,
+}
+
+#[derive(Debug, clap::Subcommand)]
+pub enum NodeCommand {
+    /// List the nodes of a pool.
+    List {
+        /// Id of the pool
+        pool: String,
+        #[command(flatten)]
+        common: ClientOptions,
+    },
+    /// Print a file from a node.
+    Cat {
+        #[command(flatten)]
+        one: NodeArguments,
+        /// File below the node's folder
+        #[arg(default_value = "startup/stderr.txt")]
+        file: String,
+    },
+    /// Assign no more tasks to a node, until `enable`.
+    Disable(NodeActionArguments),
+    /// Assign tasks to a node again.
+    Enable(NodeArguments),
+    /// Restart a node: it keeps its files and runs the pool's current start task.
+    Reboot(NodeActionArguments),
+    /// Delete a node's files and restart it, under the same name.
+    Reimage(NodeActionArguments),
+    /// Stop a node and release its cores and memory; it stays in the pool and loses its files.
+    Deallocate(NodeActionArguments),
+    /// Start a deallocated node, on any machine with room for it.
+    Start(NodeArguments),
+    /// Allow programs to reimage nodes through the Azure Batch API; off in a new cluster, as in
+    /// Azure.
+    AllowReimage {
+        /// Whether to allow reimaging
+        #[arg(action = clap::ArgAction::Set, value_parser = clap::builder::BoolishValueParser::new(), value_name = "yes|no", hide_possible_values = true)]
+        allow: bool,
+        #[command(flatten)]
+        common: ClientOptions,
+    },
+}
+
+pub fn main(command: NodeCommand) -> anyhow::Result<ExitCode> {
+    lote_client::runtime::block_on(async move {
+        match command {
+            NodeCommand::List { pool, common } => list(&common, &pool).await?,
+            NodeCommand::Cat { one: target, file } => {
+                let client = client(&target.common)?;
+                let node = resolve_node_id(&client, &target.pool, &target.node).await?;
+                let path = format!(
+                    "/pools/{}/nodes/{}/files/{}",
+                    encode_segment(&target.pool),
+                    encode_segment(&node),
+                    encode_segment(&file)
+                );
+                client.get_after(&path, &mut 0, &mut std::io::stdout()).await?;
+            }
+            NodeCommand::Disable(arguments) => {
+                change_with_task_policy(&arguments, "disable", "gets no tasks").await?
+            }
+            NodeCommand::Enable(target) => {
+                change_node(&target, &json!({ "change": "enable" }), "gets tasks again").await?
+            }
+            NodeCommand::Reboot(arguments) => {
+                change_with_task_policy(&arguments, "reboot", "starts anew").await?
+            }
+            NodeCommand::Reimage(arguments) => {
+                change_with_task_policy(&arguments, "reimage", "is wiped and starts anew").await?
+            }
+            NodeCommand::Deallocate(arguments) => {
+                change_with_task_policy(&arguments, "deallocate", "is deallocated").await?
+            }
+            NodeCommand::Start(target) => {
+                change_node(&target, &json!({ "change": "start" }), "starts again").await?
+            }
+            NodeCommand::AllowReimage { allow, common } => {
+                let body = json!({ "isAllowed": allow });
+                client(&common)?.post("/lote/nodes/reimage", &body).await?;
+                let text =
+                    if allow { "users may reimage nodes" } else { "users may not reimage nodes" };
+                print_result(common.output, &body, text)?;
+            }
+        }
+
+        Ok(ExitCode::SUCCESS)
+    })?
+}
+
+async fn change_with_task_policy(
+    arguments: &NodeActionArguments,
+    action: &str,
+    outcome: &str,
+) -> anyhow::Result<()> {
+    change_node(
+        &arguments.target,
+        &json!({ "change": action, "tasks": arguments.tasks.as_str() }),
+        outcome,
+    )
+    .await
+}
+
+async fn change_node(target: &NodeArguments, body: &Value, outcome: &str) -> anyhow::Result<()> {
+    let client = client(&target.common)?;
+    let node = resolve_node_id(&client, &target.pool, &target.node).await?;
+    let path = format!("/lote/nodes/{}/{}", encode_segment(&target.pool), encode_segment(&node));
+
+    match client.post(&path, body).await {
+        // The node is already in the requested state.
+        Err(error) if error_code(&error) == "NodeAlreadyInTargetSchedulingState" => {}
+        changed => drop(changed?),
+    }
+
+    print_result(target.common.output, body, &format!("{} {outcome}", target.node))
+}
+
+/// Returns the id of a node, given that id or the short name that a terminal shows.
+pub async fn resolve_node_id(client: &Client, pool: &str, name: &str) -> anyhow::Result<String> {
+    if !name.starts_with("node-") {
+        return Ok(name.to_owned());
+    }
+
+    let nodes = client
+        .list(&format!("/pools/{}/nodes?$select=id", encode_segment(pool)), usize::MAX)
+        .await?;
+    let found = nodes.iter().map(|node| cell(&node["id"])).find(|id| wording::node(id) == name);
+    Ok(found.unwrap_or_else(|| name.to_owned()))
+}
+
+/// Maps the nodes of a pool to their machines; empty if the lookup fails.
+pub async fn fetch_machines(client: &Client, pool: &str) -> BTreeMap<String, String> {
+    machines_by_node(&fetch_pool_details(client, pool).await)
+}
+
+async fn fetch_pool_details(client: &Client, pool: &str) -> PoolDetails {
+    client.fetch(&format!("/lote/inspect/pools/{}", encode_segment(pool))).await.unwrap_or_default()
+}
+
+fn machines_by_node(details: &PoolDetails) -> BTreeMap<String, String> {
+    details.nodes.iter().map(|node| (one_line(&node.node), or_dash(node.host.as_ref()))).collect()
+}
+
+async fn list(common: &ClientOptions, pool: &str) -> anyhow::Result<()> {
+    let client = client(common)?;
+    let nodes = client.list(&format!("/pools/{}/nodes", encode_segment(pool)), usize::MAX).await?;
+    let details = match common.output {
+        OutputFormat::Text => fetch_pool_details(&client, pool).await,
+        OutputFormat::Json => PoolDetails::default(),
+    };
+
+    let machines = machines_by_node(&details);
+    let row = |node: &Value| {
+        let kind = if node["isDedicated"] == false { "low priority" } else { "dedicated" };
+        let id = cell(&node["id"]);
+        let machine = machines.get(&id).cloned().unwrap_or_else(|| cell(&node["ipAddress"]));
+        let [state, running, run] =
+            ["state", "runningTasksCount", "totalTasksRun"].map(|name| cell(&node[name]));
+        vec![plain_sentence(&id), state, machine, running, run, kind.to_owned()]
+    };
+
+    let columns = [
+        TableColumn::Name("NODE"),
+        TableColumn::Whole("STATE"),
+        TableColumn::Words("MACHINE"),
+        TableColumn::Number("RUNNING"),
+        TableColumn::Number("TASKS"),
+        TableColumn::Words("KIND"),
+    ];
+    output::print_list(common.output, "nodes", &nodes, &columns, row)?;
+    inspect::render_node_failures(&details).iter().for_each(|failure| println!("{failure}"));
+    Ok(())
+}

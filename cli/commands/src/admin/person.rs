@@ -1,0 +1,95 @@
+//! `lote person`: the people who use the cluster.
+
+use lote_api::people::{PATH, PersonRemoval, PersonView};
+use lote_client::encode_segment;
+use lote_client::options::{ClientOptions, client};
+use lote_terminal::output::{self, plain};
+use lote_types::format::size;
+use serde_json::json;
+use std::process::ExitCode;
+
+#[derive(Debug, clap::Subcommand)]
+pub enum PersonCommand {
+    /// List the people who have signed in, with their open jobs, waiting tasks and stored files.
+    List {
+        #[command(flatten)]
+        common: ClientOptions,
+    },
+    /// Shut out a person who has left: end their logins, links, schedules and jobs. Their files
+    /// stay.
+    Remove {
+        /// User name of the person
+        user: String,
+        #[command(flatten)]
+        common: ClientOptions,
+    },
+    /// Let a removed user name sign in again.
+    Allow {
+        /// User name of the person
+        user: String,
+        #[command(flatten)]
+        common: ClientOptions,
+    },
+}
+
+pub fn main(command: PersonCommand) -> anyhow::Result<ExitCode> {
+    lote_client::runtime::block_on(async move {
+        match command {
+            PersonCommand::List { common } => {
+                let people: Vec<PersonView> =
+                    serde_json::from_value(client(&common)?.get(PATH).await?)?;
+                output::print_result(
+                    common.output,
+                    &json!({ "people": people }),
+                    &render_table(&people),
+                )?;
+            }
+            PersonCommand::Remove { user, common } => {
+                let response = client(&common)?
+                    .post(&format!("{PATH}/{}/remove", encode_segment(&user)), &json!({}))
+                    .await?;
+                let removal: PersonRemoval = serde_json::from_slice(&response)?;
+
+                let PersonRemoval { has_signed_in, logins, schedules, jobs, containers } = removal;
+                if !has_signed_in {
+                    eprintln!(
+                        "lote: `{user}` had never signed in; `lote person list` shows the names"
+                    );
+                }
+
+                let text = format!(
+                    "{user} is shut out. Ended: logins {logins}, schedules {schedules}, jobs \
+                     {jobs}, containers' links {containers}"
+                );
+                output::print_result(common.output, &json!(removal), &text)?;
+            }
+            PersonCommand::Allow { user, common } => {
+                client(&common)?
+                    .post(&format!("{PATH}/{}/allow", encode_segment(&user)), &json!({}))
+                    .await?;
+                output::print_result(
+                    common.output,
+                    &json!({ "allowed": user }),
+                    &format!("{user} may sign in"),
+                )?;
+            }
+        }
+
+        Ok(ExitCode::SUCCESS)
+    })?
+}
+
+fn render_table(people: &[PersonView]) -> String {
+    let row = |person: &PersonView| {
+        vec![
+            plain(&person.name),
+            if person.is_removed { "removed" } else { "allowed" }.to_owned(),
+            person.open_jobs.to_string(),
+            person.waiting_tasks.to_string(),
+            size(person.stored_bytes),
+        ]
+    };
+
+    let headings = ["PERSON", "STATE", "OPEN JOBS", "WAITING TASKS", "STORAGE"];
+    output::table(&headings, &people.iter().map(row).collect::<Vec<_>>())
+}

@@ -1,0 +1,374 @@
+//! `lote status`: what a running cluster consists of and is doing.
+
+use crate::job;
+use anyhow::{Context, bail};
+use lote_api::states::MemberState;
+use lote_api::status::{
+    ClusterStatus, CoordinatorReport, HostStatusReport, MemberReport, PATH, PoolReport,
+};
+use lote_client::Client;
+use lote_terminal::output::{OutputFormat, TableColumn, one_line, or_dash, table};
+use lote_types::format;
+use lote_types::model::PoolState;
+use lote_types::model::member::CLOCK_OFF_MS;
+use lote_types::parse::duration::Seconds;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Debug, clap::Args)]
+pub struct StatusArguments {
+    /// Data folder of the cluster
+    #[arg(long, env = "LOTE_DATA_DIR", default_value = ".lote", value_parser = lote_client::data_dir::parser())]
+    data_dir: PathBuf,
+    #[arg(long, value_enum, default_value_t)]
+    output: OutputFormat,
+    /// Print one line; exit with 0 if all is well, 1 if something is wrong, 2 if no coordinator
+    /// answers
+    #[arg(long)]
+    check: bool,
+    /// Wait until another coordinator can be stopped or replaced: all vote, and all files have
+    /// their copies
+    #[arg(long, conflicts_with = "check")]
+    wait: bool,
+    /// Wait no longer than this, e.g. 90s, 10m, 1h [default: no limit]
+    #[arg(long, requires = "wait")]
+    time_limit: Option<Seconds>,
+}
+
+pub fn main(arguments: StatusArguments) -> anyhow::Result<ExitCode> {
+    let StatusArguments { data_dir, output, check, wait, time_limit } = arguments;
+    let status = lote_client::runtime::block_on(async move {
+        if wait {
+            wait_until_safe(&data_dir, time_limit).await
+        } else {
+            fetch_status(&data_dir).await
+        }
+    })?;
+    let FetchedStatus { client, mut json, status } = match status {
+        Err(error) if check => {
+            println!("DOWN: {error:#}");
+            return Ok(ExitCode::from(2));
+        }
+        status => status?,
+    };
+
+    match output {
+        OutputFormat::Json => {
+            json["endpoints"] =
+                json!({ "batch": client.batch_endpoint, "blob": client.blob_endpoint });
+            json["account"] = json!(client.account);
+            lote_client::options::print_json_value(&json)?;
+        }
+        OutputFormat::Text if check => println!("{}", status.health.line()),
+        OutputFormat::Text if wait => println!("the next coordinator can be stopped or replaced"),
+        OutputFormat::Text => print_status(&client, &status),
+    }
+
+    let is_unhealthy = check && status.health.is_good == Some(false);
+    Ok(if is_unhealthy { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+}
+
+/// Polls until maintenance is safe, and prints the reason for waiting whenever it changes.
+async fn wait_until_safe(data_dir: &Path, limit: Option<Seconds>) -> anyhow::Result<FetchedStatus> {
+    // Fail early only if there is no data folder. A starting coordinator has a folder but has not
+    // yet written its addresses.
+    if !data_dir.exists() || lote_client::data_dir::is_unavailable(data_dir) {
+        Client::for_own_coordinator(data_dir)?;
+    }
+
+    let mut last_reason = String::new();
+    let waiting = async {
+        loop {
+            let waits_for = match fetch_status(data_dir).await {
+                Ok(fetched) => match maintenance_blocker(&fetched.status)? {
+                    None => return Ok(fetched),
+                    Some(blocker) => blocker,
+                },
+                // Keep waiting after an error, because this coordinator may be the one that is
+                // being replaced.
+                Err(error) => format!("{error:#}"),
+            };
+
+            if last_reason != waits_for {
+                eprintln!("lote: waiting: {waits_for}");
+                last_reason = waits_for;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+
+    let Some(Seconds(seconds)) = limit else { return waiting.await };
+    match tokio::time::timeout(Duration::from_secs(seconds), waiting).await {
+        Ok(status) => status,
+        Err(_) => {
+            bail!(
+                "after {seconds} s it is not safe yet to stop or replace a coordinator: {last_reason}"
+            )
+        }
+    }
+}
+
+/// Returns the reason why the next step of maintenance has to wait, if there is one.
+fn maintenance_blocker(status: &ClusterStatus) -> anyhow::Result<Option<String>> {
+    let Some(waits_for) = &status.health.waits_for else {
+        bail!(
+            "the coordinator that answers is of an older build, which does not know whether files \
+             have their copies; run this on a coordinator that is upgraded, or use `lote storage \
+             status`"
+        );
+    };
+    Ok((!waits_for.is_empty()).then(|| waits_for.join("; ")))
+}
+
+struct FetchedStatus {
+    client: Client,
+    /// The raw response, so that `--output json` keeps the fields of other builds.
+    json: Value,
+    status: ClusterStatus,
+}
+
+async fn fetch_status(data_dir: &Path) -> anyhow::Result<FetchedStatus> {
+    let client = Client::for_own_coordinator(data_dir)?;
+    let json = client.get(PATH).await.context("asking the coordinator")?;
+    let status = ClusterStatus::deserialize(&json).context("reading the coordinator's answer")?;
+    Ok(FetchedStatus { client, json, status })
+}
+
+fn print_status(client: &Client, status: &ClusterStatus) {
+    println!("{}\n", status.health.line());
+    println!("batch    {}", one_line(&client.batch_endpoint));
+    println!("blob     {}", one_line(&client.blob_endpoint));
+    println!("account  {}", one_line(&client.account));
+
+    let replica = &status.replica;
+    println!(
+        "state    {}, {} of {} log entries applied",
+        one_line(&replica.role),
+        or_dash(replica.applied_index),
+        or_dash(replica.last_log_index)
+    );
+    let backup = status.last_backup.as_deref().map(|at| crate::times::ago(&at.into()));
+    println!("backup   {}", backup.as_deref().unwrap_or("none recorded"));
+    println!("version  {}", crate::admin::upgrade::describe_version(status));
+
+    if let Some(error) = &replica.snapshot_trouble {
+        println!("         no new snapshot, tried again: {}", one_line(error));
+    }
+    if let Some(error) = &replica.disk_trouble {
+        println!("         it writes nothing: {error}");
+    }
+
+    println!("\n{}", render_coordinators(status));
+    for line in
+        status.clocks.off_ms.iter().filter_map(|(member, off_ms)| clock_warning(member, *off_ms))
+    {
+        println!("\n{line}");
+    }
+
+    println!("\n{}", render_workers(status));
+    for host in &status.hosts {
+        if let Some(drain) = &host.drain {
+            println!(
+                "{}",
+                one_line(&format!("drain of {} at {}: {}", host.name, drain.at, drain.reason))
+            );
+        }
+    }
+
+    println!("\n{}", render_pools(status));
+    println!(
+        "\n{}",
+        if status.jobs.is_empty() { "no jobs".to_owned() } else { job::list::table(&status.jobs) }
+    );
+    for line in status.held_up.iter().chain(&status.notes) {
+        println!("\n{}", one_line(line));
+    }
+}
+
+fn render_coordinators(status: &ClusterStatus) -> String {
+    let row = |(member, raft): (&MemberReport, &CoordinatorReport)| {
+        let role = match (Some(raft.member) == status.replica.leader, raft.voter) {
+            (true, _) => "leader",
+            (false, true) => "voter",
+            (false, false) => "learner",
+        };
+        let role = match (raft.leaving, raft.software.is_none()) {
+            (_, true) => format!("{role}, silent"),
+            (true, false) => format!("{role}, leaving"),
+            (false, false) => role.to_owned(),
+        };
+
+        vec![
+            raft.member.to_string(),
+            one_line(&member.name),
+            role,
+            or_dash(raft.matched_index),
+            or_dash(raft.software.as_ref()),
+            or_dash(raft.supports.as_ref()),
+            one_line(&member.addresses.join(" ")),
+        ]
+    };
+
+    let columns = [
+        TableColumn::Whole("MEMBER"),
+        TableColumn::Name("COORDINATOR"),
+        TableColumn::Whole("ROLE"),
+        TableColumn::Number("LOG"),
+        TableColumn::Words("SOFTWARE"),
+        TableColumn::Number("SUPPORTS"),
+        TableColumn::Words("ADDRESSES"),
+    ];
+    table(&columns, &status.coordinators().map(row).collect::<Vec<_>>())
+}
+
+fn render_workers(status: &ClusterStatus) -> String {
+    let row = |host: &HostStatusReport| {
+        let state = match [host.silent_ms, host.lost_in_ms] {
+            [Some(silent), Some(0)] if host.state == MemberState::Unknown => {
+                format!("silent for {}", format::age(silent))
+            }
+            [Some(silent), Some(left)] if host.state == MemberState::Unknown => {
+                format!("silent for {}, lost in {}", format::age(silent), format::age(left))
+            }
+            _ => one_line(host.state.as_str()),
+        };
+
+        vec![
+            one_line(&host.name),
+            state,
+            host.cores_text(),
+            host.nodes.to_string(),
+            one_line(&host.software),
+        ]
+    };
+
+    let rows: Vec<Vec<String>> = status.hosts.iter().map(row).collect();
+    let columns = [
+        TableColumn::Name("WORKER"),
+        TableColumn::Whole("STATE"),
+        TableColumn::Number("CORES"),
+        TableColumn::Number("NODES"),
+        TableColumn::Words("SOFTWARE"),
+    ];
+    if rows.is_empty() { "no workers".to_owned() } else { table(&columns, &rows) }
+}
+
+/// Formats the table of pools. A column for a problem appears only if some pool has that problem.
+fn render_pools(status: &ClusterStatus) -> String {
+    let has_disabled = status.pools.iter().any(|pool| pool.disabled > 0);
+    let has_failures = status.pools.iter().any(|pool| pool.last_failure.is_some());
+
+    let row = |pool: &PoolReport| {
+        let state = if pool.state == PoolState::Active {
+            pool.allocation.as_str()
+        } else {
+            pool.state.as_str()
+        };
+
+        let mut row = vec![
+            one_line(&pool.pool),
+            one_line(state),
+            format!("{} of {}", pool.nodes, pool.target),
+        ];
+        row.extend(has_disabled.then(|| pool.disabled.to_string()));
+        row.extend(has_failures.then(|| or_dash(pool.last_failure.as_ref())));
+        row
+    };
+
+    let rows: Vec<Vec<String>> = status.pools.iter().map(row).collect();
+    let mut columns =
+        vec![TableColumn::Name("POOL"), TableColumn::Whole("STATE"), TableColumn::Number("NODES")];
+    columns.extend(has_disabled.then_some(TableColumn::Number("DISABLED")));
+    columns.extend(has_failures.then_some(TableColumn::Words("LAST FAILURE")));
+    if rows.is_empty() { "no pools".to_owned() } else { table(&columns, &rows) }
+}
+
+/// Returns a warning if a member's clock is too far from the median of all members.
+fn clock_warning(member: &str, off_ms: i64) -> Option<String> {
+    let seconds = off_ms.unsigned_abs().div_ceil(1_000);
+    let side = if off_ms > 0 { "ahead of" } else { "behind" };
+    (off_ms.unsigned_abs() > CLOCK_OFF_MS).then(|| {
+        format!(
+            "The clock of member {member} is {seconds} s {side} the median of the members: it \
+             does not lead while another can. Set it right."
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(answer: Value) -> ClusterStatus {
+        ClusterStatus::deserialize(answer).unwrap()
+    }
+
+    #[test]
+    fn workers_of_one_machine_show_its_cores_as_shared() {
+        let host = json!({ "name": "w", "cores": 1, "machineCores": 2, "sharesMachine": true });
+        assert!(render_workers(&read(json!({ "hosts": [host] }))).contains(" 2 (shared) "));
+    }
+
+    #[test]
+    fn only_coordinators_have_the_fields_of_raft() {
+        let worker = json!({ "name": "w", "role": "worker", "peer": "p", "addresses": [] });
+        let status =
+            read(json!({ "members": [worker, { "name": "c", "member": 3, "ofALaterBuild": 1 }] }));
+        assert_eq!(status.coordinators().map(|(_, raft)| raft.member).collect::<Vec<_>>(), [3]);
+        assert_eq!(json!(status.members[0]), worker);
+    }
+
+    #[test]
+    fn only_what_a_coordinator_has_said_to_be_safe_is_safe() {
+        let said = |health: Value| maintenance_blocker(&read(json!({ "health": health }))).unwrap();
+        assert_eq!(
+            said(json!({ "isGood": false, "problems": ["a worker is lost"], "waitsFor": [] })),
+            None
+        );
+        assert_eq!(
+            said(json!({ "waitsFor": ["c3 is silent", "a disk is full"] })).unwrap(),
+            "c3 is silent; a disk is full"
+        );
+        let older =
+            maintenance_blocker(&read(json!({ "health": { "isGood": true, "problems": [] } })));
+        assert!(older.unwrap_err().to_string().contains("an older build"));
+    }
+
+    #[test]
+    fn only_of_a_silent_worker_it_is_said_for_how_long() {
+        let worker = |state| json!({ "name": "w", "state": state, "cores": 4, "nodes": 1, "software": "1", "silentMs": 40_000, "lostInMs": 14_000 });
+        let shown =
+            render_workers(&read(json!({ "hosts": [worker("joined"), worker("unknown")] })));
+        let lines: Vec<String> = shown
+            .lines()
+            .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "))
+            .collect();
+        let expected = [
+            "WORKER STATE CORES NODES SOFTWARE",
+            "w joined 4 1 1",
+            "w silent for 40 s, lost in 14 s 4 1 1",
+        ];
+        assert_eq!(lines, expected);
+    }
+
+    #[test]
+    fn only_wrong_clocks_are_spoken_of() {
+        for (off_ms, expected) in [
+            (0, None),
+            (5_000, None),
+            (-5_000, None),
+            (5_001, Some("The clock of member 3 is 6 s ahead of the median")),
+            (-3_600_000, Some("The clock of member 3 is 3600 s behind the median")),
+            (i64::MIN, Some("The clock of member 3 is")),
+        ] {
+            let said = clock_warning("3", off_ms);
+            assert_eq!(said.is_some(), expected.is_some(), "{off_ms}");
+            assert!(said.unwrap_or_default().starts_with(expected.unwrap_or_default()), "{off_ms}");
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! `lote upgrade`: holds and releases the cluster version. While the version is held, a downgrade
+//! to the older build stays possible.
+
+use lote_api::status::{ClusterStatus, PATH};
+use lote_api::upgrade::{BlockingCoordinator, UpgradeStatus};
+use lote_client::options::{ClientOptions, client, print_json_value};
+use lote_terminal::output::OutputFormat;
+use serde_json::json;
+use std::process::ExitCode;
+
+#[derive(Debug, clap::Subcommand)]
+pub enum UpgradeCommand {
+    /// Show the cluster version, whether it is held, and what the next one waits for.
+    Status {
+        #[command(flatten)]
+        common: ClientOptions,
+    },
+    /// Keep the cluster version, so that you can go back to the present build.
+    Hold {
+        #[command(flatten)]
+        common: ClientOptions,
+    },
+    /// Raise the cluster version as soon as every coordinator supports the next. This cannot be
+    /// undone.
+    Release {
+        #[command(flatten)]
+        common: ClientOptions,
+    },
+}
+
+pub fn main(command: UpgradeCommand) -> anyhow::Result<ExitCode> {
+    lote_client::runtime::block_on(async move {
+        let (common, action_path) = match &command {
+            UpgradeCommand::Status { common } => (common, None),
+            UpgradeCommand::Hold { common } => (common, Some("/lote/upgrade/hold")),
+            UpgradeCommand::Release { common } => (common, Some("/lote/upgrade/release")),
+        };
+
+        let client = client(common)?;
+        if let Some(path) = action_path {
+            client.post(path, &json!({})).await?;
+        }
+
+        let status: ClusterStatus = client.fetch(PATH).await?;
+        match common.output {
+            OutputFormat::Json => print_json_value(&json!(status.version))?,
+            OutputFormat::Text => {
+                println!("the cluster is at version {}", describe_version(&status))
+            }
+        }
+        Ok(ExitCode::SUCCESS)
+    })?
+}
+
+/// Describes the cluster version in `status`: its number, whether it is held, and what the next
+/// version waits for.
+pub fn describe_version(status: &ClusterStatus) -> String {
+    let Some(UpgradeStatus { current, next, waits_for }) = &status.version else {
+        return "1 or unknown: the coordinator that answered is of a build without versions"
+            .to_owned();
+    };
+
+    let mut text = current.cluster.to_string();
+    if let Some(since) = &current.held_since {
+        text.push_str(&format!(", held since {since}"));
+    }
+
+    let waits: Vec<String> = waits_for.iter().map(describe_blocker).collect();
+    match next {
+        None => {}
+        Some(next) if !waits.is_empty() => {
+            text.push_str(&format!("; {next} waits for {}", waits.join(", ")))
+        }
+        Some(next) if current.held_since.is_some() => {
+            text.push_str(&format!("; {next} waits for the release"))
+        }
+        Some(next) => text.push_str(&format!("; {next} comes in a moment")),
+    }
+    text
+}
+
+fn describe_blocker(coordinator: &BlockingCoordinator) -> String {
+    let name = coordinator.name_or_peer();
+    match &coordinator.supports {
+        None => format!("{name} (silent)"),
+        Some(supports) => format!("{name} (supports {supports})"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde::Deserialize;
+
+    #[test]
+    fn the_version_in_a_sentence() {
+        let waiting = json!([
+            { "name": "c2", "peer": "p2", "supports": { "oldest": 1, "newest": 2 } },
+            { "name": null, "peer": "p3", "supports": null },
+        ]);
+        for (version, expected) in [
+            (
+                json!(null),
+                "1 or unknown: the coordinator that answered is of a build without versions",
+            ),
+            (json!({ "cluster": 2 }), "2"),
+            (json!({ "cluster": 2, "heldSince": "noon" }), "2, held since noon"),
+            (json!({ "cluster": 2, "next": 3 }), "2; 3 comes in a moment"),
+            (
+                json!({ "cluster": 2, "next": 3, "heldSince": "noon" }),
+                "2, held since noon; 3 waits for the release",
+            ),
+            (
+                json!({ "cluster": 2, "next": 3, "waitsFor": waiting }),
+                "2; 3 waits for c2 (supports 1-2), p3 (silent)",
+            ),
+        ] {
+            assert_eq!(
+                describe_version(
+                    &ClusterStatus::deserialize(json!({ "version": version })).unwrap()
+                ),
+                expected
+            );
+        }
+    }
+}

@@ -1,0 +1,327 @@
+//! `lote job cancel`, `delete`, `hold` and `release`: acts on one or more jobs, and reports the
+//! outcome for each.
+
+use crate::job::list::{CONCURRENT_REQUESTS_MAX, JobListFilter, fetch_newest};
+use anyhow::{Context, bail};
+use futures::{StreamExt, stream};
+use lote_api::jobs::{JobSummary, LISTED_JOBS_MAX, RELEASE_RESTORED_PATH, ReleasedJobs};
+use lote_api::views::JobStatus;
+use lote_client::jobs::reference;
+use lote_client::jobs::runs::LatestRuns;
+use lote_client::options::{ClientOptions, client};
+use lote_client::{Client, api_error, encode_segment, error_code};
+use lote_jobs::sent_files;
+use lote_terminal::output::{self, OutputFormat};
+use lote_types::spec::StartChange;
+use serde_json::{Value, json};
+use std::process::ExitCode;
+
+/// A job in one of these states can be cancelled.
+const CANCELLABLE_STATUSES: [JobStatus; 4] =
+    [JobStatus::Running, JobStatus::Waiting, JobStatus::Idle, JobStatus::Disabled];
+
+#[derive(Debug, clap::Args)]
+pub struct JobCancelArguments {
+    /// Id of the job, @NUMBER or @last
+    #[arg(required_unless_present_any = ["all", "mine"])]
+    job: Option<String>,
+    /// Only these tasks of the job, by number or id; or more jobs
+    tasks: Vec<String>,
+    /// End every job that is not over
+    #[arg(long, conflicts_with = "job")]
+    all: bool,
+    /// End every job of yours that is not over
+    #[arg(long, conflicts_with_all = ["job", "all"])]
+    mine: bool,
+    #[command(flatten)]
+    common: ClientOptions,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct JobIdsArguments {
+    /// Ids of the jobs, @NUMBER or @last
+    #[arg(required = true)]
+    job: Vec<String>,
+    #[command(flatten)]
+    common: ClientOptions,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct JobReleaseArguments {
+    /// Ids of the jobs, @NUMBER or @last
+    #[arg(required_unless_present = "restored")]
+    job: Vec<String>,
+    /// Release all jobs and results that are held since `lote restore`; for operators
+    #[arg(long, conflicts_with = "job")]
+    restored: bool,
+    #[command(flatten)]
+    common: ClientOptions,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub enum JobAction {
+    Cancel,
+    Delete,
+    Hold,
+    Release,
+}
+
+impl JobAction {
+    /// Applies the action, and returns a description of the outcome.
+    async fn apply(self, client: &Client, job: &str) -> anyhow::Result<String> {
+        let path = format!("/jobs/{}", encode_segment(job));
+        match self {
+            JobAction::Cancel => {
+                let mut outcome = "had ended already";
+                for run in [job.to_owned()]
+                    .into_iter()
+                    .chain(lote_client::jobs::runs::fetch(client, job).await?.retries)
+                {
+                    match client
+                        .post(&format!("/jobs/{}/terminate", encode_segment(&run)), &json!({}))
+                        .await
+                    {
+                        Err(error)
+                            if ["JobCompleted", "JobBeingTerminated"]
+                                .contains(&error_code(&error)) => {}
+                        result => outcome = result.map(|_| "ends")?,
+                    }
+                }
+
+                Ok(outcome.to_owned())
+            }
+            JobAction::Delete => {
+                let batch_job = client.get(&path).await.unwrap_or_default();
+                let details = lote_client::jobs::details(client, job).await.ok();
+                client.delete(&path).await?;
+
+                if let Some(container) = sent_files::job_container(&batch_job) {
+                    let cleaned = sent_files::delete_container_if_unused(client, container).await;
+                    cleaned.context("removing the files that were sent with the job")?;
+                }
+
+                if let Some(JobSummary { results_wait: true, number, .. }) =
+                    details.and_then(|details| details.with_retries)
+                {
+                    eprintln!(
+                        "lote: results of job {job} have not come back. Stored ones stay for \
+                         seven days: `lote job pull {number}` takes `--to FOLDER` or `--discard`"
+                    );
+                }
+
+                Ok("is being removed".to_owned())
+            }
+            JobAction::Hold => {
+                lote_client::jobs::start::change(client, job, &StartChange::Hold(Vec::new()))
+                    .await?;
+                Ok("starts no more tasks; `lote job release` lets it continue".to_owned())
+            }
+            JobAction::Release => Ok(lote_client::jobs::start::describe_release(
+                &lote_client::jobs::start::change(client, job, &StartChange::Proceed).await?,
+            )),
+        }
+    }
+
+    /// The action's name in JSON output.
+    fn json_key(self) -> &'static str {
+        match self {
+            JobAction::Cancel => "cancelled",
+            JobAction::Delete => "deleting",
+            JobAction::Hold => "held",
+            JobAction::Release => "released",
+        }
+    }
+}
+
+pub async fn cancel(arguments: &JobCancelArguments) -> anyhow::Result<ExitCode> {
+    let client = client(&arguments.common)?;
+    let output = arguments.common.output;
+
+    let Some(job) = &arguments.job else {
+        let (open, more) = fetch_newest(
+            &client,
+            &JobListFilter { mine: arguments.mine, ..JobListFilter::of(&CANCELLABLE_STATUSES) },
+            LISTED_JOBS_MAX,
+        )
+        .await?;
+        let names: Vec<String> = open.into_iter().map(|job| job.job).collect();
+        if names.is_empty() && output == OutputFormat::Text {
+            println!("no job is left to end");
+        }
+
+        let exit_code = apply_to_each(&client, output, JobAction::Cancel, &names).await?;
+        if more > 0 {
+            bail!("{more} more jobs are not over; the same command ends them too");
+        }
+        return Ok(exit_code);
+    };
+
+    let job = &reference::resolve_exact(&client, job).await?;
+    let Some(first) = arguments.tasks.first() else {
+        return apply_to_one(&client, output, JobAction::Cancel, job).await;
+    };
+
+    if !first.starts_with('@') && is_task(&client, job, first).await? {
+        return cancel_tasks(&client, output, job, &arguments.tasks).await;
+    }
+    let jobs: Vec<String> = [job].into_iter().chain(&arguments.tasks).cloned().collect();
+    apply_to_each(&client, output, JobAction::Cancel, &jobs).await
+}
+
+pub async fn release(
+    JobReleaseArguments { job, restored, common }: JobReleaseArguments,
+) -> anyhow::Result<ExitCode> {
+    if !restored {
+        return main(JobAction::Release, &JobIdsArguments { job, common }).await;
+    }
+
+    let response = client(&common)?.post(RELEASE_RESTORED_PATH, &json!({})).await?;
+    let response: ReleasedJobs =
+        serde_json::from_slice(&response).context("reading the released jobs")?;
+
+    let lines: Vec<String> =
+        response.released.iter().map(|job| format!("job {job} is released")).collect();
+    let text = if lines.is_empty() {
+        "no job is held since a restore".to_owned()
+    } else {
+        lines.join("\n")
+    };
+    output::print_result(common.output, &json!(response), &text)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+pub async fn main(action: JobAction, arguments: &JobIdsArguments) -> anyhow::Result<ExitCode> {
+    let client = client(&arguments.common)?;
+    match arguments.job.as_slice() {
+        [job] => {
+            apply_to_one(
+                &client,
+                arguments.common.output,
+                action,
+                &reference::resolve_exact(&client, job).await?,
+            )
+            .await
+        }
+        several => apply_to_each(&client, arguments.common.output, action, several).await,
+    }
+}
+
+async fn apply_to_one(
+    client: &Client,
+    output: OutputFormat,
+    action: JobAction,
+    job: &str,
+) -> anyhow::Result<ExitCode> {
+    let outcome = action.apply(client, job).await?;
+    output::print_result(
+        output,
+        &json!({ action.json_key(): job }),
+        &format!("job {job} {outcome}"),
+    )?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Applies the action to each job, and continues after a failure.
+async fn apply_to_each(
+    client: &Client,
+    output: OutputFormat,
+    action: JobAction,
+    jobs: &[String],
+) -> anyhow::Result<ExitCode> {
+    let requests = stream::iter(jobs).map(|argument| async move {
+        match reference::resolve_exact(client, argument).await {
+            Ok(job) => (job.clone(), action.apply(client, &job).await),
+            Err(error) => (argument.clone(), Err(error)),
+        }
+    });
+
+    let mut results = requests.buffered(CONCURRENT_REQUESTS_MAX);
+    let mut succeeded = Vec::new();
+    let mut exit_code = ExitCode::SUCCESS;
+    while let Some((job, result)) = results.next().await {
+        match result {
+            Ok(outcome) => {
+                succeeded.push(job.clone());
+                if output == OutputFormat::Text {
+                    println!("job {job} {outcome}");
+                }
+            }
+            Err(error) => {
+                exit_code = ExitCode::FAILURE;
+                match error_code(&error) {
+                    "JobNotFound" => eprintln!("lote: there is no job {job}"),
+                    _ => eprintln!("lote: job {job}: {}", api_error::format_error(&error)),
+                }
+            }
+        }
+    }
+
+    if output == OutputFormat::Json {
+        output::print_result(output, &json!({ action.json_key(): succeeded }), "")?;
+    }
+    Ok(exit_code)
+}
+
+/// Whether a word after a job's id names one of its tasks rather than another job.
+async fn is_task(client: &Client, job: &str, argument: &str) -> anyhow::Result<bool> {
+    let exists = |result: anyhow::Result<Value>| match result {
+        Err(error) if ["TaskNotFound", "JobNotFound"].contains(&error_code(&error)) => Ok(false),
+        exists => exists.map(|_| true),
+    };
+
+    let run = lote_client::jobs::runs::find_latest_run(client, job, argument).await?;
+    if exists(
+        client
+            .get(&format!("/jobs/{}/tasks/{}", encode_segment(&run), encode_segment(argument)))
+            .await,
+    )? {
+        return Ok(true);
+    }
+
+    if !exists(client.get(&format!("/jobs/{}", encode_segment(argument))).await)? {
+        bail!(
+            "`{argument}` is neither a task of the job `{job}` nor a job; `lote job tasks {job}` and \
+             `lote job list` show them"
+        );
+    }
+    Ok(false)
+}
+
+async fn cancel_tasks(
+    client: &Client,
+    output: OutputFormat,
+    job: &str,
+    tasks: &[String],
+) -> anyhow::Result<ExitCode> {
+    let latest = &LatestRuns::fetch(client, job).await?;
+    let requests = stream::iter(tasks).map(|task| async move {
+        let path = format!(
+            "/jobs/{}/tasks/{}/terminate",
+            encode_segment(latest.run(task)),
+            encode_segment(task)
+        );
+        (task, client.post(&path, &json!({})).await)
+    });
+
+    let mut results = requests.buffered(CONCURRENT_REQUESTS_MAX);
+    let mut ended = Vec::new();
+    let mut exit_code = ExitCode::SUCCESS;
+    while let Some((task, result)) = results.next().await {
+        match result.as_ref().err().map(error_code) {
+            None => ended.push(task),
+            Some("TaskCompleted") => {
+                ended.push(task);
+                eprintln!("lote: task {task} had ended already");
+            }
+            Some("TaskNotFound") => {
+                exit_code = ExitCode::FAILURE;
+                eprintln!("lote: job {job} has no task {task}");
+            }
+            Some(_) => drop(result.with_context(|| format!("ending task {task}"))?),
+        }
+    }
+
+    let text = format!("{} task(s) of job {job} end", ended.len());
+    output::print_result(output, &json!({ "cancelled": ended }), &text)?;
+    Ok(exit_code)
+}

@@ -1,0 +1,84 @@
+//! The table of jobs that a terminal shows.
+
+use super::list::state_label;
+use crate::times;
+use lote_api::job_overview::JobOverview;
+use lote_api::jobs::{JobSummary, QueuePosition};
+use lote_terminal::output::{self, TableColumn, or_dash};
+use lote_types::format;
+use serde_json::json;
+
+/// In a narrower terminal, the age column is left out to make space for the command.
+const AGE_COLUMN_WIDTH_MIN: usize = 100;
+
+type CellFormatter = fn(&JobSummary, &JobOverview) -> Option<String>;
+
+const COLUMNS: [(TableColumn<'_>, CellFormatter); 9] = [
+    (TableColumn::Whole("JOB"), |job, _| Some(format!("@{}", job.number))),
+    (TableColumn::Words("NAME OR COMMAND"), title),
+    (TableColumn::Words("OWNER"), |job, _| job.owner.clone()),
+    (TableColumn::Words("STATE"), |job, _| Some(state_label(job))),
+    (TableColumn::Words("PROGRESS"), progress),
+    (TableColumn::Number("GPUS"), |_, overview| {
+        (overview.resources.gpus > 0).then(|| overview.resources.gpus.to_string())
+    }),
+    (TableColumn::Words("MACHINE"), |_, overview| overview.machines_text()),
+    (TableColumn::Number("RUN TIME"), |_, overview| overview.run_ms.map(format::duration)),
+    (TableColumn::Number("AGE"), age),
+];
+
+/// Formats the jobs that have an overview. A column appears only if some job has a value for it.
+pub fn table(jobs: &[JobSummary]) -> String {
+    let jobs: Vec<_> =
+        jobs.iter().filter_map(|job| Some((job, job.overview.as_deref()?))).collect();
+    let (columns, cells): (Vec<TableColumn>, Vec<CellFormatter>) = COLUMNS
+        .into_iter()
+        .filter(|(_, cell)| jobs.iter().any(|(job, overview)| cell(job, overview).is_some()))
+        .unzip();
+
+    let rows: Vec<Vec<String>> = jobs
+        .iter()
+        .map(|(job, overview)| cells.iter().map(|cell| or_dash(cell(job, overview))).collect())
+        .collect();
+    output::table(&columns, &rows)
+}
+
+fn title(job: &JobSummary, overview: &JobOverview) -> Option<String> {
+    overview.name.as_ref().or(overview.command.as_ref()).or(Some(&job.job)).cloned()
+}
+
+fn age(job: &JobSummary, _: &JobOverview) -> Option<String> {
+    output::terminal_width()
+        .is_none_or(|width| width >= AGE_COLUMN_WIDTH_MIN)
+        .then(|| times::age(&json!(job.created)))
+}
+
+/// The place in the queue until the job starts, and then the counts of a job with several tasks:
+/// `7/10, 2 failed`.
+fn progress(job: &JobSummary, overview: &JobOverview) -> Option<String> {
+    if let Some(queue) = job.queue
+        && overview.run_ms.is_none()
+    {
+        return Some(format!("no. {}", format_queue_position(queue)));
+    }
+
+    let counts = job.counts?;
+    let total = counts.active + counts.running + counts.succeeded + counts.failed;
+    match (total, counts.failed) {
+        (0 | 1, _) => None,
+        (_, 0) => Some(format!("{}/{total}", counts.succeeded)),
+        (_, failed) => Some(format!("{}/{total}, {failed} failed", counts.succeeded)),
+    }
+}
+
+fn format_queue_position(QueuePosition { place, in_ms }: QueuePosition) -> String {
+    const HOUR_MS: u64 = 3_600_000;
+    match in_ms {
+        None => place.to_string(),
+        // Round to the nearest hour: a wait of 1 h 59 min is not one of about an hour.
+        Some(ms @ HOUR_MS..) => {
+            format!("{place}, in ~{}", format::age(ms.saturating_add(HOUR_MS / 2)))
+        }
+        Some(ms) => format!("{place}, in ~{}", format::age(ms)),
+    }
+}

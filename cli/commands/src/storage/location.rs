@@ -1,0 +1,122 @@
+//! Decides whether a path of `lote storage` is local or in a container of the cluster.
+
+use anyhow::{bail, ensure};
+use std::path::{Path, PathBuf};
+
+/// This prefix marks a path as being on the cluster.
+const REMOTE_PREFIX: &str = "lote:";
+
+/// A file or folder of a container; with an empty name the container itself.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RemotePath {
+    pub container: String,
+    pub name: String,
+}
+
+impl std::fmt::Display for RemotePath {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let slash = if self.name.is_empty() { "" } else { "/" };
+        write!(f, "{}{slash}{}", self.container, self.name)
+    }
+}
+
+/// Parses a path for commands that take only paths on the cluster.
+pub fn parse_remote(text: &str) -> anyhow::Result<RemotePath> {
+    let text = text.strip_prefix(REMOTE_PREFIX).unwrap_or(text);
+    let (container, name) = text.split_once('/').unwrap_or((text, ""));
+    let is_name_byte =
+        |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-$".contains(&byte);
+    ensure!(
+        (3..=63).contains(&container.len()) && container.bytes().all(is_name_byte),
+        "`{text}`: a path on the cluster begins with a container's name: 3 to 63 lower-case \
+         letters, digits and `-`"
+    );
+    Ok(RemotePath { container: container.to_owned(), name: name.to_owned() })
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum CopyDirection {
+    Upload(PathBuf, RemotePath),
+    Download(RemotePath, PathBuf),
+    WithinCluster(RemotePath, RemotePath),
+}
+
+/// Whether the spelling of a path shows that it is local.
+fn is_explicitly_local(text: &str) -> bool {
+    text == "." || text == ".." || ["/", "./", "../"].iter().any(|start| text.starts_with(start))
+}
+
+/// Decides the direction of a copy. `exists_remotely` tells whether a path exists in the cluster's
+/// storage.
+pub async fn decide_direction<F: Future<Output = anyhow::Result<bool>>>(
+    from: &str,
+    to: &str,
+    exists_remotely: impl Fn(RemotePath) -> F,
+) -> anyhow::Result<CopyDirection> {
+    let ambiguous = |text: &str| {
+        anyhow::anyhow!(
+            "`{text}` could be here or on the cluster: write ./{text} for the one here, \
+             {REMOTE_PREFIX}{text} for the other"
+        )
+    };
+
+    let is_local = [from, to].map(is_explicitly_local);
+    let is_remote = [from, to].map(|text| text.starts_with(REMOTE_PREFIX));
+    Ok(match (is_local, is_remote) {
+        ([true, true], _) => bail!("both {from} and {to} are on this machine; `cp` copies there"),
+        ([true, false], _) => CopyDirection::Upload(from.into(), parse_remote(to)?),
+        ([false, true], _) => CopyDirection::Download(parse_remote(from)?, to.into()),
+        (_, [true, true]) => CopyDirection::WithinCluster(parse_remote(from)?, parse_remote(to)?),
+        _ => {
+            let is_found_locally = !is_remote[0] && Path::new(from).exists();
+            let is_found_remotely = match parse_remote(from) {
+                Ok(remote) => exists_remotely(remote).await?,
+                Err(_) => false,
+            };
+
+            match (is_found_locally, is_found_remotely) {
+                (true, true) => return Err(ambiguous(from)),
+                (true, false) => CopyDirection::Upload(from.into(), parse_remote(to)?),
+                (false, true) if is_remote[1] => {
+                    CopyDirection::WithinCluster(parse_remote(from)?, parse_remote(to)?)
+                }
+                (false, true) => return Err(ambiguous(to)),
+                (false, false) => bail!("there is no `{from}`, neither here nor on the cluster"),
+            }
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn paths_are_here_or_there_or_refused() {
+        let there = |remote: RemotePath| async move { Ok(remote.container == "box") };
+        let folder = tempfile::tempdir().unwrap();
+        let here = folder.path().to_str().unwrap();
+        let of = |text: &str| parse_remote(text).unwrap();
+        assert_eq!(
+            decide_direction(here, "box/in", there).await.unwrap(),
+            CopyDirection::Upload(here.into(), of("box/in"))
+        );
+        assert_eq!(
+            decide_direction("box/in", "./down", there).await.unwrap(),
+            CopyDirection::Download(of("box/in"), "./down".into())
+        );
+        assert_eq!(
+            decide_direction("box/a", "lote:other", there).await.unwrap(),
+            CopyDirection::WithinCluster(of("box/a"), of("other"))
+        );
+        for (from, to, expected) in [
+            ("./a", "./b", "both ./a and ./b"),
+            ("box/in", "down", "`down` could be here or on the cluster"),
+            ("none", "box", "there is no `none`"),
+            ("./a", "No", "begins with a container's name"),
+        ] {
+            let error = decide_direction(from, to, there).await.unwrap_err().to_string();
+            assert!(error.contains(expected), "{from} {to}: {error}");
+        }
+    }
+}

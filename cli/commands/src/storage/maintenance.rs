@@ -1,0 +1,234 @@
+//! Shows, verifies, repairs and frees the chunks of all coordinators.
+
+use anyhow::{Context, ensure};
+use indicatif::{BinaryBytes, ProgressBar, ProgressStyle};
+use lote_api::storage::{ChunkStoreStatus, CoordinatorStorage, MaintenancePass, StorageStatus};
+use lote_client::Client;
+use lote_client::options::{ClientOptions, client};
+use lote_terminal::output::{one_line, or_dash, print_result, table};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::process::ExitCode;
+use std::time::Duration;
+
+const PATH: &str = "/lote/storage";
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
+const POLL_FAILURES_MAX: u32 = 20;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StorageOperation {
+    Verify,
+    Repair,
+    Free,
+}
+
+impl StorageOperation {
+    fn route(self) -> &'static str {
+        match self {
+            StorageOperation::Verify => "verify",
+            StorageOperation::Repair => "repair",
+            StorageOperation::Free => "free",
+        }
+    }
+
+    /// `None` if the coordinator does not answer.
+    fn progress_at(self, coordinator: &CoordinatorStorage) -> Option<&MaintenancePass> {
+        let storage = coordinator.storage.as_ref()?;
+        Some(match self {
+            StorageOperation::Verify => &storage.verification,
+            StorageOperation::Repair => &storage.repair,
+            StorageOperation::Free => &storage.collection,
+        })
+    }
+
+    /// Whether the command need not wait for this coordinator any more. `before` is the answer to
+    /// the request.
+    fn is_finished(self, coordinator: &CoordinatorStorage, before: &StorageStatus) -> bool {
+        let Some(pass) = self.progress_at(coordinator) else { return true };
+        let earlier = before.coordinators.iter().find(|earlier| earlier.peer == coordinator.peer);
+        // An older coordinator does not know this operation, and never starts it.
+        if earlier.is_some_and(|earlier| earlier.begun == Some(false)) {
+            return true;
+        }
+
+        // If a pass was already in progress, the requested pass starts after it.
+        let earlier_pass = earlier.and_then(|earlier| self.progress_at(earlier));
+        !pass.running && earlier_pass.is_none_or(|earlier| earlier.started != pass.started)
+    }
+}
+
+pub async fn show_status(options: &ClientOptions) -> anyhow::Result<()> {
+    let response = client(options)?.get(PATH).await?;
+    print_result(options.output, &response, &render_status(&StorageStatus::deserialize(&response)?))
+}
+
+/// Starts the work on all coordinators, and waits for its end. The exit code says whether chunks
+/// are lost.
+pub async fn run(options: &ClientOptions, operation: StorageOperation) -> anyhow::Result<ExitCode> {
+    let client = client(options)?;
+    let before = client.post(&format!("{PATH}/{}", operation.route()), &json!({})).await?;
+    let before = serde_json::from_slice(&before).context("reading the answer")?;
+    let response = wait_until_finished(&client, operation, &before).await?;
+
+    let status = StorageStatus::deserialize(&response)?;
+    let mut text = render_status(&status);
+    if operation == StorageOperation::Free {
+        let freed = collected_bytes(&status).saturating_sub(collected_bytes(&before));
+        text = format!("freed    {}\n{text}", BinaryBytes(freed));
+    }
+    print_result(options.output, &response, &text)?;
+    Ok(if status.lost == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// The bytes that garbage collection has freed since the coordinators started.
+fn collected_bytes(status: &StorageStatus) -> u64 {
+    status
+        .coordinators
+        .iter()
+        .flat_map(|coordinator| &coordinator.storage)
+        .map(|storage| storage.collected_bytes)
+        .sum()
+}
+
+/// Waits until every reachable coordinator has finished, and returns the last answer.
+async fn wait_until_finished(
+    client: &Client,
+    operation: StorageOperation,
+    before: &StorageStatus,
+) -> anyhow::Result<Value> {
+    let bar = ProgressBar::new(0);
+    bar.set_style(ProgressStyle::with_template("{bar:40} {pos}/{len} chunks")?);
+    let mut failures = 0;
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let response = match client.get(PATH).await {
+            Ok(response) => response,
+            Err(error) => {
+                failures += 1;
+                ensure!(failures < POLL_FAILURES_MAX, error.context("asking for the progress"));
+                continue;
+            }
+        };
+        failures = 0;
+
+        let StorageStatus { coordinators, .. } = StorageStatus::deserialize(&response)?;
+        if coordinators.iter().all(|coordinator| operation.is_finished(coordinator, before)) {
+            bar.finish_and_clear();
+            return Ok(response);
+        }
+
+        let passes =
+            || coordinators.iter().filter_map(|coordinator| operation.progress_at(coordinator));
+        bar.set_length(passes().map(|pass| pass.total.max(pass.done)).sum());
+        bar.set_position(passes().map(|pass| pass.done).sum());
+    }
+}
+
+fn render_status(status: &StorageStatus) -> String {
+    let ratio = or_dash(status.deduplication_ratio.map(|ratio| format!("{ratio:.2}")));
+    // The figures are known only after a full scan of the chunks since the last change of
+    // coordinators.
+    let is_unknown =
+        status.are_whole == Some(false) && status.under_replicated == 0 && status.lost == 0;
+    let caveat = if is_unknown { "; not everything has been looked at yet" } else { "" };
+
+    let mut lines = vec![
+        format!("files    {}, {}", status.files, BinaryBytes(status.file_bytes)),
+        format!(
+            "chunks   {}, {}, on {} coordinator(s) each ({} wanted); deduplication {ratio}",
+            status.chunks,
+            BinaryBytes(status.bytes),
+            status.copies,
+            or_dash(status.copies_wanted)
+        ),
+        format!(
+            "unused   {}, {}, removed after the grace period",
+            status.unreferenced_chunks,
+            BinaryBytes(status.unreferenced_bytes)
+        ),
+        format!(
+            "trouble  {} with too few copies, {} lost, {} damaged and set aside{caveat}",
+            status.under_replicated, status.lost, status.damaged
+        ),
+    ];
+
+    let rows: Vec<Vec<String>> = status.coordinators.iter().map(row).collect();
+    lines.push(String::new());
+    lines.push(table(
+        &["COORDINATOR", "CHUNKS", "BYTES", "COLLECTION", "REPAIR", "VERIFICATION"],
+        &rows,
+    ));
+
+    for coordinator in &status.coordinators {
+        for (operation, pass) in coordinator.storage.iter().flat_map(passes) {
+            lines.extend(
+                pass.trouble.iter().map(|reason| {
+                    format!("{} {operation}: {reason}", coordinator_name(coordinator))
+                }),
+            );
+        }
+    }
+    lines.join("\n")
+}
+
+fn passes(storage: &ChunkStoreStatus) -> [(&str, &MaintenancePass); 3] {
+    [
+        ("collection", &storage.collection),
+        ("repair", &storage.repair),
+        ("verification", &storage.verification),
+    ]
+}
+
+fn coordinator_name(coordinator: &CoordinatorStorage) -> String {
+    one_line(coordinator.name.as_ref().unwrap_or(&coordinator.peer))
+}
+
+fn row(coordinator: &CoordinatorStorage) -> Vec<String> {
+    let Some(storage) = &coordinator.storage else {
+        return vec![coordinator_name(coordinator), "silent".to_owned()];
+    };
+
+    let mut cells = vec![
+        coordinator_name(coordinator),
+        storage.chunks.to_string(),
+        BinaryBytes(storage.bytes).to_string(),
+    ];
+    for (_, pass) in passes(storage) {
+        if pass.running {
+            cells.push(format!("{} of {}", pass.done, pass.total));
+        } else {
+            cells.push(pass.finished.as_deref().unwrap_or("never").to_owned());
+        }
+    }
+    cells
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_state_of_things_in_words() {
+        let idle =
+            json!({ "running": false, "finished": "noon", "done": 3, "total": 3, "trouble": null });
+        let busy = json!({ "running": true, "finished": null, "done": 1, "total": 3, "trouble": "c3 is silent" });
+        let storage = json!({ "chunks": 3, "bytes": 2048, "collection": idle, "repair": busy, "verification": idle });
+        let status = json!({
+            "files": 2, "fileBytes": 4096, "copies": 2, "copiesWanted": 3, "chunks": 3, "bytes": 1_572_864,
+            "unreferencedChunks": 0, "unreferencedBytes": 0, "underReplicated": 1, "lost": 0, "damaged": 0,
+            "deduplicationRatio": 1.5,
+            "coordinators": [{ "name": "c1", "storage": storage }, { "name": "c2", "storage": null }],
+        });
+        let text = render_status(&StorageStatus::deserialize(&status).unwrap());
+        for expected in [
+            "files    2, 4.00 KiB",
+            "chunks   3, 1.50 MiB, on 2 coordinator(s) each (3 wanted); deduplication 1.50",
+            "trouble  1 with too few copies, 0 lost",
+            "c1           3       2.00 KiB  noon        1 of 3  noon",
+            "c2           silent",
+            "c1 repair: c3 is silent",
+        ] {
+            assert!(text.contains(expected), "{expected}\n{text}");
+        }
+    }
+}

@@ -1,0 +1,336 @@
+//! Downloads files of a job's tasks. Local files that changed after the job was submitted are kept.
+
+use crate::sent_files::{self, keep_attributes};
+use anyhow::{Context, ensure};
+use futures::{StreamExt, TryStreamExt, stream};
+use lote_client::jobs::runs::LatestRuns;
+use lote_client::{Client, encode_path, encode_segment};
+use lote_shared::clock;
+use lote_shared::file_pattern::{FilePattern, matches_path};
+use lote_types::model::Timestamp;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, FileTimes, Metadata, Permissions};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Component, Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+const CONCURRENT_DOWNLOADS_MAX: usize = 8;
+/// The working directory, relative to the task's directory.
+const WORKING_DIR_PREFIX: &str = "wd/";
+/// A message lists at most this many files by name.
+const NAMES_SHOWN_MAX: usize = 5;
+/// The nanosecond part of a downloaded file's modification time. An edit changes the time, so a
+/// file that still has this value is unedited.
+const DOWNLOAD_MARKER_NS: u32 = 107_430_941;
+
+/// The settings for downloading a job's files.
+#[derive(Debug)]
+struct FileCollector<'a> {
+    client: &'a Client,
+    job: &'a str,
+    patterns: &'a [String],
+    /// The files that were sent with the job.
+    sent: BTreeMap<String, sent_files::SentFile>,
+    /// Local files that changed after this time are not overwritten.
+    since: Timestamp,
+}
+
+/// The result of downloading one task's files.
+#[derive(Debug, Default)]
+struct TaskDownloads {
+    downloaded: usize,
+    kept: Vec<PathBuf>,
+    /// The patterns that matched at least one file.
+    matched: BTreeSet<String>,
+}
+
+/// Downloads all files that match a pattern. If the job has several tasks, each gets a subfolder.
+/// `since` is the submission time by this machine's clock, if known.
+pub async fn collect_files(
+    client: &Client,
+    job: &str,
+    patterns: &[String],
+    destination: &Path,
+    since: Option<Timestamp>,
+) -> anyhow::Result<()> {
+    if patterns.is_empty() {
+        return Ok(());
+    }
+
+    let details = client.get(&format!("/jobs/{}", encode_segment(job))).await?;
+    let latest = LatestRuns::fetch(client, job).await?;
+
+    let mut sent = BTreeMap::new();
+    for run in latest.runs() {
+        let details = if run == job {
+            details.clone()
+        } else {
+            client.get(&format!("/jobs/{}", encode_segment(run))).await?
+        };
+        let files = match sent_files::job_container(&details) {
+            Some(container) => {
+                sent_files::list_sent_files(client, container).await.unwrap_or_default()
+            }
+            None => BTreeMap::new(),
+        };
+        sent.insert(run.as_str(), files);
+    }
+
+    let created = || details["creationTime"].as_str().and_then(Timestamp::parse);
+    let since = since.or_else(created).context("the answer does not say when the job was made")?;
+    let collector_for_run =
+        |(job, sent)| (job, FileCollector { client, job, patterns, sent, since });
+    let runs: &BTreeMap<&str, FileCollector> = &sent.into_iter().map(collector_for_run).collect();
+    let latest = &latest;
+
+    let tasks = latest.tasks(client, "?$select=id", usize::MAX).await?;
+    let tasks: Vec<&str> = tasks.iter().filter_map(|task| task["id"].as_str()).collect();
+    let is_single_task = tasks.len() == 1;
+
+    let downloads = stream::iter(&tasks).map(|task| async move {
+        let destination =
+            if is_single_task { destination.to_owned() } else { destination.join(task) };
+        runs[latest.run(task)]
+            .collect_task(task, &destination)
+            .await
+            .with_context(|| format!("bringing files of task {task}"))
+    });
+    let downloads: Vec<TaskDownloads> =
+        downloads.buffer_unordered(CONCURRENT_DOWNLOADS_MAX).try_collect().await?;
+
+    let count: usize = downloads.iter().map(|downloads| downloads.downloaded).sum();
+    eprintln!("lote: {count} file(s) brought to {}", destination.display());
+    for pattern in patterns
+        .iter()
+        .filter(|pattern| !downloads.iter().any(|task| task.matched.contains(*pattern)))
+    {
+        eprintln!(
+            "lote: no file matches `{pattern}`; `lote job files {job} TASK` lists what there is \
+             in wd/"
+        );
+    }
+
+    let kept: Vec<String> = downloads
+        .iter()
+        .flat_map(|downloads| &downloads.kept)
+        .map(|path| path.display().to_string())
+        .collect();
+    if !kept.is_empty() {
+        let more = if kept.len() > NAMES_SHOWN_MAX { ", …" } else { "" };
+        eprintln!(
+            "lote: {} file(s) stay as they are, for they were changed here after the job was \
+             submitted: {}{more}; `lote job collect {job} PATTERN --to FOLDER` brings what the \
+             task has",
+            kept.len(),
+            kept[..kept.len().min(NAMES_SHOWN_MAX)].join(", ")
+        );
+    }
+    Ok(())
+}
+
+impl FileCollector<'_> {
+    async fn collect_task(&self, task: &str, destination: &Path) -> anyhow::Result<TaskDownloads> {
+        let files =
+            format!("/jobs/{}/tasks/{}/files", encode_segment(self.job), encode_segment(task));
+        let listed = self
+            .client
+            .list(
+                &format!("{files}?recursive=true&$filter=startswith(name,'{WORKING_DIR_PREFIX}')"),
+                usize::MAX,
+            )
+            .await?;
+
+        let mut downloads = TaskDownloads::default();
+        for file in listed.iter().filter(|file| file["isDirectory"] != true) {
+            let Some(name) =
+                file["name"].as_str().and_then(|name| name.strip_prefix(WORKING_DIR_PREFIX))
+            else {
+                continue;
+            };
+
+            let matching: Vec<&String> =
+                self.patterns.iter().filter(|pattern| matches_pattern(pattern, name)).collect();
+            if matching.is_empty() {
+                continue;
+            }
+            downloads.matched.extend(matching.into_iter().cloned());
+
+            let is_inside =
+                Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));
+            ensure!(is_inside, "`{name}` would not be below {}", destination.display());
+            let target = destination.join(name);
+            match self
+                .download_file(
+                    &format!("{files}/{WORKING_DIR_PREFIX}{}", encode_path(name)),
+                    name,
+                    &target,
+                )
+                .await?
+            {
+                DownloadOutcome::Downloaded => downloads.downloaded += 1,
+                DownloadOutcome::Unchanged => {}
+                DownloadOutcome::KeptLocal => downloads.kept.push(target),
+            }
+        }
+        Ok(downloads)
+    }
+
+    /// Downloads a task's file, and replaces the local file once the download is complete.
+    async fn download_file(
+        &self,
+        url: &str,
+        name: &str,
+        target: &Path,
+    ) -> anyhow::Result<DownloadOutcome> {
+        let context = || format!("writing {}", target.display());
+        // If the target is a symbolic link, the file that it points to is replaced.
+        let target = &fs::canonicalize(target).unwrap_or_else(|_| target.to_owned());
+        let folder = target.parent().with_context(context)?;
+        fs::create_dir_all(folder).with_context(context)?;
+
+        let mut temporary = tempfile::Builder::new()
+            .prefix(".lote-")
+            .permissions(Permissions::from_mode(0o666))
+            .tempfile_in(folder)
+            .with_context(context)?;
+        self.client.get_after(url, &mut 0, &mut temporary).await?;
+
+        let sent = self.sent.get(name);
+        let is_as_sent = |file: &Path| sent.map_or(Ok(false), |sent| sent.is_same(file));
+        if is_as_sent(temporary.path())? {
+            return Ok(DownloadOutcome::Unchanged);
+        }
+
+        if let Ok(existing) = fs::metadata(target) {
+            ensure!(existing.is_file(), "{} is there and is no file", target.display());
+            if !is_untouched(&existing, self.since) && !is_as_sent(target)? {
+                let is_same = sent_files::fingerprint_file(target)?
+                    == sent_files::fingerprint_file(temporary.path())?;
+                return Ok(if is_same {
+                    DownloadOutcome::Unchanged
+                } else {
+                    DownloadOutcome::KeptLocal
+                });
+            }
+            keep_attributes::inherit(temporary.as_file(), &existing).with_context(context)?;
+        }
+
+        temporary
+            .as_file()
+            .set_times(FileTimes::new().set_modified(marked_mtime(clock::wall())))
+            .with_context(context)?;
+        temporary.persist(target).with_context(context)?;
+        Ok(DownloadOutcome::Downloaded)
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum DownloadOutcome {
+    Downloaded,
+    /// The task's file equals the file that was sent, or the local file.
+    Unchanged,
+    KeptLocal,
+}
+
+/// Whether the pattern matches this file or a folder that contains it.
+pub fn matches_pattern(pattern: &str, name: &str) -> bool {
+    let working = Path::new("/wd");
+    let folder = FilePattern::parse(pattern, working);
+    let is_in_folder = || {
+        !pattern.is_empty()
+            && !folder.has_wildcard()
+            && working.join(name).starts_with(&folder.base)
+    };
+    matches_path(pattern, name) || is_in_folder()
+}
+
+/// The modification time for a downloaded file: the previous second, with the nanoseconds that mark
+/// a download.
+fn marked_mtime(now: Timestamp) -> SystemTime {
+    UNIX_EPOCH + Duration::new((now.0 / 1000).saturating_sub(1), DOWNLOAD_MARKER_NS)
+}
+
+/// Whether a local file is unchanged since the time `since`, or since it was downloaded.
+fn is_untouched(file: &Metadata, since: Timestamp) -> bool {
+    // Check ctime too: a file that was moved here may have an old mtime.
+    let changed = (file.mtime(), file.mtime_nsec()).max((file.ctime(), file.ctime_nsec()));
+    let since = Duration::from_millis(since.0);
+    let is_older = changed < (since.as_secs().cast_signed(), since.subsec_nanos().into());
+    is_older || file.mtime_nsec() == i64::from(DOWNLOAD_MARKER_NS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+
+    #[test]
+    fn folders_are_meant_by_their_names() {
+        for (pattern, name, expected) in [
+            ("results", "results/deep/.a", true),
+            ("./results/", "results/a", true),
+            ("results", "results.txt", false),
+            (".", "a/b", true),
+            ("", "a", false),
+            ("*", "a/b", false),
+            ("*", "a", true),
+            ("a/*.txt", "a/b.txt", true),
+            ("../a", "a", false),
+        ] {
+            assert_eq!(matches_pattern(pattern, name), expected, "{pattern} {name}");
+        }
+    }
+
+    #[test]
+    fn what_was_changed_here_is_known() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let is_untouched = |since| is_untouched(&file.as_file().metadata().unwrap(), since);
+        let now = clock::wall();
+        assert!(is_untouched(now.plus_ms(1_000)), "it is older");
+        assert!(!is_untouched(Timestamp(now.0 - 60_000)));
+        let set = |time| file.as_file().set_times(FileTimes::new().set_modified(time)).unwrap();
+        set(UNIX_EPOCH);
+        assert!(
+            !is_untouched(Timestamp(now.0 - 60_000)),
+            "an old file that was moved here a moment ago"
+        );
+        set(marked_mtime(now));
+        assert!(is_untouched(Timestamp(now.0 - 60_000)), "we have brought it");
+        std::fs::write(file.path(), "changed").unwrap();
+        assert!(!is_untouched(Timestamp(now.0 - 60_000)));
+    }
+
+    #[tokio::test]
+    async fn a_download_that_breaks_off_leaves_the_file_here() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = lote_client::testing::client_of(&listener).unwrap();
+        let folder = tempfile::tempdir().unwrap();
+        let target = folder.path().join("result");
+        fs::write(&target, "of yesterday").unwrap();
+        let since = clock::wall().plus_ms(1_000);
+        let collect = FileCollector {
+            client: &client,
+            job: "j",
+            patterns: &[],
+            sent: BTreeMap::new(),
+            since,
+        };
+        // The listener closes with the connection, so that the client's next try fails at once.
+        let serve = async move {
+            let (mut connection, _) = listener.accept().await.unwrap();
+            let _ = connection.read(&mut [0; 4_096]).await.unwrap();
+            connection
+                .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 99\r\n\r\nhalf")
+                .await
+                .unwrap();
+        };
+        let (downloads, ()) = tokio::join!(
+            collect.download_file("/jobs/j/tasks/1/files/wd/result", "result", &target),
+            serve
+        );
+        assert!(downloads.is_err());
+        assert_eq!(fs::read_to_string(&target).unwrap(), "of yesterday");
+        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
+    }
+}

@@ -1,0 +1,355 @@
+//! Records where a job's files came from, so that `lote job retry` can send the changed ones, and
+//! where its results went.
+//!
+//! The record stays on this machine. If it were in the job, other users of the account could edit
+//! it and make a retry upload any local file.
+
+use crate::sent_files::{
+    FileSet, FileSource, FingerprintedFiles, SentFile, fingerprint_files, list_sent_files,
+};
+use anyhow::Context;
+use lote_api::retry::NewFiles;
+use lote_client::{Client, text_encoding};
+use lote_shared::clock;
+use lote_types::spec::process::{INPUT_FILE as INPUT, SCRIPT_FILE as SCRIPT, SUMS_FILE, TREE_FILE};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use shell_words::quote;
+use std::collections::BTreeMap;
+use std::fs::{self, DirBuilder, Metadata};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+/// Maximum number of recorded jobs.
+const JOBS_MAX: usize = 500;
+/// Maximum number of recorded files per job.
+const FILES_MAX: usize = 10_000;
+/// Files above this size are read again only if their length or timestamp shows a change.
+const REREAD_BYTES_MAX: u64 = 64 * 1024 * 1024;
+const NAMES_SHOWN_MAX: usize = 5;
+
+/// The local sources of one job's files.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileOrigins {
+    /// The time just before the CLI read the files to send them, in milliseconds since 1970.
+    since: u64,
+    /// The local paths, keyed by the names that tasks see.
+    files: BTreeMap<String, PathBuf>,
+}
+
+impl FileOrigins {
+    pub fn of(files: &FileSet) -> FileOrigins {
+        let local_path = |(name, content): (&String, &FileSource)| {
+            let path = match content {
+                FileSource::File(path) => std::path::absolute(path).ok(),
+                // The script came from standard input, as in `lote job submit <fit.sh`.
+                FileSource::Text(_) if name == SCRIPT => {
+                    fs::read_link("/proc/self/fd/0").ok().filter(|path| path.is_file())
+                }
+                FileSource::Text(_) | FileSource::Sent(..) => None,
+            };
+            Some((name.clone(), path?))
+        };
+
+        FileOrigins {
+            since: clock::wall().0,
+            files: files.by_name.iter().filter_map(local_path).collect(),
+        }
+    }
+
+    /// Saves the record for a job whose files are in `container`. A failure only loses the record,
+    /// so it is ignored.
+    pub fn remember(&self, client: &Client, job: &str, container: &str) {
+        if !self.files.is_empty() && self.files.len() <= FILES_MAX {
+            let _ = records_folder().and_then(|folder| {
+                write_record(self, &folder, &record_name(client, job, container))
+            });
+        }
+    }
+
+    /// A file's local path and current metadata.
+    fn local_file(&self, name: &str) -> Option<(&Path, Metadata)> {
+        let path = self.files.get(name)?;
+        let metadata = fs::metadata(path).ok().filter(Metadata::is_file)?;
+        Some((path, metadata))
+    }
+
+    fn is_known_unchanged(&self, metadata: &Metadata, sent: &SentFile) -> bool {
+        let changed = u64::try_from(metadata.ctime())
+            .unwrap_or(u64::MAX)
+            .saturating_add(1)
+            .saturating_mul(1_000);
+        metadata.len() == sent.length()
+            && metadata.len() > REREAD_BYTES_MAX
+            && changed <= self.since
+    }
+}
+
+/// The `--collect` of a job.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct CollectRecord {
+    patterns: Vec<String>,
+    into: PathBuf,
+}
+
+impl CollectRecord {
+    /// Stands for the container in the record's name. No container has such a name.
+    const KEY: &str = "--collect";
+
+    /// Records that these files of a job go to the current folder. A failure only loses a hint, so
+    /// it is ignored.
+    pub fn remember(client: &Client, job: &str, patterns: &[String]) {
+        if !patterns.is_empty()
+            && let Some(folder) = records_folder()
+            && let Ok(into) = std::env::current_dir()
+        {
+            write_record(
+                &CollectRecord { patterns: patterns.to_vec(), into },
+                &folder,
+                &record_name(client, job, Self::KEY),
+            );
+        }
+    }
+
+    pub fn load(client: &Client, job: &str) -> Option<CollectRecord> {
+        read_record(&records_folder()?, &record_name(client, job, Self::KEY))
+    }
+
+    /// The command that collects the same files of `job`.
+    pub fn command(&self, job: &str) -> String {
+        let patterns: Vec<_> = self.patterns.iter().map(|pattern| quote(pattern)).collect();
+        format!(
+            "lote job collect {job} {} --to {}",
+            patterns.join(" "),
+            quote(&self.into.to_string_lossy())
+        )
+    }
+}
+
+fn write_record(record: &impl Serialize, folder: &Path, name: &str) -> Option<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(folder).ok()?;
+    let entries = fs::read_dir(folder).ok()?.flatten();
+    let mut records: Vec<_> = entries
+        .filter_map(|entry| Some((entry.metadata().ok()?.modified().ok()?, entry.path())))
+        .collect();
+    records.sort();
+
+    for (_, oldest) in records.iter().take((records.len() + 1).saturating_sub(JOBS_MAX)) {
+        let _ = fs::remove_file(oldest);
+    }
+
+    fs::write(folder.join(name), serde_json::to_vec(record).ok()?).ok()
+}
+
+fn read_record<T: DeserializeOwned>(folder: &Path, name: &str) -> Option<T> {
+    serde_json::from_slice(&fs::read(folder.join(name)).ok()?).ok()
+}
+
+fn records_folder() -> Option<PathBuf> {
+    Some(lote_client::data_dir::state_home()?.join("lote/sent"))
+}
+
+fn record_name(client: &Client, job: &str, container: &str) -> String {
+    let mut hasher = blake3::Hasher::new();
+    for part in [&client.identity()[..], job.as_bytes(), container.as_bytes()] {
+        hasher.update(&(part.len() as u64).to_le_bytes()).update(part);
+    }
+    hasher.finalize().to_hex().to_string()
+}
+
+/// The local changes to a job's files since they were sent.
+#[derive(Debug)]
+pub struct FileChanges {
+    container: String,
+    /// The files in the job's container.
+    uploaded: BTreeMap<String, SentFile>,
+    origin: Option<FileOrigins>,
+    changed: FingerprintedFiles,
+    /// Files that no longer exist locally; the retry uses their uploaded copies.
+    missing: Vec<String>,
+}
+
+impl FileChanges {
+    pub async fn find(client: &Client, job: &str, container: &str) -> anyhow::Result<FileChanges> {
+        let uploaded =
+            list_sent_files(client, container).await.context("listing the files of the job")?;
+        let origin = records_folder()
+            .and_then(|folder| read_record(&folder, &record_name(client, job, container)));
+        let container = container.to_owned();
+        tokio::task::spawn_blocking(move || FileChanges::compare(container, uploaded, origin))
+            .await?
+    }
+
+    /// Compares the sent files with the local ones. Blocking.
+    fn compare(
+        container: String,
+        uploaded: BTreeMap<String, SentFile>,
+        origin: Option<FileOrigins>,
+    ) -> anyhow::Result<FileChanges> {
+        let mut candidates = BTreeMap::new();
+        let mut missing = Vec::new();
+
+        // Names that end in a slash are empty folders.
+        let files = uploaded.iter().filter(|(name, _)| !name.ends_with('/') && *name != SUMS_FILE);
+        for (name, sent) in files.filter(|_| origin.is_some()) {
+            let Some((path, metadata)) = origin.as_ref().and_then(|origin| origin.local_file(name))
+            else {
+                missing.push(name.clone());
+                continue;
+            };
+            if origin.as_ref().is_some_and(|origin| origin.is_known_unchanged(&metadata, sent))
+                || sent.is_same(path)?
+            {
+                continue;
+            }
+
+            let content = if name == SCRIPT {
+                FileSource::Text(text_encoding::normalize_script(fs::read(path)?))
+            } else {
+                FileSource::File(path.to_owned())
+            };
+            candidates.insert(name.clone(), content);
+        }
+
+        let mut changed = fingerprint_files(candidates)?;
+        changed.retain(|name, (_, sent)| uploaded.get(name) != Some(&SentFile::Blob(*sent)));
+        Ok(FileChanges { container, uploaded, origin, changed, missing })
+    }
+
+    /// The container that currently holds the job's files.
+    pub fn container(&self) -> &str {
+        &self.container
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.changed.is_empty()
+    }
+
+    /// Notes for the user about which versions of the files the retry uses.
+    pub fn notes(&self) -> Vec<String> {
+        let mut notes = Vec::new();
+        if !self.changed.is_empty() {
+            notes.push(format!(
+                "sends again what has changed since the first run: {}",
+                format_names(self.changed.keys())
+            ));
+        }
+        if self.origin.is_none() {
+            let note = "this machine does not know where the files of the job came from, so their \
+                       first copies run; submit the job again to run changed ones";
+            notes.push(note.to_owned());
+        } else if !self.missing.is_empty() {
+            notes.push(format!(
+                "not here any more, so the first copies run: {}",
+                format_names(self.missing.iter())
+            ));
+        }
+        notes
+    }
+
+    /// Creates a new container with the changed and the unchanged files.
+    pub async fn send(&mut self, client: &Client) -> anyhow::Result<NewFiles> {
+        let is_checked = self.uploaded.contains_key(SUMS_FILE);
+        let content = |(name, blob): (&String, &SentFile)| {
+            // Hash the local files, because other users of the account can change the copies in the
+            // container.
+            let local = self
+                .origin
+                .as_ref()
+                .and_then(|origin| origin.local_file(name))
+                .filter(|_| is_checked && name != SCRIPT);
+            // A file in the tree (packed folder) is only hashed, so default blob properties are
+            // enough.
+            let blob = if let SentFile::Blob(blob) = blob { *blob } else { Default::default() };
+            let sent = FileSource::Sent(self.container.clone(), blob);
+            (name.clone(), local.map_or(sent, |(path, _)| FileSource::File(path.to_owned())))
+        };
+
+        let mut files: BTreeMap<String, FileSource> =
+            self.uploaded.iter().filter(|(name, _)| *name != SUMS_FILE).map(content).collect();
+        let is_in_tree = |(name, sent): &(&String, &SentFile)| {
+            matches!(sent, SentFile::InTree(_)) && !self.changed.contains_key(*name)
+        };
+        let in_tree: Vec<&String> =
+            self.uploaded.iter().filter(is_in_tree).map(|(name, _)| name).collect();
+        files.extend(
+            std::mem::take(&mut self.changed)
+                .into_iter()
+                .map(|(name, (content, _))| (name, content)),
+        );
+
+        let mut files = FileSet::from(files);
+        let sums = is_checked.then(|| files.add_sums()).transpose();
+        let sums = sums.context(
+            "the tasks check their files, so all of them must be here; submit the job again",
+        )?;
+
+        in_tree.iter().for_each(|name| _ = files.by_name.remove(*name));
+        let tree = (!in_tree.is_empty()).then(|| (self.container.clone(), TREE_FILE.to_owned()));
+        Ok(NewFiles {
+            container: files.send(client, tree).await.context("sending what has changed")?,
+            sums,
+        })
+    }
+
+    /// Saves the origin for the retry too, so that it can be retried in turn.
+    pub fn remember(&self, client: &Client, job: &str, container: &str) {
+        if let Some(origin) = &self.origin {
+            origin.remember(client, job, container);
+        }
+    }
+}
+
+fn format_names<'a>(names: impl ExactSizeIterator<Item = &'a String>) -> String {
+    let more = names.len().saturating_sub(NAMES_SHOWN_MAX);
+    let shown = names.take(NAMES_SHOWN_MAX).map(|name| match name.as_str() {
+        SCRIPT => "the script".to_owned(),
+        INPUT => "the standard input".to_owned(),
+        name => format!("`{name}`"),
+    });
+    let shown = shown.collect::<Vec<_>>().join(", ");
+    if more > 0 { format!("{shown} and {more} more") } else { shown }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_has_changed_and_what_is_gone_is_found() {
+        let folder = tempfile::tempdir().unwrap();
+        let at = |name: &str| folder.path().join(name);
+        for name in ["same", "mended", "gone"] {
+            fs::write(at(name), name).unwrap();
+        }
+        let files: BTreeMap<String, FileSource> = ["same", "mended", "gone"]
+            .map(|name| (name.to_owned(), FileSource::File(at(name))))
+            .into_iter()
+            .chain([
+                ("lote-stdin".to_owned(), FileSource::Text(b"1".to_vec())),
+                ("out/".to_owned(), FileSource::Text(vec![])),
+            ])
+            .collect();
+        let files = FileSet::from(files);
+        let origin = FileOrigins::of(&files);
+        let uploaded: BTreeMap<String, SentFile> = fingerprint_files(files.by_name)
+            .unwrap()
+            .into_iter()
+            .map(|(name, (_, facts))| (name, SentFile::Blob(facts)))
+            .collect();
+        let state = at("state");
+        write_record(&origin, &state, "job").unwrap();
+        assert_eq!(read_record(&state, "job"), Some(origin.clone()));
+        assert_eq!(read_record::<FileOrigins>(&state, "other"), None);
+        let metadata =
+            |origin| FileChanges::compare("c".to_owned(), uploaded.clone(), origin).unwrap();
+        assert!(metadata(Some(origin.clone())).is_empty());
+        fs::write(at("mended"), "Mended").unwrap();
+        fs::remove_file(at("gone")).unwrap();
+        let changes = metadata(Some(origin));
+        assert_eq!(changes.changed.keys().collect::<Vec<_>>(), ["mended"]);
+        assert_eq!(changes.missing, ["gone", "lote-stdin"]);
+        let unknown = metadata(None);
+        assert!(unknown.is_empty() && unknown.notes().len() == 1);
+    }
+}

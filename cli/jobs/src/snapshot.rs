@@ -1,0 +1,472 @@
+//! Makes sure that a task runs in the submitter's folder: in place where the machines share it, or
+//! else in a snapshot (`docs/folder.md`).
+
+mod base_python;
+mod hash_cache;
+mod ignore_rules;
+mod listing;
+mod placement;
+mod probe_hosts;
+pub mod pull;
+mod python_environments;
+pub mod scan;
+mod stored_snapshot;
+pub mod trial;
+pub mod upload;
+mod warnings;
+
+use anyhow::{Context, anyhow, bail, ensure};
+use clap::ValueEnum;
+use listing::SnapshotListing;
+use lote_api::folder::{FolderProbeResults, HostProbeResult};
+use lote_api::submission::{Submission, SubmissionTasks};
+use lote_client::Client;
+use lote_client::person::VouchedSubmitter;
+use lote_shared::snapshots::sync_patterns::SyncPatterns;
+use lote_terminal::output::plain;
+use lote_types::protocol::folder::FolderVisibility;
+use lote_types::spec::snapshot::{SNAPSHOT_VARIABLE, SameFolder, Snapshot};
+use placement::{
+    FolderPlacement, JobRequirements, SnapshotPolicy, choose_without_snapshot, has_folder,
+    is_silent, lacks_folder,
+};
+use std::fs;
+use std::io::IsTerminal;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+const LISTED_NAMES_MAX: usize = 3;
+
+#[derive(Debug, Clone, Default, clap::Args)]
+pub struct SnapshotArguments {
+    /// Whether a job that runs here takes a snapshot of the folder along; also LOTE_BRING [default:
+    /// auto, if the machines lack it]
+    #[arg(long, value_name = "WHEN")]
+    bring: Option<SnapshotPolicy>,
+    /// Another folder to take along with the snapshot; what the job writes there goes to
+    /// lote-conflicts. Also LOTE_WITH, with `:` between folders
+    #[arg(long, value_name = "FOLDER")]
+    with: Vec<PathBuf>,
+    /// Files that come back every minute while a task runs in a snapshot, such as `runs/` or
+    /// '*.ckpt'. Also LOTE_SYNC, with `:` between patterns
+    #[arg(long, value_name = "PATTERN")]
+    sync: Vec<String>,
+}
+
+impl SnapshotArguments {
+    pub fn is_any_given(&self) -> bool {
+        self.bring.is_some() || !self.with.is_empty() || !self.sync.is_empty()
+    }
+
+    fn policy(&self) -> anyhow::Result<SnapshotPolicy> {
+        match (self.bring, std::env::var("LOTE_BRING").ok().filter(|value| !value.is_empty())) {
+            (None, Some(value)) => SnapshotPolicy::from_str(&value, true)
+                .map_err(|_| anyhow!("LOTE_BRING={value}: write auto, always or never")),
+            (given, _) => Ok(given.unwrap_or_default()),
+        }
+    }
+
+    /// The patterns of `--sync`, relative to the job's folder.
+    fn sync_patterns(&self, folder: &str) -> anyhow::Result<Vec<String>> {
+        let from_env = std::env::var("LOTE_SYNC").unwrap_or_default();
+        let given = from_env
+            .split(':')
+            .filter(|pattern| !pattern.is_empty())
+            .chain(self.sync.iter().map(String::as_str));
+
+        let mut patterns = Vec::new();
+        for pattern in given {
+            patterns.push(match Path::new(pattern).strip_prefix(folder) {
+                Ok(relative) => format!("./{}", relative.display()),
+                Err(_) if pattern.starts_with('/') => {
+                    bail!(
+                        "--sync {pattern}: name files below {}, as in `./runs/`",
+                        display_path(folder)
+                    )
+                }
+                Err(_) => pattern.to_owned(),
+            });
+        }
+
+        SyncPatterns::new(&patterns).map_err(|reason| anyhow!("--sync: {reason}"))?;
+        Ok(patterns)
+    }
+
+    fn extra_folders(&self) -> Vec<PathBuf> {
+        let from_env = std::env::var_os("LOTE_WITH").unwrap_or_default();
+        std::env::split_paths(&from_env)
+            .filter(|path| !path.as_os_str().is_empty())
+            .chain(self.with.clone())
+            .collect()
+    }
+}
+
+fn home_dir() -> Option<PathBuf> {
+    std::env::home_dir().filter(|home| home.is_absolute())
+}
+
+/// A path as the user would type it.
+fn display_path(path: impl AsRef<Path>) -> String {
+    let path = path.as_ref();
+    let relative = home_dir()
+        .and_then(|home| path.strip_prefix(home).ok())
+        .filter(|relative| !relative.as_os_str().is_empty());
+    plain(
+        &relative.map_or_else(
+            || path.display().to_string(),
+            |relative| format!("~/{}", relative.display()),
+        ),
+    )
+    .to_string()
+}
+
+fn abbreviated_list(names: impl IntoIterator<Item = String>) -> String {
+    let mut names = names.into_iter();
+    let first = names.by_ref().take(LISTED_NAMES_MAX).collect::<Vec<_>>().join(", ");
+    match names.count() {
+        0 => first,
+        more => format!("{first} and {more} more"),
+    }
+}
+
+fn host_names(hosts: &[HostProbeResult], is_selected: fn(&HostProbeResult) -> bool) -> String {
+    abbreviated_list(
+        hosts.iter().filter(|host| is_selected(host)).map(|host| plain(&host.name).to_string()),
+    )
+}
+
+/// The caller's container for trees (packed folders); `None` if the cluster or a worker of the pool
+/// is too old to support trees.
+pub async fn find_tree_container(client: &Client, pool: &str) -> anyhow::Result<Option<String>> {
+    let probe = probe_hosts::query_coordinator(client, pool).await?;
+    Ok(probe.container.filter(|_| !probe.hosts.iter().any(|host| host.is_old)))
+}
+
+/// Prints a note. Slurm's commands print it only to a terminal, because programs parse the output
+/// of `sbatch`.
+fn print_note(submission: &Submission, text: &str) {
+    if submission.process.slurm.is_none() || std::io::stderr().is_terminal() {
+        eprintln!("lote: {text}");
+    }
+}
+
+/// The command of the job's first task.
+fn first_command(submission: &Submission) -> &[String] {
+    match &submission.tasks {
+        SubmissionTasks::List { entries, .. } => {
+            entries.first().map_or(&submission.command, |entry| &entry.command)
+        }
+        _ => &submission.command,
+    }
+}
+
+/// The program that the job's first task starts, unless the job brings its own script.
+fn first_program(submission: &Submission) -> Option<&str> {
+    if submission.process.start.is_script() {
+        return None;
+    }
+    first_command(submission).first().map(String::as_str)
+}
+
+/// Completes the submission of a job that runs in the submitter's folder. With `person`, a local
+/// worker confirms who sends the request.
+pub async fn choose_placement(
+    client: &Client,
+    options: &SnapshotArguments,
+    person: Option<&VouchedSubmitter>,
+    submission: &mut Submission,
+) -> anyhow::Result<()> {
+    ensure!(
+        std::env::var_os(SNAPSHOT_VARIABLE).is_none(),
+        "a task that runs in a snapshot cannot submit a job in its folder; submit both jobs from \
+         your own machine, the second with --after or --dependency"
+    );
+
+    let policy = options.policy()?;
+    let Some(folder) = submission.process.folder.clone() else { return Ok(()) };
+    let sync_patterns = options.sync_patterns(&folder)?;
+
+    let needs = JobRequirements::new(submission, policy);
+    let probe = probe_hosts::probe(client, person, submission, &folder, &needs).await?;
+    let hosts = &probe.hosts[..];
+    if hosts.iter().any(is_silent) {
+        let message = format!(
+            "no answer came from {} about {}",
+            host_names(hosts, is_silent),
+            display_path(&folder)
+        );
+        if needs.depends_on_silent_hosts(&probe) {
+            eprintln!(
+                "lote: warning: {message}, so it does not count as shared; if it is, use `--bring \
+                 never` or LOTE_BRING=never"
+            );
+        } else {
+            print_note(submission, &message);
+        }
+    }
+
+    let mut obstacle = None;
+    if needs.choose(&probe) == FolderPlacement::Snapshot {
+        let has_alternative = policy == SnapshotPolicy::Auto
+            && (probe.after.is_empty() || hosts.iter().any(lacks_folder));
+        match list_snapshot(&folder, options, &probe, submission) {
+            Ok(listing) => {
+                return upload_snapshot(client, listing, sync_patterns, &probe, submission).await;
+            }
+            Err(error) if has_alternative => {
+                obstacle = Some(format!("it cannot come along: {error:#}"))
+            }
+            Err(error) => {
+                return Err(error.context(format!("{} cannot come along", display_path(&folder))));
+            }
+        }
+    }
+
+    match (choose_without_snapshot(hosts), obstacle) {
+        (FolderPlacement::InPlace, obstacle) => {
+            if let Some(obstacle) = obstacle {
+                eprintln!(
+                    "lote: warning: tasks fail on a machine that lacks {}, and {obstacle}",
+                    display_path(&folder)
+                );
+            }
+            submission.process.same_folder = identify_shared_folder(&folder, hosts);
+        }
+        (FolderPlacement::InCopies, _)
+            if probe.after.is_empty() || policy == SnapshotPolicy::Never =>
+        {
+            warn_of_copies(&folder, &probe)
+        }
+        (_, Some(obstacle)) => restrict_to_sharing_hosts(&folder, hosts, &obstacle, submission)?,
+        _ if policy == SnapshotPolicy::Never => {
+            restrict_to_sharing_hosts(&folder, hosts, "`--bring never` keeps it here", submission)?
+        }
+        _ => restrict_to_sharing_hosts(&folder, hosts, "a mount may be missing there", submission)?,
+    }
+
+    Ok(())
+}
+
+/// Keeps the jobs of a schedule on the machines that have its folder. They take no snapshot, and
+/// other machines may join later.
+pub async fn keep_schedule_in_place(
+    client: &Client,
+    person: Option<&VouchedSubmitter>,
+    job: &mut Submission,
+) -> anyhow::Result<()> {
+    const REASON: &str = "a schedule takes no snapshot; `--folder .` sends its files";
+
+    let Some(folder) = job.process.folder.clone() else { return Ok(()) };
+    let needs = JobRequirements::new(job, SnapshotPolicy::Never);
+    let probe = probe_hosts::probe(client, person, job, &folder, &needs).await?;
+    let hosts = &probe.hosts[..];
+
+    // The schedules of a cluster that is not upgraded cannot choose their machines.
+    if probe.container.is_none() {
+        return Ok(());
+    }
+
+    let sharing_hosts = || hosts.iter().filter(|host| has_folder(host));
+    if needs.can_run_on(sharing_hosts()) && sharing_hosts().all(|host| host.is_own) {
+        if !hosts.iter().all(has_folder) {
+            eprintln!(
+                "lote: the jobs run only on {}, which has {}",
+                host_names(hosts, has_folder),
+                display_path(&folder)
+            );
+        }
+        job.hosts.get_or_insert_default().names =
+            sharing_hosts().map(|host| host.name.clone()).collect();
+        return Ok(());
+    }
+
+    match choose_without_snapshot(hosts) {
+        FolderPlacement::WhereShared => restrict_to_sharing_hosts(&folder, hosts, REASON, job)?,
+        FolderPlacement::InCopies => eprintln!(
+            "lote: {} is another folder on {}, and jobs there run in that copy",
+            display_path(&folder),
+            host_names(hosts, lacks_folder)
+        ),
+        FolderPlacement::InPlace | FolderPlacement::Snapshot => {
+            job.process.same_folder = identify_shared_folder(&folder, hosts)
+        }
+    }
+
+    Ok(())
+}
+
+fn warn_of_copies(folder: &str, probe: &FolderProbeResults) {
+    let advice = match check_snapshot(folder, probe) {
+        Ok(()) => "`--bring always` or LOTE_BRING=always sends yours".to_owned(),
+        Err(error) => format!("yours cannot come along: {error:#}"),
+    };
+    eprintln!(
+        "lote: {} is another folder on {}, and tasks there run in that copy; {advice}",
+        display_path(folder),
+        host_names(&probe.hosts, lacks_folder)
+    );
+}
+
+/// Keeps the job off the hosts that lack the folder. `reason` says why the folder does not come
+/// along.
+fn restrict_to_sharing_hosts(
+    folder: &str,
+    hosts: &[HostProbeResult],
+    reason: &str,
+    submission: &mut Submission,
+) -> anyhow::Result<()> {
+    let problem = format!("{} is not on {}", display_path(folder), host_names(hosts, lacks_folder));
+    ensure!(hosts.iter().any(has_folder), "{problem}, and {reason}");
+    eprintln!(
+        "lote: the job runs only on {}: {problem}, and {reason}",
+        host_names(hosts, has_folder)
+    );
+
+    // Several workers may share a name, so exclude a name only if no worker with that name has the
+    // folder.
+    let is_excluded = |host: &&HostProbeResult| {
+        lacks_folder(host)
+            && !hosts.iter().any(|other| has_folder(other) && other.name == host.name)
+    };
+
+    submission
+        .hosts
+        .get_or_insert_default()
+        .except
+        .extend(hosts.iter().filter(is_excluded).map(|host| host.name.clone()));
+    submission.process.same_folder = identify_shared_folder(folder, hosts);
+    Ok(())
+}
+
+/// Identifies the shared folder by its inode. Returns `None` if no host shares it, or if its inode
+/// number differs between machines.
+fn identify_shared_folder(folder: &str, hosts: &[HostProbeResult]) -> Option<SameFolder> {
+    let own_inode = fs::metadata(folder).ok()?.ino();
+    let is_inode_reliable = hosts.iter().any(has_folder)
+        && !hosts.iter().any(
+            |host| matches!(host.sight, FolderVisibility::Same { inode, .. } if inode != own_inode),
+        );
+    is_inode_reliable.then(|| {
+        SameFolder::new(
+            own_inode,
+            hosts.iter().filter(|host| has_folder(host)).map(|host| host.key).collect(),
+        )
+    })
+}
+
+/// Fails with the reason why no snapshot of this folder can run, whatever its files are.
+fn check_snapshot(folder: &str, probe: &FolderProbeResults) -> anyhow::Result<()> {
+    const ALTERNATIVE: &str = "`lote job submit` with `--folder .` in place of `--here` sends the \
+                           files to a scratch folder";
+
+    scan::check_sendable(&fs::canonicalize(folder).with_context(|| display_path(folder))?)?;
+
+    ensure!(
+        probe.container.is_some(),
+        "the cluster is not upgraded yet (`lote upgrade status`); {ALTERNATIVE}"
+    );
+
+    let obstacles: Option<Vec<_>> =
+        probe.hosts.iter().map(|host| Some((&host.name, host.mount_obstacle.as_ref()?))).collect();
+    if let Some([(host, reason), ..]) = obstacles.as_deref() {
+        bail!("no machine can mount it. {}: {}. {ALTERNATIVE}", plain(host), plain(reason));
+    }
+
+    Ok(())
+}
+
+/// Lists the files of the snapshot, or fails with the reason why they cannot be sent.
+fn list_snapshot(
+    folder: &str,
+    options: &SnapshotArguments,
+    probe: &FolderProbeResults,
+    submission: &Submission,
+) -> anyhow::Result<SnapshotListing> {
+    check_snapshot(folder, probe)?;
+    let named_paths = base_python::paths_named_by(submission, Path::new(folder));
+    let is_limited = options.policy()? != SnapshotPolicy::Always;
+    SnapshotListing::new(
+        Path::new(folder),
+        &options.extra_folders(),
+        first_program(submission),
+        &named_paths,
+        is_limited,
+    )
+}
+
+async fn upload_snapshot(
+    client: &Client,
+    listing: SnapshotListing,
+    sync_patterns: Vec<String>,
+    probe: &FolderProbeResults,
+    submission: &mut Submission,
+) -> anyhow::Result<()> {
+    ensure!(
+        sync_patterns.is_empty() || probe.knows_sync,
+        "--sync works once the coordinators are upgraded"
+    );
+
+    submission.process.folder = Some(listing.folder().display().to_string());
+    for warning in warnings::for_job(submission, &listing) {
+        eprintln!("lote: warning: {warning}");
+    }
+
+    if submission.dry_run {
+        return Ok(());
+    }
+
+    let (snapshot, summary) = listing.upload(client, probe).await?;
+    let mut subject = display_path(&snapshot.folder.path);
+    if probe.hosts.iter().any(lacks_folder) {
+        subject = format!("{subject} is not on {}, so it", host_names(&probe.hosts, lacks_folder));
+    }
+    print_note(submission, &format!("{subject} comes along {summary}"));
+
+    submission.snapshot = Some(Snapshot { sync: sync_patterns, ..snapshot });
+    Ok(())
+}
+
+/// Takes a new snapshot for a retry, if the original job ran in a snapshot.
+pub async fn retake_for_retry(client: &Client, job: &str) -> anyhow::Result<Option<Snapshot>> {
+    let Some(previous) = pull::fetch_snapshot(client, job).await? else { return Ok(None) };
+    if !is_callers_folder(&previous, &previous.folder.path) {
+        eprintln!(
+            "lote: you have not sent {} from this machine, so the tasks run in the earlier \
+             snapshot",
+            display_path(&previous.folder.path)
+        );
+        return Ok(None);
+    }
+
+    let probe = FolderProbeResults {
+        courier: previous.courier,
+        after: previous.after.clone(),
+        ..probe_hosts::query_coordinator(client, "").await?
+    };
+
+    let mut extra_folders = Vec::new();
+    for tree in previous.others.iter().filter(|tree| is_callers_folder(&previous, &tree.path)) {
+        // A base Python comes with its virtualenv again.
+        if !stored_snapshot::lacks_packages(client, &previous.container, tree).await? {
+            extra_folders.push(PathBuf::from(&tree.path));
+        }
+    }
+
+    let (snapshot, summary) =
+        SnapshotListing::new(Path::new(&previous.folder.path), &extra_folders, None, &[], false)?
+            .upload(client, &probe)
+            .await?;
+    eprintln!("lote: {} comes along as it is now {summary}", display_path(&previous.folder.path));
+    Ok(Some(snapshot))
+}
+
+/// Whether this snapshot path is a folder that the caller chose to send. Another user's job could
+/// name any of the caller's folders.
+fn is_callers_folder(snapshot: &Snapshot, path: &str) -> bool {
+    let path = Path::new(path);
+    snapshot.person.as_ref().is_none_or(|person| person.user == rustix::process::geteuid().as_raw())
+        && path.is_dir()
+        && (hash_cache::exists_for(path)
+            || std::env::current_dir()
+                .is_ok_and(|current| current == path && scan::check_sendable(path).is_ok()))
+}

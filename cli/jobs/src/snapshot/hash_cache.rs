@@ -1,0 +1,122 @@
+//! Remembers the hashes of a folder's files by their inodes and times, as git does, so that only
+//! changed files are read. Blocking.
+
+use lote_shared::clock;
+use lote_shared::snapshots::index::{BYTES_MAX, EntryContent};
+use lote_types::protocol::codec;
+use std::collections::BTreeMap;
+use std::fs::{self, DirBuilder, File, Metadata};
+use std::io::{self, Read};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+const VERSION: u8 = 1;
+const FOLDERS_MAX: usize = 500;
+/// A file modified within this many seconds could change again without getting a new timestamp.
+const RECENT_S: i64 = 2;
+
+/// File metadata that changes whenever the file's content changes.
+pub type FileStamp = (u64, u64, [i64; 4]);
+
+pub fn file_stamp(metadata: &Metadata) -> FileStamp {
+    (
+        metadata.ino(),
+        metadata.len(),
+        [metadata.mtime(), metadata.mtime_nsec(), metadata.ctime(), metadata.ctime_nsec()],
+    )
+}
+
+pub fn is_recent(metadata: &Metadata) -> bool {
+    (clock::wall().0 / 1_000).cast_signed() - metadata.ctime() <= RECENT_S
+}
+
+/// The hash cache of a folder. Its lock excludes the user's other commands that send the same
+/// folder. If the cache is not writable, all files are read each time.
+pub struct HashCache {
+    file: Option<File>,
+    known: BTreeMap<FileStamp, EntryContent>,
+    used: BTreeMap<FileStamp, EntryContent>,
+}
+
+fn cache_path(folder: &Path) -> Option<PathBuf> {
+    let from_env =
+        std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
+    let cache = from_env.or_else(|| Some(super::home_dir()?.join(".cache")))?;
+    Some(
+        cache
+            .join("lote/folders")
+            .join(blake3::hash(folder.as_os_str().as_bytes()).to_hex().as_str()),
+    )
+}
+
+/// Whether a hash cache exists for this folder, which shows that the user has sent the folder from
+/// this machine.
+pub fn exists_for(folder: &Path) -> bool {
+    cache_path(folder).is_some_and(|path| path.exists())
+}
+
+/// Removes the cache of a folder that will not be sent again. A cache that stays is removed when it
+/// has become the oldest.
+pub fn remove(folder: &Path) {
+    if let Some(path) = cache_path(folder) {
+        let _ = fs::remove_file(path);
+    }
+}
+
+fn open_locked(path: &Path) -> Option<File> {
+    if !path.exists() {
+        DirBuilder::new().recursive(true).mode(0o700).create(path.parent()?).ok()?;
+        let mut entries: Vec<_> = fs::read_dir(path.parent()?).ok()?.flatten().collect();
+        entries
+            .sort_by_cached_key(|entry| entry.metadata().map_or(0, |metadata| -metadata.mtime()));
+        entries.iter().skip(FOLDERS_MAX).for_each(|oldest| _ = fs::remove_file(oldest.path()));
+    }
+
+    File::options()
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .open(path)
+        .ok()
+        .filter(|file| file.lock().is_ok())
+}
+
+impl HashCache {
+    pub fn open(folder: &Path) -> HashCache {
+        let file = cache_path(folder).and_then(|path| open_locked(&path));
+        let mut bytes = Vec::new();
+        file.iter().for_each(|file| _ = file.take(BYTES_MAX).read_to_end(&mut bytes));
+
+        let verified = bytes
+            .split_first_chunk::<32>()
+            .filter(|(checksum, rest)| blake3::hash(rest) == **checksum);
+        let known = verified.and_then(|(_, rest)| codec::decode(VERSION, rest, BYTES_MAX).ok());
+        HashCache { file, known: known.unwrap_or_default(), used: BTreeMap::new() }
+    }
+
+    pub fn content(&mut self, path: &Path, metadata: &Metadata) -> io::Result<EntryContent> {
+        let is_recent = is_recent(metadata);
+        let content = match self.known.get(&file_stamp(metadata)) {
+            Some(cached) => cached.clone(),
+            None => EntryContent::of_file(File::open(path)?.take(metadata.len()))?,
+        };
+
+        self.used.extend((!is_recent).then(|| (file_stamp(metadata), content.clone())));
+        Ok(content)
+    }
+
+    /// Saves the hashes that were looked up, and drops the unused hashes.
+    pub fn save(&mut self) {
+        if let Some(file) = self.file.as_ref().filter(|_| self.used != self.known)
+            && let Ok(bytes) = codec::encode_within(VERSION, &self.used, BYTES_MAX)
+        {
+            let _ = file.set_len(0).and_then(|()| {
+                file.write_all_at(&[blake3::hash(&bytes).as_bytes(), &bytes[..]].concat(), 0)
+            });
+        }
+
+        self.known = std::mem::take(&mut self.used);
+    }
+}

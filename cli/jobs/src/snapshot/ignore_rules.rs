@@ -1,0 +1,120 @@
+//! Decides which entries of a folder stay on this machine: those that a `.loteignore` names, keys,
+//! and Lote's own files. Blocking.
+
+use super::{display_path, python_environments};
+use anyhow::Context;
+use ignore::gitignore::{Gitignore, GitignoreBuilder};
+use lote_client::text_encoding;
+use lote_shared::snapshots::write_back::DRAFT_PREFIX;
+use lote_shared::snapshots::{PRIVATE_NAMES, is_conflicts_folder};
+use lote_types::protocol::folder::MARKER_PREFIX;
+use std::path::{Path, PathBuf};
+
+pub const IGNORE_FILE: &str = ".loteignore";
+/// The downloads and the other environments that Conda keeps inside its base environment.
+const CONDA_STORES: [&str; 2] = ["envs", "pkgs"];
+
+/// Why a snapshot leaves an entry out.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Exclusion {
+    /// A `.loteignore` names the entry.
+    Ignored,
+    /// The entry has one of the names in [`PRIVATE_NAMES`].
+    Private,
+    /// Lote or Conda keeps the entry for itself.
+    Internal,
+}
+
+/// The rules at the current position of a depth-first walk.
+pub struct IgnoreRules {
+    root: PathBuf,
+    /// The ignore files of the folders that the walk is in, outermost first.
+    files: Vec<IgnoreFile>,
+}
+
+struct IgnoreFile {
+    folder: PathBuf,
+    all_lines: Gitignore,
+    /// The lines that spell out a private name. Only these can send it, so that `!src/**` sends no
+    /// keys.
+    private_lines: Gitignore,
+}
+
+impl IgnoreRules {
+    pub fn new(root: &Path) -> IgnoreRules {
+        IgnoreRules { root: root.to_owned(), files: Vec::new() }
+    }
+
+    /// Reads the ignore file of a folder that the walk enters, if it has one.
+    pub fn enter(&mut self, folder: &Path) -> anyhow::Result<()> {
+        self.files.retain(|file| folder.starts_with(&file.folder));
+
+        let path = folder.join(IGNORE_FILE);
+        if path.symlink_metadata().is_ok() {
+            let file =
+                IgnoreFile::parse(folder, &text_encoding::read(&path)?).with_context(|| {
+                    format!("{} takes patterns as .gitignore does", display_path(&path))
+                })?;
+            self.files.push(file);
+        }
+        Ok(())
+    }
+
+    pub fn exclusion(&self, path: &Path, is_folder: bool) -> Option<Exclusion> {
+        let name = &*path.file_name()?.to_string_lossy();
+        let is_top_folder = is_folder && path.parent() == Some(&self.root);
+        if (is_top_folder && is_conflicts_folder(name.as_bytes()))
+            || name.starts_with(MARKER_PREFIX)
+            || name.starts_with(DRAFT_PREFIX)
+        {
+            return Some(Exclusion::Internal);
+        }
+
+        // As in git, the innermost file with a matching line decides.
+        let is_included_by = |lines: fn(&IgnoreFile) -> &Gitignore| {
+            let files = self.files.iter().rev().filter(|file| path.starts_with(&file.folder));
+            let mut matches = files.map(|file| lines(file).matched(path, is_folder));
+            matches.find(|matched| !matched.is_none()).map(|matched| matched.is_whitelist())
+        };
+        if PRIVATE_NAMES.contains(&name) && is_included_by(|file| &file.private_lines) != Some(true)
+        {
+            return Some(Exclusion::Private);
+        }
+
+        match is_included_by(|file| &file.all_lines) {
+            Some(false) => Some(Exclusion::Ignored),
+            None if is_top_folder
+                && CONDA_STORES.contains(&name)
+                && python_environments::is_conda(&self.root) =>
+            {
+                Some(Exclusion::Internal)
+            }
+            _ => None,
+        }
+    }
+}
+
+impl IgnoreFile {
+    fn parse(folder: &Path, text: &str) -> Result<IgnoreFile, ignore::Error> {
+        let mut all_lines = GitignoreBuilder::new(folder);
+        let mut private_lines = GitignoreBuilder::new(folder);
+        for line in text.split(['\r', '\n']).map(str::trim_start) {
+            let (sign, pattern) = line.split_at(usize::from(line.starts_with('!')));
+            // Read `./data` as `/data`: in git it matches nothing, so a secret could be sent by
+            // mistake.
+            let pattern = if pattern.starts_with("./") { &pattern[1..] } else { pattern };
+            let line = format!("{sign}{pattern}");
+
+            all_lines.add_line(None, &line)?;
+            if PRIVATE_NAMES.iter().any(|name| Path::new(pattern.trim_end()).ends_with(name)) {
+                private_lines.add_line(None, &line)?;
+            }
+        }
+
+        Ok(IgnoreFile {
+            folder: folder.to_owned(),
+            all_lines: all_lines.build()?,
+            private_lines: private_lines.build()?,
+        })
+    }
+}

@@ -1,0 +1,345 @@
+//! Makes sure that a job's results are in the submitter's folder, and reports them. Used by
+//! `lote job pull` and by every command that waits for a job.
+//!
+//! If this machine's worker copies the results into the folder, the command only waits for the
+//! worker. A second writer could restore a file that the user has deleted in between.
+
+use super::{display_path, is_callers_folder, stored_snapshot};
+use anyhow::{Context, bail, ensure};
+use lote_api::folder::{FolderResults, FolderTaskResult, deleted_results_path, results_path};
+use lote_client::api_error::UNKNOWN_ROUTE_CODES;
+use lote_client::jobs::reference;
+use lote_client::options::{ClientOptions, client};
+use lote_client::{Client, encode_segment, error_code, error_status};
+use lote_shared::clock;
+use lote_shared::snapshots::write_back::{LedgerCache, WriteBack};
+use lote_shared::sparse::SparseWriter;
+use lote_terminal::output::{self, one_line};
+use lote_types::model::JobId;
+use lote_types::protocol::delivery::Delivery;
+use lote_types::protocol::results::DeliveryTarget;
+use lote_types::spec::snapshot::Snapshot;
+use lote_types::versions::delivery::unknown_origin;
+use serde_json::json;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(300);
+
+#[derive(Debug, clap::Args)]
+pub struct PullArguments {
+    /// Id of the job, @NUMBER or @last; the job may be deleted
+    job: String,
+    /// Write all stored results into this folder instead, also those that have come back already
+    #[arg(long, value_name = "FOLDER")]
+    to: Option<PathBuf>,
+    /// Bring back this file or folder as the job got it, instead of the results; replaces nothing
+    #[arg(long, value_name = "PATH")]
+    restore: Vec<PathBuf>,
+    /// Delete the stored results that have not come back
+    #[arg(long, conflicts_with_all = ["to", "restore"])]
+    discard: bool,
+    #[command(flatten)]
+    common: ClientOptions,
+}
+
+/// The stored results of a job, or of one of its retries.
+struct RunResults {
+    id: String,
+    /// The route that lists them.
+    path: String,
+    listing: FolderResults,
+}
+
+pub async fn main(
+    PullArguments { job, to, restore, discard, common }: &PullArguments,
+) -> anyhow::Result<()> {
+    let client = client(common)?;
+    let run = RunResults::list_including_deleted(&client, job).await?;
+    let job = &run.id.clone();
+
+    ensure!(
+        !run.listing.runs.is_empty(),
+        "the folder of job `{job}` did not come along; `lote job collect` fetches files from \
+         tasks' own folders"
+    );
+
+    if *discard {
+        run.discard(&client).await?;
+        return output::print_result(
+            common.output,
+            &json!({ "discarded": job }),
+            &format!("the waiting results of job {job} are deleted"),
+        );
+    }
+
+    if let Some(to) = to {
+        std::fs::create_dir_all(to).with_context(|| format!("--to {}", to.display()))?;
+    }
+
+    let (totals, missing) = if restore.is_empty() {
+        pull_all_runs(&client, run, to.as_deref()).await?
+    } else {
+        let snapshot = run
+            .listing
+            .snapshot
+            .as_ref()
+            .with_context(|| format!("job `{job}` has no snapshot"))?;
+        let (folder, target) = run.destination(to.as_deref())?;
+        (stored_snapshot::restore(&client, snapshot, restore, (folder, target)).await?, None)
+    };
+
+    let lines: Vec<String> = [totals.summary(), totals.differences()]
+        .concat()
+        .iter()
+        .map(|line| one_line(line))
+        .collect();
+    let text = if lines.is_empty() {
+        format!("job {job} has no stored results")
+    } else {
+        lines.join("\n")
+    };
+    output::print_result(common.output, &json!(totals), &text)?;
+    ensure_complete(job, missing)
+}
+
+/// Copies the results of an ended job into the submitter's folder, if the job ran in a snapshot.
+pub async fn pull_and_report(client: &Client, job: &str, is_quiet: bool) -> anyhow::Result<()> {
+    let (totals, missing) =
+        pull_all_runs(client, RunResults::list_if_visible(client, job).await?, None).await?;
+
+    let summary = if is_quiet { Vec::new() } else { totals.summary() };
+    for line in summary.into_iter().chain(totals.differences()) {
+        eprintln!("lote: {}", one_line(&line));
+    }
+
+    ensure_complete(job, missing)
+}
+
+fn ensure_complete(job: &str, missing: Option<String>) -> anyhow::Result<()> {
+    match missing {
+        Some(reason) => bail!("results of job `{job}` are missing: {}", one_line(&reason)),
+        None => Ok(()),
+    }
+}
+
+pub(super) async fn fetch_snapshot(client: &Client, job: &str) -> anyhow::Result<Option<Snapshot>> {
+    let listing = RunResults::list_if_visible(client, job).await?.listing;
+    Ok(if listing.is_callers { listing.snapshot } else { None })
+}
+
+/// Pulls the results of all runs, and says why some are missing. If `run` is a retry, the totals
+/// count only its own results and the results that this call writes.
+async fn pull_all_runs(
+    client: &Client,
+    run: RunResults,
+    to: Option<&Path>,
+) -> anyhow::Result<(Delivery, Option<String>)> {
+    if let Some(delay) = &run.listing.delay {
+        eprintln!("lote: {}", one_line(&delay.sentence(&run.id)));
+    }
+
+    let run_ids = run.listing.runs.clone();
+    if run_ids.len() <= 1 {
+        return Ok((run.pull(client, to, true).await?, run.listing.unsaved));
+    }
+
+    let mut totals = Delivery::default();
+    for id in &run_ids {
+        let is_requested = [&run_ids[0], id].iter().any(|id| id.eq_ignore_ascii_case(&run.id));
+        totals.add(
+            &RunResults::list_if_visible(client, id).await?.pull(client, to, is_requested).await?,
+        );
+    }
+
+    // Only now have the machines of every retry stored their files, or failed to.
+    Ok((totals, fetch_page(client, &run.path, "").await?.unsaved))
+}
+
+async fn fetch_page(client: &Client, path: &str, after: &str) -> anyhow::Result<FolderResults> {
+    let mut pause = FIRST_POLL_INTERVAL;
+    loop {
+        let page: FolderResults =
+            serde_json::from_value(client.get_patiently(&format!("{path}?after={after}")).await?)?;
+        if !page.is_busy {
+            return Ok(page);
+        }
+
+        tokio::time::sleep(pause).await;
+        pause = POLL_INTERVAL_MAX.min(pause + pause / 4);
+    }
+}
+
+impl RunResults {
+    /// Lists all results, in the order in which they were stored.
+    async fn list(client: &Client, id: &str, path: String) -> anyhow::Result<RunResults> {
+        let mut listing = fetch_page(client, &path, "").await?;
+        while listing.has_more
+            && let Some(last) = listing.results.last()
+        {
+            let next = fetch_page(client, &path, &last.name).await?;
+            listing.has_more = next.has_more;
+            listing.results.extend(next.results);
+        }
+
+        listing.results.sort_by_key(|result| result.serial);
+        Ok(RunResults { id: id.to_owned(), path, listing })
+    }
+
+    async fn list_including_deleted(client: &Client, job: &str) -> anyhow::Result<RunResults> {
+        let id = &match reference::resolve_exact(client, job).await {
+            Ok(id) => id,
+            // A deleted job's results keep its number.
+            Err(error) => {
+                let Ok(number) = job.trim_start_matches('@').parse::<u32>() else {
+                    return Err(error);
+                };
+                let number = number.to_string();
+                return RunResults::list(client, &number, deleted_results_path(&number))
+                    .await
+                    .map_err(|_| error);
+            }
+        };
+
+        match RunResults::list(client, id, results_path(&encode_segment(id))).await {
+            Err(error) if error_code(&error) == "JobNotFound" => {
+                let deleted_results =
+                    RunResults::list(client, id, deleted_results_path(&encode_segment(id))).await;
+                deleted_results
+                    .map_err(|other| if is_hidden_or_missing(&other) { error } else { other })
+            }
+            result => result,
+        }
+    }
+
+    /// The list is empty for another person's job, a deleted job, or an older coordinator.
+    async fn list_if_visible(client: &Client, id: &str) -> anyhow::Result<RunResults> {
+        let path = results_path(&encode_segment(id));
+        match RunResults::list(client, id, path.clone()).await {
+            Err(error) if is_hidden_or_missing(&error) => {
+                Ok(RunResults { id: id.to_owned(), path, listing: FolderResults::default() })
+            }
+            result => result,
+        }
+    }
+
+    async fn discard(&self, client: &Client) -> anyhow::Result<()> {
+        client.delete(&self.path).await?;
+        if let [first, retries @ ..] = &self.listing.runs[..]
+            && first.eq_ignore_ascii_case(&self.id)
+        {
+            for retry in retries {
+                client.delete(&results_path(&encode_segment(retry))).await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn destination<'a>(
+        &'a self,
+        to: Option<&'a Path>,
+    ) -> anyhow::Result<(&'a Path, DeliveryTarget)> {
+        let job = &self.id;
+        let target = DeliveryTarget {
+            job: JobId::new(job)?,
+            identity: None,
+            home: None,
+            now: clock::wall(),
+        };
+
+        if let Some(to) = to {
+            return Ok((to, target));
+        }
+
+        let remedy = format!("`lote job pull {job} --to FOLDER` fetches them");
+        let snapshot =
+            self.listing.snapshot.as_ref().with_context(|| {
+                format!("job `{job}` is deleted, and has left results; {remedy}")
+            })?;
+        let folder = &snapshot.folder.path;
+        ensure!(
+            self.listing.is_callers && is_callers_folder(snapshot, folder),
+            "the results wait for {}, which is not your folder here; {remedy}",
+            display_path(folder)
+        );
+
+        // A coordinator of release 7732dae does not say who wrote a result, which the record of
+        // deliveries needs.
+        let has_origins = self.listing.results.iter().all(|result| result.origin.is_some());
+        let home = if has_origins { snapshot.home.clone() } else { None };
+        Ok((Path::new(folder), DeliveryTarget { identity: snapshot.identity, home, ..target }))
+    }
+
+    async fn pull(
+        &self,
+        client: &Client,
+        to: Option<&Path>,
+        counts_earlier: bool,
+    ) -> anyhow::Result<Delivery> {
+        let mut totals = Delivery::default();
+        let mut pending = Vec::new();
+        for result in &self.listing.results {
+            match (to, &result.delivery) {
+                (None, Some(delivery)) if counts_earlier => totals.add(delivery),
+                (None, Some(_)) => {}
+                _ => pending.push(result),
+            }
+        }
+
+        if pending.is_empty() {
+            return Ok(totals);
+        }
+
+        let (folder, target) = self.destination(to)?;
+        let written = self.write(client, &pending, folder, &target).await;
+        totals.add(&written.with_context(|| {
+            format!("the results stay stored for `lote job pull {} --to FOLDER`", self.id)
+        })?);
+        Ok(totals)
+    }
+
+    /// Downloads results into `folder`. An operator's copy is not recorded as the delivery, so the
+    /// results still reach their owner's folder.
+    async fn write(
+        &self,
+        client: &Client,
+        results: &[&FolderTaskResult],
+        folder: &Path,
+        target: &DeliveryTarget,
+    ) -> anyhow::Result<Delivery> {
+        let snapshot = match &self.listing.snapshot {
+            Some(snapshot) if self.listing.is_callers => {
+                stored_snapshot::fetch_index(client, snapshot).await?
+            }
+            _ => None,
+        };
+
+        let mut ledger = LedgerCache::default();
+        let mut destination = WriteBack::open(folder, target, snapshot.as_ref(), &mut ledger)?;
+
+        let mut totals = Delivery::default();
+        for result in results {
+            let path = format!("{}/result?name={}", self.path, result.name);
+            // Put the temporary file in the target folder, because `/tmp` may be too small.
+            let tree = tempfile::tempfile_in(folder).with_context(|| display_path(folder))?;
+            client.get_after(&path, &mut 0, &mut SparseWriter(&tree)).await?;
+
+            let origin =
+                result.origin.clone().unwrap_or_else(|| unknown_origin(result.task.clone()));
+            let delivery = destination.write(tree, &origin)?;
+            if self.listing.is_callers && result.delivery.is_none() {
+                destination.sync()?;
+                client.post_repeatable(&path, &json!(delivery)).await?;
+            }
+
+            totals.add(&delivery);
+        }
+        Ok(totals)
+    }
+}
+
+fn is_hidden_or_missing(error: &anyhow::Error) -> bool {
+    matches!(error_status(error), Some(403 | 404))
+        || UNKNOWN_ROUTE_CODES.contains(&error_code(error))
+}

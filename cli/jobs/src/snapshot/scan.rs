@@ -1,0 +1,273 @@
+//! Lists the files of a folder that are sent with a job: for a snapshot, for `--folder` and for
+//! `--file`. Blocking.
+
+use super::ignore_rules::{Exclusion, IGNORE_FILE, IgnoreRules};
+use super::{abbreviated_list, display_path, home_dir};
+use anyhow::{Context, bail, ensure};
+use indicatif::DecimalBytes;
+use lote_client::secrets;
+use lote_shared::snapshots::index::{ENTRIES_MAX, as_path};
+use lote_shared::snapshots::{PRIVATE_NAMES, is_python_environment};
+use lote_types::spec::snapshot::is_sendable_folder;
+use std::collections::BTreeMap;
+use std::fs::Metadata;
+use std::io::ErrorKind;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use walkdir::{DirEntry, WalkDir};
+
+/// The names that even a copy leaves out: git's data and a cluster's data.
+const NEVER_COPIED: [&str; 2] = [".git", ".lote"];
+/// A folder larger than this is sent only if the user asks for it.
+const DEFAULT_BYTES_MAX: u64 = 2 << 30;
+const DEFAULT_FILES_MAX: usize = 100_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ScanPurpose {
+    /// Keeps links as links, obeys the [`IgnoreRules`], and lists Python environments apart.
+    Snapshot,
+    /// For `--folder` and `--file`. Follows links, and only warns of what the [`IgnoreRules`]
+    /// exclude.
+    Copy,
+}
+
+impl ScanPurpose {
+    /// How the user keeps a file from being sent.
+    fn remedy(self) -> &'static str {
+        match self {
+            ScanPurpose::Snapshot => "name what tasks do not need in .loteignore",
+            ScanPurpose::Copy => "send only what tasks need, with --file",
+        }
+    }
+}
+
+#[derive(Debug)]
+pub struct FolderScan {
+    purpose: ScanPurpose,
+    pub root: PathBuf,
+    /// The files, keyed by their paths relative to the root.
+    pub files: BTreeMap<Vec<u8>, Metadata>,
+    /// The Python environments in the folder. Each is uploaded separately.
+    pub environments: Vec<PathBuf>,
+    /// The subfolders that are left out because the job cannot use them.
+    pub unused: Vec<PathBuf>,
+    /// The entries of a copy that a snapshot would leave out.
+    excludable: Vec<(PathBuf, Exclusion)>,
+}
+
+/// Refuses a folder that must never be sent with a job.
+pub fn check_sendable(folder: &Path) -> anyhow::Result<()> {
+    let canonical = folder.canonicalize().with_context(|| display_path(folder))?;
+    let name = display_path(folder);
+    ensure!(canonical.is_dir(), "{name} is no folder; name the folder that has it");
+
+    let holds_home = home_dir()
+        .and_then(|home| home.canonicalize().ok())
+        .is_some_and(|home| home.starts_with(&canonical));
+    ensure!(!holds_home, "{name} has your whole home folder; change to a project's folder");
+
+    ensure!(
+        is_sendable_folder(folder) && is_sendable_folder(&canonical),
+        "{name} is a folder of the system; change to a project's folder"
+    );
+    ensure!(
+        !PRIVATE_NAMES.iter().any(|private| canonical.ends_with(private)),
+        "{name} may have keys; change to a project's folder"
+    );
+    ensure!(folder.to_str().is_some(), "the name of {name} is not UTF-8; give it another");
+
+    secrets::refuse_key_folder(folder, "change to a project's folder")
+}
+
+/// Whether the walk failed at a file that has just been deleted, or at a link that dangles or leads
+/// in a circle.
+fn leads_nowhere(error: &walkdir::Error) -> bool {
+    error.io_error().is_some_and(|error| error.kind() == ErrorKind::NotFound)
+        || error.loop_ancestor().is_some()
+        || error.path().is_some_and(|path| path.is_symlink() && !path.exists())
+}
+
+impl FolderScan {
+    pub fn new(root: &Path, purpose: ScanPurpose) -> anyhow::Result<FolderScan> {
+        FolderScan::new_excluding(root, purpose, Vec::new())
+    }
+
+    pub fn new_excluding(
+        root: &Path,
+        purpose: ScanPurpose,
+        unused: Vec<PathBuf>,
+    ) -> anyhow::Result<FolderScan> {
+        match purpose {
+            ScanPurpose::Snapshot => check_sendable(root)?,
+            ScanPurpose::Copy => secrets::refuse_key_folder(root, purpose.remedy())?,
+        }
+
+        let mut scan = FolderScan {
+            purpose,
+            root: root.to_owned(),
+            files: BTreeMap::new(),
+            environments: Vec::new(),
+            unused,
+            excludable: Vec::new(),
+        };
+
+        let splits_environments = purpose == ScanPurpose::Snapshot && !is_python_environment(root);
+        let mut rules = IgnoreRules::new(root);
+        scan.read_rules(&mut rules, root)?;
+
+        let mut walk =
+            WalkDir::new(root).follow_links(purpose == ScanPurpose::Copy).min_depth(1).into_iter();
+        while let Some(entry) = walk.next() {
+            let (metadata, entry) = match entry.and_then(|entry| Ok((entry.metadata()?, entry))) {
+                Err(error) if leads_nowhere(&error) => continue,
+                result => result
+                    .with_context(|| format!("a file cannot be read; {}", purpose.remedy()))?,
+            };
+
+            if !scan.admit(&entry, &rules) {
+                if entry.file_type().is_dir() {
+                    walk.skip_current_dir();
+                }
+                continue;
+            }
+
+            let path = entry.path();
+            if metadata.is_dir() && splits_environments && is_python_environment(path) {
+                scan.environments.push(path.to_owned());
+                walk.skip_current_dir();
+            } else if metadata.is_dir() {
+                scan.read_rules(&mut rules, path)?;
+            }
+
+            scan.files.insert(path.strip_prefix(root)?.as_os_str().as_bytes().to_vec(), metadata);
+            ensure!(
+                scan.files.len() <= ENTRIES_MAX,
+                "{} has more than {ENTRIES_MAX} files; {}",
+                display_path(root),
+                purpose.remedy()
+            );
+        }
+        Ok(scan)
+    }
+
+    fn read_rules(&self, rules: &mut IgnoreRules, folder: &Path) -> anyhow::Result<()> {
+        match rules.enter(folder) {
+            // A copy needs the rules only for its warnings.
+            Err(error) if self.purpose == ScanPurpose::Copy => {
+                eprintln!("lote: warning: {error:#}");
+                Ok(())
+            }
+            result => result,
+        }
+    }
+
+    /// Decides whether an entry is sent, and notes it if it deserves a warning.
+    fn admit(&mut self, entry: &DirEntry, rules: &IgnoreRules) -> bool {
+        let kind = entry.file_type();
+        let exclusion = rules.exclusion(entry.path(), kind.is_dir());
+        let is_left_out = match self.purpose {
+            ScanPurpose::Snapshot => exclusion.is_some(),
+            ScanPurpose::Copy => NEVER_COPIED.iter().any(|name| entry.file_name() == *name),
+        };
+
+        if is_left_out
+            || self.unused.iter().any(|folder| folder == entry.path())
+            || secrets::should_withhold(entry)
+            || !(kind.is_dir() || kind.is_file() || kind.is_symlink())
+        {
+            return false;
+        }
+
+        self.excludable.extend(exclusion.map(|exclusion| (entry.path().to_owned(), exclusion)));
+        true
+    }
+
+    /// How the user keeps a file of this folder from being sent.
+    pub fn remedy(&self) -> &'static str {
+        self.purpose.remedy()
+    }
+
+    /// Names the keys and the ignored files in a copy.
+    pub fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for (kind, text) in [
+            (Exclusion::Private, "these may hold keys, and are sent too"),
+            (Exclusion::Ignored, ".loteignore applies only to snapshots, so these are sent too"),
+        ] {
+            let mut paths: Vec<_> = self
+                .excludable
+                .iter()
+                .filter(|(_, exclusion)| *exclusion == kind)
+                .map(|(path, _)| path)
+                .collect();
+
+            paths.sort();
+            paths.dedup_by(|inner, outer| inner.starts_with(outer));
+            if !paths.is_empty() {
+                warnings.push(format!(
+                    "{text}: {}",
+                    abbreviated_list(paths.into_iter().map(display_path))
+                ));
+            }
+        }
+        warnings
+    }
+
+    /// Whether a path is sent with this folder, or leads through one of the folder's links.
+    pub fn has(&self, path: &Path) -> bool {
+        let Ok(relative) = path.strip_prefix(&self.root) else { return false };
+        let metadata_of = |path: &Path| self.files.get(path.as_os_str().as_bytes());
+        path == self.root
+            || metadata_of(relative).is_some()
+            || relative.ancestors().filter_map(metadata_of).any(Metadata::is_symlink)
+    }
+
+    /// Refuses a folder that is too large to send by default.
+    pub fn check_size(&self) -> anyhow::Result<()> {
+        let count = self.files.len();
+        let bytes = self.files.values().map(Metadata::len).sum::<u64>();
+        if count <= DEFAULT_FILES_MAX && bytes <= DEFAULT_BYTES_MAX {
+            return Ok(());
+        }
+
+        let mut top_entries = BTreeMap::<&[u8], (u64, u64)>::new();
+        for (path, metadata) in &self.files {
+            let totals = top_entries
+                .entry(path.split(|byte| *byte == b'/').next().unwrap_or_default())
+                .or_default();
+            *totals = (totals.0 + metadata.len(), totals.1 + 1);
+        }
+
+        let mut top_entries: Vec<_> = top_entries.into_iter().collect();
+        top_entries.sort_by_key(|(_, (size, files))| {
+            std::cmp::Reverse(if bytes > DEFAULT_BYTES_MAX { *size } else { *files })
+        });
+
+        let largest = abbreviated_list(top_entries.iter().take(3).map(|(name, (size, _))| {
+            format!("{} ({})", display_path(as_path(name)), DecimalBytes(*size))
+        }));
+        bail!(
+            "it has {count} files of {}, most in {largest}; name data in {IGNORE_FILE}, or send \
+             all with `--bring always` or LOTE_BRING=always",
+            DecimalBytes(bytes)
+        )
+    }
+
+    /// The links whose targets none of these scans sends, each with its target.
+    pub fn links_out_of<'a>(
+        &'a self,
+        scans: &'a [FolderScan],
+    ) -> impl Iterator<Item = (&'a Path, PathBuf)> {
+        let links = self
+            .files
+            .iter()
+            .filter(|(_, metadata)| metadata.is_symlink())
+            .map(|(path, _)| as_path(path));
+        links.filter_map(|link| Some((link, self.root.join(link).canonicalize().ok()?))).filter(
+            |(_, target)| is_sendable_folder(target) && !scans.iter().any(|scan| scan.has(target)),
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,92 @@
+//! Chooses the pool for a job that names no pool.
+
+use crate::local_pool;
+use anyhow::{Context, bail};
+use lote_api::azure_pool;
+use lote_api::pools::{PATH, PoolRulesView};
+use lote_api::status::HostStatusReport;
+use lote_client::person::VouchedSubmitter;
+use lote_client::{Client, data_dir, error_code, members, personal_queue};
+use lote_types::model::pool::FIRST_POOL as FIRST;
+use serde_json::Value;
+use std::path::Path;
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const POLLS_MAX: u32 = 40;
+
+/// Fetches the default pool. If a cluster started by `lote up` has no pools, creates a pool with
+/// all cores.
+pub async fn find_or_create(client: &Client, data_dir: &Path) -> anyhow::Result<Value> {
+    let pools = client.list("/pools", usize::MAX).await.context("looking for a pool")?;
+    let mut existing: Vec<Value> =
+        pools.into_iter().filter(|pool| pool["state"] != "deleting").collect();
+
+    match existing.len() {
+        1 => Ok(existing.remove(0)),
+        0 if data_dir::is_embedded_cluster(data_dir) => {
+            let is_joinable = data_dir.join(data_dir::JOINABLE_FILE).try_exists()?;
+            create_first_pool(client, is_joinable || personal_queue::is_personal(data_dir)).await
+        }
+        0 => bail!(
+            "there is no pool; `lote pool create main --machines --wait` makes one of all machines"
+        ),
+        _ => {
+            let views: Vec<PoolRulesView> = serde_json::from_value(
+                client.get(PATH).await.context("looking for the default pool")?,
+            )?;
+            let default = views.iter().find(|view| view.is_default);
+            let default_pool = default
+                .and_then(|default| existing.into_iter().find(|pool| pool["id"] == *default.pool));
+            default_pool.context("the pools have just changed; try again, or name one with --pool")
+        }
+    }
+}
+
+async fn create_first_pool(client: &Client, may_grow: bool) -> anyhow::Result<Value> {
+    let mut body = if may_grow {
+        azure_pool::pool_of_machines(FIRST)
+    } else {
+        local_pool::pool_definition(FIRST)
+    };
+    let size = if may_grow {
+        "with the cores of every machine".to_owned()
+    } else {
+        format!("for {} tasks at the same time", body["taskSlotsPerNode"])
+    };
+
+    // Default to the submitter's folder only if tasks run as the submitter: other users could not
+    // read or write it.
+    let folder_note = if tasks_run_as_caller(client).await {
+        local_pool::mark_as_here(&mut body);
+        "commands run in the folder where they are typed"
+    } else {
+        "files that a command names go along with it"
+    };
+
+    match client.post("/pools", &body).await {
+        // A concurrent command has created the pool.
+        Err(error) if error_code(&error) == "PoolExists" => {}
+        result => {
+            result.context("making a pool")?;
+            eprintln!("lote: made the pool `{FIRST}` {size}; {folder_note}");
+        }
+    }
+    Ok(body)
+}
+
+/// Whether tasks run as the current user. Waits briefly for the workers of a cluster that has just
+/// started.
+async fn tasks_run_as_caller(client: &Client) -> bool {
+    let own_uid = rustix::process::geteuid().as_raw();
+    for _ in 0..POLLS_MAX {
+        let hosts = members::hosts(client).await.unwrap_or_default();
+        if !hosts.is_empty() {
+            // The same person may have another user id on a machine that has joined.
+            return hosts.iter().filter_map(HostStatusReport::user).any(|(id, _)| id == own_uid)
+                || VouchedSubmitter::is_among(&hosts);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    false
+}

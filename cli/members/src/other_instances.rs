@@ -1,0 +1,43 @@
+//! Finds other Lotes on this machine, so that two schedulers do not hand out the same GPUs.
+
+use lote_client::{local_worker, sign_in};
+use lote_shared::voucher::SOCKETS_FOLDER;
+use std::fs;
+use std::io::Read;
+use std::net::{Ipv4Addr, TcpListener};
+use std::path::{Path, PathBuf};
+
+const ARGUMENTS_BYTES_MAX: u64 = 16 * 1024;
+
+/// Whether a worker runs here that does not belong to `data_dir`, which is a canonical path.
+pub fn has_other_worker(data_dir: &Path) -> bool {
+    // Some machines hide other users' processes, but everybody sees the socket of a lab's worker.
+    keeper_folders().any(|folder| !folder.starts_with(data_dir))
+        || sign_in::worker_sockets(Path::new(SOCKETS_FOLDER))
+            .iter()
+            .any(|socket| local_worker::is_listening(socket))
+}
+
+/// The folders of the keepers that run on this machine.
+pub fn keeper_folders() -> impl Iterator<Item = PathBuf> {
+    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
+    processes.filter_map(|process| keeper_folder(&process.path()))
+}
+
+/// The folder of a process that runs as `lote keeper --dir FOLDER`. The workers of all releases
+/// have one.
+pub fn keeper_folder(process: &Path) -> Option<PathBuf> {
+    let mut arguments = String::new();
+    fs::File::open(process.join("cmdline"))
+        .ok()?
+        .take(ARGUMENTS_BYTES_MAX)
+        .read_to_string(&mut arguments)
+        .ok()?;
+
+    let (_program, rest) = arguments.split_once('\0')?;
+    Some(rest.strip_prefix("keeper\0--dir\0")?.trim_end_matches('\0').into())
+}
+
+pub fn is_port_free(port: u16) -> bool {
+    TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok()
+}

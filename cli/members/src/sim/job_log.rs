@@ -1,0 +1,337 @@
+//! Reads job logs: the Standard Workload Format of the Parallel Workloads Archive, and the output
+//! of `sacct -P`.
+
+use super::sacct::SacctColumns;
+use anyhow::{Context, bail, ensure};
+use lote_core::scheduling::replay::LoggedJob;
+use lote_types::model::Resources;
+
+/// The maximum time value in a log: a hundred years. A larger number is a mistake, and replaying it
+/// would never end.
+pub const TIME_MAX_S: f64 = 3.2e9;
+
+#[derive(Debug, Default, PartialEq)]
+pub struct JobLog {
+    pub jobs: Vec<LoggedJob>,
+    /// The number of jobs that never ran, for example because they were cancelled while they
+    /// waited.
+    pub never_ran: usize,
+    /// The cores of the whole cluster, if the log names them.
+    pub cores: Option<u32>,
+    /// The columns that have no effect on the replay.
+    pub ignored: Vec<String>,
+}
+
+/// The names by which jobs in the Standard Workload Format can be selected, and the indexes of
+/// these fields.
+const SWF_COLUMNS: [(&str, usize); 5] =
+    [("user", 11), ("group", 12), ("executable", 13), ("queue", 14), ("partition", 15)];
+
+/// The values of `--preemptible` and `--interactive`.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct JobSelectors<'a> {
+    pub preemptible: &'a [String],
+    pub interactive: &'a [String],
+}
+
+/// Selects the lines that meet all conditions of any one list. A condition is the index of a field,
+/// and its value.
+struct JobLineFilter<'a>(Vec<Vec<(usize, &'a str)>>);
+
+impl<'a> JobLineFilter<'a> {
+    /// Parses lists like `JobName=sweep,User=ann`. Without `columns` the log is in the Standard
+    /// Workload Format.
+    fn parse(
+        lists: &'a [String],
+        columns: Option<&SacctColumns>,
+    ) -> anyhow::Result<JobLineFilter<'a>> {
+        let parse_condition = |text: &'a str| {
+            let (name, value) = text.split_once('=').with_context(|| {
+                format!("`{text}` selects no jobs; write it like JobName=sweep")
+            })?;
+            let index = match columns {
+                Some(columns) => columns.find(&[name]),
+                None => SWF_COLUMNS
+                    .iter()
+                    .find(|(known, _)| known.eq_ignore_ascii_case(name))
+                    .map(|(_, index)| *index),
+            };
+            Ok((index.with_context(|| format!("it has no column `{name}`"))?, value))
+        };
+
+        lists
+            .iter()
+            .map(|list| list.split(',').map(parse_condition).collect())
+            .collect::<anyhow::Result<_>>()
+            .map(JobLineFilter)
+    }
+
+    fn matches(&self, fields: &[&str]) -> bool {
+        self.0
+            .iter()
+            .any(|list| list.iter().all(|(index, value)| fields.get(*index) == Some(value)))
+    }
+
+    fn uses_column(&self, column: usize) -> bool {
+        self.0.iter().flatten().any(|(index, _)| *index == column)
+    }
+}
+
+impl JobLog {
+    pub fn parse(text: &str, selectors: JobSelectors) -> anyhow::Result<JobLog> {
+        let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines());
+        let mut lines = lines.filter(|(_, line)| line.contains(char::is_alphanumeric)).peekable();
+        let header = lines.next_if(|(_, line)| {
+            line.trim_start_matches([' ', '"']).starts_with(char::is_alphabetic)
+        });
+
+        let columns = header.map(|(_, header)| SacctColumns::parse(header)).transpose()?;
+        let preemptible = JobLineFilter::parse(selectors.preemptible, columns.as_ref())?;
+        let interactive = JobLineFilter::parse(selectors.interactive, columns.as_ref())?;
+
+        let unread = columns.iter().flat_map(SacctColumns::unused);
+        let ignored = unread.filter(|(index, _)| {
+            !preemptible.uses_column(*index) && !interactive.uses_column(*index)
+        });
+        let mut log = JobLog {
+            ignored: ignored.map(|(_, name)| name.to_owned()).collect(),
+            ..JobLog::default()
+        };
+
+        for (number, line) in lines {
+            let fields = columns
+                .as_ref()
+                .map_or_else(|| line.split_whitespace().collect(), |columns| columns.split(line));
+            let job = match &columns {
+                Some(columns) => columns.parse_job(&fields),
+                None => log.parse_swf_line(line.trim(), &fields),
+            };
+            if let Some(job) = job.with_context(|| format!("line {number}"))? {
+                log.add(LoggedJob {
+                    is_preemptible: preemptible.matches(&fields),
+                    is_interactive: interactive.matches(&fields),
+                    ..job
+                });
+            }
+        }
+
+        ensure!(
+            selectors.preemptible.is_empty() || log.jobs.iter().any(|job| job.is_preemptible),
+            "no job matches --preemptible"
+        );
+        ensure!(
+            selectors.interactive.is_empty() || log.jobs.iter().any(|job| job.is_interactive),
+            "no job matches --interactive"
+        );
+
+        let first_submit_ms = log
+            .jobs
+            .iter()
+            .map(|job| job.submit_ms)
+            .min()
+            .context("the log has no job that ran")?;
+        log.jobs.iter_mut().for_each(|job| job.submit_ms -= first_submit_ms);
+        Ok(log)
+    }
+
+    fn add(&mut self, job: LoggedJob) {
+        if job.run_ms > 0 && job.resources.cores > 0 {
+            self.jobs.push(job)
+        } else {
+            self.never_ran += 1;
+        }
+    }
+
+    /// Reads a line of the Standard Workload Format: 18 numbers, of which −1 means "unknown", or a
+    /// comment.
+    fn parse_swf_line(&mut self, line: &str, fields: &[&str]) -> anyhow::Result<Option<LoggedJob>> {
+        if let Some(comment) = line.strip_prefix(';') {
+            match comment
+                .split_once(':')
+                .map(|(name, value)| (name.trim(), value.trim().parse().ok()))
+            {
+                Some(("MaxProcs", cores)) => self.cores = cores.or(self.cores),
+                Some(("MaxNodes", nodes)) => self.cores = self.cores.or(nodes),
+                _ => {}
+            }
+            return Ok(None);
+        }
+
+        let [_, submit, _, run, allocated, _, _, requested, limit, kib_per_core, _, user, ..] =
+            fields[..]
+        else {
+            bail!(
+                "a job in the Standard Workload Format has 18 fields, and this line has {}; the \
+                 output of `sacct -P` needs its header",
+                fields.len()
+            );
+        };
+
+        let parse_number = |field: &str| {
+            let value = field.parse::<f64>().ok().filter(|value| *value < TIME_MAX_S);
+            value
+                .map(|value| value.max(0.0))
+                .with_context(|| format!("`{field}` is no number that a job log can have"))
+        };
+        let parse_ms = |field: &str| parse_number(field).map(|seconds| (seconds * 1_000.0) as u64);
+
+        let cores = if parse_number(requested)? > 0.0 {
+            parse_number(requested)?
+        } else {
+            parse_number(allocated)?
+        };
+        let resources = Resources {
+            cores: cores as u32,
+            memory_mib: (parse_number(kib_per_core)? * cores / 1_024.0) as u64,
+            gpus: 0,
+        };
+        let limit_ms = Some(parse_ms(limit)?).filter(|parse_ms| *parse_ms > 0);
+
+        Ok(Some(LoggedJob {
+            user: user.to_owned(),
+            submit_ms: parse_ms(submit)?,
+            run_ms: parse_ms(run)?,
+            limit_ms,
+            resources,
+            ..LoggedJob::default()
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(text: &str) -> anyhow::Result<JobLog> {
+        JobLog::parse(text, JobSelectors::default())
+    }
+
+    fn job(
+        user: &str,
+        submit_s: u64,
+        run_s: u64,
+        limit_s: Option<u64>,
+        (cores, memory_mib, gpus): (u32, u64, u32),
+    ) -> LoggedJob {
+        let submit_ms = submit_s * 1_000;
+        let run_ms = run_s * 1_000;
+        let limit_ms = limit_s.map(|seconds| seconds * 1_000);
+        LoggedJob {
+            user: user.to_owned(),
+            submit_ms,
+            run_ms,
+            limit_ms,
+            resources: Resources { cores, memory_mib, gpus },
+            ..LoggedJob::default()
+        }
+    }
+
+    #[test]
+    fn the_standard_workload_format_is_read() {
+        let text = "\u{feff}; MaxNodes: 8\r\n; MaxProcs: 64\r\n\r\n1 100 5 60 4 -1 -1 -1 120 2048 \
+                    1 7 1 -1 -1 -1 -1 -1\r\n2 130 0 -1 -1 -1 -1 8 60 -1 5 7 1 -1 -1 -1 -1 \
+                    -1\n3\t160\t0\t30.0\t1\t-1\t-1\t2\t-1\t-1\t1\t9\n";
+        let jobs = vec![job("7", 0, 60, Some(120), (4, 8, 0)), job("9", 60, 30, None, (2, 0, 0))];
+        assert_eq!(
+            read(text).unwrap(),
+            JobLog { jobs, never_ran: 1, cores: Some(64), ..JobLog::default() }
+        );
+    }
+
+    #[test]
+    fn the_output_of_sacct_is_read_without_its_steps() {
+        let text = "JobID|User|Submit|Elapsed|Timelimit|AllocTRES|\n7|anna|2026-01-01T08:00:\
+                    00|1-00:00:10|2-00:00:00|billing=4,cpu=4,gres/gpu:a100=1,gres/gpu=1,mem=1.5G,\
+                    node=1|\n7.batch||2026-01-01T08:00:00|1-00:00:10||cpu=4|\n\
+                    8_1|ben|2026-01-01T08:01:00|00:02:00|UNLIMITED|cpu=1|\n9|ben|2026-01-01T08:\
+                    02:00|00:00:00|Partition_Limit||\n";
+        let jobs = vec![
+            LoggedJob { machines: Some(1), ..job("anna", 0, 86_410, Some(172_800), (4, 1_536, 1)) },
+            LoggedJob { array: Some(8), ..job("ben", 60, 120, None, (1, 0, 0)) },
+        ];
+        assert_eq!(read(text).unwrap(), JobLog { jobs, never_ran: 1, ..JobLog::default() });
+    }
+
+    #[test]
+    fn memory_and_gpus_are_read_from_every_column_that_has_them() {
+        for (columns, fields, memory_mib, gpus) in [
+            ("AllocTRES", "gres/gpu:a100=1,gres/gpu:v100=2,gres/gpumem=8G", 0, 3),
+            ("ReqMem|AllocGRES", "3G|gpu:a100:2,mic:1", 3_072, 2),
+            ("ReqMem|NNodes|ReqGRES", "1Gn|2|gpu", 2_048, 2),
+            ("ReqMem|AllocGRES", "100Mc|7696487:1", 400, 1),
+            ("ReqMem|AllocTRES", "1G|mem=2G", 2_048, 0),
+            ("ReqMem", "0?", 0, 0),
+        ] {
+            let log = read(&format!(
+                "Submit|Elapsed|NCPUS|{columns}\n2026-01-01T08:00:00|01:00|4|{fields}"
+            ))
+            .unwrap();
+            assert_eq!(log.jobs[0].resources, Resources { cores: 4, memory_mib, gpus }, "{fields}");
+            assert!(log.ignored.is_empty(), "{columns}");
+        }
+    }
+
+    #[test]
+    fn a_job_waits_for_machines_only_once_it_is_eligible() {
+        let text = "Submit|Eligible|Elapsed|NCPUS\n2026-01-01T08:00:00|Unknown|01:00:00|1\n\
+                    2026-01-01T08:00:00|2026-01-01T09:00:00|01:00:00|1\n";
+        assert_eq!(read(text).unwrap().jobs[1].submit_ms, 3_600_000);
+    }
+
+    #[test]
+    fn jobs_are_selected_by_their_columns_and_other_columns_are_named() {
+        let lines = ["ann|low", "ann|high", "bob|low"]
+            .map(|line| format!("{line}|2026-01-01T08:00:00|01:00|1|gpu"));
+        let text = format!("User|QOS|Submit|Elapsed|NCPUS|Partition\n{}", lines.join("\n"));
+        let select = |list: &str| {
+            JobLog::parse(&text, JobSelectors { preemptible: &[list.to_owned()], interactive: &[] })
+        };
+
+        let log = select("qos=low,User=ann").unwrap();
+        assert_eq!(
+            log.jobs.iter().map(|job| job.is_preemptible).collect::<Vec<_>>(),
+            [true, false, false]
+        );
+        assert_eq!(log.ignored, ["Partition"]);
+        for (list, expected) in
+            [("low", "write it like"), ("Name=a", "no column `Name`"), ("QOS=a", "no job matches")]
+        {
+            assert!(select(list).unwrap_err().to_string().contains(expected), "{list}");
+        }
+    }
+
+    #[test]
+    fn a_wrong_log_is_refused_with_its_line_and_a_remedy() {
+        for (text, expected) in [
+            ("", "no job that ran"),
+            ("; comment\n1 2 3", "line 2: a job in the Standard Workload Format has 18 fields"),
+            ("1 1e99 0 1 1 -1 -1 1 1 -1 1 1", "line 1: `1e99` is no number"),
+            ("JobID|User\n1|anna", "no column `Submit`"),
+            ("Submit|Elapsed|NCPUS\nyesterday|00:01:00|1", "line 2: `yesterday` is no time"),
+            ("Submit|Elapsed|NCPUS\na|b|c|d", "line 2: the header has 3 fields"),
+        ] {
+            let said = format!("{:#}", read(text).unwrap_err());
+            assert!(said.contains(expected), "{said}");
+        }
+    }
+
+    #[test]
+    fn a_log_that_a_spreadsheet_has_saved_gives_the_same_jobs() {
+        let text =
+            "User|Submit|Elapsed|AllocTRES\nanna|2026-01-01T08:00:00|00:01:00|cpu=2,mem=1G\n|||\n";
+        let quoted = format!("\"{}\"", text.trim().replace('|', "\";\"").replace('\n', "\"\r\n\""));
+        for text in [text, &text.replace('|', "\t"), &quoted] {
+            assert_eq!(
+                read(text).unwrap().jobs,
+                [job("anna", 0, 60, None, (2, 1_024, 0))],
+                "{text}"
+            );
+        }
+        assert!(
+            read(&text.replace('|', ","))
+                .unwrap_err()
+                .to_string()
+                .contains("`sacct -P` prints `|`")
+        );
+    }
+}

@@ -1,0 +1,483 @@
+//! Settings of `lote up`. Flags override the environment, which overrides the file.
+
+use crate::member_settings::{JOIN_PORT, P2P_BIND};
+use anyhow::Context;
+use lote_client::personal_queue;
+use lote_coordinator::chunks::maintenance;
+use lote_types::model::PortRange;
+use lote_types::spec::slurm;
+use lote_worker::users::TaskUsers;
+use serde::Deserialize;
+use std::ffi::OsString;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+const DEFAULT_DATA_DIR: &str = ".lote";
+const DEFAULT_WORKERS: u32 = 2;
+const DEFAULT_CORES: u32 = 64;
+const DEFAULT_BATCH_PORT: u16 = 11_000;
+const DEFAULT_BLOB_PORT: u16 = 11_001;
+const DEFAULT_LEASE_SECONDS: u64 = 60;
+const DEFAULT_GRACE_SECONDS: u64 = 5;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, clap::Args)]
+pub struct UpArguments {
+    /// Run in the background until `lote down`. A cluster that this creates is your personal queue
+    /// (`lote docs workstation`)
+    #[arg(short, long, conflicts_with = "command")]
+    pub detach: bool,
+    /// Set for the process that --detach starts.
+    #[arg(long, hide = true, requires = "detach")]
+    pub background: bool,
+    /// With --detach: from now on, do not give all your variables to the jobs of your personal
+    /// queue
+    #[arg(long, requires = "detach")]
+    pub no_export_all: bool,
+    /// With --detach: undo --no-export-all
+    #[arg(long, requires = "detach", conflicts_with = "no_export_all")]
+    pub export_all: bool,
+    /// Settings file (TOML); the keys are the long flags with `_`.
+    #[arg(long, env = "LOTE_CONFIG")]
+    pub config: Option<PathBuf>,
+    /// Data folder [default: ./.lote; with --detach the nearest .lote, or else
+    /// ~/.local/state/lote/queue-MACHINE]
+    #[arg(long, env = "LOTE_DATA_DIR")]
+    pub data_dir: Option<PathBuf>,
+    /// Let other machines join as workers, and print the line to run there. No new task runs as
+    /// root, unless --task-users allows it
+    #[arg(long, env = "LOTE_ALLOW_JOIN", value_parser = clap::builder::BoolishValueParser::new())]
+    pub allow_join: bool,
+    /// With --allow-join: name or address by which other machines reach this one [default: that of
+    /// the default route]
+    #[arg(long, value_name = "HOST")]
+    pub advertise: Option<String>,
+    /// With --allow-join: TLS port for machines that join and for their tasks, 0 = any free
+    /// [default: 11012]
+    #[arg(long, env = "LOTE_JOIN_PORT")]
+    pub join_port: Option<u16>,
+    /// Worker hosts in this process [default: 2; 1 in a personal queue]
+    #[arg(long, env = "LOTE_WORKERS")]
+    pub workers: Option<u32>,
+    /// Total cores that the workers offer to pools; may exceed the machine's, so that cloud node
+    /// sizes fit [default: 64; the machine's in a personal queue]
+    #[arg(long, env = lote_worker::machine::unless_in_task("LOTE_CORES"))]
+    pub cores: Option<u32>,
+    /// GPUs to offer [default: all GPUs found]
+    #[arg(long, env = lote_worker::machine::unless_in_task("LOTE_GPUS"))]
+    pub gpus: Option<u32>,
+    /// Port of the Azure Batch API, 0 = any free [default: 11000]
+    #[arg(long, env = "LOTE_BATCH_PORT")]
+    pub batch_port: Option<u16>,
+    /// Port of the Blob interface, 0 = any free [default: 11001]
+    #[arg(long, env = "LOTE_BLOB_PORT")]
+    pub blob_port: Option<u16>,
+    /// Serve Batch and Blob over HTTPS, with a certificate authority in the data folder.
+    /// `DefaultAzureCredential` needs it
+    #[arg(long, env = "LOTE_TLS", value_parser = clap::builder::BoolishValueParser::new())]
+    pub tls: bool,
+    /// Domain for names as in Azure: ACCOUNT.blob.DOMAIN and ACCOUNT.batch.DOMAIN, which have to
+    /// lead to this machine. Some clients find the account only if it begins with core., as
+    /// core.lote.example does [default: localhost]
+    #[arg(long, env = "LOTE_DOMAIN")]
+    pub domain: Option<String>,
+    /// Allow web pages of this origin to use Batch and Blob (CORS): https://dashboard.example, or *
+    /// for any; may be repeated
+    #[arg(long, env = "LOTE_ALLOW_ORIGIN", value_name = "ORIGIN", value_delimiter = ',')]
+    pub allow_origin: Vec<String>,
+    /// Further name or address for the certificate of HTTPS, such as that of a load balancer; may
+    /// be repeated
+    #[arg(long, env = "LOTE_CERTIFICATE_NAME", value_name = "NAME", value_delimiter = ',')]
+    pub certificate_name: Vec<String>,
+    /// Port between coordinator and workers [default: any free; 11010 with --allow-join]
+    #[arg(long, env = "LOTE_P2P_PORT")]
+    pub p2p_port: Option<u16>,
+    /// Seconds that a worker may be cut off before it ends tasks that have `--if-cut-off stop`
+    /// (`lote docs outages`), 2 to 3600 [default: 60]
+    #[arg(long, env = "LOTE_LEASE_SECONDS")]
+    pub lease_seconds: Option<u64>,
+    /// Seconds between SIGTERM and SIGKILL when a task is ended, 0 to 60 [default: 5, and 30 for
+    /// jobs from Slurm's commands]
+    #[arg(long, env = "LOTE_GRACE_SECONDS")]
+    pub grace_seconds: Option<u64>,
+    /// Seconds before the content of deleted files is removed from disk; use less than 600 only for
+    /// tests [default: 3600]
+    #[arg(long, env = "LOTE_STORAGE_GRACE_SECONDS")]
+    pub storage_grace_seconds: Option<u64>,
+    /// Users that tasks run as. `own`: separate unprivileged users for each pool. `worker`: the
+    /// worker's user. `people`: the submitter, for jobs from a trusted machine
+    /// (`lote docs security`), otherwise as `own`. `machine`: pools may name users of the machine,
+    /// and administrators are root [default: own if the worker is root, else worker]
+    #[arg(long, env = "LOTE_TASK_USERS")]
+    pub task_users: Option<TaskUsers>,
+    /// Allow programs to create users who may log in to nodes, through the machine's SSH server at
+    /// this port [default: off; port 22 if none is given]
+    #[arg(long, env = "LOTE_NODE_USERS", value_name = "PORT", num_args = 0..=1, require_equals = true, default_missing_value = "22")]
+    pub node_users: Option<u16>,
+    /// TCP ports at which the machines of a job reach each other, for `srun` and MPI [default:
+    /// 11100-11999]
+    #[arg(long, env = PortRange::VARIABLE, value_name = "FIRST-LAST")]
+    pub step_ports: Option<PortRange>,
+    /// File to write once the cluster is ready, with the content of `lote.env`; removed at the end
+    #[arg(long, env = "LOTE_READY_FILE")]
+    pub ready_file: Option<PathBuf>,
+    /// Keep logs in this folder: the output of tasks, including those of deleted jobs, and the
+    /// cluster's own log
+    #[arg(long, value_name = "FOLDER", requires = "command")]
+    pub keep_logs: Option<PathBuf>,
+    /// Run this command with the cluster's settings in its environment, and exit with its code. The
+    /// cluster is temporary, on free ports, unless options say otherwise
+    #[arg(last = true)]
+    pub command: Vec<OsString>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct UpSettingsFile {
+    data_dir: Option<PathBuf>,
+    allow_join: Option<bool>,
+    advertise: Option<String>,
+    join_port: Option<u16>,
+    workers: Option<u32>,
+    cores: Option<u32>,
+    gpus: Option<u32>,
+    batch_port: Option<u16>,
+    blob_port: Option<u16>,
+    tls: Option<bool>,
+    domain: Option<String>,
+    allow_origin: Option<Vec<String>>,
+    certificate_name: Option<Vec<String>>,
+    p2p_port: Option<u16>,
+    lease_seconds: Option<u64>,
+    grace_seconds: Option<u64>,
+    storage_grace_seconds: Option<u64>,
+    task_users: Option<TaskUsers>,
+    node_users: Option<u16>,
+    step_ports: Option<PortRange>,
+    ready_file: Option<PathBuf>,
+}
+
+/// The settings that belong to `--allow-join`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct JoinSettings {
+    pub advertise: Option<String>,
+    pub port: u16,
+}
+
+/// The resolved settings of an embedded cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UpSettings {
+    pub data_dir: PathBuf,
+    /// The settings for admitting other machines; `None` keeps the cluster on loopback.
+    pub join: Option<JoinSettings>,
+    pub workers: u32,
+    pub cores: u32,
+    pub gpus: Option<u32>,
+    pub batch_port: u16,
+    pub blob_port: u16,
+    pub tls: bool,
+    /// The domain under which each account has a host name.
+    pub domain: Option<String>,
+    /// The origins whose web pages may use the interfaces.
+    pub origins: Vec<String>,
+    /// Further names for the server certificate.
+    pub certificate_names: Vec<String>,
+    pub p2p_port: u16,
+    pub lease_ms: u64,
+    pub grace_ms: u64,
+    pub slurm_grace_ms: u64,
+    /// The settings for the background maintenance of stored file chunks.
+    pub storage: maintenance::MaintenanceSettings,
+    pub task_users: Option<TaskUsers>,
+    pub step_ports: PortRange,
+    /// The port of the SSH server by which people may log in to nodes.
+    pub node_users: Option<u16>,
+    pub ready_file: Option<PathBuf>,
+    /// The absolute path of the folder in which logs are kept.
+    pub kept_logs: Option<PathBuf>,
+}
+
+impl UpArguments {
+    pub(crate) fn export_choice(&self) -> Option<bool> {
+        (self.export_all || self.no_export_all).then_some(self.export_all)
+    }
+
+    /// Whether any option is given that a running cluster cannot take.
+    pub(crate) fn has_start_options(&self) -> bool {
+        let remaining = UpArguments {
+            detach: false,
+            export_all: false,
+            no_export_all: false,
+            data_dir: None,
+            ..self.clone()
+        };
+        remaining != UpArguments::default()
+    }
+
+    pub fn resolve(self) -> anyhow::Result<UpSettings> {
+        self.resolve_with_ports(|default| default)
+    }
+
+    /// `choose_port` gets the default number of each port that the user has not set.
+    pub(crate) fn resolve_with_ports(
+        self,
+        choose_port: impl Fn(u16) -> u16,
+    ) -> anyhow::Result<UpSettings> {
+        let file: UpSettingsFile =
+            self.config.as_deref().map(read_settings_file).transpose()?.unwrap_or_default();
+        let allows_join = self.allow_join || file.allow_join.unwrap_or(false);
+        let advertise = self.advertise.or(file.advertise);
+        let join_port = self.join_port.or(file.join_port);
+        anyhow::ensure!(
+            allows_join || (advertise.is_none() && join_port.is_none()),
+            "--advertise and --join-port are for other machines; add --allow-join"
+        );
+
+        let data_dir = match self.data_dir.or(file.data_dir) {
+            Some(named) => named,
+            None if self.detach => crate::detach::default_data_dir()?,
+            None => DEFAULT_DATA_DIR.into(),
+        };
+
+        let becomes_personal = self.detach && crate::detach::is_new(&data_dir);
+        let (default_workers, default_cores) =
+            if becomes_personal || personal_queue::is_personal(&data_dir) {
+                (1, std::thread::available_parallelism().map_or(1, usize::from).try_into()?)
+            } else {
+                (DEFAULT_WORKERS, DEFAULT_CORES)
+            };
+
+        let settings = UpSettings {
+            join: allows_join.then(|| JoinSettings {
+                advertise,
+                port: join_port.unwrap_or_else(|| choose_port(JOIN_PORT)),
+            }),
+            data_dir,
+            workers: self.workers.or(file.workers).unwrap_or(default_workers),
+            cores: self.cores.or(file.cores).unwrap_or(default_cores),
+            gpus: self.gpus.or(file.gpus),
+            batch_port: self
+                .batch_port
+                .or(file.batch_port)
+                .unwrap_or_else(|| choose_port(DEFAULT_BATCH_PORT)),
+            blob_port: self
+                .blob_port
+                .or(file.blob_port)
+                .unwrap_or_else(|| choose_port(DEFAULT_BLOB_PORT)),
+            tls: self.tls || file.tls.unwrap_or(false),
+            domain: self.domain.or(file.domain),
+            origins: resolve_origins(self.allow_origin, file.allow_origin)?,
+            certificate_names: resolve_certificate_names(
+                self.certificate_name,
+                file.certificate_name,
+            )?,
+            p2p_port: self
+                .p2p_port
+                .or(file.p2p_port)
+                .unwrap_or_else(|| if allows_join { choose_port(P2P_BIND.port()) } else { 0 }),
+            lease_ms: self
+                .lease_seconds
+                .or(file.lease_seconds)
+                .unwrap_or(DEFAULT_LEASE_SECONDS)
+                .saturating_mul(1000),
+            slurm_grace_ms: self
+                .grace_seconds
+                .or(file.grace_seconds)
+                .map_or(slurm::GRACE_MS, |seconds| seconds.saturating_mul(1000)),
+            grace_ms: self
+                .grace_seconds
+                .or(file.grace_seconds)
+                .unwrap_or(DEFAULT_GRACE_SECONDS)
+                .saturating_mul(1000),
+            storage: crate::member_settings::storage_settings(
+                self.storage_grace_seconds.or(file.storage_grace_seconds),
+            )?,
+            task_users: self.task_users.or(file.task_users),
+            node_users: self.node_users.or(file.node_users),
+            step_ports: self.step_ports.or(file.step_ports).unwrap_or_default(),
+            ready_file: self.ready_file.or(file.ready_file),
+            kept_logs: self
+                .keep_logs
+                .map(std::path::absolute)
+                .transpose()
+                .context("--keep-logs")?,
+        };
+
+        settings.check()?;
+        Ok(settings)
+    }
+}
+
+impl UpSettings {
+    /// A cluster on any free ports. Only programs written for a release call this.
+    #[doc(hidden)]
+    pub fn embedded(data_dir: &Path) -> UpSettings {
+        UpSettings {
+            data_dir: data_dir.to_owned(),
+            join: None,
+            workers: DEFAULT_WORKERS,
+            cores: DEFAULT_CORES,
+            gpus: None,
+            batch_port: 0,
+            blob_port: 0,
+            tls: false,
+            domain: None,
+            origins: Vec::new(),
+            certificate_names: Vec::new(),
+            p2p_port: 0,
+            lease_ms: DEFAULT_LEASE_SECONDS * 1000,
+            grace_ms: DEFAULT_GRACE_SECONDS * 1000,
+            slurm_grace_ms: slurm::GRACE_MS,
+            storage: maintenance::MaintenanceSettings::default(),
+            // The demo's folder is private and short-lived, so tasks run as the user.
+            task_users: Some(TaskUsers::Worker),
+            node_users: None,
+            step_ports: PortRange::default(),
+            ready_file: None,
+            kept_logs: None,
+        }
+    }
+
+    fn check(&self) -> anyhow::Result<()> {
+        anyhow::ensure!(
+            (1..=64).contains(&self.workers),
+            "--workers {} must be 1 to 64",
+            self.workers
+        );
+        anyhow::ensure!(
+            self.cores >= self.workers && self.cores <= 65_536,
+            "--cores {} must be at least one per worker ({}) and at most 65536",
+            self.cores,
+            self.workers
+        );
+        anyhow::ensure!(
+            lote_core::state::LEASE_RANGE_MS.contains(&self.lease_ms),
+            "--lease-seconds {} must be 2 to 3600",
+            self.lease_ms / 1000
+        );
+        anyhow::ensure!(
+            self.grace_ms <= 60_000,
+            "--grace-seconds {} must be 0 to 60",
+            self.grace_ms / 1000
+        );
+
+        if let Some(domain) = &self.domain {
+            anyhow::ensure!(
+                is_host(domain) && domain.parse::<IpAddr>().is_err(),
+                "--domain `{domain}` must be a name without a port, such as core.lote.example"
+            );
+        }
+        anyhow::ensure!(
+            self.tls || self.certificate_names.is_empty(),
+            "--certificate-name is for the certificate of HTTPS, which --tls turns on"
+        );
+        if let Some(host) = self.join.as_ref().and_then(|join| join.advertise.as_ref()) {
+            anyhow::ensure!(
+                is_host(host)
+                    && !host.parse().is_ok_and(|address: IpAddr| address.is_unspecified()),
+                "--advertise `{host}` must be a name or address of this machine, without a port"
+            );
+        }
+
+        let mut ports = vec![self.batch_port, self.blob_port, self.p2p_port];
+        ports.extend(self.join.as_ref().map(|join| join.port));
+        let fixed = ports.iter().filter(|port| **port != 0);
+        let distinct: std::collections::BTreeSet<_> = fixed.clone().collect();
+        anyhow::ensure!(distinct.len() == fixed.count(), "the ports must differ: {ports:?}");
+        Ok(())
+    }
+}
+
+/// Checks and returns the origins from the command line, or else from the file.
+pub fn resolve_origins(
+    given: Vec<String>,
+    from_file: Option<Vec<String>>,
+) -> anyhow::Result<Vec<String>> {
+    let origins = if given.is_empty() { from_file.unwrap_or_default() } else { given };
+    for origin in &origins {
+        let host = origin.strip_prefix("https://").or_else(|| origin.strip_prefix("http://"));
+        let is_host = |host: &str| !host.is_empty() && !host.contains(['/', '?', '#', ' ']);
+        anyhow::ensure!(
+            origin == "*" || host.is_some_and(is_host),
+            "--allow-origin `{origin}` must be like https://dashboard.example, without a path, or \
+             *"
+        );
+    }
+    Ok(origins)
+}
+
+/// Checks and returns the names from the command line, or else from the file.
+pub fn resolve_certificate_names(
+    given: Vec<String>,
+    from_file: Option<Vec<String>>,
+) -> anyhow::Result<Vec<String>> {
+    let names = if given.is_empty() { from_file.unwrap_or_default() } else { given };
+    for name in &names {
+        anyhow::ensure!(
+            is_host(name.strip_prefix("*.").unwrap_or(name)),
+            "--certificate-name `{name}` must be a name or an address, without a port: \
+             lb.example, 10.0.0.9"
+        );
+    }
+    Ok(names)
+}
+
+/// Whether this may be the name or the address of a machine.
+pub fn is_host(text: &str) -> bool {
+    let is_name =
+        !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
+    is_name || text.parse::<IpAddr>().is_ok()
+}
+
+/// Reads a settings file; an unknown key is an error.
+pub fn read_settings_file<T: serde::de::DeserializeOwned>(path: &Path) -> anyhow::Result<T> {
+    let text = lote_client::text_encoding::read(path)?;
+    toml::from_str(&text)
+        .with_context(|| format!("{} is not a settings file of lote", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flags_beat_the_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("lote.toml");
+        std::fs::write(&path, "workers = 3\nbatch_port = 12000\n").unwrap();
+        let arguments =
+            UpArguments { config: Some(path), workers: Some(5), ..UpArguments::default() };
+        let settings = arguments.resolve().unwrap();
+        assert_eq!(
+            (settings.workers, settings.batch_port, settings.blob_port),
+            (5, 12_000, 11_001)
+        );
+    }
+
+    #[test]
+    fn nonsense_is_named() {
+        let with = |edit: fn(&mut UpArguments)| {
+            let mut arguments = UpArguments::default();
+            edit(&mut arguments);
+            arguments.resolve().unwrap_err().to_string()
+        };
+        assert!(with(|a| a.workers = Some(0)).contains("--workers 0"));
+        assert!(with(|a| a.cores = Some(1)).contains("--cores 1"));
+        assert!(with(|a| a.blob_port = Some(11_000)).contains("must differ"));
+        assert!(with(|a| a.lease_seconds = Some(1)).contains("--lease-seconds 1"));
+        assert!(with(|a| a.certificate_name = vec!["lb.example".to_owned()]).contains("--tls"));
+        assert!(
+            with(|a| a.domain = Some("lote.example:443".to_owned()))
+                .contains("--domain `lote.example:443`")
+        );
+        assert!(with(|a| a.domain = Some("10.0.0.1".to_owned())).contains("--domain `10.0.0.1`"));
+        for name in ["lb.example:443", "https://lb.example", "", "*"] {
+            assert!(resolve_certificate_names(vec![name.to_owned()], None).is_err(), "{name}");
+        }
+        for name in ["lb.example", "*.lote.example", "10.0.0.9", "fd00::9"] {
+            assert_eq!(
+                resolve_certificate_names(Vec::new(), Some(vec![name.to_owned()])).unwrap(),
+                [name]
+            );
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! Tells clients where a cluster is: waits until its interfaces answer, then writes `lote.env`.
+
+use crate::locked_data_dir::LockedDataDir;
+use anyhow::bail;
+use lote_client::data_dir::EmbeddedAccount;
+use lote_client::env_file::{ClientEndpoints, client_variables};
+use lote_client::tls::http_client;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Start-up timeout of a single coordinator. With several coordinators, the interval between "still
+/// waiting" messages.
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Writes `lote.env` once the interfaces answer, and returns its variables. A coordinator that
+/// `is_alone` times out; others wait for a majority.
+pub async fn write_when_ready(
+    data_dir: &LockedDataDir,
+    account: &EmbeddedAccount,
+    endpoints: &ClientEndpoints,
+    is_alone: bool,
+) -> anyhow::Result<BTreeMap<String, String>> {
+    let http =
+        http_client(endpoints.ca_file.as_deref())?.timeout(Duration::from_secs(2)).build()?;
+
+    // Accept any answer from the Blob interface. It has no health route, because every path names a
+    // blob.
+    for url in [format!("{}/readyz", endpoints.batch), endpoints.blob.clone()] {
+        while let Some(reason) = wait_until_ready(&http, &url).await {
+            if is_alone {
+                bail!(
+                    "{url} did not answer within {} s; see the log (--log info)",
+                    READY_TIMEOUT.as_secs()
+                );
+            }
+            eprintln!("lote: waiting for {url}: {reason}");
+        }
+    }
+
+    let variables = client_variables(data_dir.path(), account, endpoints)?;
+    data_dir.write_env(&variables)?;
+    Ok(variables.into_iter().map(|(name, value)| (name.to_owned(), value)).collect())
+}
+
+/// Polls `url` until it answers. After the start-up timeout, returns the reason why it is not
+/// ready.
+async fn wait_until_ready(http: &reqwest::Client, url: &str) -> Option<String> {
+    let mut unreachable = None;
+    let mut response_text = String::new();
+    let polling = async {
+        loop {
+            match http.get(url).send().await {
+                Ok(response) if !response.status().is_server_error() => return,
+                Ok(response) => {
+                    (unreachable, response_text) = (None, response.text().await.unwrap_or_default())
+                }
+                Err(error) => unreachable = Some(error),
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+
+    if tokio::time::timeout(READY_TIMEOUT, polling).await.is_ok() {
+        return None;
+    }
+
+    Some(match unreachable {
+        // The problem is local, so starting other coordinators would not help.
+        None if response_text.contains("of this coordinator") => response_text.trim().to_owned(),
+        None => "it answers once a majority of the coordinators runs and finds each other; if all \
+                 have moved, tell each by --peer where the others are"
+            .to_owned(),
+        Some(error) => format!(
+            "this machine cannot reach itself there ({:#}); --advertise takes a name or address \
+             of it, without a port, and --domain needs its DNS records",
+            anyhow::Error::from(error)
+        ),
+    })
+}

@@ -1,0 +1,271 @@
+//! Formats numbers, times and states for pages.
+
+use lote_api::wording;
+use lote_coordinator::api::native::inspect::machine_name;
+use lote_coordinator::api::native::jobs::JobStatus;
+use lote_core::state::{Cluster, JobTaskCounts, TaskPlace, TaskRecord};
+use lote_types::model::{FailureInfo, NodeKey, NodeState, TaskResult, TaskState, Timestamp};
+use maud::{Markup, html};
+
+/// The label of the button that retries tasks without confirmation.
+pub const RETRY: &str = "Retry";
+/// The label of the button that retries a running task. Three dots mean that a button asks for
+/// confirmation.
+pub const RETRY_RUNNING: &str = "Retry …";
+pub const RETRY_CONFIRMATION: &str = "Cancel this attempt, and run the task again?";
+pub const CANCEL: &str = "Cancel …";
+
+/// Formats a number with thin spaces between thousands.
+pub fn count(number: u64) -> String {
+    let digits = number.to_string();
+    let mut text = String::new();
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
+            text.push('\u{202f}');
+        }
+        text.push(digit);
+    }
+    text
+}
+
+/// Formats a number with a regular noun: `1 task`, `2 tasks`.
+pub fn counted(number: u64, noun: &str) -> String {
+    format!("{} {noun}{}", count(number), if number == 1 { "" } else { "s" })
+}
+
+/// Returns a key that sorts `node-9` before `node-10`, ignoring case.
+pub fn natural_key(name: &str) -> String {
+    let letters: Vec<char> = name.to_lowercase().chars().collect();
+    let runs =
+        letters.chunk_by(|previous, next| previous.is_ascii_digit() == next.is_ascii_digit());
+    let padded = |run: &[char]| {
+        let width = if run[0].is_ascii_digit() { 20 } else { 0 };
+        format!("{:0>width$}", String::from_iter(run))
+    };
+    runs.map(padded).collect()
+}
+
+/// Renders a timestamp, which the page's script converts to the reader's time zone.
+pub fn timestamp(at: Timestamp) -> Markup {
+    let text = at.to_string();
+    let short = text.get(..16).unwrap_or(&text).replace('T', " ");
+    html! { time datetime=(text) { (short) " UTC" } }
+}
+
+/// Renders a planned time, rounded up to the minute as in the planner's own sentences.
+pub fn planned_time(at: Timestamp) -> Markup {
+    html! { span.planned { (timestamp(Timestamp(at.0.checked_next_multiple_of(60_000).unwrap_or(at.0)))) } }
+}
+
+pub fn optional_timestamp(at: Option<Timestamp>) -> Markup {
+    at.map_or_else(|| html! {}, timestamp)
+}
+
+/// Renders one of the cluster's sentences: names in backticks as code, and times in the reader's
+/// zone.
+pub fn sentence(text: &str) -> Markup {
+    html! {
+        @for (index, part) in wording::sentence(text).split('`').enumerate() {
+            @if index % 2 == 1 { code { (part) } }
+            @else {
+                @for piece in part.split_inclusive(" UTC") {
+                    @if let Some((before, at)) = split_time(piece) { (before) (planned_time(at)) } @else { (piece) }
+                }
+            }
+        }
+    }
+}
+
+/// Splits off the time at the end of a text.
+fn split_time(text: &str) -> Option<(&str, Timestamp)> {
+    let text = text.strip_suffix(" UTC")?;
+    let (before, time) =
+        text.split_at_checked(text.len().checked_sub("2026-03-01 14:20".len())?)?;
+    Some((before, Timestamp::parse(&format!("{}:00Z", time.replace(' ', "T")))?))
+}
+
+/// The name of a node's machine, or the node's short name if it is gone.
+pub fn machine(cluster: &Cluster, node: NodeKey) -> String {
+    wording::node(&machine_name(cluster, node))
+}
+
+/// A task's own exit code, or else the reason why it failed.
+pub fn failure(exit_code: Option<i32>, code: &str, message: &str) -> String {
+    match exit_code {
+        Some(exit_code) if code == "FailureExitCode" => format!("exit {exit_code}"),
+        _ => wording::failure(code, message).to_owned(),
+    }
+}
+
+/// A task's state as the console names and colours it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DisplayState {
+    Done,
+    Running,
+    Failed,
+    Waiting,
+    /// A user or a program terminated the task. It counts as failed.
+    Cancelled,
+}
+
+impl DisplayState {
+    /// The states that have a counter of their own.
+    pub const ALL: [DisplayState; 4] =
+        [DisplayState::Done, DisplayState::Running, DisplayState::Failed, DisplayState::Waiting];
+
+    /// The name used in URLs, CSS classes and maps.
+    pub fn name(self) -> &'static str {
+        match self {
+            DisplayState::Done => "done",
+            DisplayState::Running => "running",
+            DisplayState::Failed => "failed",
+            DisplayState::Waiting => "waiting",
+            DisplayState::Cancelled => "cancelled",
+        }
+    }
+
+    /// The label shown to users. Waiting tasks of an ended job are labelled as never run.
+    pub fn label(self, is_over: bool) -> &'static str {
+        if self == DisplayState::Waiting && is_over { "never ran" } else { self.name() }
+    }
+
+    /// The state whose counter includes this state.
+    pub fn counted_as(self) -> DisplayState {
+        if self == DisplayState::Cancelled { DisplayState::Failed } else { self }
+    }
+
+    pub fn from_job_status(status: JobStatus) -> DisplayState {
+        match status {
+            JobStatus::Running => DisplayState::Running,
+            JobStatus::Done => DisplayState::Done,
+            JobStatus::Failed | JobStatus::TimedOut => DisplayState::Failed,
+            JobStatus::Cancelled | JobStatus::Skipped => DisplayState::Cancelled,
+            JobStatus::Waiting
+            | JobStatus::Idle
+            | JobStatus::Disabled
+            | JobStatus::Ending
+            | JobStatus::Deleting => DisplayState::Waiting,
+        }
+    }
+
+    pub fn from_task(task: &TaskRecord) -> DisplayState {
+        // A task that hit its time limit has the same failure code, so compare the whole failure.
+        let is_cancelled = task.failure.as_deref().is_some_and(|failure| {
+            failure.code == "TaskEnded" && *failure == FailureInfo::ended_by_user()
+        });
+
+        match (task.place, task.state()) {
+            (TaskPlace::Completed { result: TaskResult::Failure }, _) if is_cancelled => {
+                DisplayState::Cancelled
+            }
+            (TaskPlace::Completed { result: TaskResult::Failure }, _) => DisplayState::Failed,
+            (_, TaskState::Completed) => DisplayState::Done,
+            (_, TaskState::Running | TaskState::Preparing) => DisplayState::Running,
+            (_, TaskState::Active) => DisplayState::Waiting,
+        }
+    }
+
+    pub fn count(self, counts: &JobTaskCounts) -> u64 {
+        match self.counted_as() {
+            DisplayState::Done => counts.succeeded,
+            DisplayState::Running => counts.running,
+            DisplayState::Waiting => counts.active,
+            DisplayState::Failed | DisplayState::Cancelled => counts.failed,
+        }
+    }
+}
+
+/// The facts about a job that decide the wording of its task counts.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct JobWording {
+    pub is_over: bool,
+    /// Whether all tasks that are counted as failed were cancelled.
+    pub are_cancelled: bool,
+}
+
+impl JobWording {
+    pub fn kind(self, counted: DisplayState) -> DisplayState {
+        if counted == DisplayState::Failed && self.are_cancelled {
+            DisplayState::Cancelled
+        } else {
+            counted
+        }
+    }
+
+    pub fn label(self, counted: DisplayState) -> &'static str {
+        self.kind(counted).label(self.is_over)
+    }
+}
+
+/// Renders a label with the symbol and colour of its state.
+pub fn state(class: &str, text: &str) -> Markup {
+    html! { span.state.(class) { (text) } }
+}
+
+/// Renders a job's status. `is_blocked` means that no task can start until a user intervenes.
+pub fn job_status(status: JobStatus, failed: u64, is_blocked: bool) -> Markup {
+    let label = match status {
+        JobStatus::Failed => return state("failed", &format!("{} failed", count(failed))),
+        JobStatus::Waiting if is_blocked => return state("failed", "can't start"),
+        other => other.word(),
+    };
+    state(DisplayState::from_job_status(status).name(), label)
+}
+
+/// The CSS class of a node's state.
+pub fn node_class(state: NodeState) -> &'static str {
+    match state {
+        NodeState::Running => "running",
+        NodeState::Idle => "idle",
+        NodeState::StartTaskFailed | NodeState::Unusable => "failed",
+        NodeState::Unknown => "unknown",
+        _ => "waiting",
+    }
+}
+
+pub fn node_state(state: NodeState) -> Markup {
+    let label = match state {
+        NodeState::WaitingForStartTask => "running its start task",
+        NodeState::StartTaskFailed => "start task failed",
+        NodeState::LeavingPool => "leaving the pool",
+        other => other.as_str(),
+    };
+    self::state(node_class(state), label)
+}
+
+/// Summarises a job's task counts in a sentence.
+pub fn summarise_counts(counts: &JobTaskCounts, wording: JobWording) -> String {
+    let kinds = DisplayState::ALL.into_iter().filter(|kind| kind.count(counts) > 0);
+    let parts = kinds.map(|kind| format!("{} {}", count(kind.count(counts)), wording.label(kind)));
+    parts.collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_are_read_at_a_glance() {
+        let expected = ["7", "1\u{202f}000", "1\u{202f}234\u{202f}567"];
+        assert_eq!([7, 1_000, 1_234_567].map(count), expected);
+    }
+
+    #[test]
+    fn a_job_says_what_needs_a_person() {
+        let said = |status, is_blocked| job_status(status, 1_085, is_blocked).into_string();
+        assert!(said(JobStatus::Failed, false).contains(">1\u{202f}085 failed<"));
+        assert!(said(JobStatus::Waiting, true).contains("failed\">can't start<"));
+        assert!(said(JobStatus::Waiting, false).contains("waiting\">waiting<"));
+    }
+
+    #[test]
+    fn counts_are_a_sentence() {
+        let counts = JobTaskCounts { succeeded: 9_999, failed: 1, ..JobTaskCounts::default() };
+        assert_eq!(summarise_counts(&counts, JobWording::default()), "9\u{202f}999 done, 1 failed");
+        let skipped = JobTaskCounts { active: 7, failed: 1, ..JobTaskCounts::default() };
+        assert_eq!(
+            summarise_counts(&skipped, JobWording { is_over: true, are_cancelled: true }),
+            "1 cancelled, 7 never ran"
+        );
+    }
+}

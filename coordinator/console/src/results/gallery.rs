@@ -1,0 +1,395 @@
+//! Shows a job's results, up to a hundred tasks per page: a gallery of pictures with placeholders
+//! for missing pictures, and a list of the other files.
+
+use super::preview::is_picture;
+use super::{
+    ResultFile, ResultFinder, ResultLocation, RunSpan, SharedFolders, TaskResults,
+    list_stored_blobs,
+};
+use crate::format::{DisplayState, count, state};
+use crate::jobs::{is_over, pagination_links};
+use crate::page_url::{PageUrl, encode, link};
+use crate::{PageRequest, task_inputs};
+use futures::{StreamExt, stream};
+use lote_coordinator::clock::monotonic;
+use lote_core::state::{JobRecord, TaskRecord};
+use lote_types::format::size;
+use lote_types::model::{Attempt, JobKey, TaskKey};
+use maud::{Markup, html};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+
+const PAGE_SIZE: usize = 100;
+/// Maximum number of files listed per task, including its input files.
+const LISTED_FILES_MAX: usize = 1_000;
+/// Maximum number of files shown per task.
+const FILES_PER_TASK_MAX: usize = 6;
+/// Maximum number of files shown on one page.
+const FILES_PER_PAGE_MAX: usize = 200;
+/// Maximum number of files shown for a container in which several tasks store their results.
+const SHARED_FILES_MAX: usize = 100;
+/// Maximum number of concurrent requests to nodes.
+const CONCURRENT_REQUESTS_MAX: usize = 64;
+const CACHE_ENTRIES_MAX: usize = 5_000;
+const CACHE_LIFETIME: Duration = Duration::from_secs(60);
+/// Delay before retrying a node that did not answer.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// A file that a page shows.
+struct GalleryItem {
+    file: ResultFile,
+    is_picture: bool,
+}
+
+/// The result files of one task, or of a container that several tasks share.
+struct Gallery {
+    files: Vec<GalleryItem>,
+    has_more: bool,
+    shared: SharedFolders,
+}
+
+impl Gallery {
+    async fn from_results(
+        request: &PageRequest,
+        mut results: TaskResults,
+        limit: usize,
+    ) -> Gallery {
+        let has_more = results.has_more || results.files.len() > limit;
+        results.files.truncate(limit);
+        let files = stream::iter(results.files).map(|file| async move {
+            let is_picture = is_picture(request, &file).await;
+            GalleryItem { file, is_picture }
+        });
+        Gallery {
+            files: files.buffered(CONCURRENT_REQUESTS_MAX).collect().await,
+            has_more,
+            shared: results.shared,
+        }
+    }
+
+    fn filter_files(&self, are_pictures: bool) -> impl Iterator<Item = &ResultFile> {
+        self.files.iter().filter(move |item| item.is_picture == are_pictures).map(|item| &item.file)
+    }
+}
+
+/// The result files, or the reason why they cannot be listed.
+type GalleryResult = Result<Gallery, String>;
+
+struct CachedResults {
+    expires_at: Duration,
+    outcome: Arc<GalleryResult>,
+}
+
+/// Caches the results of ended tasks, because open pages need them twice a second. Each entry
+/// records when to refresh it.
+#[derive(Default)]
+pub struct ResultsCache(Mutex<BTreeMap<(TaskKey, Attempt), CachedResults>>);
+
+/// The fields of a task that are copied while the state is locked.
+struct GalleryTask {
+    key: (TaskKey, Attempt),
+    id: String,
+    kind: DisplayState,
+    run_span: Option<RunSpan>,
+}
+
+impl GalleryTask {
+    fn name(&self, request: &PageRequest) -> String {
+        task_inputs::name(request, self.key.0, &self.id)
+    }
+
+    fn from_task(task: &TaskRecord) -> GalleryTask {
+        let run_span = RunSpan::from_task(task);
+        GalleryTask {
+            key: (task.key, task.attempt),
+            id: task.id.to_string(),
+            kind: DisplayState::from_task(task),
+            run_span,
+        }
+    }
+}
+
+/// The start of a page: the task at or after which the page begins, and the number of preceding
+/// tasks.
+#[derive(Clone, Copy)]
+struct GalleryCursor {
+    task: TaskKey,
+    before: usize,
+}
+
+impl GalleryCursor {
+    fn parse(text: &str) -> Option<GalleryCursor> {
+        let (task, before) = text.split_once('.')?;
+        Some(GalleryCursor { task: TaskKey(task.parse().ok()?), before: before.parse().ok()? })
+    }
+
+    fn encode(self) -> String {
+        format!("{}.{}", self.task, self.before)
+    }
+}
+
+/// Returns a page of tasks in creation order, and the start of the next page.
+async fn list_tasks(
+    request: &PageRequest,
+    job: JobKey,
+    start: GalleryCursor,
+) -> (Vec<GalleryTask>, Option<GalleryCursor>) {
+    let mut from = start.task;
+    let mut found = Vec::new();
+
+    let scan = request.console.api.engine.read_in_batches(|cluster, budget| {
+        let remaining = cluster.task_count(job).saturating_sub(start.before);
+        for task in cluster.tasks_from(from) {
+            if found.len() == remaining.min(PAGE_SIZE) {
+                return ControlFlow::Break(found.len() < remaining);
+            }
+
+            from = TaskKey(task.key.0 + 1);
+            if task.job == job {
+                found.push(GalleryTask::from_task(task));
+            }
+            if budget.is_over() {
+                return ControlFlow::Continue(());
+            }
+        }
+        ControlFlow::Break(false)
+    });
+
+    let has_more = scan.await;
+    let next = GalleryCursor { task: from, before: start.before + found.len() };
+    (found, has_more.then_some(next))
+}
+
+/// Returns a task's results; `None` if the task has not ended.
+async fn fetch_results(
+    request: &PageRequest,
+    finder: &ResultFinder<'_>,
+    task: &GalleryTask,
+) -> Option<Arc<GalleryResult>> {
+    let now = monotonic();
+    let run_span = task.run_span?;
+    let cached =
+        |cached: &CachedResults| (now < cached.expires_at).then(|| Arc::clone(&cached.outcome));
+    if let Some(outcome) = request.console.results.0.lock().get(&task.key).and_then(cached) {
+        return Some(outcome);
+    }
+
+    let outcome = match finder.find(&task.id, run_span, LISTED_FILES_MAX).await {
+        Ok(found) => Ok(Gallery::from_results(request, found, FILES_PER_TASK_MAX).await),
+        Err(error) => Err(error.text()),
+    };
+
+    let expires_at = now + if outcome.is_ok() { CACHE_LIFETIME } else { RETRY_DELAY };
+    let outcome = Arc::new(outcome);
+    let mut cached = request.console.results.0.lock();
+    if cached.len() >= CACHE_ENTRIES_MAX {
+        cached.clear();
+    }
+    cached.insert(task.key, CachedResults { expires_at, outcome: Arc::clone(&outcome) });
+    Some(outcome)
+}
+
+/// Returns the URL of the page that shows a result file.
+fn file_page_url(file: &ResultFile) -> String {
+    match &file.location {
+        ResultLocation::Task { job, task } => {
+            format!("{}?file={}#file", link(&["jobs", job, task]), encode(&file.path))
+        }
+        ResultLocation::Container(container) => {
+            format!(
+                "{}?container={}&blob={}",
+                link(&["storage"]),
+                encode(container),
+                encode(&file.path)
+            )
+        }
+    }
+}
+
+fn render_picture(file: &ResultFile, source_name: &str, is_input: bool) -> Markup {
+    html! {
+        figure {
+            a href=(file_page_url(file)) { img src=(format!("{}?show=yes", file.url())) alt=(format!("{} of {source_name}", file.name())) loading="lazy"; }
+            figcaption { @if is_input { (source_name) br; } (file.name()) }
+        }
+    }
+}
+
+/// Renders a placeholder for a task without a picture.
+fn render_placeholder(
+    request: &PageRequest,
+    job: &JobRecord,
+    task: &GalleryTask,
+    is_missing: bool,
+) -> Markup {
+    let text = match task.kind {
+        _ if is_missing => "files missing",
+        DisplayState::Done => "no picture",
+        kind => kind.label(is_over(job)),
+    };
+    html! {
+        figure {
+            a.gap href=(link(&["jobs", job.id.as_str(), &task.id])) { (state(task.kind.name(), text)) }
+            figcaption { (task.name(request)) }
+        }
+    }
+}
+
+fn render_other_file(file: &ResultFile, source_name: Option<&str>) -> Markup {
+    html! {
+        li {
+            @if let Some(source_name) = source_name { (source_name) " › " }
+            a href=(file_page_url(file)) { (file.name()) } " " span.note { (size(file.length)) }
+        }
+    }
+}
+
+/// Returns the user's folder in which a task runs instead of its working directory.
+fn project_dir(request: &PageRequest, task: TaskKey) -> Option<String> {
+    request
+        .console
+        .api
+        .engine
+        .task_spec(request.visitor.caller.account, task)
+        .ok()??
+        .process?
+        .folder
+}
+
+/// The index of the first task that does not fit on the page.
+fn find_overflow(outcomes: &[Option<Arc<GalleryResult>>]) -> Option<usize> {
+    let files = |outcome: &Option<Arc<GalleryResult>>| match outcome.as_deref() {
+        Some(Ok(gallery)) => gallery.files.len(),
+        _ => 0,
+    };
+    let mut sum = 0;
+    outcomes.iter().position(|outcome| {
+        sum += files(outcome);
+        sum > FILES_PER_PAGE_MAX
+    })
+}
+
+pub async fn render(request: &PageRequest, address: &PageUrl, job: JobKey) -> Markup {
+    let Some(job) = request.console.api.engine.read(|cluster| cluster.job(job).cloned()) else {
+        return html! {};
+    };
+
+    let first_task = || {
+        request.console.api.engine.read(|cluster| cluster.first_task(job.key)).unwrap_or_default()
+    };
+    let start = GalleryCursor::parse(address.get("after"))
+        .unwrap_or_else(|| GalleryCursor { task: first_task(), before: 0 });
+    let (mut tasks, mut next) = list_tasks(request, job.key, start).await;
+
+    let finder = ResultFinder::new(request, job.id.as_str(), job.key);
+    let outcomes = stream::iter(&tasks)
+        .map(|task| fetch_results(request, &finder, task))
+        .buffered(CONCURRENT_REQUESTS_MAX);
+    let outcomes: Vec<Option<Arc<GalleryResult>>> = outcomes.collect().await;
+    if let Some(end) = find_overflow(&outcomes) {
+        next = Some(GalleryCursor { task: tasks[end].key.0, before: start.before + end });
+        tasks.truncate(end);
+    }
+
+    let mut galleries = Vec::new();
+    let mut missing = Vec::new();
+    for (task, outcome) in tasks.iter().zip(&outcomes) {
+        let gallery = match outcome.as_deref() {
+            Some(Err(reason)) => {
+                missing.push(reason);
+                None
+            }
+            Some(Ok(gallery)) => Some(gallery),
+            None => None,
+        };
+        galleries.push((task, gallery));
+    }
+
+    let shared_galleries = collect_shared(request, &galleries).await;
+    let listed = || galleries.iter().filter_map(|(task, gallery)| Some((*task, (*gallery)?)));
+    let has_pictures = listed().any(|(_, gallery)| gallery.filter_files(true).next().is_some());
+    let has_others = listed().any(|(_, gallery)| gallery.filter_files(false).next().is_some());
+    let later_runs: Vec<_> = request
+        .console
+        .api
+        .engine
+        .read(|cluster| cluster.runs(job.key).skip(1).map(|run| run.id.clone()).collect());
+    let is_empty = !has_pictures && !has_others && shared_galleries.is_empty();
+
+    html! {
+        div.head {
+            h2 { "Result files" }
+            @if !is_empty || next.is_some() { a.button href=(link(&["zip", job.id.as_str()])) { "Download all as a zip" } }
+        }
+        @if !later_runs.is_empty() {
+            p { "These files are from the first run. Later runs have their own:"
+                @for run in &later_runs { " " a href=(PageUrl::from_segments(&["jobs", run.as_str()]).with(&[("view", "results")])) { (run) } } }
+        }
+        @if let Some(reason) = missing.first() {
+            p.warning { "Files of " (count(missing.len() as u64)) " of these tasks are missing. " (reason) }
+        }
+        @if is_empty && missing.is_empty() {
+            @if let Some(folder) = project_dir(request, first_task()) { p { "This job runs in " code { (folder) } ". The console does not list files there." } }
+            @else if is_over(&job) || tasks.iter().all(|task| task.run_span.is_some()) { p { "These tasks left no files in their working directories." } }
+            @else { p { "No files yet. The files of a task appear here when it has ended." } }
+        }
+        @if has_pictures {
+            div.sheet {
+                @for (task, gallery) in &galleries {
+                    @let pictures: Vec<&ResultFile> = gallery.iter().flat_map(|gallery| gallery.filter_files(true)).collect();
+                    @for listed in &pictures { (render_picture(listed, &task.name(request), task_inputs::for_task(request, task.key.0).is_some())) }
+                    @if pictures.is_empty() { (render_placeholder(request, &job, task, gallery.is_none() && task.run_span.is_some())) }
+                }
+            }
+        }
+        @if has_others {
+            h2 { "Other files" }
+            ul.files { @for (task, gallery) in listed() { @for listed in gallery.filter_files(false) { (render_other_file(listed, Some(&task.name(request)))) } } }
+        }
+        @if listed().any(|(_, gallery)| gallery.has_more) {
+            p.note { "This page shows " (FILES_PER_TASK_MAX) " files of each task. A task's page lists more, and the zip contains all." }
+        }
+        @for (container, gallery) in &shared_galleries {
+            h2 { "Stored by several tasks in " (container) }
+            div.sheet { @for listed in gallery.filter_files(true) { (render_picture(listed, container, false)) } }
+            ul.files { @for listed in gallery.filter_files(false) { (render_other_file(listed, None)) } }
+            @if gallery.has_more { p.note { "Only the first " (SHARED_FILES_MAX) " are shown; the zip contains all." } }
+        }
+        (pagination_links(address, next.map(GalleryCursor::encode)))
+    }
+}
+
+/// Files that several of these tasks have stored in the same place. Which task stored which file is
+/// not known.
+async fn collect_shared(
+    request: &PageRequest,
+    galleries: &[(&GalleryTask, Option<&Gallery>)],
+) -> Vec<(String, Gallery)> {
+    let mut spans: BTreeMap<&(String, String), RunSpan> = BTreeMap::new();
+    for (task, gallery) in galleries {
+        let (Some(gallery), Some(run_span)) = (gallery, task.run_span) else { continue };
+        for folder in &gallery.shared {
+            let span = spans.entry(folder).or_insert(run_span);
+            *span = span.merge(run_span);
+        }
+    }
+
+    let mut shared_galleries = Vec::new();
+    for ((container, prefix), span) in spans {
+        let files = list_stored_blobs(request, container, prefix, Some(span)).into_iter();
+        let to_file = |(path, length)| {
+            ResultFile::new(ResultLocation::Container(container.clone()), path, length)
+        };
+        let found = TaskResults { files: files.map(to_file).collect(), ..TaskResults::default() };
+        if !found.files.is_empty() {
+            shared_galleries.push((
+                container.clone(),
+                Gallery::from_results(request, found, SHARED_FILES_MAX).await,
+            ));
+        }
+    }
+    shared_galleries
+}

@@ -1,0 +1,68 @@
+//! Commands that the leader must propose on its own: for passed deadlines, due retries, and the
+//! next steps of long operations.
+
+use crate::state::command::Precondition;
+use crate::state::keys::CLUSTER;
+use crate::state::{Action, Cluster, ClusterVersion, Deadline};
+use lote_types::model::{AccountId, JobKey, Timestamp};
+
+/// Maximum number of retries in one command, and of other commands that one check returns.
+const BATCH_MAX: usize = 500;
+
+/// Returns the commands to propose now. Each [`Action::Continue`] runs one step of a long
+/// operation. The next step is due only after the previous step is applied, so that other commands
+/// can run in between.
+pub fn commands(now: Timestamp, cluster: &Cluster) -> Vec<(AccountId, Action)> {
+    let mut commands: Vec<(AccountId, Action)> =
+        cluster.cursors().map(|cursor| (CLUSTER, Action::Continue { cursor })).collect();
+
+    let account_of = |job: JobKey| cluster.job(job).map_or(CLUSTER, |job| job.account);
+    let mut retries = Vec::new();
+    for (at, deadline) in deadlines(cluster) {
+        if at > now || commands.len() > BATCH_MAX || retries.len() >= BATCH_MAX {
+            break;
+        }
+
+        match deadline {
+            Deadline::JobWallClock(job) => {
+                commands.push((account_of(job), Action::JobExpire { job }))
+            }
+            Deadline::JobEmptyGrace(job) => {
+                commands.push((account_of(job), Action::JobCheckComplete { job }));
+            }
+            Deadline::Preparations(job) => {
+                commands.push((account_of(job), Action::PreparationsRemove { job }));
+            }
+            Deadline::JobEnable(job) => commands.extend(cluster.job(job).map(|job| {
+                let condition = Precondition::default();
+                (job.account, Action::JobEnable { job: job.id.clone(), condition })
+            })),
+            Deadline::Drain(host) => commands.push((CLUSTER, Action::HostDrainDue { host })),
+            Deadline::JobBegin(job) => commands.push((account_of(job), Action::JobBegin { job })),
+            Deadline::Retry(task) => retries.push(task),
+            Deadline::Schedule(schedule) => {
+                commands.push((CLUSTER, Action::ScheduleCheck { schedule }))
+            }
+        }
+    }
+
+    if !retries.is_empty() {
+        commands.push((CLUSTER, Action::RetryDue { tasks: retries }));
+    }
+    commands
+}
+
+/// Returns the deadlines that apply at this cluster version. Omits job start times before version
+/// 10: those versions do not clear a start time that has passed, so its deadline would enable the
+/// job again whenever a user puts the job on hold.
+fn deadlines(cluster: &Cluster) -> impl Iterator<Item = (Timestamp, Deadline)> {
+    let starts_jobs = cluster.version() >= ClusterVersion::V10;
+    cluster
+        .deadlines()
+        .filter(move |(_, deadline)| starts_jobs || !matches!(deadline, Deadline::JobEnable(_)))
+}
+
+/// Returns the next time at which a command may be due.
+pub fn next_deadline(cluster: &Cluster) -> Option<Timestamp> {
+    deadlines(cluster).next().map(|(at, _)| at)
+}

@@ -1,0 +1,168 @@
+//! Preempts running tasks for a task that fits nowhere. `scheduling::victims` chooses them on each
+//! machine.
+
+use super::ResourcePlanner;
+use super::division::Division;
+use super::machines::SiteIndex;
+use crate::scheduling::footprint::Footprint;
+use crate::scheduling::order::OrderEntry;
+use crate::scheduling::victims::{Occupancy, PreemptionSet};
+use crate::state::planning::WaitingTask;
+use lote_types::model::{AttemptRef, HostKey, JobKey, TaskKey};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Maximum number of waiting tasks for which one plan seeks tasks to preempt. Each search reads all
+/// claims on the suitable machines.
+const SEARCHES_MAX: usize = 16;
+
+#[derive(Default)]
+pub(super) struct PlannedVictims {
+    pub by_waiter: BTreeMap<JobKey, Vec<AttemptRef>>,
+    chosen: BTreeSet<TaskKey>,
+    /// The claims that this plan already counts as released.
+    released: BTreeSet<(HostKey, TaskKey)>,
+    searches: usize,
+}
+
+/// The preemptions that would make a task fit on one site (node).
+struct SitePreemption {
+    site: SiteIndex,
+    preemption: PreemptionSet,
+    /// The tasks that are already ending. Their room counts as free, to avoid needless preemptions.
+    leaving: Vec<(TaskKey, Footprint)>,
+}
+
+impl<'a> ResourcePlanner<'a> {
+    /// Chooses victims on as many sites as the task needs, and returns these sites; `None` if too
+    /// few tasks can be preempted.
+    pub(super) fn preempt_on_sites(
+        &mut self,
+        entry: OrderEntry,
+        task: &WaitingTask<'a>,
+    ) -> Option<Vec<SiteIndex>> {
+        self.victims.searches += 1;
+        if self.victims.searches > SEARCHES_MAX {
+            return None;
+        }
+
+        let sites = self.machines.suitable_sites(&self.pools[entry.pool], entry.pool, task);
+        let sites = sites.filter(|site| {
+            !self.machines.is_promised(*site) && self.may_start(task, *site, self.now)
+        });
+        let mut found: Vec<SitePreemption> =
+            sites.filter_map(|site| self.find_site_preemption(task, site)).collect();
+        found.sort_by_key(|found| found.preemption.harm());
+        let best = found.get(..task.machines.into())?;
+
+        self.preempt(entry, best);
+        Some(best.iter().map(|found| found.site).collect())
+    }
+
+    /// Like [`ResourcePlanner::preempt_on_sites`], for a task that may be divided. The parts take
+    /// all free room first, so that few tasks are preempted.
+    pub(super) fn preempt_for_parts(
+        &mut self,
+        entry: OrderEntry,
+        task: &WaitingTask<'a>,
+    ) -> Option<Division> {
+        self.victims.searches += 1;
+        if self.victims.searches > SEARCHES_MAX {
+            return None;
+        }
+
+        let find_preemption = |part: &WaitingTask<'a>, site| {
+            self.may_start(part, site, self.now).then(|| self.find_site_preemption(part, site))?
+        };
+        let view = &self.pools[entry.pool];
+        let rank_capacity = |site, may_preempt: bool| {
+            view.room_for_ranks(task, self.machines.node(site), |part| {
+                find_preemption(part, site)
+                    .is_some_and(|found| may_preempt || found.preemption.victims.is_empty())
+            })
+        };
+
+        let mut ranks_by_site: BTreeMap<_, _> = self
+            .machines
+            .pool_sites(entry.pool)
+            .map(|site| (site, rank_capacity(site, false)))
+            .collect();
+        let mut missing =
+            ranks_by_site.values().fold(task.ranks?.count, |missing, rank_capacity| {
+                missing.saturating_sub(*rank_capacity)
+            });
+        for (site, free) in &mut ranks_by_site {
+            let gained = rank_capacity(*site, true).saturating_sub(*free).min(missing);
+            *free += gained;
+            missing -= gained;
+        }
+
+        let least_harmful = self.divide(entry, task, |part, site| {
+            let node = self.machines.node(site);
+            part.claim(node).fit_in(&task.part(ranks_by_site[&site]).claim(node))
+                && ranks_by_site[&site] > 0
+        });
+        // That may need more machines than the task is allowed.
+        let division = least_harmful.or_else(|| {
+            self.divide(entry, task, |part, site| find_preemption(part, site).is_some())
+        })?;
+
+        let found: Option<Vec<_>> = division
+            .iter()
+            .map(|(site, ranks)| find_preemption(&task.part(*ranks), *site))
+            .collect();
+        self.preempt(entry, &found?);
+        Some(division)
+    }
+
+    fn preempt(&mut self, entry: OrderEntry, chosen: &[SitePreemption]) {
+        for SitePreemption { site, preemption, leaving } in chosen {
+            let host = self.machines.machine(*site).host;
+            for (task, footprint) in leaving {
+                self.machines.release(*site, *footprint);
+                self.victims.released.insert((host, *task));
+            }
+
+            self.machines.release(*site, preemption.freed);
+            for victim in &preemption.victims {
+                self.victims.released.insert((host, victim.attempt.task));
+                if self.victims.chosen.insert(victim.attempt.task) {
+                    self.victims.by_waiter.entry(entry.job).or_default().push(victim.attempt);
+                }
+            }
+        }
+    }
+
+    fn find_site_preemption(&self, task: &WaitingTask, site: SiteIndex) -> Option<SitePreemption> {
+        let host = self.machines.machine(site).host;
+        let mut used = Footprint::default();
+        let mut leaving = Vec::new();
+        let mut candidates = Vec::new();
+        for (holder, footprint) in self.machines.holders(self.cluster, site) {
+            if self.victims.released.contains(&(host, holder.key)) {
+                continue;
+            }
+            if self.is_leaving(holder) || self.victims.chosen.contains(&holder.key) {
+                leaving.push((holder.key, footprint));
+                continue;
+            }
+
+            used = used.plus(footprint);
+            let victim = self.cluster.victim_for(holder.attempt_ref(), task.record.job);
+            candidates.extend(victim.map(|victim| (victim, footprint)));
+        }
+
+        let capacity = self.machines.capacity(site);
+        let occupancy = Occupancy::new(self.now, capacity, used, candidates);
+        let mut needs = self.required_free(task, site, capacity.minus(used));
+        loop {
+            let preemption = occupancy.choose_victims(needs, |_| true)?;
+            // The victims' GPUs may keep cores from the task.
+            let revised_needs =
+                self.required_free(task, site, capacity.minus(used.minus(preemption.freed)));
+            if revised_needs.fits_in(needs) {
+                return Some(SitePreemption { site, preemption, leaving });
+            }
+            needs = revised_needs;
+        }
+    }
+}

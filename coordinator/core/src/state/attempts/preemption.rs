@@ -1,0 +1,215 @@
+//! Preemption: running tasks are requeued to make room for tasks of a higher priority
+//! (`jobs-and-tasks.md` §7.4).
+//!
+//! A job manager that has to restart may evict any task of its own job or of a job of lower
+//! priority (§9).
+//!
+//! The dispatcher chooses the victims. This module checks the choice when it is applied, by the
+//! same rule as the dispatcher.
+
+use crate::state::apply_context::ApplyContext;
+use crate::state::cluster::Cluster;
+use crate::state::cluster_version::ClusterVersion;
+use crate::state::index::IndexedJob;
+use crate::state::records::{AwaitedEnd, JobRecord, TaskPlace, TaskRecord};
+use crate::state::reply::{CommandOutcome, Reply};
+use lote_types::model::{AttemptRef, JobKey, NodeKey, TaskKey, Timestamp};
+use std::cmp::Ordering;
+
+/// Minimum running time, in milliseconds, before a task may be preempted.
+pub const RUN_BEFORE_PREEMPTION_MS: u64 = 30_000;
+
+/// A running task that may be preempted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Victim {
+    pub attempt: AttemptRef,
+    pub slots: u16,
+    /// The priority of the task's job.
+    pub priority: i16,
+    pub started: Timestamp,
+    /// Set if the task gives way only because it is idle: the time from which it may be ended.
+    pub idle_until: Option<Timestamp>,
+}
+
+impl IndexedJob {
+    fn may_be_preempted(&self) -> bool {
+        self.is_preemptible() || self.record.spec.allow_task_preemption
+    }
+}
+
+impl Victim {
+    /// The time from which the task may be preempted.
+    pub fn earliest(&self) -> Timestamp {
+        self.idle_until.unwrap_or(self.started.plus_ms(RUN_BEFORE_PREEMPTION_MS))
+    }
+}
+
+impl Cluster {
+    /// Returns the attempt as a preemption candidate if its job allows preemption. The task must be
+    /// running, not ending and no job manager.
+    pub fn victim(&self, attempt: AttemptRef) -> Option<Victim> {
+        let task = self.tasks.get(attempt.task)?;
+        self.jobs.get(&task.job).filter(|job| job.record.spec.allow_task_preemption)?;
+        self.preemption_candidate(attempt)
+    }
+
+    /// Returns the attempt as a preemption candidate if the job manager task `manager` may evict it
+    /// in order to restart.
+    pub fn evictable(&self, manager: TaskKey, attempt: AttemptRef) -> Option<Victim> {
+        let manager = self.tasks.get(manager)?;
+        let task = self.tasks.get(attempt.task)?;
+        let manager_job = self.jobs.get(&manager.job)?;
+        let job = self.jobs.get(&task.job)?;
+
+        let is_waiting =
+            manager_job.manager.is_some_and(|entry| entry.task == manager.key && entry.ready);
+        let may_evict =
+            manager.job == task.job || job.record.spec.priority < manager_job.record.spec.priority;
+        let same_pool = (manager_job.record.account, &manager_job.record.spec.pool)
+            == (job.record.account, &job.record.spec.pool);
+        let starts_again = is_waiting && manager.started.is_some();
+
+        if starts_again && may_evict && same_pool {
+            self.preemption_candidate(attempt)
+        } else {
+            None
+        }
+    }
+
+    pub(in crate::state) fn evict(
+        &mut self,
+        context: &mut ApplyContext,
+        manager: TaskKey,
+        attempt: AttemptRef,
+    ) -> Reply {
+        let is_old_enough =
+            |victim: &Victim| context.now.since_ms(victim.started) >= RUN_BEFORE_PREEMPTION_MS;
+        if self.evictable(manager, attempt).filter(is_old_enough).is_some() {
+            self.request_requeue(context, attempt.task, AwaitedEnd::Requeue);
+        }
+        Ok(CommandOutcome::Done)
+    }
+
+    /// Returns the attempt as a preemption candidate if its task is running, is not being ended,
+    /// and is not a job manager task.
+    fn preemption_candidate(&self, attempt: AttemptRef) -> Option<Victim> {
+        let task = self.tasks.get(attempt.task).filter(|task| task.attempt == attempt.attempt)?;
+        let job = self.jobs.get(&task.job)?;
+        let is_manager = job.manager.is_some_and(|manager| manager.task == task.key);
+        let is_running = matches!(task.place, TaskPlace::Running { .. }) && task.ending.is_none();
+
+        let slots = task.slots;
+        let priority = job.record.spec.priority;
+        (is_running && !is_manager).then_some(Victim {
+            attempt,
+            slots,
+            priority,
+            started: task.started?,
+            idle_until: None,
+        })
+    }
+
+    /// Whether a task with the start time `started` may be preempted for the waiting job `waiter`.
+    ///
+    /// A task with `allowTaskPreemption` yields to a higher-priority job in its pool. A preemptible
+    /// task yields to a higher-priority job in its account, and to every ordinary job but those of
+    /// a lower priority there. Beyond its owner's limit it yields to these too, if they are another
+    /// person's. A job from before cluster version 12 yields only to ordinary jobs that waited when
+    /// the task started.
+    pub fn gives_way(&self, task: &TaskRecord, started: Timestamp, waiter: JobKey) -> bool {
+        let Some(job) = self.jobs.get(&task.job).filter(|job| job.may_be_preempted()) else {
+            return false;
+        };
+        let Some(waiter) = self.jobs.get(&waiter).filter(|waiter| waiter.may_start()) else {
+            return false;
+        };
+
+        let running_job = &job.record;
+        let waiting_job = &waiter.record;
+        let gives_way = match (running_job.account == waiting_job.account)
+            .then(|| running_job.spec.priority.cmp(&waiting_job.spec.priority))
+        {
+            Some(Ordering::Less) => {
+                job.is_preemptible() || running_job.spec.pool == waiting_job.spec.pool
+            }
+            Some(Ordering::Greater) => {
+                !waiter.is_preemptible() && job.owner != waiter.owner && self.is_beyond_limit(task)
+            }
+            Some(Ordering::Equal) | None => {
+                job.is_preemptible()
+                    && !waiter.is_preemptible()
+                    && (self.yields_to_later_jobs(job) || waiter.waiting_since() <= started)
+            }
+        };
+
+        gives_way && self.version() >= ClusterVersion::V11
+    }
+
+    /// Returns the attempt as a preemption candidate if it is running, and is idle or [gives
+    /// way](Cluster::gives_way) to the job `waiter`.
+    pub fn victim_for(&self, attempt: AttemptRef, waiter: JobKey) -> Option<Victim> {
+        let task = self.tasks.get(attempt.task)?;
+        let victim = self.preemption_candidate(attempt)?;
+        if self.gives_way(task, victim.started, waiter) {
+            return Some(victim);
+        }
+        Some(Victim { idle_until: Some(self.reclaimable_from(task, waiter)?), ..victim })
+    }
+
+    /// The jobs that may be preempted and have a task on a node.
+    pub fn preemptible_jobs(&self) -> impl Iterator<Item = &JobRecord> {
+        let on_nodes = self.accounts.values().flat_map(|account| &account.jobs_on_nodes);
+        on_nodes
+            .filter_map(|job| self.jobs.get(job))
+            .filter(|job| job.may_be_preempted())
+            .map(|job| &job.record)
+    }
+
+    /// Requeues the attempts that may be preempted for a waiting job and have run for the minimum
+    /// time. Idle attempts are first checked by their workers.
+    pub(in crate::state) fn preempt_for_job(
+        &mut self,
+        context: &mut ApplyContext,
+        waiter: JobKey,
+        attempts: &[AttemptRef],
+    ) -> Reply {
+        context.spend_all(attempts.len())?;
+        for attempt in attempts {
+            match self
+                .victim_for(*attempt, waiter)
+                .filter(|victim| context.now >= victim.earliest())
+            {
+                Some(Victim { idle_until: Some(_), .. }) => {
+                    self.request_idle_confirmation(context, attempt.task, waiter)
+                }
+                Some(_) => self.request_requeue(context, attempt.task, AwaitedEnd::Requeue),
+                None => {}
+            }
+        }
+        Ok(CommandOutcome::Done)
+    }
+
+    /// Requeues attempts on a node to make room for tasks of `priority`. Skips attempts that may
+    /// not (or no longer) be preempted.
+    pub(in crate::state) fn preempt(
+        &mut self,
+        context: &mut ApplyContext,
+        node: NodeKey,
+        priority: i16,
+        attempts: &[AttemptRef],
+    ) -> Reply {
+        context.spend_all(attempts.len())?;
+        for attempt in attempts {
+            let may_preempt = |victim: &Victim| {
+                victim.priority < priority
+                    && context.now.since_ms(victim.started) >= RUN_BEFORE_PREEMPTION_MS
+            };
+            if self.run_on(node, *attempt).is_some()
+                && self.victim(*attempt).filter(may_preempt).is_some()
+            {
+                self.request_requeue(context, attempt.task, AwaitedEnd::Requeue);
+            }
+        }
+        Ok(CommandOutcome::Done)
+    }
+}

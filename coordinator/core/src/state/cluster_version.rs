@@ -1,0 +1,633 @@
+//! The cluster version, which selects the rules and commands in force
+//! (`docs/development/decisions/0007-rolling-upgrades.md`).
+//!
+//! A build supports a range of versions. The cluster's current version is replicated state; a
+//! command raises it once every coordinator supports the next one, and it is never lowered. All
+//! behaviour that is new or differs from older builds depends on the version: [`Action::since`]
+//! gives the first version at which a command may be proposed, and a rule of `apply` whose outcome
+//! changed checks [`Cluster::version`]. So all builds that support the cluster's version work side
+//! by side and can replace each other.
+//!
+//! To add a version: add a constant here that documents its features, point [`NEWEST`] to it, list
+//! the new commands in [`Action::since`], and record the log of the previous version
+//! (`replication/tests/golden.rs`).
+
+use super::access::{AccessChange, Rights};
+use super::apply_context::{ApplyContext, ROW_VERSION};
+use super::cluster::Cluster;
+use super::command::{Action, NodeChange, PackageChange, ScheduleOperation, TaskAdd};
+use super::reply::{CommandOutcome, MembershipCode as Code, Refusal, RefusalCode, Reply};
+use super::{keys, versions};
+use lote_types::build_name;
+use lote_types::model::{FaultRules, Timestamp};
+use lote_types::protocol::build::BuildReport;
+use lote_types::protocol::codec;
+use lote_types::spec::JobSpec;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// A set of rules and commands. A later version includes all commands of the earlier versions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct ClusterVersion(pub u32);
+
+impl ClusterVersion {
+    /// The version of release 07d097f. Also applies until a cluster has recorded its version, as in
+    /// its first second.
+    pub const V8: ClusterVersion = ClusterVersion(8);
+    /// Adds: account keys, access tokens and certificates; worker maintenance; job dependencies;
+    /// task requests for a share of a machine or of a limit; error lines of failed tasks; peak
+    /// memory; node deallocation.
+    pub const V9: ClusterVersion = ClusterVersion(9);
+    /// Adds: specs as JSON text, in one row with their record; atomic creation of jobs with their
+    /// tasks; users, with fair-share order, per-user limits and usage; the audit log; retention of
+    /// jobs; pools with a node on each machine; the load of machines; leases of blobs.
+    pub const V10: ClusterVersion = ClusterVersion(10);
+    /// Adds: typed processes and Slurm options; independent start conditions; retries within their
+    /// job; one account of resources for each machine; pool rules and planned drains; tasks that
+    /// outlive an outage; quotas for each person; snapshots of folders.
+    pub const V11: ClusterVersion = ClusterVersion(11);
+    /// Adds: tickets and rounds for the results of snapshots; confirmed ends of multi-node tasks;
+    /// ranks divided among machines; lending, and reclaiming idle GPUs; successors of several jobs
+    /// on one node; drains that end by themselves; holds after a restore or failed prologs;
+    /// notifications of schedules; surveys, histories and reboots of machines; join tokens that
+    /// grant trust; the time of the last backup.
+    pub const V12: ClusterVersion = ClusterVersion(12);
+    /// The version of the simulated [next build](play_next_build). Tests recognise it by its
+    /// behaviour: ETags go up by two, and it has one extra command.
+    #[cfg(debug_assertions)]
+    pub const NEXT: ClusterVersion = ClusterVersion(NEWEST.0 + 1);
+}
+
+impl fmt::Display for ClusterVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.0)
+    }
+}
+
+/// The oldest version that this build supports.
+pub const OLDEST: ClusterVersion = ClusterVersion::V8;
+/// The newest version that this build supports.
+pub const NEWEST: ClusterVersion = ClusterVersion::V12;
+
+static IS_NEXT_BUILD: AtomicBool = AtomicBool::new(false);
+
+/// Makes this process act as the next build, which supports one more version. For upgrade tests;
+/// only in debug builds.
+#[cfg(debug_assertions)]
+pub fn play_next_build() {
+    IS_NEXT_BUILD.store(true, Ordering::Relaxed);
+}
+
+pub(super) fn is_next_build() -> bool {
+    IS_NEXT_BUILD.load(Ordering::Relaxed)
+}
+
+/// The name of this build.
+pub fn software() -> &'static str {
+    static NEXT: OnceLock<String> = OnceLock::new();
+    if is_next_build() {
+        NEXT.get_or_init(|| format!("{}.next", build_name::name()))
+    } else {
+        build_name::name()
+    }
+}
+
+/// Maximum accepted length of a build's name, in bytes.
+const BUILD_NAME_MAX: usize = 64;
+
+/// A range of versions, both ends included.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SupportedVersions {
+    pub oldest: ClusterVersion,
+    pub newest: ClusterVersion,
+}
+
+/// The versions that this build supports.
+pub fn supported() -> SupportedVersions {
+    let extra_versions = u32::from(is_next_build());
+    SupportedVersions { oldest: OLDEST, newest: ClusterVersion(NEWEST.0 + extra_versions) }
+}
+
+impl SupportedVersions {
+    pub fn includes(&self, version: ClusterVersion) -> bool {
+        (self.oldest..=self.newest).contains(&version)
+    }
+
+    /// Checks that a build with this range, named `software`, can work in a cluster at version
+    /// `cluster`.
+    pub fn check(&self, software: &str, cluster: ClusterVersion) -> Result<(), Unsupported> {
+        let software = software.to_owned();
+        let supported = *self;
+        if cluster > self.newest {
+            Err(Unsupported::TooOld { cluster, software, supported })
+        } else if cluster < self.oldest {
+            Err(Unsupported::TooNew { cluster, software, supported })
+        } else {
+            Ok(())
+        }
+    }
+}
+
+impl fmt::Display for SupportedVersions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.oldest == self.newest {
+            write!(f, "version {} alone", self.oldest)
+        } else {
+            write!(f, "versions {} to {}", self.oldest, self.newest)
+        }
+    }
+}
+
+/// Why a build cannot run in this cluster: it is too old or too new for the cluster version.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Unsupported {
+    #[error(
+        "the cluster is at version {cluster}, and lote {software} supports {supported}: start a \
+         newer build here, one that supports version {cluster}; a cluster never goes back (next \
+         time, `lote upgrade hold` before the upgrade keeps the way back open)"
+    )]
+    TooOld { cluster: ClusterVersion, software: String, supported: SupportedVersions },
+    #[error(
+        "the cluster is at version {cluster}, and lote {software} supports {supported}: upgrade by way of a build that \
+         supports version {cluster} and version {} as well, and see `lote upgrade status` before the next step",
+        supported.oldest
+    )]
+    TooNew { cluster: ClusterVersion, software: String, supported: SupportedVersions },
+}
+
+/// This build's name and version range, as reported to peers.
+pub fn build() -> BuildReport {
+    let supported = supported();
+    BuildReport {
+        software: software().to_owned(),
+        oldest: supported.oldest.0,
+        newest: supported.newest.0,
+    }
+}
+
+/// Returns the name and version range of a peer's build, if they are valid.
+pub fn read_build(build: &BuildReport) -> Option<(String, SupportedVersions)> {
+    let supported = SupportedVersions {
+        oldest: ClusterVersion(build.oldest),
+        newest: ClusterVersion(build.newest),
+    };
+
+    let is_valid = supported.oldest.0 > 0
+        && supported.oldest <= supported.newest
+        && build.software.len() <= BUILD_NAME_MAX
+        && build.software.bytes().all(|byte| byte.is_ascii_graphic());
+    is_valid.then(|| (build.software.clone(), supported))
+}
+
+/// This build's name and version range as one word for a header: `0.2.0+430dd06.20261222/1-2`.
+pub fn build_text() -> String {
+    let supported = supported();
+    format!("{}/{}-{}", software(), supported.oldest, supported.newest)
+}
+
+/// Parses the output of [`build_text`].
+pub fn parse_build_text(text: &str) -> Option<(String, SupportedVersions)> {
+    let (software, range) = text.rsplit_once('/')?;
+    let (oldest, newest) = range.split_once('-')?;
+    let build = BuildReport {
+        software: software.to_owned(),
+        oldest: oldest.parse().ok()?,
+        newest: newest.parse().ok()?,
+    };
+    read_build(&build)
+}
+
+/// One coordinator's supported versions, as it reported them when the version upgrade was proposed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VersionSupportReport {
+    pub peer: String,
+    pub supported: SupportedVersions,
+}
+
+/// The stored cluster version and the time at which it was raised.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+struct VersionRow {
+    version: ClusterVersion,
+    raised: Timestamp,
+}
+
+/// The replicated upgrade state: the cluster version, and whether upgrades are on hold.
+#[derive(Debug, Clone, Default)]
+pub(super) struct UpgradeState {
+    row: Option<VersionRow>,
+    held_since: Option<Timestamp>,
+    /// The build name that an upgrade test recorded.
+    rehearsed: Option<String>,
+}
+
+/// Key prefix of the cluster version's row in the membership table.
+pub(super) const VERSION_ROW: u8 = 4;
+/// Key prefix of the row that puts upgrades on hold.
+pub(super) const HOLD_ROW: u8 = 5;
+/// Key prefix of the row that upgrade tests write.
+pub(super) const REHEARSAL_ROW: u8 = 255;
+
+impl UpgradeState {
+    /// Loads a stored row into memory. Returns false if the row does not belong to this module.
+    pub fn load(&mut self, key: &[u8], value: &[u8]) -> Result<bool, String> {
+        fn decode<T: serde::de::DeserializeOwned>(value: &[u8]) -> Result<T, String> {
+            codec::decode(ROW_VERSION, value, codec::LIMIT_DEFAULT)
+                .map_err(|error| error.to_string())
+        }
+
+        match key {
+            [VERSION_ROW] => self.row = Some(decode(value)?),
+            [HOLD_ROW] => self.held_since = Some(decode(value)?),
+            [REHEARSAL_ROW] => self.rehearsed = Some(decode(value)?),
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    fn recorded_version(&self) -> Option<ClusterVersion> {
+        self.row.map(|row| row.version)
+    }
+}
+
+impl Action {
+    /// The first version at which this action may be proposed. A build that supports only older
+    /// versions cannot decode the action and would stop at its log entry.
+    pub fn since(&self) -> ClusterVersion {
+        // Use a loop, not recursion: with full link-time optimisation, Rust 1.95 wrongly infers
+        // from `V10.max(action.since())` that the function never returns V8.
+        let mut action = self;
+        let mut minimum = OLDEST;
+        while let Action::By { action: inner, .. } = action {
+            (action, minimum) = (inner, ClusterVersion::V10);
+        }
+
+        minimum.max(action.own_since())
+    }
+
+    fn own_since(&self) -> ClusterVersion {
+        let needs_v11 = |job: &JobSpec| {
+            job.start.is_some()
+                || job.retry_of.is_some()
+                || job.worker_protocol > 0
+                || job.snapshot.is_some()
+                || job.slurm.is_some()
+                || job.is_partial
+                || job.faults != FaultRules::default()
+        };
+        let needs_v12 = |job: &JobSpec| {
+            job.is_interactive || job.request.as_ref().is_some_and(|demand| demand.ranks.is_some())
+        };
+        let has_process = |tasks: &[TaskAdd]| tasks.iter().any(|task| task.spec.process.is_some());
+
+        match self {
+            Action::HostHook { .. }
+            | Action::HostBoot { .. }
+            | Action::HostReboot { .. }
+            | Action::HostRebootDue { .. }
+            | Action::BackupTaken
+            | Action::RestoredJobs { .. }
+            | Action::HostSurvey { .. }
+            | Action::AssignParts { .. }
+            | Action::IdleReport { .. } => ClusterVersion::V12,
+            Action::PoolRulesSet { patch, .. } if patch.needs_version_12() => ClusterVersion::V12,
+            Action::JobPatch { patch, .. }
+                if patch.may_idle.is_some() || patch.faults.is_some() =>
+            {
+                ClusterVersion::V12
+            }
+            Action::TrustTokenAdd { .. } => ClusterVersion::V12,
+            Action::JobAdd { spec } if needs_v12(spec) => ClusterVersion::V12,
+            Action::JobsMake { jobs } if jobs.iter().any(|job| needs_v12(&job.spec)) => {
+                ClusterVersion::V12
+            }
+            Action::ScheduleAdd { spec } if spec.job.notification.is_some() => ClusterVersion::V12,
+            Action::ScheduleChange { change: ScheduleOperation::Patch(patch), .. }
+                if patch.job.as_ref().is_some_and(|job| job.notification.is_some()) =>
+            {
+                ClusterVersion::V12
+            }
+            Action::JobStart { .. } | Action::JobBegin { .. } => ClusterVersion::V11,
+            Action::TasksAdd { tasks, .. } if has_process(tasks) => ClusterVersion::V11,
+            Action::ArrayAdd { array, .. } if array.task.spec.process.is_some() => {
+                ClusterVersion::V11
+            }
+            Action::JobsMake { jobs } if jobs.iter().any(|job| has_process(job.tasks.specs())) => {
+                ClusterVersion::V11
+            }
+            Action::JobPatch { patch, .. }
+                if patch.slurm.is_some()
+                    || patch.display_name.is_some()
+                    || patch.request.is_some() =>
+            {
+                ClusterVersion::V11
+            }
+            Action::JobAdd { spec } if needs_v11(spec) => ClusterVersion::V11,
+            Action::JobsMake { jobs } if jobs.iter().any(|job| needs_v11(&job.spec)) => {
+                ClusterVersion::V11
+            }
+            Action::ApplicationChange { change: PackageChange::Make, .. }
+            | Action::NodeChange {
+                change: NodeChange::Deallocate(_) | NodeChange::Start, ..
+            }
+            | Action::AccountKeys { .. }
+            | Action::HostMaintain { .. }
+            | Action::JobFollow { .. }
+            | Action::JobRequest { .. }
+            | Action::LimitSet { .. }
+            | Action::AccountRemove { .. }
+            | Action::CertificateChange { .. } => ClusterVersion::V9,
+            Action::MakeRoom { .. }
+            | Action::PoolRulesSet { .. }
+            | Action::PoolSpread { .. }
+            | Action::HostDrainAt { .. }
+            | Action::LeaseExpired { .. }
+            | Action::Resume { .. }
+            | Action::LeaseSet { .. }
+            | Action::ClockSet { .. }
+            | Action::LeaseSettled { .. }
+            | Action::HostFailed { .. }
+            | Action::HostCondition { .. }
+            | Action::PersonChange { .. }
+            | Action::HostDrainDue { .. } => ClusterVersion::V11,
+            Action::JobAdd { spec } if has_new_demand(spec) => ClusterVersion::V11,
+            Action::ScheduleAdd { spec } if has_new_demand(&spec.job) => ClusterVersion::V11,
+            Action::JobsMake { jobs } if jobs.iter().any(|job| has_new_demand(&job.spec)) => {
+                ClusterVersion::V11
+            }
+            Action::JobsMake { .. } | Action::LimitEach { .. } | Action::TurnsSet { .. } => {
+                ClusterVersion::V10
+            }
+            Action::PoolMachines { .. } | Action::RetentionSet { .. } | Action::HostLoad { .. } => {
+                ClusterVersion::V10
+            }
+            Action::HostTrust { .. } | Action::TaskRequeue { .. } => ClusterVersion::V10,
+            Action::JobsCheck { .. } => ClusterVersion::V11,
+            Action::Facts { attempts } => versions::command::facts_since(attempts),
+            Action::By { .. } => ClusterVersion::V10,
+            Action::PoolAdd { spec } if spec.follows_machines => ClusterVersion::V10,
+            Action::Blob(action) => action.since(),
+            Action::AccessChange { change: AccessChange::Issue(token) } => match token.rights {
+                Rights::Person(_) => ClusterVersion::V10,
+                Rights::All | Rights::Read | Rights::Job(_) => ClusterVersion::V9,
+            },
+            Action::AccessChange { change: AccessChange::Revoke(_) } => ClusterVersion::V9,
+            Action::AccessChange { change: AccessChange::Allow(_) | AccessChange::Disallow(_) } => {
+                ClusterVersion::V10
+            }
+            #[cfg(debug_assertions)]
+            Action::Rehearse { .. } => ClusterVersion::NEXT,
+            Action::NodeChange { .. }
+            | Action::NodeRebooted { .. }
+            | Action::NodePreempt { .. }
+            | Action::NodeReturn { .. }
+            | Action::ScheduleChange { .. }
+            | Action::NodesRemove { .. }
+            | Action::VersionRaise { .. }
+            | Action::VersionHold
+            | Action::VersionRelease
+            | Action::CoordinatorLeave { .. }
+            | Action::CoordinatorLeft { .. }
+            | Action::HostDrain { .. }
+            | Action::Output { .. }
+            | Action::ScheduleAdd { .. }
+            | Action::ScheduleCheck { .. }
+            | Action::ApplicationChange { .. }
+            | Action::Preempt { .. }
+            | Action::AssignGang { .. }
+            | Action::Coordinated { .. }
+            | Action::PreparationsRemove { .. }
+            | Action::ReimageAllow { .. }
+            | Action::ArrayAdd { .. }
+            | Action::Evict { .. }
+            | Action::PoolAutoScale { .. }
+            | Action::PoolScaled { .. }
+            | Action::PoolsSampled { .. }
+            | Action::AccountAdd { .. }
+            | Action::PoolAdd { .. }
+            | Action::PoolPatch { .. }
+            | Action::PoolResize { .. }
+            | Action::PoolStopResize { .. }
+            | Action::PoolDelete { .. }
+            | Action::PoolSettled { .. }
+            | Action::HostJoined { .. }
+            | Action::HostUnknown { .. }
+            | Action::HostLost { .. }
+            | Action::NodeGrant { .. }
+            | Action::NodeRevoke { .. }
+            | Action::NodeGone { .. }
+            | Action::NodeReport { .. }
+            | Action::JobAdd { .. }
+            | Action::JobPatch { .. }
+            | Action::JobDisable { .. }
+            | Action::JobEnable { .. }
+            | Action::JobTerminate { .. }
+            | Action::JobDelete { .. }
+            | Action::JobExpire { .. }
+            | Action::JobCheckComplete { .. }
+            | Action::TasksAdd { .. }
+            | Action::TaskPut { .. }
+            | Action::TaskTerminate { .. }
+            | Action::TaskReactivate { .. }
+            | Action::TaskDelete { .. }
+            | Action::Assign { .. }
+            | Action::Recalled { .. }
+            | Action::Report { .. }
+            | Action::RetryDue { .. }
+            | Action::Continue { .. }
+            | Action::ClusterInit { .. }
+            | Action::TokenAdd { .. }
+            | Action::TokenRevoke { .. }
+            | Action::MemberAdmit { .. }
+            | Action::MemberRemove { .. }
+            | Action::CoordinatorFounded { .. } => ClusterVersion::V8,
+        }
+    }
+}
+
+fn has_new_demand(job: &JobSpec) -> bool {
+    job.request.as_deref().is_some_and(|demand| !demand.is_released())
+}
+
+/// The next step for the cluster version.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum UpgradePlan {
+    /// No coordinator reports support for a newer version.
+    Newest,
+    /// The cluster could be raised to this version, but upgrades are on hold.
+    Held(ClusterVersion),
+    /// The upgrade waits until the coordinators in `until` support `to`. Each comes with its
+    /// supported range (`None` if not reported).
+    Waits {
+        to: ClusterVersion,
+        until: Vec<(String, Option<SupportedVersions>)>,
+    },
+    Raise {
+        to: ClusterVersion,
+        witnesses: Vec<VersionSupportReport>,
+    },
+}
+
+/// Decides whether the cluster version can be raised. `reported` holds the version ranges that the
+/// coordinators have just reported. `current` is `None` until the cluster has recorded its first
+/// version.
+pub fn plan_upgrade<'a>(
+    current: Option<ClusterVersion>,
+    is_held: bool,
+    coordinators: impl Iterator<Item = &'a str>,
+    reported: &BTreeMap<String, SupportedVersions>,
+) -> UpgradePlan {
+    let ranges: Vec<(&str, Option<SupportedVersions>)> =
+        coordinators.map(|peer| (peer, reported.get(peer).copied())).collect();
+    let known_ranges = || ranges.iter().filter_map(|(_, supported)| *supported);
+    let newest = known_ranges().map(|supported| supported.newest);
+    let (Some(highest), Some(common)) = (newest.clone().max(), newest.min()) else {
+        return UpgradePlan::Newest;
+    };
+    if Some(highest) <= current {
+        return UpgradePlan::Newest;
+    }
+
+    let is_complete = ranges.iter().all(|(_, supported)| supported.is_some());
+    if !is_complete
+        || Some(common) <= current
+        || known_ranges().any(|supported| supported.oldest > common)
+    {
+        let lacks_support = |supported: &Option<SupportedVersions>| {
+            supported.is_none_or(|range| !range.includes(highest))
+        };
+        let until = ranges.iter().filter(|(_, supported)| lacks_support(supported));
+        let until = until.map(|(peer, supported)| ((*peer).to_owned(), *supported)).collect();
+        return UpgradePlan::Waits { to: highest, until };
+    }
+
+    if is_held {
+        return UpgradePlan::Held(common);
+    }
+
+    let to_report = |(peer, supported): &(&str, Option<SupportedVersions>)| {
+        Some(VersionSupportReport { peer: (*peer).to_owned(), supported: (*supported)? })
+    };
+    UpgradePlan::Raise { to: common, witnesses: ranges.iter().filter_map(to_report).collect() }
+}
+
+fn refuse(code: Code, detail: impl Into<String>) -> Refusal {
+    Refusal::new(RefusalCode::Membership(code)).because(detail)
+}
+
+/// Queries about the version.
+impl Cluster {
+    /// The version whose rules are in force.
+    pub fn version(&self) -> ClusterVersion {
+        self.recorded_version().unwrap_or(OLDEST)
+    }
+
+    /// The recorded cluster version; `None` until the cluster has recorded one.
+    pub fn recorded_version(&self) -> Option<ClusterVersion> {
+        self.upgrade.recorded_version()
+    }
+
+    /// The time at which upgrades were put on hold; `None` if they are not on hold.
+    pub fn version_held(&self) -> Option<Timestamp> {
+        self.upgrade.held_since
+    }
+
+    /// The build name that an upgrade test recorded, if any.
+    pub fn rehearsed(&self) -> Option<&str> {
+        self.upgrade.rehearsed.as_deref()
+    }
+
+    /// The amount by which one change increases an ETag.
+    pub(super) fn etag_step(&self) -> u64 {
+        if self.version() > NEWEST { 2 } else { 1 }
+    }
+}
+
+impl Cluster {
+    /// Refuses an action that needs a newer cluster version. This is only a safeguard: the engine
+    /// never proposes such an action.
+    pub(super) fn check_action_version(&self, action: &Action) -> Result<(), Refusal> {
+        let since = action.since();
+        let version = self.version();
+        if since <= version {
+            return Ok(());
+        }
+
+        let detail = format!("this needs cluster version {since}; the cluster is at {version}");
+        Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(detail))
+    }
+
+    pub(super) fn raise_version(
+        &mut self,
+        context: &mut ApplyContext,
+        to: ClusterVersion,
+        witnesses: &[VersionSupportReport],
+    ) -> Reply {
+        if Some(to) <= self.recorded_version() {
+            return Ok(CommandOutcome::Done);
+        }
+
+        if let Some(since) = self.upgrade.held_since {
+            let detail = format!(
+                "version {} is held since {since}; see `lote upgrade release`",
+                self.version()
+            );
+            return Err(refuse(Code::VersionHeld, detail));
+        }
+
+        // Check every current coordinator: one may have joined, or changed its build, since the
+        // reports (`witnesses`) were collected.
+        for member in self.coordinators() {
+            let witness = witnesses.iter().find(|witness| witness.peer == member.peer);
+            if !witness.is_some_and(|witness| witness.supported.includes(to)) {
+                let detail = format!(
+                    "coordinator `{}` has not said that it supports version {to}",
+                    member.name
+                );
+                return Err(refuse(Code::VersionNotSupported, detail));
+            }
+        }
+
+        let was_counting = self.version() >= ClusterVersion::V10;
+        let row = VersionRow { version: to, raised: context.now };
+        self.upgrade.row = Some(row);
+
+        if !was_counting && to >= ClusterVersion::V10 {
+            self.start_usage_tracking();
+        }
+        if to >= ClusterVersion::V11 {
+            self.begin_new_claims(context);
+        }
+        if to >= ClusterVersion::V12 {
+            self.enable_lending(context);
+        }
+
+        context.put(keys::upgrade(VERSION_ROW), &row);
+        Ok(CommandOutcome::Done)
+    }
+
+    pub(super) fn hold_version(&mut self, context: &mut ApplyContext) -> Reply {
+        if self.upgrade.held_since.is_none() {
+            let now = context.now;
+            self.upgrade.held_since = Some(now);
+            context.put(keys::upgrade(HOLD_ROW), &now);
+        }
+        Ok(CommandOutcome::Done)
+    }
+
+    pub(super) fn release_version(&mut self, context: &mut ApplyContext) -> Reply {
+        if self.upgrade.held_since.take().is_some() {
+            context.delete(keys::upgrade(HOLD_ROW));
+        }
+        Ok(CommandOutcome::Done)
+    }
+
+    #[cfg(debug_assertions)]
+    pub(super) fn rehearse(&mut self, context: &mut ApplyContext, software: &str) -> Reply {
+        context.put(keys::upgrade(REHEARSAL_ROW), &software.to_owned());
+        self.upgrade.rehearsed = Some(software.to_owned());
+        Ok(CommandOutcome::Done)
+    }
+}

@@ -1,0 +1,210 @@
+//! Two optional job settings: the time at which a disabled job is enabled, and the hosts it may
+//! use. The spec stores both as JSON text.
+
+use super::deadlines;
+use crate::state::apply_context::ApplyContext;
+use crate::state::cluster::Cluster;
+use crate::state::cluster_version::ClusterVersion;
+use crate::state::index::{IndexedJob, IndexedNode};
+use crate::state::rows::JobRowChange;
+use lote_types::model::{HostChoice, JobKey, Timestamp};
+use lote_types::spec::JobSpec;
+use serde_json::Value;
+
+const HOSTS_PROPERTY: &str = "hosts";
+const ENABLE_AT_PROPERTY: &str = "enableAt";
+
+/// A job's allowed hosts and automatic start time. Parsed from the spec once, because the
+/// dispatcher needs them for each task.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(in crate::state) struct JobHostsAndStart {
+    hosts: Option<Box<HostChoice>>,
+    /// When to enable the job, if it is disabled at that time.
+    pub enable_at: Option<Timestamp>,
+}
+
+impl JobHostsAndStart {
+    pub fn from_spec(spec: &JobSpec) -> JobHostsAndStart {
+        let enable_at = spec.others.get::<String>(ENABLE_AT_PROPERTY);
+        JobHostsAndStart {
+            hosts: spec.others.get(HOSTS_PROPERTY),
+            enable_at: enable_at.and_then(|enable_at| Timestamp::parse(&enable_at)),
+        }
+    }
+
+    pub fn chooses_hosts(&self) -> bool {
+        self.hosts.is_some()
+    }
+}
+
+impl IndexedJob {
+    /// The hosts that the job may use; `None` if it may use all.
+    pub fn host_choice(&self) -> Option<&HostChoice> {
+        self.hosts_and_start.hosts.as_deref()
+    }
+}
+
+impl Cluster {
+    /// Whether the node is on a host that the job may use.
+    pub(in crate::state) fn may_use_node(&self, job: &IndexedJob, node: &IndexedNode) -> bool {
+        self.matches_host_choice(job, node)
+            && self.has_worker_for(job, node)
+            && self.start_failure(job.record.key, node.record.host).is_none()
+    }
+
+    /// Whether the node's worker supports the features that the job's tasks need.
+    pub(in crate::state) fn has_worker_for(&self, job: &IndexedJob, node: &IndexedNode) -> bool {
+        let protocol = job.record.spec.worker_protocol;
+        let can_mount = || {
+            self.host(node.record.host).is_some_and(|host| host.capacity.mount_obstacle().is_none())
+        };
+        (protocol == 0 || self.host_speaks(node.record.host, protocol))
+            && (job.record.spec.snapshot.is_none() || can_mount())
+    }
+
+    /// Whether the node's host has the names and labels that the job asks for.
+    pub(in crate::state) fn matches_host_choice(
+        &self,
+        job: &IndexedJob,
+        node: &IndexedNode,
+    ) -> bool {
+        let Some(choice) =
+            job.hosts_and_start.hosts.as_ref().filter(|_| self.version() >= ClusterVersion::V10)
+        else {
+            return true;
+        };
+
+        let host = self.hosts.get(&node.record.host).map(|host| &host.record);
+        host.is_some_and(|host| choice.admits(&host.name, &host.capacity))
+    }
+
+    /// Parses a job's host choice and start time again after its spec has changed.
+    pub(super) fn refresh_hosts_and_start(&mut self, context: &mut ApplyContext, key: JobKey) {
+        let Some(job) = self.jobs.get_mut(&key) else { return };
+        let parsed = JobHostsAndStart::from_spec(&job.record.spec);
+        if parsed == job.hosts_and_start {
+            return;
+        }
+
+        for deadline in deadlines(job).into_iter().flatten() {
+            self.deadlines.remove(&deadline);
+        }
+        job.hosts_and_start = parsed;
+        self.deadlines.extend(deadlines(job).into_iter().flatten());
+
+        let account = job.record.account;
+        let pool = job.record.spec.pool.clone();
+        context.dispatch.extend(self.pool_by_id(account, &pool).map(|pool| pool.key));
+    }
+
+    /// Clears the start time of a job that was enabled, so that it stays disabled if it is disabled
+    /// later.
+    pub(super) fn clear_enable_at(&mut self, context: &mut ApplyContext, key: JobKey) {
+        let is_supported = self.version() >= ClusterVersion::V10;
+        let job = self
+            .jobs
+            .get_mut(&key)
+            .filter(|job| is_supported && job.hosts_and_start.enable_at.is_some());
+        let Some(job) = job else { return };
+
+        job.record.spec_mut().others.set(ENABLE_AT_PROPERTY, Value::Null);
+        job.store(context, JobRowChange::Description);
+        self.refresh_hosts_and_start(context, key);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::leader::due_commands;
+    use crate::state::cluster_version::ClusterVersion;
+    use crate::state::command::{Action, Precondition};
+    use crate::state::testing::*;
+    use lote_types::model::*;
+    use lote_types::spec::JobPatch;
+
+    fn job(w: &mut World, others: &str) {
+        let mut spec = job_spec("j", "p");
+        spec.others = ExtraProperties::from(others);
+        w.job_with(spec);
+    }
+
+    fn patch(w: &mut World, others: &str) {
+        let patch = Box::new(JobPatch {
+            others: Some(ExtraProperties::from(others)),
+            ..JobPatch::default()
+        });
+        w.ok(Action::JobPatch { job: job_id("j"), condition: Precondition::default(), patch });
+    }
+
+    #[test]
+    fn tasks_go_to_the_hosts_that_their_job_names() {
+        let mut w = World::new();
+        w.pool("p", 2, 1);
+        let nodes = w.nodes("p");
+        let name = |node: usize| {
+            let host = w.cluster.node(nodes[node]).unwrap().host;
+            w.cluster.host(host).unwrap().name.clone()
+        };
+        let first = name(0);
+        let second = name(1);
+        job(&mut w, &format!(r#"{{"hosts":{{"names":["{second}"]}}}}"#));
+        let task = w.task("j", "a");
+        assert!(w.assign(nodes[0], &[task]).is_empty());
+        patch(&mut w, r#"{"hosts":{"labels":["fast"]}}"#);
+        assert!(
+            w.cluster.explain_task(task).unwrap().to_string().contains("names hosts or labels")
+        );
+        patch(&mut w, &format!(r#"{{"hosts":{{"except":["{first}"]}}}}"#));
+        assert!(w.assign(nodes[0], &[task]).is_empty());
+        assert_eq!(w.assign(nodes[1], &[task]).len(), 1);
+        assert_eq!(w.reload().digest(), w.cluster.digest());
+    }
+
+    #[test]
+    fn before_version_10_a_held_job_waits_for_a_person() {
+        let mut w = World::unsaid();
+        w.ok(Action::VersionRaise { to: ClusterVersion::V9, witnesses: Vec::new() });
+        w.pool("p", 1, 1);
+        let at = w.now.plus_ms(60_000);
+        job(&mut w, &format!(r#"{{"enableAt":"{at}"}}"#));
+        w.disable("j", DisableTasks::Requeue).unwrap();
+        w.obey();
+        w.pass_ms(60_000);
+        assert_eq!(
+            (due_commands::commands(w.now, &w.cluster), due_commands::next_deadline(&w.cluster)),
+            (vec![], None)
+        );
+        w.ok(Action::VersionRaise { to: ClusterVersion::V10, witnesses: Vec::new() });
+        assert!(matches!(
+            &due_commands::commands(w.now, &w.cluster)[..],
+            [(_, Action::JobEnable { .. })]
+        ));
+    }
+
+    #[test]
+    fn a_held_job_starts_at_its_time_and_once() {
+        let mut w = World::new();
+        let at = w.now.plus_ms(60_000);
+        job(&mut w, &format!(r#"{{"enableAt":"{at}"}}"#));
+        let begins = |w: &World| w.cluster.start_conditions(w.job_record("j")).not_before;
+        let due = |w: &World| {
+            due_commands::commands(w.now, &w.cluster)
+                .into_iter()
+                .map(|(_, act)| act)
+                .collect::<Vec<_>>()
+        };
+        assert_eq!((due(&w), begins(&w)), (vec![], None), "it is not held");
+        w.disable("j", DisableTasks::Requeue).unwrap();
+        w.obey();
+        assert_eq!((due(&w), begins(&w)), (vec![], Some(at)));
+        assert_eq!(w.reload().digest(), w.cluster.digest());
+        w.pass_ms(60_000);
+        let commands = due(&w);
+        assert!(matches!(&commands[..], [Action::JobEnable { .. }]), "{commands:?}");
+        commands.into_iter().for_each(|action| drop(w.ok(action)));
+        assert_eq!(w.job_record("j").state, JobState::Active);
+        w.disable("j", DisableTasks::Requeue).unwrap();
+        w.obey();
+        assert_eq!((due(&w), begins(&w)), (vec![], None));
+    }
+}

@@ -1,0 +1,112 @@
+//! Reports why a job's results are not in the submitter's folder, and which versions were saved as
+//! conflict copies.
+
+use super::layout::{NOTED_PREFIX, OUTCOME_KEY, UNSENT_PREFIX, blob_prefix, read_metadata};
+use crate::state::blobs::BlobRecord;
+use crate::state::{Cluster, HostState, JobRecord};
+use lote_types::model::{JobKey, TaskId, Timestamp};
+use lote_types::protocol::delivery::{Delivery, ResultDelay, ResultsReport};
+
+/// A delivery that takes less time than this is not reported.
+const USUAL_DELIVERY_MS: u64 = 10_000;
+/// A job that has run for this long would lose much work with its machine.
+const LONG_RUN_MS: u64 = 10 * 60_000;
+const NOTES_MAX: usize = 2_000;
+
+impl Cluster {
+    /// Reports on a job and its retries, or on one of their tasks; `None` if there is nothing to
+    /// say.
+    pub fn results_report(
+        &self,
+        job: JobKey,
+        task: Option<&TaskId>,
+        now: Timestamp,
+    ) -> Option<ResultsReport> {
+        let mut report =
+            ResultsReport { delay: self.results_delay(job, task, now), ..ResultsReport::default() };
+
+        let mut notes = self.runs(job).flat_map(|run| self.marker_blobs(NOTED_PREFIX, run, task));
+        for delivery in notes
+            .by_ref()
+            .take(NOTES_MAX)
+            .filter_map(|blob| read_metadata::<Delivery>(blob, OUTCOME_KEY))
+        {
+            report.differences.add(&delivery);
+        }
+        report.has_more = notes.next().is_some();
+
+        report.needs_sync = task.is_none() && self.runs(job).any(|run| self.needs_sync(run, now));
+        (report != ResultsReport::default()).then_some(report)
+    }
+
+    /// Why results of a job or its retries are not in the submitter's folder.
+    pub fn results_delay(
+        &self,
+        job: JobKey,
+        task: Option<&TaskId>,
+        now: Timestamp,
+    ) -> Option<ResultDelay> {
+        self.runs(job)
+            .find_map(|run| self.unsent(run, task).or_else(|| self.delivery_delay(run, task, now)))
+    }
+
+    /// Why a worker still has files of this run.
+    pub fn unsent(&self, job: &JobRecord, task: Option<&TaskId>) -> Option<ResultDelay> {
+        let mut delays = self
+            .marker_blobs(UNSENT_PREFIX, job, task)
+            .take(NOTES_MAX)
+            .filter_map(|blob| read_metadata(blob, OUTCOME_KEY));
+        delays.find(|delay| job.counts.running > 0 || matches!(delay, ResultDelay::Unsent { .. }))
+    }
+
+    fn delivery_delay(
+        &self,
+        job: &JobRecord,
+        task: Option<&TaskId>,
+        now: Timestamp,
+    ) -> Option<ResultDelay> {
+        let first = self.waiting_results(job, task).find(|result| !result.is_log())?;
+        let Some(host) = job.spec.snapshot.as_ref()?.courier.and_then(|host| self.host(host))
+        else {
+            return Some(ResultDelay::NoCourier);
+        };
+
+        if host.state != HostState::Joined {
+            return Some(ResultDelay::CourierAway { host: host.name.clone() });
+        }
+        if self.courier(job).is_none() {
+            return Some(ResultDelay::Held);
+        }
+        if !self.can_deliver(job, &first) {
+            return Some(ResultDelay::NoCourier);
+        }
+        if let Some((reason, _)) = self.delivery_failure(job) {
+            return Some(ResultDelay::Failed { reason });
+        }
+        (now.since_ms(first.changed) > USUAL_DELIVERY_MS).then_some(ResultDelay::Underway)
+    }
+
+    fn needs_sync(&self, job: &JobRecord, now: Timestamp) -> bool {
+        if job.spec.snapshot.as_ref().is_none_or(|snapshot| !snapshot.sync.is_empty()) {
+            return false;
+        }
+
+        let held_tasks = self.jobs.get(&job.key).into_iter().flat_map(|job| job.held.iter());
+        held_tasks
+            .take(NOTES_MAX)
+            .filter_map(|task| self.task(task)?.started)
+            .any(|started| now.since_ms(started) > LONG_RUN_MS)
+    }
+
+    fn marker_blobs(
+        &self,
+        kind: &str,
+        job: &JobRecord,
+        task: Option<&TaskId>,
+    ) -> impl Iterator<Item = &BlobRecord> + use<'_> {
+        let blobs = self
+            .results_container(job)
+            .map(|container| container.blobs_from(blob_prefix(kind, job.key, task), ""));
+        blobs.into_iter().flatten().map(|(_, blob)| blob)
+    }
+}

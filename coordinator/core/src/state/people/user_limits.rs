@@ -1,0 +1,178 @@
+//! Per-user limits: how much one user may hold at a time.
+//!
+//! A named limit that jobs request can have a per-user maximum besides its total. The limits
+//! `cores`, `memory` and `gpus` apply without a request: they cap the machine resources that a
+//! user's tasks hold.
+
+use super::quotas::Quota;
+use super::{HeldAmounts, HeldResources};
+use crate::state::apply_context::ApplyContext;
+use crate::state::cluster::Cluster;
+use crate::state::cluster_version::ClusterVersion;
+use crate::state::index::{IndexedJob, IndexedNode};
+use crate::state::keys;
+use crate::state::pools::resources::check_limit_name;
+use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
+
+pub use lote_types::model::task_resources::MEMORY_LIMIT as MEMORY;
+
+/// The name of the built-in limit on cores.
+pub const CORES: &str = "cores";
+/// The name of the built-in limit on GPUs.
+pub const GPUS: &str = "gpus";
+/// Maximum number of per-user limits.
+const USER_LIMITS_MAX: usize = 1_000;
+
+/// A per-user limit: each user may hold at most `each` units of `name`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UserLimit {
+    pub name: String,
+    pub each: u32,
+    /// The units that the user holds, rounded up.
+    pub has: u64,
+    /// The units that the task needs, rounded up.
+    pub needs: u64,
+    /// Whether the units are MiB of memory.
+    pub is_memory: bool,
+}
+
+impl Cluster {
+    /// Sets the per-user maximum of a limit; `None` removes it.
+    pub(in crate::state) fn set_user_limit(
+        &mut self,
+        context: &mut ApplyContext,
+        name: &str,
+        per_user: Option<u32>,
+    ) -> Reply {
+        let refuse =
+            |reason: String| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(reason));
+        check_limit_name(name)?;
+
+        let is_known = [CORES, GPUS].contains(&name)
+            || (name == MEMORY && self.version() >= ClusterVersion::V11)
+            || self.quota_named(name).is_some()
+            || self.limits().any(|(limit_name, ..)| limit_name == name);
+
+        match per_user {
+            Some(_) if !is_known => {
+                return refuse(format!(
+                    "There is no limit `{name}`; `lote limit set {name} N` makes it. These are \
+                     built in: {CORES}, {MEMORY}, {GPUS}, {}.",
+                    Quota::ALL.map(Quota::name).join(", ")
+                ));
+            }
+            Some(per_user)
+                if let Some(maximum) = self
+                    .quota_named(name)
+                    .and_then(Quota::by_default)
+                    .filter(|maximum| per_user > *maximum) =>
+            {
+                return refuse(format!(
+                    "`{name}` can be at most {maximum} for each person, not {per_user}."
+                ));
+            }
+            Some(_)
+                if self.user_limits.len() >= USER_LIMITS_MAX
+                    && !self.user_limits.contains_key(name) =>
+            {
+                return refuse(format!(
+                    "There are {USER_LIMITS_MAX} limits for each person already."
+                ));
+            }
+            Some(per_user) => {
+                self.user_limits.insert(name.to_owned(), per_user);
+                context.put(keys::user_limit(name), &per_user);
+            }
+            None if self.user_limits.remove(name).is_some() => {
+                context.delete(keys::user_limit(name))
+            }
+            None => {}
+        }
+
+        // Wake all pools: tasks that the old limit blocked may be able to start now.
+        let pools = self.pools.keys().copied();
+        context.dispatch.extend(pools);
+        Ok(CommandOutcome::Done)
+    }
+
+    /// All per-user limits, as name and maximum.
+    pub fn shares(&self) -> impl Iterator<Item = (&str, u32)> {
+        self.user_limits.iter().map(|(name, per_user)| (name.as_str(), *per_user))
+    }
+
+    /// Returns the first per-user limit that a user who holds `held` would exceed with one more
+    /// task of `job`, which needs `amounts`.
+    pub(in crate::state) fn find_exceeded_user_limit(
+        &self,
+        job: &IndexedJob,
+        amounts: HeldAmounts,
+        held: &HeldResources,
+    ) -> Option<UserLimit> {
+        self.user_limits.iter().find_map(|(name, per_user)| {
+            let named_units = u64::from(job.limits().contains(name));
+            let has = u64::from(held.limits.get(name).copied().unwrap_or(0));
+            let is_memory = self.is_memory_limit(name);
+
+            // All amounts are in thousandths of a unit.
+            let built_in_thousandths =
+                |amounts: &HeldAmounts| self.limit_thousandths(name, amounts.without_borrowed());
+            let needs = built_in_thousandths(&amounts).saturating_add(named_units * 1_000);
+            let has = built_in_thousandths(&held.work).saturating_add(has * 1_000);
+            let is_exceeded = needs > 0 && has.saturating_add(needs) > u64::from(*per_user) * 1_000;
+
+            let has = has.div_ceil(1_000);
+            let needs = needs.div_ceil(1_000);
+            is_exceeded.then(|| UserLimit {
+                name: name.clone(),
+                each: *per_user,
+                has,
+                needs,
+                is_memory,
+            })
+        })
+    }
+
+    /// How much of the built-in limit `name` is in `amounts`, in thousandths of a unit; 0 for all
+    /// other limits.
+    pub(super) fn limit_thousandths(&self, name: &str, amounts: HeldAmounts) -> u64 {
+        match name {
+            CORES => amounts.amount.millicores,
+            GPUS => amounts.amount.gpus.saturating_mul(1_000),
+            _ if self.is_memory_limit(name) => amounts.memory_mib.saturating_mul(1_000),
+            _ => 0,
+        }
+    }
+
+    /// Whether the per-user limit `name` is the built-in memory limit.
+    pub fn is_memory_limit(&self, name: &str) -> bool {
+        name == MEMORY && self.limits().all(|(limit_name, ..)| limit_name != MEMORY)
+    }
+
+    /// Like `find_exceeded_user_limit`, for the job's owner with their current resources, and a
+    /// task that takes `slots` slots on each of `nodes` nodes.
+    pub(in crate::state) fn owner_exceeds_on_node(
+        &self,
+        job: &IndexedJob,
+        node: &IndexedNode,
+        slots: u16,
+        nodes: u16,
+    ) -> Option<UserLimit> {
+        if self.user_limits.is_empty() {
+            return None;
+        }
+        self.owner_exceeds(job, self.amounts_on_node(job, node, slots).times(nodes.into()))
+    }
+
+    /// Returns the first limit that the job's owner would exceed with one more task that needs
+    /// `amounts`.
+    pub(in crate::state) fn owner_exceeds(
+        &self,
+        job: &IndexedJob,
+        amounts: HeldAmounts,
+    ) -> Option<UserLimit> {
+        let people = &self.accounts.get(&job.record.account)?.recent_usage;
+        let empty = HeldResources::default();
+        let held = people.get(&job.owner).map_or(&empty, |recent| &recent.held);
+        self.find_exceeded_user_limit(job, amounts, held)
+    }
+}

@@ -1,0 +1,104 @@
+//! Preemption of low-priority nodes in favour of dedicated ones, and their return
+//! (`pools-and-nodes.md` §10).
+//!
+//! The allocator chooses the nodes. A chosen node ends its tasks, which return to the queue without
+//! counting as a requeue or retry, and its host wipes it. A node of the same name then replaces it
+//! in the state *preempted*: it counts for its pool but has no host until the allocator finds one.
+//! Deallocated nodes that are started again return in the same way.
+
+use super::node_changes::NodeTransition;
+use super::nodes::wants_revoke;
+use crate::state::apply_context::ApplyContext;
+use crate::state::cluster::{Cluster, StateEvent};
+use crate::state::cursors::AttemptEndCause;
+use crate::state::index::IndexedNode;
+use crate::state::records::HostState;
+use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
+use lote_types::model::{DeallocationOption, HostKey, NodeKey, PoolState};
+
+fn waits_for_host(node: &IndexedNode) -> bool {
+    matches!(node.transition, Some(NodeTransition::Preempted | NodeTransition::Allocating))
+}
+
+impl Cluster {
+    /// Whether the node currently has no host, regardless of the host named in its record.
+    pub fn has_no_host(&self, key: NodeKey) -> bool {
+        self.nodes.get(key).is_some_and(IndexedNode::has_no_host)
+    }
+
+    /// Whether the node should get a host as soon as one has free capacity.
+    pub fn waits_for_host(&self, key: NodeKey) -> bool {
+        self.nodes.get(key).is_some_and(waits_for_host)
+    }
+
+    /// Whether the node is about to release its capacity on its host.
+    pub fn frees_its_host(&self, key: NodeKey) -> bool {
+        let may_release_host = |node: &IndexedNode| {
+            matches!(
+                node.transition,
+                None | Some(NodeTransition::Preempting | NodeTransition::Deallocating)
+            )
+        };
+        self.nodes
+            .get(key)
+            .is_some_and(|node| may_release_host(node) && wants_revoke(&node.record, node.load))
+    }
+
+    /// Starts to preempt a node. Returns `Fenced` (outdated) if the node is dedicated, leaving, or
+    /// already in a transition.
+    pub(in crate::state) fn preempt_node(
+        &mut self,
+        context: &mut ApplyContext,
+        key: NodeKey,
+    ) -> Reply {
+        let fenced = || Refusal::new(RefusalCode::Fenced);
+        let node = self.nodes.get_mut(key).ok_or_else(fenced)?;
+        if node.record.dedicated || node.record.leaving.is_some() || node.transition.is_some() {
+            return Err(fenced());
+        }
+
+        node.record.leaving = Some(DeallocationOption::Requeue);
+        self.set_transition(context, key, NodeTransition::Preempting);
+        // Treat the tasks as on an unusable node: no user asked for this, so it does not count as a
+        // requeue.
+        self.end_node_attempts(context, key, AttemptEndCause::Unusable);
+        Ok(CommandOutcome::Done)
+    }
+
+    /// Places a waiting node on a host. Returns `Fenced` (outdated) if the node no longer waits,
+    /// its pool is being deleted, or the host is not joined or is draining.
+    pub(in crate::state) fn return_node(
+        &mut self,
+        context: &mut ApplyContext,
+        key: NodeKey,
+        host_key: HostKey,
+    ) -> Reply {
+        let fenced = || Refusal::new(RefusalCode::Fenced);
+        let is_draining = self.is_draining(host_key);
+        let node =
+            self.nodes.get_mut(key).filter(|node| waits_for_host(node)).ok_or_else(fenced)?;
+        let pool = self.pools.get(&node.record.pool);
+        let is_joined =
+            self.hosts.get(&host_key).is_some_and(|host| host.record.state == HostState::Joined);
+        let is_active = pool.is_some_and(|pool| pool.record.state == PoolState::Active);
+        if !is_joined || !is_active || is_draining {
+            return Err(fenced());
+        }
+
+        node.record.host = host_key;
+        let was_deallocated = node.transition == Some(NodeTransition::Allocating);
+        if let Some(host) = self.hosts.get_mut(&host_key) {
+            host.nodes.insert(key);
+        }
+
+        context.node_rows.insert(key);
+        context.nodes.insert(key);
+        if was_deallocated {
+            self.set_transition(context, key, NodeTransition::Starting)
+        } else {
+            self.clear_transition(context, key)
+        }
+        context.event(StateEvent::NodeGranted(key));
+        Ok(CommandOutcome::Done)
+    }
+}

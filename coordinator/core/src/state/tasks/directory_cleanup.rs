@@ -1,0 +1,98 @@
+//! Cleanup of directories on nodes. The directories of a job's preparations stay for their
+//! retention time, counted from the end of the job, because tasks and the release may use their
+//! files (`task-execution.md` §11, §16).
+//!
+//! Hosts are notified when the retention expires and when a task is deleted. A host may miss the
+//! message, or may have run only an earlier attempt, so each host periodically reports the
+//! directories that it keeps ([`Cluster::leftovers`]).
+
+use crate::state::apply_context::{ApplyContext, RECORDS_MAX};
+use crate::state::attempts::prepare_release::chore_directory;
+use crate::state::cluster::{Cluster, StateEvent};
+use crate::state::index::Deadline;
+use crate::state::records::{ChoreKind, JobRecord};
+use crate::state::reply::{CommandOutcome, RefusalCode, Reply};
+use crate::state::rows::JobRowChange;
+use lote_types::model::{HostKey, JobId, JobKey, JobState, NodeKey, TaskKey, Timestamp};
+
+/// Sorts after every node key. In `preparations_removed` it means that the directories are removed
+/// on all nodes.
+const ALL_NODES: NodeKey = NodeKey(u32::MAX);
+
+/// The deadline for removing the directories of a job's preparations, unless they are already
+/// removed.
+pub(in crate::state) fn preparation_removal_deadline(
+    record: &JobRecord,
+) -> Option<(Timestamp, Deadline)> {
+    let ended = record.ended.filter(|_| record.state == JobState::Completed)?;
+    let retention_ms = record.spec.preparation.as_ref()?.constraints.retention.as_limit_ms()?;
+    let is_removed = record.preparations_removed == Some(ALL_NODES);
+    (!is_removed).then(|| (ended.plus_ms(retention_ms), Deadline::Preparations(record.key)))
+}
+
+impl Cluster {
+    /// Returns the tasks in `kept` (as a host reported them for a node) whose directories may be
+    /// removed.
+    pub fn leftovers(&self, host: HostKey, node: NodeKey, kept: &[TaskKey]) -> Vec<TaskKey> {
+        let is_on_host = self.nodes.get(node).is_some_and(|node| node.record.host == host);
+        let kept = kept.iter().copied().filter(|_| is_on_host);
+        kept.filter(|task| {
+            self.tasks.get(*task).is_none() && !self.keeps_chore_directory(node, *task)
+        })
+        .collect()
+    }
+
+    /// Whether the job named `job` is completed (including its release tasks) or deleted. False if
+    /// `node` is not on `host`.
+    pub fn has_job_ended(&self, host: HostKey, node: NodeKey, job: &str) -> bool {
+        self.node(node).is_some_and(|node| node.host == host)
+            && self.job_on_node(node, job).is_none_or(|job| job.state == JobState::Completed)
+    }
+
+    /// Looks up a job by the id that `node` uses for it.
+    pub fn job_on_node(&self, node: NodeKey, id: &str) -> Option<&JobRecord> {
+        self.job_by_id(self.node(node)?.account, &JobId::new(id).ok()?)
+    }
+
+    /// Whether the directory of a job preparation or release task must still be kept.
+    fn keeps_chore_directory(&self, node: NodeKey, key: TaskKey) -> bool {
+        let Some(chore) = self.chores.get(&key) else { return false };
+        let removed = self.job(chore.job).and_then(|job| job.preparations_removed);
+        chore.kind == ChoreKind::Release || removed < Some(node)
+    }
+
+    /// Tells nodes to remove the directories of a job's preparation tasks. Returns `Fenced`
+    /// (outdated) if the retention has not expired.
+    pub(in crate::state) fn remove_preparations(
+        &mut self,
+        context: &mut ApplyContext,
+        key: JobKey,
+    ) -> Reply {
+        let job = self.jobs.get(&key).ok_or(RefusalCode::Fenced)?;
+        let due = preparation_removal_deadline(&job.record).filter(|(at, _)| *at <= context.now);
+        let due = due.ok_or(RefusalCode::Fenced)?;
+
+        let from = job.record.preparations_removed.map_or(NodeKey(0), NodeKey::next);
+        let kind = ChoreKind::Preparation;
+        let chores = job.chores.range((kind, from)..=(kind, ALL_NODES)).take(RECORDS_MAX);
+        let chores: Vec<_> = chores.map(|((_, node), chore)| (*node, *chore)).collect();
+        for (node, chore) in &chores {
+            let directory = self.chores.get(chore).and_then(|chore| chore_directory(job, chore));
+            if let Some(directory) = directory.filter(|_| self.nodes.contains_key(node)) {
+                context.event(StateEvent::Clean { node: *node, directory });
+            }
+        }
+
+        let last_node = chores
+            .last()
+            .filter(|_| chores.len() == RECORDS_MAX)
+            .map_or(ALL_NODES, |(node, _)| *node);
+        let Some(job) = self.jobs.get_mut(&key) else { return Ok(CommandOutcome::Done) };
+        job.record.preparations_removed = Some(last_node);
+        job.store(context, JobRowChange::PreparationsRemoved);
+        if last_node == ALL_NODES {
+            self.deadlines.remove(&due);
+        }
+        Ok(CommandOutcome::Done)
+    }
+}

@@ -1,0 +1,78 @@
+//! Samples pools and evaluates their autoscale formulas when [`AutoscalePoller`] says that they are
+//! due, and proposes the results.
+
+use crate::clock;
+use crate::engine::{Engine, Unavailable};
+use lote_core::leader::scaling::{AutoscalePoller, POLL_INTERVAL_MS, sample_commands};
+use lote_core::state::autoscale::TaskSums;
+use lote_core::state::keys::CLUSTER;
+use lote_types::model::PoolKey;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// Samples and autoscales the pools until `stop` changes.
+pub async fn run(engine: Engine, mut stop: watch::Receiver<bool>) {
+    let mut scaling = AutoscalePoller::default();
+    loop {
+        tokio::select! {
+            _ = stop.changed() => return,
+            () = tokio::time::sleep(Duration::from_millis(POLL_INTERVAL_MS)) => {}
+        }
+
+        if let Err(error) = run_round(&engine, &mut scaling).await {
+            tracing::debug!(
+                %error,
+                "could not record task counts or autoscale results of pools; the next round continues"
+            );
+        }
+    }
+}
+
+async fn run_round(engine: &Engine, scaling: &mut AutoscalePoller) -> Result<(), Unavailable> {
+    let mut due = engine.read(|cluster| scaling.poll(clock::wall(), cluster));
+    if due.count_all {
+        // If the sample is not recorded, the history has a gap, which formulas can detect.
+        sample_pools(engine, None).await?;
+    }
+
+    if !due.uncounted.is_empty() {
+        for pool in due.uncounted {
+            sample_pools(engine, Some(pool)).await?;
+        }
+        due = engine.read(|cluster| scaling.poll(clock::wall(), cluster));
+    }
+
+    for evaluation in due.formulas {
+        let pool = evaluation.pool;
+        // Evaluation can be slow and must not block other async tasks.
+        let result = tokio::task::spawn_blocking(move || evaluation.run()).await;
+        let Ok(Some(action)) = result else {
+            tracing::error!(%pool, "the pool's formula cannot be evaluated; its targets stay as they are");
+            continue;
+        };
+
+        if let Err(refusal) = engine.propose(CLUSTER, action).await? {
+            tracing::debug!(%refusal, %pool, "the cluster rejected the result of a pool's autoscale formula");
+        }
+    }
+    Ok(())
+}
+
+/// Counts tasks in batches, yielding between batches, then proposes a sample of all pools, or of
+/// the pool `only`.
+async fn sample_pools(engine: &Engine, only: Option<PoolKey>) -> Result<(), Unavailable> {
+    let mut sums = TaskSums::default();
+    let mut cursor = None;
+    loop {
+        cursor = engine.read(|cluster| cluster.count_tasks(cursor, &mut sums));
+        if cursor.is_none() {
+            break;
+        }
+        tokio::task::yield_now().await;
+    }
+
+    for action in engine.read(|cluster| sample_commands(cluster, &sums, only)) {
+        let _ = engine.propose(CLUSTER, action).await?;
+    }
+    Ok(())
+}

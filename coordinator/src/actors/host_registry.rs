@@ -1,0 +1,395 @@
+//! The actor around [`Hosts`]: routes its effects to host sessions and pool groups, and submits its
+//! proposals.
+//!
+//! This actor holds only data that can be rebuilt. Each pool's actor registers here when it starts,
+//! and then receives the number of task slots that each of the pool's nodes wants filled. Messages
+//! for hosts go straight to the sessions, so they do not depend on a pool's actor.
+
+use super::cluster_supervisor::StateEvents;
+use super::host_session::SessionHandle;
+use super::message_builder::MessageBuilder;
+use super::pool_actor::NodeSlotsWanted;
+use crate::clock;
+use crate::engine::Engine;
+use actix::{
+    Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, Recipient, WrapFuture,
+};
+use lote_core::leader::{
+    HostSessionStatus, Hosts, HostsEffect, HostsProposal, LeaderTime, TICK_MS, WelcomedHost,
+};
+use lote_core::state::{Cluster, HostState, StateEvent, keys};
+use lote_types::model::{AttemptRef, BootId, HostKey, NodeKey, PoolKey};
+use lote_types::protocol::host::LeaderMessage;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+const TICK: Duration = Duration::from_millis(TICK_MS);
+
+/// Reports that the leader has accepted a host on this session with the `Welcome` message.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct SessionUp {
+    pub handle: SessionHandle,
+    pub welcomed: WelcomedHost,
+}
+
+/// Asks a node's host to give these attempts back, unless it has already started them.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct Recall {
+    pub node: NodeKey,
+    pub attempts: Vec<AttemptRef>,
+}
+
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct SessionDown {
+    pub host: HostKey,
+    pub session: u64,
+}
+
+/// The total number of task slots that a node wants filled.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct SlotsRequested {
+    pub host: HostKey,
+    pub node: NodeKey,
+    pub slots: u32,
+}
+
+/// A host asks to renew its lease. A quorum confirmed the leadership after `confirmed_ms`. Returns
+/// the granted lease length in milliseconds, or `None` if no lease is granted.
+#[derive(Debug, Message)]
+#[rtype(result = "Option<u64>")]
+pub struct RenewLease {
+    pub host: HostKey,
+    pub session: u64,
+    pub confirmed_ms: u64,
+}
+
+/// Registers a pool's newly built group, which then receives the number of task slots that each of
+/// its nodes wants filled.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct AttachGroup {
+    pub pool: PoolKey,
+    pub generation: u64,
+    pub group: Recipient<NodeSlotsWanted>,
+}
+
+/// Asks the registry to rerun the allocation of nodes to hosts.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct Reallocate;
+
+/// Asks for the session and lease status of every watched host.
+#[derive(Debug, Message)]
+#[rtype(result = "Vec<HostSessionStatus>")]
+pub struct GetHostSessionStatus;
+
+/// Reports that a known host sent `Hello`. If the host already has an open session with a different
+/// boot id, returns that session: a second machine may be using the same identity.
+#[derive(Debug, Message)]
+#[rtype(result = "Option<SessionHandle>")]
+pub struct HostHello {
+    pub host: HostKey,
+    pub session: u64,
+    pub boot: BootId,
+}
+
+/// Asks whether `session` is the newest on which the host sent `Hello` ([`Hosts::is_newest`]).
+#[derive(Debug, Message)]
+#[rtype(result = "bool")]
+pub struct IsNewest {
+    pub host: HostKey,
+    pub session: u64,
+}
+
+#[derive(Debug)]
+struct AttachedPool {
+    generation: u64,
+    address: Recipient<NodeSlotsWanted>,
+}
+
+#[derive(Debug)]
+pub struct HostRegistry {
+    engine: Engine,
+    builder: MessageBuilder,
+    core: Hosts,
+    /// All accepted sessions that are still open, by session number.
+    sessions: BTreeMap<u64, SessionHandle>,
+    groups: BTreeMap<PoolKey, AttachedPool>,
+}
+
+impl HostRegistry {
+    pub fn new(engine: Engine, builder: MessageBuilder, lease_ms: u64) -> HostRegistry {
+        let core = engine.read(|cluster| Hosts::new(clock::now(), lease_ms, cluster));
+        HostRegistry { engine, builder, core, sessions: BTreeMap::new(), groups: BTreeMap::new() }
+    }
+
+    /// Runs `decide` on [`Hosts`] and the current cluster state, and carries out the resulting
+    /// effects.
+    fn decide<D: IntoIterator<Item = HostsEffect>>(
+        &mut self,
+        ctx: &mut Context<Self>,
+        decide: impl FnOnce(&mut Hosts, LeaderTime, &Cluster) -> D,
+    ) {
+        let core = &mut self.core;
+        let effects = self.engine.read(|cluster| decide(core, clock::now(), cluster));
+        for effect in effects {
+            self.apply_effect(effect, ctx);
+        }
+    }
+
+    fn apply_effect(&mut self, effect: HostsEffect, ctx: &mut Context<Self>) {
+        match effect {
+            HostsEffect::Say { session, message } => self.send_to_host(session, message),
+            HostsEffect::Launch { session, node, attempts } => {
+                self.launch(session, node, attempts, ctx)
+            }
+            HostsEffect::Grant { session, node } => {
+                if let Some(grant) = self.builder.grant(&self.engine, node) {
+                    self.send_to_host(session, LeaderMessage::Grant(grant.into()));
+                }
+            }
+            HostsEffect::Reboot { session, node, asked } => {
+                if let Some(grant) = self.builder.grant(&self.engine, node) {
+                    self.send_to_host(
+                        session,
+                        LeaderMessage::Reboot { grant: grant.into(), asked },
+                    );
+                }
+            }
+            HostsEffect::End { session } => {
+                if let Some(session) = self.sessions.get(&session) {
+                    session.end();
+                }
+            }
+            HostsEffect::Level { pool, node, slots } => {
+                if let Some(group) = self.groups.get(&pool) {
+                    group.address.do_send(NodeSlotsWanted { node, slots });
+                }
+            }
+            HostsEffect::Propose(proposal) => self.propose(proposal, ctx),
+        }
+    }
+
+    fn send_to_host(&self, session: u64, message: LeaderMessage) {
+        if let Some(session) = self.sessions.get(&session) {
+            session.send(message);
+        }
+    }
+
+    fn launch(
+        &self,
+        session: u64,
+        node: NodeKey,
+        attempts: Vec<AttemptRef>,
+        ctx: &mut Context<Self>,
+    ) {
+        let Some(session) = self.sessions.get(&session).cloned() else { return };
+        let builder = self.builder.clone();
+        let engine = self.engine.clone();
+        let work = async move {
+            for message in builder.build(&engine, node, attempts).await {
+                session.send(message);
+            }
+        };
+        ctx.spawn(work.into_actor(self));
+    }
+
+    fn propose(&self, proposal: HostsProposal, ctx: &mut Context<Self>) {
+        // Every new leader sees expired leases for hosts that were lost or removed long ago.
+        let live_host_name = |host| {
+            self.engine.read(|cluster| {
+                cluster
+                    .host(host)
+                    .filter(|host| host.state != HostState::Lost)
+                    .map(|host| host.name.clone())
+            })
+        };
+
+        match proposal {
+            HostsProposal::HostLost { host, is_again: false }
+                if let Some(worker) = live_host_name(host) =>
+            {
+                tracing::warn!(worker, "a worker is lost; its tasks start again elsewhere");
+            }
+            HostsProposal::LeaseExpired { host, is_again: false }
+                if let Some(worker) = live_host_name(host) =>
+            {
+                tracing::warn!(
+                    worker,
+                    "a worker's lease expired; waiting for the tasks that keep running there"
+                );
+            }
+            _ => {}
+        }
+
+        let engine = self.engine.clone();
+        let work = async move {
+            let mut is_recorded = true;
+            for action in proposal.actions() {
+                match engine.propose(keys::CLUSTER, action).await {
+                    Ok(Ok(_)) => {}
+                    Ok(Err(refusal)) => {
+                        tracing::debug!(%refusal, "host command rejected as outdated")
+                    }
+                    Err(error) => {
+                        is_recorded = false;
+                        // Retries of `HostLost` may continue for hours, so log only its first
+                        // failure.
+                        if !matches!(
+                            proposal,
+                            HostsProposal::HostLost { is_again: true, .. }
+                                | HostsProposal::LeaseExpired { is_again: true, .. }
+                        ) {
+                            let what = match &proposal {
+                                HostsProposal::HostLost { .. } => "that a host is lost",
+                                HostsProposal::LeaseExpired { .. }
+                                | HostsProposal::HostUnknown { .. } => {
+                                    "that a host is not connected"
+                                }
+                                HostsProposal::LeaseSettled { .. } => {
+                                    "that all hosts have the new lease"
+                                }
+                                HostsProposal::RebootDue { .. } => "that a machine can reboot",
+                                HostsProposal::Allocate(_) => {
+                                    "which hosts carry the nodes of pools"
+                                }
+                            };
+                            tracing::warn!(what, %error, "could not record a change of hosts; trying again");
+                        }
+                        tokio::time::sleep(TICK).await;
+                    }
+                }
+            }
+            (proposal, is_recorded)
+        };
+
+        ctx.spawn(work.into_actor(self).map(|(proposal, is_recorded), this, ctx| {
+            this.decide(ctx, |core, now, cluster| {
+                core.on_answer(now, cluster, &proposal, is_recorded)
+            });
+        }));
+    }
+}
+
+impl Actor for HostRegistry {
+    type Context = Context<Self>;
+
+    fn started(&mut self, ctx: &mut Context<Self>) {
+        ctx.set_mailbox_capacity(4096);
+        ctx.run_interval(TICK, |this, ctx| this.decide(ctx, Hosts::on_tick));
+        self.decide(ctx, Hosts::allocate);
+    }
+}
+
+impl Handler<SessionUp> for HostRegistry {
+    type Result = ();
+    fn handle(&mut self, SessionUp { handle, welcomed }: SessionUp, ctx: &mut Context<Self>) {
+        self.sessions.insert(handle.session, handle);
+        self.decide(ctx, |core, now, cluster| core.on_welcomed(now, cluster, welcomed));
+    }
+}
+
+impl Handler<Recall> for HostRegistry {
+    type Result = ();
+    fn handle(&mut self, Recall { node, attempts }: Recall, ctx: &mut Context<Self>) {
+        let message = LeaderMessage::Recall { node, attempts };
+        self.decide(ctx, |core, _, cluster| core.send_to_node(cluster, node, message));
+    }
+}
+
+impl Handler<SessionDown> for HostRegistry {
+    type Result = ();
+    fn handle(&mut self, SessionDown { host, session }: SessionDown, ctx: &mut Context<Self>) {
+        self.decide(ctx, |core, _, cluster| core.on_session_over(cluster, host, session));
+        self.sessions.remove(&session);
+    }
+}
+
+impl Handler<HostHello> for HostRegistry {
+    type Result = Option<SessionHandle>;
+    fn handle(&mut self, hello: HostHello, _: &mut Context<Self>) -> Option<SessionHandle> {
+        let HostHello { host, session, boot } = hello;
+        let other = self.core.on_hello(clock::now(), host, session, boot)?;
+        self.sessions.get(&other).cloned()
+    }
+}
+
+impl Handler<IsNewest> for HostRegistry {
+    type Result = bool;
+    fn handle(&mut self, IsNewest { host, session }: IsNewest, _: &mut Context<Self>) -> bool {
+        self.core.is_newest(host, session)
+    }
+}
+
+impl Handler<GetHostSessionStatus> for HostRegistry {
+    type Result = actix::MessageResult<GetHostSessionStatus>;
+    fn handle(&mut self, _: GetHostSessionStatus, _: &mut Context<Self>) -> Self::Result {
+        actix::MessageResult(self.core.session_statuses(clock::now()))
+    }
+}
+
+impl Handler<SlotsRequested> for HostRegistry {
+    type Result = ();
+    fn handle(
+        &mut self,
+        SlotsRequested { host, node, slots }: SlotsRequested,
+        ctx: &mut Context<Self>,
+    ) {
+        self.decide(ctx, |core, _, cluster| core.on_slot_request(cluster, host, node, slots));
+    }
+}
+
+impl Handler<RenewLease> for HostRegistry {
+    type Result = Option<u64>;
+    fn handle(&mut self, renew: RenewLease, _: &mut Context<Self>) -> Option<u64> {
+        self.core.on_ping(clock::now(), renew.host, renew.session, renew.confirmed_ms)
+    }
+}
+
+impl Handler<AttachGroup> for HostRegistry {
+    type Result = ();
+    fn handle(&mut self, attach: AttachGroup, ctx: &mut Context<Self>) {
+        let AttachGroup { pool, generation, group } = attach;
+        if self.groups.get(&pool).is_none_or(|attached| attached.generation < generation) {
+            self.groups.insert(pool, AttachedPool { generation, address: group });
+            self.decide(ctx, |core, _, cluster| core.slot_requests_of(cluster, pool));
+        }
+    }
+}
+
+impl Handler<Reallocate> for HostRegistry {
+    type Result = ();
+    fn handle(&mut self, _: Reallocate, ctx: &mut Context<Self>) {
+        self.decide(ctx, Hosts::allocate);
+    }
+}
+
+impl Handler<StateEvents> for HostRegistry {
+    type Result = ();
+    fn handle(&mut self, message: StateEvents, ctx: &mut Context<Self>) {
+        let Some(events) = message.0 else { return self.decide(ctx, Hosts::on_events_missed) };
+        self.decide(ctx, |core, now, cluster| core.on_events(now, cluster, &events));
+        for event in events.iter() {
+            match event {
+                StateEvent::PoolRemoved(pool) => _ = self.groups.remove(pool),
+                StateEvent::HostFailed(host) => self.log_fault(*host),
+                _ => {}
+            }
+        }
+    }
+}
+
+impl HostRegistry {
+    fn log_fault(&self, host: HostKey) {
+        let fault = self.engine.read(|cluster| {
+            Some((cluster.host(host)?.name.clone(), cluster.planned_drain(host)?.reason.clone()))
+        });
+        if let Some((worker, reason)) = fault {
+            tracing::warn!(worker, reason, "a worker is drained after a failure");
+        }
+    }
+}

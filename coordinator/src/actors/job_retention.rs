@@ -1,0 +1,183 @@
+//! Deletes ended jobs that are past their account's retention period, together with the files that
+//! were uploaded for them.
+
+use crate::clock;
+use crate::engine::{Engine, Unavailable};
+use lote_core::state::blobs::BlobAction;
+use lote_core::state::{Action, Cluster, JobRecord};
+use lote_types::model::file::FILES_PREFIX;
+use lote_types::model::{AccountId, FILES_METADATA, JobId, JobState, MetadataItem};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// Interval at which the retention settings are polled, and so how soon a new setting takes effect.
+const SETTINGS_POLL_INTERVAL: Duration = Duration::from_secs(2);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(10 * 60);
+/// Maximum number of an account's jobs deleted in one sweep.
+const JOBS_PER_SWEEP_MAX: usize = 1_000;
+
+/// Periodically deletes expired jobs, until `stop` changes.
+pub async fn run(engine: Engine, mut stop: watch::Receiver<bool>) {
+    let mut previous_settings = BTreeMap::new();
+    let mut next_sweep = Duration::ZERO;
+    loop {
+        tokio::select! {
+            _ = stop.changed() => return,
+            () = tokio::time::sleep(SETTINGS_POLL_INTERVAL) => {}
+        }
+
+        let settings: BTreeMap<AccountId, u64> =
+            engine.read(|cluster| cluster.retentions().collect());
+        if settings.is_empty() || (settings == previous_settings && clock::monotonic() < next_sweep)
+        {
+            continue;
+        }
+
+        let mut is_done = true;
+        for (account, keep_ms) in &settings {
+            match sweep(&engine, *account, *keep_ms).await {
+                Ok(is_complete) => is_done &= is_complete,
+                Err(error) => {
+                    tracing::debug!(%error, "could not delete expired jobs; will retry later")
+                }
+            }
+        }
+
+        next_sweep =
+            clock::monotonic() + if is_done { SWEEP_INTERVAL } else { SETTINGS_POLL_INTERVAL };
+        previous_settings = settings;
+    }
+}
+
+fn job_files_container(job: &JobRecord) -> Option<&str> {
+    files_container(&job.spec.metadata)
+}
+
+/// Whether the container holds files that the job's owner uploaded. The check is needed because a
+/// job's metadata can name any container.
+fn is_uploaded_by_owner(cluster: &Cluster, job: &JobRecord, name: &str) -> bool {
+    let container = cluster.blobs().container(job.account, name);
+    name.starts_with(FILES_PREFIX)
+        && container.is_ok_and(|found| found.owner() == cluster.exact_owner(job.key))
+}
+
+/// The container with the files that were sent with a job.
+pub(crate) fn files_container(metadata: &[MetadataItem]) -> Option<&str> {
+    metadata.iter().find(|item| item.name == FILES_METADATA).map(|item| item.value.as_str())
+}
+
+/// Deletes one batch of an account's expired jobs; returns true if there are no more.
+pub(crate) async fn sweep(
+    engine: &Engine,
+    account: AccountId,
+    keep_ms: u64,
+) -> Result<bool, Unavailable> {
+    // Propose a no-op to update the cluster's time, which advances only with commands.
+    let _ = engine.propose(account, Action::RetryDue { tasks: Vec::new() }).await?;
+
+    let now = engine.read(|cluster| cluster.age_clock()).min(clock::wall());
+    let expired: Vec<(JobId, Option<String>)> =
+        find_expired(engine, account, keep_ms, JOBS_PER_SWEEP_MAX)
+            .await
+            .into_iter()
+            .filter_map(|id| {
+                engine.read(|cluster| {
+                    let job = cluster
+                        .job_by_id(account, &id)
+                        .filter(|job| cluster.is_outdated(job, now, keep_ms))?;
+                    Some((
+                        id.clone(),
+                        job_files_container(job)
+                            .filter(|name| is_uploaded_by_owner(cluster, job, name))
+                            .map(str::to_owned),
+                    ))
+                })
+            })
+            .collect();
+    let is_complete = expired.len() < JOBS_PER_SWEEP_MAX;
+
+    let mut containers = BTreeSet::new();
+    for (job, container) in expired {
+        let delete =
+            Action::JobDelete { job: job.clone(), condition: Default::default(), force: false };
+        match engine.propose(account, delete).await? {
+            Ok(_) => containers.extend(container),
+            Err(refusal) => tracing::debug!(%refusal, %job, "could not delete an expired job"),
+        }
+    }
+
+    if !containers.is_empty() {
+        // Keep containers that are still in use: jobs with the same files share a container.
+        for container in &containers_in_use(engine, account).await {
+            containers.remove(container);
+        }
+        for name in containers {
+            let delete = BlobAction::ContainerDelete { name, condition: Default::default() };
+            let _ = engine.propose(account, Action::Blob(Box::new(delete))).await?;
+        }
+    }
+    Ok(is_complete)
+}
+
+/// Returns the storage containers that are still used by remaining jobs or by job schedules.
+async fn containers_in_use(engine: &Engine, account: AccountId) -> BTreeSet<String> {
+    let mut in_use: BTreeSet<String> = engine.read(|cluster| {
+        let schedules = cluster.schedules(account, None);
+        schedules
+            .filter_map(|schedule| files_container(&schedule.spec.job.metadata))
+            .map(str::to_owned)
+            .collect()
+    });
+
+    for are_over in [false, true] {
+        let mut cursor = None;
+        let scan = engine.read_in_batches(|cluster, budget| {
+            for job in cluster.newest_jobs(account, are_over, cursor) {
+                cursor = Some(job.key);
+                if job.state != JobState::Deleting {
+                    in_use.extend(job_files_container(job).map(str::to_owned));
+                }
+                if budget.is_over() {
+                    return ControlFlow::Continue(());
+                }
+            }
+            ControlFlow::Break(())
+        });
+        scan.await;
+    }
+    in_use
+}
+
+/// Returns up to `limit` of an account's jobs that have expired under a retention period of
+/// `keep_ms`.
+pub async fn find_expired(
+    engine: &Engine,
+    account: AccountId,
+    keep_ms: u64,
+    limit: usize,
+) -> Vec<JobId> {
+    let now = clock::wall();
+    let mut expired = Vec::new();
+    let mut cursor = None;
+
+    let scan = engine.read_in_batches(|cluster, budget| {
+        for job in cluster.newest_jobs(account, true, cursor) {
+            cursor = Some(job.key);
+            if expired.len() == limit {
+                break;
+            }
+            if cluster.is_outdated(job, now, keep_ms) {
+                expired.push(job.id.clone());
+            }
+            if budget.is_over() {
+                return ControlFlow::Continue(());
+            }
+        }
+        ControlFlow::Break(())
+    });
+
+    scan.await;
+    expired
+}

@@ -1,0 +1,494 @@
+//! Builds messages for hosts from committed assignments: batches of tasks to run, and node grants
+//! (orders to run a node).
+//!
+//! Commands, files and environments are read from the store, the rest from the in-memory state.
+//! Data that tasks share is sent once. A resource file that names a container of the account's own
+//! storage gets a URL with a SAS here, so nodes never hold an account key.
+
+use super::identities::TaskIdentity;
+use super::{mounts, packages, users};
+use crate::auth::bearer;
+use crate::auth::blob::sas::{self, ContainerSas};
+use crate::auth::rights::Right;
+use crate::auth::token::{self, JobToken};
+use crate::engine::Engine;
+use crate::join::PublicEndpoints;
+use lote_core::scheduling::{Catalogue, LaunchBatch, cores_of};
+use lote_core::state::Cluster;
+use lote_types::model::{
+    AccountId, AttemptRef, Container, EnvironmentSetting, JobKey, NodeKey, Producer, ResourceFile,
+    ResourceSource, UserIdentity,
+};
+use lote_types::protocol::host::{AttemptRole, LeaderMessage, NodeGrant};
+use lote_types::spec::process::PROCESS_PROTOCOL;
+use lote_types::spec::{StartTask, TaskSpec};
+use lote_types::versions::host::is_first_release;
+use lote_types::versions::process::to_shell_line;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Lifetime in milliseconds of a signed URL (SAS) for a node: longer than a task should ever wait
+/// in the node's queue.
+const SAS_VALID_MS: u64 = 24 * 3_600_000;
+
+/// Maximum estimated size in bytes of one batch of tasks sent to a host. The value is half the
+/// message limit, to leave room for data that `estimate_size` does not count.
+const TASK_BATCH_BYTES_MAX: usize = 8 * 1024 * 1024;
+
+#[derive(Debug)]
+struct MessageBuilderInner {
+    /// The Batch endpoint that nodes receive, without a final slash.
+    batch: String,
+    /// Blob endpoint without the account and without a final slash.
+    blob: String,
+    /// The PEM certificate of the CA that signed the endpoints' TLS certificates; `None` for plain
+    /// HTTP.
+    authority: Option<String>,
+    /// The domain under which each account has its own host name; see [`PublicEndpoints`].
+    domain: Option<String>,
+    names: Vec<String>,
+    catalogue: Catalogue,
+}
+
+impl MessageBuilderInner {
+    /// Returns alternative URLs for the account's storage at `base`: one under the account's own
+    /// domain name, and two for each load balancer (with the port of `base`, and with the scheme's
+    /// default port).
+    fn alternative_urls(&self, base: &str, account: &str) -> Vec<String> {
+        let Some((scheme, host_and_port)) = base.split_once("://") else { return Vec::new() };
+        let port = host_and_port.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
+        let port = port.map(|(_, port)| format!(":{port}")).unwrap_or_default();
+
+        let account_domain_urls =
+            self.domain.iter().map(|domain| format!("{scheme}://{account}.blob.{domain}{port}"));
+
+        // Skip wildcard names: the concrete names that they stand for are unknown.
+        let names =
+            self.names.iter().filter(|name| !name.starts_with('*')).map(|name| name.to_lowercase());
+        let hosts = names.map(|name| if name.contains(':') { format!("[{name}]") } else { name });
+        let load_balancer_urls = hosts.flat_map(|host| {
+            [port.as_str(), ""].map(|port| format!("{scheme}://{host}{port}/{account}"))
+        });
+        account_domain_urls.chain(load_balancer_urls).collect()
+    }
+}
+
+/// Makes messages for hosts; clone freely.
+#[derive(Debug, Clone)]
+pub struct MessageBuilder(Arc<MessageBuilderInner>);
+
+impl MessageBuilder {
+    pub fn new(
+        batch_endpoint: &str,
+        blob_endpoint: &str,
+        endpoints: &PublicEndpoints,
+    ) -> MessageBuilder {
+        let trim = |text: &str| text.trim_end_matches('/').to_owned();
+        MessageBuilder(Arc::new(MessageBuilderInner {
+            authority: endpoints.https.as_ref().map(|https| https.authority.clone()),
+            domain: endpoints.domain.clone(),
+            names: endpoints.names.clone(),
+            batch: trim(batch_endpoint),
+            blob: trim(blob_endpoint),
+            catalogue: Catalogue::default(),
+        }))
+    }
+
+    pub fn authority(&self) -> Option<&str> {
+        self.0.authority.as_deref()
+    }
+
+    /// Builds the messages (batches of tasks) for attempts that were just assigned to `node`; empty
+    /// if no assignment is still valid. Reads the store, so it runs on a blocking thread.
+    pub async fn build(
+        &self,
+        engine: &Engine,
+        node: NodeKey,
+        attempts: Vec<AttemptRef>,
+    ) -> Vec<LeaderMessage> {
+        let this = self.clone();
+        let engine = engine.clone();
+        let build = move || this.build_messages(&engine, node, &attempts);
+        tokio::task::spawn_blocking(build).await.unwrap_or_default()
+    }
+
+    /// Like [`MessageBuilder::build`], but runs on the calling thread.
+    fn build_messages(
+        &self,
+        engine: &Engine,
+        node: NodeKey,
+        attempts: &[AttemptRef],
+    ) -> Vec<LeaderMessage> {
+        let mut bytes = 0;
+        let message = self.build_message(engine, node, attempts, &mut bytes);
+        if bytes <= TASK_BATCH_BYTES_MAX || attempts.len() < 2 {
+            return message.into_iter().collect();
+        }
+
+        let (first, rest) = attempts.split_at(attempts.len() / 2);
+        [self.build_messages(engine, node, first), self.build_messages(engine, node, rest)].concat()
+    }
+
+    /// Builds a single message for all `attempts`, and adds its approximate size to `bytes`.
+    fn build_message(
+        &self,
+        engine: &Engine,
+        node: NodeKey,
+        attempts: &[AttemptRef],
+        bytes: &mut usize,
+    ) -> Option<LeaderMessage> {
+        let batch = engine.read(|cluster| LaunchBatch::for_attempts(cluster, attempts));
+        batch.into_message(node, |task| {
+            let spec = task.spec.clone().or_else(|| load_task_spec(engine, task.account, task.whole(), task.job));
+            let Some(mut spec) = spec else {
+                tracing::error!(task = %task.launch, "could not read the spec of a task; it stays assigned");
+                return None;
+            };
+
+            let mut part = match &task.member {
+                Some((_, member)) => member.rewrite_spec(&mut spec, &self.0.catalogue),
+                None => AttemptRole::Whole,
+            };
+
+            if spec.is_person_optional && !engine.read(|cluster| users::runs_people(cluster, node)) {
+                spec.user_identity = UserIdentity::default();
+            }
+            let Some(identity) = engine.read(|cluster| users::resolve(cluster, node, &spec.user_identity))
+            else {
+                tracing::warn!(
+                    task = %task.launch, %node,
+                    "this worker is too old to run tasks as the submitting user; the task waits until the worker is upgraded"
+                );
+                return None;
+            };
+            spec.user_identity = identity;
+
+            let (owner, containers) = engine.read(|cluster| {
+                (cluster.exact_owner(task.job), bearer::job_containers(cluster, task.job))
+            });
+            let identity =
+                TaskIdentity { account: task.account, person: owner.as_ref(), containers: &containers };
+            self.sign_auto_storage(engine, identity, &mut spec.resource_files);
+            identity.sign(self, engine, &mut spec.resource_files, &mut spec.output_files);
+
+            let task_packages = std::mem::take(&mut spec.packages);
+            let packages = engine.read(|cluster| packages::resolve(cluster, node, &task_packages, owner.as_ref()))?;
+            let url = |container: &str, blob: &str| self.blob_url(engine, task.account, container, blob);
+            if let AttemptRole::Coordination { common, .. } = &mut part {
+                // The packages go to the front of the file list, so they count as common files.
+                *common = common.saturating_add(u32::try_from(packages.len()).unwrap_or(u32::MAX));
+            }
+            packages::add_to_task(packages, &mut spec.resource_files, &mut spec.environment, url);
+
+            if let Some(container) = &mut spec.container {
+                engine.read(|cluster| add_registries(cluster, node, container));
+            }
+            if spec.process.is_some() {
+                let producer = Producer { node, attempt: task.launch };
+                engine.read(|cluster| crate::snapshots::add_to_spec(cluster, task.job, producer, part, &mut spec));
+            }
+
+            if let AttemptRole::Coordination { number, .. } = part {
+                // Drop the process settings: they apply to the task's main command, not to its
+                // coordination command.
+                let folder = spec.process.take().and_then(|process| process.folder);
+                if number > 0 && engine.read(|cluster| cluster.needs_folder_on_each_host(task.job)) {
+                    spec.assignment.get_or_insert_default().needed_folder = folder;
+                }
+            }
+            if spec.process.is_some() && !engine.read(|cluster| supports_process(cluster, node)) {
+                to_shell_line(&mut spec);
+            }
+
+            *bytes += estimate_size(&spec);
+            Some((spec, part))
+        })
+    }
+
+    /// Builds the message that tells a host to run `node`; `None` if the node no longer exists.
+    pub fn grant(&self, engine: &Engine, node: NodeKey) -> Option<NodeGrant> {
+        let (record, pool_id, account_name, cores, start_task) = engine.read(|cluster| {
+            let node = cluster.node(node)?.clone();
+            let pool = cluster.pool(node.pool)?;
+            let account = cluster.account(node.account)?.name.clone();
+            let cores = cores_of(cluster, &node, &self.0.catalogue);
+            let start_task = pool.spec.start_task.clone();
+            let start_task =
+                if cluster.host(node.host).is_some_and(|host| !is_first_release(&host.capacity)) {
+                    mounts::add_to_start_task(&pool.spec.others, start_task)
+                } else {
+                    start_task
+                };
+            Some((node, pool.id.to_string(), account, cores, start_task))
+        })?;
+
+        let start_task = start_task.map(|mut start: StartTask| {
+            let containers = engine.read(|cluster| {
+                bearer::containers_from_metadata(cluster.pool_metadata(record.pool))
+            });
+            let identity =
+                TaskIdentity { account: record.account, person: None, containers: &containers };
+            self.sign_auto_storage(engine, identity, &mut start.resource_files);
+            identity.sign(self, engine, &mut start.resource_files, &mut []);
+
+            if let Some(container) = &mut start.container {
+                engine.read(|cluster| add_registries(cluster, node, container));
+            }
+            if let Some(identity) =
+                engine.read(|cluster| users::resolve(cluster, node, &start.user_identity))
+            {
+                start.user_identity = identity;
+            }
+
+            let packages = engine
+                .read(|cluster| packages::resolve(cluster, node, &[], None))
+                .unwrap_or_default();
+            let url = |container: &str, blob: &str| {
+                self.blob_url(engine, record.account, container, blob)
+            };
+            packages::add_to_task(packages, &mut start.resource_files, &mut start.environment, url);
+            start
+        });
+
+        Some(NodeGrant {
+            node,
+            node_id: record.id,
+            pool_id,
+            account: record.account,
+            account_url: self.0.batch.clone(),
+            account_name,
+            dedicated: record.dedicated,
+            slots: record.slots,
+            cores,
+            start_task,
+        })
+    }
+
+    /// Returns the URL prefixes of every account's storage at every coordinator, for sending to
+    /// hosts.
+    pub fn storage_endpoints(&self, engine: &Engine) -> Vec<String> {
+        engine.read(|cluster| {
+            let announced = cluster
+                .coordinators()
+                .filter_map(|member| Some(member.endpoints.as_ref()?.blob.clone()));
+            let bases: BTreeSet<String> = announced.chain([self.0.blob.clone()]).collect();
+            let accounts = cluster.accounts().map(|(_, record)| &record.name);
+
+            let account_urls = |name: &'_ String| {
+                let alternatives =
+                    bases.iter().flat_map(|base| self.0.alternative_urls(base, name));
+                bases
+                    .iter()
+                    .map(|base| format!("{base}/{name}"))
+                    .chain(alternatives)
+                    .collect::<BTreeSet<_>>()
+            };
+            accounts.flat_map(account_urls).collect()
+        })
+    }
+
+    /// Gives signed URLs to resource files that name a container of the account's own storage.
+    /// Containers that the job's owner may not read stay unsigned, so the host refuses them.
+    fn sign_auto_storage(
+        &self,
+        engine: &Engine,
+        identity: TaskIdentity,
+        files: &mut [ResourceFile],
+    ) {
+        for file in files {
+            if let ResourceSource::AutoStorage { container, prefix } = &file.source
+                && identity.person.is_none_or(|_| identity.owns(engine, container, Right::Read))
+            {
+                let url = self.container_url(engine, identity.account, container);
+                file.source = ResourceSource::ContainerUrl { url, prefix: prefix.clone() };
+            }
+        }
+    }
+
+    /// Returns a URL with read permission for a blob of the account's own storage.
+    fn blob_url(&self, engine: &Engine, account: AccountId, container: &str, blob: &str) -> String {
+        let url = self.container_url(engine, account, container);
+        url.replacen('?', &format!("/{blob}?"), 1)
+    }
+
+    /// Returns a URL with read and list permission for a container of the account's own storage.
+    fn container_url(&self, engine: &Engine, account: AccountId, container: &str) -> String {
+        let name =
+            engine.read(|cluster| cluster.account(account).map(|account| account.name.clone()));
+        let query = self.container_query(engine, account, container, "rl");
+        format!("{}/{}/{container}?{query}", self.0.blob, name.unwrap_or_default())
+    }
+
+    /// Returns the SAS query string with which a host accesses a container of the account's own
+    /// storage.
+    pub fn container_query(
+        &self,
+        engine: &Engine,
+        account: AccountId,
+        container: &str,
+        permissions: &str,
+    ) -> String {
+        let record = engine.read(|cluster| cluster.account(account).cloned());
+        let (name, key) = record
+            .map(|record| (record.name, record.keys.into_iter().next().unwrap_or_default()))
+            .unwrap_or_default();
+        sas::sign_container(&ContainerSas {
+            account: &name,
+            key: &key,
+            container,
+            permissions,
+            expiry: crate::clock::wall().plus_ms(SAS_VALID_MS),
+            protocol: None,
+        })
+    }
+}
+
+/// Whether the node's worker understands the `process` field of a task's spec. An older worker
+/// needs a shell command line instead.
+fn supports_process(cluster: &Cluster, node: NodeKey) -> bool {
+    cluster.node(node).is_some_and(|node| cluster.host_speaks(node.host, PROCESS_PROTOCOL))
+}
+
+/// Estimates how many bytes a task takes in a message.
+fn estimate_size(spec: &TaskSpec) -> usize {
+    let environment =
+        spec.environment.iter().map(|setting| setting.name.len() + setting.value.len() + 16);
+    let inputs = spec.resource_files.iter().map(|file| {
+        let source = match &file.source {
+            ResourceSource::HttpUrl(url) => url.len(),
+            ResourceSource::ContainerUrl { url, prefix } => url.len() + prefix.len(),
+            _ => 256,
+        };
+        source + file.file_path.len() + 32
+    });
+    let outputs =
+        spec.output_files.iter().map(|file| file.pattern.len() + file.destination.url.len() + 64);
+
+    let lists_size = environment.chain(inputs).chain(outputs).sum::<usize>();
+    let process = spec.process.as_ref().and_then(|process| serde_json::to_string(process).ok());
+    let mounted = spec
+        .assignment
+        .as_ref()
+        .and_then(|task| serde_json::to_string(task.mounted.as_ref()?).ok());
+
+    lists_size
+        + mounted.map_or(0, |text| text.len())
+        + process.map_or(0, |text| text.len())
+        + spec.command_line.len()
+        + spec.others.as_str().len()
+        + 128
+}
+
+/// Prepends the pool's image registries to the container's registries. The later entry for a server
+/// wins, so the container overrides the pool.
+fn add_registries(cluster: &Cluster, node: NodeKey, container: &mut Container) {
+    if let Some(pool) = cluster.node(node).and_then(|node| cluster.pool(node.pool)) {
+        container.registries.splice(0..0, pool.spec.registries.iter().cloned());
+    }
+}
+
+/// Loads a task's spec, and adds a job token to its environment if the task needs one.
+fn load_task_spec(
+    engine: &Engine,
+    account: AccountId,
+    attempt: AttemptRef,
+    job: JobKey,
+) -> Option<TaskSpec> {
+    let mut spec = engine.task_spec(account, attempt.task).ok()??;
+
+    // A task added later to an `sbatch` job inherits the job's environment variables, as the Batch
+    // API shows them.
+    if spec.process.is_none()
+        && engine.read(|cluster| cluster.first_task(job)) != Some(attempt.task)
+    {
+        spec.environment.splice(..0, engine.slurm_variables(job).ok()?);
+    }
+
+    let has_token = spec.has_token;
+    let has_identity =
+        has_token || engine.read(|cluster| !bearer::job_containers(cluster, job).is_empty());
+    if has_identity {
+        let key = engine.read(|cluster| cluster.account(account)?.keys.first().cloned())?;
+        let token = JobToken { account, job, attempt }.sign(&key);
+        if has_token {
+            spec.environment.retain(|setting| setting.name != token::VARIABLE);
+            spec.environment.push(EnvironmentSetting {
+                name: token::VARIABLE.to_owned(),
+                value: token.clone(),
+            });
+        }
+
+        // With these variables `DefaultAzureCredential` signs in as the task, unless the task sets
+        // its own endpoint.
+        if !spec.environment.iter().any(|setting| setting.name == "IDENTITY_ENDPOINT") {
+            let endpoint = "$AZ_BATCH_ACCOUNT_URL/lote/identity/token".to_owned();
+            for (name, value) in [("IDENTITY_ENDPOINT", endpoint), ("IDENTITY_HEADER", token)] {
+                spec.environment.push(EnvironmentSetting { name: name.to_owned(), value });
+            }
+        }
+    }
+
+    Some(spec)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sled_store::{MemoryStore, RowStore, RowWrite};
+    use lote_core::state::command::TaskAdd;
+    use lote_core::state::testing::{World, task_add};
+    use lote_types::protocol::codec;
+
+    #[test]
+    fn storage_is_known_by_all_its_names() {
+        let front = PublicEndpoints {
+            domain: Some("core.lote.example".to_owned()),
+            names: ["LB.example", "*.other.example", "fd00::9"].map(str::to_owned).into(),
+            ..PublicEndpoints::default()
+        };
+        let builder = MessageBuilder::new("https://10.0.0.1:1", "https://10.0.0.1:2", &front);
+        assert_eq!(
+            builder.0.alternative_urls("https://10.0.0.1:2", "lote"),
+            [
+                "https://lote.blob.core.lote.example:2",
+                "https://lb.example:2/lote",
+                "https://lb.example/lote",
+                "https://[fd00::9]:2/lote",
+                "https://[fd00::9]/lote",
+            ]
+        );
+    }
+
+    #[test]
+    fn what_would_be_too_large_for_one_message_goes_in_several() {
+        let mut w = World::new();
+        w.pool("p", 1, 4);
+        w.job("j", "p");
+        let node = w.nodes("p")[0];
+        let add = |n: u32| {
+            let mut add: TaskAdd = task_add(&format!("t{n}"));
+            add.spec.command_line = "x".repeat(240_000);
+            add
+        };
+        let tasks: Vec<_> = (0..60).map(|n| w.task_with("j", add(n))).collect();
+        let attempts = w.assign(node, &tasks);
+        let store = MemoryStore::new();
+        let rows: Vec<RowWrite> =
+            w.rows.iter().map(|(key, row)| (key.clone(), Some(row.clone()))).collect();
+        store.write(&rows).unwrap();
+        let (engine, _queue) = Engine::new(w.reload(), Arc::new(store));
+        let messages =
+            MessageBuilder::new("http://batch/", "http://blob/", &PublicEndpoints::default())
+                .build_messages(&engine, node, &attempts);
+        let mut sent = Vec::new();
+        for message in &messages {
+            assert!(
+                codec::encode(1, message).unwrap().len() as u64
+                    <= codec::LIMIT_DEFAULT / 2 + 300_000
+            );
+            let LeaderMessage::Run(chunk) = message else { panic!("{message:?}") };
+            sent.extend(chunk.tasks.iter().map(|task| task.attempt));
+        }
+        assert_eq!((messages.len(), sent), (2, attempts));
+    }
+}

@@ -1,0 +1,52 @@
+//! A pool's `mountConfiguration`: the file shares that must appear below a node's mounts directory
+//! before the node accepts tasks.
+
+use lote_types::model::{ExtraProperties, ResourceFile, ResourceSource};
+use lote_types::spec::StartTask;
+use serde_json::Value;
+
+/// Prepends the pool's mounts to the resource files of its start task, creating a start task if the
+/// pool has none.
+pub fn add_to_start_task(
+    pool_properties: &ExtraProperties,
+    start_task: Option<StartTask>,
+) -> Option<StartTask> {
+    let mounts = configured_mounts(pool_properties);
+    if mounts.is_empty() {
+        return start_task;
+    }
+
+    let mut start_task = start_task.unwrap_or_else(|| StartTask {
+        command_line: "true".to_owned(),
+        wait_for_success: true,
+        ..StartTask::default()
+    });
+    start_task.resource_files.splice(0..0, mounts);
+    Some(start_task)
+}
+
+fn configured_mounts(pool_properties: &ExtraProperties) -> Vec<ResourceFile> {
+    let mounts: Vec<Value> = pool_properties.get("mountConfiguration").unwrap_or_default();
+    let mount = |mount: &Value| {
+        let (kind, settings) =
+            mount.as_object()?.iter().find(|(_, settings)| settings.is_object())?;
+        let text = |name: &str| settings[name].as_str().unwrap_or_default().to_owned();
+        let share = match kind.as_str() {
+            "azureFileShareConfiguration" => text("azureFileUrl"),
+            // Give blobfuse shares a name that matches no mount, so that hosts refuse them: hosts
+            // look shares up by name.
+            "azureBlobFileSystemConfiguration" => {
+                format!("blobfuse:{}/{}", text("accountName"), text("containerName"))
+            }
+            _ => text("source"),
+        };
+
+        Some(ResourceFile {
+            source: ResourceSource::Mount { share },
+            file_path: text("relativeMountPath"),
+            file_mode: ResourceFile::DEFAULT_MODE,
+        })
+    };
+
+    mounts.iter().filter_map(mount).collect()
+}

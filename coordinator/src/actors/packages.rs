@@ -1,0 +1,126 @@
+//! Prepares application packages for a node (`files-and-storage.md` §8.2). Resolves the package
+//! references of a pool and a task to current versions, and turns them into files to install and
+//! environment variables that hold the install paths.
+
+use crate::auth::rights::Right;
+use crate::chunks::container_rights;
+use lote_core::state::{ApplicationRecord, Cluster};
+use lote_types::model::{
+    EnvironmentSetting, FAULTS_PROTOCOL, NodeKey, Owner, PackageReference, PackageVersion,
+    ResourceFile, ResourceSource, package_directory,
+};
+
+/// A package reference, resolved against the current state.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct ResolvedPackage {
+    reference: PackageReference,
+    /// The package's version, and the container and blob that hold its zip file. The error says why
+    /// the package is unavailable.
+    package: Result<(PackageVersion, String, String), String>,
+    /// The folder for a package that belongs to the job's owner. The folder is below the node's
+    /// root, and other users cannot enter it.
+    private_folder: Option<String>,
+}
+
+/// Resolves the packages of the node's pool plus those of a task; `None` if the node is gone.
+///
+/// `person` is the user who owns the task's job. That user may use operators' packages and packages
+/// that other users have shared.
+pub(super) fn resolve(
+    cluster: &Cluster,
+    node: NodeKey,
+    task_packages: &[PackageReference],
+    person: Option<&Owner>,
+) -> Option<Vec<ResolvedPackage>> {
+    let record = cluster.node(node)?;
+    let mut references: Vec<&PackageReference> =
+        cluster.pool(record.pool)?.spec.packages.iter().collect();
+    for reference in task_packages {
+        if !references.contains(&reference) {
+            references.push(reference);
+        }
+    }
+
+    let resolved = references.into_iter().map(|reference| {
+        let application = cluster.application(record.account, &reference.application);
+        let may_use = |container: &str| {
+            let container = cluster.blobs().container(record.account, container);
+            container.map_or(true, |container| {
+                let allows = |person| container_rights::allows(container, Right::Read, person);
+                container.owner().is_none() || person.is_none_or(allows)
+            })
+        };
+        let package = match find_package(application, reference) {
+            Ok((_, container, _)) if task_packages.contains(reference) && !may_use(&container) => {
+                Err("it belongs to another person, who has not shared it".to_owned())
+            }
+            result => result,
+        };
+
+        let stored = package.as_ref().ok().and_then(|(_, container, _)| {
+            cluster.blobs().container(record.account, container).ok()
+        });
+        let owner =
+            stored.and_then(|container| container.owner()).filter(|owner| Some(owner) == person);
+        let private_folder = owner
+            .filter(|_| cluster.host_speaks(record.host, FAULTS_PROTOCOL))
+            .map(|owner| format!("applications/.{}", owner.tag()));
+
+        ResolvedPackage { reference: reference.clone(), package, private_folder }
+    });
+    Some(resolved.collect())
+}
+
+fn find_package(
+    application: Option<&ApplicationRecord>,
+    reference: &PackageReference,
+) -> Result<(PackageVersion, String, String), String> {
+    let application = application.ok_or("the application is not there any more")?;
+    match application.resolve_version(reference.version.as_ref()) {
+        Some(package) => {
+            Ok((package.version.clone(), package.container.clone(), package.blob.clone()))
+        }
+        None if reference.version.is_some() => {
+            Err("the application has no such version any more".to_owned())
+        }
+        None => Err("the application has no default version any more".to_owned()),
+    }
+}
+
+/// Prepends packages to the files of a task or start task, and sets their variables. `url` returns
+/// the URL of a blob.
+pub(super) fn add_to_task(
+    packages: Vec<ResolvedPackage>,
+    files: &mut Vec<ResourceFile>,
+    environment: &mut Vec<EnvironmentSetting>,
+    url: impl Fn(&str, &str) -> String,
+) {
+    let mut package_files = Vec::new();
+    for ResolvedPackage { reference, package, private_folder } in packages {
+        let application = reference.application.clone();
+        let source = match package {
+            Err(reason) => ResourceSource::NoPackage { reference, why: reason },
+            Ok((version, container, blob)) => {
+                let prefix =
+                    private_folder.as_ref().map(|folder| format!("{folder}/")).unwrap_or_default();
+                let directory = format!(
+                    "$AZ_BATCH_NODE_ROOT_DIR/{prefix}{}",
+                    package_directory(&application, &version)
+                );
+                for name in reference.variables() {
+                    environment.retain(|setting| setting.name != name);
+                    environment.push(EnvironmentSetting { name, value: directory.clone() });
+                }
+                ResourceSource::Package { application, version, url: url(&container, &blob) }
+            }
+        };
+
+        package_files.push(ResourceFile {
+            source,
+            file_path: private_folder.unwrap_or_default(),
+            file_mode: ResourceFile::DEFAULT_MODE,
+        });
+    }
+
+    files.splice(0..0, package_files);
+}

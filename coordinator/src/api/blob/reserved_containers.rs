@@ -1,0 +1,85 @@
+//! The container names that Lote reserves, and the rules for who may own them. Does no I/O.
+//!
+//! Lote writes to these containers by default, so a person who owned one would get other users'
+//! files.
+
+pub use lote_core::state::blobs::owners::SNAPSHOTS;
+use lote_types::model::file::FILES_PREFIX;
+
+pub use lote_types::model::application::APPLICATIONS_CONTAINER;
+
+const PREFIX: &str = "lote-";
+/// Where the account's results are stored by default.
+pub const RESULTS: &str = "results";
+
+/// The default container for the results of the person with this user id, or of the account.
+pub fn results_container(user: Option<u32>) -> String {
+    user.map_or_else(|| RESULTS.to_owned(), |user| format!("{PREFIX}{RESULTS}-{user}"))
+}
+
+/// The container for the snapshots of the person with this user id, or of the account.
+pub fn snapshots_container(user: Option<u32>) -> String {
+    user.map_or_else(|| SNAPSHOTS.to_owned(), |user| format!("{SNAPSHOTS}-{user}"))
+}
+
+/// The container for the package zips of the person with this user id, or of the account.
+pub fn applications_container(user: Option<u32>) -> String {
+    user.map_or_else(
+        || APPLICATIONS_CONTAINER.to_owned(),
+        |user| format!("{APPLICATIONS_CONTAINER}-{user}"),
+    )
+}
+
+/// Refuses a name that a person may not give to a new container. `user` is the person's id, if it
+/// is known.
+pub fn check_new(name: &str, user: Option<u32>) -> Result<(), String> {
+    let is_own = name.starts_with(FILES_PREFIX)
+        || (user.is_some()
+            && (name == applications_container(user) || name == snapshots_container(user)));
+    if is_own || !(name == RESULTS || name.starts_with(PREFIX)) {
+        return Ok(());
+    }
+
+    Err(format!(
+        "There is no container `{name}`, and people cannot create it: Lote uses `{RESULTS}` and \
+         the names that begin with `{PREFIX}`. Choose another name."
+    ))
+}
+
+/// Refuses to let the account use a default container that a person owns. Earlier releases allowed
+/// such ownership.
+pub fn check_owner(name: &str, owner: Option<&str>) -> Result<(), String> {
+    match owner.filter(|_| [RESULTS, APPLICATIONS_CONTAINER, SNAPSHOTS].contains(&name)) {
+        None => Ok(()),
+        Some(owner) => Err(format!(
+            "The container `{name}` belongs to `{owner}`, who could read and change what is \
+             stored there. Copy its files to another container and delete it."
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_person_creates_only_the_reserved_containers_that_are_that_persons() {
+        for name in ["thesis", "results-2", "lote-files-ab12", "lote-applications-1000"] {
+            assert_eq!(check_new(name, Some(1000)), Ok(()), "{name}");
+        }
+        for name in ["results", "lote-applications", "lote-applications-1001", "lote-results-1001"]
+        {
+            assert!(check_new(name, Some(1000)).unwrap_err().contains(name));
+        }
+        assert!(check_new(APPLICATIONS_CONTAINER, None).is_err());
+    }
+
+    #[test]
+    fn the_account_does_not_use_a_default_container_that_a_person_owns() {
+        assert!(check_owner("results", Some("bob")).unwrap_err().contains("belongs to `bob`"));
+        assert_eq!(
+            (check_owner("results", None), check_owner("thesis", Some("bob"))),
+            (Ok(()), Ok(()))
+        );
+    }
+}

@@ -1,0 +1,76 @@
+//! Refuses requests with headers that Lote cannot honour. Ignoring such a header would change the
+//! request's meaning. Does no I/O.
+
+use super::call::header_text;
+use super::error::{Code, Error};
+use super::operation::BlobOperation;
+use actix_web::http::header::HeaderMap;
+
+/// Headers of features that Lote lacks, each with its name in the error.
+const UNSUPPORTED: &[(&str, &str)] = &[
+    ("x-ms-source-if-tags", "a condition on tags"),
+    ("x-ms-encryption-key", "a key of the customer"),
+    ("x-ms-source-encryption-key", "a key of the customer"),
+    ("x-ms-immutability-policy-until-date", "an immutability policy"),
+    ("x-ms-legal-hold", "a legal hold"),
+    ("x-ms-access-tier-if-modified-since", "a condition on the tier"),
+    ("x-ms-access-tier-if-unmodified-since", "a condition on the tier"),
+];
+
+pub fn check(headers: &HeaderMap, operation: BlobOperation) -> Result<(), Error> {
+    refuse_unreadable(headers)?;
+    refuse_contradictory(headers)?;
+    refuse_unsupported(headers, operation)
+}
+
+/// Refuses a condition, lease or checksum that is not ASCII, because [`header_text`] would treat it
+/// as absent.
+fn refuse_unreadable(headers: &HeaderMap) -> Result<(), Error> {
+    const PARTS: [&str; 5] = ["-if-", "-condition-", "-lease-", "-md5", "-crc64"];
+    let is_guard = |name: &str| {
+        name.starts_with("if-")
+            || name == "content-md5"
+            || (name.starts_with("x-ms-")
+                && !name.starts_with("x-ms-meta-")
+                && PARTS.iter().any(|part| name.contains(part)))
+            || UNSUPPORTED.iter().any(|(unsupported, _)| *unsupported == name)
+    };
+
+    match headers.iter().find(|(name, value)| value.to_str().is_err() && is_guard(name.as_str())) {
+        Some((name, _)) => {
+            Err(Error::new(Code::InvalidHeaderValue).because(format!("{name} has to be ASCII.")))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Refuses a condition that has different values under its two names.
+fn refuse_contradictory(headers: &HeaderMap) -> Result<(), Error> {
+    for name in ["if-match", "if-none-match", "if-modified-since", "if-unmodified-since"] {
+        if let Some(plain) = header_text(headers, name)
+            && header_text(headers, &format!("x-ms-blob-{name}"))
+                .is_some_and(|prefixed| prefixed != plain)
+        {
+            let reason = format!("{name} and x-ms-blob-{name} differ; send only one of them.");
+            return Err(Error::new(Code::InvalidHeaderValue).because(reason));
+        }
+    }
+    Ok(())
+}
+
+fn refuse_unsupported(headers: &HeaderMap, operation: BlobOperation) -> Result<(), Error> {
+    if let Some((_, feature)) =
+        UNSUPPORTED.iter().find(|(name, _)| header_text(headers, name).is_some())
+    {
+        return Err(Error::not_implemented(feature));
+    }
+    if header_text(headers, "x-ms-tags").is_some() && !operation.creates_blob() {
+        return Err(Error::not_implemented("tags of a blob with this operation"));
+    }
+
+    // Refuse public access, as a new Azure account does.
+    match header_text(headers, "x-ms-blob-public-access") {
+        Some(_) => Err(Code::PublicAccessNotPermitted.into()),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,370 @@
+//! The server side of `/lote/data/1` (`lote_shared::protocol::data`).
+//!
+//! Each stream is served by one call of [`serve_stream`], which holds at most one chunk in memory.
+//! Received chunks wait on disk for the commit; if the stream breaks, garbage collection removes
+//! them. Requests are answered in order, so a slow reader slows only itself down.
+
+pub mod access;
+mod results;
+#[cfg(test)]
+mod tests;
+
+use self::access::AuthorizedTarget;
+use crate::api::blob::BlobApi;
+use crate::api::blob::operation::BlobOperation;
+use lote_core::state::blobs::{BlobAction, BlobListEntry, Headers};
+use lote_core::state::{CommandOutcome, Precondition, RefusalCode, blobs};
+use lote_shared::chunks::check::check;
+use lote_shared::chunks::fetch::{self, receive_chunk};
+use lote_shared::chunks::seal::Seal;
+use lote_shared::chunks::store::{ChunkHold, ChunkWriteGroup};
+use lote_shared::chunks::{self, ChunkId, Manifest};
+use lote_shared::network::PeerId;
+use lote_shared::protocol::data::{
+    self, BlobHeaders, DataRequest, DataResponse, DataStreamError, Error, HAVE_MAX, LIST_MAX,
+    ResolvedBlob,
+};
+use lote_types::model::Producer;
+use lote_types::protocol::results::{ResultKind, ResultMetadata};
+use std::net::IpAddr;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+
+/// Maximum total length of metadata names and values, as over HTTP.
+const METADATA_MAX: usize = 8 * 1024;
+/// Maximum length of a header that is stored with a blob, as over HTTP.
+const HEADER_MAX: usize = 1024;
+
+/// The peer at the other end of the stream.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct StreamPeer {
+    /// The peer's id. Outputs are accepted only from the host that ran the attempt.
+    pub peer: Option<PeerId>,
+    /// The peer's address, for signatures that are bound to an address.
+    pub address: Option<IpAddr>,
+    /// Whether the peer is a coordinator. A coordinator may ask this server to keep chunks, and its
+    /// requests for missing chunks are not forwarded.
+    pub is_coordinator: bool,
+}
+
+/// Answers requests until the peer ends the conversation.
+pub async fn serve_stream<S>(
+    stream: &mut S,
+    api: &BlobApi,
+    caller: StreamPeer,
+) -> Result<(), fetch::Error>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    let mut server = ChunkServer { api, caller, group: None, hold: None };
+    while let Some(request) = data::receive::<DataRequest>(stream).await? {
+        let (response, bytes) = server.handle_request(stream, request).await?;
+        data::send(stream, &response).await?;
+        if let Some(bytes) = bytes {
+            stream.write_all(&bytes).await.map_err(DataStreamError::Io)?;
+        }
+        stream.flush().await.map_err(DataStreamError::Io)?;
+    }
+    Ok(())
+}
+
+struct ChunkServer<'a> {
+    api: &'a BlobApi,
+    caller: StreamPeer,
+    /// The chunks received since the last commit.
+    group: Option<ChunkWriteGroup>,
+    /// Protects chunks from garbage collection, from the first chunk sent or queried until the
+    /// conversation ends.
+    hold: Option<ChunkHold>,
+}
+
+/// A response, and the raw bytes that follow it.
+type ResponseAndBytes = (DataResponse, Option<Vec<u8>>);
+
+impl ChunkServer<'_> {
+    /// Answers one request. Only a `Put` whose bytes cannot be trusted ends the conversation; other
+    /// errors get a response.
+    async fn handle_request<S>(
+        &mut self,
+        stream: &mut S,
+        request: DataRequest,
+    ) -> Result<ResponseAndBytes, fetch::Error>
+    where
+        S: AsyncRead + Unpin,
+    {
+        let response = match request {
+            DataRequest::Chunk { id } => match self.read_chunk(id).await {
+                Ok((seal, bytes)) => {
+                    let length = bytes.len() as u32;
+                    let trailer = seal.encode();
+                    return Ok((DataResponse::Chunk { length, trailer }, Some(bytes)));
+                }
+                Err(error) => Err(error),
+            },
+            DataRequest::Put { id, length, trailer } => {
+                let (bytes, seal) = receive_chunk(stream, id, length, &trailer).await?;
+                self.with_group(move |group| group.add_sealed(id, &seal, &bytes))
+                    .await
+                    .map(|()| DataResponse::Stored)
+            }
+            DataRequest::Have { ids } => self.have(ids).await,
+            DataRequest::Resolve { url } => self.resolve(&url).await,
+            DataRequest::List { url, prefix, from, max } => {
+                self.list(&url, &prefix, &from, max).await
+            }
+            DataRequest::Commit { url, manifest, headers, metadata } => {
+                self.commit(&url, manifest, headers, metadata, None).await
+            }
+            DataRequest::Keep => self.keep().await,
+            DataRequest::Result { producer, manifest, is_log } => {
+                let kind = if is_log { ResultKind::Output } else { ResultKind::default() };
+                self.store_result(
+                    producer,
+                    None,
+                    manifest,
+                    ResultMetadata { kind, ..ResultMetadata::default() },
+                )
+                .await
+            }
+            DataRequest::ResultWithFacts { ticket, manifest, facts } => {
+                self.store_result(ticket.producer, Some(&ticket), manifest, facts).await
+            }
+            DataRequest::ResultAnnounced { ticket, bytes } => {
+                self.check_quota(&ticket, bytes).await
+            }
+            DataRequest::ResultUnsent { ticket, kind, reason } => {
+                self.record_unsent(&ticket, kind, &reason).await
+            }
+            DataRequest::Output { producer, url, manifest, headers, metadata } => {
+                self.commit(&url, manifest, headers, metadata, Some(producer)).await
+            }
+        };
+
+        Ok((response.unwrap_or_else(DataResponse::Error), None))
+    }
+
+    async fn read_chunk(&self, id: ChunkId) -> Result<(Seal, Vec<u8>), Error> {
+        let local_only = self.caller.is_coordinator;
+        let store = if local_only {
+            self.api.storage.chunks.local()
+        } else {
+            self.api.storage.chunks.clone()
+        };
+        let (bytes, seal) = run_blocking(move || store.read(id)).await?;
+        Ok((seal, bytes))
+    }
+
+    /// Runs a closure on the group of uncommitted chunks, on a blocking thread.
+    async fn with_group<T: Send + 'static>(
+        &mut self,
+        work: impl FnOnce(&mut ChunkWriteGroup) -> Result<T, chunks::Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        self.hold.get_or_insert_with(|| self.api.storage.chunks.hold());
+        let mut group =
+            self.group.take().unwrap_or_else(|| self.api.storage.chunks.local().group());
+        let (result, group) = run_blocking(move || Ok((work(&mut group), group))).await?;
+        self.group = Some(group);
+        result.map_err(store_error)
+    }
+
+    async fn have(&mut self, ids: Vec<ChunkId>) -> Result<DataResponse, Error> {
+        if ids.len() > HAVE_MAX {
+            return Err(Error::Invalid(format!("at most {HAVE_MAX} names at a time")));
+        }
+
+        // Adopt the existing chunks into the group, so that they are not collected before the
+        // commit.
+        let adopt = move |group: &mut ChunkWriteGroup| {
+            Ok(ids.into_iter().map(|id| group.adopt(id).is_ok()).collect())
+        };
+        self.with_group(adopt).await.map(DataResponse::Have)
+    }
+
+    async fn keep(&mut self) -> Result<DataResponse, Error> {
+        if !self.caller.is_coordinator {
+            return Err(Error::Denied(
+                "only coordinators have chunks kept without a commit".into(),
+            ));
+        }
+        self.with_group(ChunkWriteGroup::commit).await.map(|()| DataResponse::Kept)
+    }
+
+    async fn linearize(&self) -> Result<(), Error> {
+        self.api.storage.backend.linearize().await.map_err(|error| Error::Busy(error.to_string()))
+    }
+
+    async fn resolve(&self, url: &str) -> Result<DataResponse, Error> {
+        let target =
+            access::authorize(self.api, url, BlobOperation::GetBlob, self.caller.address).await?;
+        self.linearize().await?;
+
+        let result = self.api.storage.backend.read(|blobs| {
+            blobs
+                .blob(target.account, &target.container, &target.blob)
+                .map(to_wire_blob)
+                .map_err(refusal_error)
+        });
+        result
+            .unwrap_or_else(|| Err(Error::Failed("the state was not read".into())))
+            .map(DataResponse::Resolved)
+    }
+
+    async fn list(
+        &self,
+        url: &str,
+        prefix: &str,
+        from: &str,
+        max: u32,
+    ) -> Result<DataResponse, Error> {
+        let target =
+            access::authorize(self.api, url, BlobOperation::ListBlobs, self.caller.address).await?;
+        self.linearize().await?;
+
+        let max = max.clamp(1, LIST_MAX) as usize;
+        let result = self.api.storage.backend.read(|blobs| {
+            let page = blobs.list_blobs(target.account, &target.container, prefix, None, from, max);
+            let page = page.map_err(refusal_error)?;
+            let entry = |item: &BlobListEntry| match item {
+                BlobListEntry::Blob(name, blob) => Some(((*name).to_owned(), to_wire_blob(blob))),
+                BlobListEntry::Prefix(_) => None,
+            };
+            let blobs = page.items.iter().filter_map(entry).collect();
+            Ok(DataResponse::Entries { blobs, next: page.next })
+        });
+        result.unwrap_or_else(|| Err(Error::Failed("the state was not read".into())))
+    }
+
+    /// Makes the manifest's content durable on this coordinator.
+    async fn make_durable(&mut self, manifest: Manifest) -> Result<(), Error> {
+        let store = self.api.storage.chunks.clone();
+        // First give this conversation's chunks their final names, then check all chunks of the
+        // manifest.
+        self.with_group(move |group| {
+            group.commit()?;
+            check(&store, group, &manifest)?;
+            group.commit()
+        })
+        .await
+    }
+
+    async fn commit(
+        &mut self,
+        url: &str,
+        manifest: Manifest,
+        headers: BlobHeaders,
+        metadata: Vec<(String, String)>,
+        producer: Option<Producer>,
+    ) -> Result<DataResponse, Error> {
+        let AuthorizedTarget { account, container, blob, only_if_new } =
+            access::authorize(self.api, url, BlobOperation::PutBlob, self.caller.address).await?;
+        let headers = validate_headers(headers)?;
+        check_metadata(&metadata)?;
+        self.make_durable(manifest).await?;
+
+        let condition = Precondition {
+            if_none_match: only_if_new.then(|| vec!["*".to_owned()]),
+            ..Precondition::default()
+        };
+        let action = BlobAction::Put {
+            container,
+            blob,
+            condition,
+            content: manifest,
+            headers,
+            metadata,
+            composed: None,
+        };
+
+        let producer = match (producer, self.caller.peer) {
+            (None, _) => None,
+            (Some(producer), Some(peer)) => Some((producer, peer.to_string())),
+            (Some(_), None) => return Err(Error::Denied("an output comes from a host".into())),
+        };
+
+        let reply = self.api.storage.propose(account, action, producer).await;
+        match reply.map_err(|error| Error::Busy(error.to_string()))? {
+            Ok(CommandOutcome::Blob(version)) => {
+                Ok(DataResponse::Committed { etag: version.etag_text() })
+            }
+            Ok(_) => Err(Error::Failed("an unexpected outcome".into())),
+            Err(refusal) if refusal.code == RefusalCode::BlobAlreadyExists => {
+                Err(Error::Denied("the signature allows only new blobs".into()))
+            }
+            Err(refusal) if refusal.code == RefusalCode::PersonalLimitReached => {
+                Err(Error::Denied(refusal.detail))
+            }
+            Err(refusal) => Err(refusal_error(refusal.code)),
+        }
+    }
+}
+
+fn to_wire_blob(blob: &blobs::BlobRecord) -> ResolvedBlob {
+    ResolvedBlob {
+        manifest: blob.content,
+        etag: blob.version.etag_text(),
+        content_md5: blob.headers().content_md5,
+    }
+}
+
+fn validate_headers(headers: BlobHeaders) -> Result<Headers, Error> {
+    let values = [
+        &headers.content_type,
+        &headers.content_encoding,
+        &headers.content_language,
+        &headers.content_disposition,
+        &headers.cache_control,
+    ];
+    if values
+        .into_iter()
+        .flatten()
+        .any(|text| text.len() > HEADER_MAX || text.contains(['\r', '\n', '\0']))
+    {
+        return Err(Error::Invalid("a header is too long or has a line break".into()));
+    }
+
+    Ok(Headers {
+        content_type: headers.content_type,
+        content_encoding: headers.content_encoding,
+        content_language: headers.content_language,
+        content_disposition: headers.content_disposition,
+        cache_control: headers.cache_control,
+        content_md5: headers.content_md5,
+    })
+}
+
+fn check_metadata(metadata: &[(String, String)]) -> Result<(), Error> {
+    let size: usize = metadata.iter().map(|(name, value)| name.len() + value.len()).sum();
+    let is_name = |name: &str| {
+        name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_')
+            && name.bytes().next().is_some_and(|b| !b.is_ascii_digit())
+    };
+    if size <= METADATA_MAX && metadata.iter().all(|(name, _)| is_name(name)) {
+        Ok(())
+    } else {
+        Err(Error::Invalid("the metadata are too long or badly named".into()))
+    }
+}
+
+fn refusal_error(code: RefusalCode) -> Error {
+    match code {
+        RefusalCode::ContainerNotFound => Error::ContainerNotFound,
+        RefusalCode::BlobNotFound => Error::BlobNotFound,
+        RefusalCode::Fenced => Error::Fenced,
+        other => Error::Failed(format!("{other:?}")),
+    }
+}
+
+fn store_error(error: chunks::Error) -> Error {
+    match error {
+        chunks::Error::Missing(id) => Error::Missing(id),
+        chunks::Error::BadList { .. } => Error::Invalid(error.to_string()),
+        chunks::Error::Full(_) => Error::Busy(error.to_string()),
+        other => Error::Failed(other.to_string()),
+    }
+}
+
+async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, chunks::Error> + Send + 'static,
+) -> Result<T, Error> {
+    let task = tokio::task::spawn_blocking(work);
+    task.await.unwrap_or(Err(chunks::Error::Stopped)).map_err(store_error)
+}

@@ -1,0 +1,93 @@
+//! Answers a host's requests about the results of tasks that run in a snapshot.
+
+use super::{ChunkServer, refusal_error};
+use lote_core::state::RefusalCode;
+use lote_core::state::blobs::BlobAction;
+use lote_core::state::results::ResultSlot;
+use lote_shared::chunks::Manifest;
+use lote_shared::protocol::data::{DataResponse, Error};
+use lote_types::model::{AccountId, Producer};
+use lote_types::protocol::results::{ResultKind, ResultMetadata, ResultTicket};
+
+impl ChunkServer<'_> {
+    pub(super) async fn store_result(
+        &mut self,
+        producer: Producer,
+        ticket: Option<&ResultTicket>,
+        manifest: Manifest,
+        details: ResultMetadata,
+    ) -> Result<DataResponse, Error> {
+        self.make_durable(manifest).await?;
+        let (account, actions) =
+            self.read_slot(producer, ticket, |slot| slot.store(manifest, details)).await?;
+        self.propose_in_order(account, actions.map_err(refusal_error)?).await
+    }
+
+    /// Refuses a result before its upload takes room on this coordinator's disk.
+    pub(super) async fn check_quota(
+        &self,
+        ticket: &ResultTicket,
+        bytes: u64,
+    ) -> Result<DataResponse, Error> {
+        let inspect = |slot: ResultSlot| {
+            (slot.preparation(), bytes.saturating_sub(slot.stored_bytes()), slot.container)
+        };
+        let (account, (preparation, new_bytes, container)) =
+            self.read_slot(ticket.producer, Some(ticket), inspect).await?;
+        self.propose_in_order(account, preparation).await?;
+
+        if let Some(quota) = &self.api.storage.quota {
+            let reserved = quota.reserve_blob((account, &container, ""), new_bytes).await;
+            reserved.map_err(|refusal| Error::Denied(refusal.detail))?;
+        }
+        Ok(DataResponse::Kept)
+    }
+
+    pub(super) async fn record_unsent(
+        &self,
+        ticket: &ResultTicket,
+        kind: ResultKind,
+        reason: &str,
+    ) -> Result<DataResponse, Error> {
+        let (account, actions) = self
+            .read_slot(ticket.producer, Some(ticket), |slot| slot.note_unsent(kind, reason))
+            .await?;
+        self.propose_in_order(account, actions).await
+    }
+
+    async fn read_slot<T>(
+        &self,
+        producer: Producer,
+        ticket: Option<&ResultTicket>,
+        reader: impl FnOnce(ResultSlot) -> T,
+    ) -> Result<(AccountId, T), Error> {
+        let (peer, engine) =
+            self.caller.peer.zip(self.api.storage.backend.engine()).ok_or(Error::Fenced)?;
+        self.linearize().await?;
+        engine.read(|cluster| {
+            let slot =
+                cluster.result_slot(producer, ticket, &peer.to_string()).ok_or(Error::Fenced)?;
+            Ok((slot.account, reader(slot)))
+        })
+    }
+
+    async fn propose_in_order(
+        &self,
+        account: AccountId,
+        actions: Vec<BlobAction>,
+    ) -> Result<DataResponse, Error> {
+        for action in actions {
+            let reply = self.api.storage.propose(account, action, None).await;
+            let Err(refusal) = reply.map_err(|error| Error::Busy(error.to_string()))? else {
+                continue;
+            };
+            match refusal.code {
+                // Another request or a delivery has made the same change.
+                RefusalCode::ContainerAlreadyExists | RefusalCode::BlobNotFound => {}
+                RefusalCode::PersonalLimitReached => return Err(Error::Denied(refusal.detail)),
+                _ => return Err(Error::Failed(refusal.to_string())),
+            }
+        }
+        Ok(DataResponse::Kept)
+    }
+}

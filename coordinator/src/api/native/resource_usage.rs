@@ -1,0 +1,282 @@
+//! `/lote/jobs/{job}/use` and `…/tasks/{task}/use`: the resource usage of ended tasks, and the
+//! current usage of a running task. This module also provides the notes about GPUs in
+//! `lote status`.
+
+use super::refuse;
+use crate::api::batch::errors::{Code, Error};
+use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess, lookup};
+use crate::auth::rights::{Principal, Right};
+use crate::engine::Engine;
+use crate::node_files::HostFiles;
+use actix_web::http::Method;
+use actix_web::{HttpResponse, web};
+use futures::{StreamExt, stream};
+use lote_api::resource_usage::{JobUse, MachineUse};
+use lote_core::state::{Cluster, ROW_VERSION, TaskPlace, TaskRecord, keys};
+use lote_types::format::duration;
+use lote_types::model::{
+    AccountId, Attempt, AttemptRef, ExtraProperties, FAULTS_PROTOCOL, GPU_PERCENT_PROPERTY,
+    GpuProblem, HostKey, JobKey, NOTABLE_RUN_MS, NodeKey, SHUTDOWN_PROTOCOL, TaskKey, TaskState,
+    Usage,
+};
+use lote_types::protocol::{codec, files};
+use serde::de::DeserializeOwned;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Maximum number of tasks, counted from the first, that a job's usage figures cover.
+const TASKS_MAX: usize = 1_000;
+/// How long after a task's end its usage report may arrive. After this time the report counts as
+/// lost.
+const REPORT_TIMEOUT_MS: u64 = 3_000;
+const WARNINGS_MAX: usize = 10;
+const CONCURRENT_MEASUREMENTS_MAX: usize = 8;
+const MEASURE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Registers the routes. They need the app data that [`super::tunnels::service`] registers.
+pub fn service(config: &mut web::ServiceConfig) {
+    config.page(RouteAccess::May(Right::See), Method::GET, "/lote/jobs/{job}/use", job).page(
+        RouteAccess::May(Right::Read),
+        Method::GET,
+        "/lote/jobs/{job}/tasks/{task}/use",
+        get_task_usage,
+    );
+}
+
+async fn job(
+    caller: BatchCaller,
+    get_job_usage: web::Path<String>,
+    api: web::Data<BatchApi>,
+) -> HttpResponse {
+    match web::block(move || job_usage(&api.engine, caller.account, &get_job_usage)).await {
+        Ok(Ok(usage)) => HttpResponse::Ok().json(usage),
+        Ok(Err(error)) => refuse(&error),
+        Err(_) => refuse(&Code::InternalError.into()),
+    }
+}
+
+async fn get_task_usage(
+    caller: BatchCaller,
+    path: web::Path<(String, String)>,
+    api: web::Data<BatchApi>,
+    hosts: web::Data<HostFiles>,
+) -> HttpResponse {
+    match measure_task(&api.engine, &hosts, caller.account, (&path.0, &path.1)).await {
+        Ok(usage) => HttpResponse::Ok().json(usage),
+        Err(error) => refuse(&error),
+    }
+}
+
+/// Measures a task's current usage on each of its machines. The result is empty if the task is not
+/// running.
+pub async fn measure_task(
+    engine: &Engine,
+    hosts: &HostFiles,
+    account: AccountId,
+    (job, task): (&str, &str),
+) -> Result<Vec<MachineUse>, Error> {
+    let (key, attempts_by_node) = engine.read(|cluster| {
+        let task = lookup::task(cluster, account, job, task)?.record;
+        let mut attempts_by_node: BTreeMap<NodeKey, Vec<AttemptRef>> = BTreeMap::new();
+        if let TaskPlace::Running { node } = task.place {
+            attempts_by_node.insert(node, vec![task.attempt_ref()]);
+            for subtask in cluster.subtasks_of(task.key) {
+                attempts_by_node.entry(subtask.node).or_default().push(subtask.attempt_ref());
+            }
+        }
+        Ok::<_, Error>((task.key, attempts_by_node))
+    })?;
+
+    let measure = async |(node, attempts)| {
+        let host = engine.read(|cluster| {
+            let host = cluster.host(cluster.node(node)?.host)?;
+            Some((host.name.clone(), cluster.host_speaks(host.key, FAULTS_PROTOCOL)))
+        });
+        let (machine, can_measure) = host.unwrap_or_default();
+
+        let usage = if can_measure {
+            match tokio::time::timeout(MEASURE_TIMEOUT, hosts.measure(node, key, attempts)).await {
+                Ok(Err(files::Error::NodeUnavailable)) | Err(_) => {
+                    Err("the machine does not answer".to_owned())
+                }
+                Ok(usage) => usage.map_err(|error| error.to_string()),
+            }
+        } else {
+            Err("its worker is of an earlier release".to_owned())
+        };
+        MachineUse { machine, failure: usage.as_ref().err().cloned(), used: usage.ok() }
+    };
+
+    Ok(stream::iter(attempts_by_node)
+        .map(measure)
+        .buffered(CONCURRENT_MEASUREMENTS_MAX)
+        .collect()
+        .await)
+}
+
+fn run_ms(task: &TaskRecord) -> u64 {
+    task.ended.zip(task.started).map_or(0, |(ended, started)| ended.since_ms(started))
+}
+
+fn idle_warnings(cluster: &Cluster, job: JobKey) -> Vec<String> {
+    let now = crate::clock::wall();
+    let belongs_to_job = |task: &TaskRecord| {
+        task.job == job || cluster.job(task.job).is_some_and(|run| run.first_run() == job)
+    };
+
+    let idle = cluster.idle_tasks().filter(|(task, _)| belongs_to_job(task)).take(WARNINGS_MAX);
+    idle.map(|(task, span)| {
+        let when = if span.until > now {
+            format!("in {} ", duration(span.until.since_ms(now)))
+        } else {
+            String::new()
+        };
+        let idle_for = duration(now.since_ms(span.since));
+        format!(
+            "task {} has left its GPUs idle for {idle_for}; {when}it may be ended for a waiting \
+             job",
+            task.id
+        )
+    })
+    .collect()
+}
+
+/// Sums the usage of a job's ended tasks. Reads from disk.
+pub fn job_usage(engine: &Engine, account: AccountId, id: &str) -> Result<JobUse, Error> {
+    let (mut total, tasks) = engine.read(|cluster| {
+        let job = cluster.job(lookup::job_key(cluster, account, id)?).ok_or(Code::JobNotFound)?;
+        let tasks = cluster.latest_tasks(job.key, None).take(TASKS_MAX);
+        let tasks = tasks
+            .filter(|task| task.state() == TaskState::Completed && run_ms(task) >= NOTABLE_RUN_MS);
+
+        let asked = job.spec.request.as_ref().map(|request| request.resources).unwrap_or_default();
+        let total = JobUse {
+            asked,
+            ended: cluster.latest_counts(job).completed(),
+            idle: idle_warnings(cluster, job.key),
+            ..JobUse::default()
+        };
+        Ok::<_, Error>((total, tasks.cloned().collect::<Vec<_>>()))
+    })?;
+
+    let mut gpu_loads = Vec::new();
+    for task in tasks {
+        // Skip container tasks: their figures measure only the container runtime.
+        if engine.task_spec(account, task.key)?.is_none_or(|spec| spec.container.is_some()) {
+            continue;
+        }
+
+        let Some(usage) = read_row::<Usage>(engine, &keys::usage(account, task.key, task.attempt))
+        else {
+            total.awaited += u64::from(has_just_ended(&task));
+            continue;
+        };
+
+        total.measured += 1;
+        total.run_ms += run_ms(&task);
+        total.cpu_ms = total.cpu_ms.saturating_add(usage.user_ms.saturating_add(usage.kernel_ms));
+        total.peak_mib = total.peak_mib.max(peak_mib(engine, account, task.key, task.attempt));
+
+        let result = read_row::<(Attempt, ExtraProperties)>(
+            engine,
+            &keys::result(account, task.key, task.attempt),
+        );
+        let load = result
+            .filter(|(stored_attempt, _)| *stored_attempt == task.attempt)
+            .and_then(|(_, result)| result.get::<u32>(GPU_PERCENT_PROPERTY));
+        gpu_loads.extend(load.map(u64::from));
+    }
+
+    total.gpu_percent = gpu_loads.iter().sum::<u64>().checked_div(gpu_loads.len() as u64);
+    Ok(total)
+}
+
+/// Whether the task ended so recently that its usage report may still arrive.
+pub(super) fn has_just_ended(task: &TaskRecord) -> bool {
+    task.ended.is_some_and(|ended| crate::clock::wall().since_ms(ended) < REPORT_TIMEOUT_MS)
+}
+
+/// The peak memory of an attempt's largest process. Reads from disk.
+pub(super) fn peak_mib(
+    engine: &Engine,
+    account: AccountId,
+    task: TaskKey,
+    attempt: Attempt,
+) -> Option<u64> {
+    let (stored_attempt, mib) =
+        read_row::<(Attempt, u32)>(engine, &keys::peak(account, task, attempt))?;
+    (stored_attempt == attempt).then_some(mib.into())
+}
+
+pub(super) fn read_row<T: DeserializeOwned>(engine: &Engine, key: &[u8]) -> Option<T> {
+    codec::decode(ROW_VERSION, &engine.cold(key).ok()??, codec::LIMIT_DEFAULT).ok()
+}
+
+/// Returns notes for `lote status` about workers, their GPUs and their keepers (the processes that
+/// supervise tasks). Operators get all notes; other users learn only of the idle GPUs of their own
+/// jobs, and that the cluster has no worker.
+pub fn status_notes(cluster: &Cluster, caller: &BatchCaller) -> Vec<String> {
+    let is_operator = caller.who(cluster) == Principal::Operator;
+    let mut notes = Vec::new();
+
+    if cluster.hosts_after(HostKey::default()).next().is_none() {
+        notes.push(
+            "the cluster has no worker, so no task can run; `lote token create` shows how to add \
+             one"
+            .to_owned(),
+        );
+    }
+
+    for host in cluster.hosts_after(HostKey::default()) {
+        let (Some(condition), name) = (cluster.host_condition(host.key), &host.name) else {
+            continue;
+        };
+
+        if condition.has_old_keeper && is_operator {
+            let remedy = if cluster.host_speaks(host.key, SHUTDOWN_PROTOCOL) {
+                format!(
+                    "the worker replaces it once nothing runs there, which `lote host drain \
+                     {name}` hastens"
+                )
+            } else {
+                "upgrade the worker, which then replaces it".to_owned()
+            };
+            notes.push(format!(
+                "the keeper on {name} is older than its worker, so a shutdown cuts its tasks' \
+                 grace time short (a keeper from before 7732dae also lacks kernel limits and \
+                 folder snapshots, and ends its tasks in an outage); {remedy}"
+            ));
+        }
+
+        if is_operator {
+            let warnings = cluster.machine_faults(host.key).iter().filter(|fault| !fault.is_fatal);
+            notes.extend(warnings.map(|fault| format!("worker {name}: {}", fault.message)));
+        }
+
+        notes.extend(condition.gpu_troubles.iter().filter_map(|(gpu, trouble)| match trouble {
+            GpuProblem::Lost => is_operator.then(|| {
+                format!("GPU {gpu} of {name} has fallen off the bus, and is not handed out")
+            }),
+            GpuProblem::Foreign => is_operator.then(|| {
+                format!(
+                    "a process outside Lote computes on GPU {gpu} of {name}, which is handed out \
+                     last"
+                )
+            }),
+            GpuProblem::Idle(task) => {
+                let task = cluster.task(*task).filter(|task| task.state() == TaskState::Running)?;
+                let job = cluster.job(task.job)?;
+                let is_own =
+                    job.account == caller.account && cluster.exact_owner(job.key) == caller.person;
+                (is_operator || is_own).then(|| {
+                    format!(
+                        "task {} of job {} has left GPU {gpu} of {name} idle for over an hour",
+                        task.id, job.id
+                    )
+                })
+            }
+        }));
+    }
+
+    notes
+}

@@ -1,0 +1,122 @@
+//! `/lote/storage/results`: prepares the container in which the tasks of a job store their results
+//! (`--store`). Signed like a Batch request.
+
+use super::refuse;
+use crate::api::batch::access::{self, AccessProperties};
+use crate::api::batch::errors::{Code, Error};
+use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess, SignedJson};
+use crate::api::blob::owned_containers::owner_policy_name;
+use crate::api::blob::reserved_containers;
+use crate::auth::blob::sas::{ContainerSas, sign_container, sign_under_policy};
+use crate::auth::rights::{ResourceRef, Right};
+use crate::chunks::blob_address::is_container_name;
+use actix_web::http::Method;
+use actix_web::{HttpResponse, web};
+use lote_api::submission::{StoreGrant, StoreRequest};
+use lote_core::state::blobs::{BlobAction, owners};
+use lote_core::state::{Action, Cluster, ClusterVersion, RefusalCode};
+use lote_types::model::{Owner, Timestamp};
+
+/// Lifetime of the signature with which tasks store their results; tasks may wait for a long time.
+const SIGNATURE_LIFETIME_MS: u64 = 400 * 24 * 60 * 60 * 1_000;
+
+/// Registers the route. Call this before registering a catch-all route.
+pub fn service(config: &mut web::ServiceConfig) {
+    config.page(RouteAccess::May(Right::Add), Method::POST, "/lote/storage/results", post);
+}
+
+async fn post(
+    caller: BatchCaller,
+    api: web::Data<BatchApi>,
+    SignedJson(request): SignedJson<StoreRequest>,
+) -> HttpResponse {
+    match grant(&api, &caller, request.container.as_deref()).await {
+        Ok(grant) => HttpResponse::Ok().json(grant),
+        Err(error) => refuse(&error),
+    }
+}
+
+/// Creates the container if it is missing, and returns a write signature for it. `None` selects the
+/// caller's default container.
+pub async fn grant(
+    api: &BatchApi,
+    caller: &BatchCaller,
+    requested_container: Option<&str>,
+) -> Result<StoreGrant, Error> {
+    let account = caller.account;
+    let user = caller.rights.user();
+    let default = reserved_containers::results_container(user.map(|user| user.id));
+    let container = requested_container.unwrap_or(&default).to_owned();
+
+    if !is_container_name(&container) {
+        let reason = format!(
+            "`{container}` is no name of a container: 3 to 63 small letters, digits and single \
+             hyphens."
+        );
+        return Err(Error::new(Code::InvalidRequestBody).because(reason));
+    }
+
+    api.engine.linearize().await?;
+    if api.engine.read(|cluster| cluster.blobs().container(account, &container).is_err()) {
+        if let Some(user) = user.filter(|_| container != default) {
+            reserved_containers::check_new(&container, Some(user.id)).map_err(forbidden)?;
+        }
+
+        let metadata = owners::with_owner(Vec::new(), caller.person.as_ref());
+        let create = BlobAction::ContainerCreate { name: container.clone(), metadata };
+        match api.engine.propose(account, Action::Blob(Box::new(create))).await? {
+            Err(refusal) if refusal.code != RefusalCode::ContainerAlreadyExists => {
+                return Err(refusal.into());
+            }
+            _ => {}
+        }
+    }
+
+    api.engine.read(|cluster| {
+        check_container_access(cluster, caller, &container)?;
+        let record = cluster.account(account).ok_or(Code::InternalError)?;
+        let key = record.keys.first().ok_or(Code::InternalError)?;
+
+        // Use the owner's access policy only from cluster version 11 on, because older coordinators
+        // do not know it.
+        let owner = caller.person.as_ref().filter(|_| cluster.version() >= ClusterVersion::V11);
+        let query = store_query((&record.name, key), &container, owner, (api.clock)());
+        Ok(StoreGrant { container: container.clone(), query })
+    })
+}
+
+/// Refuses a container if the caller may not change it, or if a person owns it although its name is
+/// reserved for the account.
+pub(crate) fn check_container_access(
+    cluster: &Cluster,
+    caller: &BatchCaller,
+    name: &str,
+) -> Result<(), Error> {
+    let Ok(container) = cluster.blobs().container(caller.account, name) else { return Ok(()) };
+    if caller.person.is_none() {
+        return reserved_containers::check_owner(name, container.owner_name()).map_err(forbidden);
+    }
+
+    let subject = AccessProperties { owner: container.owner(), ..AccessProperties::default() };
+    access::check(&caller.who(cluster), Right::Change, ResourceRef::Container(name), &subject)
+}
+
+fn forbidden(reason: String) -> Error {
+    Error::new(Code::InsufficientAccountPermissions).because(reason)
+}
+
+/// Returns a signed URL query that gives tasks write-only access to a container. With `owner`, the
+/// signature is valid only while that person owns the container.
+pub fn store_query(
+    (account, key): (&str, &[u8]),
+    container: &str,
+    owner: Option<&Owner>,
+    now: Timestamp,
+) -> String {
+    let expiry = now.plus_ms(SIGNATURE_LIFETIME_MS);
+    let sas = ContainerSas { account, key, container, permissions: "cw", expiry, protocol: None };
+    owner.map_or_else(
+        || sign_container(&sas),
+        |owner| sign_under_policy(&sas, &owner_policy_name(owner)),
+    )
+}

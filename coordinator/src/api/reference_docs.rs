@@ -1,0 +1,116 @@
+//! Writes `docs/reference/errors.md` and `docs/reference/sizes.md` from the code's tables and
+//! constants: `cargo xtask docs`.
+
+use super::batch::requests::{pool, task};
+use super::{batch, blob};
+use expect_test::expect_file;
+use lote_api::size_limits;
+use lote_core::state;
+use lote_core::state::members;
+use lote_core::state::people::quotas::Quota;
+
+#[test]
+fn the_manual_has_all_errors() {
+    let mut page = "# Errors\n\nWritten by `cargo xtask docs`. \
+                    [Troubleshooting](../troubleshooting.md#errors-of-the-interfaces) explains \
+                    the common ones. The body of an error has its code, a sentence and the exact \
+                    reason. Clients retry `ServerBusy` automatically.\n\n## Batch interface\n\n| \
+                    code | status | |\n| --- | ---: | --- |\n"
+        .to_owned();
+    for code in batch::errors::Code::ALL {
+        page.push_str(&format!(
+            "| `{}` | {} | {} |\n",
+            code.as_str(),
+            code.status(),
+            code.sentence()
+        ));
+    }
+    page.push_str("\n## Blob interface\n\n| code | status | |\n| --- | ---: | --- |\n");
+    for code in blob::error::Code::ALL {
+        page.push_str(&format!(
+            "| `{}` | {} | {} |\n",
+            code.name(),
+            code.status().as_u16(),
+            code.sentence()
+        ));
+    }
+    expect_file!["../../../docs/reference/errors.md"].assert_eq(&page);
+}
+
+#[test]
+fn the_manual_has_all_sizes() {
+    const MIB: u64 = 1024 * 1024;
+    let number = |number: u64| {
+        let digits = number.to_string();
+        let groups: Vec<&str> = digits
+            .as_bytes()
+            .rchunks(3)
+            .rev()
+            .map(|group| str::from_utf8(group).unwrap())
+            .collect();
+        groups.join(" ")
+    };
+    let quota = |quota: Quota| {
+        quota.by_default().map_or_else(|| "any amount".to_owned(), |most| number(most.into()))
+    };
+    let rows = [
+        ("pools of an account", number(state::POOLS_MAX as u64)),
+        ("nodes of a pool", number(pool::NODES_MAX.unsigned_abs())),
+        ("task slots of a node", number(pool::SLOTS_MAX.unsigned_abs())),
+        (
+            "active jobs and schedules of an account, apart from people's",
+            number(state::JOBS_ACTIVE_MAX.into()),
+        ),
+        ("open jobs and schedules of a person (limit `open-jobs`)", quota(Quota::OpenJobs)),
+        ("waiting tasks of a person (limit `waiting-tasks`)", quota(Quota::WaitingTasks)),
+        ("stored files of a person (limit `storage`)", quota(Quota::Storage)),
+        ("shells of a person at one coordinator (limit `shells`)", quota(Quota::Shells)),
+        (
+            "forwarded connections of a person at one coordinator (limit `connections`)",
+            quota(Quota::Connections),
+        ),
+        ("people", number(state::people::roster::PEOPLE_MAX as u64)),
+        ("tasks that are added by one request", number(task::COLLECTION_MAX as u64)),
+        ("tasks of an array (`--array`)", number(state::ARRAY_MAX.into())),
+        ("tasks of lists (`:::`)", number(size_limits::LIST_TASKS_MAX as u64)),
+        ("a script of `sbatch`", format!("{} MiB", size_limits::SCRIPT_BYTES_MAX / MIB)),
+        (
+            "standard input of a submission, also for `--each -`",
+            format!("{} MiB", size_limits::INPUT_BYTES_MAX / MIB),
+        ),
+        (
+            "a file of `--each`, `::::` or `--env-file`",
+            format!("{} MiB", number(size_limits::LIST_FILE_BYTES_MAX / MIB)),
+        ),
+        (
+            "a pipe as `--env-file` or `--config`",
+            format!("{} MiB", size_limits::TEXT_FILE_BYTES_MAX / MIB),
+        ),
+        ("nodes of a multi-instance task", number(state::INSTANCES_MAX.into())),
+        (
+            "a task with all its files and settings",
+            format!("{} KiB", state::command::SIZE_MAX / 1024),
+        ),
+        ("a request of the Batch interface", format!("{} MiB", batch::BODY_MAX as u64 / MIB)),
+        ("applications of an account", number(state::APPLICATIONS_MAX as u64)),
+        ("packages of an application", number(state::PACKAGES_MAX as u64)),
+        ("coordinators", number(members::COORDINATORS_MAX as u64)),
+        ("coordinators and workers", number(members::MEMBERS_MAX as u64)),
+        ("join tokens", number(members::TOKENS_MAX as u64)),
+        ("access tokens of an account", number(state::access::TOKENS_MAX as u64)),
+        ("certificates of an account", number(state::certificates::CERTIFICATES_MAX as u64)),
+        (
+            "a blob that is written by one request",
+            format!("{} MiB", number(blob::blobs::PUT_MAX / MIB)),
+        ),
+        ("a block", format!("{} MiB", number(blob::blocks::BLOCK_MAX / MIB))),
+        ("blocks of a blob", number(blob::xml::BLOCKS_MAX as u64)),
+        ("metadata of a blob or container", format!("{} KiB", blob::call::METADATA_MAX / 1024)),
+        ("waiting blocks of all uploads of a blob", number(state::blobs::STAGED_MAX as u64)),
+    ];
+    let mut page = "# Sizes\n\nWritten by `cargo xtask docs`. Lote refuses a request that exceeds \
+                    one of these limits.\n\n| | at most |\n| --- | ---: |\n"
+        .to_owned();
+    rows.iter().for_each(|(what, most)| page.push_str(&format!("| {what} | {most} |\n")));
+    expect_file!["../../../docs/reference/sizes.md"].assert_eq(&page);
+}

@@ -1,0 +1,91 @@
+//! All endpoints of the Batch port, in registration order.
+
+use super::batch::{self, BatchApi};
+use super::native::{
+    account, applications, arrays, audit, backup, events, failures, identity, inspect, jobs, links,
+    logins, members, monitoring, nodes, partitions, people_admin, pool_rules, queue,
+    resource_usage, resources, results_container, retention, retry, signals, slurm_options,
+    start_conditions, status, storage, submission, tunnels, upgrade, usage, vouched_tasks,
+};
+use super::versions::{job_dependencies, submit};
+use super::{management, native, versions};
+use crate::chunks::storage::FileStorage;
+use crate::node_files::HostFiles;
+use crate::sign_in::PassIssuer;
+use actix_web::web::ServiceConfig;
+use std::sync::Arc;
+
+/// Registers an interface's routes. All interfaces share this type, so that the HTTP server is
+/// compiled only once.
+pub type ConfigureRoutes = dyn Fn(&mut ServiceConfig) + Send + Sync;
+
+/// Shared data of the routes.
+pub struct RouteState {
+    pub batch: BatchApi,
+    pub console: Option<Arc<ConfigureRoutes>>,
+    pub storage: FileStorage,
+    pub monitoring: monitoring::Monitoring,
+    pub watch: status::StatusSources,
+    pub sources: backup::BackupSources,
+    pub admin: members::AdminContext,
+    pub passes: PassIssuer,
+    pub hosts: Arc<HostFiles>,
+    pub task_events: events::TaskEventBuffer,
+    pub stores: storage::CoordinatorStores,
+}
+
+impl RouteState {
+    pub fn register(&self, config: &mut ServiceConfig) {
+        monitoring::service(config, self.monitoring.clone());
+        status::service(config, self.watch.clone());
+        inspect::service(config);
+        backup::service(config, self.sources.clone());
+        members::service(config, self.admin.clone());
+        native::hosts::service(config);
+        upgrade::service(config);
+        account::service(config);
+        identity::service(config);
+        applications::service(config);
+        nodes::service(config);
+        jobs::service(config);
+        queue::service(config);
+        versions::queue::service(config);
+        partitions::service(config);
+        pool_rules::service(config);
+        arrays::service(config);
+        job_dependencies::service(config);
+        retry::service(config);
+        start_conditions::service(config);
+        slurm_options::service(config);
+        native::change_resources::service(config);
+        native::overview::service(config);
+        resources::service(config);
+        usage::service(config);
+        retention::service(config);
+        failures::service(config);
+        vouched_tasks::service(config);
+        people_admin::service(config, self.storage.clone());
+        resource_usage::service(config);
+        native::task_table::service(config);
+        signals::service(config);
+        native::folder_probe::service(config);
+        native::snapshots::service(config, self.sources.chunks.clone());
+        logins::service(config, self.passes.clone());
+        submission::service(config);
+        submit::service(config);
+        tunnels::service(config, Arc::clone(&self.hosts));
+        events::service(config, self.task_events.clone());
+        audit::service(config);
+        storage::service(config, self.stores.clone());
+        links::service(config);
+        results_container::service(config);
+
+        if let Some(console) = &self.console {
+            console(config);
+        }
+        management::service(config);
+
+        // Register the Azure Batch API last, because it matches every remaining path.
+        batch::service(config, self.batch.clone());
+    }
+}

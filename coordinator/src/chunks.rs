@@ -1,0 +1,31 @@
+//! File content on coordinators: its storage, distribution and garbage collection.
+//!
+//! * [`storage`] joins records and chunks; [`backend`] is its view of the state.
+//! * [`blob_address`] finds the account, container and blob that a URL names.
+//! * [`copies_status`] tracks whether files have their copies, as far as repair has checked.
+//! * [`peer_coordinators`] lists the coordinators that keep chunks, and the ones that are leaving.
+//! * [`swarm_plan`] decides which host pulls a file from which; [`swarm`] does its I/O.
+//! * [`replicas`] makes the second copy of every chunk, and fetches missing chunks.
+//! * [`maintenance`] removes and copies chunks in the background. [`gc`] and [`repair`] decide for
+//!   it, and [`references`] lists the chunks in use.
+//! * [`sweeper`] drives the removal of detached records.
+//!
+//! Apart from the status file of [`copies_status`], nothing here survives a crash, and nothing
+//! needs to: chunks are on the disk, records in the state.
+
+pub mod backend;
+pub mod blob_address;
+pub mod container_rights;
+pub mod copies_status;
+pub mod gc;
+pub mod identity_url;
+pub mod maintenance;
+pub mod peer_coordinators;
+pub mod quota;
+pub mod references;
+pub mod repair;
+pub mod replicas;
+pub mod storage;
+pub mod swarm;
+pub mod swarm_plan;
+pub mod sweeper;

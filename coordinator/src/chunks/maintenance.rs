@@ -1,0 +1,417 @@
+//! The maintenance of chunks: background work on every coordinator that keeps the right chunks on
+//! its disk.
+//!
+//! * [`gc_pass`] removes unreferenced chunks ([`super::gc`] decides).
+//! * [`repair_pass`] finds chunks with too few copies ([`super::repair`] decides), and
+//!   [`copy_chunks`] fetches them.
+//! * [`verify_pass`] reads all chunks now and then. It sets damaged chunks aside, and repair
+//!   replaces them.
+//! * [`rpc`] has the requests between coordinators.
+//!
+//! Each kind of work is a pass over all chunks that repeats after a pause; an operator can start
+//! one at once. Apart from copying, a pass uses one thread and pauses often, so that clients'
+//! requests go first. A pass stores no progress, because the chunks are on the disk and the
+//! references in the state.
+
+mod copy_chunks;
+mod gc_pass;
+mod repair_pass;
+pub mod rpc;
+mod verify_pass;
+
+use super::copies_status::CopiesStatus;
+use super::gc::Pace;
+use super::peer_coordinators::{LeavingCoordinators, PeerCoordinators, PeerCoordinatorsFn};
+use crate::chunks::storage::FileStorage;
+use crate::clock;
+use lote_shared::network::{Network, PeerId};
+use lote_types::protocol::storage::{
+    CoordinatorStorageStatus, MaintenanceKind, ScanProgress, StorageRequest,
+};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::sync::Notify;
+
+/// How often repair checks for membership changes between passes.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Minimum pause between repair passes while copies are missing or a coordinator does not answer.
+const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
+/// Maximum pause between repair passes while copies are missing or a coordinator does not answer,
+/// unless a pass itself takes longer.
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// The pause between repair passes while a coordinator waits for repair before it can leave the
+/// cluster.
+const LEAVING_PAUSE: Duration = Duration::from_secs(1);
+
+/// How long a request to defer collection lasts.
+const DEFER_DURATION: Duration = Duration::from_secs(600);
+/// How often a request to defer garbage collection is forwarded to the other coordinators.
+const DEFER_FORWARD_INTERVAL: Duration = Duration::from_secs(60);
+
+/// A reading of the wall clock and the monotonic clock, in ms.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ClockReading {
+    pub monotonic_ms: u64,
+    pub wall_ms: u64,
+}
+
+impl ClockReading {
+    /// Reads the real wall clock, without the tests' offset, because file timestamps come from that
+    /// clock.
+    fn now() -> ClockReading {
+        ClockReading { monotonic_ms: clock::monotonic_ms(), wall_ms: clock::files_ms() }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct MaintenanceSettings {
+    /// How long a chunk must be unreferenced before it is removed.
+    pub grace: Duration,
+    /// The pause between two passes of collection, or of repair.
+    pub every: Duration,
+    /// The pause between two passes of verification.
+    pub verify_every: Duration,
+    /// After a coordinator has been silent for this long, repair replaces its copies.
+    pub silent_max: Duration,
+}
+
+/// The default time for which a chunk must be unreferenced before it is removed.
+pub const DEFAULT_GRACE: Duration = Duration::from_secs(3_600);
+
+impl Default for MaintenanceSettings {
+    fn default() -> MaintenanceSettings {
+        MaintenanceSettings::from_grace(DEFAULT_GRACE)
+    }
+}
+
+impl MaintenanceSettings {
+    /// Derives the settings from a grace period. Use a period of a few seconds only in tests: a
+    /// write that takes longer than the period from its last chunk to its commit could lose the
+    /// chunks that it reused.
+    pub fn from_grace(grace: Duration) -> MaintenanceSettings {
+        MaintenanceSettings {
+            grace,
+            every: (grace / 2).clamp(Duration::from_millis(500), Duration::from_secs(1_800)),
+            verify_every: Duration::from_secs(7 * 24 * 3_600),
+            silent_max: grace.min(Duration::from_secs(600)),
+        }
+    }
+}
+
+/// Runs one coordinator's garbage collection, repair and verification of chunks. Cheap to clone.
+#[derive(Clone)]
+pub struct ChunkMaintenance {
+    inner: Arc<MaintenanceInner>,
+}
+
+struct MaintenanceInner {
+    storage: FileStorage,
+    network: Network,
+    peers: PeerCoordinatorsFn,
+    leaving: LeavingCoordinators,
+    copies: CopiesStatus,
+    settings: MaintenanceSettings,
+    status: Mutex<CoordinatorStorageStatus>,
+    free_requested: Notify,
+    repair_requested: Notify,
+    verify_requested: Notify,
+    stopping: AtomicBool,
+    /// Nothing is removed before this time of the monotonic clock, in ms.
+    deferred_until_ms: AtomicU64,
+    /// When the other coordinators were last asked to defer collection.
+    defer_forwarded_ms: Mutex<Option<u64>>,
+}
+
+/// Returns the pause after a repair pass that scanned for `elapsed` and found work.
+/// `passes_without_progress` counts consecutive passes without progress. So repair scans half of
+/// the time while other coordinators make copies, and backs off while one is down.
+fn retry_pause(elapsed: Duration, passes_without_progress: u32) -> Duration {
+    elapsed
+        .max(RETRY_PAUSE_MIN)
+        .saturating_mul(1 << passes_without_progress.min(10))
+        .min(elapsed.max(RETRY_PAUSE_MAX))
+}
+
+impl std::fmt::Debug for ChunkMaintenance {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Upkeep").field("settings", &self.inner.settings).finish_non_exhaustive()
+    }
+}
+
+impl ChunkMaintenance {
+    /// Creates the service. Repair records in `leaving` which leaving coordinators are still
+    /// needed, and in `copies_status` whether all files have enough copies.
+    pub fn new(
+        storage: FileStorage,
+        network: Network,
+        peers: PeerCoordinatorsFn,
+        leaving: LeavingCoordinators,
+        copies: CopiesStatus,
+        settings: MaintenanceSettings,
+    ) -> ChunkMaintenance {
+        let status = Mutex::new(CoordinatorStorageStatus {
+            damaged: storage.chunks.damaged_count(),
+            ..CoordinatorStorageStatus::default()
+        });
+        let inner = MaintenanceInner {
+            storage,
+            network,
+            peers,
+            leaving,
+            copies,
+            settings,
+            status,
+            free_requested: Notify::new(),
+            repair_requested: Notify::new(),
+            verify_requested: Notify::new(),
+            stopping: AtomicBool::new(false),
+            deferred_until_ms: AtomicU64::new(0),
+            defer_forwarded_ms: Mutex::new(None),
+        };
+        ChunkMaintenance { inner: Arc::new(inner) }
+    }
+
+    /// Starts the passes, which run until [`ChunkMaintenance::stop`]. Must be called on the runtime
+    /// that runs the network.
+    pub fn start(&self) {
+        tokio::spawn(self.clone().gc_loop());
+        tokio::spawn(self.clone().repair_loop());
+        tokio::spawn(self.clone().verify_loop());
+    }
+
+    /// Stops the running passes after about one more chunk.
+    pub fn stop(&self) {
+        self.inner.stopping.store(true, Ordering::Relaxed);
+        [&self.inner.free_requested, &self.inner.repair_requested, &self.inner.verify_requested]
+            .into_iter()
+            .for_each(Notify::notify_one);
+    }
+
+    /// Starts a pass at once, or right after the running pass.
+    pub fn begin(&self, work: MaintenanceKind) {
+        match work {
+            MaintenanceKind::Verify => self.inner.verify_requested.notify_one(),
+            MaintenanceKind::Repair => self.inner.repair_requested.notify_one(),
+            MaintenanceKind::Free => self.inner.free_requested.notify_one(),
+        }
+    }
+
+    /// Defers collection on this coordinator for a while.
+    fn defer_locally(&self) {
+        let until =
+            ClockReading::now().monotonic_ms.saturating_add(DEFER_DURATION.as_millis() as u64);
+        self.inner.deferred_until_ms.fetch_max(until, Ordering::Relaxed);
+    }
+
+    /// How much longer collection is deferred on this coordinator.
+    fn remaining_deferral(&self) -> Option<Duration> {
+        let until = self.inner.deferred_until_ms.load(Ordering::Relaxed);
+        let remaining = until.saturating_sub(ClockReading::now().monotonic_ms);
+        (remaining > 0).then(|| Duration::from_millis(remaining))
+    }
+
+    /// Defers collection on all coordinators, for a reader of an older state such as a backup.
+    /// Notifies the others before it returns, at most once a minute.
+    pub async fn defer(&self) {
+        self.defer_locally();
+
+        let now = ClockReading::now().monotonic_ms;
+        {
+            let mut forwarded = self.inner.defer_forwarded_ms.lock();
+            if forwarded.is_some_and(|forwarded| {
+                now.saturating_sub(forwarded) < DEFER_FORWARD_INTERVAL.as_millis() as u64
+            }) {
+                return;
+            }
+            *forwarded = Some(now);
+        }
+
+        let peers = (self.inner.peers)().all();
+        let forward = |peer| rpc::request_once(&self.inner.network, peer, &StorageRequest::Defer);
+        for (peer, forwarded) in peers
+            .iter()
+            .zip(futures::future::join_all(peers.iter().map(|peer| forward(*peer))).await)
+        {
+            if let Err(error) = forwarded {
+                tracing::info!(%peer, %error, "could not tell a coordinator about the running backup");
+            }
+        }
+    }
+
+    /// The status of maintenance on this coordinator.
+    pub fn status(&self) -> CoordinatorStorageStatus {
+        self.inner.status.lock().clone()
+    }
+
+    fn is_stopping(&self) -> bool {
+        self.inner.stopping.load(Ordering::Relaxed)
+    }
+
+    async fn gc_loop(self) {
+        let mut collector = super::gc::Collector::new(self.inner.settings.grace.as_millis() as u64);
+        let mut pause = self.inner.settings.every.min(Duration::from_secs(10));
+        let mut cooldown = Duration::ZERO;
+
+        loop {
+            let refused = async {
+                tokio::time::sleep(cooldown).await;
+                self.inner.storage.chunks.refused().await;
+            };
+            let pace = tokio::select! {
+                () = self.inner.free_requested.notified() => Pace::Soon,
+                () = refused => Pace::Soon,
+                () = tokio::time::sleep(pause) => Pace::Usual,
+            };
+            if self.is_stopping() {
+                return;
+            }
+
+            let mut busy = Duration::ZERO;
+            let work = gc_pass::collect(&self, &mut collector, pace, &mut busy);
+            self.run_pass(|status| &mut status.collection, work).await;
+
+            // Pause after an urgent pass. Otherwise repeated uploads to a full disk would cause
+            // endless passes that free nothing.
+            cooldown = if pace == Pace::Soon { gc_pass::cooldown(busy) } else { Duration::ZERO };
+            // Collect soon after a backup has stopped deferring collection.
+            let after_backup =
+                self.remaining_deferral().map(|remaining| remaining + Duration::from_secs(1));
+            pause =
+                after_backup.unwrap_or(self.inner.settings.every).min(self.inner.settings.every);
+        }
+    }
+
+    async fn repair_loop(self) {
+        let mut unreachable_since = super::repair::UnreachableSince::default();
+        let mut previous_peers: Option<PeerCoordinators> = None;
+        let mut pause = Duration::ZERO;
+        let mut waited = Duration::ZERO;
+        let mut missing = u64::MAX;
+        let mut passes_without_progress = 0;
+
+        loop {
+            let is_requested =
+                tokio::time::timeout(POLL_INTERVAL, self.inner.repair_requested.notified())
+                    .await
+                    .is_ok();
+            if self.is_stopping() {
+                return;
+            }
+
+            waited += POLL_INTERVAL;
+            let peers = (self.inner.peers)();
+            if !is_requested && waited < pause && previous_peers.as_ref() == Some(&peers) {
+                continue;
+            }
+
+            previous_peers = Some(peers.clone());
+            waited = Duration::ZERO;
+            let departures = &self.inner.leaving;
+            let may_leave = |peer: &PeerId| departures.needed(*peer) == Some(0);
+            let leaving = peers.leaving.clone();
+            let own_leaves = peers.own_leaves;
+            let started_at = clock::monotonic();
+            let mut copy_time = Duration::ZERO;
+
+            let work = repair_pass::pass(&self, peers, &mut unreachable_since, &mut copy_time);
+            let succeeded = self.run_pass(|status| &mut status.repair, work).await;
+
+            let every = self.inner.settings.every;
+            let copies = self.inner.copies.get();
+            let is_done = succeeded && (copies.are_whole || own_leaves);
+            passes_without_progress =
+                if is_done || copies.missing < missing { 0 } else { passes_without_progress + 1 };
+            missing = if is_done { u64::MAX } else { copies.missing };
+            pause = match is_done {
+                _ if !leaving.iter().all(may_leave) => every.min(LEAVING_PAUSE),
+                true => every,
+                false => every.min(retry_pause(
+                    clock::monotonic().saturating_sub(started_at + copy_time),
+                    passes_without_progress,
+                )),
+            };
+        }
+    }
+
+    async fn verify_loop(self) {
+        let mut is_requested = false;
+        loop {
+            if !is_requested {
+                let pause = self.inner.settings.verify_every;
+                is_requested = tokio::time::timeout(pause, self.inner.verify_requested.notified())
+                    .await
+                    .is_ok();
+            }
+            if self.is_stopping() {
+                return;
+            }
+
+            let damaged_before = self.inner.status.lock().damaged;
+            let pass = verify_pass::pass(&self, std::mem::take(&mut is_requested));
+            self.run_pass(|status| &mut status.verification, pass).await;
+            if self.inner.status.lock().damaged > damaged_before {
+                self.begin(MaintenanceKind::Repair);
+            }
+        }
+    }
+
+    /// Runs a pass and records its status. Returns whether the pass ended without an error.
+    async fn run_pass(
+        &self,
+        select_progress: impl Fn(&mut CoordinatorStorageStatus) -> &mut ScanProgress,
+        work: impl Future<Output = Result<(), String>>,
+    ) -> bool {
+        {
+            let mut status = self.inner.status.lock();
+            let pass = select_progress(&mut status);
+            (pass.running, pass.done, pass.started_ms) = (true, 0, Some(clock::wall().0));
+        }
+
+        let result = work.await;
+        let mut status = self.inner.status.lock();
+        let pass = select_progress(&mut status);
+        pass.running = false;
+        pass.trouble = result.err();
+        match &pass.trouble {
+            None => {
+                pass.finished_ms = Some(clock::wall().0);
+                pass.total = pass.done;
+                true
+            }
+            Some(trouble) => {
+                tracing::info!(
+                    trouble,
+                    "chunk upkeep did not finish its pass; the next pass continues"
+                );
+                false
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repair_looks_again_soon_and_ever_less_often_if_nothing_changes() {
+        let ms = Duration::from_millis;
+        for (elapsed, passes_without_progress, expected) in [
+            (50, 0, 1_000),
+            (50, 3, 8_000),
+            (50, u32::MAX, 60_000),
+            (5_000, 0, 5_000),
+            (5_000, 9, 60_000),
+            (600_000, 0, 600_000),
+            (600_000, 9, 600_000),
+        ] {
+            assert_eq!(
+                retry_pause(ms(elapsed), passes_without_progress),
+                ms(expected),
+                "{elapsed} ms, {passes_without_progress}"
+            );
+        }
+    }
+}

@@ -1,0 +1,669 @@
+//! One pass of repair. It finds the holders of every referenced chunk, and the chunks that depend
+//! on leaving coordinators.
+
+use super::super::copies_status::RepairCounts;
+use super::super::peer_coordinators::PeerCoordinators;
+use super::super::references;
+use super::super::repair::{ChunkPresence, RepairVerdict, UnreachableSince, decide, is_needed};
+use super::rpc::{self, PeerConnection};
+use super::{ChunkMaintenance, ClockReading, copy_chunks};
+use crate::clock;
+use lote_shared::chunks::{self, ChunkId};
+use lote_shared::network::{OpenError, PeerId};
+use lote_types::protocol::storage::{HOLDS_MAX, StorageRequest, StorageResponse};
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+use tokio::runtime::Handle;
+
+/// The number of copies made between two checks of which coordinators keep chunks.
+const COPY_BATCH_MAX: usize = 64;
+/// Maximum size of the sample that estimates how often the same chunk is referenced.
+const SAMPLE_MAX: usize = 16 * 1024;
+/// Maximum number of missing chunks that are checked again before they count as lost. Further
+/// chunks count as lost at once.
+const SUSPECTS_MAX: usize = 64 * 1024;
+/// Maximum number of unreadable files that the report names.
+const REPORTED_FILES_MAX: usize = 8;
+
+/// Runs one pass, and adds the time spent on copies to `copy_time`.
+pub(super) async fn pass(
+    maintenance: &ChunkMaintenance,
+    coordinators: PeerCoordinators,
+    unreachable_since: &mut UnreachableSince<PeerId>,
+    copy_time: &mut Duration,
+) -> Result<(), String> {
+    if coordinators.own_leaves {
+        // Skip repair: this coordinator is leaving, so copies made here would not count.
+        return Ok(());
+    }
+
+    // Bring the local state up to date first: a stale state would refer to chunks that were
+    // collected long ago.
+    maintenance.inner.storage.backend.linearize().await.map_err(stale_state_message)?;
+
+    let handle = maintenance.clone();
+    let mut taken = std::mem::take(unreachable_since);
+    let runtime = Handle::current();
+    let task = tokio::task::spawn_blocking(move || {
+        let mut copy_time = Duration::ZERO;
+        let result =
+            RepairPass::new(&handle, coordinators, &runtime, &mut taken, &mut copy_time).run();
+        (result, taken, copy_time)
+    });
+
+    let (result, taken, pass_copy_time) = task.await.map_err(|error| error.to_string())?;
+    *unreachable_since = taken;
+    *copy_time += pass_copy_time;
+    result
+}
+
+fn stale_state_message(error: crate::engine::Unavailable) -> String {
+    format!("this coordinator does not know the newest state yet: {error}")
+}
+
+struct RepairPass<'a> {
+    maintenance: &'a ChunkMaintenance,
+    runtime: &'a Handle,
+    unreachable_since: &'a mut UnreachableSince<PeerId>,
+    copy_time: &'a mut Duration,
+    coordinators: PeerCoordinators,
+    /// Whether the set of coordinators that keep chunks has changed during the pass, which makes
+    /// the pass useless.
+    is_outdated: Rc<Cell<bool>>,
+    /// The coordinators that should hold chunks, this one first.
+    peers: Vec<PeerId>,
+    /// The leaving coordinators, and how many chunks depend on each.
+    leaving: BTreeMap<PeerId, u64>,
+    /// Coordinators that failed to answer, and are skipped for the rest of this pass.
+    unresponsive: BTreeSet<PeerId>,
+    /// Streams to the other coordinators, opened on demand.
+    connections: BTreeMap<PeerId, PeerConnection>,
+    /// Chunks, each with the number of copies that it needs.
+    batch: Vec<(ChunkId, u8)>,
+    /// Chunks that no coordinator holds. They are checked again before they count as lost, because
+    /// their files may have been deleted.
+    suspects: BTreeSet<ChunkId>,
+    /// Whether to report a chunk that no coordinator has as lost, instead of adding it to
+    /// `suspects` for a second check.
+    is_second_check: bool,
+    /// The first chunk that is lost.
+    first_lost: Option<ChunkId>,
+    sample: ReferenceSample,
+    references: u64,
+    counts: RepairCounts,
+    error: Option<String>,
+}
+
+/// Files whose lists of chunks cannot be read.
+#[derive(Default)]
+struct UnreadableFiles {
+    /// The messages about the first unreadable lists.
+    messages: Vec<String>,
+    /// The chunk lists that this coordinator lacks.
+    missing_lists: Vec<ChunkId>,
+    /// The number of lists that are present but unusable.
+    unusable: u64,
+    /// The number of lists that a later pass may be able to read.
+    unclear: u64,
+}
+
+impl UnreadableFiles {
+    fn record(&mut self, error: &references::Error) {
+        match error {
+            references::Error::List {
+                source: chunks::Error::Missing(id) | chunks::Error::Damaged { id, .. },
+                ..
+            } => self.missing_lists.push(*id),
+            references::Error::List { source: chunks::Error::BadList { .. }, .. } => {
+                self.unusable += 1
+            }
+            _ => self.unclear += 1,
+        }
+
+        if self.messages.len() < REPORTED_FILES_MAX {
+            self.messages.push(error.to_string());
+        }
+    }
+}
+
+impl<'a> RepairPass<'a> {
+    fn new(
+        maintenance: &'a ChunkMaintenance,
+        coordinators: PeerCoordinators,
+        runtime: &'a Handle,
+        unreachable_since: &'a mut UnreachableSince<PeerId>,
+        copy_time: &'a mut Duration,
+    ) -> RepairPass<'a> {
+        unreachable_since.keep(&coordinators.all());
+        let local_peer = maintenance.inner.network.peer();
+        RepairPass {
+            maintenance,
+            runtime,
+            unreachable_since,
+            copy_time,
+            is_outdated: Rc::default(),
+            peers: std::iter::once(local_peer)
+                .chain(coordinators.staying.iter().copied())
+                .collect(),
+            leaving: coordinators.leaving.iter().map(|peer| (*peer, 0)).collect(),
+            coordinators,
+            unresponsive: BTreeSet::new(),
+            connections: BTreeMap::new(),
+            batch: Vec::with_capacity(HOLDS_MAX),
+            suspects: BTreeSet::new(),
+            is_second_check: false,
+            first_lost: None,
+            sample: ReferenceSample::default(),
+            references: 0,
+            counts: RepairCounts::default(),
+            error: None,
+        }
+    }
+
+    fn run(mut self) -> Result<(), String> {
+        self.publish_counts(false);
+        let mut unreadable = self.walk(RepairPass::add_reference)?;
+        self.process_batch();
+        if !self.suspects.is_empty() || !unreadable.messages.is_empty() {
+            unreadable = self.recheck_suspects()?;
+        }
+
+        if !self.leaving.is_empty()
+            && (unreadable.unclear > 0 || self.may_exist_anywhere(&unreadable.missing_lists))
+        {
+            // The chunks of unreadable lists were not checked, so leaving coordinators must stay,
+            // except those that count as permanently lost.
+            for peer in self.leaving.keys().copied().collect::<Vec<_>>() {
+                let is_present = self.query_presence(peer, &[]).is_some();
+                if let Some(needed) = self.leaving.get_mut(&peer).filter(|_| is_present) {
+                    *needed += 1;
+                }
+            }
+        }
+
+        for (_, connection) in std::mem::take(&mut self.connections) {
+            self.runtime.block_on(connection.close());
+        }
+        self.check_not_interrupted()?;
+
+        self.counts.lost += unreadable.unusable;
+        self.counts.unclear += unreadable.unclear;
+        if let Some(chunk) =
+            self.first_lost.filter(|_| self.counts.lost > self.maintenance.inner.copies.get().lost)
+        {
+            let lost = self.counts.lost;
+            tracing::error!(%chunk, lost, "no coordinator has this chunk of a stored file");
+        }
+
+        self.publish_counts(true);
+        self.maintenance.inner.leaving.set(self.leaving);
+
+        let mut status = self.maintenance.inner.status.lock();
+        status.references = self.references;
+        (status.sampled, status.sampled_distinct) = self.sample.counts();
+        (status.under_replicated, status.lost) = (self.counts.missing, self.counts.lost);
+        match unreadable.messages.into_iter().next().or(self.error) {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
+    }
+
+    /// Calls `visit` for every referenced chunk.
+    fn walk(
+        &mut self,
+        mut visit: impl FnMut(&mut Self, ChunkId, u8),
+    ) -> Result<UnreadableFiles, String> {
+        let maintenance = self.maintenance.clone();
+        let storage = &maintenance.inner.storage;
+        let is_outdated = Rc::clone(&self.is_outdated);
+        let is_stopping = || maintenance.is_stopping() || is_outdated.get();
+
+        let mut unreadable = UnreadableFiles::default();
+        // An unreadable list must not stop the repair of other files.
+        let on_unreadable = |error: references::Error| {
+            unreadable.record(&error);
+            Ok(())
+        };
+
+        let visit = |id, copies| visit(self, id, copies);
+        // Do not keep a local copy of a chunk list fetched from another coordinator: only `decide`
+        // decides where copies go.
+        let chunks = storage.chunks.without_keeping();
+        let walked =
+            references::for_each(&*storage.backend, &chunks, &is_stopping, on_unreadable, visit);
+        self.check_not_interrupted()?;
+        walked.map_err(|error| error.to_string())?;
+        Ok(unreadable)
+    }
+
+    /// Fails if the pass ended before it had checked every chunk.
+    fn check_not_interrupted(&self) -> Result<(), String> {
+        if self.maintenance.is_stopping() {
+            return Err("the coordinator stops".to_owned());
+        }
+        if self.is_outdated.get() {
+            return Err("the coordinators or the number of copies have changed, so everything is \
+                        looked at again"
+                .to_owned());
+        }
+        Ok(())
+    }
+
+    /// Checks the missing chunks again. Files are deleted during a pass, so a missing chunk is lost
+    /// only if it is still referenced.
+    fn recheck_suspects(&mut self) -> Result<UnreadableFiles, String> {
+        let backend = self.maintenance.inner.storage.backend.clone();
+        self.runtime.block_on(backend.linearize()).map_err(stale_state_message)?;
+
+        let suspects = std::mem::take(&mut self.suspects);
+        let mut still_referenced: BTreeMap<ChunkId, u8> = BTreeMap::new();
+        let unreadable = self.walk(|_, id, copies| {
+            if suspects.contains(&id) {
+                let max_copies = still_referenced.entry(id).or_default();
+                *max_copies = copies.max(*max_copies);
+            }
+        })?;
+
+        self.is_second_check = true;
+        for (id, copies) in still_referenced {
+            self.batch.push((id, copies));
+            if self.batch.len() >= HOLDS_MAX {
+                self.process_batch();
+            }
+        }
+        self.process_batch();
+        Ok(unreadable)
+    }
+
+    /// Whether the pass should continue.
+    fn should_continue(&self) -> bool {
+        if (self.maintenance.inner.peers)() != self.coordinators {
+            self.is_outdated.set(true);
+        }
+        !self.maintenance.is_stopping() && !self.is_outdated.get()
+    }
+
+    fn publish_counts(&self, has_ended: bool) {
+        let holders_hash = self.coordinators.keepers;
+        if holders_hash != 0 {
+            self.maintenance.inner.copies.record(holders_hash, self.counts, has_ended);
+        }
+    }
+
+    /// Whether any of these chunk lists may still exist: a coordinator holds the list, or did not
+    /// answer.
+    fn may_exist_anywhere(&mut self, lists: &[ChunkId]) -> bool {
+        let store = self.maintenance.inner.storage.chunks.local();
+        let peers: Vec<PeerId> =
+            self.peers.iter().skip(1).chain(self.leaving.keys()).copied().collect();
+        let mut may_have = |peer, ids: &[ChunkId]| {
+            let presence = self.query_presence(peer, ids);
+            presence.is_some_and(|presence| {
+                presence.iter().any(|holding| *holding != ChunkPresence::Lacks)
+            })
+        };
+        lists.iter().any(|id| store.contains(*id))
+            || lists.chunks(HOLDS_MAX).any(|ids| peers.iter().any(|peer| may_have(*peer, ids)))
+    }
+
+    fn add_reference(&mut self, id: ChunkId, copies: u8) {
+        self.references += 1;
+        self.sample.add(id);
+        self.batch.push((id, copies));
+        if self.batch.len() >= HOLDS_MAX {
+            self.process_batch();
+        }
+    }
+
+    /// Asks which coordinators hold the batch's chunks, and makes the copies assigned to this
+    /// coordinator.
+    fn process_batch(&mut self) {
+        if !self.should_continue() {
+            return;
+        }
+
+        let mut required_copies: BTreeMap<ChunkId, u8> = BTreeMap::new();
+        for (id, copies) in std::mem::take(&mut self.batch) {
+            let max_copies = required_copies.entry(id).or_default();
+            *max_copies = copies.max(*max_copies);
+        }
+        let ids: Vec<ChunkId> = required_copies.keys().copied().collect();
+
+        let store = self.maintenance.inner.storage.chunks.clone();
+        let mut peers = Vec::new();
+        let mut answers = Vec::new();
+        for peer in self.peers.clone() {
+            let presence: Option<Vec<ChunkPresence>> = if peer == self.peers[0] {
+                Some(ids.iter().map(|id| presence_from_bool(store.contains(*id))).collect())
+            } else {
+                self.query_presence(peer, &ids)
+            };
+            // Coordinators that are gone for good are left out, so that the others make the copies.
+            if let Some(presence) = presence {
+                peers.push(peer.to_bytes());
+                answers.push(presence);
+            }
+        }
+
+        let leaving: Vec<PeerId> = self.leaving.keys().copied().collect();
+        let leaving: Vec<(PeerId, Vec<ChunkPresence>)> = leaving
+            .into_iter()
+            .filter_map(|peer| Some((peer, self.query_presence(peer, &ids)?)))
+            .collect();
+
+        let peer_ids: Vec<&[u8]> = peers.iter().map(Vec::as_slice).collect();
+        let mut to_copy = Vec::new();
+        for (index, (id, copies)) in required_copies.iter().enumerate() {
+            let presence: Vec<ChunkPresence> =
+                answers.iter().filter_map(|presence| presence.get(index).copied()).collect();
+            let leaving_presence: Vec<ChunkPresence> =
+                leaving.iter().filter_map(|(_, presence)| presence.get(index).copied()).collect();
+            let verdict = decide(*id, *copies, &peer_ids, &presence, &leaving_presence);
+
+            match &verdict {
+                RepairVerdict::Enough => {
+                    let holding = presence
+                        .iter()
+                        .filter(|presence| **presence == ChunkPresence::Holds)
+                        .count();
+                    self.counts.unclear +=
+                        u64::from(holding < peer_ids.len().min(usize::from(*copies)));
+                }
+                RepairVerdict::Unknown => self.counts.unclear += 1,
+                RepairVerdict::Lost
+                    if self.is_second_check || self.suspects.len() >= SUSPECTS_MAX =>
+                {
+                    self.counts.lost += 1;
+                    self.first_lost.get_or_insert(*id);
+                }
+                RepairVerdict::Lost => _ = self.suspects.insert(*id),
+                RepairVerdict::Copy(copiers) => {
+                    self.counts.missing += 1;
+                    if copiers.contains(&0) {
+                        to_copy.push((*id, copiers.len() == 1, leaving_presence));
+                        continue;
+                    }
+                }
+            }
+            self.record_needed_peers(&leaving, &verdict, &leaving_presence);
+        }
+
+        if self.counts.missing > 0 {
+            self.publish_counts(false);
+        }
+
+        for group in to_copy.chunks(COPY_BATCH_MAX) {
+            if !self.should_continue() {
+                return;
+            }
+
+            let ids: Vec<ChunkId> = group.iter().map(|(id, ..)| *id).collect();
+            let succeeded = self.copy(&ids);
+            for (id, is_last, leaving_presence) in group {
+                if succeeded.contains(id) && *is_last {
+                    // This was the chunk's last missing copy.
+                    self.counts.missing -= 1;
+                } else {
+                    self.record_needed_peers(
+                        &leaving,
+                        &RepairVerdict::Copy(Vec::new()),
+                        leaving_presence,
+                    );
+                }
+            }
+        }
+
+        let mut status = self.maintenance.inner.status.lock();
+        status.repair.done = self.references;
+        status.repair.total = status.references.max(self.references);
+    }
+
+    /// Records which leaving coordinators must stay because of this verdict.
+    fn record_needed_peers(
+        &mut self,
+        leaving: &[(PeerId, Vec<ChunkPresence>)],
+        verdict: &RepairVerdict,
+        presence: &[ChunkPresence],
+    ) {
+        for ((peer, _), presence) in leaving.iter().zip(presence) {
+            if is_needed(verdict, *presence)
+                && let Some(needed) = self.leaving.get_mut(peer)
+            {
+                *needed += 1;
+            }
+        }
+    }
+
+    /// Fetches these chunks, and returns the ids of the successful copies.
+    fn copy(&mut self, ids: &[ChunkId]) -> BTreeSet<ChunkId> {
+        let maintenance = self.maintenance;
+        let started_at = clock::monotonic();
+        let outcome = copy_chunks::copy(&maintenance.inner.storage.chunks, ids, &|| {
+            !maintenance.is_stopping()
+        });
+        *self.copy_time += clock::monotonic().saturating_sub(started_at);
+
+        if let Some((id, error)) = outcome.failed {
+            self.error = Some(format!("chunk {id} was not copied: {error}"));
+        }
+        maintenance.inner.status.lock().repaired += outcome.succeeded.len() as u64;
+        outcome.succeeded
+    }
+
+    /// Asks `peer` which chunks it holds; `None` if it has been silent for so long that it counts
+    /// as gone.
+    fn query_presence(&mut self, peer: PeerId, ids: &[ChunkId]) -> Option<Vec<ChunkPresence>> {
+        if self.unresponsive.contains(&peer) {
+            return self.record_no_answer(peer, ids, "it did not answer before");
+        }
+
+        let request = StorageRequest::Holds { ids: ids.to_vec() };
+        match self.runtime.block_on(self.send_request(peer, &request)) {
+            Ok(held) if held.len() == ids.len() => {
+                self.unreachable_since.answered(peer);
+                Some(held.into_iter().map(presence_from_bool).collect())
+            }
+            Ok(_) => self.record_no_answer(peer, ids, "its answer makes no sense"),
+            // The peer is reachable but does not serve repair yet. Treat its chunks as unknown, and
+            // do not count the peer as gone.
+            Err(rpc::Error::Open(OpenError::NotServed)) if !self.leaving.contains_key(&peer) => {
+                self.error = Some(format!(
+                    "{peer} does not take part in repair yet: it is starting, or needs an upgrade"
+                ));
+                Some(vec![ChunkPresence::Silent; ids.len()])
+            }
+            Err(error) => self.record_no_answer(peer, ids, &error.to_string()),
+        }
+    }
+
+    fn record_no_answer(
+        &mut self,
+        peer: PeerId,
+        ids: &[ChunkId],
+        reason: &str,
+    ) -> Option<Vec<ChunkPresence>> {
+        if self.unresponsive.insert(peer) {
+            self.error = Some(format!("{peer} does not say what it holds: {reason}"));
+        }
+
+        let silent_max_ms = self.maintenance.inner.settings.silent_max.as_millis() as u64;
+        let is_gone =
+            self.unreachable_since.is_gone(peer, ClockReading::now().monotonic_ms, silent_max_ms);
+        (!is_gone).then(|| vec![ChunkPresence::Silent; ids.len()])
+    }
+
+    async fn send_request(
+        &mut self,
+        peer: PeerId,
+        request: &StorageRequest,
+    ) -> Result<Vec<bool>, rpc::Error> {
+        let mut connection = match self.connections.remove(&peer) {
+            Some(connection) => connection,
+            None => PeerConnection::open(&self.maintenance.inner.network, peer).await?,
+        };
+        match connection.request(request).await? {
+            StorageResponse::Holds(held) => {
+                self.connections.insert(peer, connection);
+                Ok(held)
+            }
+            other => Err(rpc::Error::Broken(format!("an answer out of turn: {other:?}"))),
+        }
+    }
+}
+
+fn presence_from_bool(holds: bool) -> ChunkPresence {
+    if holds { ChunkPresence::Holds } else { ChunkPresence::Lacks }
+}
+
+/// Estimates how often the same chunk is referenced, by sampling the chunks whose hashes have
+/// enough zero bits. Hashes are uniform, so the sample is representative.
+#[derive(Debug, Default)]
+struct ReferenceSample {
+    bits: u32,
+    references: u64,
+    /// How often each chunk of the sample is referenced.
+    counts_by_chunk: BTreeMap<[u8; 16], u32>,
+}
+
+impl ReferenceSample {
+    fn add(&mut self, id: ChunkId) {
+        let mut key = [0; 16];
+        // Sample by the second half of the hash, because the first byte determines the sub-folder.
+        key.copy_from_slice(&id.0[16..]);
+        if u128::from_be_bytes(key).leading_zeros() < self.bits {
+            return;
+        }
+
+        self.references += 1;
+        *self.counts_by_chunk.entry(key).or_default() += 1;
+
+        while self.counts_by_chunk.len() > SAMPLE_MAX {
+            self.bits += 1;
+            let bits = self.bits;
+            self.counts_by_chunk.retain(|key, _| u128::from_be_bytes(*key).leading_zeros() >= bits);
+            self.references = self.counts_by_chunk.values().map(|count| u64::from(*count)).sum();
+        }
+    }
+
+    fn counts(&self) -> (u64, u64) {
+        (self.references, self.counts_by_chunk.len() as u64)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::MaintenanceSettings;
+    use super::*;
+    use crate::api::blob::test_rig::Rig;
+    use crate::chunks::copies_status::CopiesStatus;
+    use crate::chunks::peer_coordinators::LeavingCoordinators;
+    use crate::chunks::storage::FileStorage;
+    use lote_core::state::Precondition;
+    use lote_core::state::blobs::BlobAction;
+    use lote_shared::chunks::seal::Seal;
+    use lote_shared::chunks::store::RemoteChunkSource;
+    use lote_shared::chunks::{CHUNK, ChunkStore};
+    use lote_shared::network::{Network, NetworkConfig, PeerIdentity};
+    use std::sync::Arc;
+
+    /// Returns an `ChunkMaintenance` that is not started, with the blob records of `rig` and the
+    /// given chunk store.
+    async fn newcomer(rig: &Rig, chunks: ChunkStore) -> ChunkMaintenance {
+        let listen = vec!["/ip4/127.0.0.1/tcp/0".parse().unwrap()];
+        let network =
+            Network::start(NetworkConfig::new(PeerIdentity::ephemeral(), listen)).await.unwrap();
+        let storage = FileStorage::new(rig.local.clone(), chunks, clock::wall);
+        let others = Arc::new(PeerCoordinators::default);
+        let known = CopiesStatus::open(rig.folder.path());
+        ChunkMaintenance::new(
+            storage,
+            network,
+            others,
+            LeavingCoordinators::default(),
+            known,
+            MaintenanceSettings::default(),
+        )
+    }
+
+    #[actix_rt::test]
+    async fn a_coordinator_that_is_behind_calls_no_deleted_file_lost() {
+        let rig = Rig::new();
+        let folder = tempfile::tempdir().unwrap();
+        rig.create("cont").await;
+        for name in ["before", "during", "lost"] {
+            assert_eq!(
+                rig.put(&format!("/acct/cont/{name}"), &[], name.as_bytes()).await.status,
+                201
+            );
+        }
+        rig.local.behind.lock().extend(["before", "during"].map(|blob| BlobAction::Delete {
+            container: "cont".to_owned(),
+            blob: blob.to_owned(),
+            condition: Precondition::default(),
+        }));
+        let maintenance = newcomer(&rig, ChunkStore::open(folder.path()).unwrap()).await;
+        pass(
+            &maintenance,
+            PeerCoordinators::default(),
+            &mut UnreachableSince::default(),
+            &mut Duration::default(),
+        )
+        .await
+        .unwrap();
+        assert_eq!((maintenance.status().references, maintenance.status().lost), (2, 1));
+    }
+
+    #[derive(Debug)]
+    struct Other(ChunkStore);
+
+    impl RemoteChunkSource for Other {
+        fn fetch(&self, id: ChunkId) -> Option<(Vec<u8>, Seal)> {
+            self.0.read(id).ok()
+        }
+    }
+
+    #[actix_rt::test]
+    async fn reading_a_list_for_repair_makes_no_copy_of_it() {
+        let rig = Rig::new();
+        let folder = tempfile::tempdir().unwrap();
+        rig.create("cont").await;
+        assert_eq!(rig.put("/acct/cont/large", &[], &vec![7; CHUNK + 1]).await.status, 201);
+        let here = ChunkStore::open(folder.path()).unwrap();
+        let maintenance = newcomer(
+            &rig,
+            here.with_remote_source(Arc::new(Other(rig.api.storage.chunks.clone()))),
+        )
+        .await;
+        let runtime = Handle::current();
+        let mut unreachable_since = UnreachableSince::default();
+        let mut copy_time = Duration::ZERO;
+        let mut met = Vec::new();
+        let mut pass = RepairPass::new(
+            &maintenance,
+            PeerCoordinators::default(),
+            &runtime,
+            &mut unreachable_since,
+            &mut copy_time,
+        );
+        pass.walk(|_, id, _| met.push(id)).unwrap();
+        assert_eq!(met.len(), 3, "a list and two chunks");
+        assert!(!met.iter().any(|id| here.contains(*id)));
+    }
+
+    #[test]
+    fn the_sample_tells_how_often_chunks_are_shared() {
+        let mut sample = ReferenceSample::default();
+        let id = |n: u32| ChunkId(*blake3::hash(&n.to_le_bytes()).as_bytes());
+        let mut distinct = BTreeSet::new();
+        for n in 0..200_000 {
+            distinct.insert(n % 80_000);
+            sample.add(id(n % 80_000));
+        }
+        let (references, different) = sample.counts();
+        assert!(different <= SAMPLE_MAX as u64);
+        let ratio = references as f64 / different as f64;
+        assert!((ratio - 200_000.0 / distinct.len() as f64).abs() < 0.1, "{ratio}");
+    }
+}

@@ -1,0 +1,119 @@
+//! Sends and answers the requests of `/lote/storage/1`.
+
+use super::ChunkMaintenance;
+use lote_shared::network::{IncomingStreams, Network, OpenError, PeerId, PeerStream, Protocol};
+use lote_types::protocol::storage::{HOLDS_MAX, StorageRequest, StorageResponse};
+use std::time::Duration;
+
+/// Idle timeout for both sides of a stream. The limit allows for a busy disk.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// An open request stream to another coordinator.
+pub struct PeerConnection {
+    stream: PeerStream,
+}
+
+impl std::fmt::Debug for PeerConnection {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Asked").finish_non_exhaustive()
+    }
+}
+
+/// Why a request to another coordinator failed.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    #[error("the stream broke: {0}")]
+    Broken(String),
+    #[error("no answer in time")]
+    Late,
+}
+
+impl PeerConnection {
+    pub async fn open(network: &Network, peer: PeerId) -> Result<PeerConnection, Error> {
+        let open = network.open(peer, Protocol::Storage);
+        let stream =
+            tokio::time::timeout(OPEN_TIMEOUT, open).await.unwrap_or(Err(OpenError::Timeout))?;
+        Ok(PeerConnection { stream })
+    }
+
+    pub async fn request(&mut self, request: &StorageRequest) -> Result<StorageResponse, Error> {
+        let exchange = async {
+            self.stream.send(request).await.map_err(|error| Error::Broken(error.to_string()))?;
+            let answer =
+                self.stream.receive().await.map_err(|error| Error::Broken(error.to_string()))?;
+            answer.ok_or_else(|| Error::Broken("it ended".to_owned()))
+        };
+        tokio::time::timeout(IDLE_TIMEOUT, exchange).await.unwrap_or(Err(Error::Late))
+    }
+
+    pub async fn close(mut self) {
+        self.stream.close().await;
+    }
+}
+
+/// Sends a single request to a coordinator.
+pub async fn request_once(
+    network: &Network,
+    peer: PeerId,
+    request: &StorageRequest,
+) -> Result<StorageResponse, Error> {
+    let mut connection = PeerConnection::open(network, peer).await?;
+    let response = connection.request(request).await?;
+    connection.close().await;
+    Ok(response)
+}
+
+/// Answers the other coordinators until the network shuts down.
+pub async fn serve(mut incoming: IncomingStreams, maintenance: ChunkMaintenance) {
+    while let Some((peer, stream)) = incoming.next().await {
+        let maintenance = maintenance.clone();
+        tokio::spawn(async move {
+            if let Err(error) = serve_stream(stream, &maintenance).await {
+                tracing::debug!(%peer, %error, "could not answer another coordinator's storage request");
+            }
+        });
+    }
+}
+
+async fn serve_stream(mut stream: PeerStream, maintenance: &ChunkMaintenance) -> Result<(), Error> {
+    let broken = |error: String| Error::Broken(error);
+    loop {
+        let next = tokio::time::timeout(10 * IDLE_TIMEOUT, stream.receive::<StorageRequest>())
+            .await
+            .map_err(|_| Error::Late)?;
+        let Some(request) = next.map_err(|error| broken(error.to_string()))? else { break };
+
+        let response = match request {
+            StorageRequest::Holds { ids } if ids.len() > HOLDS_MAX => StorageResponse::TooMany,
+            StorageRequest::Holds { ids } => {
+                let store = maintenance.inner.storage.chunks.local();
+                let check_presence = move || ids.into_iter().map(|id| store.contains(id)).collect();
+                let held = tokio::task::spawn_blocking(check_presence)
+                    .await
+                    .map_err(|error| broken(error.to_string()))?;
+                StorageResponse::Holds(held)
+            }
+            StorageRequest::Status => StorageResponse::Status(Box::new(maintenance.status())),
+            StorageRequest::Begin(work) => {
+                maintenance.begin(work);
+                StorageResponse::Begun
+            }
+            StorageRequest::OldestHold => {
+                let age = maintenance.inner.storage.chunks.oldest_hold();
+                StorageResponse::OldestHold(age.map(|age| age.as_millis() as u64))
+            }
+            StorageRequest::Defer => {
+                maintenance.defer_locally();
+                StorageResponse::Begun
+            }
+        };
+
+        stream.send(&response).await.map_err(|error| broken(error.to_string()))?;
+    }
+
+    stream.close().await;
+    Ok(())
+}

@@ -1,0 +1,84 @@
+//! Tracks which other coordinators keep chunks, which only serve reads, and which may not leave
+//! yet.
+//!
+//! A leaving coordinator still serves chunks, but does not count as a copy. New chunks and repairs
+//! go to the coordinators that stay. It may leave once a pass of repair has found no chunk that
+//! depends on it. [`LeavingCoordinators`] carries that result from [`super::maintenance`] to the
+//! task that updates Raft's membership ([`crate::members::CoordinatorRoster`]).
+
+use lote_core::state::Cluster;
+use lote_core::state::blobs::COPIES_DEFAULT;
+use lote_shared::network::PeerId;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// All coordinators except this one.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PeerCoordinators {
+    pub staying: Vec<PeerId>,
+    pub leaving: Vec<PeerId>,
+    /// Whether this coordinator is leaving.
+    pub own_leaves: bool,
+    /// The hash of the set of coordinators that store chunks ([`holders_hash`]), if the cluster
+    /// state is known.
+    pub keepers: u64,
+}
+
+/// A hash of the coordinators that keep chunks, and of how many copies each account wants; 0 if
+/// there are no coordinators. The result of a pass of repair holds only while this hash is the
+/// same. The hash is stored and sent to other builds, so its formula must not change.
+pub fn holders_hash(cluster: &Cluster) -> u64 {
+    let mut numbers: Vec<u64> = cluster.staying().filter_map(|record| record.member).collect();
+    if numbers.is_empty() {
+        return 0;
+    }
+
+    // Hashing member numbers is enough, because a number always identifies the same coordinator and
+    // disk.
+    numbers.sort_unstable();
+    let mut hasher = blake3::Hasher::new();
+    numbers.iter().for_each(|number| _ = hasher.update(&number.to_be_bytes()));
+
+    let account_copies =
+        cluster.accounts().map(|(account, _)| (account, cluster.blobs().copies(account)));
+    for (account, copies) in account_copies.filter(|(_, copies)| *copies != COPIES_DEFAULT) {
+        hasher.update(&account.0.to_be_bytes()).update(&[copies]);
+    }
+
+    hasher.finalize().as_bytes().first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
+}
+
+/// Returns the other coordinators at the time of the call.
+pub type PeerCoordinatorsFn = Arc<dyn Fn() -> PeerCoordinators + Send + Sync>;
+
+impl PeerCoordinators {
+    pub fn all(&self) -> Vec<PeerId> {
+        self.staying.iter().chain(&self.leaving).copied().collect()
+    }
+}
+
+impl From<Vec<PeerId>> for PeerCoordinators {
+    /// Builds a list in which no coordinator is leaving.
+    fn from(staying: Vec<PeerId>) -> PeerCoordinators {
+        PeerCoordinators { staying, ..PeerCoordinators::default() }
+    }
+}
+
+/// How many chunks depended on each leaving coordinator in the last pass of repair. Clones share
+/// the counts.
+#[derive(Debug, Clone, Default)]
+pub struct LeavingCoordinators(Arc<Mutex<BTreeMap<PeerId, u64>>>);
+
+impl LeavingCoordinators {
+    /// Records how many chunks depend on each leaving coordinator.
+    pub fn set(&self, needed: BTreeMap<PeerId, u64>) {
+        *self.0.lock() = needed;
+    }
+
+    /// Returns how many chunks still depend on the leaving coordinator `peer`; `None` if no repair
+    /// pass has counted them yet.
+    pub fn needed(&self, peer: PeerId) -> Option<u64> {
+        self.0.lock().get(&peer).copied()
+    }
+}

@@ -1,0 +1,222 @@
+//! Decides which coordinator copies a chunk that has too few copies. Pure; [`super::maintenance`]
+//! does the I/O.
+//!
+//! No record says which coordinator holds a chunk. So each coordinator asks the others about every
+//! referenced chunk, and all apply the same rule: the chunk's hash ranks the reachable coordinators
+//! that lack it, and the first ones copy it. A disagreement only makes a harmless extra copy.
+//! Leaving coordinators are asked too: their copy does not count, but may be the only one.
+
+use lote_shared::chunks::ChunkId;
+use std::collections::BTreeMap;
+
+/// One coordinator's answer about a chunk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ChunkPresence {
+    Holds,
+    Lacks,
+    /// The coordinator did not answer, but does not count as gone yet. It is assumed to hold its
+    /// copies.
+    Silent,
+}
+
+/// The decision about one chunk.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RepairVerdict {
+    Enough,
+    /// Each of these coordinators makes a copy. The numbers are indexes into `peers` of [`decide`].
+    Copy(Vec<usize>),
+    /// No coordinator that answered has the chunk, and at least one did not answer.
+    Unknown,
+    /// No coordinator has the chunk.
+    Lost,
+}
+
+/// Ranks a coordinator as the location for a chunk; the highest score wins (rendezvous hashing).
+fn placement_score(id: ChunkId, peer: &[u8]) -> u64 {
+    let hash = blake3::Hasher::new().update(&id.0).update(peer).finalize();
+    hash.as_bytes().first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
+}
+
+/// Decides how to repair a chunk that needs `copies` copies (at most one per coordinator).
+/// `answers` holds the answer of each of `peers`, this coordinator included, and `leaving` holds
+/// the answers of leaving coordinators. The caller omits coordinators that count as gone.
+pub fn decide(
+    id: ChunkId,
+    copies: u8,
+    peers: &[&[u8]],
+    answers: &[ChunkPresence],
+    leaving: &[ChunkPresence],
+) -> RepairVerdict {
+    let count =
+        |presence: ChunkPresence| answers.iter().filter(|holding| **holding == presence).count();
+    let holding = count(ChunkPresence::Holds);
+    let silent = count(ChunkPresence::Silent);
+    if holding == 0 && !leaving.contains(&ChunkPresence::Holds) {
+        // Report the chunk as lost only if all coordinators answered, because an unresponsive
+        // coordinator may hold it.
+        let is_known = silent == 0 && !leaving.contains(&ChunkPresence::Silent);
+        return if is_known { RepairVerdict::Lost } else { RepairVerdict::Unknown };
+    }
+
+    // Make at least one copy if only leaving coordinators are known to hold the chunk, even if an
+    // unresponsive coordinator may hold it too.
+    let min_missing = usize::from(holding == 0);
+    let missing =
+        peers.len().min(usize::from(copies)).saturating_sub(holding + silent).max(min_missing);
+    if missing == 0 {
+        return RepairVerdict::Enough;
+    }
+
+    let mut lacking: Vec<usize> = (0..peers.len())
+        .filter(|index| answers.get(*index) == Some(&ChunkPresence::Lacks))
+        .collect();
+    lacking.sort_by_key(|index| std::cmp::Reverse((placement_score(id, peers[*index]), *index)));
+    lacking.truncate(missing);
+    RepairVerdict::Copy(lacking)
+}
+
+/// Whether a leaving coordinator must stay for a chunk, given its `answer` about that chunk.
+pub fn is_needed(verdict: &RepairVerdict, answer: ChunkPresence) -> bool {
+    match verdict {
+        RepairVerdict::Enough | RepairVerdict::Lost => false,
+        RepairVerdict::Copy(_) => answer == ChunkPresence::Holds,
+        RepairVerdict::Unknown => answer == ChunkPresence::Silent,
+    }
+}
+
+/// Records when each coordinator stopped answering, in ms of the monotonic clock. A coordinator
+/// that stays silent too long counts as gone.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UnreachableSince<P> {
+    since: BTreeMap<P, u64>,
+}
+
+impl<P> Default for UnreachableSince<P> {
+    fn default() -> UnreachableSince<P> {
+        UnreachableSince { since: BTreeMap::new() }
+    }
+}
+
+impl<P: Ord + Copy> UnreachableSince<P> {
+    /// Forgets the peers that are not in `peers`.
+    pub fn keep(&mut self, peers: &[P]) {
+        self.since.retain(|peer, _| peers.contains(peer));
+    }
+
+    pub fn answered(&mut self, peer: P) {
+        self.since.remove(&peer);
+    }
+
+    /// Records that `peer` did not answer. Returns whether it has been silent for `max_ms`, and so
+    /// counts as gone.
+    pub fn is_gone(&mut self, peer: P, now_ms: u64, max_ms: u64) -> bool {
+        let since = *self.since.entry(peer).or_insert(now_ms);
+        now_ms.saturating_sub(since) >= max_ms
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::ChunkPresence::{Holds, Lacks, Silent};
+    use super::*;
+
+    fn id(n: u32) -> ChunkId {
+        ChunkId(*blake3::hash(&n.to_le_bytes()).as_bytes())
+    }
+
+    #[test]
+    fn whoever_is_silent_for_long_counts_as_gone_until_it_answers() {
+        let mut silence = UnreachableSince::default();
+        assert!(!silence.is_gone("a", 1_000, 600));
+        assert!(!silence.is_gone("a", 1_599, 600));
+        assert!(silence.is_gone("a", 1_600, 600));
+        assert!(!silence.is_gone("b", 1_600, 600), "each has its own");
+        silence.answered("a");
+        assert!(!silence.is_gone("a", 9_000, 600));
+        silence.keep(&["b"]);
+        assert!(!silence.is_gone("a", 9_999, 600), "a newcomer begins anew");
+    }
+
+    #[test]
+    fn enough_copies_are_left_alone_and_missing_ones_made_by_one() {
+        let peers: [&[u8]; 3] = [b"a", b"b", b"c"];
+        for (said, expected) in [
+            ([Holds, Holds, Lacks], Some(0)),
+            ([Holds, Lacks, Lacks], Some(1)),
+            ([Holds, Silent, Lacks], Some(0)),
+            ([Lacks, Silent, Lacks], Some(0)),
+            ([Holds, Holds, Holds], Some(0)),
+            ([Lacks, Lacks, Lacks], None),
+        ] {
+            let copies = match decide(id(1), 2, &peers, &said, &[]) {
+                RepairVerdict::Enough | RepairVerdict::Unknown => Some(0),
+                RepairVerdict::Copy(who) => {
+                    assert!(who.iter().all(|index| said[*index] == Lacks));
+                    Some(who.len())
+                }
+                RepairVerdict::Lost => None,
+            };
+            assert_eq!(copies, expected, "{said:?}");
+        }
+        assert_eq!(decide(id(1), 2, &[b"a"], &[Holds], &[]), RepairVerdict::Enough);
+        assert_eq!(decide(id(1), 2, &[b"a"], &[Lacks], &[]), RepairVerdict::Lost);
+    }
+
+    #[test]
+    fn whoever_leaves_is_a_source_and_no_copy() {
+        let peers: [&[u8]; 2] = [b"a", b"b"];
+        // Columns: the answers of two staying coordinators, the answer of a leaving one, copies
+        // wanted, copies made, and whether the leaving one must wait.
+        for (said, leaving, copies, made, needed) in [
+            ([Holds, Holds], Holds, 2, 0, false),
+            ([Holds, Lacks], Holds, 2, 1, true),
+            ([Holds, Lacks], Holds, 1, 0, false),
+            ([Lacks, Lacks], Holds, 1, 1, true),
+            ([Lacks, Lacks], Holds, 2, 2, true),
+            ([Lacks, Lacks], Holds, 3, 2, true),
+            // Repair does not rely on a silent coordinator.
+            ([Lacks, Silent], Holds, 1, 1, true),
+            ([Holds, Silent], Holds, 2, 0, false),
+            // If the leaving coordinator does not answer, only chunks that may exist nowhere else
+            // delay its removal.
+            ([Holds, Lacks], Silent, 2, 1, false),
+            ([Lacks, Lacks], Silent, 2, 0, true),
+            ([Lacks, Silent], Silent, 2, 0, true),
+            ([Lacks, Lacks], Lacks, 2, 0, false),
+            ([Lacks, Silent], Lacks, 2, 0, false),
+        ] {
+            let verdict = decide(id(1), copies, &peers, &said, &[leaving]);
+            let copied = if let RepairVerdict::Copy(who) = &verdict { who.len() } else { 0 };
+            let told = (copied, is_needed(&verdict, leaving));
+            assert_eq!(told, (made, needed), "{said:?}, {leaving:?} for {copies}: {verdict:?}");
+        }
+    }
+
+    #[test]
+    fn as_many_copies_are_made_as_are_asked_for_and_there_is_room_for() {
+        let peers: [&[u8]; 4] = [b"a", b"b", b"c", b"d"];
+        for (copies, missing) in [(1, 0), (2, 1), (3, 2), (4, 3), (9, 3)] {
+            let made = match decide(id(7), copies, &peers, &[Lacks, Holds, Lacks, Lacks], &[]) {
+                RepairVerdict::Copy(who) => who.len(),
+                _ => 0,
+            };
+            assert_eq!(made, missing, "of {copies}");
+        }
+    }
+
+    #[test]
+    fn the_copies_of_many_chunks_spread_over_those_that_lack_them() {
+        let peers: [&[u8]; 5] = [b"a", b"b", b"c", b"d", b"e"];
+        let mut made = [0; 5];
+        for n in 0..4_000 {
+            let RepairVerdict::Copy(who) =
+                decide(id(n), 2, &peers, &[Holds, Lacks, Lacks, Lacks, Lacks], &[])
+            else {
+                panic!("a copy is missing");
+            };
+            who.iter().for_each(|index| made[*index] += 1);
+        }
+        assert_eq!(made[0], 0);
+        assert!(made[1..].iter().all(|count| (850..1_150).contains(count)), "{made:?}");
+    }
+}

@@ -1,0 +1,240 @@
+//! The coordinator's side of `/lote/swarm/1`. The coordinator tells each host where to download a
+//! file from ([`super::swarm_plan`] decides), and serves chunks to the hosts whose source it is.
+//!
+//! The coordinator tracks only connected hosts. A false report does no harm, because each receiver
+//! verifies the bytes that it pulls.
+
+use super::swarm_plan::{DistributionPlan, HOSTS_MAX, PullSource};
+use crate::clock;
+use lote_core::scheduling::locality::ContentHolders;
+use lote_shared::chunks::in_flight::InFlightChunks;
+use lote_shared::chunks::swarm::serve_pulls;
+use lote_shared::chunks::{ChunkId, ChunkStore};
+use lote_shared::network::rate_limit::RateLimiter;
+use lote_shared::network::{ConnectionEvent, IncomingStreams, Network, PeerId, PeerStream};
+use lote_shared::protocol::data::{self, DataStreamError};
+use lote_types::protocol::swarm as wire;
+use lote_types::protocol::swarm::{
+    ADDRESS_MAX, ADDRESSES_MAX, SOURCES_MAX, SourceFault, SwarmRequest, SwarmResponse,
+};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::sync::Semaphore;
+use tokio::sync::broadcast::error::RecvError;
+
+/// Maximum number of concurrent pulls. Each holds one chunk in memory.
+const PULLS_MAX: usize = 512;
+/// The coordinator serves at most this many swarm streams at once. A stream on which a host asks
+/// for sources stays open for the whole download but costs almost nothing, so the limit allows one
+/// for every host in addition to the pulls.
+const STREAMS_MAX: usize = HOSTS_MAX + PULLS_MAX;
+
+#[derive(Debug, Default)]
+struct SwarmState {
+    plan: DistributionPlan,
+    /// The addresses that hosts have reported for themselves.
+    addresses: BTreeMap<PeerId, Vec<String>>,
+}
+
+/// The distribution plan and its hosts. Clones share the state.
+#[derive(Debug, Clone)]
+pub struct SwarmService {
+    state: Arc<Mutex<SwarmState>>,
+    store: ChunkStore,
+    pull_permits: Arc<Semaphore>,
+}
+
+/// How much of each large content the hosts have reported to this coordinator. Clones share the
+/// data.
+#[derive(Debug, Clone, Default)]
+pub struct Holdings(Arc<Mutex<SwarmState>>);
+
+impl ContentHolders for Holdings {
+    fn is_empty(&self) -> bool {
+        self.0.lock().plan.is_empty()
+    }
+
+    fn of(&self, content: ChunkId) -> Vec<(String, u64)> {
+        self.0.lock().plan.of(content)
+    }
+}
+
+impl SwarmService {
+    /// Creates the service that distributes the files in `store`. The store may fetch missing
+    /// chunks from other coordinators.
+    pub fn new(store: ChunkStore, holdings: Holdings) -> SwarmService {
+        SwarmService { state: holdings.0, store, pull_permits: Arc::new(Semaphore::new(PULLS_MAX)) }
+    }
+
+    /// Bytes of a content that a host holds.
+    pub fn held(&self, content: ChunkId, host: PeerId) -> u64 {
+        self.state.lock().plan.held(content, host)
+    }
+
+    /// Accepts streams until the network ends.
+    pub async fn accept(self, mut incoming: IncomingStreams) {
+        let permits = Arc::new(Semaphore::new(STREAMS_MAX));
+        while let Some((peer, mut stream)) = incoming.next().await {
+            let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
+            let swarm = self.clone();
+            tokio::spawn(async move {
+                match swarm.serve_stream(peer, &mut stream).await {
+                    Ok(()) => stream.close().await,
+                    Err(error) => tracing::debug!(
+                        %peer,
+                        %error,
+                        "could not finish serving a host's request for a file or its sources"
+                    ),
+                }
+                drop(permit);
+            });
+        }
+    }
+
+    /// Forgets hosts whose connection ends.
+    pub async fn watch(self, network: Network) {
+        let mut events = network.connections();
+        loop {
+            match events.recv().await {
+                Ok(ConnectionEvent::Disconnected(peer)) => self.forget(peer),
+                Ok(ConnectionEvent::Connected(_)) => {}
+                Err(RecvError::Lagged(_)) => {
+                    let connected = network.connected();
+                    let known: Vec<PeerId> = self.state.lock().addresses.keys().copied().collect();
+                    known
+                        .into_iter()
+                        .filter(|peer| !connected.contains(peer))
+                        .for_each(|peer| self.forget(peer));
+                }
+                Err(RecvError::Closed) => return,
+            }
+        }
+    }
+
+    fn forget(&self, peer: PeerId) {
+        let mut state = self.state.lock();
+        state.addresses.remove(&peer);
+        state.plan.gone(peer);
+    }
+
+    async fn serve_stream(
+        &self,
+        peer: PeerId,
+        stream: &mut PeerStream,
+    ) -> Result<(), DataStreamError> {
+        match data::receive::<SwarmRequest>(stream).await? {
+            None => Ok(()),
+            Some(SwarmRequest::Want { content, length, have, addresses }) => {
+                self.record_addresses(peer, addresses);
+                let mut is_done = false;
+                let sources =
+                    self.with_plan(|plan, now_ms| plan.want(now_ms, content, length, peer, have));
+                let sent = self.send_sources(stream, &sources).await;
+                let outcome = match sent {
+                    Ok(()) => self.handle_reports(peer, stream, content, &mut is_done).await,
+                    error => error,
+                };
+
+                if !is_done {
+                    self.with_plan(|plan, _| plan.gave_up(content, peer));
+                }
+                outcome
+            }
+            Some(request) => {
+                let Ok(_permit) = self.pull_permits.acquire().await else { return Ok(()) };
+
+                // Pass an empty `InFlightChunks`: unlike a host, the coordinator does not forward
+                // chunks that it is still receiving.
+                let may_serve = || !self.with_plan(|plan, now_ms| plan.is_banned(now_ms, peer));
+                serve_pulls(
+                    stream,
+                    &self.store,
+                    &InFlightChunks::default(),
+                    &RateLimiter::default(),
+                    may_serve,
+                    request,
+                )
+                .await
+            }
+        }
+    }
+
+    /// Handles a host's further messages about one content.
+    async fn handle_reports(
+        &self,
+        peer: PeerId,
+        stream: &mut PeerStream,
+        content: ChunkId,
+        is_done: &mut bool,
+    ) -> Result<(), DataStreamError> {
+        while let Some(request) = data::receive::<SwarmRequest>(stream).await? {
+            match request {
+                SwarmRequest::Progress { have } => {
+                    self.with_plan(|plan, _| plan.progress(content, peer, have))
+                }
+                SwarmRequest::Done => {
+                    self.with_plan(|plan, _| plan.done(content, peer));
+                    *is_done = true;
+                }
+                SwarmRequest::Failed { source, why } => {
+                    let source = source.and_then(|source| source.parse().ok());
+                    let source = source.map_or(PullSource::Coordinator, PullSource::Host);
+                    match why {
+                        SourceFault::Lying => {
+                            tracing::warn!(by = %peer, ?source, %content, "a host sent wrong bytes of a file to another")
+                        }
+                        _ => tracing::debug!(
+                            %peer,
+                            ?source,
+                            ?why,
+                            %content,
+                            "a host could not download a file from a source; sending it a new list of sources"
+                        ),
+                    }
+
+                    let sources = self
+                        .with_plan(|plan, now_ms| plan.failed(now_ms, content, peer, source, why));
+                    self.send_sources(stream, &sources).await?;
+                }
+                SwarmRequest::Want { .. } | SwarmRequest::Pull { .. } => {
+                    let why = "this conversation is about one content".to_owned();
+                    data::send(stream, &SwarmResponse::Invalid(why)).await?;
+                    tokio::io::AsyncWriteExt::flush(stream).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn record_addresses(&self, peer: PeerId, mut addresses: Vec<String>) {
+        addresses.retain(|address| address.len() <= ADDRESS_MAX);
+        addresses.truncate(ADDRESSES_MAX);
+        self.state.lock().addresses.insert(peer, addresses);
+    }
+
+    fn with_plan<T>(&self, operation: impl FnOnce(&mut DistributionPlan, u64) -> T) -> T {
+        operation(&mut self.state.lock().plan, clock::monotonic_ms())
+    }
+
+    async fn send_sources(
+        &self,
+        stream: &mut PeerStream,
+        sources: &[PullSource],
+    ) -> Result<(), DataStreamError> {
+        let sources = {
+            let state = self.state.lock();
+            let source = |source: &PullSource| match source {
+                PullSource::Coordinator => wire::SwarmSource::Coordinator,
+                PullSource::Host(peer) => wire::SwarmSource::Host {
+                    peer: peer.to_string(),
+                    addresses: state.addresses.get(peer).cloned().unwrap_or_default(),
+                },
+            };
+            sources.iter().take(SOURCES_MAX).map(source).collect()
+        };
+
+        data::send(stream, &SwarmResponse::Sources(sources)).await?;
+        Ok(tokio::io::AsyncWriteExt::flush(stream).await?)
+    }
+}

@@ -1,0 +1,83 @@
+//! Holds the jobs of a cluster that was restored from a backup: they may have run since, and would
+//! overwrite their own results.
+//!
+//! `lote restore` leaves the state as it was, so that its hash can be compared, and only marks the
+//! folder. The coordinator holds the jobs at its first start, before any worker can connect, and
+//! then removes the mark.
+
+use crate::engine::Engine;
+use crate::members::propose_with_retry;
+use crate::service::Error;
+use lote_core::state::{Action, ClusterVersion, JobRecord, Precondition};
+use lote_types::model::{DisableTasks, JobKey};
+use std::fs::{self, File};
+use std::io;
+use std::path::Path;
+
+const MARKER_FILE: &str = "restored";
+const JOBS_PER_COMMAND: usize = 100;
+/// The command that releases all restored jobs.
+pub const RELEASE_COMMAND: &str = "lote job release --restored";
+
+/// Marks a coordinator's folder as freshly restored.
+pub fn mark(folder: &Path) -> io::Result<()> {
+    File::create(folder.join(MARKER_FILE))?;
+    File::open(folder)?.sync_all()
+}
+
+/// Holds the open jobs if the folder has the mark.
+pub(crate) async fn hold_jobs(engine: &Engine, folder: &Path) -> Result<(), Error> {
+    let marker = folder.join(MARKER_FILE);
+    let failed = |source| Error::Folder { path: marker.clone(), source };
+    if !marker.try_exists().map_err(failed)? {
+        return Ok(());
+    }
+
+    let jobs: Vec<JobRecord> =
+        engine.read(|cluster| cluster.jobs_to_hold_after_restore().cloned().collect());
+    if !jobs.is_empty() {
+        hold(engine, &jobs).await?;
+    }
+
+    fs::remove_file(&marker).and_then(|()| File::open(folder)?.sync_all()).map_err(failed)
+}
+
+async fn hold(engine: &Engine, jobs: &[JobRecord]) -> Result<(), crate::members::Error> {
+    let ids = jobs.iter().map(|job| job.id.as_str()).collect::<Vec<_>>().join(" ");
+
+    if engine.version() >= ClusterVersion::V12 {
+        let keys: Vec<JobKey> = jobs.iter().map(|job| job.key).collect();
+        for action in actions(&keys, true) {
+            propose_with_retry(engine, action).await??;
+        }
+        tracing::warn!(
+            "the restored jobs may have run since the backup, and are held until `{RELEASE_COMMAND}`: \
+             {ids}"
+        );
+        return Ok(());
+    }
+
+    // The backup was made during `lote upgrade hold`, so only a user's kind of hold is available.
+    for job in jobs.iter().filter(|job| job.takes_tasks().is_ok()) {
+        let action = Action::JobDisable {
+            job: job.id.clone(),
+            condition: Precondition::default(),
+            tasks: DisableTasks::Wait,
+        };
+        if let Err(refusal) = engine.propose(job.account, action).await? {
+            tracing::warn!(job = %job.id, %refusal, "could not hold a restored job");
+        }
+    }
+
+    tracing::warn!(
+        "the restored jobs may have run since the backup, and are held until `lote job release \
+         {ids}`"
+    );
+    Ok(())
+}
+
+/// The commands that hold or release restored jobs.
+pub(crate) fn actions(jobs: &[JobKey], are_held: bool) -> impl Iterator<Item = Action> {
+    jobs.chunks(JOBS_PER_COMMAND)
+        .map(move |jobs| Action::RestoredJobs { jobs: jobs.to_vec(), are_held })
+}

@@ -1,0 +1,68 @@
+//! The facts by which a person recognises a job: the answer of [`path`], and a part of job lists.
+
+use lote_types::format::duration;
+use lote_types::model::Resources;
+use serde::{Deserialize, Serialize};
+
+/// Maximum number of machines that a text names.
+const NAMED_MACHINES_MAX: usize = 2;
+
+/// `job` is the URL-encoded job id.
+pub fn path(job: &str) -> String {
+    format!("/lote/jobs/{job}/overview")
+}
+
+/// A job together with its retries. Only a caller who may read the job gets its command, folder and
+/// last error.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct JobOverview {
+    /// The job's name, or else its id if the submitter chose that.
+    pub name: Option<String>,
+    /// The command of the first task. A long one is cut.
+    pub command: Option<String>,
+    pub folder: Option<String>,
+    /// What each task asks for.
+    pub resources: Resources,
+    pub time_limit_ms: Option<u64>,
+    /// Set while the job's only task runs with a time limit.
+    pub time_left_ms: Option<u64>,
+    /// Where tasks run now. If none runs and the job is small, where its tasks ran.
+    pub machines: Vec<String>,
+    /// The time from the first start to the end, or to now; it leaves out the wait before.
+    pub run_ms: Option<u64>,
+    /// The exit code of the job's only task, or of the task that failed last.
+    pub exit_code: Option<i32>,
+    pub last_error: Option<String>,
+}
+
+impl JobOverview {
+    /// Names the machines: `n1, n2 +3`.
+    pub fn machines_text(&self) -> Option<String> {
+        match self.machines.len() {
+            0 => None,
+            1..=NAMED_MACHINES_MAX => Some(self.machines.join(", ")),
+            count => Some(format!(
+                "{} +{}",
+                self.machines[..NAMED_MACHINES_MAX].join(", "),
+                count - NAMED_MACHINES_MAX
+            )),
+        }
+    }
+
+    /// The known facts besides the name, each with its label.
+    pub fn facts(&self) -> Vec<(&'static str, String)> {
+        let fields = [
+            ("command", self.command.clone()),
+            ("folder", self.folder.clone()),
+            ("resources", (!self.resources.is_nothing()).then(|| self.resources.to_string())),
+            ("machine", self.machines_text()),
+            ("run time", self.run_ms.map(duration)),
+            ("time limit", self.time_limit_ms.map(duration)),
+            ("time left", self.time_left_ms.map(duration)),
+            ("exit code", self.exit_code.map(|code| code.to_string())),
+            ("last error", self.last_error.clone()),
+        ];
+        fields.into_iter().filter_map(|(label, value)| Some((label, value?))).collect()
+    }
+}

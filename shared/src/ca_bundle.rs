@@ -1,0 +1,66 @@
+//! A CA bundle with this machine's trusted CAs and the cluster's CA.
+//!
+//! A program usually trusts only its configured bundle, so with the cluster's CA alone it would
+//! reject every other site.
+
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::{fs, io};
+
+/// The maximum plausible size of a CA bundle.
+const BYTES_MAX: u64 = 8 * 1024 * 1024;
+
+/// Writes the CA bundle as a world-readable file. `authority` is the cluster's CA certificate in
+/// PEM format.
+pub fn write(path: &Path, authority: &str) -> io::Result<()> {
+    let system_bundle =
+        openssl_probe::probe().cert_file.filter(|system_bundle| system_bundle != path);
+    let is_plausible = |system_bundle: &Path| {
+        fs::metadata(system_bundle).is_ok_and(|metadata| metadata.len() <= BYTES_MAX)
+    };
+    let mut text = match system_bundle.filter(|system_bundle| is_plausible(system_bundle)) {
+        Some(system_bundle) => String::from_utf8_lossy(&fs::read(system_bundle)?).into_owned(),
+        None => String::new(),
+    };
+
+    // Add the cluster's CA only if it is missing: the user's variables may point to a bundle that
+    // already has it.
+    if !text.contains(authority.trim()) {
+        if !text.is_empty() && !text.ends_with('\n') {
+            text.push('\n');
+        }
+        text.push_str(authority);
+    }
+
+    let temporary = path.with_extension("new");
+    fs::write(&temporary, text)?;
+    fs::set_permissions(&temporary, fs::Permissions::from_mode(0o644))?;
+    fs::rename(temporary, path)
+}
+
+/// The variables by which programs find the bundle: Python's requests, Node.js, and programs that
+/// follow OpenSSL's convention (Go, .NET, Python's ssl, curl).
+pub fn variables(path: &Path) -> [(&'static str, String); 3] {
+    ["REQUESTS_CA_BUNDLE", "NODE_EXTRA_CA_CERTS", "SSL_CERT_FILE"]
+        .map(|name| (name, path.display().to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_machines_authorities_stay() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("trust.pem");
+        let ours = "-----BEGIN CERTIFICATE-----\nours\n-----END CERTIFICATE-----\n";
+        write(&path, ours).unwrap();
+        let text = fs::read_to_string(&path).unwrap();
+        assert!(text.ends_with(ours));
+        let known =
+            openssl_probe::probe().cert_file.map(|known| fs::read_to_string(known).unwrap());
+        assert!(text.starts_with(&known.unwrap_or_default()));
+        write(&path, ours).unwrap();
+        assert_eq!(fs::read_to_string(&path).unwrap(), text);
+    }
+}

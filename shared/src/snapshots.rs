@@ -1,0 +1,45 @@
+//! Trees: a folder, or a task's changes to a folder, as a single blob
+//! (`docs/development/decisions/0035-the-folder-comes-along.md`).
+//!
+//! * [`index`] lists a tree's entries, and [`archive`] reads and writes the blob.
+//! * [`conflict_rule`] judges one path, [`delivery_plan`] a whole result, and [`deliver`] orders
+//!   the changes. They ask the [`ledger`] what Lote wrote before.
+//! * [`write_back`] is the user's folder as their destination, and [`in_memory`] the folder with
+//!   which a later task starts.
+
+pub mod archive;
+pub mod conflict_rule;
+pub mod deliver;
+pub mod delivery_plan;
+pub mod in_memory;
+pub mod index;
+pub mod ledger;
+pub mod open_writers;
+pub mod sync_patterns;
+pub mod write_back;
+
+use std::path::Path;
+
+/// The subfolder for the versions that are kept aside.
+pub const CONFLICTS_FOLDER: &str = "lote-conflicts";
+/// Names that are not part of a snapshot.
+pub const PRIVATE_NAMES: [&str; 6] = [".aws", ".git", ".gnupg", ".lote", ".netrc", ".ssh"];
+/// The folder in [`index::TreeIndex::home`] below which the changes in folders of `--with` lie, by
+/// their absolute paths.
+pub const WITH_FOLDERS: &[u8] = b".with";
+
+/// Whether a name is [`CONFLICTS_FOLDER`], or its variant with a user id.
+pub fn is_conflicts_folder(name: &[u8]) -> bool {
+    match name.strip_prefix(CONFLICTS_FOLDER.as_bytes()) {
+        Some([b'-', user @ ..]) => user.iter().all(u8::is_ascii_digit),
+        rest => rest.is_some_and(<[u8]>::is_empty),
+    }
+}
+
+/// Whether a folder is a virtualenv or a conda environment.
+pub fn is_python_environment(folder: &Path) -> bool {
+    folder.join("pyvenv.cfg").is_file() || folder.join("conda-meta").is_dir()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,172 @@
+//! Decides which version of one path stays in the user's folder, and with which mode. Pure.
+//!
+//! The first row that fits counts:
+//!
+//! | the file here is | the task's version |
+//! | --- | --- |
+//! | open for writing, or protected | is kept aside |
+//! | as the task found it, or as this attempt delivered it | replaces it |
+//! | as an earlier attempt of this task delivered it | replaces it, and the older version is kept aside |
+//! | as an earlier job delivered it, and this task succeeded or the file is its output | the same |
+//! | anything else | is kept aside |
+
+use super::index::{EntryContent, TreeEntry};
+use super::ledger::DeliveryRecord;
+use lote_types::protocol::delivery::Remark;
+use lote_types::protocol::results::{ResultKind, ResultOrigin};
+
+/// The state of a path in the user's folder.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PathState {
+    Nothing,
+    Present(ExistingEntry),
+    /// A device, a pipe, a socket, or a path that the user may not read.
+    Obstacle,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ExistingEntry {
+    pub content: EntryContent,
+    pub mode: u32,
+    pub modified_ns: i64,
+    pub access: WriteAccess,
+    pub has_hard_links: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WriteAccess {
+    Writable,
+    /// The user owns the file, and its mode forbids writing.
+    OwnReadOnly,
+    /// A process has the file open for writing, or the file is another user's and forbids writing.
+    Blocked,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DeliveryVerdict {
+    /// The folder already matches the result.
+    Done,
+    /// The path is created, replaced or removed.
+    Apply,
+    /// Like `Apply`, after the version here is kept aside.
+    Displace(Remark),
+    /// The version here stays, and the task's version is kept aside. A plain conflict has no
+    /// remark.
+    KeepAside(Option<Remark>),
+}
+
+/// How a file or folder gets its mode.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ModeChange {
+    Keep,
+    Set(u32),
+    /// The task did not choose this mode, so a default ACL of the folder overrides it, as it
+    /// overrides the umask.
+    Usual(u32),
+}
+
+/// One entry of a result, with all that is known about its path.
+#[derive(Debug, Clone, Copy)]
+pub struct PathCase<'a> {
+    pub origin: &'a ResultOrigin,
+    pub entry: &'a TreeEntry,
+    pub found: &'a PathState,
+    /// What Lote wrote at the path, if nobody has changed it since.
+    pub untouched: Option<&'a DeliveryRecord>,
+    /// The mode with which the task found the path, if that is known.
+    pub base_mode: Option<u32>,
+}
+
+impl PathState {
+    pub fn present(&self) -> Option<&ExistingEntry> {
+        if let PathState::Present(present) = self { Some(present) } else { None }
+    }
+
+    pub fn is_folder(&self) -> bool {
+        self.present().is_some_and(|present| present.content == EntryContent::Folder)
+    }
+}
+
+impl PathCase<'_> {
+    pub fn verdict(&self) -> DeliveryVerdict {
+        let result = self.entry.content.as_ref();
+        let existing = match self.found {
+            PathState::Nothing if result.is_none() => return DeliveryVerdict::Done,
+            PathState::Present(existing) if Some(&existing.content) == result => {
+                return DeliveryVerdict::Done;
+            }
+            _ if self.origin.facts.kind == ResultKind::Late => {
+                return DeliveryVerdict::KeepAside(Some(Remark::Late));
+            }
+            PathState::Nothing => return DeliveryVerdict::Apply,
+            PathState::Obstacle => return DeliveryVerdict::KeepAside(Some(Remark::Blocked)),
+            PathState::Present(existing) => existing,
+        };
+
+        // A task that found the file read-only has lifted that protection itself.
+        let is_newly_protected =
+            existing.access == WriteAccess::OwnReadOnly && self.base_mode != Some(existing.mode);
+        if existing.access == WriteAccess::Blocked || is_newly_protected {
+            return DeliveryVerdict::KeepAside(Some(Remark::Blocked));
+        }
+
+        if self.has_seen(existing) {
+            let may_be_torn = self.origin.facts.kind == ResultKind::Crashed;
+            return if may_be_torn {
+                DeliveryVerdict::Displace(Remark::BeforeCrash)
+            } else {
+                DeliveryVerdict::Apply
+            };
+        }
+
+        if self.supersedes() {
+            DeliveryVerdict::Displace(Remark::Superseded)
+        } else {
+            DeliveryVerdict::KeepAside(None)
+        }
+    }
+
+    fn has_seen(&self, existing: &ExistingEntry) -> bool {
+        self.entry.base.as_ref() == Some(&existing.content)
+            || self.untouched.is_some_and(|record| record.author == self.origin.author)
+    }
+
+    fn supersedes(&self) -> bool {
+        let ResultOrigin { author, facts, .. } = self.origin;
+        let Some(DeliveryRecord { author: other, .. }) = self.untouched else { return false };
+        if other.is_of_same_task(author) {
+            return other.attempt < author.attempt;
+        }
+
+        let is_output = self.entry.is_output(facts.kind);
+        other.is_of_earlier_job(author) && (facts.kind == ResultKind::Succeeded || is_output)
+    }
+
+    /// A path that exists keeps its mode, unless the task changed the mode.
+    pub fn mode(&self) -> ModeChange {
+        let task_mode = self.entry.mode;
+        let widest = if self.entry.is_folder() { 0o777 } else { 0o666 };
+        let is_usual = self.origin.facts.umask.is_some_and(|umask| task_mode == widest & !umask);
+
+        let kind = self.entry.content.as_ref().map(std::mem::discriminant);
+        let existing = self
+            .found
+            .present()
+            .filter(|existing| Some(std::mem::discriminant(&existing.content)) == kind);
+        match (existing, self.base_mode) {
+            (None, _) if is_usual => ModeChange::Usual(task_mode),
+            (None, _) => ModeChange::Set(task_mode),
+            (Some(_), Some(base)) if base == task_mode => ModeChange::Keep,
+            // Apply only the bits that the task changed, because the user may have changed others
+            // meanwhile.
+            (Some(existing), Some(base)) => {
+                ModeChange::Set((existing.mode & !(base & !task_mode)) | (task_mode & !base))
+            }
+            (Some(_), None) if is_usual => ModeChange::Keep,
+            // Nobody knows who changed the mode, so no other user gains the right to read or write.
+            (Some(existing), None) => {
+                ModeChange::Set(task_mode & (0o700 | existing.mode | (existing.mode & 0o044) >> 2))
+            }
+        }
+    }
+}

@@ -1,0 +1,262 @@
+//! Judges all entries of one result: each by the [rule](super::conflict_rule), and then by the
+//! rules that concern whole folders. Pure.
+
+use super::conflict_rule::{DeliveryVerdict, ModeChange, PathCase, PathState};
+use super::deliver::{ArrivingResult, DestinationFolder};
+use super::index::{EntryContent, TreeEntry, parents, split};
+use super::ledger::{DeliveredVersion, DeliveryLedger, DeliveryRecord};
+use super::{PRIVATE_NAMES, is_conflicts_folder};
+use lote_types::protocol::delivery::Remark;
+use lote_types::protocol::results::ResultKind;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+
+/// What a delivery will do at one path.
+#[derive(Debug, Clone)]
+pub struct PlannedChange {
+    pub entry: TreeEntry,
+    /// Where the entry's content begins in the result's tree.
+    pub offset: u64,
+    pub found: PathState,
+    pub untouched: Option<DeliveryRecord>,
+    pub verdict: DeliveryVerdict,
+    pub mode: ModeChange,
+    /// Whether the result has this entry. Otherwise the entry removes a file of an earlier
+    /// delivery.
+    pub is_listed: bool,
+    /// Whether this folder passes from an earlier job to this task.
+    pub takes_over: bool,
+}
+
+/// The changes by their paths, so each folder comes before its contents.
+pub type DeliveryPlan = BTreeMap<Vec<u8>, PlannedChange>;
+
+/// Plans the delivery of `entries`. It only looks at the folder.
+pub fn plan<'a>(
+    folder: &mut impl DestinationFolder,
+    ledger: &DeliveryLedger,
+    arrival: ArrivingResult<'_>,
+    entries: impl Iterator<Item = (&'a TreeEntry, u64)>,
+) -> io::Result<DeliveryPlan> {
+    let mut planner = DeliveryPlanner { folder, ledger, arrival, changes: DeliveryPlan::new() };
+    for (entry, offset) in entries {
+        let change = planner.plan_entry(entry.clone(), offset)?;
+        planner.changes.insert(entry.path.clone(), change);
+    }
+
+    planner.protect_private_paths();
+    if !matches!(arrival.kind(), ResultKind::Output | ResultKind::Late) {
+        planner.keep_new_folders_whole()?;
+        planner.undo_rounds()?;
+    }
+    Ok(planner.changes)
+}
+
+/// A path and the folders above it, the outermost first.
+fn ancestors_and_self(path: &[u8]) -> impl Iterator<Item = &[u8]> {
+    parents(path).chain([path])
+}
+
+fn is_private(path: &[u8]) -> bool {
+    PRIVATE_NAMES.iter().any(|name| name.as_bytes() == split(path).1)
+}
+
+/// Whether a path lies in `lote-conflicts`, a `.git` or a folder of keys.
+pub(super) fn is_protected(path: &[u8]) -> bool {
+    ancestors_and_self(path).any(|ancestor| is_private(ancestor) || is_conflicts_folder(ancestor))
+}
+
+struct DeliveryPlanner<'a, D> {
+    folder: &'a mut D,
+    ledger: &'a DeliveryLedger,
+    arrival: ArrivingResult<'a>,
+    changes: DeliveryPlan,
+}
+
+impl<D: DestinationFolder> DeliveryPlanner<'_, D> {
+    fn plan_entry(&mut self, entry: TreeEntry, offset: u64) -> io::Result<PlannedChange> {
+        let found = self.folder.look(&entry.path)?;
+        let record = self.ledger.get(&entry.path);
+        let untouched = record
+            .filter(|record| found.present().is_some_and(|present| record.describes(present)));
+
+        let base_mode = self.base_mode(&entry);
+        let case = PathCase {
+            origin: self.arrival.origin,
+            entry: &entry,
+            found: &found,
+            untouched,
+            base_mode,
+        };
+        let verdict = case.verdict();
+        let mode = case.mode();
+
+        let untouched = untouched.cloned();
+        Ok(PlannedChange {
+            entry,
+            offset,
+            found,
+            untouched,
+            verdict,
+            mode,
+            is_listed: true,
+            takes_over: false,
+        })
+    }
+
+    /// The mode that the task has last seen or delivered at the entry's path.
+    fn base_mode(&self, entry: &TreeEntry) -> Option<u32> {
+        let record = self.ledger.get(&entry.path);
+        if let Some(own) =
+            record.filter(|record| record.author.is_of_same_task(&self.arrival.origin.author))
+        {
+            return Some(own.mode);
+        }
+
+        let base = entry.base.clone()?;
+        let sent = self.arrival.snapshot.and_then(|snapshot| snapshot.get(&entry.path));
+        match sent {
+            Some(sent) if sent.content == entry.base => Some(sent.mode),
+            _ => record
+                .filter(|record| record.version == DeliveredVersion::Hashed(base))
+                .map(|record| record.mode),
+        }
+    }
+
+    /// Keeps results out of `lote-conflicts`, and out of a `.git` or a folder of keys that the user
+    /// has not sent.
+    fn protect_private_paths(&mut self) {
+        let mut protected = BTreeSet::new();
+        for path in self.changes.keys().flat_map(|path| ancestors_and_self(path)) {
+            if is_conflicts_folder(path) || (is_private(path) && !self.may_change_private(path)) {
+                protected.insert(path.to_vec());
+            }
+        }
+
+        for (path, change) in &mut self.changes {
+            let is_unseen = change.verdict == DeliveryVerdict::Displace(Remark::Superseded);
+            if ancestors_and_self(path)
+                .any(|ancestor| protected.contains(ancestor) || (is_unseen && is_private(ancestor)))
+            {
+                change.verdict = DeliveryVerdict::KeepAside(None);
+            }
+        }
+    }
+
+    /// The task's worker wrote the result, so the result's own claim that the task saw the path is
+    /// not enough.
+    fn may_change_private(&self, path: &[u8]) -> bool {
+        let Some(change) = self.changes.get(path) else { return false };
+        let was_sent = self.arrival.snapshot.is_some_and(|snapshot| snapshot.get(path).is_some());
+        let is_from_seen_task = change.untouched.as_ref().is_some_and(|record| {
+            record.author == self.arrival.origin.author
+                || (change.entry.base.is_some() && record.delivered >= self.arrival.origin.taken)
+        });
+        change.found == PathState::Nothing || was_sent || is_from_seen_task
+    }
+
+    /// Where two tasks each created a folder and conflict in it, only one task's files stay there.
+    /// Otherwise one run's settings would lie beside another run's checkpoints.
+    fn keep_new_folders_whole(&mut self) -> io::Result<()> {
+        let mut lost = BTreeSet::new();
+        let mut won = BTreeMap::<Vec<u8>, Vec<_>>::new();
+        for (path, change) in
+            self.changes.iter().filter(|(_, change)| change.entry.log_from.is_none())
+        {
+            let Some(rival) = self.rival_record(change) else { continue };
+            let Some(folder) =
+                ancestors_and_self(path).find(|ancestor| self.is_created_twice(ancestor))
+            else {
+                continue;
+            };
+
+            match change.verdict {
+                DeliveryVerdict::KeepAside(None) => _ = lost.insert(folder.to_vec()),
+                DeliveryVerdict::Displace(_) => {
+                    won.entry(folder.to_vec()).or_default().push(rival.author.clone())
+                }
+                _ => {}
+            }
+        }
+
+        let kind = self.arrival.kind();
+        for (path, change) in &mut self.changes {
+            if !change.entry.is_output(kind)
+                && ancestors_and_self(path).any(|ancestor| lost.contains(ancestor))
+            {
+                change.verdict = DeliveryVerdict::KeepAside(None);
+            }
+        }
+
+        for (folder, mut losers) in won.into_iter().filter(|(folder, _)| !lost.contains(folder)) {
+            losers.dedup();
+            for (path, record) in self.ledger.below(&folder) {
+                if losers.iter().any(|loser| loser.is_of_same_task(&record.author)) {
+                    self.plan_removal(path)?;
+                }
+            }
+            self.changes.entry(folder).and_modify(|change| change.takes_over = true);
+        }
+        Ok(())
+    }
+
+    /// The record of the version here, if another task delivered it and this task did not see it.
+    fn rival_record<'c>(&self, change: &'c PlannedChange) -> Option<&'c DeliveryRecord> {
+        let record = change.untouched.as_ref()?;
+        let is_unseen = change.entry.base.is_none()
+            && !record.author.is_of_same_task(&self.arrival.origin.author);
+        is_unseen.then_some(record)
+    }
+
+    /// A folder that is older than the snapshot was missing in the task only because `.loteignore`
+    /// names it.
+    fn is_created_twice(&self, path: &[u8]) -> bool {
+        self.changes.get(path).is_some_and(|change| {
+            change.entry.is_folder()
+                && change.found.is_folder()
+                && self
+                    .rival_record(change)
+                    .is_some_and(|record| record.delivered >= self.arrival.origin.taken)
+        })
+    }
+
+    /// Removes what earlier rounds created and the task has since deleted, so that rotated
+    /// checkpoints do not pile up.
+    fn undo_rounds(&mut self) -> io::Result<()> {
+        // A file that the worker could not read is missing in the result, but still exists.
+        if self.arrival.origin.facts.remarks.0.contains_key(&Remark::Unreadable) {
+            return Ok(());
+        }
+
+        self.ledger
+            .of_rounds(&self.arrival.origin.author)
+            .iter()
+            .try_for_each(|path| self.plan_removal(path))
+    }
+
+    /// Plans to remove a file of an earlier delivery that this result lacks, if the rule allows
+    /// that.
+    fn plan_removal(&mut self, path: &[u8]) -> io::Result<()> {
+        if self.arrival.index.get(path).is_some() || is_protected(path) {
+            return Ok(());
+        }
+
+        let change =
+            self.plan_entry(TreeEntry { path: path.to_vec(), ..TreeEntry::default() }, 0)?;
+        if !matches!(change.verdict, DeliveryVerdict::KeepAside(_)) {
+            self.changes.insert(path.to_vec(), PlannedChange { is_listed: false, ..change });
+        }
+        Ok(())
+    }
+}
+
+impl PlannedChange {
+    pub fn is_removal(&self) -> bool {
+        self.entry.content.is_none()
+    }
+
+    /// Whether a file or link takes the place of a folder, which has to be emptied first.
+    pub fn replaces_folder(&self) -> bool {
+        self.found.is_folder() && !matches!(self.entry.content, None | Some(EntryContent::Folder))
+    }
+}

@@ -1,0 +1,131 @@
+//! Writes a job's results into the user's folder, with the rights of the calling process. Blocking.
+//!
+//! [`super::deliver`] decides; this module acts. Every path is opened one component at a time from
+//! the folder's descriptor, without following links.
+
+mod conflict_folder;
+mod conflict_notice;
+mod disk;
+mod draft;
+mod ledger_file;
+mod permissions;
+mod root;
+
+pub use draft::DRAFT_PREFIX;
+pub use ledger_file::LedgerCache;
+pub use permissions::has_acl;
+pub use root::folder_identity;
+
+use super::archive;
+use super::deliver::{ArrivingResult, deliver};
+use super::index::TreeIndex;
+use conflict_folder::ConflictFolder;
+use disk::DiskFolder;
+use ledger_file::LockedLedger;
+use lote_types::protocol::delivery::{Delivery, Remark};
+use lote_types::protocol::results::{DeliveryTarget, ResultKind, ResultOrigin};
+use root::RootFolder;
+use std::io::{self, Read, Seek};
+use std::path::Path;
+
+/// A folder that is open for the results of one job. The user's other processes wait with their
+/// results for the same folder.
+pub struct WriteBack<'a> {
+    root: RootFolder,
+    target: &'a DeliveryTarget,
+    snapshot: Option<&'a TreeIndex>,
+    ledger: LockedLedger<'a>,
+    /// The sent files that the user has changed since. They are looked for once.
+    edited: Option<Vec<Vec<u8>>>,
+}
+
+impl<'a> WriteBack<'a> {
+    /// `snapshot` lists the folder as the job got it.
+    pub fn open(
+        folder: &Path,
+        target: &'a DeliveryTarget,
+        snapshot: Option<&'a TreeIndex>,
+        cache: &'a mut LedgerCache,
+    ) -> io::Result<WriteBack<'a>> {
+        let root = RootFolder::open(folder, target.identity)?;
+        let ledger = cache.lock(target.home.as_deref().map(Path::new), folder);
+        Ok(WriteBack { root, target, snapshot, ledger, edited: None })
+    }
+
+    /// Writes one result. Its files are durable after [`WriteBack::sync`].
+    pub fn write(
+        &mut self,
+        mut tree: impl Read + Seek,
+        origin: &ResultOrigin,
+    ) -> io::Result<Delivery> {
+        let (index, _) = archive::open(&mut tree)?;
+        let mut origin = origin.clone();
+        // A coordinator of release 7732dae does not name the kind.
+        if index.is_interim && !origin.facts.kind.is_round() {
+            origin.facts.kind = ResultKind::Output;
+        }
+
+        let arrival = ArrivingResult {
+            index: &index,
+            origin: &origin,
+            snapshot: self.snapshot,
+            now: self.target.now,
+        };
+        let conflict_folder = ConflictFolder::new(&self.target.job, &origin.author.task);
+        let mut folder = DiskFolder::new(&self.root, tree, &conflict_folder);
+        let report = deliver(&mut folder, self.ledger.ledger(), arrival);
+        let report = report.map(|report| self.add_notices(report, arrival, &conflict_folder));
+
+        // An interrupted delivery has changed files too.
+        self.ledger.save();
+        report
+    }
+
+    pub fn sync(&mut self) -> io::Result<()> {
+        self.root.sync()
+    }
+
+    fn add_notices(
+        &mut self,
+        mut report: Delivery,
+        arrival: ArrivingResult,
+        conflict_folder: &ConflictFolder,
+    ) -> Delivery {
+        if arrival.kind().is_interim() {
+            return report;
+        }
+
+        let has_products = arrival
+            .index
+            .entries
+            .iter()
+            .any(|entry| !entry.is_folder() && entry.log_from.is_none());
+
+        if let Some(snapshot) = self.snapshot
+            && has_products
+            && self.ledger.is_stored()
+        {
+            let edited = self.edited.get_or_insert_with(|| {
+                conflict_notice::edited_files(&self.root, snapshot, self.ledger.ledger())
+            });
+            for path in edited.iter().filter(|path| arrival.index.get(path).is_none()) {
+                report.remarks.note(Remark::ChangedMeanwhile, path);
+            }
+        }
+
+        if report.conflicts.0 > 0 && self.target.home.is_some() && !self.ledger.is_stored() {
+            report.remarks.note(Remark::NoRecord, b"");
+        }
+
+        if let Some(path) = &arrival.origin.facts.error_file
+            && let Some(line) =
+                conflict_notice::conflict_line(&report, conflict_folder.find_existing(&self.root))
+        {
+            // The job's state names the conflict too, so a file that takes no line does not hold
+            // the results back.
+            let _ =
+                conflict_notice::append(&self.root, self.ledger.ledger(), path.as_bytes(), &line);
+        }
+        report
+    }
+}

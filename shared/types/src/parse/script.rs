@@ -1,0 +1,305 @@
+//! Scripts that run once for each value of a list. Values are passed literally, so the shell never
+//! interprets them.
+
+use super::{lists, shell};
+
+/// A line of shell with placeholders.
+#[derive(Debug)]
+pub struct ShellLine<'a>(Vec<ShellToken<'a>>);
+
+impl<'a> ShellLine<'a> {
+    pub fn parse(line: &'a str) -> ShellLine<'a> {
+        let mut tokens = tokens(line);
+        // `${1}` and `${#}` belong to the shell.
+        for index in 1..tokens.len() {
+            tokens[index].is_placeholder &= tokens[index - 1].text != "$";
+        }
+        ShellLine(tokens)
+    }
+
+    pub fn has_placeholder(&self) -> bool {
+        self.0.iter().any(|token| token.is_placeholder)
+    }
+
+    /// Whether a placeholder may be inside a here-document, where no quoting keeps a value as it
+    /// is.
+    pub fn has_placeholder_in_document(&self) -> bool {
+        let runs = self.0.chunk_by(|one, next| one.is_operator("<") && next.is_operator("<"));
+        let after_operator = runs.skip_while(|run| run.len() != 2).flatten();
+        after_operator.skip_while(|token| token.text != "\n").any(|token| token.is_placeholder)
+    }
+
+    /// Fills in the values of the task `number`, so that the shell takes each as text.
+    ///
+    /// Inside quotes and substitutions a value comes from a variable, because their rules for
+    /// escapes differ and nest.
+    pub fn fill(&self, values: &[String], number: usize) -> String {
+        let mut assignments = Vec::new();
+        let mut line = String::new();
+        for token in &self.0 {
+            if !token.is_placeholder {
+                line += token.text;
+                continue;
+            }
+
+            let mut words = Vec::new();
+            for value in lists::fill(token.text, values, number) {
+                let quoted = shell::quote_for_shell(std::slice::from_ref(&value));
+                if quoted == value || (token.quoting == Quoting::Words && !token.is_nested) {
+                    words.push(quoted);
+                } else {
+                    assignments.push(format!("value_{}={quoted}; ", assignments.len() + 1));
+                    words.push(token.quoting.variable(assignments.len()));
+                }
+            }
+            line += &words.join(" ");
+        }
+
+        assignments.concat() + &line
+    }
+
+    /// Finds a value that the shell would split or interpret, if it were filled in without quotes.
+    pub fn unsafe_value(&self, values: &[String]) -> Option<String> {
+        self.0.iter().filter(|token| token.is_placeholder).find_map(|token| {
+            let is_special =
+                |character: char| token.quoting.special_characters().contains(character);
+            lists::fill(token.text, values, 1).into_iter().find(|value| value.contains(is_special))
+        })
+    }
+
+    /// The files that `>` replaces, with their placeholders. Leaves out names that the shell
+    /// computes.
+    pub fn replaced_files(&self) -> Vec<String> {
+        let mut files = Vec::new();
+        for (index, _) in self
+            .0
+            .iter()
+            .enumerate()
+            .filter(|(_, token)| token.is_operator(">") && !token.is_nested)
+        {
+            let appends = self.0[..index].last().is_some_and(|before| before.is_operator(">"));
+            let rest = self.0[index + 1..].iter().skip_while(|token| token.is_operator(" "));
+            let word: String = rest
+                .take_while(|token| !token.is_operator(" \t\n;&|<>()"))
+                .map(|token| token.text)
+                .collect();
+            if !appends && !word.contains(['$', '`']) {
+                files.extend(shell::split(&word).unwrap_or_default());
+            }
+        }
+        files
+    }
+}
+
+/// Builds a shell command that runs `script` and passes its placeholders (`{}`, `{.}` and so on) as
+/// arguments. If values were inserted into the script, the shell would split them at spaces, and
+/// execute any text after a `;`.
+///
+/// Returns `None` to leave the command unchanged: if it has no placeholder, if all values are plain
+/// words, or if it has a here-document, in which the shell might not expand variables.
+pub fn with_arguments(script: &str, values: &[String]) -> Option<Vec<String>> {
+    if values.iter().all(|value| shell::is_plain(value)) || script.contains("<<") {
+        return None;
+    }
+
+    let mut placeholders = Vec::new();
+    let mut rewritten = String::new();
+    for token in tokens(script) {
+        if token.is_placeholder {
+            placeholders.push(token.text.to_owned());
+            rewritten += &token.quoting.variable(placeholders.len());
+        } else {
+            rewritten += token.text;
+        }
+    }
+
+    // Copy the arguments into variables, because inside a shell function `$1` is the function's own
+    // argument.
+    let variables = (1..=placeholders.len()).map(|number| format!("value_{number}=$1; shift; "));
+    let script = variables.chain([rewritten]).collect::<String>();
+    let words = ["/bin/sh", "-c", &script, "sh"].map(str::to_owned);
+    (!placeholders.is_empty()).then(|| words.into_iter().chain(placeholders).collect())
+}
+
+/// Whether a script contains a placeholder such as `{}`.
+pub fn contains_placeholder(script: &str) -> bool {
+    script
+        .match_indices('{')
+        .any(|(index, _)| lists::leading_placeholder(&script[index..]).is_some())
+}
+
+/// A placeholder, a character, or a backslash with the character that it escapes.
+#[derive(Debug)]
+struct ShellToken<'a> {
+    text: &'a str,
+    is_placeholder: bool,
+    quoting: Quoting,
+    /// Whether the token is inside brackets or backticks.
+    is_nested: bool,
+}
+
+impl ShellToken<'_> {
+    /// Whether this is one of `characters`, without quotes.
+    fn is_operator(&self, characters: &str) -> bool {
+        self.quoting == Quoting::Words && characters.contains(self.text)
+    }
+}
+
+fn tokens(script: &str) -> Vec<ShellToken<'_>> {
+    let mut tokens = Vec::new();
+    let mut quoting = Quoting::Words;
+    let mut outside_brackets = Vec::new();
+    let mut outside_backticks = None;
+    let mut rest = script;
+
+    while let Some(character) = rest.chars().next() {
+        let next = &rest[character.len_utf8()..];
+        let escapes = character == '\\' && quoting.has_escapes();
+        // Drop a backslash before a placeholder, so that it does not escape the quote that replaces
+        // the placeholder.
+        if escapes && lists::leading_placeholder(next).is_some() {
+            rest = next;
+            continue;
+        }
+
+        let placeholder = lists::leading_placeholder(rest);
+        let escaped_bytes = if escapes { next.chars().next().map_or(0, char::len_utf8) } else { 0 };
+        let (text, tail) =
+            rest.split_at(placeholder.map_or(character.len_utf8() + escaped_bytes, str::len));
+        let is_nested = !outside_brackets.is_empty() || outside_backticks.is_some();
+        tokens.push(ShellToken { text, is_placeholder: placeholder.is_some(), quoting, is_nested });
+
+        let before = &script[..script.len() - rest.len()];
+        quoting = match (quoting, character) {
+            // Start a new quoting context: `$(…)` has its own quotes, even inside double quotes.
+            (Quoting::Words | Quoting::DoubleQuotes, '(')
+                if quoting == Quoting::Words || before.ends_with('$') =>
+            {
+                outside_brackets.push(quoting);
+                Quoting::Words
+            }
+            (Quoting::Words, ')') => outside_brackets.pop().unwrap_or(quoting),
+            (Quoting::Words | Quoting::DoubleQuotes, '`') => {
+                outside_backticks.take().unwrap_or_else(|| {
+                    outside_backticks = Some(quoting);
+                    Quoting::Words
+                })
+            }
+            _ => quoting.after(before, character),
+        };
+        rest = tail;
+    }
+    tokens
+}
+
+/// The quoting context of a character in a script.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Quoting {
+    Words,
+    SingleQuotes,
+    DoubleQuotes,
+    Comment,
+}
+
+impl Quoting {
+    fn has_escapes(self) -> bool {
+        matches!(self, Quoting::Words | Quoting::DoubleQuotes)
+    }
+
+    fn special_characters(self) -> &'static str {
+        match self {
+            Quoting::Words => " \t\n'\"\\$`;&|<>()*?[#",
+            Quoting::SingleQuotes => "'",
+            Quoting::DoubleQuotes => "\"\\$`",
+            Quoting::Comment => "\n",
+        }
+    }
+
+    /// The quoting context after `character`, which follows the text `before`.
+    fn after(self, before: &str, character: char) -> Quoting {
+        match (self, character) {
+            (Quoting::Words, '\'') => Quoting::SingleQuotes,
+            (Quoting::Words, '"') => Quoting::DoubleQuotes,
+            (Quoting::Words, '#') if before.chars().next_back().is_none_or(char::is_whitespace) => {
+                Quoting::Comment
+            }
+            (Quoting::SingleQuotes, '\'')
+            | (Quoting::DoubleQuotes, '"')
+            | (Quoting::Comment, '\n') => Quoting::Words,
+            _ => self,
+        }
+    }
+
+    /// Returns a reference to the variable for value `number`, quoted for this context so that the
+    /// shell does not split the value.
+    fn variable(self, number: usize) -> String {
+        match self {
+            Quoting::Words | Quoting::Comment => format!("\"${{value_{number}}}\""),
+            Quoting::SingleQuotes => format!("'\"${{value_{number}}}\"'"),
+            Quoting::DoubleQuotes => format!("${{value_{number}}}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::parse::lists::SweepList;
+
+    const VALUE: &str = "in/it's  $0; echo \"*\".csv";
+
+    /// Runs the script with [`VALUE`] in a real shell, and returns its output.
+    fn written(script: &str) -> String {
+        let values = vec![VALUE.to_owned()];
+        let command = with_arguments(script, &values).unwrap();
+        let list = SweepList { command, entries: vec![values], is_plain: false };
+        let words = list.entries().next().unwrap().command;
+        let output = std::process::Command::new(&words[0]).args(&words[1..]).output().unwrap();
+
+        let line = ShellLine::parse(script).fill(&list.entries[0], 1);
+        assert_eq!(
+            std::process::Command::new("sh").args(["-c", &line]).output().unwrap(),
+            output,
+            "{line}"
+        );
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    #[test]
+    fn a_value_stays_one_word_wherever_its_mark_stands() {
+        for script in [
+            "printf %s. {}",
+            "printf %s. \"{}\"",
+            "printf %s '{}.'",
+            "printf %s. \"$(printf %s {})\"",
+            "printf %s. \"$(printf %s \"{}\")\"",
+            "printf %s. \"`printf %s \"{}\"`\"",
+            "printf %s. \\{}",
+            "# don't\nprintf %s. {}",
+            ": \\\" '\\' \"it's (\"; printf %s. {}",
+            "show() { printf %s. {}; }; show other",
+            "printf %s {.} .csv.",
+        ] {
+            assert_eq!(written(script), format!("{VALUE}."), "{script}");
+        }
+        assert_eq!(written("printf %s, {//} {#}"), "in,1,");
+    }
+
+    #[test]
+    fn redirections_and_documents_are_found() {
+        let line = ShellLine::parse("grep '>' {} >'a b' 2>&1 >>log; x 2> {/.}.err >$OUT");
+        assert_eq!(line.replaced_files(), ["a b", "{/.}.err"]);
+
+        for (line, expected) in
+            [("cat <<E\n{}\nE", true), ("cat <<E >{}\nE", false), ("cat <<<a\nx {}", false)]
+        {
+            assert_eq!(ShellLine::parse(line).has_placeholder_in_document(), expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn a_command_stays_as_typed_if_nothing_can_go_wrong() {
+        assert_eq!(with_arguments("wc {} > out", &["in/a-1.csv".to_owned()]), None);
+        assert_eq!(with_arguments("wc * > out", &[VALUE.to_owned()]), None);
+    }
+}

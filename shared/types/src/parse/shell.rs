@@ -1,0 +1,129 @@
+//! Commands as people type them, and as nodes run them.
+
+/// Builds a task's command line. Nodes understand only quotes, so a command with other shell syntax
+/// is wrapped in a shell.
+pub fn command_line(command: &str) -> String {
+    if needs_shell(command) {
+        shell_words::join(["/bin/sh", "-c", command])
+    } else {
+        command.to_owned()
+    }
+}
+
+/// Splits a command line into words, as nodes do. Returns `None` if a quote is not closed.
+pub fn split(line: &str) -> Option<Vec<String>> {
+    shell_words::split(line).ok()
+}
+
+/// Quotes and joins words into a command line for nodes.
+pub fn join(words: &[String]) -> String {
+    shell_words::join(words)
+}
+
+/// Formats a command as a user would type it, without the shell wrapper that [`command_line`] adds.
+pub fn display_command(words: &[String]) -> String {
+    match words {
+        [shell, option, script] if shell == "/bin/sh" && option == "-c" && needs_shell(script) => {
+            script.clone()
+        }
+        _ => join(words),
+    }
+}
+
+/// Quotes a command for pasting into a shell, which also interprets `{a,b}` and `!`, unlike nodes.
+pub fn quote_for_shell(words: &[String]) -> String {
+    let quoted = |word: &String| {
+        if is_plain(word) { word.clone() } else { format!("'{}'", word.replace('\'', "'\\''")) }
+    };
+    words.iter().map(quoted).collect::<Vec<_>>().join(" ")
+}
+
+/// Whether a shell reads the word as it is, without quotes.
+pub(super) fn is_plain(word: &str) -> bool {
+    let rest = word.replace("{}", "");
+    let is_safe = |c: char| c.is_ascii_alphanumeric() || "-_./,:@+%=".contains(c);
+    !word.is_empty() && !word.starts_with(['=', '%']) && rest.chars().all(is_safe)
+}
+
+/// Whether the command uses shell syntax, as in `A; B`, `A > file`, `A *.csv` or `"$HOME"/x`. If
+/// the command itself starts a shell, its quoted variables are left to that shell.
+pub fn needs_shell(command: &str) -> bool {
+    let program = command.split_whitespace().next().unwrap_or_default();
+    let is_shell = ["sh", "bash", "dash"].contains(&program.rsplit('/').next().unwrap_or_default());
+    // A leading variable assignment, as in `A=1 command`, needs a shell.
+    if program
+        .split_once('=')
+        .is_some_and(|(name, _)| !name.is_empty() && !name.contains(['/', '\'', '"']))
+    {
+        return true;
+    }
+
+    let mut quote = None;
+    let mut previous = ' ';
+    let mut characters = command.chars().peekable();
+    while let Some(character) = characters.next() {
+        match (quote, character) {
+            (Some('\''), '\'') | (Some('"'), '"') => quote = None,
+            (Some('\''), _) => {}
+            (_, '\\') => {
+                characters.next();
+            }
+            (None, '\'' | '"') => quote = Some(character),
+            (None, ';' | '&' | '|' | '<' | '>' | '`' | '\n') => return true,
+            (None, '*' | '?' | '[') => return true,
+            (None, '~') if previous.is_whitespace() => return true,
+            (_, '$') if quote.is_none() || !is_shell => {
+                let starts_expansion =
+                    |next: &char| next.is_ascii_alphabetic() || ['_', '{', '('].contains(next);
+                if characters.peek().is_some_and(starts_expansion) {
+                    return true;
+                }
+            }
+            _ => {}
+        }
+        previous = character;
+    }
+
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_has_a_shell_if_it_needs_one() {
+        for (typed, needs) in [
+            ("apt-get install -y ffmpeg", false),
+            ("echo 'a; b' \"c > d\" e\\;f", false),
+            ("/bin/sh -c 'a; b'", false),
+            ("bash -c \"echo $HOME | cat\"", false),
+            ("sed s/a$/b/ price=5$", false),
+            ("find . -name '*.csv' -newer notes~ -o -name \\*", false),
+            ("wc -l *.csv", true),
+            ("ls frame?.png", true),
+            ("ls frame[0-4].png", true),
+            ("cp a ~/b", true),
+            ("a; b", true),
+            ("a && b", true),
+            ("a\nb", true),
+            ("a 2>/dev/null", true),
+            ("mkdir \"$AZ_BATCH_NODE_SHARED_DIR/tools\"", true),
+            ("echo $(date)", true),
+            ("A=1 b", true),
+            ("sh x.sh; b", true),
+        ] {
+            assert_eq!(needs_shell(typed), needs, "{typed}");
+        }
+        assert_eq!(command_line("a; b"), "/bin/sh -c 'a; b'");
+    }
+
+    #[test]
+    fn a_shell_reads_what_is_pasted_as_the_same_words() {
+        let words = ["render", "{}.png", "it's", "{a,b}", "*.x", "", "a b", "$HOME!", "-x=1"]
+            .map(str::to_owned);
+        let line = quote_for_shell(&words);
+        assert_eq!(line, r"render {}.png 'it'\''s' '{a,b}' '*.x' '' 'a b' '$HOME!' -x=1");
+        assert_eq!(split(&line).unwrap(), words);
+    }
+}

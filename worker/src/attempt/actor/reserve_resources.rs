@@ -1,0 +1,186 @@
+//! Reserves an attempt's cores, memory, GPUs and temporary folders, and enforces these limits.
+
+use super::{AttemptActor, AttemptSubject};
+use crate::attempt::container::{GpuAccess, ResourceLimits};
+use crate::machine::{MachineResources, ReservationHolder, ResourceReservation, VISIBLE_GPUS};
+use crate::users::{TaskUsers, pool_group_id};
+use lote_gpus::GPU_UUIDS;
+use lote_keeper::process::ProcessSpec;
+use lote_types::model::VisibleGpus;
+use lote_types::protocol::host::{AttemptRole, TaskLaunch};
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+impl AttemptActor {
+    /// Holds the process to the attempt's cores, memory and GPUs.
+    pub(super) fn set_limits(&self, spec: &mut ProcessSpec) {
+        // An older keeper would not add cores as they become free.
+        spec.shares_cores = self.shares_cores() && self.host.keeper_features.has_confinement();
+        spec.cores = if spec.shares_cores {
+            self.host.machine.shared_cores().borrow().clone()
+        } else {
+            self.cores()
+        };
+
+        // A container's runtime limits its memory.
+        if self.memory_mib() > 0 && !self.is_in_container() {
+            spec.memory_mib = Some(self.memory_mib());
+        }
+
+        if self.subject.is_slurm_job() {
+            spec.memory_grace_ms = self.host.slurm_grace_ms;
+        }
+        spec.memory_mark = self.memory_marker_path();
+
+        spec.denied_devices = self.denied_devices().unwrap_or_default();
+    }
+
+    fn memory_mib(&self) -> u64 {
+        match &self.subject {
+            AttemptSubject::Task(work) => work.launch.grant.resources.memory_mib,
+            AttemptSubject::Start { .. } => 0,
+        }
+    }
+
+    /// Reserves the cores and GPUs that `find` chooses. The main command of a multi-node task
+    /// shares its subtask's reservation.
+    pub(super) fn reserve_resources(
+        &mut self,
+        find: impl FnOnce(
+            &MachineResources,
+            ReservationHolder,
+            &TaskLaunch,
+        ) -> Option<ResourceReservation>,
+    ) {
+        let AttemptSubject::Task(work) = &self.subject else { return };
+        let machine = &self.host.machine;
+        let node = self.node.grant.node;
+        let launch = &work.launch;
+
+        self.reservation = match launch.part {
+            AttemptRole::Application if !launch.grant.resources.is_nothing() => {
+                machine.shared_reservation(node, work.owner())
+            }
+            _ if launch.slots > 0 => find(machine, (node, work.owner()), launch).map(Arc::new),
+            _ => None,
+        };
+
+        if let (AttemptRole::Coordination { task, .. }, Some(reservation)) =
+            (launch.part, &self.reservation)
+        {
+            machine.share(node, task, reservation);
+        }
+    }
+
+    fn cores(&self) -> Vec<u32> {
+        self.reservation.iter().flat_map(|reservation| reservation.cores.clone()).collect()
+    }
+
+    fn gpus(&self) -> &[String] {
+        self.reservation.as_ref().map_or(&[], |reservation| &reservation.gpus)
+    }
+
+    fn visible_gpus(&self) -> VisibleGpus {
+        self.subject.assignment().map(|assignment| assignment.gpus).unwrap_or_default()
+    }
+
+    /// The Unix groups of the GPUs' device files, if the attempt may use a GPU. A task that runs as
+    /// the worker has the worker's groups.
+    pub(super) fn gpu_groups(&self) -> Vec<u32> {
+        let may_use_gpus = !self.gpus().is_empty() || self.visible_gpus() != VisibleGpus::Nothing;
+        if !may_use_gpus || self.host.task_users == TaskUsers::Worker {
+            return Vec::new();
+        }
+        self.host.machine.gpus().groups().into_iter().collect()
+    }
+
+    /// Whether the attempt is a task without cores of its own.
+    fn shares_cores(&self) -> bool {
+        self.reservation.as_ref().is_some_and(|reservation| reservation.cores.is_empty())
+            && !self.is_in_container()
+    }
+
+    /// The GPU devices that the attempt may not open; `None` if the attempt gets no device filter.
+    fn denied_devices(&self) -> Option<Vec<(u32, u32)>> {
+        let is_filtered = self.visible_gpus() == VisibleGpus::Nothing
+            && self.host.keeper_features.groups.filters_devices
+            && self.credentials().is_some();
+        is_filtered.then(|| self.host.machine.gpus().devices_other_than(self.gpus()))?
+    }
+
+    /// Sets the environment variables that name the attempt's cores and GPUs.
+    pub(super) fn add_resource_variables(&self, variables: &mut BTreeMap<String, String>) {
+        let is_renumbered = self.is_in_container() || self.denied_devices().is_some();
+        let gpus = self.host.machine.gpus();
+        let names = match self.visible_gpus() {
+            visible if visible == VisibleGpus::Nothing || !self.gpus().is_empty() => {
+                Some(self.gpus().to_vec())
+            }
+            VisibleGpus::Free
+                if !self.is_in_container() && !variables.contains_key(VISIBLE_GPUS) =>
+            {
+                Some(gpus.free())
+            }
+            _ => None,
+        };
+
+        let gpu_variables =
+            names.map(|names| gpus.variables(&names, is_renumbered)).unwrap_or_default();
+        let core_variables = self.reservation.iter().flat_map(|reservation| reservation.settings());
+        variables.extend(
+            core_variables.chain(gpu_variables).map(|(name, value)| (name.to_owned(), value)),
+        );
+
+        if let Some(uuids) = gpus.uuids(self.gpus()).filter(|uuids| !uuids.is_empty()) {
+            variables.insert(GPU_UUIDS.to_owned(), uuids.join(","));
+        }
+    }
+
+    pub(super) fn container_limits(&self) -> ResourceLimits {
+        let groups = self.gpu_groups();
+        let gpus = self.host.machine.gpus();
+        let restricts_gpus = self.visible_gpus() == VisibleGpus::Nothing || !self.gpus().is_empty();
+        let has_own_group = self.host.task_users != TaskUsers::Worker
+            && self.job_group() != pool_group_id(&self.node.grant);
+
+        ResourceLimits {
+            memory_mib: self.memory_mib(),
+            cores: self.cores(),
+            gpus: restricts_gpus.then(|| GpuAccess {
+                names: self.gpus().to_vec(),
+                are_found: gpus.can_be_filtered(),
+                amd_files: gpus.amd_files(self.gpus()),
+                groups,
+            }),
+            job_group: has_own_group.then(|| self.job_group()),
+        }
+    }
+
+    /// See [`ProcessSpec::private_tmp`].
+    pub(super) fn private_tmp(&self) -> Result<Option<Vec<PathBuf>>, String> {
+        // Skip containers, which already have private temporary folders.
+        let wants_tmp = self.subject.assignment().is_some_and(|task| task.private_tmp)
+            && !self.is_in_container();
+
+        if wants_tmp
+            && (!self.host.keeper_features.has_confinement()
+                || !rustix::process::geteuid().is_root())
+        {
+            return Err(format!(
+                "the pool gives each task its own /tmp, and the keeper on {} is too old for that \
+                 or not root; `lote pool set {} --private-tmp=false` removes the rule",
+                self.host.name, self.node.grant.pool_id
+            ));
+        }
+
+        let needed_paths = || {
+            let folder = self.process().and_then(|process| process.folder.as_ref()).map(Into::into);
+            [self.host.data_dir.clone(), self.host.program.clone().into()]
+                .into_iter()
+                .chain(folder)
+                .collect()
+        };
+        Ok(wants_tmp.then(needed_paths))
+    }
+}

@@ -1,0 +1,28 @@
+//! An attempt as the leader has assigned it to a node.
+
+use lote_types::model::TaskKey;
+use lote_types::protocol::host::{AttemptRole, SharedJobData, TaskLaunch};
+use std::sync::Arc;
+
+/// An attempt to run: its launch data and the data shared by its job.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AssignedAttempt {
+    pub job: Arc<SharedJobData>,
+    pub launch: TaskLaunch,
+}
+
+impl AssignedAttempt {
+    /// Whether this is a job preparation or release task (a "chore"). Chores take no slot. The main
+    /// command of a multi-node task takes none either, but is not a chore.
+    pub fn is_chore(&self) -> bool {
+        self.launch.slots == 0 && self.launch.part == AttemptRole::Whole
+    }
+
+    /// The task in whose directory the attempt runs.
+    pub fn owner(&self) -> TaskKey {
+        match self.launch.part {
+            AttemptRole::Coordination { task, .. } => task,
+            AttemptRole::Whole | AttemptRole::Application => self.launch.attempt.task,
+        }
+    }
+}

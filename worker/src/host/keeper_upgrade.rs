@@ -1,0 +1,73 @@
+//! Replaces the keeper of an earlier release once it has nothing left to keep.
+//!
+//! The new keeper inherits the boot id, because no process was lost. So the leader sees only a
+//! reconnection: no start task runs again, and a task that was on its way to the host is sent
+//! again.
+
+use super::stopping::stop_keeper;
+use lote_keeper::client::{Error, KeeperConfig, KeeperConnection};
+use lote_keeper::{client, has_children};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The interval between checks of an old keeper. It also lets the details of the last attempts
+/// reach the leader.
+const CHECK_INTERVAL: Duration = Duration::from_secs(3);
+
+#[derive(Debug, Default)]
+pub struct KeeperUpgrade {
+    /// A worker tries only once, because the program on the disk may be as old as the keeper.
+    has_tried: bool,
+}
+
+/// A keeper that is to be replaced, but is still in use.
+#[derive(Debug)]
+pub struct OldKeeper {
+    process: u32,
+    check_at: Instant,
+}
+
+impl KeeperUpgrade {
+    /// Connects to the host's keeper, and first replaces it if it is old and idle.
+    pub async fn connect(
+        &mut self,
+        config: &KeeperConfig,
+    ) -> Result<(KeeperConnection, Option<OldKeeper>), Error> {
+        let mut keeper = client::connect(config).await?;
+        if self.has_tried || !keeper.features.is_old() {
+            return Ok((keeper, None));
+        }
+
+        // An exit without a context is an earlier keeper's, which no attempt waits for.
+        let has_exits = keeper.exited.iter().any(|(_, context)| !context.is_empty());
+        if has_exits || !keeper.running.is_empty() || !is_childless(keeper.process).await {
+            let old =
+                OldKeeper { process: keeper.process, check_at: Instant::now() + CHECK_INTERVAL };
+            return Ok((keeper, Some(old)));
+        }
+
+        tracing::info!("replacing the idle keeper of an earlier release");
+        self.has_tried = true;
+        stop_keeper(&keeper.link, &mut keeper.events, Duration::ZERO).await;
+        Ok((client::connect_with_boot(config, Some(keeper.boot)).await?, None))
+    }
+}
+
+impl OldKeeper {
+    pub fn postpone_check(&mut self) {
+        self.check_at = Instant::now() + CHECK_INTERVAL;
+    }
+
+    /// Waits until the next check is due, and returns the keeper's process id.
+    pub async fn next_check(&mut self) -> u32 {
+        tokio::time::sleep_until(self.check_at).await;
+        self.postpone_check();
+        self.process
+    }
+}
+
+/// Whether a keeper has no process left. Its listing omits the services that a start task has left
+/// running.
+pub async fn is_childless(keeper: u32) -> bool {
+    tokio::task::spawn_blocking(move || !has_children(keeper)).await.unwrap_or(false)
+}

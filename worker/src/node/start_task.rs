@@ -1,0 +1,152 @@
+//! The start task of a node (`pools-and-nodes.md` §9.3): its runs, its retries with back-off, and
+//! the status reported for it.
+
+use crate::attempt::mounts;
+use lote_types::model::{
+    AttemptOutcome, FailureInfo, StartTaskInfo, StartTaskState, TaskResult, Timestamp, may_retry,
+};
+use lote_types::spec::StartTask;
+
+const BACK_OFF_FIRST_MS: u64 = 1_000;
+const BACK_OFF_MAX_MS: u64 = 60_000;
+
+/// The decision after a run of the start task has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StartTaskVerdict {
+    Succeeded,
+    Failed,
+    /// Run again after `delay_ms`.
+    Again {
+        delay_ms: u64,
+    },
+}
+
+#[derive(Debug)]
+pub struct StartTaskProgress {
+    pub task: StartTask,
+    pub info: StartTaskInfo,
+    /// Counts all runs, whatever caused them, so that each run has its own key.
+    pub run: u32,
+    pub active: bool,
+}
+
+impl StartTaskProgress {
+    pub fn new(task: StartTask, now: Timestamp) -> StartTaskProgress {
+        let info = StartTaskInfo {
+            state: StartTaskState::Running,
+            start_time: now,
+            end_time: None,
+            exit_code: None,
+            failure: None,
+            retry_count: 0,
+            last_retry_time: None,
+            result: None,
+        };
+        StartTaskProgress { task, info, run: 0, active: false }
+    }
+
+    /// Records the start of a run and returns its number.
+    pub fn begin(&mut self, now: Timestamp) -> u32 {
+        self.run += 1;
+        self.active = true;
+        self.info.state = StartTaskState::Running;
+        self.info.start_time = now;
+        self.info.end_time = None;
+        self.info.exit_code = None;
+        self.info.failure = None;
+        self.info.result = None;
+        self.run
+    }
+
+    /// Records the end of a run. `None` if the worker itself ended the run and nothing follows.
+    pub fn end(&mut self, now: Timestamp, outcome: AttemptOutcome) -> Option<StartTaskVerdict> {
+        self.active = false;
+        let (exit_code, failure) = match outcome {
+            AttemptOutcome::Exited { exit_code: 0, .. } => (Some(0), None),
+            AttemptOutcome::Exited { exit_code, .. } => {
+                if may_retry(self.task.max_retry_count, self.info.retry_count) {
+                    let delay_ms = back_off_ms(self.info.retry_count);
+                    self.info.retry_count += 1;
+                    self.info.last_retry_time = Some(now);
+                    self.info.exit_code = Some(exit_code);
+                    return Some(StartTaskVerdict::Again { delay_ms });
+                }
+                (Some(exit_code), Some(FailureInfo::exit_code(exit_code)))
+            }
+            // Failures that occur before the command starts are never retried.
+            AttemptOutcome::NotStarted(failure) => (None, Some(*failure)),
+            // Not the task's fault: run it again without counting a retry.
+            AttemptOutcome::Lost { .. } => {
+                return Some(StartTaskVerdict::Again { delay_ms: BACK_OFF_FIRST_MS });
+            }
+            // `SetupFailed` cannot occur here, because a start task has no setup steps.
+            AttemptOutcome::SetupFailed(_)
+            | AttemptOutcome::Killed { .. }
+            | AttemptOutcome::Interrupted { .. }
+            | AttemptOutcome::WallClock { .. }
+            | AttemptOutcome::OverMemory { .. } => return None,
+        };
+
+        let result = if failure.is_none() { TaskResult::Success } else { TaskResult::Failure };
+        self.info.state = StartTaskState::Completed;
+        self.info.end_time = Some(now);
+        self.info.exit_code = exit_code;
+        self.info.failure = failure;
+        self.info.result = Some(result);
+        Some(if result == TaskResult::Success {
+            StartTaskVerdict::Succeeded
+        } else {
+            StartTaskVerdict::Failed
+        })
+    }
+
+    /// Whether the node must refuse tasks until the start task succeeds: if `wait_for_success` is
+    /// set, or if a mount failed (tasks would then write their results outside the mounted share).
+    pub fn bars_tasks(&self) -> bool {
+        let lacks_mount = |failure: &FailureInfo| failure.code == mounts::FAILURE_CODE;
+        self.task.wait_for_success || self.info.failure.as_ref().is_some_and(lacks_mount)
+    }
+
+    pub fn is_completed(&self) -> bool {
+        self.info.state == StartTaskState::Completed
+    }
+}
+
+fn back_off_ms(retries: u32) -> u64 {
+    BACK_OFF_FIRST_MS.checked_shl(retries.min(16)).unwrap_or(BACK_OFF_MAX_MS).min(BACK_OFF_MAX_MS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use lote_types::model::UserIdentity;
+
+    #[test]
+    fn a_node_without_its_mount_takes_no_tasks_even_if_these_need_not_wait() {
+        let task = StartTask {
+            command_line: "true".to_owned(),
+            container: None,
+            resource_files: Vec::new(),
+            environment: Vec::new(),
+            user_identity: UserIdentity::default(),
+            max_retry_count: 0,
+            wait_for_success: false,
+        };
+        for (code, bars) in [("BlobNotFound", false), (mounts::FAILURE_CODE, true)] {
+            let mut start = StartTaskProgress::new(task.clone(), Timestamp(0));
+            start.begin(Timestamp(0));
+            assert!(!start.bars_tasks());
+            let outcome = AttemptOutcome::NotStarted(FailureInfo::user(code, "").into());
+            assert_eq!(
+                (start.end(Timestamp(1), outcome), start.bars_tasks()),
+                (Some(StartTaskVerdict::Failed), bars)
+            );
+        }
+    }
+
+    #[test]
+    fn the_back_off_doubles_to_a_minute() {
+        let delays: Vec<u64> = [0, 1, 2, 5, 6, 7, 40, u32::MAX].map(back_off_ms).to_vec();
+        assert_eq!(delays, [1_000, 2_000, 4_000, 32_000, 60_000, 60_000, 60_000, 60_000]);
+    }
+}

@@ -1,0 +1,366 @@
+//! Reads, lists and deletes the files of this host's nodes (`files-and-storage.md` §7).
+//!
+//! Every path is opened relative to a descriptor of the node's root ([`crate::disk::safe_open`]).
+//! The open itself refuses `..`, absolute paths and symlinks that lead out, whatever a task does to
+//! the tree concurrently. Other symlinks are followed, but a task's symlinks must stay in its own
+//! directory, where only files that the task could read are served. Deletion never follows a final
+//! symlink.
+//!
+//! A file that is not on the disk may be in a [pack](packs), and is then served from there.
+
+pub mod kept_logs;
+mod listing;
+pub mod log_uploads;
+pub mod node_log;
+mod pack_format;
+mod packing;
+mod packs;
+pub(crate) mod signals;
+
+pub use packs::Packs;
+
+use crate::disk::layout::NODE_DIRECTORIES;
+use crate::disk::safe_open::open_beneath;
+use crate::users::permissions::{self, acting_as};
+use listing::{FileListQuery, Listings};
+use lote_keeper::removal;
+use lote_shared::file_names;
+use lote_types::model::{NodeKey, Timestamp};
+use lote_types::protocol::files::{Error, NodeFileOperation, NodeFileProperties, NodeFileResponse};
+use node_log::NodeLog;
+use packs::is_in_packs_folder;
+use parking_lot::{RwLock, RwLockReadGuard};
+use rustix::fs::{
+    AtFlags, FileType, MemfdFlags, OFlags, Stat, fstat, memfd_create, statat, unlinkat,
+};
+use rustix::io::Errno;
+use std::collections::BTreeMap;
+use std::ffi::{CString, OsStr, OsString};
+use std::fs::File;
+use std::io::{self, Write};
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// The maximum number of entries in one response.
+const ENTRIES_MAX: u32 = 1_000;
+const PATH_LENGTH_MAX: usize = 4_096;
+/// The number of components in the path of a task's directory
+/// (`lote_types::model::task_directory`).
+const TASK_DEPTH: usize = 4;
+/// The flags for reading a file; non-blocking, because opening a pipe without a writer would hang.
+const READ_FLAGS: OFlags = OFlags::RDONLY.union(OFlags::NONBLOCK).union(OFlags::NOCTTY);
+
+/// A node whose files this host serves.
+#[derive(Debug, Clone)]
+pub struct ServedNode {
+    pub root: PathBuf,
+    pub packs: Arc<Packs>,
+    pub log: NodeLog,
+    pub keeper: lote_keeper::client::KeeperLink,
+}
+
+/// The root directories of the nodes whose files are served. The host loop fills this map, and the
+/// request handlers read it.
+#[derive(Debug, Clone, Default)]
+pub struct ServedNodes {
+    nodes: Arc<RwLock<BTreeMap<NodeKey, ServedNode>>>,
+    listings: Arc<Listings>,
+}
+
+impl ServedNodes {
+    pub fn insert(&self, node: NodeKey, served: ServedNode) {
+        self.nodes.write().insert(node, served);
+    }
+
+    pub fn remove(&self, node: NodeKey) {
+        self.nodes.write().remove(&node);
+    }
+
+    pub fn clear(&self) {
+        self.nodes.write().clear();
+    }
+
+    /// Whether the node belongs to this host.
+    pub fn has(&self, node: NodeKey) -> bool {
+        self.nodes.read().contains_key(&node)
+    }
+
+    pub(crate) fn get(&self, node: NodeKey) -> Result<ServedNode, Error> {
+        self.nodes.read().get(&node).cloned().ok_or(Error::NodeUnavailable)
+    }
+
+    pub(crate) fn forget_old_listings(&self) {
+        self.listings.forget_old();
+    }
+
+    /// Carries out one operation on a node's files. Blocking.
+    pub(crate) fn execute(
+        &self,
+        packs: &Packs,
+        node: NodeKey,
+        operation: NodeFileOperation,
+    ) -> Result<(NodeFileResponse, Option<File>), Error> {
+        execute(packs, node, operation, &self.listings)
+    }
+}
+
+/// Carries out one operation, blocking. For a read it also returns the opened file.
+fn execute(
+    packs: &Packs,
+    node: NodeKey,
+    operation: NodeFileOperation,
+    listings: &Listings,
+) -> Result<(NodeFileResponse, Option<File>), Error> {
+    let files = NodeFileView::open(packs)?;
+    let without_file = |response| Ok((response, None));
+
+    match operation {
+        NodeFileOperation::Stat { path } => {
+            without_file(NodeFileResponse::Properties(files.properties(&path)?))
+        }
+        NodeFileOperation::Read { path, start, end } => {
+            let (file, properties) = files.open_file(&path)?;
+            let length = properties.length;
+            let is_whole_file = start == 0 && end.is_none();
+            let end = end.unwrap_or(length).min(length);
+            if (start >= length && !is_whole_file) || start > end {
+                return Err(Error::InvalidRange { length });
+            }
+            Ok((NodeFileResponse::Content { properties, start, length: end - start }, Some(file)))
+        }
+        NodeFileOperation::List { path, prefix, recursive, after, max } => {
+            let query = FileListQuery { path, prefix, recursive, after };
+            let (entries, more) = files.list(node, query, max, listings)?;
+            without_file(NodeFileResponse::Entries { entries, more })
+        }
+        NodeFileOperation::Delete { path, recursive } => {
+            files.delete(&path, recursive)?;
+            without_file(NodeFileResponse::Deleted)
+        }
+        NodeFileOperation::UploadLogs { .. }
+        | NodeFileOperation::Login(_)
+        | NodeFileOperation::Folder(..)
+        | NodeFileOperation::Measure { .. }
+        | NodeFileOperation::Signal { .. } => Err(Error::Io("it is no file".to_owned())),
+    }
+}
+
+/// Opens a file below a node's root for reading, as a request would. The file must be inside the
+/// root, readable by its task, and not a pipe or device, which could block.
+pub fn open_below(root: &Path, path: &Path) -> io::Result<File> {
+    let outside =
+        || io::Error::new(io::ErrorKind::PermissionDenied, "it is not below the node's directory");
+    let path = path.strip_prefix(root).ok().and_then(Path::to_str).ok_or_else(outside)?;
+    match NodeRoot::at(root)?.open_file(path) {
+        Ok((file, _)) => Ok(file),
+        Err(Error::NotFound) => {
+            Err(io::Error::new(io::ErrorKind::NotFound, "there is no such file"))
+        }
+        Err(Error::OutsideRoot) => Err(outside()),
+        Err(error) => Err(io::Error::other(format!("{error:?}"))),
+    }
+}
+
+/// Splits a path into the task's directory and the rest.
+fn split_task_path(path: &[u8]) -> Option<(&[u8], &[u8])> {
+    let mut slashes = path.iter().enumerate().filter(|(_, byte)| **byte == b'/');
+    let (end, _) = slashes.nth(TASK_DEPTH - 1).filter(|_| path.starts_with(b"workitems/"))?;
+    Some((&path[..end], &path[end + 1..])).filter(|(_, rest)| !rest.is_empty())
+}
+
+/// A file that exists only in memory.
+pub fn in_memory(content: &[u8]) -> io::Result<File> {
+    let mut file = File::from(memfd_create("lote", MemfdFlags::CLOEXEC)?);
+    file.write_all(content)?;
+    Ok(file)
+}
+
+/// The files of a node, on the disk or archived in packs. No directory is packed while this value
+/// exists.
+pub struct NodeFileView<'a> {
+    root: NodeRoot,
+    packs: &'a Packs,
+    _packing_guard: RwLockReadGuard<'a, ()>,
+}
+
+/// Falls back to the packs if the file is not on the disk.
+fn or_packed<T>(
+    found: Result<T, Error>,
+    packed: impl FnOnce() -> Result<T, Error>,
+) -> Result<T, Error> {
+    if matches!(found, Err(Error::NotFound)) { packed() } else { found }
+}
+
+impl<'a> NodeFileView<'a> {
+    pub fn open(packs: &'a Packs) -> Result<NodeFileView<'a>, Error> {
+        let root = NodeRoot::at(&packs.root).map_err(|_| Error::NodeUnavailable)?;
+        Ok(NodeFileView { root, packs, _packing_guard: packs.moving.read() })
+    }
+
+    pub fn properties(&self, path: &str) -> Result<NodeFileProperties, Error> {
+        let found =
+            self.root.open(path, OFlags::PATH).and_then(|file| fstat(file).map_err(map_errno));
+        or_packed(found.map(|stat| properties(&stat)), || Ok(self.packs.item(path)?.properties))
+    }
+
+    pub fn open_file(&self, path: &str) -> Result<(File, NodeFileProperties), Error> {
+        or_packed(self.root.open_file(path).map(|(file, stat)| (file, properties(&stat))), || {
+            let item = Some(self.packs.item(path)?)
+                .filter(|item| !item.properties.directory)
+                .ok_or(Error::NotFound)?;
+            Ok((
+                in_memory(&item.content).map_err(|error| Error::Io(error.to_string()))?,
+                item.properties,
+            ))
+        })
+    }
+
+    fn delete(&self, path: &str, recursive: bool) -> Result<(), Error> {
+        if !recursive && !self.packs.shared_below(path, 1)?.is_empty() {
+            return Err(Error::NotEmpty);
+        }
+
+        let deleted = self.root.delete(path, recursive);
+        if deleted.is_ok() {
+            // Erase the packed copy too, or a packed task of the same name would reappear.
+            self.packs.erase(path).map_err(|error| Error::Io(error.to_string()))?;
+        }
+        or_packed(deleted, || self.packs.delete(path, recursive))
+    }
+}
+
+/// The files of a node as they are on the disk, without the directories archived in packs.
+struct NodeRoot(OwnedFd);
+
+impl NodeRoot {
+    fn at(root: &Path) -> io::Result<NodeRoot> {
+        Ok(NodeRoot(File::open(root)?.into()))
+    }
+
+    fn open(&self, path: &str, flags: OFlags) -> Result<OwnedFd, Error> {
+        if path.len() > PATH_LENGTH_MAX || path.contains('\0') || is_in_packs_folder(path) {
+            return Err(Error::NotFound);
+        }
+        match (self.open_raw_path(path.as_bytes(), flags), file_names::from_text(path)) {
+            (Err(Error::NotFound), Some(decoded)) => self.open_raw_path(decoded.as_bytes(), flags),
+            (found, _) => found,
+        }
+    }
+
+    /// Opens a regular file for reading.
+    fn open_file(&self, path: &str) -> Result<(File, Stat), Error> {
+        let file = self.open(path, READ_FLAGS)?;
+        let stat = fstat(&file).map_err(map_errno)?;
+        match FileType::from_raw_mode(stat.st_mode) {
+            FileType::RegularFile => Ok((file.into(), stat)),
+            _ => Err(Error::NotFound),
+        }
+    }
+
+    fn open_raw_path(&self, path: &[u8], flags: OFlags) -> Result<OwnedFd, Error> {
+        // Refuse every `..`, although the kernel would allow it inside the root: no client needs
+        // it.
+        if path.starts_with(b"/") || path.split(|byte| *byte == b'/').any(|part| part == b"..") {
+            return Err(Error::OutsideRoot);
+        }
+        let path = if path.is_empty() { b"." } else { path };
+
+        let open = |directory: &OwnedFd, path: &[u8], flags| {
+            open_beneath(directory.as_fd(), Path::new(OsStr::from_bytes(path)), flags)
+                .map_err(map_errno)
+        };
+
+        let Some((task, rest)) = split_task_path(path) else { return open(&self.0, path, flags) };
+        // A task's symlinks must not reach another task's files.
+        let task = open(&self.0, task, OFlags::PATH | OFlags::DIRECTORY)?;
+        let file = open(&task, rest, flags)?;
+        if flags != READ_FLAGS {
+            return Ok(file);
+        }
+
+        match permissions::reader_credentials(&fstat(&task).map_err(map_errno)?) {
+            // Another user's file may be a hard link to a secret, so check that the task could read
+            // it.
+            Some(owner) if fstat(&file).map_err(map_errno)?.st_uid != owner.user => {
+                let opened = acting_as(owner, || open(&task, rest, flags));
+                opened
+                    .map_err(|error| Error::Io(error.to_string()))?
+                    .map_err(|_| Error::OutsideRoot)
+            }
+            _ => Ok(file),
+        }
+    }
+
+    fn delete(&self, path: &str, recursive: bool) -> Result<(), Error> {
+        let path = path.trim_end_matches('/');
+        let (parent, name) = path.rsplit_once('/').unwrap_or(("", path));
+        if name.is_empty() || name == "." || name == ".." {
+            return Err(Error::OutsideRoot);
+        }
+        if is_in_packs_folder(path) {
+            return Err(Error::NotFound);
+        }
+
+        // Every task needs the node's own directories, so they are emptied and not deleted.
+        let node_directory = parent
+            .is_empty()
+            .then(|| NODE_DIRECTORIES.iter().find(|directory| **directory == name))
+            .flatten();
+        let parent = self.open(parent, OFlags::PATH | OFlags::DIRECTORY)?;
+
+        let stat_entry = |name: &OsStr| statat(&parent, name, AtFlags::SYMLINK_NOFOLLOW);
+        let (name, stat) = match (stat_entry(OsStr::new(name)), file_names::from_text(name)) {
+            (Err(Errno::NOENT), Some(decoded)) => {
+                let stat = stat_entry(&decoded);
+                (decoded, stat)
+            }
+            (stat, _) => (OsString::from(name), stat),
+        };
+        let name = name.as_os_str();
+        let stat = stat.map_err(map_errno)?;
+
+        if FileType::from_raw_mode(stat.st_mode) != FileType::Directory {
+            return unlinkat(&parent, name, AtFlags::empty()).map_err(map_errno);
+        }
+        if let Some(name) = node_directory {
+            let directory =
+                self.open(name, OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW)?;
+            return removal::ensure_empty(directory.as_fd(), recursive).map_err(map_errno);
+        }
+
+        match unlinkat(&parent, name, AtFlags::REMOVEDIR) {
+            Err(Errno::NOTEMPTY | Errno::EXIST) if recursive => {
+                let name = CString::new(name.as_bytes()).map_err(|_| Error::NotFound)?;
+                removal::remove_in(parent.as_fd(), &name).map_err(map_errno)
+            }
+            other => other.map_err(map_errno),
+        }
+    }
+}
+
+fn properties(stat: &Stat) -> NodeFileProperties {
+    let seconds = u64::try_from(stat.st_mtime).unwrap_or(0);
+    let directory = FileType::from_raw_mode(stat.st_mode) == FileType::Directory;
+    NodeFileProperties {
+        directory,
+        length: if directory { 0 } else { u64::try_from(stat.st_size).unwrap_or(0) },
+        modified: Timestamp(
+            seconds.saturating_mul(1_000).saturating_add(stat.st_mtime_nsec / 1_000_000),
+        ),
+        mode: stat.st_mode,
+    }
+}
+
+fn map_errno(error: Errno) -> Error {
+    match error {
+        Errno::NOENT | Errno::NOTDIR | Errno::NAMETOOLONG | Errno::NXIO => Error::NotFound,
+        Errno::XDEV | Errno::LOOP => Error::OutsideRoot,
+        Errno::NOTEMPTY | Errno::EXIST => Error::NotEmpty,
+        other => Error::Io(other.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests;

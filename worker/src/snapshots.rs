@@ -1,0 +1,317 @@
+//! Runs tasks in a snapshot of their folder
+//! (`docs/development/decisions/0035-the-folder-comes-along.md`).
+//!
+//! ```text
+//! <data dir>/folders/<boot>/layouts/<key>    a tree as files, once for each user (`layout`)
+//! <data dir>/folders/<boot>/stages/<key>     an attempt's mount points, and the files that it writes (`stage`)
+//! <data dir>/folders/unsent/<name>           a stage whose attempt is gone, until its files are stored (`unsent`)
+//! ```
+//!
+//! Layouts are not synced, so a worker discards those of an earlier boot of its machine. A stage
+//! with changes is never discarded unsent.
+
+pub mod cache_limit;
+mod changes;
+mod layer;
+mod layout;
+mod live_output;
+mod mount_plan;
+mod mounting;
+mod periodic_sync;
+pub mod requests;
+mod saving;
+pub mod stage;
+#[cfg(test)]
+mod tests;
+mod unsent;
+
+use crate::transfer::cluster_store::ClusterStore;
+use crate::transfer::{Retries, retrying};
+use crate::users::TaskUser;
+use changes::BaseFiles;
+use futures::{StreamExt, TryStreamExt, stream};
+use layout::Layout;
+use lote_keeper::mounts::NamespacePlan;
+use lote_keeper::removal::remove_tree;
+use lote_shared::keyed_lock::KeyedLock;
+use lote_shared::snapshots::is_python_environment;
+use parking_lot::Mutex;
+use stage::{Stage, StageRecord};
+use std::collections::BTreeSet;
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+const LAYOUTS_FOLDER: &str = "layouts";
+const STAGES_FOLDER: &str = "stages";
+const UNSENT_FOLDER: &str = "unsent";
+/// An attempt that ends sooner than this has stored its files, and never waits for its record to be
+/// synced.
+const RECORD_SYNC_DELAY: Duration = Duration::from_millis(250);
+const CONCURRENT_FETCHES_MAX: usize = 8;
+
+pub struct SnapshotStore {
+    /// The name of this boot of the machine, and its folder.
+    pub boot: String,
+    root: PathBuf,
+    unsent: PathBuf,
+    pub store: ClusterStore,
+    /// Why this machine cannot mount snapshots.
+    pub obstacle: Option<String>,
+    unpack_locks: KeyedLock<String>,
+    /// Locked while an attempt claims its unpacked snapshots (layouts), and while a layout is
+    /// evicted.
+    claims: Mutex<()>,
+    schedule: tokio::sync::Mutex<unsent::UnsentSchedule>,
+    /// How long the next hello may wait for unsent files to be stored.
+    hello_delay: Mutex<Option<Duration>>,
+}
+
+pub async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    tokio::task::spawn_blocking(work).await?
+}
+
+fn make_folder(path: &Path, mode: u32) -> io::Result<()> {
+    fs::create_dir_all(path)?;
+    fs::set_permissions(path, Permissions::from_mode(mode))
+}
+
+fn paths_in(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path())
+}
+
+fn remove(path: &Path) {
+    if let Err(error) = remove_tree(path) {
+        tracing::warn!(%error, path = %path.display(), "could not remove the files of a snapshot");
+    }
+}
+
+fn short_hash(text: &str) -> String {
+    blake3::hash(text.as_bytes()).to_hex()[..32].to_owned()
+}
+
+async fn sync_record_soon(stage: Stage) {
+    tokio::time::sleep(RECORD_SYNC_DELAY).await;
+    if let Err(error) = blocking(move || stage.sync_record()).await
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        tracing::warn!(%error, "could not sync the record of a task's files; after a power cut they would stay on this machine");
+    }
+}
+
+impl SnapshotStore {
+    /// Opens the snapshot folders, and tests whether this machine can mount snapshots. Blocking.
+    pub fn open(data_dir: &Path, store: ClusterStore) -> SnapshotStore {
+        let base_dir = data_dir.join("folders");
+        let boot = short_hash(&lote_shared::machine_id::kernel());
+        let root = base_dir.join(&boot);
+        let unsent = base_dir.join(UNSENT_FOLDER);
+
+        let mount_trial = [
+            (&base_dir, 0o711),
+            (&unsent, 0o700),
+            (&root, 0o711),
+            (&root.join(STAGES_FOLDER), 0o711),
+            (&root.join(LAYOUTS_FOLDER), 0o700),
+        ]
+        .into_iter()
+        .try_for_each(|(path, mode)| make_folder(path, mode))
+        .and_then(|()| mounting::try_mount(&Stage(root.join(STAGES_FOLDER).join("trial"))));
+        let remedy = if rustix::process::geteuid().is_root() {
+            "it needs Linux 5.11, the right to mount, and its data folder on a local disk"
+        } else {
+            "it needs Linux 5.11, user namespaces or root, and its data folder on a local disk"
+        };
+        let obstacle = mount_trial.err().map(|error| {
+            format!("its worker cannot mount an overlay ({}); {remedy}", error.kind())
+        });
+
+        SnapshotStore {
+            boot,
+            root,
+            unsent,
+            store,
+            obstacle,
+            unpack_locks: KeyedLock::new(),
+            claims: Mutex::new(()),
+            schedule: Default::default(),
+            hello_delay: Mutex::new(None),
+        }
+    }
+
+    /// Returns the staging folder of the attempt with this key.
+    pub fn stage(&self, key: &str) -> Stage {
+        Stage(self.root.join(STAGES_FOLDER).join(short_hash(key)))
+    }
+
+    /// The folders of this boot and of earlier ones, and those that wait for their removal.
+    fn boots(&self) -> impl Iterator<Item = PathBuf> {
+        self.root.parent().into_iter().flat_map(paths_in).filter(|path| *path != self.unsent)
+    }
+
+    fn discarded_name(&self) -> PathBuf {
+        self.root.with_file_name(format!("old-{:016x}", rand::random::<u64>()))
+    }
+
+    /// Moves a folder aside, so that its path is free at once. The next [`SnapshotStore::sweep`]
+    /// removes the files.
+    fn discard(&self, path: &Path) {
+        let _ = fs::rename(path, self.discarded_name());
+    }
+
+    /// Removes a stage whose files are stored. It is renamed first, because half of a stage would
+    /// look like unsent files.
+    fn remove_stored(&self, stage: &Stage) {
+        let discarded = self.discarded_name();
+        match fs::rename(&stage.0, &discarded) {
+            // A sweep may be removing the same folder, and the next one removes what is left.
+            Ok(()) => _ = remove_tree(&discarded),
+            Err(_) => stage.remove(),
+        }
+    }
+
+    /// Removes a stage in which the task wrote nothing. The removal frees hardly any space, so the
+    /// next task does not wait for it.
+    fn remove_untouched(&self, stage: &Stage) {
+        let discarded = self.discarded_name();
+        match fs::rename(&stage.0, &discarded) {
+            Ok(()) => _ = tokio::task::spawn_blocking(move || remove_tree(&discarded)),
+            Err(_) => stage.remove(),
+        }
+    }
+
+    /// Reads the list of the files with which the stage's attempt started. Blocking.
+    fn read_base(&self, stage: &Stage) -> io::Result<BaseFiles> {
+        BaseFiles::read(
+            &self
+                .root
+                .join(LAYOUTS_FOLDER)
+                .join(stage.layouts()?.first().ok_or(io::ErrorKind::NotFound)?),
+        )
+    }
+
+    /// The positions of the environments among these unpacked trees. Blocking.
+    fn environments_among(&self, keys: &[String]) -> Vec<usize> {
+        let files = |number: usize| {
+            self.root.join(LAYOUTS_FOLDER).join(&keys[number]).join(layout::FILES_FOLDER)
+        };
+        (1..keys.len()).filter(|number| is_python_environment(&files(*number))).collect()
+    }
+
+    /// Unpacks an attempt's snapshot and prepares its staging folder. The paths in `needed` stay
+    /// visible to the attempt.
+    pub async fn prepare(
+        self: Arc<Self>,
+        stage: Stage,
+        mut record: StageRecord,
+        (user, needed): (Option<TaskUser>, Vec<PathBuf>),
+        retries: Retries,
+    ) -> io::Result<NamespacePlan> {
+        record.snapshot.check().map_err(io::Error::other)?;
+        let layouts = Layout::all_for(&record);
+        let keys: Vec<String> = layouts.iter().map(|layout| layout.key.clone()).collect();
+
+        let this = Arc::clone(&self);
+        let claimed_stage = stage.clone();
+        let claiming = blocking(move || {
+            this.set_aside(&claimed_stage.0);
+            let _claims = this.claims.lock();
+            claimed_stage.create(&keys).map(|()| keys)
+        });
+        let keys = claiming.await?;
+        futures::future::try_join_all(
+            layouts.into_iter().map(|layout| self.unpack_layout(layout, retries)),
+        )
+        .await?;
+
+        let claimed_stage = stage.clone();
+        let planning = blocking(move || {
+            record.environments = self.environments_among(&keys);
+            claimed_stage.write_record(&record)?;
+            mounting::prepare(&claimed_stage, &record, user.as_ref(), &needed)
+        });
+        let plan = planning.await?;
+        tokio::spawn(sync_record_soon(stage));
+        Ok(plan)
+    }
+
+    async fn unpack_layout(&self, layout: Layout, retries: Retries) -> io::Result<()> {
+        let layouts_dir = self.root.join(LAYOUTS_FOLDER);
+        let store = self.store.clone();
+        let lock = self.unpack_locks.of(layout.key.clone()).lock_owned().await;
+        if layout.touch(&layouts_dir) {
+            return Ok(());
+        }
+
+        let hold = store.cache().hold();
+        // Without room for a copy in the cache as well, the trees are streamed from a coordinator
+        // while they are unpacked.
+        let bytes =
+            layout.contents.iter().map(|content| content.length).fold(0, u64::saturating_add);
+        let has_space =
+            crate::disk::space::ensure_free(fs::File::open(&layouts_dir)?, bytes.saturating_mul(2))
+                .is_ok();
+        let cached = if has_space { layout.contents.clone() } else { Vec::new() };
+
+        let fetches = stream::iter(cached)
+            .map(|content| retrying(retries, move || self.store.fetch_content(content)));
+        fetches
+            .buffer_unordered(CONCURRENT_FETCHES_MAX)
+            .try_collect::<()>()
+            .await
+            .map_err(io::Error::other)?;
+
+        // Move the guards into the thread, because the thread keeps running if the attempt is
+        // cancelled.
+        blocking(move || {
+            let _guards = (lock, hold);
+            layout.unpack(&layouts_dir, |content| store.remote_reader(content))
+        })
+        .await
+    }
+
+    /// Evicts the least recently used unpacked snapshots, down to `bytes_max`. Returns the
+    /// remaining size in bytes. Blocking.
+    pub fn sweep(&self, bytes_max: u64) -> u64 {
+        let claims = self.claims.lock();
+        let used: BTreeSet<PathBuf> = paths_in(&self.root.join(STAGES_FOLDER))
+            .chain(paths_in(&self.unsent))
+            .flat_map(|stage| Stage(stage).layouts().unwrap_or_default())
+            .map(|key| self.root.join(LAYOUTS_FOLDER).join(key))
+            .collect();
+
+        let mut layouts: Vec<_> = paths_in(&self.root.join(LAYOUTS_FOLDER))
+            .map(|path| (used.contains(&path), layout::usage(&path), path))
+            .collect();
+        layouts.sort();
+
+        let mut kept_bytes = 0;
+        for (is_used, usage, path) in layouts.into_iter().rev() {
+            match usage {
+                Some((_, bytes)) if is_used || kept_bytes + bytes <= bytes_max => {
+                    kept_bytes += bytes
+                }
+                None if is_used => {}
+                _ => self.discard(&path),
+            }
+        }
+        drop(claims);
+
+        let has_no_stage = |path: &PathBuf| {
+            let removed = fs::remove_dir(path.join(STAGES_FOLDER));
+            removed.err().is_none_or(|error| error.kind() == io::ErrorKind::NotFound)
+        };
+        self.boots()
+            .filter(|path| *path != self.root)
+            .filter(has_no_stage)
+            .for_each(|path| remove(&path));
+
+        crate::users::user_process::stop_idle_children();
+        kept_bytes
+    }
+}

@@ -1,0 +1,710 @@
+//! [`DownloadSource`] and [`UploadSink`] for the cluster's own storage: chunks over `/lote/data/1`
+//! instead of HTTP.
+//!
+//! Coordinators name the storage endpoints in their `Welcome` messages. A URL below such an
+//! endpoint is resolved, with its signature, at the coordinator that sent the last `Welcome`, or at
+//! any reachable one. The blob's chunks go into the host's shared cache, from which the file is
+//! written, so later fetches transfer only missing chunks. Outputs are chunked in the same cache,
+//! and only chunks that the coordinator lacks are sent before the blob is committed. All other URLs
+//! use HTTP. A known endpoint never falls back to HTTP: an unreachable coordinator or a broken
+//! stream is a transient fault. Before the worker's first `Welcome`, when only adopted tasks run,
+//! downloads use HTTP and uploads wait.
+//!
+//! An upload to the cluster's storage names its attempt, and is refused if the attempt is outdated
+//! (fenced). So it never overwrites the next attempt's output. Other URLs have no such protection.
+//!
+//! The cache survives crashes, but nothing depends on it: a torn or missing chunk is noticed and
+//! fetched again.
+
+mod results;
+
+use super::http::HttpStore;
+use super::write_from_cache::{self, ChunksPending, write_file};
+use super::{ContainerListPage, DownloadSource, Error, FileToFetch, ListedBlob, UploadSink};
+use crate::transfer::cache;
+use crate::transfer::swarm::{Bundle, HostSwarm};
+use base64::Engine;
+use futures::future::BoxFuture;
+use futures::{StreamExt, stream};
+use lote_shared::chunks::fetch::{self, DataClient};
+use lote_shared::chunks::in_flight::InFlightChunks;
+use lote_shared::chunks::{self, ByteObserver, ChunkStore, FileWriter, Manifest};
+use lote_shared::network::{IdleTimeoutStream, Network, OpenError, PeerId, PeerStream, Protocol};
+use lote_shared::protocol::data::{self, BlobHeaders, DataStreamError, LIST_MAX};
+use lote_types::model::Producer;
+use lote_types::protocol::swarm::SWARM_BYTES_MIN;
+use md5::{Digest, Md5};
+use parking_lot::Mutex;
+use reqwest::Url;
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::{Semaphore, watch};
+
+/// The maximum number of concurrent streams, half of a peer's limit; each holds a few chunks in
+/// memory.
+const STREAMS_MAX: usize = 8;
+
+/// The connection timeout, after which the next coordinator is tried.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long an upload waits for the worker's first `Welcome` message from a coordinator before the
+/// upload is retried.
+const WELCOME_TIMEOUT: Duration = Duration::from_secs(60);
+/// The maximum number of storage endpoints to remember. A coordinator announces an endpoint per
+/// account and host name.
+const ENDPOINTS_MAX: usize = 1_024;
+
+/// The location of the cluster's own storage, from the coordinators' `Welcome` messages. Clones
+/// share their state.
+#[derive(Debug, Clone, Default)]
+pub struct StorageEndpoints {
+    routes: Arc<Mutex<Option<StorageRoutes>>>,
+    /// Whether a coordinator's `Welcome` message has announced the storage endpoints.
+    announced: Arc<watch::Sender<bool>>,
+}
+
+#[derive(Debug)]
+struct StorageRoutes {
+    /// The coordinator that most recently accepted a session with this host.
+    peer: PeerId,
+    /// The coordinators to try if `peer` is unreachable.
+    fallbacks: Vec<PeerId>,
+    /// The storage URLs, newest first. Old URLs stay while there is room: tasks from an earlier
+    /// leader still use them, and every coordinator serves every blob.
+    endpoints: Vec<String>,
+}
+
+impl StorageRoutes {
+    fn peers(&self) -> Vec<PeerId> {
+        std::iter::once(&self.peer)
+            .chain(self.fallbacks.iter().filter(|other| **other != self.peer))
+            .copied()
+            .collect()
+    }
+}
+
+impl StorageEndpoints {
+    /// Sets the fallback coordinators.
+    pub fn set_coordinators(&self, peers: Vec<PeerId>) {
+        if let Some(routes) = &mut *self.routes.lock() {
+            routes.fallbacks = peers;
+        }
+    }
+
+    /// Names the coordinators before the first `Welcome`, for transfers that need no URL.
+    pub fn introduce(&self, peer: PeerId, fallbacks: Vec<PeerId>) {
+        self.routes.lock().get_or_insert(StorageRoutes { peer, fallbacks, endpoints: Vec::new() });
+    }
+
+    pub fn has_coordinators(&self) -> bool {
+        self.routes.lock().is_some()
+    }
+
+    /// Records a coordinator and its storage endpoints, which are URLs without a trailing slash.
+    pub fn set(&self, peer: PeerId, mut endpoints: Vec<String>) {
+        let mut current = self.routes.lock();
+        let (previous, fallbacks) =
+            current.take().map(|routes| (routes.endpoints, routes.fallbacks)).unwrap_or_default();
+
+        let previous = previous
+            .into_iter()
+            .filter(|endpoint| !endpoints.contains(endpoint))
+            .collect::<Vec<_>>();
+        endpoints.extend(previous);
+        endpoints.truncate(ENDPOINTS_MAX);
+
+        *current = Some(StorageRoutes { peer, fallbacks, endpoints });
+        self.announced.send_replace(true);
+    }
+
+    /// Waits until a coordinator has named the storage endpoints; false on timeout.
+    async fn wait_until_announced(&self, timeout: Duration) -> bool {
+        // `self` holds the sender, so the channel cannot close.
+        tokio::time::timeout(timeout, self.announced.subscribe().wait_for(|announced| *announced))
+            .await
+            .is_ok()
+    }
+
+    /// All coordinators, in the order in which they are asked.
+    fn peers(&self) -> Vec<PeerId> {
+        self.routes.lock().iter().flat_map(StorageRoutes::peers).collect()
+    }
+
+    /// For a URL of the cluster's own storage, returns the coordinators to try, in order, and the
+    /// normalised URL.
+    fn route(&self, url: &str) -> Option<(Vec<PeerId>, String)> {
+        let url = String::from(Url::parse(url).ok()?);
+
+        let current = self.routes.lock();
+        let routes = current.as_ref()?;
+        let is_below = |endpoint: &String| {
+            url.strip_prefix(endpoint.as_str()).is_some_and(|rest| rest.starts_with('/'))
+        };
+        routes.endpoints.iter().any(is_below).then(|| (routes.peers(), url.clone()))
+    }
+}
+
+/// A client of the cluster's own storage that uses HTTP for all other URLs. Cheap to clone.
+#[derive(Clone)]
+pub struct ClusterStore {
+    network: Network,
+    endpoints: StorageEndpoints,
+    cache: ChunkStore,
+    http: HttpStore,
+    /// The timeout for a coordinator that sends nothing.
+    idle_timeout: Duration,
+    permits: Arc<Semaphore>,
+    swarm: HostSwarm,
+}
+
+type StorageClient = DataClient<IdleTimeoutStream>;
+
+impl ClusterStore {
+    pub fn new(
+        network: Network,
+        cache: ChunkStore,
+        http: HttpStore,
+        idle_timeout: Duration,
+        swarm: HostSwarm,
+    ) -> ClusterStore {
+        let permits = Arc::new(Semaphore::new(STREAMS_MAX));
+        ClusterStore {
+            network,
+            endpoints: StorageEndpoints::default(),
+            cache,
+            http,
+            idle_timeout,
+            permits,
+            swarm,
+        }
+    }
+
+    pub fn home(&self) -> StorageEndpoints {
+        self.endpoints.clone()
+    }
+
+    pub fn cache(&self) -> &ChunkStore {
+        &self.cache
+    }
+
+    /// Fetches all chunks of `content` into the cache. The caller must prevent eviction with
+    /// `ChunkStore::hold`.
+    pub async fn fetch_content(&self, content: Manifest) -> Result<(), Error> {
+        let is_cached = || {
+            let cache = self.cache.clone();
+            blocking(move || Ok(cache::touch(&cache, &content)))
+        };
+
+        let peers = self.endpoints.peers();
+        if let Some(coordinator) = peers.first().filter(|_| content.length >= SWARM_BYTES_MIN)
+            && !is_cached().await?
+            && let Err(error) = self
+                .swarm
+                .acquire_permit(content.root)
+                .await?
+                .fetch(*coordinator, &content, None)
+                .await
+        {
+            tracing::info!(%error, "other hosts did not deliver a tree; fetching the rest from a coordinator");
+        }
+
+        if is_cached().await? {
+            return Ok(());
+        }
+        self.with_client(&peers, async |client| {
+            client.fetch(&self.cache, &content).await.map_err(convert_error)
+        })
+        .await
+    }
+
+    /// Opens a stream to the first reachable coordinator, since each serves every blob.
+    async fn open(&self, peers: &[PeerId], protocol: Protocol) -> Result<PeerStream, OpenError> {
+        let (last, earlier) = peers.split_last().ok_or(OpenError::NotServed)?;
+        for peer in earlier {
+            let open = self.network.open(*peer, protocol);
+            match tokio::time::timeout(OPEN_TIMEOUT, open).await.unwrap_or(Err(OpenError::Timeout))
+            {
+                // Coordinators are interchangeable, so `NotServed` from one of them is final too.
+                result @ (Ok(_) | Err(OpenError::NotServed)) => return result,
+                Err(error) => tracing::debug!(
+                    %peer,
+                    %error,
+                    "could not reach a coordinator for a file transfer; trying the next one"
+                ),
+            }
+        }
+
+        self.network.open(*last, protocol).await
+    }
+
+    /// Runs one exchange on a stream, and closes the stream cleanly on success.
+    async fn with_client<T>(
+        &self,
+        peers: &[PeerId],
+        exchange: impl AsyncFnOnce(&mut StorageClient) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let _permit =
+            self.permits.acquire().await.map_err(|_| Error::Broken("the worker stops".into()))?;
+        self.with_client_on(self.open(peers, Protocol::Data).await, exchange).await
+    }
+
+    async fn with_client_on<T>(
+        &self,
+        stream: Result<PeerStream, OpenError>,
+        exchange: impl AsyncFnOnce(&mut StorageClient) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let stream = stream.map_err(|error| match error {
+            OpenError::Timeout
+            | OpenError::Unreachable { .. }
+            | OpenError::NotServed
+            | OpenError::Busy => Error::Away(format!("no coordinator takes files: {error}")),
+            error => Error::Broken(format!("no stream to a coordinator: {error}")),
+        })?;
+
+        let mut client = DataClient::new(IdleTimeoutStream::new(stream, self.idle_timeout));
+        let result = exchange(&mut client).await;
+
+        // Close cleanly only on success. After an error the stream may be mid-message, and dropping
+        // the stream signals the error to the peer.
+        if result.is_ok() {
+            client.end().await;
+            client.into_inner().into_inner().close().await;
+        }
+        result
+    }
+
+    async fn resolve(&self, peers: &[PeerId], url: &str) -> Result<Manifest, Error> {
+        let resolve = async |client: &mut StorageClient| {
+            client.resolve(url).await.map_err(convert_error).map(|blob| blob.manifest)
+        };
+        self.with_client(peers, resolve).await
+    }
+
+    /// Resolves the files and prefetches the small ones. Small files that many hosts may need come
+    /// as one bundle from the peer that the coordinator names, as a large file does.
+    async fn gather_files(&self, mut files: Vec<FileToFetch>) -> Vec<FileToFetch> {
+        let routes: Vec<_> = files.iter().map(|file| self.endpoints.route(&file.url)).collect();
+
+        // Check read access, since a signature may allow only listing. One check is enough: the
+        // signature covers all listed blobs.
+        let listed =
+            files.iter().zip(&routes).find_map(|(file, route)| file.content.and(route.as_ref()));
+        if let Some((peers, url)) = listed
+            && let Err(error) = self.resolve(peers, url).await
+        {
+            tracing::debug!(
+                %error,
+                "could not look up a file from a container's listing; looking up each file separately"
+            );
+            files.iter_mut().for_each(|file| file.content = None);
+            return files;
+        }
+
+        let unresolved =
+            files.iter().zip(&routes).enumerate().filter_map(|(index, (file, route))| {
+                let (peers, url) = route.as_ref().filter(|_| file.content.is_none())?;
+                Some(async move { (index, self.resolve(peers, url).await.ok()) })
+            });
+        // A single file is resolved later, by its fetch.
+        let resolved: Vec<_> = match files.len() {
+            0 | 1 => Vec::new(),
+            _ => stream::iter(unresolved.collect::<Vec<_>>()).buffered(STREAMS_MAX).collect().await,
+        };
+        for (index, content) in resolved {
+            files[index].content = content;
+        }
+
+        let small = files.iter().zip(&routes).filter(|(_, route)| route.is_some());
+        let bundle = Bundle::of(small.filter_map(|(file, _)| file.content.as_ref()));
+        let peers = routes.iter().flatten().next().map(|(peers, _)| peers.as_slice());
+        if let (Some(bundle), Some([coordinator, ..])) = (bundle, peers)
+            && !bundle.is_here(&self.cache)
+        {
+            let fetched = match self.swarm.acquire_bundle_permit(&bundle).await {
+                Ok(permit) => permit.fetch_bundle(*coordinator, &bundle).await,
+                Err(error) => Err(error),
+            };
+            if let Err(error) = fetched {
+                tracing::info!(%error, "other hosts did not deliver all files; fetching the rest from a coordinator");
+            }
+        }
+
+        files
+    }
+
+    async fn fetch_blob(
+        &self,
+        peers: &[PeerId],
+        url: &str,
+        content: Option<Manifest>,
+        target: &Path,
+        mode: u32,
+    ) -> Result<u64, Error> {
+        // This guard prevents eviction of the chunks from the cache until the file is written.
+        let _hold = self.cache.hold();
+
+        // A large file comes from the peer that the coordinator names. The stream is closed first,
+        // so that it blocks no other transfer.
+        let manifest = match content {
+            Some(manifest) => manifest,
+            None => {
+                let resolve = async |client: &mut StorageClient| {
+                    let manifest = client.resolve(url).await.map_err(convert_error)?.manifest;
+                    if manifest.length < SWARM_BYTES_MIN {
+                        client.fetch(&self.cache, &manifest).await.map_err(convert_error)?;
+                    }
+                    Ok(manifest)
+                };
+                self.with_client(peers, resolve).await?
+            }
+        };
+
+        if manifest.length >= SWARM_BYTES_MIN
+            && self.fetch_from_swarm(peers, &manifest, target, mode).await?
+        {
+            return Ok(manifest.length);
+        }
+
+        if !self.write_cached_file(manifest, target, mode, false).await? {
+            // Fetch the rest from a coordinator: peers did not deliver every chunk, or the cache
+            // evicted a chunk.
+            let fetch = async |client: &mut StorageClient| {
+                client.fetch(&self.cache, &manifest).await.map_err(convert_error)
+            };
+            self.with_client(peers, fetch).await?;
+            self.write_cached_file(manifest, target, mode, true).await?;
+        }
+
+        Ok(manifest.length)
+    }
+
+    /// Writes a file from the cache in one blocking call, as there may be thousands of small files.
+    /// A missing chunk gives false, or an error if `is_required` is set.
+    async fn write_cached_file(
+        &self,
+        manifest: Manifest,
+        target: &Path,
+        mode: u32,
+        is_required: bool,
+    ) -> Result<bool, Error> {
+        let cache = self.cache.clone();
+        let target = target.to_owned();
+        let write = move || {
+            if !cache::touch(&cache, &manifest) && !is_required {
+                return Ok(false);
+            }
+            let file = write_from_cache::create(&target, mode)?;
+            write_file(
+                &cache,
+                &InFlightChunks::default(),
+                &manifest,
+                (file, None),
+                &ChunksPending::finished(),
+            )
+            .map(|()| true)
+        };
+        blocking(write).await
+    }
+
+    /// Downloads from peers, and writes the file as chunks arrive. Returns false if any chunk did
+    /// not arrive.
+    async fn fetch_from_swarm(
+        &self,
+        peers: &[PeerId],
+        manifest: &Manifest,
+        target: &Path,
+        mode: u32,
+    ) -> Result<bool, Error> {
+        let Some(coordinator) = peers.first() else { return Ok(false) };
+
+        // Writing occupies a thread for the whole download, so wait for a download slot first.
+        let permit = self.swarm.acquire_permit(manifest.root).await?;
+        let path = target.to_owned();
+        let file = blocking(move || write_from_cache::create(&path, mode)).await?;
+
+        let pending = ChunksPending::new();
+        let cache = self.cache.clone();
+        let in_flight = self.swarm.in_flight.clone();
+        let content = *manifest;
+        let pending_reader = pending.reader();
+        let target = write_from_cache::direct_target(target, &file, manifest);
+        let direct = target.clone();
+        let writer = tokio::task::spawn_blocking(move || {
+            write_file(&cache, &in_flight, &content, (file, direct.as_deref()), &pending_reader)
+        });
+
+        let fetched = permit.fetch(*coordinator, manifest, target).await;
+        if let Err(error) = &fetched {
+            tracing::info!(%error, "other hosts did not deliver a file; fetching the rest from a coordinator");
+        }
+        if matches!(fetched, Ok(true)) {
+            let cache = self.cache.clone();
+            let manifest = *manifest;
+            blocking(move || Ok(cache::touch(&cache, &manifest))).await?;
+        }
+
+        drop(pending);
+        match writer.await.unwrap_or_else(|error| Err(Error::Broken(error.to_string()))) {
+            Ok(()) => Ok(true),
+            // The task's disk failed, so another source would not help.
+            Err(error @ Error::Write(_)) => Err(error),
+            Err(error) => {
+                tracing::debug!(
+                    %error,
+                    "could not write a task's file during its download; writing it again from the cache"
+                );
+                Ok(false)
+            }
+        }
+    }
+
+    async fn list_blobs(
+        &self,
+        peers: &[PeerId],
+        url: &str,
+        prefix: &str,
+        marker: Option<&str>,
+    ) -> Result<ContainerListPage, Error> {
+        let marker = marker.unwrap_or_default();
+        let (blobs, next) = self
+            .with_client(peers, async |client| {
+                client.list(url, prefix, marker, LIST_MAX).await.map_err(convert_error)
+            })
+            .await?;
+
+        let to_listed_blob = |(name, blob): (String, data::ResolvedBlob)| ListedBlob {
+            name,
+            length: blob.manifest.length,
+            content: Some(blob.manifest).filter(Manifest::is_plausible),
+        };
+        Ok(ContainerListPage { blobs: blobs.into_iter().map(to_listed_blob).collect(), next })
+    }
+
+    async fn upload_file(
+        &self,
+        peers: &[PeerId],
+        url: &str,
+        file: &Path,
+        headers: &[(String, String)],
+        producer: Option<Producer>,
+    ) -> Result<u64, Error> {
+        let (mut headers, metadata) = blob_headers(headers)?;
+
+        let _hold = self.cache.hold();
+        let cache = self.cache.clone();
+        let file = file.to_owned();
+        let caller = Arc::new(());
+        let caller_alive = Arc::downgrade(&caller);
+        let (manifest, digest) = blocking(move || {
+            let file = CancellableFile {
+                file: std::fs::File::open(file).map_err(Error::Read)?,
+                caller_alive,
+            };
+            FileWriter::cached(&cache, Md5Tap(Md5::new())).copy_from(file).map_err(|error| {
+                match error {
+                    chunks::Error::Io { source, .. } => Error::Read(source),
+                    error => Error::Broken(error.to_string()),
+                }
+            })
+        })
+        .await?;
+        headers.content_md5.get_or_insert_with(|| digest.0.finalize().into());
+
+        let _permit =
+            self.permits.acquire().await.map_err(|_| Error::Broken("the worker stops".into()))?;
+        let (stream, producer) = match producer {
+            None => (self.open(peers, Protocol::Data).await, None),
+            Some(producer) => match self.open(peers, Protocol::Output).await {
+                // An older coordinator cannot refuse the uploads of outdated attempts, so use the
+                // older protocol.
+                Err(OpenError::NotServed) => (self.open(peers, Protocol::Data).await, None),
+                stream => (stream, Some(producer)),
+            },
+        };
+
+        self.with_client_on(stream, async |client| {
+            client.give(&self.cache, &manifest).await.map_err(convert_error)?;
+            client
+                .commit(url, &manifest, headers, metadata, producer)
+                .await
+                .map_err(convert_error)?;
+            Ok(manifest.length)
+        })
+        .await
+    }
+}
+
+impl DownloadSource for ClusterStore {
+    fn gather(&self, files: Vec<FileToFetch>) -> BoxFuture<'_, Vec<FileToFetch>> {
+        Box::pin(self.gather_files(files))
+    }
+
+    fn fetch<'a>(
+        &'a self,
+        file: &'a FileToFetch,
+        target: &'a Path,
+        mode: u32,
+    ) -> BoxFuture<'a, Result<u64, Error>> {
+        match self.endpoints.route(&file.url) {
+            Some((peers, url)) => {
+                Box::pin(
+                    async move { self.fetch_blob(&peers, &url, file.content, target, mode).await },
+                )
+            }
+            None => self.http.fetch(file, target, mode),
+        }
+    }
+
+    fn list<'a>(
+        &'a self,
+        container: &'a str,
+        prefix: &'a str,
+        marker: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<ContainerListPage, Error>> {
+        match self.endpoints.route(container) {
+            Some((peers, url)) => {
+                Box::pin(async move { self.list_blobs(&peers, &url, prefix, marker).await })
+            }
+            None => self.http.list(container, prefix, marker),
+        }
+    }
+
+    fn blob_url(&self, container: &str, name: &str) -> Result<String, Error> {
+        self.http.blob_url(container, name)
+    }
+}
+
+impl UploadSink for ClusterStore {
+    fn upload<'a>(
+        &'a self,
+        container: &'a str,
+        name: &'a str,
+        file: &'a Path,
+        headers: &'a [(String, String)],
+        producer: Option<Producer>,
+    ) -> BoxFuture<'a, Result<u64, Error>> {
+        Box::pin(async move {
+            // Wait for the storage endpoints: an adopted task may end before the worker has a
+            // session, and over HTTP the cluster could not refuse an outdated attempt's upload.
+            if producer.is_some() && !self.endpoints.wait_until_announced(WELCOME_TIMEOUT).await {
+                return Err(Error::Broken(
+                    "no coordinator has said yet which storage is its own".into(),
+                ));
+            }
+
+            let route =
+                self.blob_url(container, name).ok().and_then(|url| self.endpoints.route(&url));
+            match route {
+                Some((peers, url)) => self.upload_file(&peers, &url, file, headers, producer).await,
+                None => self.http.upload(container, name, file, headers, producer).await,
+            }
+        })
+    }
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    tokio::task::spawn_blocking(work)
+        .await
+        .unwrap_or_else(|error| Err(Error::Broken(error.to_string())))
+}
+
+/// A file whose reads fail once the caller stops waiting. A blocking thread cannot be cancelled,
+/// and would delay the worker's exit.
+struct CancellableFile {
+    file: std::fs::File,
+    caller_alive: Weak<()>,
+}
+
+impl io::Read for CancellableFile {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        match self.caller_alive.strong_count() {
+            0 => Err(io::Error::other("the upload was given up")),
+            _ => self.file.read(buffer),
+        }
+    }
+}
+
+struct Md5Tap(Md5);
+
+impl ByteObserver for Md5Tap {
+    fn data(&mut self, bytes: &[u8]) {
+        self.0.update(bytes);
+    }
+}
+
+type Metadata = Vec<(String, String)>;
+
+/// Interprets the headers as Put Blob does: `x-ms-blob-…` overrides the plain header.
+fn blob_headers(headers: &[(String, String)]) -> Result<(BlobHeaders, Metadata), Error> {
+    let find = |name: &str| {
+        let value = |header_name: &str| {
+            headers
+                .iter()
+                .find(|(name, _)| name.eq_ignore_ascii_case(header_name))
+                .map(|(_, value)| value.clone())
+        };
+        value(&format!("x-ms-blob-{name}")).or_else(|| value(name))
+    };
+
+    let parse_md5 = |text: String| {
+        let bytes = base64::engine::general_purpose::STANDARD.decode(text).ok();
+        bytes.and_then(|bytes| <[u8; 16]>::try_from(bytes).ok()).ok_or(Error::Status(400))
+    };
+    let metadata = headers.iter().filter_map(|(name, value)| {
+        let name = name.to_ascii_lowercase();
+        Some((name.strip_prefix("x-ms-meta-")?.to_owned(), value.clone()))
+    });
+
+    let blob = BlobHeaders {
+        content_type: find("content-type"),
+        content_encoding: find("content-encoding"),
+        content_language: find("content-language"),
+        content_disposition: find("content-disposition"),
+        cache_control: find("cache-control"),
+        content_md5: find("content-md5").map(parse_md5).transpose()?,
+    };
+    Ok((blob, metadata.collect()))
+}
+
+/// Maps a fetch error to its HTTP equivalent, so that both transports give the same failure codes.
+pub(crate) fn convert_error(error: fetch::Error) -> Error {
+    match error {
+        fetch::Error::Refused(refusal) => match refusal {
+            data::Error::ContainerNotFound | data::Error::BlobNotFound => Error::NotFound,
+            data::Error::Denied(reason) => Error::Denied(403, reason),
+            data::Error::Invalid(_) => Error::Status(400),
+            data::Error::Busy(reason) => {
+                Error::Away(format!("the cluster's storage is busy: {reason}"))
+            }
+            data::Error::Failed(_) => Error::Status(500),
+            data::Error::NotOurs | data::Error::Fenced => Error::Refused(refusal.to_string()),
+            data::Error::Missing(_) => Error::Broken(refusal.to_string()),
+        },
+        fetch::Error::Stream(DataStreamError::Io(error))
+            if error.kind() == io::ErrorKind::TimedOut =>
+        {
+            Error::TimedOut
+        }
+        fetch::Error::Store(chunks::Error::Io { source, .. }) => Error::Write(source),
+        error => Error::Broken(error.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::io::Read;
+
+    #[test]
+    fn what_nobody_waits_for_is_not_read_on() {
+        let wanted = Arc::new(());
+        let file = std::fs::File::open("/dev/zero").unwrap();
+        let mut reader = CancellableFile { file, caller_alive: Arc::downgrade(&wanted) };
+        assert_eq!(reader.read(&mut [1; 8]).unwrap(), 8);
+        drop(wanted);
+        assert!(reader.read(&mut [1; 8]).is_err());
+    }
+}
