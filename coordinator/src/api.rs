@@ -11,7 +11,10 @@ pub mod odata;
 mod reference_docs;
 pub mod retries;
 pub(crate) mod router;
-mod versions;
+pub mod versions;
+
+#[doc(hidden)]
+pub use crate::released_paths::api::*;
 
 /// Whether the client uses HTTPS, directly or through a reverse proxy. A client that lies harms
 /// only itself: the result affects only the links in its own responses, and HTTPS-only signatures.

@@ -14,6 +14,9 @@ use lote_core::state::people::roster::PersonChange;
 use lote_core::state::{Action, ClusterVersion};
 use lote_types::spec::StartChange;
 
+#[doc(hidden)]
+pub use crate::released_paths::audit::*;
+
 tokio::task_local! {
     static AGENT: AuditActor;
 }

@@ -16,6 +16,9 @@ use lote_types::model::Timestamp;
 
 pub use lote_api::credentials::{is_valid_signature, sign};
 
+#[doc(hidden)]
+pub use crate::released_paths::auth::*;
+
 /// Maximum difference between a request's date and the server's clock (`batch-wire.md` §3.1).
 pub const CLOCK_SKEW_MAX_MS: u64 = 15 * 60 * 1000;
 

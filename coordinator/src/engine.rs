@@ -31,6 +31,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, broadcast, mpsc, oneshot, watch};
 
+#[doc(hidden)]
+pub use crate::released_paths::engine::*;
+
 /// Maximum number of commands queued for the driver; beyond it callers get `Busy` and have to
 /// retry.
 pub const QUEUE_MAX: usize = 8_192;

@@ -30,6 +30,9 @@ use rustls::pki_types::pem::PemObject;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+#[doc(hidden)]
+pub use crate::released_paths::join::*;
+
 /// The settings of a coordinator whose cluster other machines can join.
 #[derive(Clone)]
 pub struct JoinConfig {

@@ -25,6 +25,7 @@ pub mod leadership;
 pub mod members;
 pub mod node_files;
 mod private_file;
+mod released_paths;
 pub mod replication;
 pub mod service;
 pub mod sign_in;
@@ -33,3 +34,6 @@ pub mod snapshots;
 mod status_command;
 pub mod tunnels;
 pub mod versions;
+
+#[doc(hidden)]
+pub use crate::released_paths::root::*;

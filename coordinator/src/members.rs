@@ -29,6 +29,9 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+#[doc(hidden)]
+pub use crate::released_paths::members::*;
+
 /// Interval at which the member list is polled. Events alone are not enough, because installing a
 /// snapshot produces none.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);

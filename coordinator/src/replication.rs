@@ -35,6 +35,9 @@ mod replica;
 mod stale_disk;
 mod types;
 
+#[doc(hidden)]
+pub use crate::released_paths::replication::*;
+
 #[cfg(test)]
 mod tests;
 

@@ -49,6 +49,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+#[doc(hidden)]
+pub use crate::released_paths::service::*;
+
 /// Maximum number of host sessions being opened or served at once. Further sessions are refused.
 const SESSIONS_MAX: usize = 10_000;
 /// Maximum number of content streams served at once; each holds about one chunk in memory. Further

@@ -23,6 +23,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
+#[doc(hidden)]
+pub use crate::released_paths::versions::*;
+
 /// Interval between polling rounds. A version raise follows about this long after the last
 /// coordinator is upgraded.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -5,6 +5,9 @@ use quick_xml::Reader;
 use quick_xml::escape::resolve_predefined_entity;
 use quick_xml::events::Event;
 
+#[doc(hidden)]
+pub use crate::released_paths::blob_list::*;
+
 /// The maximum nesting depth of XML elements; a valid listing has five levels.
 const DEPTH_MAX: usize = 16;
 

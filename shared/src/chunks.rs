@@ -52,6 +52,9 @@ pub use read::{ChunkSpan, ChunkWalk};
 pub use store::ChunkStore;
 pub use write::{AsyncFileWriter, ByteObserver, FileWriter};
 
+#[doc(hidden)]
+pub use crate::released_paths::chunks::*;
+
 /// Why chunks could not be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

@@ -5,6 +5,9 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+#[doc(hidden)]
+pub use crate::released_paths::large_files::*;
+
 /// The maximum number of directory entries to examine.
 const ENTRIES_MAX: usize = 1_000_000;
 const BLOCK_BYTES: u64 = 512;

@@ -26,8 +26,12 @@ pub mod network;
 pub mod open_files;
 pub mod package_zip;
 pub mod protocol;
+mod released_paths;
 pub mod sign_in;
 pub mod snapshots;
 pub mod sparse;
 pub mod tty;
 pub mod voucher;
+
+#[doc(hidden)]
+pub use crate::released_paths::root::*;

@@ -13,6 +13,9 @@ use std::path::Path;
 use std::sync::OnceLock;
 use std::{fs, io};
 
+#[doc(hidden)]
+pub use crate::released_paths::manual::*;
+
 /// The table of contents.
 pub const INDEX_PAGE: &str = "docs/README.md";
 /// The page whose tables explain error messages.

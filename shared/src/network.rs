@@ -37,6 +37,9 @@ mod muxer;
 mod protocol;
 pub mod rate_limit;
 mod stream;
+
+#[doc(hidden)]
+pub use crate::released_paths::network::*;
 #[cfg(test)]
 mod tests;
 mod transport;

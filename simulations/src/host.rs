@@ -25,6 +25,9 @@ use lote_worker::node::state_machine::JournalRecord;
 use std::collections::BTreeMap;
 use worker::SimulatedWorker;
 
+#[doc(hidden)]
+pub use crate::released_paths::host::*;
+
 #[derive(Debug)]
 pub enum HostTimer {
     PowerOn,

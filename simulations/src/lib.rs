@@ -27,6 +27,7 @@ mod numbered;
 pub mod oracle;
 pub mod planted_bugs;
 pub mod raft;
+mod released_paths;
 pub mod report;
 pub mod scenario;
 pub mod series;
@@ -38,6 +39,9 @@ pub use oracle::OracleViolation;
 pub use planted_bugs::Sabotage;
 pub use report::{Counts, SimulationReport};
 pub use scenario::Scenario;
+
+#[doc(hidden)]
+pub use crate::released_paths::root::*;
 
 /// Options for observing a run. Only a planted bug changes the run's behaviour.
 #[derive(Default)]

@@ -40,6 +40,9 @@ use replicas_identical_at_same_index::ReplicaChecker;
 use restarts_are_allowed::RestartChecker;
 use results_are_true::ResultChecker;
 
+#[doc(hidden)]
+pub use crate::released_paths::oracle::*;
+
 /// Maximum number of recorded violations. Later violations usually just follow from the first.
 const VIOLATIONS_MAX: usize = 5;
 

@@ -6,6 +6,9 @@ use crate::world::{TraceHash, TraceLine};
 use serde::Serialize;
 use std::fmt;
 
+#[doc(hidden)]
+pub use crate::released_paths::report::*;
+
 /// Defines `Counts` from a list of counters and their display labels.
 macro_rules! counts {
     ($($(#[$about:meta])* $field:ident: $name:literal,)*) => {

@@ -16,6 +16,9 @@ use std::collections::BTreeMap;
 
 pub use lote_terminal::scenarios::BUILT_IN;
 
+#[doc(hidden)]
+pub use crate::released_paths::scenario::*;
+
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("the scenario cannot be read")]

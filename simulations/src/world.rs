@@ -19,3 +19,6 @@ pub use peer::{peer, peer_number};
 pub use queue::EventQueue;
 pub use random::{Random, RandomStream};
 pub use trace::{Trace, TraceHash, TraceLine, TraceListener, TraceSource};
+
+#[doc(hidden)]
+pub use crate::released_paths::world::*;

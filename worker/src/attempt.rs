@@ -37,3 +37,6 @@ pub mod upload;
 mod versions;
 
 pub use lote_shared::file_pattern as pattern;
+
+#[doc(hidden)]
+pub use crate::released_paths::attempt::*;

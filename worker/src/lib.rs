@@ -30,6 +30,7 @@ pub mod host;
 pub mod machine;
 pub mod node;
 pub mod node_files;
+mod released_paths;
 pub mod services;
 pub mod session;
 #[cfg(test)]
@@ -58,7 +59,7 @@ use rustix::fs::Mode;
 use services::Services;
 use services::identity_socket::IdentitySocket;
 use services::logins::Logins;
-use services::tunnel::{self, TunnelTargets};
+use services::tunnel::TunnelTargets;
 use session::coordinators::KnownCoordinators;
 use snapshots::SnapshotStore;
 use snapshots::requests::FolderRequests;
@@ -76,6 +77,9 @@ use transfer::cluster_store::ClusterStore;
 use transfer::http::{HttpLimits, HttpStore};
 use transfer::swarm::{HostSwarm, Rates};
 use users::TaskUsers;
+
+#[doc(hidden)]
+pub use crate::released_paths::root::*;
 
 /// The cap, in bytes, on the default disk reserve. The default is a tenth of the disk, which would
 /// be too much on a large shared disk.
@@ -352,7 +356,7 @@ impl Worker {
             terminals: terminals.clone(),
             keeper: config.data_dir.join("keeper"),
         };
-        tokio::spawn(tunnel::serve(network.accept(Protocol::Tunnel)?, tunnel_targets));
+        tokio::spawn(services::tunnel::serve(network.accept(Protocol::Tunnel)?, tunnel_targets));
 
         let (control, receiver) = mpsc::channel(1);
         let session_network = network.clone();

@@ -12,7 +12,6 @@ pub(crate) mod known_folders;
 pub(crate) mod sendmail;
 
 pub(crate) use gpus::VISIBLE_GPUS;
-use lote_gpus::{GPUS, reader};
 
 use cores::Cores;
 use gpu_choice::GpuChoice;
@@ -29,6 +28,9 @@ use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
+
+#[doc(hidden)]
+pub use crate::released_paths::machine::*;
 
 /// The variable with a task's slot number, which starts at 1 and is unique among the machine's
 /// running tasks.
@@ -134,7 +136,10 @@ impl MachineResources {
 
     /// Starts the thread that reads the GPUs, and waits for its first probe.
     fn watch_gpus(&self, stated: Option<u32>) -> io::Result<()> {
-        self.gpus().update(reader::failed_probe(&io::ErrorKind::TimedOut.into()), boottime_ms());
+        self.gpus().update(
+            lote_gpus::reader::failed_probe(&io::ErrorKind::TimedOut.into()),
+            boottime_ms(),
+        );
 
         let reservations = Arc::downgrade(&self.reservations);
         let (probed, first_probe) = sync_channel(1);
@@ -148,7 +153,7 @@ impl MachineResources {
         };
         std::thread::Builder::new()
             .name("gpus".into())
-            .spawn(move || reader::watch(stated.unwrap_or(0), on_probe))?;
+            .spawn(move || lote_gpus::reader::watch(stated.unwrap_or(0), on_probe))?;
 
         // After a timeout, the fault from above stands until the probe's result arrives.
         let _ = first_probe.recv_timeout(FIRST_PROBE_TIMEOUT);
@@ -212,7 +217,7 @@ impl MachineResources {
         let number = variable(SLOT_VARIABLE)?.parse().ok()?;
         let list = |name| variable(name).into_iter().flat_map(|value: &str| value.split(','));
         let cores: Vec<u32> = list(CORES_VARIABLE).filter_map(|core| core.parse().ok()).collect();
-        let gpus: Vec<String> = list(GPUS).map(str::to_owned).collect();
+        let gpus: Vec<String> = list(lote_gpus::GPUS).map(str::to_owned).collect();
         let core_count =
             variable(CORE_COUNT_VARIABLE).and_then(|count| count.parse().ok()).unwrap_or(0);
 
@@ -272,7 +277,7 @@ impl ResourceReservation {
             settings.push((CORE_COUNT_VARIABLE, self.core_count.to_string()));
         }
         if !self.gpus.is_empty() {
-            settings.push((GPUS, self.gpus.join(",")));
+            settings.push((lote_gpus::GPUS, self.gpus.join(",")));
         }
         settings
     }

@@ -12,3 +12,6 @@ pub mod reclaim;
 pub mod retention;
 pub mod start_task;
 pub mod state_machine;
+
+#[doc(hidden)]
+pub use crate::released_paths::node::*;

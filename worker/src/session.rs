@@ -35,6 +35,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot};
 
+#[doc(hidden)]
+pub use crate::released_paths::session::*;
+
 /// The time limit for reaching a coordinator before the next is tried; it applies only if there are
 /// several.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(1);

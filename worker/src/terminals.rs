@@ -25,6 +25,9 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, SetOnce, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+#[doc(hidden)]
+pub use crate::released_paths::terminals::*;
+
 /// The steps taken for a terminal without a viewer, each with its delay. At first the program
 /// waits, as a lost connection may come back. Processes that survive the hang-up are killed.
 const UNATTENDED_STEPS: [(UnattendedStep, Duration); 3] = [

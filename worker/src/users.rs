@@ -28,6 +28,9 @@ use serde::Deserialize;
 use std::path::Path;
 use std::str::FromStr;
 
+#[doc(hidden)]
+pub use crate::released_paths::users::*;
+
 /// The users that this host's tasks may run as.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]

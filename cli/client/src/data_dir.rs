@@ -13,6 +13,9 @@ use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+#[doc(hidden)]
+pub use crate::released_paths::data_dir::*;
+
 pub const CLUSTER_FILE: &str = "cluster.json";
 pub const CA_FILE: &str = "ca.pem";
 pub const JOINABLE_FILE: &str = "joinable.json";

@@ -11,6 +11,9 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+#[doc(hidden)]
+pub use crate::released_paths::env_file::*;
+
 /// The file from which clients read endpoints and keys.
 pub const ENV_FILE: &str = "lote.env";
 /// The `lote.env` of a stopped coordinator whose cluster has other coordinators.

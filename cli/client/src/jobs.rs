@@ -11,6 +11,9 @@ use crate::{Client, encode_segment};
 use lote_api::change_resources::{self, ChangedNeeds, NeedsChange};
 use lote_api::inspect::JobDetails;
 
+#[doc(hidden)]
+pub use crate::released_paths::jobs::*;
+
 pub async fn details(client: &Client, job: &str) -> anyhow::Result<JobDetails> {
     Ok(serde_json::from_value(
         client.get(&format!("/lote/inspect/jobs/{}", encode_segment(job))).await?,

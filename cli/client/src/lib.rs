@@ -22,6 +22,7 @@ pub mod person;
 pub mod personal_queue;
 pub mod private_file;
 mod queue;
+mod released_paths;
 pub mod runtime;
 pub mod secret_arguments;
 pub mod secrets;
@@ -55,6 +56,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
+
+#[doc(hidden)]
+pub use crate::released_paths::root::*;
 
 const API_VERSION: &str = "2024-02-01.19.0";
 const BLOB_VERSION: &str = "2023-11-03";

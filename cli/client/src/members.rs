@@ -13,6 +13,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use crate::released_paths::members::*;
+
 /// Poll interval while a host drains.
 pub const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// How many times to poll for a worker that has just started and not yet reported its capacity.

@@ -8,6 +8,9 @@ use serde_json::Value;
 use std::io::IsTerminal;
 use std::path::PathBuf;
 
+#[doc(hidden)]
+pub use crate::released_paths::options::*;
+
 #[derive(Debug, Default, clap::Args)]
 pub struct ClientOptions {
     /// Data folder of a running coordinator

@@ -15,6 +15,9 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
+#[doc(hidden)]
+pub use crate::released_paths::person::*;
+
 /// Timeout for the worker's answer. It is long, because the worker looks up the user in the
 /// directory service.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);

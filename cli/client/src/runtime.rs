@@ -3,6 +3,9 @@
 use std::pin::Pin;
 use tokio::runtime::Builder;
 
+#[doc(hidden)]
+pub use crate::released_paths::runtime::*;
+
 /// Runs `work` on a runtime with one thread per core.
 pub fn block_on<F: Future>(work: F) -> anyhow::Result<F::Output> {
     // Boxed, so that the runtime's code is not monomorphised for each command.

@@ -10,6 +10,9 @@ use lote_shared::ca_bundle;
 use std::fs;
 use std::path::Path;
 
+#[doc(hidden)]
+pub use crate::released_paths::secrets::*;
+
 /// The variables that `lote.env` sets, except `LOTE_…` and the paths of certificate authorities.
 const ENV_FILE_VARIABLES: [&str; 9] = [
     "AZURE_BATCH_ACCESS_KEY",

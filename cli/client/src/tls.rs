@@ -6,6 +6,9 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use std::path::Path;
 
+#[doc(hidden)]
+pub use crate::released_paths::tls::*;
+
 /// An HTTP client that trusts only the certificate authority in `ca_file`.
 pub fn http_client(ca_file: Option<&Path>) -> anyhow::Result<reqwest::ClientBuilder> {
     let Some(path) = ca_file else { return pinned_client(None) };

@@ -12,6 +12,9 @@ use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+#[doc(hidden)]
+pub use crate::released_paths::app::*;
+
 /// Size limit of one Put Blob request.
 const ZIP_BYTES_MAX: u64 = 5_000 * 1024 * 1024;
 /// The signatures with which a zip file can start: that of an entry, or that of the end record in

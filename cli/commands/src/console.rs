@@ -9,6 +9,9 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 
+#[doc(hidden)]
+pub use crate::released_paths::console::*;
+
 /// This program opens a file in the desktop's default application.
 const OPENER: &str = "xdg-open";
 

@@ -6,7 +6,11 @@ pub mod console;
 pub mod job;
 pub mod login;
 pub mod pool;
+mod released_paths;
 pub mod schedule;
 mod spreadsheet;
 pub mod storage;
 mod times;
+
+#[doc(hidden)]
+pub use crate::released_paths::root::*;

@@ -19,6 +19,9 @@ use std::io::{IsTerminal, Read};
 use std::path::Path;
 use std::process::{Command, ExitCode};
 
+#[doc(hidden)]
+pub use crate::released_paths::login::*;
+
 #[derive(Debug, clap::Args)]
 pub struct LoginArguments {
     /// Print a login for use on another machine. Run this on a trusted machine of the cluster

@@ -17,6 +17,9 @@ use serde_json::{Value, json};
 use std::process::ExitCode;
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use crate::released_paths::pool::*;
+
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// Maximum number of tries for a resize while an earlier resize is being stopped.
 const RESIZE_TRIES_MAX: u32 = 100;

@@ -15,6 +15,9 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
+#[doc(hidden)]
+pub use crate::released_paths::schedule::*;
+
 const JOBS_SHOWN_MAX: usize = 10;
 /// The ids are part of a URL, whose length is limited.
 const IDS_PER_QUERY: usize = 50;

@@ -13,6 +13,9 @@ use maintenance::StorageOperation;
 use serde_json::{Value, json};
 use std::process::ExitCode;
 
+#[doc(hidden)]
+pub use crate::released_paths::storage::*;
+
 #[derive(Debug, clap::Subcommand)]
 pub enum StorageCommand {
     /// List containers, or the files and folders in one.

@@ -11,6 +11,7 @@
 mod checks;
 mod machines;
 pub mod probes;
+mod released_paths;
 mod report;
 mod runner;
 
@@ -25,6 +26,9 @@ use runner::ProbeRunner;
 use std::io::IsTerminal;
 use std::pin::pin;
 use std::process::ExitCode;
+
+#[doc(hidden)]
+pub use crate::released_paths::root::*;
 
 #[derive(Debug, clap::Args)]
 pub struct DoctorArguments {

@@ -4,3 +4,6 @@ pub mod failures;
 pub mod progress;
 pub mod task;
 pub mod usage_summary;
+
+#[doc(hidden)]
+pub use crate::released_paths::follow::*;

@@ -10,8 +10,12 @@
 pub mod follow;
 pub mod local_pool;
 pub mod local_time;
+mod released_paths;
 mod script;
 pub mod sent_files;
 pub mod shell;
 pub mod snapshot;
 pub mod submit;
+
+#[doc(hidden)]
+pub use crate::released_paths::root::*;

@@ -5,6 +5,9 @@ use lote_shared::clock;
 use lote_types::model::Timestamp;
 use lote_types::parse::timestamp;
 
+#[doc(hidden)]
+pub use crate::released_paths::local_time::*;
+
 /// Like [`timestamp::parse_future_time`], but `22:00` is the next time that the local clock shows
 /// this.
 pub fn parse_future(text: &str) -> Result<Timestamp, String> {

@@ -27,6 +27,9 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 
+#[doc(hidden)]
+pub use crate::released_paths::shell::*;
+
 /// A shell is the only task of its job.
 pub const SHELL_TASK_ID: &str = "1";
 /// The interval between attempts to reconnect.

@@ -54,6 +54,9 @@ use std::process::ExitCode;
 use task_set::TasksToSubmit;
 use workdir_and_env::PlaceArguments;
 
+#[doc(hidden)]
+pub use crate::released_paths::submit::*;
+
 /// How many characters of a job's name go into its id. Ids are limited to 64 characters, including
 /// a `-notify` suffix.
 const ID_PREFIX_MAX: usize = 48;

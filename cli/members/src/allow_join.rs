@@ -25,6 +25,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 
+#[doc(hidden)]
+pub use crate::released_paths::allow_join::*;
+
 const TOKEN_LIFETIME_S: u64 = 60 * 60;
 
 /// The settings that must survive a restart.

@@ -21,6 +21,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 
+#[doc(hidden)]
+pub use crate::released_paths::demo::*;
+
 /// The demo takes seconds. This limit only keeps a broken cluster from blocking it for ever.
 const TIME_LIMIT: Duration = Duration::from_secs(300);
 /// The exit code that shells report for a command that Ctrl-C has ended.

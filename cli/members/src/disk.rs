@@ -10,6 +10,9 @@ use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+#[doc(hidden)]
+pub use crate::released_paths::disk::*;
+
 const LISTED_MAX: usize = 20;
 /// How many folder levels below the data folder are reported separately; enough for
 /// `workers/0/chunks`.

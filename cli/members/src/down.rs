@@ -12,6 +12,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use crate::released_paths::down::*;
+
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const EXIT_TIMEOUT: Duration = up::STOP_TIMEOUT.saturating_add(Duration::from_secs(10));
 

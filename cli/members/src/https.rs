@@ -11,6 +11,9 @@ use lote_coordinator::join::authority::Authority;
 use lote_shared::clock;
 use std::fs;
 
+#[doc(hidden)]
+pub use crate::released_paths::https::*;
+
 const AUTHORITY_FILE: &str = "authority.json";
 /// Subdomains of this domain also resolve to loopback.
 pub const DOMAIN: &str = "localhost";

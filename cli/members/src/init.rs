@@ -14,6 +14,9 @@ use serde_json::json;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+#[doc(hidden)]
+pub use crate::released_paths::init::*;
+
 #[derive(Debug, clap::Args)]
 pub struct InitArguments {
     /// Data folder of the coordinator: a new one, or that of a stopped `lote up`.

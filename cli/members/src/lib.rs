@@ -16,6 +16,7 @@ pub mod locked_data_dir;
 pub mod member_settings;
 mod other_instances;
 pub mod recover;
+mod released_paths;
 pub mod saved_membership;
 pub mod service;
 pub mod signals;
@@ -30,6 +31,9 @@ mod worker_address;
 pub mod write_env_file;
 
 use std::pin::Pin;
+
+#[doc(hidden)]
+pub use crate::released_paths::root::*;
 
 /// Runs `work` on a runtime with one thread per core.
 fn block_on<F: Future>(work: F) -> anyhow::Result<F::Output> {

@@ -8,6 +8,9 @@ use serde_json::json;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+#[doc(hidden)]
+pub use crate::released_paths::recover::*;
+
 #[derive(Debug, clap::Args)]
 pub struct RecoverArguments {
     /// Data folder of the stopped coordinator.

@@ -24,6 +24,9 @@ use std::path::Path;
 use std::process::ExitCode;
 use survey::Survey;
 
+#[doc(hidden)]
+pub use crate::released_paths::service::*;
+
 #[derive(Debug, clap::Subcommand)]
 pub enum ServiceCommand {
     /// As root: create a lab on this machine, or join one (`lote docs sharing`). As another user:

@@ -31,6 +31,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 
+#[doc(hidden)]
+pub use crate::released_paths::up::*;
+
 /// Timeout for stopping the cluster. A slower stop counts as a failure.
 pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for the workers to connect.

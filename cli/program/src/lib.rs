@@ -2,18 +2,17 @@
 //! its error.
 
 mod help;
+mod released_paths;
 
 use anyhow::Context;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use help::{completion, docs};
 use lote_client::api_error::{self, ApiError};
-use lote_client::runtime::block_on;
 use lote_commands::admin::{
     account, events, fairshare, inspect, limit, members, node, person, status, upgrade, usage,
 };
-use lote_commands::{app, console, job, login, pool, schedule, storage};
+use lote_commands::{app, console, login, pool, schedule, storage};
 use lote_jobs::shell::forward;
-use lote_jobs::submit;
 use lote_members::{
     backup, coordinator, demo, disk, down, init, member_settings, recover, service, sim,
     temp_data_dir, up, up_settings, worker,
@@ -26,6 +25,12 @@ use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::process::ExitCode;
+
+#[doc(hidden)]
+pub use {
+    crate::released_paths::root::*, lote_client::runtime::block_on, lote_commands::job,
+    lote_jobs::submit,
+};
 
 /// The state machine makes many small allocations. With mimalloc a coordinator needs a fifth less
 /// CPU than with the system allocator.

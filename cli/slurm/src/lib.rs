@@ -19,6 +19,7 @@ mod node;
 mod partitions;
 #[cfg(test)]
 mod released;
+mod released_paths;
 mod reports;
 mod sacct;
 mod sbatch;
@@ -42,6 +43,9 @@ use lote_types::parse::hostlist;
 use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
+
+#[doc(hidden)]
+pub use crate::released_paths::root::*;
 
 /// The Slurm version to report. Programs use it to decide which options exist.
 const VERSION: &str = "26.05.3";

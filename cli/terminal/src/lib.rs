@@ -9,5 +9,9 @@
 pub mod broken_pipe;
 pub mod log;
 pub mod output;
+mod released_paths;
 pub mod scenarios;
 pub mod sim;
+
+#[doc(hidden)]
+pub use crate::released_paths::root::*;

@@ -6,6 +6,9 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, fmt};
 
+#[doc(hidden)]
+pub use crate::released_paths::log::*;
+
 /// How a program logs.
 #[derive(Debug, Clone, clap::Args)]
 pub struct LogArguments {

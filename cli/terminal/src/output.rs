@@ -4,6 +4,9 @@ use console::{Alignment, measure_text_width, pad_str};
 use serde_json::{Value, json};
 use std::borrow::Cow;
 
+#[doc(hidden)]
+pub use crate::released_paths::output::*;
+
 /// The output format of a command.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum OutputFormat {

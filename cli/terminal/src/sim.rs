@@ -6,6 +6,9 @@ use lote_types::parse::MemorySize;
 use lote_types::parse::duration::Seconds;
 use std::path::PathBuf;
 
+#[doc(hidden)]
+pub use crate::released_paths::sim::*;
+
 #[derive(Debug, clap::Subcommand)]
 pub enum SimCommand {
     /// Run a scenario once and show its result, duration and waiting times.

@@ -11,5 +11,6 @@
 
 pub mod autoscale;
 pub mod leader;
+mod released_paths;
 pub mod scheduling;
 pub mod state;

@@ -44,5 +44,8 @@ pub use lote_types::model::size_catalogue::{self, Catalogue, NodeSize};
 pub use order::queue_position::{explain_queue_position, queue_positions};
 pub use planner::{Forecast, TaskReservation};
 
+#[doc(hidden)]
+pub use crate::released_paths::scheduling::*;
+
 #[cfg(test)]
 mod tests;

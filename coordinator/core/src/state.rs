@@ -90,5 +90,8 @@ pub use tasks::task_events::{TaskEventKind, TaskKind, TaskLifecycleEvent};
 pub use tasks::task_set;
 pub use write_batch::WriteBatch;
 
+#[doc(hidden)]
+pub use crate::released_paths::state::*;
+
 #[cfg(test)]
 mod tests;

@@ -52,6 +52,9 @@ use response::BatchResponse;
 use std::sync::Arc;
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use crate::released_paths::api_batch::*;
+
 /// Largest request body, in bytes (`batch-wire.md` §13).
 pub const BODY_MAX: usize = 1024 * 1024;
 /// Maximum bytes of a refused request's body that are still read, so that the client gets the

@@ -59,6 +59,9 @@ use operation::BlobOperation;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
+#[doc(hidden)]
+pub use crate::released_paths::api_blob::*;
+
 /// Shared state of the Blob interface; cheap to clone.
 #[derive(Clone)]
 pub struct BlobApi {

@@ -52,6 +52,9 @@ use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use serde_json::json;
 
+#[doc(hidden)]
+pub use crate::released_paths::api_native::*;
+
 /// An error response in the format that the CLI parses.
 pub fn refuse(error: &Error) -> HttpResponse {
     let status = StatusCode::from_u16(error.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);

@@ -26,6 +26,9 @@ use lote_types::spec::JobSpec;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use task_selection::{RetryScope, TasksToRetry};
 
+#[doc(hidden)]
+pub use crate::released_paths::api_retries::*;
+
 /// A retry's id keeps at most this many characters of the job's id, because an id may have only 64.
 const ID_PREFIX_CHARS_MAX: usize = 50;
 /// Maximum number of tries when a concurrent request takes the retry's id.

@@ -9,6 +9,9 @@ use super::{DateError, check_date, decode_signature, is_valid_signature, query_p
 use actix_web::http::header::HeaderMap;
 use lote_types::model::Timestamp;
 
+#[doc(hidden)]
+pub use crate::released_paths::auth_batch::*;
+
 /// The signed parts of a request, exactly as received.
 #[derive(Debug, Clone, Copy)]
 pub struct BatchSignedRequest<'a> {

@@ -20,6 +20,9 @@ use lote_types::model::{AccountId, JobKey, MetadataItem, Owner, Timestamp};
 pub use lote_api::credentials::access_token::AccessTokenClaims;
 pub use lote_types::model::pool::CONTAINERS_METADATA;
 
+#[doc(hidden)]
+pub use crate::released_paths::auth_bearer::*;
+
 /// Lifetime of a token returned by [`exchange`]: one day, as with an Azure managed identity.
 const EXCHANGED_LIFETIME_S: u64 = 24 * 60 * 60;
 

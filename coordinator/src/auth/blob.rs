@@ -19,6 +19,9 @@ use lote_core::state::blobs::owners::SNAPSHOTS;
 use lote_types::model::{AccountId, Timestamp};
 use std::net::IpAddr;
 
+#[doc(hidden)]
+pub use crate::released_paths::auth_blob::*;
+
 /// The parts of a request that authorization needs, as received.
 #[derive(Debug, Clone, Copy)]
 pub struct BlobSignedRequest<'a> {

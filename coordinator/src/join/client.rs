@@ -11,6 +11,9 @@ use lote_core::state::cluster_version;
 use lote_shared::network::PeerIdentity;
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use crate::released_paths::join_client::*;
+
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const RESPONSE_BYTES_MAX: usize = 4 * 1024 * 1024;

@@ -7,6 +7,9 @@ use futures::stream::BoxStream;
 use lote_types::model::{NodeKey, Timestamp};
 use lote_types::protocol::files::{Error, LoginChange, NodeFileEntry, NodeFileProperties};
 
+#[doc(hidden)]
+pub use crate::released_paths::node_files_interface::*;
+
 /// An opened file: its properties, and exactly `length` bytes from `start`.
 pub struct NodeFileContent {
     pub properties: NodeFileProperties,

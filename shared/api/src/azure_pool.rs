@@ -5,6 +5,9 @@ use lote_types::model::size_catalogue::{Catalogue, name_for_cores};
 use lote_types::parse::shell;
 use serde_json::{Value, json};
 
+#[doc(hidden)]
+pub use crate::released_paths::azure_pool::*;
+
 /// Returns a placeholder VM configuration. The Azure Batch API requires an image, but nodes always
 /// run the host's own system.
 pub fn vm_configuration() -> Value {

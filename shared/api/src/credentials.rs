@@ -7,6 +7,9 @@ pub mod pin;
 use hmac::{Hmac, Mac};
 use sha2::Sha256;
 
+#[doc(hidden)]
+pub use crate::released_paths::credentials::*;
+
 /// Returns the HMAC-SHA256 of `text`. The key may have any length.
 pub fn sign(key: &[u8], text: &str) -> [u8; 32] {
     let mut mac = mac(key);

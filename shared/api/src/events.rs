@@ -3,6 +3,9 @@
 use crate::states::{AgentKind, Reported};
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use crate::released_paths::events::*;
+
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct EventPage<T = DiagnosticEvent> {

@@ -9,6 +9,9 @@ use lote_types::spec::JobDependency;
 use lote_types::spec::snapshot::{AwaitedResults, Snapshot};
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use crate::released_paths::folder::*;
+
 /// Checks which hosts can access a folder. Takes a `POST` with a [`FolderProbe`] and an optional
 /// voucher (a worker's signed statement of who the caller is), and returns [`FolderProbeResults`].
 pub const PROBE_PATH: &str = "/lote/folders/look";

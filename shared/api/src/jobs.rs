@@ -7,6 +7,9 @@ use lote_types::model::JobState;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+#[doc(hidden)]
+pub use crate::released_paths::jobs::*;
+
 pub const RELEASE_RESTORED_PATH: &str = "/lote/restored/release";
 
 /// The answer of [`RELEASE_RESTORED_PATH`].

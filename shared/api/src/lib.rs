@@ -19,6 +19,7 @@ pub mod nodes;
 pub mod partitions;
 pub mod people;
 pub mod pools;
+mod released_paths;
 pub mod resource_usage;
 pub mod retry;
 pub mod running_tasks;
@@ -35,3 +36,6 @@ pub mod usage;
 pub mod views;
 pub mod websocket_fragments;
 pub mod wording;
+
+#[doc(hidden)]
+pub use crate::released_paths::root::*;

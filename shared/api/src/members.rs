@@ -5,6 +5,9 @@ use crate::states::{MemberState, Reported, TokenState};
 use lote_types::model::{MachineFault, MachineLoad, MemberRole};
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use crate::released_paths::members::*;
+
 /// The answer of `/lote/members`; with [`MachineSummary`], the answer of `/lote/machines`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberListing<T = MemberDetails> {

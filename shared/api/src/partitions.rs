@@ -7,6 +7,9 @@ use lote_types::model::{HostCapacity, HostChoice, PoolState};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+#[doc(hidden)]
+pub use crate::released_paths::partitions::*;
+
 pub const PATH: &str = "/lote/partitions";
 
 /// The answer of `/lote/partitions`.

@@ -2,6 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use crate::released_paths::people::*;
+
 pub const PATH: &str = "/lote/people";
 
 /// A person with the usage that counts against that person's limits, summed over all accounts.

@@ -3,6 +3,9 @@
 use lote_types::model::PoolRules;
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use crate::released_paths::pools::*;
+
 /// `GET` answers with a list of [`PoolRulesView`]. `POST PATH/{pool}/rules` takes a
 /// `PoolRulesPatch` and returns the pool's view.
 pub const PATH: &str = "/lote/pools";

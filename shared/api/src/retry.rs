@@ -7,6 +7,9 @@ use lote_types::spec::process::FileSums;
 use lote_types::spec::snapshot::Snapshot;
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use crate::released_paths::retry::*;
+
 /// Asks for tasks of a job to run again; posted to `/lote/jobs/{job}/retry`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]

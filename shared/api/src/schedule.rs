@@ -4,6 +4,9 @@ use crate::submission::{Submission, SubmissionTasks};
 use lote_types::model::Timestamp;
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use crate::released_paths::schedule::*;
+
 pub const PATH: &str = "/lote/schedules";
 
 /// A request to create a schedule. Azure's routes show, disable and delete it.

@@ -8,6 +8,9 @@ use lote_types::model::{AllocationState, MemberRole, PoolState};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+#[doc(hidden)]
+pub use crate::released_paths::status::*;
+
 pub const PATH: &str = "/lote/status";
 /// `lote backup` posts to this path once its backup is complete.
 pub const BACKUP_TAKEN_PATH: &str = "/lote/backup/taken";

@@ -10,6 +10,9 @@ use lote_types::spec::process::ProcessSettings;
 use lote_types::spec::snapshot::Snapshot;
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use crate::released_paths::submission::*;
+
 pub const PATH: &str = "/lote/submissions";
 
 /// A range with more tasks than this is stored as one array instead of as separate tasks.

@@ -17,6 +17,9 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
+#[doc(hidden)]
+pub use crate::released_paths::chunks_borrowed::*;
+
 /// The limit on borrowed chunks, which concurrent downloads may exceed slightly. Further chunks go
 /// into the store's folder.
 const BORROWED_MAX: usize = 4096;

@@ -14,6 +14,9 @@ use super::{ChunkStore, Error};
 use std::io::Read;
 use std::ops::Range;
 
+#[doc(hidden)]
+pub use crate::released_paths::chunks_compose::*;
+
 /// Results up to this length are always rewritten, which costs less than keeping a list of their
 /// parts.
 const ALWAYS_REWRITE_MAX: u64 = 4 * 1024 * 1024;

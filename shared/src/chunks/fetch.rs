@@ -16,6 +16,9 @@ use lote_types::protocol::codec;
 use std::collections::VecDeque;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
+#[doc(hidden)]
+pub use crate::released_paths::chunks_fetch::*;
+
 /// The number of pipelined chunk requests on one stream.
 const PIPELINE_WINDOW: usize = 4;
 

@@ -10,6 +10,9 @@
 use super::hash_tree::{CHUNK, ChunkId};
 use super::manifest::DEPTH_MAX;
 
+#[doc(hidden)]
+pub use crate::released_paths::chunks_list::*;
+
 /// The maximum number of entries in a node.
 pub const FAN_OUT: usize = 4096;
 

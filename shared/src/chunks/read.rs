@@ -9,6 +9,9 @@ use futures::Stream;
 use std::io::{self, SeekFrom};
 use std::ops::Range;
 
+#[doc(hidden)]
+pub use crate::released_paths::chunks_read::*;
+
 /// A chunk and its position in a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ChunkSpan {

@@ -28,6 +28,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::Notify;
 
+#[doc(hidden)]
+pub use crate::released_paths::chunks_store::*;
+
 /// The read size for comparing a stored chunk with new bytes.
 const COMPARE_BUFFER_BYTES: usize = 64 * 1024;
 /// The maximum number of chunk files that are synced together. Limits a writer's open files.

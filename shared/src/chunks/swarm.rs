@@ -20,6 +20,9 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::task::JoinHandle;
 
+#[doc(hidden)]
+pub use crate::released_paths::chunks_swarm::*;
+
 /// The number of pipelined chunk requests.
 const PIPELINE_WINDOW: usize = 4;
 /// A source that sends only keep-alives for this long is reported as slow.

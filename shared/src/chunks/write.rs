@@ -11,6 +11,9 @@ use super::store::ChunkWriteGroup;
 use super::{ChunkStore, Error};
 use tokio::task::JoinHandle;
 
+#[doc(hidden)]
+pub use crate::released_paths::chunks_write::*;
+
 /// Observes all bytes of a file in order, on the hashing thread, for example to compute an MD5
 /// hash.
 pub trait ByteObserver: Send + 'static {

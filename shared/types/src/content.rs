@@ -6,3 +6,6 @@ pub mod manifest;
 
 pub use hash_tree::{CHUNK, ChunkId, ChunkPosition, UNIT};
 pub use manifest::{ChunkLayout, Manifest};
+
+#[doc(hidden)]
+pub use crate::released_paths::content::*;

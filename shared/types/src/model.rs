@@ -94,3 +94,6 @@ pub use usage::{GPU_PERCENT_PROPERTY, GpuUsage, LiveUsage, NOTABLE_RUN_MS, Usage
 pub use user::{
     AutoUserScope, ElevationLevel, Person, USER_LABEL, USERS_LABEL, UserAccount, UserIdentity,
 };
+
+#[doc(hidden)]
+pub use crate::released_paths::model::*;

@@ -29,3 +29,6 @@ pub mod session;
 pub mod storage;
 pub mod swarm;
 pub mod tunnel;
+
+#[doc(hidden)]
+pub use crate::released_paths::protocol::*;

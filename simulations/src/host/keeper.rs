@@ -10,6 +10,9 @@ use lote_keeper::wire::ExitCause;
 use lote_types::model::AttemptRef;
 use smallvec::{SmallVec, smallvec};
 
+#[doc(hidden)]
+pub use crate::released_paths::host_keeper::*;
+
 /// The grace period for processes at the lease deadline, as in the real keeper.
 const DEADLINE_GRACE_MS: u64 = 200;
 /// Exit code of a process that SIGTERM ended.

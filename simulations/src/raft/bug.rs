@@ -15,6 +15,9 @@ use std::io;
 use std::ops::RangeBounds;
 use std::sync::Arc;
 
+#[doc(hidden)]
+pub use crate::released_paths::raft_bug::*;
+
 bugs! { Bug:
     /// Entries count as durable before they are.
     AcknowledgeBeforeSync in "raft",

@@ -22,6 +22,9 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
+#[doc(hidden)]
+pub use crate::released_paths::client::*;
+
 /// The time limit for a new keeper to open its socket, and for any keeper to answer.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How many times to try starting the keeper in a systemd scope. The first tries may fail while the

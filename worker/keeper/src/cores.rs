@@ -6,6 +6,9 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use std::sync::Arc;
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use crate::released_paths::cores::*;
+
 /// The pause between two re-pinnings. Short tasks reserve cores hundreds of times a second, and
 /// re-pinning may have to scan all processes.
 const REPIN_INTERVAL: Duration = Duration::from_millis(100);

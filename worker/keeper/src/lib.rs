@@ -42,6 +42,7 @@ mod priorities;
 mod private_tmp;
 pub mod process;
 mod process_tree;
+mod released_paths;
 pub mod removal;
 mod requests;
 pub mod scope;
@@ -81,6 +82,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use table::AttemptTable;
 use wire::AttemptExit;
+
+#[doc(hidden)]
+pub use crate::released_paths::root::*;
 
 /// Writes a line to `keeper.log`. Avoids `eprintln!`, which panics on a full disk: a keeper that
 /// lost a thread to such a panic would hold ended attempts for ever.

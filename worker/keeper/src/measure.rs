@@ -11,6 +11,9 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use crate::released_paths::measure::*;
+
 pub const SOCKET: &str = "measure.sock";
 /// The sampling interval for CPU usage.
 const CPU_SAMPLE_WINDOW: Duration = Duration::from_millis(300);

@@ -25,6 +25,9 @@ use std::thread;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
+#[doc(hidden)]
+pub use crate::released_paths::mounts::*;
+
 /// The timeout for mounting, because a path may be on an unreachable file server.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(30);
 /// A thread that hangs cannot be ended, so their number is limited.

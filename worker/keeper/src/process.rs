@@ -12,6 +12,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+#[doc(hidden)]
+pub use crate::released_paths::process::*;
+
 /// The version of [`ProcessSpec`] that this keeper supports.
 pub const LEVEL: u32 = 2;
 

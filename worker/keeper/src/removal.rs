@@ -13,6 +13,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+#[doc(hidden)]
+pub use crate::released_paths::removal::*;
+
 /// How many names to try when moving a nested directory to the top of the tree that is being
 /// removed.
 const RENAME_TRIES_MAX: u32 = 1_000;

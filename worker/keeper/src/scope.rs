@@ -14,6 +14,9 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use crate::released_paths::scope::*;
+
 const SYSTEMD_RUN: &str = "/usr/bin/systemd-run";
 /// This folder exists if systemd has booted the machine.
 const SYSTEMD_RUNTIME_DIR: &str = "/run/systemd/system";

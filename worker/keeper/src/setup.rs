@@ -17,6 +17,9 @@ use std::path::Path;
 use std::sync::LazyLock;
 use std::{io, ptr};
 
+#[doc(hidden)]
+pub use crate::released_paths::setup::*;
+
 /// The exit code that shells use for a program that cannot be executed.
 const CANNOT_RUN: i32 = 126;
 /// The exit code that shells use for a program that does not exist.

@@ -27,6 +27,9 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicI64, AtomicU32, Ordering};
 use tokio::io::unix::AsyncFd;
 
+#[doc(hidden)]
+pub use crate::released_paths::sys::*;
+
 /// Reads `CLOCK_BOOTTIME` in milliseconds. That clock is monotonic, is the same in all processes,
 /// and keeps counting during suspend.
 pub fn boottime_ms() -> u64 {

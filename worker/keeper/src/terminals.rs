@@ -19,6 +19,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use crate::released_paths::terminals::*;
+
 /// Name of the socket in the keeper's directory.
 pub const SOCKET: &str = "terminals.sock";
 /// The timeout for the request on a new connection.

@@ -20,6 +20,9 @@ use crate::wire::{self, CgroupSupport, KeeperEvent, KeeperRequest, REQUEST_VERSI
 use lote_types::protocol::codec;
 use std::io::{self, Read};
 
+#[doc(hidden)]
+pub use crate::released_paths::versions::*;
+
 /// The first level whose keepers read frames of [`REQUEST_VERSION`].
 const PROCESS_SPEC_LEVEL: u32 = 2;
 

@@ -18,6 +18,9 @@ use std::io::{self, Read, Write};
 
 pub use super::users::UnixCredentials;
 
+#[doc(hidden)]
+pub use crate::released_paths::wire::*;
+
 /// The version of all frames but those with a [`KeeperRequest`].
 pub const VERSION: u8 = 1;
 /// The version of frames with a [`KeeperRequest`]. The requests of version 1 are in

@@ -52,6 +52,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use crate::released_paths::attempt_actor::*;
+
 /// The time limit for examining a failed attempt's files for the cause of the failure.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -30,6 +30,9 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
+#[doc(hidden)]
+pub use crate::released_paths::attempt_container::*;
+
 /// The supported container runtimes, in order of preference: podman comes first because it needs no
 /// daemon.
 const RUNTIMES: [&str; 2] = ["podman", "docker"];

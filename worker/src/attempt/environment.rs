@@ -11,6 +11,9 @@ use lote_types::protocol::host::NodeGrant;
 use std::collections::BTreeMap;
 use std::path::Path;
 
+#[doc(hidden)]
+pub use crate::released_paths::attempt_environment::*;
+
 /// The search path when the user sets none.
 pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 

@@ -18,6 +18,9 @@ use std::path::{Path, PathBuf};
 
 pub use package_zip::{Error, check};
 
+#[doc(hidden)]
+pub use crate::released_paths::attempt_packages::*;
+
 /// Process-wide locks, one per package directory.
 static INSTALL_LOCKS: KeyedLock<PathBuf> = KeyedLock::new();
 

@@ -19,6 +19,9 @@ use std::io::{self, Write};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
+#[doc(hidden)]
+pub use crate::released_paths::attempt_upload::*;
+
 /// The maximum number of concurrent uploads per task.
 const CONCURRENT_UPLOADS_MAX: usize = 8;
 /// The maximum number of characters of a path in a message.

@@ -19,6 +19,9 @@ use std::net::{SocketAddr, TcpListener};
 use std::os::fd::{AsFd, OwnedFd};
 use std::process::{Command, ExitCode, Stdio};
 
+#[doc(hidden)]
+pub use crate::released_paths::hosts::*;
+
 const GATHER: &str = "gather";
 pub const AGENT: &str = "agent";
 const HOLD_MEETING: &str = "hold-meeting";

@@ -16,6 +16,7 @@ pub mod local_ranks;
 pub mod mpi;
 mod plan;
 mod programs;
+mod released_paths;
 pub mod request;
 pub mod state_machine;
 pub mod streams;
@@ -33,6 +34,9 @@ use request::StepRequest;
 use state_machine::StepStateMachine;
 use std::os::unix::net::UnixStream;
 use sys::BlockedSignals;
+
+#[doc(hidden)]
+pub use crate::released_paths::root::*;
 
 /// Runs a step from the job's first machine, and returns its exit code. `multi_prog` is the text of
 /// the file of `--multi-prog`.

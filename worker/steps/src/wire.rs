@@ -16,6 +16,9 @@ use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+#[doc(hidden)]
+pub use crate::released_paths::wire::*;
+
 /// Maximum size of a piece of input or output.
 pub const BLOCK_BYTES: usize = 64 * 1024;
 

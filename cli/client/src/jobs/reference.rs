@@ -7,6 +7,9 @@ use lote_api::job_filter::{QueueFilter, TaskDetail};
 use lote_api::jobs::NewestJobs;
 use lote_types::model::{JobId, NOTIFY_METADATA};
 
+#[doc(hidden)]
+pub use crate::released_paths::jobs_reference::*;
+
 /// The latest job is looked for among this many, and then among the larger number.
 const LATEST_SEARCH_LIMITS: [usize; 2] = [20, lote_api::jobs::LISTED_JOBS_MAX];
 

@@ -9,6 +9,9 @@ use lote_terminal::output::cell;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
+#[doc(hidden)]
+pub use crate::released_paths::jobs_runs::*;
+
 /// Fetches a job's runs. An older coordinator or an unknown job yields no retries; the caller's
 /// next request reports a missing job.
 pub async fn fetch(client: &Client, job: &str) -> anyhow::Result<JobRuns> {

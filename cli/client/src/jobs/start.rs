@@ -5,6 +5,9 @@ use anyhow::{Context, bail};
 use lote_types::spec::{DependencyTarget, StartChange, StartConditions};
 use serde_json::json;
 
+#[doc(hidden)]
+pub use crate::released_paths::jobs_start::*;
+
 /// Makes the change; returns the conditions that the job had before.
 pub async fn change(
     client: &Client,

@@ -13,6 +13,9 @@ use std::cell::RefCell;
 use std::io::Write;
 use std::path::PathBuf;
 
+#[doc(hidden)]
+pub use crate::released_paths::job_cat::*;
+
 #[derive(Debug, Clone, clap::Args)]
 pub struct CatArguments {
     /// Id of the job, @NUMBER or @last

@@ -21,6 +21,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
+#[doc(hidden)]
+pub use crate::released_paths::job_list::*;
+
 /// Maximum number of concurrent requests of a command.
 pub const CONCURRENT_REQUESTS_MAX: usize = 4;
 const COLUMNS: [TableColumn<'_>; 9] = [

@@ -9,6 +9,9 @@ use lote_types::parse::duration::Seconds;
 use serde::Deserialize;
 use serde_json::json;
 
+#[doc(hidden)]
+pub use crate::released_paths::job_retention::*;
+
 /// A retention period.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RetentionPeriod {

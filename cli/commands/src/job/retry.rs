@@ -17,6 +17,9 @@ use lote_types::parse::numbers::TaskNumbers;
 use serde_json::json;
 use std::process::ExitCode;
 
+#[doc(hidden)]
+pub use crate::released_paths::job_retry::*;
+
 /// Maximum number of tasks in `--tasks`.
 const SELECTED_TASKS_MAX: u64 = 10_000;
 

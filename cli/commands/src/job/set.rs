@@ -15,6 +15,9 @@ use lote_types::parse::MemorySize;
 use lote_types::parse::duration::Seconds;
 use serde_json::{Map, Value, json};
 
+#[doc(hidden)]
+pub use crate::released_paths::job_set::*;
+
 #[derive(Debug, clap::Args)]
 pub struct JobSetArguments {
     /// Id of the job, @NUMBER or @last

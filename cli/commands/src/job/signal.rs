@@ -10,6 +10,9 @@ use lote_terminal::output;
 use lote_types::model::{SignalTarget, TaskState};
 use serde_json::json;
 
+#[doc(hidden)]
+pub use crate::released_paths::job_signal::*;
+
 #[derive(Debug, clap::Args)]
 pub struct JobSignalArguments {
     /// Id of the job, @NUMBER or @last

@@ -14,6 +14,9 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use crate::released_paths::job_tasks::*;
+
 /// Maximum number of tasks in the table.
 const SHOWN_MAX: usize = 10_000;
 /// How long to wait for usage figures. Workers collect the usage of short tasks for two seconds

@@ -10,6 +10,9 @@ use lote_types::parse::MemorySize;
 use lote_types::parse::duration::Seconds;
 use lote_types::spec::PoolRulesPatch;
 
+#[doc(hidden)]
+pub use crate::released_paths::pool_rules::*;
+
 /// The value of a rule; `None` removes the rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct RuleValue<T>(Option<T>);

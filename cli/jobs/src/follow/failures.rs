@@ -10,6 +10,9 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use crate::released_paths::follow_failures::*;
+
 /// Maximum number of failed tasks that are listed individually.
 const LISTED_TASKS_MAX: usize = 200;
 /// Maximum number of groups whose task names are fetched.

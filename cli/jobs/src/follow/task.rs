@@ -13,6 +13,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 use tokio::time::Instant;
 
+#[doc(hidden)]
+pub use crate::released_paths::follow_task::*;
+
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// How long a task may wait before the command prints the reason.
 const REASON_DELAY: Duration = Duration::from_secs(3);

@@ -19,6 +19,9 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio_util::io::StreamReader;
 
+#[doc(hidden)]
+pub use crate::released_paths::shell_forward::*;
+
 /// Size of one message. The cluster's limit is about twice this.
 const BLOCK_BYTES: usize = 16 * 1024;
 

@@ -11,6 +11,9 @@ pub use lote_types::parse::lists::SweepList;
 use std::ffi::OsStr;
 use std::path::Path;
 
+#[doc(hidden)]
+pub use crate::released_paths::submit_lists::*;
+
 /// Maximum total number of values in all tasks.
 const VALUES_MAX: usize = 20_000_000;
 /// GNU parallel has its own `:::` lists, so its command line is passed on unchanged.

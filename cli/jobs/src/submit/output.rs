@@ -10,6 +10,9 @@ use lote_types::parse::patterns;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
+#[doc(hidden)]
+pub use crate::released_paths::submit_output::*;
+
 /// The default lead time of `--signal`, as in Slurm.
 const DEFAULT_LEAD_TIME_S: u32 = 60;
 

@@ -5,6 +5,9 @@ use lote_types::model::{HostChoice, Ranks, Resources, TaskResources};
 pub use lote_types::parse::MemorySize;
 use std::str::FromStr;
 
+#[doc(hidden)]
+pub use crate::released_paths::submit_resources::*;
+
 /// The factor of `--retry-memory`: `x2` or `2`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemoryGrowth(u8);

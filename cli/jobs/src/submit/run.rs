@@ -19,6 +19,9 @@ use std::path::Path;
 use std::pin::pin;
 use std::process::ExitCode;
 
+#[doc(hidden)]
+pub use crate::released_paths::submit_run::*;
+
 pub async fn main(mut arguments: SubmitArguments) -> anyhow::Result<ExitCode> {
     ensure!(
         !arguments.is_sweep(),

@@ -12,6 +12,9 @@ use lote_client::{Client, encode_segment, error_code, is_transient};
 use std::fmt;
 use tokio::time::{sleep, timeout};
 
+#[doc(hidden)]
+pub use crate::released_paths::submit_send::*;
+
 /// The error for a submission that the cluster did not confirm, so that the job may or may not
 /// exist.
 #[derive(Debug)]

@@ -14,6 +14,9 @@ use lote_types::model::{Terminal, TerminalSize};
 use std::ops::ControlFlow;
 use std::process::ExitCode;
 
+#[doc(hidden)]
+pub use crate::released_paths::submit_shell::*;
+
 /// Enters the user's current folder if the machine has it, and starts the shell of the task's user.
 const START_SCRIPT: &str = "cd -- \"$1\" 2>/dev/null; SHELL=$(getent passwd \"$(id -u)\" | cut -d: -f7); \
                      case \"$SHELL\" in */nologin|*/false|'') SHELL=$(command -v bash || echo \

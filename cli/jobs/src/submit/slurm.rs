@@ -22,3 +22,6 @@ pub use directives::{Directive, Directives, find_foreign_directive, parse_direct
 pub use options::OPTIONS;
 pub use request::{ArrayRequest, JobRequest, RequestDefaults};
 pub use size::{JobSize, SizeRequest, parse_gpus, parse_node_range};
+
+#[doc(hidden)]
+pub use crate::released_paths::submit_slurm::*;

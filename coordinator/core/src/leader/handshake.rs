@@ -18,6 +18,9 @@ use lote_types::model::{AccountId, BootId, HostKey, Timestamp};
 use lote_types::protocol::host::Hello;
 use std::collections::VecDeque;
 
+#[doc(hidden)]
+pub use crate::released_paths::leader_handshake::*;
+
 /// The next action for the caller of [`Handshake::next`].
 #[derive(Debug, PartialEq)]
 pub enum HandshakeRequest {

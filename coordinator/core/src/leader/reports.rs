@@ -11,6 +11,9 @@ use lote_types::spec::process::PROCESS_PROTOCOL;
 use lote_types::spec::slurm::steps;
 use lote_types::versions::host::AttemptDetailList;
 
+#[doc(hidden)]
+pub use crate::released_paths::leader_reports::*;
+
 /// Maximum number of attempts in one command. A command touches at most 1 000 records, and a report
 /// touches a few per attempt.
 pub(super) const ATTEMPTS_PER_COMMAND: usize = 300;

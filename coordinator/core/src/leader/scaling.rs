@@ -10,6 +10,9 @@ use crate::state::autoscale::{POOLS_SAMPLED_MAX, PoolSampleHistory, ScalingRun, 
 use crate::state::{Action, Cluster};
 use lote_types::model::{PoolKey, Timestamp};
 
+#[doc(hidden)]
+pub use crate::released_paths::leader_scaling::*;
+
 /// Interval between checks for due autoscaling work. Polling delays a formula's evaluation by at
 /// most this time.
 pub const POLL_INTERVAL_MS: u64 = 1_000;

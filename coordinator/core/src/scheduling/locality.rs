@@ -12,6 +12,9 @@ use lote_types::model::{NodeKey, PoolKey, TaskKey, Timestamp};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+#[doc(hidden)]
+pub use crate::released_paths::scheduling_locality::*;
+
 /// Maximum number of upcoming tasks whose inputs are looked up in advance.
 const UPCOMING_MAX: usize = 512;
 /// How long a ranking is cached. It soon goes stale, because hosts keep receiving files.

@@ -24,6 +24,9 @@ use lote_types::protocol::host::{AttemptEnd, AttemptReport, KillReason, NodePhas
 use lote_types::spec::{JobSpec, MultiInstance, PoolRulesPatch, PoolSpec, TaskSpec};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+#[doc(hidden)]
+pub use crate::released_paths::scheduling_replay::*;
+
 const ACCOUNT: AccountId = AccountId(1);
 /// The start time of a replay. The value is arbitrary, but must not be the default, which means
 /// "never" in the state.

@@ -54,6 +54,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use lote_types::model::file::COPIES_MAX;
 
+#[doc(hidden)]
+pub use crate::released_paths::state_blobs::*;
+
 /// Maximum number of rows that one sweep removes.
 pub const SWEEP_MAX: usize = 900;
 /// A blob's staged blocks are deleted if no block has been added for this long (7 days).

@@ -29,6 +29,9 @@ use lote_types::model::{AllocationState, HostKey, MemberRole, PoolState, Timesta
 use lote_types::protocol::codec;
 use std::collections::{BTreeMap, BTreeSet};
 
+#[doc(hidden)]
+pub use crate::released_paths::state_members::*;
+
 /// Maximum number of members, coordinators and workers together.
 pub const MEMBERS_MAX: usize = 10_000;
 /// After a restore or recovery, job numbers skip ahead by at least this amount, to a multiple of

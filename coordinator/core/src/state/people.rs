@@ -30,6 +30,9 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+#[doc(hidden)]
+pub use crate::released_paths::state_people::*;
+
 /// Name of the job property (in [`Others`]) that holds the owner's user name.
 pub const OWNER_PROPERTY: &str = JobSpec::OWNER;
 /// Name of the job property (in `Others`) that lets other users read the job.

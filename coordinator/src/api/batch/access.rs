@@ -13,6 +13,9 @@ use lote_core::state::people::SHARE_PROPERTY;
 use lote_types::model::{AccountId, JobId, Owner, ScheduleId};
 use lote_types::spec::JobSpec;
 
+#[doc(hidden)]
+pub use crate::released_paths::api_batch_access::*;
+
 /// The properties of a job or schedule that access checks use.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AccessProperties {

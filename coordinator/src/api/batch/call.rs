@@ -14,6 +14,9 @@ use lote_core::state::reply::RecordVersion;
 use lote_core::state::{Action, Cluster, CommandOutcome, Precondition};
 use lote_types::model::{AccountId, Timestamp};
 
+#[doc(hidden)]
+pub use crate::released_paths::api_batch_call::*;
+
 /// Supported API versions (`batch-wire.md` §1). They differ only in the shape of their messages, so
 /// one superset serves them all.
 pub const VERSIONS: [&str; 16] = [

@@ -7,6 +7,9 @@ use lote_types::model::Timestamp;
 
 pub use lote_api::errors::Code;
 
+#[doc(hidden)]
+pub use crate::released_paths::api_batch_errors::*;
+
 /// An error to send to the client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Error {

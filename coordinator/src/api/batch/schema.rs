@@ -13,6 +13,9 @@ use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
+#[doc(hidden)]
+pub use crate::released_paths::api_batch_schema::*;
+
 const TABLES: &str = include_str!("schema.txt");
 
 /// The type of a JSON property.

@@ -12,6 +12,9 @@ use lote_types::model::{
 use lote_types::spec::{PoolSpec, TaskSpec};
 use std::sync::Arc;
 
+#[doc(hidden)]
+pub use crate::released_paths::api_batch_views::*;
+
 /// How long tasks took, and how they ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BatchStats {

@@ -21,6 +21,9 @@ use std::io::Read;
 use std::path::PathBuf;
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use crate::released_paths::api_native_backup::*;
+
 /// Number of polls after which the snapshot is requested again, in case Raft was busy with another
 /// snapshot.
 const POLLS_PER_REQUEST: u32 = 50;

@@ -28,6 +28,9 @@ use std::time::Duration;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::watch;
 
+#[doc(hidden)]
+pub use crate::released_paths::api_native_events::*;
+
 /// Maximum number of events in the buffer.
 const BUFFERED_MAX: usize = 10_000;
 /// Maximum number of events in one response.

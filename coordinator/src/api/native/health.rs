@@ -20,6 +20,9 @@ use lote_types::protocol::coordinator_health::{CoordinatorCondition, CopiesHealt
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use crate::released_paths::api_native_health::*;
+
 /// Timeout for confirming with the leader that the local state is current.
 const LINEARIZE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Report an unresponsive worker only after this time, because every change of leader causes a

@@ -35,6 +35,9 @@ use lote_types::protocol::delivery::ResultsReport;
 use serde_json::{Value, json};
 use std::ops::ControlFlow;
 
+#[doc(hidden)]
+pub use crate::released_paths::api_native_inspect::*;
+
 /// Maximum number of attempts shown for a node.
 const NODE_ATTEMPTS_MAX: usize = 100;
 /// Maximum number of nodes listed as holding a task's input.

@@ -20,6 +20,9 @@ use std::ops::ControlFlow;
 
 pub use lote_api::jobs::{JobStatusInputs, LISTED_JOBS_MAX};
 
+#[doc(hidden)]
+pub use crate::released_paths::api_native_jobs::*;
+
 /// Names the unfinished jobs that this job waits for: `align`, `align and 3 more`.
 fn describe_awaited_jobs(cluster: &Cluster, job: &JobRecord) -> Option<String> {
     let mut unfinished = cluster.awaited_jobs(job).into_iter();

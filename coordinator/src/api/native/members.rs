@@ -26,6 +26,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use crate::released_paths::api_native_members::*;
+
 const BODY_MAX: usize = 4 * 1024;
 const USES_MAX: u32 = 10_000;
 const LIFETIME_MAX_SECONDS: u64 = 366 * 24 * 60 * 60;

@@ -16,6 +16,9 @@ use lote_types::model::{FailureInfo, JobKey, TaskKey, TaskState, Timestamp};
 use lote_types::spec::TaskSpec;
 use std::collections::BTreeSet;
 
+#[doc(hidden)]
+pub use crate::released_paths::api_native_overview::*;
+
 /// Maximum length of a command, in characters.
 const COMMAND_CHARS_MAX: usize = 2_000;
 /// A run's start is taken from this many of its first tasks, so that a large job costs no more than

@@ -16,6 +16,9 @@ use lote_types::model::{PoolId, PoolKey, Span};
 use lote_types::spec::{JobPatch, PoolRulesPatch};
 use std::cell::OnceCell;
 
+#[doc(hidden)]
+pub use crate::released_paths::api_native_pool_rules::*;
+
 /// Registers the routes; call this before any catch-all service is registered.
 pub fn service(config: &mut web::ServiceConfig) {
     config.page(RouteAccess::May(Right::See), Method::GET, PATH, list).page(

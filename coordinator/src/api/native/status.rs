@@ -24,6 +24,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+#[doc(hidden)]
+pub use crate::released_paths::api_native_status::*;
+
 /// Maximum number of jobs shown, newest first; the status is only an overview.
 const JOBS_MAX: usize = 20;
 

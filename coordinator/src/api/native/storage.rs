@@ -23,6 +23,9 @@ use lote_types::protocol::storage::{
 use serde_json::json;
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use crate::released_paths::api_native_storage::*;
+
 /// Timeout for a coordinator's answer. A slower coordinator is shown as not answering.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -13,6 +13,9 @@ use lote_api::upgrade::{
 use lote_core::state::cluster_version::{SupportedVersions, UpgradePlan};
 use lote_core::state::{Action, Cluster};
 
+#[doc(hidden)]
+pub use crate::released_paths::api_native_upgrade::*;
+
 /// Registers the routes. They need the [`AdminContext`] that `members::service` registers.
 pub fn service(config: &mut web::ServiceConfig) {
     config.page(RouteAccess::Operator, Method::POST, "/lote/upgrade/hold", hold);

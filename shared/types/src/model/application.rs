@@ -4,6 +4,9 @@ use super::ids::{ApplicationId, PackageVersion};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
+#[doc(hidden)]
+pub use crate::released_paths::model_application::*;
+
 /// The container for the account's package zips.
 pub const APPLICATIONS_CONTAINER: &str = "lote-applications";
 

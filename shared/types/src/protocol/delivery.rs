@@ -4,6 +4,9 @@
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+#[doc(hidden)]
+pub use crate::released_paths::protocol_delivery::*;
+
 /// The outcome of copying task results into the submitter's folder.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Delivery {

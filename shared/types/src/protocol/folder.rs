@@ -9,6 +9,9 @@ use crate::model::{JobId, Person, TaskId};
 use crate::versions::delivery::ReleasedDelivery;
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use crate::released_paths::protocol_folder::*;
+
 /// The first version of the hosts' protocol with these requests.
 pub const FOLDER_PROTOCOL: u32 = 11;
 /// The name prefix of the marker file by which hosts recognise the submitter's folder.

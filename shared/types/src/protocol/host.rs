@@ -18,6 +18,9 @@ use crate::versions;
 use serde::{Deserialize, Serialize};
 use smol_str::SmolStr;
 
+#[doc(hidden)]
+pub use crate::released_paths::protocol_host::*;
+
 /// A coordinator's first reply to a connecting host: whether it is the leader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Greeting {

@@ -10,6 +10,9 @@ use crate::model::{JobId, JobKey, Producer, TaskId, Timestamp};
 use crate::spec::snapshot::FolderIdentity;
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use crate::released_paths::protocol_results::*;
+
 /// The first version of the hosts' protocol with these types.
 pub const RESULTS_PROTOCOL: u32 = 12;
 

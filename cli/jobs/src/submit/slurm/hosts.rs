@@ -3,6 +3,9 @@
 use lote_types::model::HostChoice;
 use lote_types::parse::hostlist;
 
+#[doc(hidden)]
+pub use crate::released_paths::submit_slurm_hosts::*;
+
 /// Converts `a&b`, `a|b` or `(a|b)&c` into label conditions, all of which a host must meet.
 fn parse_constraint(text: &str) -> Result<Vec<String>, String> {
     if let Some(letter) = text.chars().find(|letter| "*!".contains(*letter)) {

@@ -11,6 +11,9 @@ use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
 use lote_types::model::{AccountId, JobKey, MetadataItem, PoolKey, Timestamp};
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use crate::released_paths::state_accounts_access::*;
+
 /// Maximum number of unexpired tokens per account.
 pub const TOKENS_MAX: usize = 1_000;
 const TOKEN_NAME_MAX: usize = 64;

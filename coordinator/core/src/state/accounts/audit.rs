@@ -11,6 +11,9 @@ use lote_types::model::{AccountId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 
+#[doc(hidden)]
+pub use crate::released_paths::state_accounts_audit::*;
+
 /// How long audit rows are kept: 90 days.
 pub const RETENTION_MS: u64 = 90 * 24 * 60 * 60 * 1000;
 /// Maximum number of audit rows across all accounts. The oldest rows are deleted to stay within

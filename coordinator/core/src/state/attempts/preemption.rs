@@ -16,6 +16,9 @@ use crate::state::reply::{CommandOutcome, Reply};
 use lote_types::model::{AttemptRef, JobKey, NodeKey, TaskKey, Timestamp};
 use std::cmp::Ordering;
 
+#[doc(hidden)]
+pub use crate::released_paths::state_attempts_preemption::*;
+
 /// Minimum running time, in milliseconds, before a task may be preempted.
 pub const RUN_BEFORE_PREEMPTION_MS: u64 = 30_000;
 

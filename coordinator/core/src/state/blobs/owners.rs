@@ -8,6 +8,9 @@ use crate::state::results::CONTAINER_PREFIX;
 use lote_types::content::Manifest;
 use lote_types::model::{AccountId, Owner, Timestamp};
 
+#[doc(hidden)]
+pub use crate::released_paths::state_blobs_owners::*;
+
 /// The container for the snapshots of the account's folders, and the name prefix of each person's.
 pub const SNAPSHOTS: &str = "lote-snapshots";
 const OWNER_NAME_KEY: &str = "Owner";

@@ -8,6 +8,9 @@ use crate::state::records::JobRecord;
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
 use lote_types::model::{AccountId, JobState, Timestamp};
 
+#[doc(hidden)]
+pub use crate::released_paths::state_jobs_retention::*;
+
 /// Name of the job property (in [`ExtraProperties`](lote_types::model::Others)) that exempts the
 /// job from automatic deletion.
 pub const KEEP: &str = "keep";

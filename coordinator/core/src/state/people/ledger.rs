@@ -17,6 +17,9 @@ use lote_types::protocol::codec;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+#[doc(hidden)]
+pub use crate::released_paths::state_people_ledger::*;
+
 pub const RETENTION_DAYS: u32 = 400;
 /// Number of ledger entries that are stored together in one row (a page).
 const PAGE_ENTRIES: usize = 500;

@@ -16,6 +16,9 @@ use crate::state::{ARRAY_MAX, JOBS_ACTIVE_MAX};
 use lote_types::model::task_resources::STORAGE_QUOTA;
 use lote_types::model::{AccountId, JobState, Mib};
 
+#[doc(hidden)]
+pub use crate::released_paths::state_people_quotas::*;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Quota {
     /// The number of unfinished jobs and schedules.

@@ -10,6 +10,9 @@ use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
 use lote_types::model::Owner;
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use crate::released_paths::state_people_roster::*;
+
 pub const PEOPLE_MAX: usize = 100_000;
 
 /// The cluster's record of a user name.

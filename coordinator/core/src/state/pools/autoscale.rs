@@ -25,6 +25,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
+#[doc(hidden)]
+pub use crate::released_paths::state_pools_autoscale::*;
+
 pub const INTERVAL_DEFAULT_MS: u64 = 15 * 60_000;
 pub const INTERVAL_MIN_MS: u64 = 5 * 60_000;
 pub const INTERVAL_MAX_MS: u64 = 168 * 3_600_000;

@@ -7,6 +7,9 @@ use crate::api::batch::identity_reference;
 use lote_types::model::{DeallocationOption, Timestamp};
 use lote_types::protocol::files::{LoginChange, LoginCredentials};
 
+#[doc(hidden)]
+pub use crate::released_paths::api_batch_requests_node::*;
+
 /// How long a login stays valid if the request sets no expiry time.
 const LOGIN_LIFETIME_MS: u64 = 24 * 3_600_000;
 

@@ -16,6 +16,9 @@ use lote_types::model::{
 use lote_types::spec::{MultiInstance, TaskSpec};
 use serde_json::{Map, Value};
 
+#[doc(hidden)]
+pub use crate::released_paths::api_batch_requests_task::*;
+
 const TOKEN_SETTINGS: &str = "authenticationTokenSettings";
 pub(crate) const MULTI_INSTANCE: &str = "multiInstanceSettings";
 

@@ -7,6 +7,9 @@ use lote_types::model::{
     ContainerDestination, OutputFile, ResourceFile, ResourceSource, UploadCondition,
 };
 
+#[doc(hidden)]
+pub use crate::released_paths::api_native_submission_files::*;
+
 /// Stands for each task's own number or input line.
 pub(super) const PLACEHOLDER: &str = "{}";
 /// Any input may be a program.

@@ -23,6 +23,9 @@ use lote_types::spec::snapshot::{AwaitedResults, Snapshot};
 use lote_types::spec::{JobSpec, TaskSpec};
 use lote_types::versions::process::to_shell_line;
 
+#[doc(hidden)]
+pub use crate::released_paths::api_native_submission_specs::*;
+
 /// The environment variable that gives a task its array index.
 pub const ARRAY_INDEX_VARIABLE: &str = "LOTE_ARRAY_INDEX";
 /// The environment variable that gives a task its input line.

@@ -1,0 +1,177 @@
+//! Keeps the public paths and method names of the releases working. Lote itself uses none of them.
+//!
+//! Each module here has the former names of one module of this crate, which imports them hidden.
+
+pub mod root {
+    pub use crate::{
+        BlobFingerprint as Listed, UnansweredKind as Silence, batch_error_message as message_of,
+        encode_path as path, encode_segment as part, error_code as code_of,
+        error_status as status_of, is_transient as is_passing, unanswered_kind as silence,
+    };
+    pub mod outage {
+        pub use crate::outage_retry::*;
+        pub use crate::outage_retry::{RETRY_INTERVAL as REPEAT_EVERY, with_retries as repeating};
+    }
+    pub mod pass {
+        pub use crate::sign_in::*;
+        pub use crate::sign_in::{
+            PassSource as Source, RenewingPass as Holder, accepts_connections as connects,
+            chosen_account as account, contains_pass as is_in, delete_login as forget_login,
+            has_pass_file as is_kept_in, read_login as login, request_from_worker as ask,
+            save_login as set_login, use_login as take, worker_sockets as sockets,
+        };
+    }
+    pub mod personal {
+        pub use crate::personal_queue::*;
+        pub use crate::personal_queue::{
+            default_data_dir as folder, warn_about_exported_variables as warn_of_variables,
+        };
+    }
+    pub mod refused {
+        pub use crate::api_error::{
+            ApiError as Refused, UNKNOWN_ROUTE_CODES as NO_ROUTE, error_detail as detail_of,
+            format_error as text, format_item_error as said,
+        };
+    }
+    pub mod socket {
+        pub use crate::websocket::{
+            WebSocketMessage as Received, WebSocketReceiver as Receiver, WebSocketSender as Sender,
+            wait_with_keep_alive as next_of,
+        };
+    }
+    pub mod text {
+        pub use crate::text_encoding::*;
+        pub use crate::text_encoding::{
+            decode as decoded, has_crlf_shebang as has_foreign_first_line,
+            normalize_script as of_script,
+        };
+    }
+}
+
+pub mod data_dir {
+    pub use crate::data_dir::{
+        DEFAULT_DATA_DIR as NEAREST, EmbeddedAccount as Account, SERVICE_DATA_DIR as OF_SERVICE,
+        from_env_or_default as usual, is_embedded_cluster as is_up, is_unavailable as is_none,
+        write_gitignore as keep_out_of_git,
+    };
+}
+
+pub mod env_file {
+    pub use crate::env_file::{
+        ClientEndpoints as Endpoints, OTHER_COORDINATORS_VARIABLE as OTHERS,
+        client_variables as settings, format_env as env_text, parse_coordinators as coordinators,
+        required_variable as setting, with_account as of_account,
+    };
+}
+
+pub mod jobs {
+    pub use crate::jobs::{change_resources as change_needs, waiting_reason as why_it_waits};
+}
+
+pub mod jobs_reference {
+    pub use crate::jobs::reference::{resolve_exact as exact, resolve_lenient as to_read};
+}
+
+pub mod jobs_runs {
+    pub use crate::jobs::runs::{
+        LatestRuns as Latest, compare_task_ids as by_number, fetch as of, fetch_task_rows as rows,
+        find_latest_run as of_task,
+    };
+}
+
+pub mod jobs_start {
+    pub use crate::jobs::start::describe_release as released;
+}
+
+pub mod members {
+    pub use crate::members::{
+        DRAIN_POLL_INTERVAL as DRAIN_LOOK, prefer_workers as keep_workers,
+        request_maintenance as maintain,
+    };
+}
+
+pub mod options {
+    pub use crate::options::{
+        choose_wording as reworded, print_json_value as show, stdout_is_terminal as is_for_a_person,
+    };
+}
+
+pub mod person {
+    pub use crate::person::VouchedSubmitter as Person;
+}
+
+pub mod private_file {
+    pub use crate::private_file::sync_directory as sync;
+}
+
+pub mod runtime {
+    pub use crate::runtime::block_on_current_thread as block_on_one;
+}
+
+pub mod secrets {
+    pub use crate::secrets::{
+        is_credential_variable as is_variable, refuse_key_folder as check_folder,
+        should_withhold as keeps_back,
+    };
+}
+
+pub mod tls {
+    pub use crate::tls::{
+        http_client_for_fingerprint as http_client_of, pem_fingerprint as fingerprint_of,
+    };
+}
+
+/// The former names of methods.
+mod methods {
+    use crate::Client;
+    use crate::api_error::ApiError;
+    use crate::jobs::runs::LatestRuns;
+    use crate::person::VouchedSubmitter;
+    use serde_json::Value;
+    use std::path::Path;
+
+    #[doc(hidden)]
+    impl ApiError {
+        pub fn next(&self) -> Option<String> {
+            self.next_step()
+        }
+    }
+
+    #[doc(hidden)]
+    impl Client {
+        pub fn of(data_dir: &Path) -> anyhow::Result<Client> {
+            Self::from_data_dir(data_dir)
+        }
+
+        pub fn of_one(data_dir: &Path) -> anyhow::Result<Client> {
+            Self::for_own_coordinator(data_dir)
+        }
+
+        pub async fn make(&self, path: &str, body: &Value, id: &str) -> anyhow::Result<Vec<u8>> {
+            self.create(path, body, id).await
+        }
+
+        pub async fn make_repeatable(
+            &self,
+            path: &str,
+            body: &Value,
+            id: &str,
+        ) -> anyhow::Result<Vec<u8>> {
+            self.create_repeatable(path, body, id).await
+        }
+    }
+
+    #[doc(hidden)]
+    impl LatestRuns {
+        pub async fn of(client: &Client, job: &str) -> anyhow::Result<LatestRuns> {
+            Self::fetch(client, job).await
+        }
+    }
+
+    #[doc(hidden)]
+    impl VouchedSubmitter {
+        pub async fn others(client: &Client) -> Option<String> {
+            Self::default_task_user(client).await
+        }
+    }
+}
