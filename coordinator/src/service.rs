@@ -559,9 +559,9 @@ impl Coordinator {
             join_address,
             background,
             maintenance,
-            member_publisher: member_publisher,
+            member_publisher,
             batch_api,
-            status: status,
+            status,
         })
     }
 

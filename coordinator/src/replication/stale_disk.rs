@@ -55,7 +55,7 @@ impl DurablePosition {
 
     /// Builds the message with which a leader tells a member how much of the log that member has
     /// acknowledged.
-    pub fn to_report(&self) -> RaftRequest {
+    pub fn to_report(self) -> RaftRequest {
         let vote = WireVote { term: self.vote.0, member: self.vote.1, committed: true };
         RaftRequest::Confirmed { vote, last: self.last.map(WireId::from) }
     }

@@ -149,7 +149,7 @@ pub struct ChunkWriter<S> {
 impl<S: ChunkSink> ChunkWriter<S> {
     pub fn new(sink: S) -> ChunkWriter<S> {
         let writer = FileWriter {
-            sink: sink,
+            sink,
             list: ChunkListBuilder::default(),
             hash_fold: HashFold::default(),
             observer: (),

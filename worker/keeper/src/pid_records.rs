@@ -34,7 +34,7 @@ impl MainProcessId {
         pid == self.pid && started_ms <= self.to_ms && started_ms + TICK_MS > self.from_ms
     }
 
-    fn to_line(&self) -> String {
+    fn to_line(self) -> String {
         format!("{:>10} {:>15} {:>15}\n", self.pid, self.from_ms, self.to_ms)
     }
 

@@ -107,7 +107,7 @@ pub fn examine(sources: &DiagnosisSources) -> FailureFindings {
         .ok()
         .and_then(|()| SetupStep::from_letter(letter[0]));
 
-    FailureFindings { stderr: stderr, reason, low_disk, failed_step }
+    FailureFindings { stderr, reason, low_disk, failed_step }
 }
 
 impl FailureFindings {

@@ -522,7 +522,7 @@ impl NodeActor {
         {
             tracing::warn!(node = %grant.node_id, %error, "could not write the journal of a node");
         }
-        self.context = Arc::new(NodeContext { grant: grant, layout: self.context.layout.clone() });
+        self.context = Arc::new(NodeContext { grant, layout: self.context.layout.clone() });
     }
 }
 

@@ -31,7 +31,7 @@ impl JobScript {
                 |name| name.to_string_lossy().into_owned(),
             ),
             path: "(null)".to_owned(),
-            arguments: arguments,
+            arguments,
             program: program.to_owned(),
         }
     }

@@ -111,10 +111,8 @@ async fn list(caller: BatchCaller, api: web::Data<BatchApi>) -> HttpResponse {
         cluster.applications(account).map(to_summary).collect()
     });
 
-    HttpResponse::Ok().json(ApplicationList {
-        applications: applications,
-        container: Some(package_container(&caller)),
-    })
+    HttpResponse::Ok()
+        .json(ApplicationList { applications, container: Some(package_container(&caller)) })
 }
 
 async fn propose_change(

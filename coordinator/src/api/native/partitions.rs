@@ -42,7 +42,7 @@ async fn list(BatchCaller { account, .. }: BatchCaller, api: web::Data<BatchApi>
         }
     });
 
-    HttpResponse::Ok().json(Partitions { partitions: partitions, each: limits })
+    HttpResponse::Ok().json(Partitions { partitions, each: limits })
 }
 
 /// Totals of a pool's nodes on one machine.

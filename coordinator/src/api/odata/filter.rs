@@ -285,7 +285,7 @@ fn tokenize(text: &str) -> Result<Vec<(FilterToken, usize)>, Error> {
                         None => {
                             return Err(Error {
                                 what: "a quoted text has no end".into(),
-                                position: position,
+                                position,
                             });
                         }
                         // A doubled quote inside a string stands for one quote.
@@ -331,7 +331,7 @@ fn time_or_text(
     let message = "a DateTime is neither ISO 8601 nor RFC 1123";
     Timestamp::parse(&content)
         .map(FilterToken::Time)
-        .ok_or(Error { what: message.into(), position: position })
+        .ok_or(Error { what: message.into(), position })
 }
 
 struct FilterParser<'f> {
@@ -468,7 +468,7 @@ impl FilterParser<'_> {
         };
         if !is_allowed {
             let message = format!("`{}` does not take this operator", field.path);
-            return Err(Error { what: message, position: position });
+            return Err(Error { what: message, position });
         }
         self.next += 1;
 
@@ -494,7 +494,7 @@ impl FilterParser<'_> {
             Some(_) => {
                 let message =
                     format!("`{}` cannot be compared with this kind of value", field.path);
-                Err(Error { what: message, position: position })
+                Err(Error { what: message, position })
             }
             None => Err(self.unexpected("a value")),
         }
