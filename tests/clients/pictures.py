@@ -14,8 +14,8 @@ import tempfile
 from pathlib import Path
 
 from browsing import link, settled, sign_in
+from pictured_cluster import Lab, Studio
 from playwright.sync_api import sync_playwright
-from studio import Lab, Studio
 
 BYTES_MAX = 150_000
 

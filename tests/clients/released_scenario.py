@@ -3,7 +3,7 @@
 The calls are those of the releases: add to them, but do not adapt them to a later build. These are pinned only in part:
 
 - `POST /lote/jobs/{job}/vouched` by its refusal, because only a worker that is root signs vouchers.
-- The two WebSockets up to their handshake. `test_shell.py` tests what they carry.
+- The two WebSockets up to their handshake. `test_shell_and_forward.py` tests what they carry.
 - The two routes below `/lote/backup` by their status, because they answer with bytes.
 
 These are not pinned:

@@ -10,7 +10,7 @@ from browsing import expect, faults, settled
 from harness.promises import RIGHTS_ARE_KEPT, promise
 from harness.unix_users import new_user_id
 from lote_cluster import Cluster, wait_for
-from test_console_looks import CUT_OFF
+from test_console_layout import CUT_OFF
 from test_rights import Person
 
 pytest.importorskip("playwright.sync_api")

@@ -11,9 +11,9 @@ import pytest
 from browsing import expect, faults, press, settled
 from harness.promises import RIGHTS_ARE_KEPT, promise
 from test_console_inputs import link
-from test_console_looks import CUT_OFF
-from test_next_morning import AZURE, lab, people
-from test_people import ann, cluster, folder, lote
+from test_console_layout import CUT_OFF
+from test_run_as_submitter import ann, cluster, folder, lote
+from test_showing_and_changing_jobs import AZURE, lab, people
 
 __all__ = ["ann", "cluster", "folder", "lab", "people"]
 pytestmark = [pytest.mark.once, pytest.mark.skipif(not shutil.which("chromium"), reason="there is no Chromium")]

@@ -11,7 +11,7 @@ from browsing import expect, faults, link, settled, sign_in
 from harness.promises import RIGHTS_ARE_KEPT, promise
 from harness.unix_users import new_user_id
 from lote_cluster import wait_for
-from test_console_looks import FAINT
+from test_console_layout import FAINT
 from test_rights import Person
 from typed import typed
 

@@ -1,4 +1,4 @@
-"""What `lote.Executor` adds to an executor's contract. `tests/cluster/test_functions.py` has several machines."""
+"""What `lote.Executor` adds to an executor's contract. `tests/cluster/test_executor_across_machines.py` has several machines."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from pathlib import Path
 
 import lote
 import pytest
-from executors import cluster_for_calls, enter_project
+from executor_project import cluster_for_calls, enter_project
 from harness.promises import NOTHING_IS_LOST, RIGHTS_ARE_KEPT, promise
 from lote_cluster import wait_for
 from programs.called import Diverged, DivergedAt, after, echo, new_lock, throw

@@ -13,7 +13,7 @@ from concurrent import futures
 
 import lote
 import pytest
-from executors import cluster_for_calls, enter_project
+from executor_project import cluster_for_calls, enter_project
 from lote_cluster import wait_for
 from programs.called import Diverged, after, echo, new_lock, throw
 

@@ -16,7 +16,7 @@ from harness.unix_users import new_user_id
 from lote_cluster import binary, free_ports, wait_for
 from member_processes import Members, voters
 from test_rights import Person
-from test_shell import Terminal
+from test_shell_and_forward import Terminal
 
 pytestmark = pytest.mark.once
 NAMES = ("c1", "c2", "c3")

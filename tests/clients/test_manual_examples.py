@@ -1,4 +1,4 @@
-"""The worked pages of the manual, each on a fresh `lote up`. `tests/cluster/test_examples.py` runs them in a lab."""
+"""The worked pages of the manual, each on a fresh `lote up`. `tests/cluster/test_manual_examples_in_a_lab.py` runs them in a lab."""
 
 from __future__ import annotations
 

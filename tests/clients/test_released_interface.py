@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 import released_scenario
-from shapes import Rules, breaks, from_text, shape_of, to_text
+from json_shapes import Rules, breaks, from_text, shape_of, to_text
 
 pytestmark = pytest.mark.once
 

@@ -13,7 +13,7 @@ from browsing import link, settled
 from harness.unix_users import new_user_id
 from lote_cluster import Cluster, wait_for
 from raw import RawBatch
-from slurm_front import Slurm
+from slurm_commands import Slurm
 from test_rights import Person
 from typed import typed
 

@@ -12,7 +12,7 @@ import subprocess
 import pytest
 from lote_cluster import Cluster, wait_for
 from manual import lines_of
-from slurm_front import Slurm
+from slurm_commands import Slurm
 from typed import typed
 
 pytestmark = pytest.mark.once

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from lote_cluster import wait_for
-from slurm_front import slurm_on
+from slurm_commands import slurm_on
 
 # Programs that were written for Slurm have an environment of their own (requirements/slurm.txt).
 PYTHON = os.environ.get("LOTE_SLURM_PYTHON")

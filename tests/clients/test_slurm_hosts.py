@@ -8,7 +8,7 @@ import subprocess
 
 import pytest
 from lote_cluster import Cluster, wait_for
-from slurm_front import Slurm
+from slurm_commands import Slurm
 
 pytestmark = pytest.mark.once
 

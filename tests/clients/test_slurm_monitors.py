@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 from lote_cluster import wait_for
-from slurm_front import Slurm
+from slurm_commands import Slurm
 
 pytestmark = pytest.mark.once
 

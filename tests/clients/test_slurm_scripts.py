@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from lote_cluster import wait_for
-from slurm_front import slurm_on
+from slurm_commands import slurm_on
 
 pytestmark = pytest.mark.once
 

@@ -13,7 +13,7 @@ from lote_cluster import wait_for
 from rig.network import run
 from rig.process import Process
 from slurm_lab import SENDMAIL
-from test_sharing import Lab
+from test_multi_user_cluster import Lab
 
 LIBRARIES = f"/usr/lib/{sysconfig.get_config_var('MULTIARCH')}"
 #: Gives a machine its own devices, libraries and settings of systemd, so that nothing changes outside its namespaces.

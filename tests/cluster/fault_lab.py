@@ -14,7 +14,7 @@ from rig.disk import Disk
 from rig.network import run
 from rig.process import Process
 from slurm_lab import FILES
-from test_sharing import Lab
+from test_multi_user_cluster import Lab
 
 PATIENCE = 150
 #: `work NAME` notes its start, waits at the gate, and notes that it has finished. Containers have no `flock`.

@@ -1,4 +1,4 @@
-"""A user's programs for `test_functions.py`: `python function_calls.py NAME [WORD…]`. Each checks its own results."""
+"""A user's programs for `test_executor_across_machines.py`: `python function_calls.py NAME [WORD…]`. Each checks its own results."""
 
 import os
 import socket

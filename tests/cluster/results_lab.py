@@ -20,7 +20,7 @@ from rig import cli
 from rig.network import run
 from rig.process import Process, crash_host, freeze_host
 from slurm_lab import FILES
-from test_sharing import Lab
+from test_multi_user_cluster import Lab
 
 PATIENCE = 120
 #: Shell for a user's lines. `$ON` is the machine of the tasks.

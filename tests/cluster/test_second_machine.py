@@ -15,7 +15,7 @@ from harness.unix_users import new_user_id
 from lote_cluster import binary, wait_for
 from rig.network import Network
 from rig.process import Process
-from test_sharing import Machine
+from test_multi_user_cluster import Machine
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(240)]
 

@@ -58,7 +58,9 @@ class Workspace:
             return
 
         implementations = [block["inner"]["impl"] for block in self.items(crate, inner["impls"])]
-        own = [member for block in implementations if not block["trait"] for member in self.items(crate, block["items"])]
+        own = [
+            member for block in implementations if not block["trait"] for member in self.items(crate, block["items"])
+        ]
         methods = [it["name"] for it in own if "function" not in it["inner"] or not is_generic(it["inner"]["function"])]
         self.members[path] = {"methods": methods}
 
@@ -75,7 +77,8 @@ class Workspace:
         if isinstance(shape, str):
             return []
         (fields,) = shape.values()
-        return [field["name"] for field in self.items(crate, fields["fields"] if "fields" in fields else fields)]
+        ids = fields["fields"] if isinstance(fields, dict) else fields
+        return [field["name"] for field in self.items(crate, ids)]
 
     @staticmethod
     def items(crate: dict, ids: list) -> list[dict]:

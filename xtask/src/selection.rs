@@ -17,19 +17,19 @@ pub const SHORT_CLIENT_TESTS: &[&str] = &[
     "test_manual_runs.py::test_the_first_screen",
     // Everyday work.
     "test_workstation.py::test_a_queue_from_up_to_down",
-    "test_run.py::test_the_first_command_works",
+    "test_run_command.py::test_the_first_command_works",
     "test_sweeps.py::test_a_corrected_command_repairs_the_job_and_its_follower",
     "test_resources.py::test_cores_gpus_and_numbers_are_nobody_elses",
     "test_schedule_command.py::test_a_schedule_from_its_first_job_to_its_end",
-    "test_shell.py::test_a_shell_behaves_as_one_here",
+    "test_shell_and_forward.py::test_a_shell_behaves_as_one_here",
     "test_executor.py::test_a_map_or_a_burst_of_submits_is_one_job_with_the_functions_name",
     "test_slurm_scripts.py::test_a_pipeline_of_three_jobs",
     "test_console_rights.py::test_what_opens_the_console_opens_nothing_else",
     // A snapshot of the user's folder.
-    "test_sending.py::test_a_job_gets_a_snapshot_if_the_sharing_machine_is_too_small",
+    "test_folder_copying.py::test_a_job_gets_a_snapshot_if_the_sharing_machine_is_too_small",
     // Running a cluster.
     "test_join.py::test_two_workers_join_and_run_a_job",
-    "test_people.py::test_who_submits_is_who_runs",
+    "test_run_as_submitter.py::test_who_submits_is_who_runs",
     "test_service.py::test_one_command_for_each_machine",
     "test_restart.py::test_tasks_run_on_while_the_service_is_away",
     "test_backup.py::test_backup_under_load_and_restore",
@@ -39,7 +39,7 @@ pub const SHORT_CLIENT_TESTS: &[&str] = &[
 /// The tests of `tests/cluster` in the short suite.
 pub const SHORT_CLUSTER_TESTS: &[&str] = &[
     "test_lost_hosts.py::test_spec_e_f3_a_host_that_is_cut_off",
-    "test_results.py::test_a_training_goes_on_from_its_checkpoint_after_a_reboot",
+    "test_folder_snapshot_results.py::test_a_training_goes_on_from_its_checkpoint_after_a_reboot",
 ];
 
 /// Parts of the names of the slow unit tests and simulations that CI adds to the short suite.
@@ -48,7 +48,7 @@ pub const CI_UNIT_TESTS: &[&str] = &["even_seeds_are_clean", "seeds_1_to_4_finis
 /// The tests of `tests/cluster` that CI adds, and that measure time or pin their tasks to cores.
 /// They run one at a time.
 pub const CI_CLUSTER_TESTS_ALONE: &[&str] = &[
-    "test_apart.py",
+    "test_user_isolation.py",
     "test_disk.py::test_the_only_disk_is_full",
     "test_fault_table.py::test_every_kind_of_job_ends_truthfully[shutdown_by_systemd]",
     "test_kills.py::test_any_process_is_killed_at_random",
@@ -58,30 +58,33 @@ pub const CI_CLUSTER_TESTS_ALONE: &[&str] = &[
 /// The other tests of `tests/cluster` that CI adds. They mostly wait, so they run side by side.
 pub const CI_CLUSTER_TESTS: &[&str] = &[
     "test_doctor.py::test_a_sound_lab_passes_for_a_person_and_for_the_operator",
-    "test_examples.py::test_gpus_pipeline_and_output",
+    "test_manual_examples_in_a_lab.py::test_gpus_pipeline_and_output",
     "test_invariants.py",
-    "test_lending.py::test_a_forgotten_shell_is_warned_and_ended_for_a_waiting_job",
-    "test_running_jobs.py::test_a_worker_is_cut_off_for_more_than_the_wait",
-    "test_folder.py",
-    "test_functions.py::test_a_colleague_reads_no_calls_and_can_submit_from_the_folder",
-    "test_functions.py::test_a_worker_is_killed_with_its_tasks[person-apart]",
-    "test_functions.py::test_everyday_calls",
-    "test_results.py::test_a_training_goes_on_elsewhere_and_a_late_machine_replaces_nothing",
-    "test_results.py::test_results_that_wait_are_shown_and_outlive_their_job",
-    "test_results.\
-     py::test_slurms_commands_name_a_conflict_and_a_failure_shows_no_file_of_the_worker",
-    "test_odd_machines.py::test_a_head_node_with_two_networks",
-    "test_odd_machines.py::test_a_task_opens_its_amd_card_and_built_in_graphics_is_no_gpu",
-    "test_odd_machines.py::test_gpus_follow_a_driver_that_comes_late_and_breaks",
-    "test_odd_machines.py::test_libpmix_is_found_or_its_lack_is_named",
-    "test_odd_machines.py::test_locked_memory_is_lowered_only_by_name",
-    "test_odd_machines.py::test_root_of_an_unprivileged_container_serves_people",
-    "test_odd_machines.py::test_steps_and_mpi_pass_a_firewall_that_opens_their_range",
-    "test_yardstick.py",
+    "test_gpu_lending.py::test_a_forgotten_shell_is_warned_and_ended_for_a_waiting_job",
+    "test_jobs_during_outages.py::test_a_worker_is_cut_off_for_more_than_the_wait",
+    "test_folder_snapshots.py",
+    "test_executor_across_machines.py::\
+     test_a_colleague_reads_no_calls_and_can_submit_from_the_folder",
+    "test_executor_across_machines.py::test_a_worker_is_killed_with_its_tasks[person-apart]",
+    "test_executor_across_machines.py::test_everyday_calls",
+    "test_folder_snapshot_results.py::\
+     test_a_training_goes_on_elsewhere_and_a_late_machine_replaces_nothing",
+    "test_folder_snapshot_results.py::test_results_that_wait_are_shown_and_outlive_their_job",
+    "test_folder_snapshot_results.py::\
+     test_slurms_commands_name_a_conflict_and_a_failure_shows_no_file_of_the_worker",
+    "test_machine_configurations.py::test_a_head_node_with_two_networks",
+    "test_machine_configurations.py::\
+     test_a_task_opens_its_amd_card_and_built_in_graphics_is_no_gpu",
+    "test_machine_configurations.py::test_gpus_follow_a_driver_that_comes_late_and_breaks",
+    "test_machine_configurations.py::test_libpmix_is_found_or_its_lack_is_named",
+    "test_machine_configurations.py::test_locked_memory_is_lowered_only_by_name",
+    "test_machine_configurations.py::test_root_of_an_unprivileged_container_serves_people",
+    "test_machine_configurations.py::test_steps_and_mpi_pass_a_firewall_that_opens_their_range",
+    "test_folder_snapshot_parity.py",
     "test_second_machine.py::test_a_second_machine_in_two_commands",
-    "test_sharing.py",
+    "test_multi_user_cluster.py",
     "test_slurm_steps.py",
-    "test_unequal_parts.py",
+    "test_rank_distribution.py",
 ];
 
 /// The client tests that CI runs a second time, with the newest azure-batch.
@@ -103,7 +106,7 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_blob_large.py",
     "test_blob_others.py",
     "test_storage_command.py::test_a_large_file_continues_where_it_broke_off",
-    "test_hosts_as_they_are.py::test_what_comes_for_tasks_does_not_fill_the_disk",
+    "test_disk_faults.py::test_what_comes_for_tasks_does_not_fill_the_disk",
     // These tests need packages, Terraform or workflow engines.
     "test_manual_examples.py::test_python",
     "test_packages.py",
@@ -121,25 +124,25 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_pipeline.py",
     "test_resources.py::test_two_thousand_frames",
     "test_restart.py::test_kill_in_the_middle_of_a_job",
-    "test_turns.py",
+    "test_fair_share.py",
     // These tests wait for leases, grace periods or time limits.
     "test_clock.py",
     "test_coordinators.py::test_of_a_coordinator_and_its_copy_only_one_runs",
-    "test_host_care.py::test_the_status_command",
+    "test_reboots_and_monitoring.py::test_the_status_command",
     "test_join.py::test_a_removed_host_never_runs_what_runs_elsewhere",
     "test_leftovers.py::test_small_directories_are_packed_once_their_job_has_ended",
     "test_lost_coordinator.\
      py::test_commands_continue_while_each_coordinator_in_turn_is_lost[stopped]",
-    "test_operating.py::test_a_command_waits_for_the_local_worker",
+    "test_hooks_and_recovery.py::test_a_command_waits_for_the_local_worker",
     "test_scheduling.py::test_a_preemptible_task_is_warned_and_runs_again",
     "test_storage.py::test_content_without_a_file_goes_and_what_is_met_again_stays",
     "test_storage.py::test_the_space_of_deleted_files_is_freed_on_request",
-    "test_strangers.py::test_who_has_no_key_is_refused_before_anything_is_read",
+    "test_unauthenticated_connections.py::test_who_has_no_key_is_refused_before_anything_is_read",
     // A browser keeps a core busy. CI runs the console's other tests.
     "test_console.py",
     "test_console_forms.py",
     "test_console_inputs.py",
-    "test_console_looks.py",
+    "test_console_layout.py",
     "test_console_results.py",
     "test_console_timeline.py",
     "test_console_usage.py",

@@ -48,7 +48,7 @@ pub const PROGRAMS: [&str; 8] =
 /// Builds `lote` for the tests. Selecting the workspace and one small test program gives every
 /// dependency the same features as in the unit tests, so cargo reuses their build.
 pub fn build_lote() -> Result<()> {
-    let same_features = ["--workspace", "--test", "name"];
+    let same_features = ["--workspace", "--test", "version"];
     run(cargo()
         .args(["build", "--quiet", "--bin", "lote", "--bin", "lote-sim"])
         .args(same_features))

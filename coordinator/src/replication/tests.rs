@@ -2,11 +2,11 @@
 //! group commit, and members over libp2p.
 
 mod cluster;
-mod damage;
-mod faults;
+mod coordinator_removal;
+mod damage_one_member;
+mod damage_three_members;
 mod golden;
-mod leaving;
-mod life;
+mod member_lifecycle;
 mod members;
 mod storage;
 pub mod toy;

@@ -1,6 +1,6 @@
 //! Networks in one process, over real loopback sockets.
 
-mod crowds;
+mod idle_connections;
 mod lost_peers;
 
 use super::*;

@@ -2,8 +2,8 @@
 //! again.
 
 mod command;
-mod first_light;
 mod mixed_faults;
 mod planted_bugs;
 mod raft;
 mod reboots;
+mod single_coordinator;

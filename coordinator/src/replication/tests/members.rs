@@ -1,7 +1,7 @@
 //! Members that talk over libp2p on loopback: the real engine, real folders, real sockets.
 //!
 //! A test "kills" a member by ending the runtime of its network, which looks like a killed process
-//! to the others. `life.rs` tests the disk of a killed process.
+//! to the others. `member_lifecycle.rs` tests the disk of a killed process.
 
 use crate::engine::{Engine, Unavailable};
 use crate::replication::peers::link::PeerLink;

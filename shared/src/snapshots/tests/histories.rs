@@ -1,5 +1,5 @@
-//! The yardstick on the pure rule: seeded histories of jobs, cancels, edits, requeues and crashes,
-//! each beside a shared folder.
+//! Compares the delivery rule with a shared folder, on seeded histories of jobs, cancels, edits,
+//! requeues and crashes.
 //!
 //! Every write has a content of its own. A version may be gone at the end only if somebody who saw
 //! it replaced or removed it. Where the folder differs from the shared one, in which the last

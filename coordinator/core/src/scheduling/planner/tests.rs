@@ -1,3 +1,4 @@
+mod backfill_estimates;
 mod division;
 mod fairness;
 mod lab;
@@ -5,7 +6,6 @@ mod lending;
 mod random;
 mod slots;
 mod successors;
-mod without_limits;
 
 use self::lab::*;
 use crate::state::testing::*;

@@ -6,8 +6,8 @@ mod gangs;
 mod hosts;
 mod jobs;
 mod lab;
+mod maintenance;
 mod scheduling;
-mod upkeep;
 
 use lab::{Lab, cores, preemptible};
 use lote_core::state::invariants::InvariantChecker;
@@ -32,8 +32,8 @@ const CHANGED_RULES: &[fn(&mut World)] = &[
     scheduling::overdue_by_priority,
     scheduling::overdue_while_served,
     scheduling::successors,
-    upkeep::host_history,
-    upkeep::departed_node,
+    maintenance::host_history,
+    maintenance::departed_node,
 ];
 
 const ADDITIONS: &[fn(&mut World)] = &[
@@ -51,13 +51,13 @@ const ADDITIONS: &[fn(&mut World)] = &[
     scheduling::new_fields,
     scheduling::lending,
     scheduling::idle_gpus,
-    upkeep::full_history,
-    upkeep::reboot,
-    upkeep::failed_reboot,
-    upkeep::survey,
-    upkeep::backup,
-    upkeep::trust_token,
-    upkeep::disturbed_reboots,
+    maintenance::full_history,
+    maintenance::reboot,
+    maintenance::failed_reboot,
+    maintenance::survey,
+    maintenance::backup,
+    maintenance::trust_token,
+    maintenance::disturbed_reboots,
 ];
 
 /// Some commands are refused on purpose: a build that accepts one of them comes to another state.

@@ -1,0 +1,180 @@
+"""Full disks, and data folders that are deleted while the cluster runs."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+import subprocess
+import time
+import zipfile
+
+import pytest
+from harness.promises import NOTHING_IS_LOST, promise
+from jobs import Job, ready_nodes, shell
+from lote_cluster import binary, processes_naming, wait_for
+from raw import RawBatch
+from sdk import Output
+from sdk import load as load_sdk
+
+pytestmark = pytest.mark.once
+
+
+def with_a_job(cluster) -> Job:
+    sdk = load_sdk(cluster.endpoints)
+    sdk.create_pool(sdk.pool("p", nodes=1, slots=2))
+    ready_nodes(sdk, "p", 1)
+    sdk.create_job(sdk.job("j", "p"))
+    return Job(sdk, "j")
+
+
+def test_nothing_is_acknowledged_into_a_deleted_folder(own_cluster):
+    cluster = own_cluster("deleted")
+    cluster.start()
+    batch = RawBatch(cluster.endpoints)
+    shutil.rmtree(cluster.data_dir, ignore_errors=True)
+    shutil.rmtree(cluster.data_dir, ignore_errors=True)
+    # It may have stopped by itself already.
+    with contextlib.suppress(OSError):
+        answer = batch.send("POST", "/jobs", body={"id": "gone", "poolInfo": {"poolId": "none"}})
+        with promise(NOTHING_IS_LOST):
+            assert answer.status >= 500
+    assert cluster.process.wait(30) != 0
+    assert "has been deleted under this coordinator" in cluster.log_tail()
+    cluster.process = None
+
+
+@pytest.fixture
+def small_disk(own_cluster, tmp_path):
+    """A cluster on a disk of 640 MiB."""
+    cluster = own_cluster("small")
+    mounted = subprocess.run(["mount", "-t", "tmpfs", "-o", "size=640m", "tmpfs", str(cluster.home)], check=False)
+    if mounted.returncode != 0:
+        pytest.skip("small disks need root")
+    yield cluster
+    if cluster.process:
+        cluster.kill()
+    for process in processes_naming(str(cluster.data_dir)):
+        os.kill(process, 9)
+    subprocess.run(["umount", "--lazy", str(cluster.home)], check=True)
+
+
+def test_what_comes_for_tasks_does_not_fill_the_disk(small_disk, tmp_path):
+    """Neither a package that is larger unpacked than anybody thought, nor a file."""
+    small_disk.start()
+    zeros = tmp_path / "zeros.zip"
+    with (
+        zipfile.ZipFile(zeros, "w", zipfile.ZIP_DEFLATED) as made,
+        made.open("data/zeros.bin", "w", force_zip64=True) as out,
+    ):
+        for _ in range(3 * 1024):
+            out.write(bytes(1 << 20))
+    small_disk.lote("app", "package", "add", "big", "1", str(zeros))
+    job = with_a_job(small_disk)
+    package = job.sdk.package("big", "1")
+    details = job.run("/bin/true", application_package_references=[package], timeout=60).execution_info.failure_info
+    assert details.code == "ApplicationPackageError" and "do not fit on the disk" in details.message, details
+    assert shutil.disk_usage(small_disk.home).free > 300 << 20, "what was unpacked is gone"
+    assert job.succeeded(job.run("/bin/echo goes on")) == "goes on\n"
+
+
+def test_a_full_disk_is_named_and_can_be_emptied(small_disk, gate):
+    small_disk.start()
+    job = with_a_job(small_disk)
+    job.add(shell(f"cat /dev/zero > out.bin; {gate.wait}"), id="fills")
+    command = [str(binary()), "job", "submit", "--pool", "p", "--data-dir", str(small_disk.data_dir), "--", "/bin/true"]
+
+    def refused() -> str:
+        done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+        return done.stderr if done.returncode else ""
+
+    said = wait_for("a refusal", refused, 60)
+    assert "is full" in said and "lote disk show" in said, said
+    wait_for("the name of the file", lambda: "out.bin" in small_disk.lote("status"))
+    assert "out.bin" not in refused(), "paths are for the operator, and refusals for everybody"
+    shown = small_disk.lote("disk", "show")
+    (path,) = [line.split(maxsplit=1)[1] for line in shown.splitlines() if line.endswith("/out.bin")]
+    # It helps as well where nothing runs that could be asked.
+    small_disk.kill()
+    command = [str(binary()), "disk", "remove", path, "--data-dir", str(small_disk.data_dir)]
+    subprocess.run(command, check=True, timeout=60)
+    small_disk.start()
+    assert "is full" not in small_disk.lote("status")
+    small_disk.lote("job", "delete", "j")
+
+
+@pytest.mark.parametrize("step", ["before it starts", "while it runs", "before its upload"])
+def test_a_disk_that_is_full_at_any_step_of_a_task(small_disk, step, gate, second_gate):
+    """It ends once there is room, and is a success only with its result."""
+    from blobs import Blobs
+
+    small_disk.start()
+    job = with_a_job(small_disk)
+    filler, begun = small_disk.home / "filler", small_disk.home / "begun"
+
+    def fill():
+        subprocess.run(["/bin/sh", "-c", f"cat /dev/zero > {filler}"], check=False, stderr=subprocess.DEVNULL)
+
+    with Blobs(small_disk.endpoints).new_container("results") as container:
+        container.put("input", "input")
+        given = job.sdk.resource_file(http_url=container.blob_url("input"), file_path="input")
+        fills_itself = f"cat /dev/zero > {filler}" if step == "before its upload" else gate.wait
+        script = f"touch {begun}; cat input > r.txt || exit 1; {fills_itself} 2>/dev/null; exit 0"
+        if step == "before it starts":
+            # What is asked for has to be written down first.
+            id = job.add(second_gate.wait, id="first")
+            last = job.add(shell(script), resource_files=[given], outputs=[Output("r.txt", container.url("rcw"))])
+            job.sdk.terminate_task("j", id)
+            fill()
+        else:
+            last = job.add(shell(script), resource_files=[given], outputs=[Output("r.txt", container.url("rcw"))])
+            wait_for("its start", begun.exists)
+            if step == "while it runs":
+                fill()
+        wait_for("the full disk", filler.exists)
+        gate.open()
+        # The disk stays full for a while, so that the task's next steps meet it.
+        time.sleep(2)
+        filler.unlink()
+        task = job.completed(last, 60)
+        if task.execution_info.result == "success":
+            with promise(NOTHING_IS_LOST):
+                assert container.get("r.txt") == b"input"
+        else:
+            assert task.execution_info.failure_info.message
+
+        def after() -> str | None:
+            """The coordinator looks for room now and then, and says until then that it is busy."""
+            try:
+                return job.add("/bin/echo goes on")
+            except job.sdk.errors:
+                return None
+
+        assert job.succeeded(job.completed(wait_for("room again", after), 60)) == "goes on\n"
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="small disks need root")
+def test_one_task_that_fills_the_disk(members, monkeypatch):
+    """It fails, and says why. Others wait for room, as they would run elsewhere if they could."""
+    monkeypatch.setenv("LOTE_TASK_USERS", "worker")
+    members.found()
+    disk = members.data("w")
+    disk.mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=200m", "tmpfs", disk], check=True)
+    try:
+        members.worker("w", "--join", members.token(), "--memory", "8000")
+        members.operate("pool", "create", "p", "--nodes", "1", "--slots", "2", "--wait")
+        script = "if [ $LOTE_ARRAY_INDEX = 20 ]; then cat /dev/zero > big; fi; echo hello"
+        submit = ["job", "submit", "--id", "j", "--array", "1-500", "--data-dir", str(members.data("c1"))]
+        members.ok(*submit, "--", "sh", "-c", script)
+        wait_for("the full node", lambda: members.operate("node", "list", "p")["nodes"][0]["state"] == "unusable")
+        # The node may be seen to be full before the task has ended.
+        wait_for("the failure", lambda: members.operate("job", "failures", "j")["groups"])
+        # No other task may fail in this time.
+        time.sleep(1)
+        (group,) = members.operate("job", "failures", "j")["groups"]
+        assert (group["count"], group["tasks"]) == (1, ["20"])
+        assert "has filled the node's disk" in group["said"], group
+    finally:
+        members.end()
+        subprocess.run(["umount", "--lazy", disk], check=True)

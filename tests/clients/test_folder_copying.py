@@ -1,0 +1,102 @@
+"""When the submitter's folder is copied as a snapshot, and the warnings about what a snapshot lacks."""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+
+import pytest
+from lote_cluster import wait_for
+from test_folder_visibility import Project
+
+pytestmark = [pytest.mark.once, pytest.mark.skipif(os.geteuid() != 0, reason="hides a folder by a mount")]
+
+HIDE_THE_FOLDER = "mount -t tmpfs none $PWD"
+
+
+@pytest.fixture
+def project(members):
+    """A project that the only worker, `far`, lacks."""
+    project = Project(members)
+    project.worker("far", HIDE_THE_FOLDER + '; set -- "$@" --memory 2000')
+    project("lote pool create main --machines --here --wait")
+    return project
+
+
+def test_a_job_gets_a_snapshot_if_the_sharing_machine_is_too_small(project):
+    project.worker("near", 'set -- "$@" --memory 500')
+    wait_for("the node", lambda: project("lote node list main").count("idle") == 2)
+
+    assert "runs only on near" in project("lote run --memory 100M -- true")
+    assert "brought back copy" in project("lote run --memory 1G -- cp version copy")
+
+
+def test_a_silent_machine_is_named_and_gets_the_folder(project):
+    worker = project.members.running["far"]
+    worker.send_signal(signal.SIGSTOP)
+    try:
+        said = project("lote job submit --id job -- cp version copy")
+    finally:
+        worker.send_signal(signal.SIGCONT)
+
+    assert "no answer came from far" in said, said
+    assert "brought back copy" in project("lote job wait job")
+
+
+def test_submitting_warns_of_what_a_snapshot_lacks(project):
+    sbatch = "lote slurm sbatch --hold"
+    project("mkdir ../data; echo 7 >../data/n; echo \"open('../data/n')\" >fit.py")
+    assert "warning" not in project(f"{sbatch} --array 1-3%2 --wrap 'cat ../proj/version'")
+    assert "--dependency=singleton" in project(f"{sbatch} --array 1-3%1 --wrap true")
+
+    said = project(f"{sbatch} --wrap 'cat ~/notes'")
+    assert "names ~/notes outside" in said and "--with" not in said, said
+
+    (advice,) = re.findall("`(--with .*?)`", project("lote job submit --hold -- python3 fit.py"))
+    said = project(f"lote run {advice} -- cat ../data/n")
+    assert said.endswith("7\n") and "warning" not in said, said
+
+    project("mkdir .venv .git; touch .venv/pyvenv.cfg .git/big; ln -s .git/big annexed; echo .venv >.loteignore")
+    said = project(f"export VIRTUAL_ENV=$PWD/.venv; {sbatch} --wrap true")
+    assert "/.venv, so tasks cannot use it" in said and "left out: annexed" in said, said
+    assert "so these are sent too: ./.venv" in project("lote run --folder . -- test -f .venv/pyvenv.cfg")
+
+
+def test_a_home_folder_gets_no_advice_that_would_be_refused(project):
+    said = project("cd ..; export HOME=$PWD; lote run -- true")
+    assert "is another folder on far" in said and "change to a project's folder" in said, said
+    assert "--bring" not in said
+
+
+def test_a_retry_says_how_to_collect_its_files(project):
+    command = "sh -ec 'grep mended version; cp version a.out'"
+    project(f"lote job submit --id job --file version --collect '*.out' --wait -- {command}", 1)
+
+    (advice,) = re.findall("`(lote job collect .*?)`", project("echo mended >version; lote job retry job --wait"))
+    project(f"cd ..; {advice}")
+    assert (project.path / "a.out").read_text() == "mended\n"
+
+
+def test_the_packages_of_a_base_python_travel_only_if_the_job_can_reach_them(project):
+    base = project.path.parent / "python"
+    packages, own = base / "lib/python3.11/site-packages", ".venv/lib/python3.11/site-packages"
+    project(f"""mkdir -p {packages} {base}/bin {own} .venv/bin; touch {packages}/heavy.py {packages}/../os.py
+        cp /bin/sh {base}/bin/python3; ln -s {base}/bin/python3 .venv/bin/python
+        printf 'home = {base}/bin\\ninclude-system-site-packages = false\\n' >.venv/pyvenv.cfg""")
+    at_home = f"export HOME={base.parent}"
+    look = """.venv/bin/python -c 'cd ..; test -e python/lib/*/site-packages/heavy.py'"""
+
+    assert "without its own packages" in project(f"{at_home}; lote job submit --id lean --wait -- {look}", 1)
+    assert "without its own packages" in project(f"{at_home}; lote job retry lean")
+
+    run = f"lote run --export-all -- {look}"
+    for way, undo in [
+        (f"export PATH=$PATH:{base}/bin", "true"),
+        (f"export PYTHONPATH={packages}", "true"),
+        (f"export LOTE_WITH={base}", "true"),
+        (f"echo {packages} >{own}/base.pth", f"rm {own}/base.pth"),
+        (f"ln -s {packages}/heavy.py {own}", f"rm {own}/heavy.py"),
+        ("sed -i s/false/true/ .venv/pyvenv.cfg", "true"),
+    ]:
+        assert "without its own packages" not in project(f"{at_home}; {way}; {run}; {undo}"), way

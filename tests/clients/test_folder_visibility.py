@@ -1,0 +1,84 @@
+"""Workers that have a stale copy of the submitter's folder or cannot mount it, and `--folder` as a single blob."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+
+import pytest
+from lote_cluster import binary, free_ports, wait_for
+
+pytestmark = [pytest.mark.once, pytest.mark.skipif(os.geteuid() != 0, reason="hides a folder by a mount")]
+
+
+class Project:
+    def __init__(self, members):
+        self.members, self.path = members, members.home / "shared/proj"
+        self.path.mkdir(parents=True)
+        (self.path / "version").write_text("new\n")
+        members.found(**{name: f"127.0.0.1:{port}" for name, port in free_ports().items()})
+
+    def worker(self, name: str, prepare: str = "true", wrapper: str = "") -> None:
+        """Starts a worker as another machine, after a line of shell in the folder above the project."""
+        members = self.members
+        apart = ["unshare", "--mount", "--uts", "sh", "-ec", f'hostname {name}; {prepare}; exec {wrapper} "$@"', "sh"]
+        worker = [binary(), "worker", "--data-dir", members.data(name), "--name", name, "--label", name]
+        worker += ["--task-users", "worker", "--join", members.token()]
+        members.running[name] = subprocess.Popen(
+            [*apart, *worker], env=members.environment(), cwd=self.path.parent, stdout=subprocess.DEVNULL
+        )
+        wait_for(name, lambda: members.members().get(name, {}).get("state"))
+
+    def __call__(self, lines: str, code: int = 0) -> str:
+        variables = self.members.environment() | {"LOTE_DATA_DIR": str(self.members.data("c1"))}
+        line = f'exec 2>&1; lote() {{ {binary()} "$@"; }}; {lines}'
+        done = subprocess.run(
+            ["sh", "-ec", line], cwd=self.path, env=variables, input="", capture_output=True, text=True, check=False
+        )
+        assert done.returncode == code, done.stdout
+        return done.stdout
+
+
+@pytest.fixture
+def project(members):
+    return Project(members)
+
+
+def test_a_copy_at_the_same_path_never_runs_without_a_word(project):
+    project.worker("good")
+    project("lote pool create main --machines --here --wait; lote job submit --id early --hold -- cat version")
+    project.worker("copy", "mount -t tmpfs none proj; echo old >proj/version")
+    wait_for("the node", lambda: project("lote node list main").count("idle") == 2)
+    said = project("lote run --label copy -- cat version")
+    assert "is another folder on copy" in said and said.endswith("old\n"), said
+    said = project(
+        "lote run --label copy --bring always --store out -- cp version out; cat out; lote storage ls results"
+    )
+    assert "brought back out\nnew\n" in said and "4 B" in said, said
+    project("lote job submit --id later --label copy --bring always -- cp version pulled")
+    wait_for("the result", lambda: "brought back pulled" in project("lote job pull later"))
+    assert "has another folder there" in project("lote host drain good; lote job release early; lote job wait early", 1)
+
+
+def test_a_machine_that_cannot_mount_gets_no_snapshot(project):
+    project.worker("bound", "mount -t tmpfs none $PWD", "setpriv --bounding-set -sys_admin")
+    project("lote pool create main --machines --here --wait")
+    said = project("lote run -- true", 1)
+    assert "bound: its worker cannot mount" in said and "`--folder .`" in said, said
+    assert "cannot mount" in project("lote host list")
+    project.worker("free", "mount -t tmpfs none $PWD")
+    wait_for("the node", lambda: project("lote node list main").count("idle") == 2)
+    assert project("lote job submit --wait --array 1-8 -- sh -c 'hostname >{}.host'; sort -u *.host").endswith(
+        "failed\nfree\n"
+    )
+
+
+def test_the_files_of_a_folder_travel_as_one_blob_with_their_times(project):
+    project.worker("far")
+    project("lote pool create main --machines --wait; mkdir -p a/empty; ln -s a b; seq 3 >a/n; touch -d @1000 a/n")
+    look = "sh -ec 'stat -c %Y b/n >time; test -d a/empty; grep mended version'"
+    project(f"lote job submit --id job --folder . --wait -- {look}", 1)
+    assert "version" not in project("lote storage ls $(lote storage ls | grep -o 'lote-files-[0-9a-f]*')")
+    assert "since the first run: `version`" in project("echo mended >version; rm a/n; lote job retry job --wait")
+    assert "1 file" in project("lote job collect job '**'")
+    assert (project.path / "time").read_text() == "1000\n"

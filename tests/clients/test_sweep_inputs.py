@@ -1,0 +1,164 @@
+"""A sweep's inputs stay literal text: `--shell`, `--table`, `-0`, and the warnings about overwritten output."""
+
+from __future__ import annotations
+
+import csv
+import re
+import shlex
+import shutil
+import subprocess
+from datetime import datetime, timedelta, timezone
+from pathlib import Path
+
+import pytest
+from lote_cluster import Cluster
+from typed import typed
+
+pytestmark = pytest.mark.once
+
+STEMS = ["run 1", "run 2", "it's", 'say "hi"', "R&D", "$HOME", "`id`", "a;b,c", "two\nlines", "-n", "*", "é\\", "{1}"]
+NAMES = [f"{stem}.txt" for stem in STEMS]
+COPY = "cat ./{} > {.}.out"
+BY_NAME = "cat ./{file} > {sample}-{file.}.out"
+
+
+@pytest.fixture(scope="module")
+def own():
+    cluster = Cluster("inputs", workers=1, variables={"LOTE_TASK_USERS": "worker"})
+    try:
+        cluster.start()
+        yield cluster
+    finally:
+        cluster.remove()
+
+
+@pytest.fixture
+def lote(own, tmp_path):
+    return typed(own.data_dir, tmp_path)
+
+
+def files_in(folder: Path) -> dict[str, str]:
+    return {path.name: path.read_text() for path in folder.iterdir()}
+
+
+@pytest.mark.skipif(not shutil.which("parallel"), reason="GNU parallel is not installed")
+@pytest.mark.parametrize(
+    ("ours", "theirs"),
+    [
+        (["--shell", COPY, ":::", *NAMES], ["-0", COPY, ":::", *NAMES]),
+        (["-0", "--shell", COPY, "--each", "list"], ["-0", COPY, "::::", "list"]),
+        (["-0", "--stdout", "{.}.out", "cat", "./{}", "::::", "list"], ["-0", COPY, "::::", "list"]),
+        (["--shell", 'cat "./{}" > "$(printf %s {.})".out', ":::", *NAMES], ["-0", COPY, ":::", *NAMES]),
+        (["--shell", BY_NAME, "--table", "rows.csv"], ["-0", "--header=:", r"--colsep=\t", BY_NAME, "::::", "rows"]),
+    ],
+    ids=["words", "null", "stdout", "quotes", "table"],
+)
+def test_the_same_files_as_with_gnu_parallel(lote, tmp_path, ours, theirs):
+    """GNU parallel needs `-0` even with `:::`, or it splits a name at its line break."""
+    folder = tmp_path / "lote"
+    folder.mkdir()
+    for name in NAMES:
+        (folder / name).write_text(name)
+    (folder / "list").write_text("".join(f"{name}\0" for name in NAMES))
+    rows = [("sample", "file"), *((f"00{number}", name) for number, name in enumerate(NAMES))]
+    (folder / "rows").write_text("".join("\t".join(row) + "\0" for row in rows))
+    with (folder / "rows.csv").open("w", newline="") as table:
+        csv.writer(table).writerows(rows)
+    reference = shutil.copytree(folder, tmp_path / "parallel")
+
+    subprocess.run(["parallel", *theirs], cwd=reference, check=True)
+    code, _, said = lote("submit", "--wait", *ours, cwd=folder)
+
+    assert code == 0 and "warning" not in said, said
+    assert files_in(folder) == files_in(reference)
+    assert len(list(folder.glob("*.out"))) == len(NAMES)
+
+
+@pytest.mark.parametrize(
+    ("text", "words", "printed", "said"),
+    [
+        ("\ufeffSample;rate\r\n007;1,5\r\n;\r\n", "{sample} {rate}", "007 1,5", ""),
+        ("sep=;\nid;a,b,c\n1;2,3,4\n", "{id}", "1", ""),
+        ('id\tthe text\n1\t"Hi" she said\n', "'{the text}'", "'\"Hi\" she said'", ""),
+        ("Runs, May\n\nid|file\n1|in/a.fq\n", "{file/.} ${id}", "a '${id}'", "line 3 (`id file`) is the header"),
+        ("file\na,b\n", "{file}", "a,b", ""),
+        ("rate,seed,,\n0.1,7,,\n", "", "0.1 7", "taken as the header"),
+        ("0.1,7\n", "{2}", "7", "taken as data"),
+        ("id,file\n1\n", "{file}", "''", "no value for `{file}`"),
+        ("id,file\n1,a\n", "{id} {fiel}", "1 '{fiel}'", "`{fiel}` is not replaced"),
+        ("id,file\n1,a\n", "{fiel}", None, "the table has `id`, `file`"),
+        ("red,cat\nblue,dog\n", "{1}", None, "give --header=0 if it is data"),
+        ("id,rate\n1,0,5\n", "{rate}", None, "has 3 columns, but line 1 has 2"),
+        ("id,id\n1,2\n", "{id}", None, "several columns"),
+        ('id,file\n1,"a\n2,b\n', "{id}", None, "line 2 has a quote that is not closed"),
+    ],
+)
+def test_tables_as_people_save_them(lote, text, words, printed, said):
+    code, commands, note = lote("submit", "--dry-run", "--table", "-", "x", *shlex.split(words), input=text)
+    assert (code, commands) == ((1, "") if printed is None else (0, f"x {printed}\n")), note
+    assert said in note and bool(said) == bool(note), note
+
+
+@pytest.mark.parametrize(
+    ("line", "first", "said"),
+    [
+        ("-- sh -c 'x > {.}.out' ::: 'run 1.txt'", "sh -c 'x > run 1.out'", "split or interpret the value `run 1`"),
+        ("""-- sh -c 'x "{}"' ::: 'run 1'""", """sh -c 'x "run 1"'""", ""),
+        ("--each s.csv --colsep , --header -- x {2} {sample}", "x a '{sample}'", "`{sample}` is not replaced"),
+        ("x {} {%} ::: a", "x a '{%}'", "`{%}` is not replaced"),
+        ("x {2} ::: a", "x ''", "`{2}` becomes empty"),
+        ("--array 1-2 x {1}", "x '{1}'", "`{1}` is not replaced"),
+        ("--array 1-2 --stdout log x {}", "x 1 > log", "several tasks write to `log`"),
+        ("--array 1-2 --stdout log --append x {}", "x 1 >> log", ""),
+        ("--stdout {/.}.log x ::: a/f.x b/f.x", "x a/f.x > f.log", "several tasks write to `f.log`"),
+        ("--stdout {/.}-{}.log --stderr /dev/null x ::: a/f b/f", "x a/f > f-1.log 2> /dev/null", ""),
+        ("--shell 'x {} >{.}.o' ::: a.c a.h", "x a.c >a.o", "several tasks write to `a.o`"),
+        ("--shell 'x ${1} | y' ::: 'a b' ::: c", "x ${1} | y 'a b' c", ""),
+        ("--shell 'x {.}' --each s.csv", "x sample,reads", "looks like a header"),
+        ("--notify http://127.0.0.1:9/ x --notify y -- z", "x --notify y -- z", ""),
+        ("--shell x y", None, "put the line in single quotes"),
+        ("x ::: a --wait", None, "put options before the command"),
+        ("-0 --each s.csv x", None, "has lines and no NUL"),
+        ("--stdout {1} x ::: 5%N", None, "because of the `%N` in its value"),
+    ],
+)
+def test_a_mistake_is_named(lote, tmp_path, line, first, said):
+    (tmp_path / "s.csv").write_text("sample,reads\nA1,a\n")
+    code, commands, note = lote("submit", "--dry-run", *shlex.split(line))
+    assert (code, commands.splitlines()[:1]) == ((1, []) if first is None else (0, [first])), note
+    assert said in note and bool(said) == bool(note), note
+
+
+def test_each_task_keeps_its_output_file_in_a_retry_and_a_resume(lote, tmp_path):
+    options = ["--id", "logs", "--resume", "--wait", "--stdout", "out/{1}-{}"]
+    (tmp_path / "a").write_text("A")
+    assert lote("submit", *options, "cat", ":::", "a", "b")[0] == 1
+    (tmp_path / "b").write_text("B")
+    assert lote("job", "retry", "logs", "--wait")[0] == 0
+
+    (tmp_path / "c").write_text("C")
+    assert lote("submit", *options, "--dry-run", "cat", ":::", "c", "a")[1] == "cat c > out/c-3\n"
+    assert lote("submit", *options, "cat", ":::", "c", "a")[0] == 0
+    assert files_in(tmp_path / "out") == {"a-1": "A", "b-2": "B", "c-3": "C"}
+
+
+def test_a_time_of_day_is_local_and_a_date_is_utc(lote):
+    def begin(time: str) -> str:
+        said = lote("submit", "--name", "late", "--hold", "--begin", time, "true", env={"TZ": "JST-9"})[2]
+        return re.search("no earlier than (.*)", said)[1]
+
+    assert begin("2099-01-01T22:00") == "2099-01-02 07:00 +09:00"
+    for hours in (1, 23):
+        moment = datetime.now(timezone(timedelta(hours=9))) + timedelta(hours=hours)
+        assert begin(f"{moment:%H:%M}") == f"{moment:%Y-%m-%d %H:%M} +09:00"
+    assert lote("slurm", "squeue", "-h", "-n", "late", "-o", "%j")[1] == "late\n" * 3
+
+
+@pytest.mark.parametrize("command", ["", "submit", "job submit", "run"])
+def test_the_short_help_fits_one_screen(lote, command):
+    short = lote(*command.split(), "-h")[1]
+    assert len(short.splitlines()) < 24 and max(map(len, short.splitlines())) <= 80
+
+    whole = lote(*command.split(), "--help")[1]
+    named = re.findall(r"--[a-z-]+|(?<=\n  )[a-z]+", short)
+    assert named and [word for word in named if f" {word}" not in whole] == []

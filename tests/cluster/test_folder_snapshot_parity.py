@@ -1,0 +1,204 @@
+"""A snapshot gives the same files as a shared folder: each scenario runs in both.
+
+Both must leave the same names, contents, owners, groups, modes and ACLs. A scenario may name paths that differ. Lote must
+then have reported them, and every line that the shared folder has must still be in some file.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import stat
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from fnmatch import fnmatch
+from pathlib import Path
+
+import pytest
+from results_lab import ResultsLab
+
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(900)]
+
+
+@dataclass
+class Scenario:
+    #: Anna's shell in a group's folder. A line that begins with `ben:` is Ben's.
+    lines: str
+    #: Patterns of the paths that may differ.
+    differs: str = ""
+    #: What Lote has to say in the snapshot. Without it, Lote must report no conflict.
+    says: str = ""
+    #: Shell that has to pass in the snapshot's folder afterwards.
+    check: str = "true"
+
+
+def held(command: str, meanwhile: str) -> str:
+    return f"submit j --hold -- sh -c '{command}'; {meanwhile}; finish j"
+
+
+def array(command: str) -> str:
+    return f"submit j --wait --array 1-3 --max-parallel 1 -- sh -c '{command}'"
+
+
+VERSION = "n=0; until mkdir v$n; do n=$((n + 1)); done; echo lr$0 | tee v$n/settings >v$n/$0.ckpt"
+ONE_RUN = "[ $(cat v0/* | sort -u | wc -l) = 1 ]"
+ASIDE = " lote-conflicts/"
+
+SCENARIOS = {
+    "new-files": Scenario("run 'mkdir -p a/b empty; echo 1 >a/b/c; touch done'"),
+    "append": Scenario("echo 1 >a; run 'echo 2 >>a'"),
+    "truncate": Scenario("seq 9 >a; run ': >a'"),
+    "remove": Scenario("mkdir -p d/e; echo 1 | tee a d/e/b; run 'rm -r a d'"),
+    "rename-folder": Scenario("mkdir -p d/e; echo 1 >d/e/a; run 'mv d moved; echo 2 >moved/b'"),
+    "swap-files": Scenario("echo 1 >a; echo 2 >b; run 'mv a c; mv b a; mv c b'"),
+    "swap-kinds": Scenario("mkdir d; echo 1 | tee f d/a; run 'rm -r d f; echo 2 >d; mkdir f; echo 3 >f/a'"),
+    "links": Scenario("echo 1 >a; ln -s a old; run 'echo 2 >>old; ln -sf nowhere old; ln -s a new'"),
+    "odd-names": Scenario("""run 'echo 1 >"$(printf "a\\nb \\377")"; echo 2 >./-rf'"""),
+    "failed-task": Scenario("! run 'echo half >a; false'"),
+    "output-twice": Scenario('for v in first 2; do batch -W -o logs.out --wrap "echo $v"; done'),
+    "output-appended": Scenario('for v in 1 2; do batch -W --open-mode=append -o out --wrap "echo $v"; done'),
+    "array": Scenario(array("mkdir -p out; echo {} >out/{}")),
+    "chain": Scenario(
+        "submit a --hold -- sh -c 'echo 1 >x'; submit b --after ${PREFIX}a -- sh -c 'echo 2 >>x'; finish a; "
+        "lote job wait ${PREFIX}b"
+    ),
+    "retries": Scenario("submit j --wait --retries 1 -- sh -c 'echo run >>a; [ $(wc -l <a) = 2 ]'"),
+    "new-repository": Scenario("run 'mkdir -p lib/.git; echo 1 >lib/.git/HEAD'"),
+    "sync": Scenario(
+        "submit j --sync '*.ckpt' -- sh -c 'echo 1 >1.ckpt; cat $0; mv 1.ckpt 2.ckpt' $PIPE; await test -s 1.ckpt; "
+        ": >$PIPE; lote job wait ${PREFIX}j"
+    ),
+    # Who may read and write.
+    "umask-002": Scenario("umask 002; run 'mkdir d; echo 1 >d/a'"),
+    "umask-077": Scenario("umask 077; run 'mkdir d; echo 1 >d/a'"),
+    "task-sets-mode": Scenario("echo 1 | tee a b; run 'chmod 755 a; echo 2 >>b; chmod 600 b'"),
+    "task-closes-folder": Scenario("mkdir out; run 'chmod 700 out; echo 1 >out/a'"),
+    "read-only-results": Scenario("run 'mkdir d; echo 1 >d/a; chmod a-w d/a d'"),
+    "own-read-only-file": Scenario("echo 1 | tee a b; chmod 444 a b; run 'chmod u+w a; echo 2 >a; rm -f b'"),
+    "user-closes-file": Scenario("echo 1 >a; " + held("echo 2 >>a", "chmod 600 a")),
+    "user-closes-folder": Scenario("mkdir d; " + held("echo 2 >d/a", "chmod 700 d")),
+    "group": Scenario("echo 1 >a; chgrp study a; chmod 640 a; run 'echo 2 >>a'"),
+    "acl": Scenario("echo 1 >a; chmod 600 a; setfacl -m u:cleo:r a; run 'echo 2 >>a'"),
+    "default-acl": Scenario("echo 1 >old; setfacl -dm u:cleo:rwx,o::- .; run 'mkdir d; echo 2 | tee -a old new d/a'"),
+    "colleagues-open-file": Scenario("ben: echo 1 >a; chmod 664 a\nrun 'echo 2 >>a'"),
+    "colleagues-file": Scenario("ben: echo ben >a\nrun 'echo anna >a; true'", says="may not write"),
+    "colleagues-folder": Scenario("ben: mkdir d\nrun 'echo anna >d/a; true'", says=ASIDE),
+    "user-protects-file": Scenario("echo 1 >a; " + held("echo 2 >a; true", "chmod 444 a"), says="may not write"),
+    "task-sets-acl": Scenario(
+        "run 'echo 1 >a; chmod 600 a; setfacl -m u:cleo:r a'", "a", "gave a did not", "[ $(stat -c %a a) = 600 ]"
+    ),
+    # Which version stays.
+    "corrected-run": Scenario(
+        'a=$(batch -o 1.out --wrap "echo mistaken >model; echo go; cat $PIPE"); await test -s 1.out; '
+        "b=$(batch -H -o /dev/null --wrap 'echo corrected >model'); scancel $a; await ended $a; scontrol release $b; "
+        "await ended $b; rm 1.out; sacct -P -j $b -o systemcomment",
+        says="older versions",
+        check="grep -rq mistaken lote-conflicts",
+    ),
+    "ignored-output": Scenario(
+        'echo out/ >.loteignore; for v in 1 2; do run "mkdir -p out; echo $v | tee out/$v >out/last"; done',
+        says="never saw",
+    ),
+    "ignored-log": Scenario(
+        "echo '*.log' >.loteignore; for v in 1 2; do submit $v --wait --stdout a.log -- echo $v; done", says="never saw"
+    ),
+    "ignored-file-of-user": Scenario("echo a | tee .loteignore >a; run 'echo task >a'", "a", ASIDE, "grep -qx a a"),
+    "failed-later-run": Scenario(
+        "echo a >.loteignore; run 'echo good >a'; ! run 'echo bad >a; false'", "a", ASIDE, "grep -q good a"
+    ),
+    "earlier-job-ends-later": Scenario(held("echo early >a", "run 'echo late >a'"), "a", ASIDE, "grep -q late a"),
+    "user-edits": Scenario("echo 1 >a; " + held("echo task >a", "echo user >a"), "a", ASIDE, "grep -q user a"),
+    "user-edits-removed": Scenario("echo 1 >a; " + held("rm a", "echo user >a"), "a", "kept a", "grep -q user a"),
+    "source-changes": Scenario("echo old >in; " + held("cp in out", "echo newer >in"), "out", "in changed after"),
+    "open-file": Scenario("exec 3>>a; run 'echo task >>a' 3>&-; echo user >&3", "a", "open for", "grep -q user a"),
+    "one-table": Scenario(
+        "submit a --hold --array 1-3 -- sh -c 'echo {} >>rows'; submit b --after ${PREFIX}a -- cp rows seen; finish a; "
+        "lote job wait ${PREFIX}b",
+        "rows seen",
+        ASIDE,
+        "cmp rows seen",
+    ),
+    "equal-lines": Scenario(array("echo same >>rows"), "rows", "same content to rows"),
+    "versions-of-tasks": Scenario(array(VERSION) + " {}", "v[12]*", ASIDE, ONE_RUN),
+    "versions-of-jobs": Scenario(
+        f"for j in 1 2 3; do submit $j --hold -- sh -c '{VERSION}' $j; done; for j in 1 2 3; do finish $j; done",
+        "v*",
+        ASIDE,
+        ONE_RUN,
+    ),
+    "two-users-conflict": Scenario(
+        array("echo {} | tee anna{} >a") + "\nben: " + array("echo {} | tee ben{} >b"), "a b", ASIDE
+    ),
+    "closed-conflicts-folder": Scenario("ben: mkdir lote-conflicts\n" + array("echo {} >a"), "a", " lote-conflicts-"),
+    "repository": Scenario(
+        "mkdir .git; echo 1 >.git/a; run 'mkdir -p .git; echo 2 | tee .git/a .git/b'",
+        ".git/*",
+        ASIDE,
+        "grep -q 1 .git/a; [ ! -e .git/b ]",
+    ),
+    "moved-out": Scenario(
+        "mkdir ../archive; echo only >a; LOTE_WITH=../archive run 'mv a ../archive'", "../archive/a", "--with"
+    ),
+    "hard-link": Scenario("echo 1 >a; ln a b; run 'echo 2 >>a'", "b", "hard links of a"),
+    "pipe": Scenario("run 'mkfifo p'", "p", "do not come back: p"),
+}
+
+
+def describe(project: Path) -> dict[str, tuple]:
+    """The content, mode, owner, group and ACLs of everything in and beside the project."""
+    found = {}
+    for path in project.parent.rglob("*"):
+        status = path.lstat()
+        content = path.read_bytes() if stat.S_ISREG(status.st_mode) else b""
+        target = path.readlink() if path.is_symlink() else None
+        acls = {name: os.getxattr(path, name) for name in os.listxattr(path, follow_symlinks=False) if "acl" in name}
+        rights = (stat.filemode(status.st_mode), status.st_uid, status.st_gid, acls)
+        found[os.path.relpath(path, project)] = (content, target, *rights)
+    return found
+
+
+def play(lab: ResultsLab, name: str, machine: str) -> tuple[Path, str]:
+    project = lab.home / machine / name / "project"
+    pipe = lab.marks / f"{machine}-{name}"
+    lab.operate(f"install -d -o anna -g lab -m 2775 {project.parent} {project}; mkfifo -m 666 {pipe}")
+
+    transcript = ""
+    for line in SCENARIOS[name].lines.split("\n"):
+        user = "ben" if line.startswith("ben:") else "anna"
+        variables = {"ON": machine, "PREFIX": f"{machine}-{name}-{user}-", "PIPE": str(pipe)}
+        variables["LOTE_BRING"] = "never" if machine == "n1" else "always"
+        code, said = lab.attempt(user, "umask 022; " + line.removeprefix("ben:"), project, **variables)
+        assert code == 0, f"on {machine}: {said}"
+        transcript += said
+    return project, transcript
+
+
+def compare(lab: ResultsLab, name: str) -> None:
+    scenario = SCENARIOS[name]
+    shared = describe(play(lab, name, "n1")[0])
+    project, said = play(lab, name, "n2")
+    snapshot = describe(project)
+
+    assert scenario.says or not scenario.differs
+    assert scenario.says in said if scenario.says else "conflict:" not in said, said
+    allowed = [*scenario.differs.split(), "lote-conflicts*"] if scenario.says else []
+    for path in shared.keys() | snapshot.keys():
+        if not any(fnmatch(path, pattern) for pattern in allowed):
+            assert shared.get(path) == snapshot.get(path), f"{path}: {shared.get(path)} became {snapshot.get(path)}"
+
+    def lines(folder: dict[str, tuple]) -> set[bytes]:
+        return {line for content, *_ in folder.values() for line in content.splitlines()}
+
+    assert lines(shared) <= lines(snapshot), "a version is lost"
+    assert not [job for job in project.glob("lote-conflicts*/*") if job.stat().st_mode & 0o077], "others read conflicts"
+    assert lab.attempt("anna", scenario.check, project)[0] == 0, scenario.check
+
+
+@pytest.mark.skipif(not shutil.which("setfacl"), reason="there is no setfacl (Debian: acl)")
+def test_a_snapshot_gives_the_files_of_a_shared_folder_or_says_that_it_does_not(network, folder):
+    lab = ResultsLab(network, folder)
+    with ThreadPoolExecutor(4) as pool:
+        outcomes = {name: pool.submit(compare, lab, name) for name in SCENARIOS}
+
+    failures = [f"{name}: {outcome.exception()}" for name, outcome in outcomes.items() if outcome.exception()]
+    assert not failures, "\n".join(failures)

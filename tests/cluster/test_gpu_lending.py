@@ -1,0 +1,122 @@
+"""Idle GPUs are lent and taken back among three users, with stand-in GPUs and the settings of `docs/sharing.md`."""
+
+from __future__ import annotations
+
+import os
+import shlex
+
+import pytest
+from harness.promises import NOTHING_IS_LOST, promise
+from lote_cluster import wait_for
+from manual import lines_of
+from test_user_isolation import GpuLab
+
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(400)]
+
+PATIENCE = 120
+#: Saves a checkpoint when it is asked to end, and says in its result whether it began with one.
+TRAIN = """#!/bin/sh
+task=$SLURM_ARRAY_TASK_ID
+began=$(cat checkpoint-$task || echo nothing)
+trap 'echo checkpoint > checkpoint-$task; exit 1' TERM
+{gate.wait} & wait $!
+echo $began > result-$task
+"""
+
+
+@pytest.fixture
+def lab(network, folder):
+    lab = GpuLab(network, folder)
+    try:
+        lab.operate(f"lote slurm install {folder}/bin")
+        yield lab
+    finally:
+        lab.close()
+
+
+def in_terminal(line: str) -> str:
+    """The terminal reads the pipe `keys`, which never ends."""
+    return f"mkfifo keys; script -qfec {shlex.quote(line)} /dev/null <> keys"
+
+
+def wait_for_state(lab: GpuLab, name: str, state: str) -> None:
+    wait_for(
+        f"{name} to be {state}", lambda: lab.ok("anna", f"sacct -aXnP --name {name} -o State") == f"{state}\n", PATIENCE
+    )
+
+
+@pytest.mark.parametrize("bring", ["never", "always"])
+def test_a_shell_takes_a_gpu_from_a_borrowing_sweep(lab, gate, bring):
+    for line in lines_of("docs/sharing.md", "--reclaim-idle"):
+        lab.operate(line.replace("--each 8", "--each 1"))
+    lab.ok("cleo", f"lote job submit --id fit --gpus 1 --array 1-2 -- {gate.wait}")
+    wait_for("the advice", lambda: "with --preemptible it could borrow" in lab.ok("cleo", "lote job show fit"))
+
+    project = lab.folder / "home/project"
+    lab.ok("anna", "mkdir project")
+    (project / "train.sh").write_text(TRAIN.format(gate=gate))
+    submit = f"cd project; LOTE_BRING={bring} sbatch --parsable --qos scavenger --gpus 1 -a 1-3 train.sh"
+    sweep = lab.ok("anna", submit).strip()
+    wait_for("four busy GPUs", lambda: len(gate.waiting()) == 4, PATIENCE)
+    assert "preemptible" in lab.person("anna", f"scontrol update JobId={sweep} QOS=normal")[2]
+
+    said = lab.ok("ben", in_terminal("lote shell --gpus 1 -- sh -c 'echo has GPU $CUDA_VISIBLE_DEVICES'"))
+    assert "has GPU 0" in said
+
+    gate.open()
+    wait_for("the end of all jobs", lambda: not lab.ok("anna", "squeue -h"), PATIENCE)
+    with promise(NOTHING_IS_LOST):
+        results = sorted(path.read_text() for path in project.glob("result-*"))
+        assert results == ["checkpoint\n", "nothing\n", "nothing\n"]
+    assert lab.ok("cleo", "sacct -XnP --name fit -o State,Restarts").split() == ["COMPLETED|0"] * 2
+
+
+def test_a_borrower_that_must_not_run_twice_ends_as_preempted(lab, gate):
+    lab.operate("lote pool set main --preemptible-qos scavenger")
+    lab.ok("anna", f"sbatch -J once -w node1 --qos scavenger --no-requeue --gpus 2 --wrap '{gate.wait}'")
+    wait_for_state(lab, "once", "RUNNING")
+    lab.ok("ben", "srun -w node1 --gpus 1 true")
+    wait_for_state(lab, "once", "PREEMPTED")
+
+
+def test_a_forgotten_shell_is_warned_and_ended_for_a_waiting_job(lab, gate):
+    def is_warned() -> bool:
+        return "has left its GPUs idle" in lab.ok("anna", "lote job show notebook")
+
+    def type_a_line() -> None:
+        keys = os.open(lab.folder / "home/keys", os.O_WRONLY)
+        os.write(keys, b"\n")
+        os.close(keys)
+
+    lab.operate("lote pool set main --reclaim-idle 6s")
+    (lab.gpus / "load-0").write_text("90")
+    lab.start("cleo", "busy", f"echo started; {gate.wait}", "--gpus 1")
+    lab.ok("anna", in_terminal(f"lote shell --id notebook --host node1 --gpus 1 -- {gate.wait}") + " > screen 2>&1 &")
+    screen = lab.folder / "home/screen"
+    wait_for("the warning", lambda: screen.exists() and "leaves its GPUs idle" in screen.read_text(), PATIENCE)
+    wait_for("the warning in `job show`", is_warned)
+
+    wait_for("typing to count as use", lambda: type_a_line() or not is_warned())
+    wait_for("the next warning", is_warned)
+
+    assert lab.person("anna", "lote job set notebook --may-idle true")[0] != 0
+    lab.operate("lote job set notebook --may-idle true")
+    assert not is_warned()
+    lab.operate("lote job set notebook --may-idle false")
+
+    assert lab.run("ben", "echo $LOTE_GPUS", "--gpus 1") == "1\n"
+    wait_for_state(lab, "notebook", "PREEMPTED")
+    wait_for_state(lab, "busy", "RUNNING")
+    wait_for("the reason", lambda: "left its GPUs idle while another job waited" in screen.read_text())
+
+
+def test_an_idle_job_on_two_machines_gets_its_signal_and_its_reason(lab, gate):
+    lab.operate("lote pool set main --reclaim-idle 4s")
+    script = f'trap "echo saved; exit" USR1; {gate.wait} & wait'
+    lab.ok("anna", f"sbatch -J wide -o wide.out -N2 --gres gpu:2 --signal B:USR1@10 --wrap '{script}'")
+    wait_for_state(lab, "wide", "RUNNING")
+
+    lab.ok("ben", "srun --gpus 1 true")
+    wait_for_state(lab, "wide", "PREEMPTED")
+    output = lab.ok("anna", "cat wide.out")
+    assert "saved" in output and "DUE TO PREEMPTION" in output

@@ -1,0 +1,182 @@
+"""A running job during outages of the coordinators and of its machine: how often it starts, and what it misses."""
+
+from __future__ import annotations
+
+import itertools
+import os
+import subprocess
+import time
+from pathlib import Path
+
+import pytest
+from lote_cluster import binary, wait_for
+from rig.figures import tell
+
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(240)]
+
+LEASE = 2.0
+WAIT = 20
+#: Writes its process id and the time five times a second, until the file `end` exists.
+COUNT = 'echo "run $SLURM_RESTART_COUNT"; until [ -e end ]; do echo $$ $(date +%s.%N) >> ticks; sleep 0.2; done'
+
+
+class Lab:
+    def __init__(self, cluster, folder: Path):
+        self.cluster, self.folder = cluster, folder
+        self.first = cluster.coordinators["c1"]
+        wait_for("the workers", lambda: self.lote("host", "list").count("joined") == len(cluster.workers))
+        self.lote("pool", "create", "main", "--nodes", "2", "--size", "standard_d2s_v3", "--wait")
+        self.lote("pool", "set", "main", "--wait-for-machine", f"{WAIT}s")
+
+    def lote(self, *words: str) -> str:
+        variables = {**os.environ, "LOTE_DATA_DIR": str(self.first.data_dir)}
+        with self.first.host.entered():
+            done = subprocess.run(
+                [binary(), *words],
+                cwd=self.folder,
+                env=variables,
+                capture_output=True,
+                text=True,
+                timeout=90,
+                check=False,
+            )
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
+
+    def submit(self, *options: str):
+        """Returns the worker on which the job runs."""
+        self.job = self.lote("slurm", "sbatch", "--parsable", "-o", "out", *options, "--wrap", COUNT).strip()
+        wait_for("the job", lambda: self.runs() and self.sacct("State") == "RUNNING")
+        return self.cluster.workers[self.sacct("NodeList")]
+
+    def sacct(self, fields: str = "State,Restarts,SystemComment") -> str:
+        return self.lote("slurm", "sacct", "-XnP", "-j", self.job, "-o", fields).strip()
+
+    def runs(self) -> list[list[float]]:
+        """The ticks of each run."""
+        ticks, by_process = self.folder / "ticks", {}
+        for line in ticks.read_text().split("\n")[:-1] if ticks.exists() else []:
+            process, at = line.split()
+            by_process.setdefault(process, []).append(float(at))
+        return list(by_process.values())
+
+    def has_stopped(self, run: int) -> bool:
+        return time.time() - self.runs()[run][-1] > 3
+
+    def finish(self, what: str) -> tuple[int, str]:
+        """Lets the job end. Returns how often it started, and what `sacct` says."""
+        (self.folder / "end").touch()
+        wait_for("the job's end", lambda: self.sacct("State") not in ("RUNNING", "PENDING"), 60)
+        ticks = sorted(itertools.chain(*self.runs()))
+        missing = sum(later - at for at, later in itertools.pairwise(ticks) if later - at > 1)
+        starts, said = len(self.runs()), self.sacct()
+        tell(f"{what}: {starts} starts, {missing:.0f} s missing, sacct says {said}")
+        return starts, said
+
+
+@pytest.fixture
+def lab(lote_cluster, folder):
+    return lambda coordinators=1: Lab(lote_cluster(coordinators=coordinators, workers=2, lease=LEASE), folder)
+
+
+@pytest.mark.parametrize("coordinators", [1, 3])
+def test_all_coordinators_are_stopped_for_longer_than_the_wait(lab, coordinators):
+    lab = lab(coordinators)
+    lab.submit()
+    for coordinator in lab.cluster.coordinators.values():
+        coordinator.stop()
+    stopped = time.time()
+    wait_for("more than ten leases", lambda: lab.runs()[0][-1] > stopped + WAIT + 2 * LEASE, 60)
+    for coordinator in lab.cluster.coordinators.values():
+        coordinator.start()
+    for coordinator in lab.cluster.coordinators.values():
+        coordinator.wait_until_ready()
+    assert lab.finish(f"{coordinators} of {coordinators} coordinators stopped") == (1, "COMPLETED|0|")
+
+
+def test_the_only_coordinator_stands_still_for_longer_than_the_wait(lab):
+    lab = lab()
+    lab.submit()
+    lab.first.freeze()
+    frozen = time.time()
+    wait_for("the wait", lambda: lab.runs()[0][-1] > frozen + WAIT + 2 * LEASE, 60)
+    lab.first.thaw()
+    wait_for("both workers", lambda: lab.lote("host", "list").count("joined") == 2)
+    assert lab.finish("the coordinator frozen") == (1, "COMPLETED|0|")
+
+
+def test_a_worker_is_cut_off_for_less_than_the_wait(lab):
+    lab = lab()
+    lab.cluster.network.cut(lab.submit().host)
+    wait_for("the lease to expire", lambda: "lease expired" in lab.first.log.read_text())
+    lab.cluster.network.heal()
+    assert lab.finish("worker cut off briefly") == (1, "COMPLETED|0|")
+
+
+def test_a_worker_is_cut_off_for_more_than_the_wait(lab):
+    lab = lab()
+    lab.cluster.network.cut(lab.submit().host)
+    cut = time.time()
+    wait_for("the second run", lambda: len(lab.runs()) == 2, WAIT + 30)
+    assert lab.runs()[1][0] - cut > WAIT - LEASE
+    lab.cluster.network.heal()
+    wait_for("the end of the first run", lambda: lab.has_stopped(0), 60)
+    said = "COMPLETED|1|restarted because its machine stopped answering"
+    assert lab.finish("worker cut off for long") == (2, said)
+    assert [(lab.folder / name).read_text() for name in ("out.run1", "out")] == ["run \n", "run 1\n"]
+
+
+def test_the_old_run_is_resumed_if_no_other_machine_took_the_job(lab):
+    lab = lab()
+    lab.lote("host", "drain", "w2")
+    lab.cluster.network.cut(lab.submit().host)
+    wait_for("the job to be given up", lambda: lab.sacct("State") == "PENDING", WAIT + 30)
+    lab.cluster.network.heal()
+    wait_for("the job to be resumed", lambda: lab.sacct("State") == "RUNNING", 60)
+    assert lab.finish("worker cut off for long, and no other") == (1, "COMPLETED|0|")
+
+
+@pytest.mark.parametrize(
+    ("option", "expected"),
+    [("--requeue", (2, "COMPLETED|1|restarted because its machine restarted")), ("--no-requeue", (1, "NODE_FAIL|0|"))],
+)
+def test_the_worker_reboots(lab, option, expected):
+    lab = lab()
+    worker = lab.submit(option)
+    worker.crash()
+    worker.start()
+    wait_for("the second run or the end", lambda: len(lab.runs()) == 2 or lab.sacct("State") == "NODE_FAIL", 60)
+    assert lab.finish(f"worker rebooted, {option}") == expected
+
+
+def test_a_time_limit_applies_without_coordinators(lab):
+    lab = lab()
+    lab.submit("-t", "0:08")
+    lab.first.stop()
+    wait_for("the time limit", lambda: lab.has_stopped(0), 90)
+    lab.first.start()
+    lab.first.wait_until_ready()
+    assert lab.finish("time limit without a coordinator") == (1, "TIMEOUT|0|")
+
+
+def test_a_worker_that_was_removed_meanwhile_ends_its_tasks(lab):
+    lab = lab()
+    worker = lab.submit()
+    lab.cluster.network.cut(worker.host)
+    lab.lote("host", "remove", "--force", worker.host.name)
+    wait_for("the second run", lambda: len(lab.runs()) == 2)
+    lab.cluster.network.heal()
+    wait_for("the end of the first run", lambda: lab.has_stopped(0), 60)
+
+
+def test_jobs_that_stop_follow_a_new_lease(lab):
+    lab = lab()
+    lab.lote("pool", "set", "main", "--if-cut-off", "stop")
+    assert "the lease is 1 h" in lab.lote("host", "lease", "1h")
+    worker = lab.submit()
+    lab.cluster.network.cut(worker.host)
+    cut = time.time()
+    assert "may still hold one of 1 h" in lab.lote("host", "lease", "2s")
+    wait_for("three of the old leases", lambda: lab.runs()[0][-1] > cut + 3 * LEASE + 2)
+    lab.cluster.network.heal()
+    assert lab.finish("cut off while the lease was shortened") == (1, "COMPLETED|0|")
