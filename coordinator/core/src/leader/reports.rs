@@ -4,7 +4,8 @@ use crate::state::members::history::REPORTED_NAME_MAX;
 use crate::state::{Action, Cluster, ClusterVersion, keys};
 use lote_types::format::printable;
 use lote_types::model::{
-    AccountId, BootReport, HookReport, HostKey, NodeKey, ReportedAttemptDetails, Timestamp,
+    AccountId, AttemptRef, BootReport, HookReport, HostHealth, HostKey, HostSurvey, MachineLoad,
+    NodeKey, ReportedAttemptDetails, Timestamp,
 };
 use lote_types::protocol::host::{HostMessage, LeaderMessage};
 use lote_types::spec::process::PROCESS_PROTOCOL;
@@ -40,10 +41,6 @@ pub enum MessageHandling {
 
 /// Decides how to handle `message`, which arrived on the session of `host`.
 pub fn translate(cluster: &Cluster, host: HostKey, message: HostMessage) -> MessageHandling {
-    fn in_batches<T: Clone>(items: &[T], action: impl Fn(Vec<T>) -> Action) -> Vec<Action> {
-        items.chunks(ATTEMPTS_PER_COMMAND).map(|part| action(part.to_vec())).collect()
-    }
-
     let supports_causes = cluster.version() >= ClusterVersion::V11;
     let (node, actions) = match if supports_causes { message } else { message.without_causes() } {
         HostMessage::Failed { reason } => {
@@ -53,30 +50,10 @@ pub fn translate(cluster: &Cluster, host: HostKey, message: HostMessage) -> Mess
         HostMessage::Boot(report) => return for_cluster(boot_action(cluster, host, report)),
         HostMessage::Ask { node, slots } => return MessageHandling::Asks { node, slots },
         HostMessage::Condition(condition) => {
-            let has_changed = cluster.host_condition(host) != Some(&condition);
-            if !has_changed || !condition.is_bounded() || cluster.version() < ClusterVersion::V11 {
-                return MessageHandling::Nothing;
-            }
-            let actions = vec![Action::HostCondition { host, condition }];
-            return MessageHandling::Propose { account: keys::CLUSTER, actions };
+            return for_cluster(condition_action(cluster, host, condition));
         }
-        HostMessage::Survey(survey) => {
-            let has_changed = cluster.host_survey(host) != Some(&survey);
-            if !has_changed || !survey.is_bounded() || cluster.version() < ClusterVersion::V12 {
-                return MessageHandling::Nothing;
-            }
-            return for_cluster(Some(Action::HostSurvey { host, survey }));
-        }
-        HostMessage::Load(load) => {
-            let has_changed = cluster.machine_load(host).is_none_or(|known| load.differs(&known));
-            if !has_changed || cluster.version() < ClusterVersion::V10 {
-                return MessageHandling::Nothing;
-            }
-            return MessageHandling::Propose {
-                account: keys::CLUSTER,
-                actions: vec![Action::HostLoad { host, load }],
-            };
-        }
+        HostMessage::Survey(survey) => return for_cluster(survey_action(cluster, host, survey)),
+        HostMessage::Load(load) => return for_cluster(load_action(cluster, host, load)),
         // A task that is missing from the cluster state has been deleted. The state is up to date,
         // because the host's `HostJoined` was applied in this term.
         HostMessage::Kept { node, tasks } => {
@@ -94,18 +71,7 @@ pub fn translate(cluster: &Cluster, host: HostKey, message: HostMessage) -> Mess
         }
         HostMessage::HaveJobsEnded { node, mut jobs } => {
             jobs.retain(|job| cluster.has_job_ended(host, node, job));
-
-            let is_of_slurm = |id: &str| {
-                cluster.job_on_node(node, id).is_some_and(|job| job.spec.slurm.is_some())
-            };
-            let supports_slurm_jobs = cluster.host_speaks(host, PROCESS_PROTOCOL);
-            let of_slurm: Vec<_> = jobs
-                .iter()
-                .filter(|_| supports_slurm_jobs)
-                .filter(|id| is_of_slurm(id))
-                .cloned()
-                .collect();
-
+            let of_slurm = slurm_jobs_among(cluster, host, node, &jobs);
             return match (jobs.is_empty(), of_slurm.is_empty()) {
                 (true, _) => MessageHandling::Nothing,
                 (false, true) => MessageHandling::Answer(LeaderMessage::JobsEnded { node, jobs }),
@@ -123,31 +89,7 @@ pub fn translate(cluster: &Cluster, host: HostKey, message: HostMessage) -> Mess
         HostMessage::Coordinated { node, attempts } => {
             (node, in_batches(&attempts, |attempts| Action::Coordinated { node, attempts }))
         }
-        HostMessage::Facts { node, mut attempts } => {
-            for (_, details) in &mut attempts {
-                details.others.take_if(|others| others.as_str().len() > LARGE_RESULT_BYTES_MAX);
-            }
-
-            let lists: Vec<Vec<_>> = if cluster.version() < ClusterVersion::V10 {
-                AttemptDetailList::split(&attempts).into_iter().map(Vec::from).collect()
-            } else {
-                let is_small = |(_, details): &(_, ReportedAttemptDetails)| {
-                    details
-                        .others
-                        .as_ref()
-                        .is_none_or(|others| others.as_str().len() <= RESULT_BYTES_MAX)
-                };
-                attempts
-                    .chunk_by(|previous, next| is_small(previous) && is_small(next))
-                    .map(<[_]>::to_vec)
-                    .collect()
-            };
-
-            let actions = lists
-                .iter()
-                .flat_map(|list| in_batches(list, |attempts| Action::Facts { attempts }));
-            (node, actions.filter(|action| action.since() <= cluster.version()).collect())
-        }
+        HostMessage::Facts { node, attempts } => (node, detail_actions(cluster, attempts)),
         HostMessage::Node { node, phase, start_task, errors } => {
             (node, vec![Action::NodeReport { node, phase, start_task, errors }])
         }
@@ -161,7 +103,17 @@ pub fn translate(cluster: &Cluster, host: HostKey, message: HostMessage) -> Mess
         HostMessage::Rebooted { node, asked } => (node, vec![Action::NodeRebooted { node, asked }]),
     };
 
-    // Ignore reports about nodes that do not (or no longer) belong to this host.
+    for_node(cluster, host, node, actions)
+}
+
+/// Proposes `actions` in the node's account. Ignores reports about nodes that do not (or no longer)
+/// belong to this host.
+fn for_node(
+    cluster: &Cluster,
+    host: HostKey,
+    node: NodeKey,
+    actions: Vec<Action>,
+) -> MessageHandling {
     match cluster.node(node).filter(|record| record.host == host) {
         Some(record) if !actions.is_empty() => {
             MessageHandling::Propose { account: record.account, actions }
@@ -175,6 +127,72 @@ fn for_cluster(action: Option<Action>) -> MessageHandling {
         Some(action) => MessageHandling::Propose { account: keys::CLUSTER, actions: vec![action] },
         None => MessageHandling::Nothing,
     }
+}
+
+fn in_batches<T: Clone>(items: &[T], action: impl Fn(Vec<T>) -> Action) -> Vec<Action> {
+    items.chunks(ATTEMPTS_PER_COMMAND).map(|part| action(part.to_vec())).collect()
+}
+
+/// The actions that record the details of attempts, within the size limit of a command.
+fn detail_actions(
+    cluster: &Cluster,
+    mut attempts: Vec<(AttemptRef, ReportedAttemptDetails)>,
+) -> Vec<Action> {
+    for (_, details) in &mut attempts {
+        details.others.take_if(|others| others.as_str().len() > LARGE_RESULT_BYTES_MAX);
+    }
+
+    let lists: Vec<Vec<_>> = if cluster.version() < ClusterVersion::V10 {
+        AttemptDetailList::split(&attempts).into_iter().map(Vec::from).collect()
+    } else {
+        let is_small = |(_, details): &(_, ReportedAttemptDetails)| {
+            details.others.as_ref().is_none_or(|others| others.as_str().len() <= RESULT_BYTES_MAX)
+        };
+        attempts
+            .chunk_by(|previous, next| is_small(previous) && is_small(next))
+            .map(<[_]>::to_vec)
+            .collect()
+    };
+
+    let actions =
+        lists.iter().flat_map(|list| in_batches(list, |attempts| Action::Facts { attempts }));
+    actions.filter(|action| action.since() <= cluster.version()).collect()
+}
+
+/// The ids in `jobs` that name Slurm jobs. Empty if the host's worker is too old for such jobs.
+fn slurm_jobs_among<Id: AsRef<str> + Clone>(
+    cluster: &Cluster,
+    host: HostKey,
+    node: NodeKey,
+    jobs: &[Id],
+) -> Vec<Id> {
+    if !cluster.host_speaks(host, PROCESS_PROTOCOL) {
+        return Vec::new();
+    }
+
+    let is_of_slurm =
+        |id: &str| cluster.job_on_node(node, id).is_some_and(|job| job.spec.slurm.is_some());
+    jobs.iter().filter(|id| is_of_slurm(id.as_ref())).cloned().collect()
+}
+
+fn condition_action(cluster: &Cluster, host: HostKey, condition: HostHealth) -> Option<Action> {
+    let has_changed = cluster.host_condition(host) != Some(&condition);
+    let should_record =
+        has_changed && condition.is_bounded() && cluster.version() >= ClusterVersion::V11;
+    should_record.then_some(Action::HostCondition { host, condition })
+}
+
+fn survey_action(cluster: &Cluster, host: HostKey, survey: HostSurvey) -> Option<Action> {
+    let has_changed = cluster.host_survey(host) != Some(&survey);
+    let should_record =
+        has_changed && survey.is_bounded() && cluster.version() >= ClusterVersion::V12;
+    should_record.then_some(Action::HostSurvey { host, survey })
+}
+
+fn load_action(cluster: &Cluster, host: HostKey, load: MachineLoad) -> Option<Action> {
+    let has_changed = cluster.machine_load(host).is_none_or(|known| load.differs(&known));
+    let should_record = has_changed && cluster.version() >= ClusterVersion::V10;
+    should_record.then_some(Action::HostLoad { host, load })
 }
 
 /// The action that drains a host until an operator resumes it. Below cluster version 11 a drain has

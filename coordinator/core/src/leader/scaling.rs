@@ -59,11 +59,8 @@ impl AutoscalePoller {
             let settings = cluster
                 .pool_scaling(pool)
                 .and_then(|scaling| Some((scaling.revision, scaling.settings.as_ref()?)));
-            let (Some((revision, settings)), Some(context)) =
-                (settings, FormulaContext::of(cluster, pool, now))
-            else {
-                continue;
-            };
+            let Some((revision, settings)) = settings else { continue };
+            let Some(context) = FormulaContext::of(cluster, pool, now) else { continue };
 
             if context.has_no_samples() {
                 due.uncounted.push(pool);

@@ -268,20 +268,6 @@ impl Action {
     }
 
     fn own_since(&self) -> ClusterVersion {
-        let needs_v11 = |job: &JobSpec| {
-            job.start.is_some()
-                || job.retry_of.is_some()
-                || job.worker_protocol > 0
-                || job.snapshot.is_some()
-                || job.slurm.is_some()
-                || job.is_partial
-                || job.faults != FaultRules::default()
-        };
-        let needs_v12 = |job: &JobSpec| {
-            job.is_interactive || job.request.as_ref().is_some_and(|demand| demand.ranks.is_some())
-        };
-        let has_process = |tasks: &[TaskAdd]| tasks.iter().any(|task| task.spec.process.is_some());
-
         match self {
             Action::HostHook { .. }
             | Action::HostBoot { .. }
@@ -447,6 +433,24 @@ impl Action {
     }
 }
 
+fn needs_v11(job: &JobSpec) -> bool {
+    job.start.is_some()
+        || job.retry_of.is_some()
+        || job.worker_protocol > 0
+        || job.snapshot.is_some()
+        || job.slurm.is_some()
+        || job.is_partial
+        || job.faults != FaultRules::default()
+}
+
+fn needs_v12(job: &JobSpec) -> bool {
+    job.is_interactive || job.request.as_ref().is_some_and(|demand| demand.ranks.is_some())
+}
+
+fn has_process(tasks: &[TaskAdd]) -> bool {
+    tasks.iter().any(|task| task.spec.process.is_some())
+}
+
 fn has_new_demand(job: &JobSpec) -> bool {
     job.request.as_deref().is_some_and(|demand| !demand.is_released())
 }
@@ -483,9 +487,8 @@ pub fn plan_upgrade<'a>(
         coordinators.map(|peer| (peer, reported.get(peer).copied())).collect();
     let known_ranges = || ranges.iter().filter_map(|(_, supported)| *supported);
     let newest = known_ranges().map(|supported| supported.newest);
-    let (Some(highest), Some(common)) = (newest.clone().max(), newest.min()) else {
-        return UpgradePlan::Newest;
-    };
+    let Some(highest) = newest.clone().max() else { return UpgradePlan::Newest };
+    let Some(common) = newest.min() else { return UpgradePlan::Newest };
     if Some(highest) <= current {
         return UpgradePlan::Newest;
     }

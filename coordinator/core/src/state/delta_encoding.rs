@@ -101,13 +101,15 @@ mod tests {
     proptest! {
         #[test]
         fn texts_and_numbers_come_back(texts in proptest::collection::vec("[ab]{0,40}", 0..6), number in any::<u64>()) {
-            let (mut out, mut previous) = (Vec::new(), "");
+            let mut out = Vec::new();
+            let mut previous = "";
             for text in &texts {
                 put_text(&mut out, previous.as_bytes(), text.as_bytes());
                 put_difference(&mut out, 1 << text.len(), number);
                 previous = text;
             }
-            let (mut bytes, mut found) = (out.as_slice(), TextBuffer::new());
+            let mut bytes = out.as_slice();
+            let mut found = TextBuffer::new();
             for text in &texts {
                 prop_assert_eq!(take_text(&mut bytes, &mut found), Some(()));
                 prop_assert_eq!(found.as_slice(), text.as_bytes());

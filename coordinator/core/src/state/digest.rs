@@ -1,11 +1,16 @@
 //! A hash over everything the state holds, records and indexes: two clusters with the same digest
 //! behave identically.
 //!
-//! Used by tests, the simulator and `lote inspect`; it walks the whole state. It omits the jobs'
-//! round-robin numbers, which are only fairness hints and are reset when the state is loaded.
+//! Used by tests and the simulator; it walks the whole state. It omits the jobs' round-robin
+//! numbers, which are only fairness hints and are reset when the state is loaded.
+//!
+//! Most parts are hashed as their `Debug` text, which contains the names of types and fields. So
+//! only digests of the same build can be compared, and no digest is stored.
 
 use super::apply_context::ROW_VERSION;
 use super::cluster::Cluster;
+use super::index::{IndexedAccount, IndexedHost, IndexedJob, IndexedNode, IndexedPool};
+use lote_types::model::AccountId;
 use lote_types::protocol::codec;
 use serde::Serialize;
 use std::cmp::Reverse;
@@ -49,96 +54,18 @@ impl Cluster {
         writer.add(&self.meta);
 
         for (id, account) in &self.accounts {
-            writer.add((
-                id,
-                &account.record,
-                &account.pools,
-                &account.pools_in_order,
-                &account.jobs,
-            ));
-            writer.add((account.jobs_active, &account.schedules));
-            if !account.applications.is_empty() {
-                writer.add(&account.applications);
-            }
-            if !account.tokens.is_empty() {
-                writer.add(&account.tokens);
-            }
-            if !account.users.is_empty() {
-                writer.add(&account.users);
-            }
-            if !account.certificates.is_empty() {
-                writer.add(&account.certificates);
-            }
-
-            for (person, recent) in &account.recent_usage {
-                if recent.used() != Default::default() {
-                    writer.add((person, recent.used()));
-                }
-            }
-            if !account.overdue_starts.is_empty() {
-                writer.add(&account.overdue_starts);
-            }
-            if !account.ledger.is_empty() {
-                writer.add(&account.ledger);
-            }
-            if !account.samples.all().is_empty() {
-                writer.add(account.samples.all());
-            }
-
-            for (pool, queue) in &account.queues {
-                writer.add((pool, &queue.by_age));
-                let jobs = queue.people().flat_map(|person| queue.jobs_of(person));
-                let mut by_use: Vec<_> =
-                    jobs.map(|job| (Reverse(job.priority), job.used_slots, job.job)).collect();
-                by_use.sort();
-                writer.add(by_use);
-            }
+            writer.add_account(*id, account);
         }
-
         for host in self.hosts.values() {
-            writer.add((&host.record, &host.nodes));
-            if let Some(drain) = &host.drain {
-                writer.add(drain);
-            }
-            if let Some(survey) = &host.survey {
-                writer.add(survey);
-            }
-            if let Some(condition) = &host.condition {
-                writer.add(condition);
-            }
-            if let Some(load) = host.load {
-                writer.add(load);
-            }
+            writer.add_host(host);
         }
         writer.add(&self.peers);
 
         for pool in self.pools.values() {
-            writer.add((
-                &pool.record,
-                &pool.legacy_rows,
-                &pool.nodes,
-                &pool.by_name,
-                &pool.in_order,
-            ));
-            writer.add((&pool.counts, &pool.leaving));
-            if pool.scaling != Default::default() {
-                writer.add(&pool.scaling);
-            }
+            writer.add_pool(pool);
         }
-
         for node in self.nodes.values() {
-            writer.add((&node.record, &node.held, &node.load));
-            // Fields that earlier versions lacked are omitted when empty, so that the hashes of
-            // those versions stay valid.
-            if !node.open_chores.is_empty() {
-                writer.add(&node.open_chores);
-            }
-            if !node.subtasks.is_empty() {
-                writer.add(&node.subtasks);
-            }
-            if let Some(renewal) = node.transition {
-                writer.add(renewal);
-            }
+            writer.add_node(node);
         }
 
         if !self.audit.is_empty() {
@@ -147,90 +74,16 @@ impl Cluster {
         writer.add(&self.departed_nodes);
 
         for job in self.jobs.values() {
-            writer.add(job.dependencies.digest_input());
-            writer.add((job.times, &job.past_times));
-            job.tasks.iter().for_each(|named| writer.add_row(&named));
-            writer.add((
-                &job.record,
-                &job.legacy_rows,
-                &job.ready,
-                &job.held,
-                job.live,
-                job.used_slots,
-            ));
-            writer.add((&job.manager, &job.chores, &job.open_chores, &job.owed_releases));
-            if !job.arrays.is_empty() {
-                writer.add(&job.arrays);
-            }
-            if let Some(since) = job.ready_since {
-                writer.add(since);
-            }
-            if !job.dependent.is_empty() || !job.superseded.tasks.is_empty() {
-                writer.add((&job.dependent, &job.superseded));
-            }
-            if !job.usage.is_nothing() {
-                writer.add(job.usage);
-            }
-            if !job.gangs.is_empty() {
-                writer.add((&job.gangs, &job.ready_gangs, &job.open_subtasks));
-            }
+            writer.add_job(job);
         }
-
         for schedule in self.schedules.values() {
             writer.add((&schedule.record, &schedule.legacy_rows, &schedule.jobs));
         }
 
-        if !self.chores.is_empty() {
-            writer.add(&self.chores);
-        }
-        if !self.gangs.is_empty() {
-            writer.add((&self.gangs, &self.subtasks));
-        }
-        if !self.gang_ends.is_empty() {
-            writer.add(&self.gang_ends);
-        }
-        if let Some(job) = self.last_job_before_lending {
-            writer.add((job, &self.divisions, &self.idle_tasks, &self.eligible_since));
-        }
-        if !self.containers.is_empty() {
-            writer.add(&self.containers);
-        }
+        self.digest_task_parts(&mut writer);
+        self.digest_limits_and_users(&mut writer);
+        self.digest_faults_and_history(&mut writer);
 
-        if let Some(stored) = self.resource_accounting.stored() {
-            writer.add(stored);
-        }
-        if let Some(job) = self.resource_accounting.last_released_job {
-            writer.add(job);
-        }
-
-        if !self.user_limits.is_empty() || self.fair_share_rules != Default::default() {
-            writer.add((&self.user_limits, self.fair_share_rules));
-        }
-        if !self.person_records.is_empty() {
-            writer.add(&self.person_records);
-        }
-        if !self.retentions.is_empty() {
-            writer.add(&self.retentions);
-        }
-
-        if let Some(stored) = self.failures.digest_input() {
-            writer.add(stored);
-        }
-        if !self.restarts.is_empty() || !self.unfit_hosts.is_empty() || self.lease.is_some() {
-            writer.add((&self.restarts, &self.unfit_hosts, &self.lease));
-        }
-        if !self.hook_faults.is_empty() || !self.cluster_holds.is_empty() {
-            writer.add((&self.hook_faults, &self.cluster_holds));
-        }
-        if self.version() >= super::ClusterVersion::V12 {
-            writer.add((
-                &self.host_histories,
-                &self.boots,
-                &self.reboots,
-                &self.departed_hosts,
-                self.last_backup,
-            ));
-        }
         if self.clock_correction != Default::default() {
             writer.add(self.clock_correction);
         }
@@ -254,5 +107,167 @@ impl Cluster {
         writer.add((totals, &self.cursors, &self.deadlines, &self.blobs));
 
         writer.finish()
+    }
+
+    fn digest_task_parts(&self, writer: &mut DigestWriter) {
+        if !self.chores.is_empty() {
+            writer.add(&self.chores);
+        }
+        if !self.gangs.is_empty() {
+            writer.add((&self.gangs, &self.subtasks));
+        }
+        if !self.gang_ends.is_empty() {
+            writer.add(&self.gang_ends);
+        }
+        if let Some(job) = self.last_job_before_lending {
+            writer.add((job, &self.divisions, &self.idle_tasks, &self.eligible_since));
+        }
+        if !self.containers.is_empty() {
+            writer.add(&self.containers);
+        }
+    }
+
+    fn digest_limits_and_users(&self, writer: &mut DigestWriter) {
+        if let Some(stored) = self.resource_accounting.stored() {
+            writer.add(stored);
+        }
+        if let Some(job) = self.resource_accounting.last_released_job {
+            writer.add(job);
+        }
+
+        if !self.user_limits.is_empty() || self.fair_share_rules != Default::default() {
+            writer.add((&self.user_limits, self.fair_share_rules));
+        }
+        if !self.person_records.is_empty() {
+            writer.add(&self.person_records);
+        }
+        if !self.retentions.is_empty() {
+            writer.add(&self.retentions);
+        }
+    }
+
+    fn digest_faults_and_history(&self, writer: &mut DigestWriter) {
+        if let Some(stored) = self.failures.digest_input() {
+            writer.add(stored);
+        }
+        if !self.restarts.is_empty() || !self.unfit_hosts.is_empty() || self.lease.is_some() {
+            writer.add((&self.restarts, &self.unfit_hosts, &self.lease));
+        }
+        if !self.hook_faults.is_empty() || !self.cluster_holds.is_empty() {
+            writer.add((&self.hook_faults, &self.cluster_holds));
+        }
+        if self.version() >= super::ClusterVersion::V12 {
+            writer.add((
+                &self.host_histories,
+                &self.boots,
+                &self.reboots,
+                &self.departed_hosts,
+                self.last_backup,
+            ));
+        }
+    }
+}
+
+/// The records, each with its own indexes.
+impl DigestWriter {
+    fn add_account(&mut self, id: AccountId, account: &IndexedAccount) {
+        self.add((id, &account.record, &account.pools, &account.pools_in_order, &account.jobs));
+        self.add((account.jobs_active, &account.schedules));
+        if !account.applications.is_empty() {
+            self.add(&account.applications);
+        }
+        if !account.tokens.is_empty() {
+            self.add(&account.tokens);
+        }
+        if !account.users.is_empty() {
+            self.add(&account.users);
+        }
+        if !account.certificates.is_empty() {
+            self.add(&account.certificates);
+        }
+
+        for (person, recent) in &account.recent_usage {
+            if recent.used() != Default::default() {
+                self.add((person, recent.used()));
+            }
+        }
+        if !account.overdue_starts.is_empty() {
+            self.add(&account.overdue_starts);
+        }
+        if !account.ledger.is_empty() {
+            self.add(&account.ledger);
+        }
+        if !account.samples.all().is_empty() {
+            self.add(account.samples.all());
+        }
+
+        for (pool, queue) in &account.queues {
+            self.add((pool, &queue.by_age));
+            let jobs = queue.people().flat_map(|person| queue.jobs_of(person));
+            let mut by_use: Vec<_> =
+                jobs.map(|job| (Reverse(job.priority), job.used_slots, job.job)).collect();
+            by_use.sort();
+            self.add(by_use);
+        }
+    }
+
+    fn add_host(&mut self, host: &IndexedHost) {
+        self.add((&host.record, &host.nodes));
+        if let Some(drain) = &host.drain {
+            self.add(drain);
+        }
+        if let Some(survey) = &host.survey {
+            self.add(survey);
+        }
+        if let Some(condition) = &host.condition {
+            self.add(condition);
+        }
+        if let Some(load) = host.load {
+            self.add(load);
+        }
+    }
+
+    fn add_pool(&mut self, pool: &IndexedPool) {
+        self.add((&pool.record, &pool.legacy_rows, &pool.nodes, &pool.by_name, &pool.in_order));
+        self.add((&pool.counts, &pool.leaving));
+        if pool.scaling != Default::default() {
+            self.add(&pool.scaling);
+        }
+    }
+
+    fn add_node(&mut self, node: &IndexedNode) {
+        self.add((&node.record, &node.held, &node.load));
+        if !node.open_chores.is_empty() {
+            self.add(&node.open_chores);
+        }
+        if !node.subtasks.is_empty() {
+            self.add(&node.subtasks);
+        }
+        if let Some(renewal) = node.transition {
+            self.add(renewal);
+        }
+    }
+
+    fn add_job(&mut self, job: &IndexedJob) {
+        self.add(job.dependencies.digest_input());
+        self.add((job.times, &job.past_times));
+        job.tasks.iter().for_each(|named| self.add_row(&named));
+        self.add((&job.record, &job.legacy_rows, &job.ready, &job.held, job.live, job.used_slots));
+        self.add((&job.manager, &job.chores, &job.open_chores, &job.owed_releases));
+        if !job.arrays.is_empty() {
+            self.add(&job.arrays);
+        }
+        if let Some(since) = job.ready_since {
+            self.add(since);
+        }
+        if !job.dependent.is_empty() || !job.superseded.tasks.is_empty() {
+            self.add((&job.dependent, &job.superseded));
+        }
+        if !job.usage.is_nothing() {
+            self.add(job.usage);
+        }
+        if !job.gangs.is_empty() {
+            self.add((&job.gangs, &job.ready_gangs, &job.open_subtasks));
+        }
     }
 }

@@ -405,9 +405,8 @@ impl Cluster {
         let held = self.nodes.values().flat_map(|node| node.held.iter());
         for task in held.filter_map(|task| self.tasks.get(task)) {
             let entry = TaskIndexEntry::from_task(task);
-            let (Some((node, hold)), Some(job)) = (entry.held, self.jobs.get(&task.job)) else {
-                continue;
-            };
+            let Some((node, hold)) = entry.held else { continue };
+            let Some(job) = self.jobs.get(&task.job) else { continue };
             let Some(amounts) = self.task_amounts(task.key, job, node, entry.slots) else {
                 continue;
             };

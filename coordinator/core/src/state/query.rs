@@ -4,6 +4,8 @@
 //! Iterators take a position to continue after, and their cost is proportional to the items
 //! yielded, so any page of a list is cheap. No query changes the state.
 
+mod placement;
+
 use super::attempts::prepare_release::PreparationStatus;
 use super::cluster::{Cluster, DepartedNode};
 use super::command::CursorKey;
@@ -16,9 +18,8 @@ use super::records::{
 use super::tasks::task_set::TaskBitSet;
 pub use super::tasks::wait_reason::WaitReason;
 use lote_types::model::{
-    AccountId, AllocationState, HostKey, JobId, JobKey, JobState, NodeError, NodeKey, NodeState,
-    PoolId, PoolKey, PoolState, ScheduleId, ScheduleKey, SchedulingState, TaskDependencyRules,
-    TaskId, TaskKey, Timestamp,
+    AccountId, HostKey, JobId, JobKey, JobState, NodeError, NodeKey, NodeState, PoolId, PoolKey,
+    ScheduleId, ScheduleKey, SchedulingState, TaskDependencyRules, TaskId, TaskKey, Timestamp,
 };
 use std::ops::Bound;
 use std::sync::Arc;
@@ -477,142 +478,6 @@ impl Cluster {
     /// A task's dependencies and exit conditions, if it has any.
     pub fn task_ties(&self, task: &TaskRecord) -> Option<&Arc<TaskDependencyRules>> {
         self.jobs.get(&task.job)?.dependencies.ties(task.key)
-    }
-
-    fn explain_placement(&self, job: &IndexedJob, task: &TaskRecord) -> WaitReason {
-        let requirements = job.node_requirements(task);
-        let needed_slots = requirements.slots;
-
-        let pool = self
-            .accounts
-            .get(&job.record.account)
-            .and_then(|account| account.pools.get(&job.record.spec.pool));
-        let Some(pool) = pool.and_then(|key| self.pools.get(key)) else {
-            return WaitReason::NoPool { pool: job.record.spec.pool.clone() };
-        };
-
-        let mut largest_slots = None;
-        let mut free_slots = 0;
-        let mut accepting = 0_u32;
-        let mut has_usable_node = false;
-        let mut has_gpu_type = false;
-        let mut is_prepared = false;
-        let mut is_allowed = false;
-        for node in pool
-            .nodes
-            .iter()
-            .filter_map(|key| self.nodes.get(key))
-            .filter(|n| self.accepts_tasks(n))
-        {
-            accepting += 1;
-            largest_slots = largest_slots.max(Some(node.record.slots));
-            free_slots =
-                free_slots.max(u32::from(node.record.slots).saturating_sub(node.load.slots()));
-            has_usable_node = has_usable_node || self.may_use_node(job, node);
-            has_gpu_type =
-                has_gpu_type || (self.may_use_node(job, node) && self.has_gpu_type(job, node));
-            is_prepared =
-                is_prepared || self.preparation_status(job, node) != PreparationStatus::Barred;
-            is_allowed = is_allowed || requirements.allows(node.record.dedicated, node.load);
-        }
-
-        let Some(largest_slots) = largest_slots else {
-            if pool.record.state == PoolState::Deleting {
-                return WaitReason::PoolDeleting;
-            }
-
-            let resizing = pool.record.allocation == AllocationState::Resizing;
-            let target = pool
-                .record
-                .spec
-                .target_dedicated
-                .saturating_add(pool.record.spec.target_low_priority);
-            return WaitReason::NoReadyNode {
-                nodes: u32::try_from(pool.nodes.len()).unwrap_or(u32::MAX),
-                disabled: u32::try_from(self.nodes_disabled(pool.record.key)).unwrap_or(u32::MAX),
-                failed: u32::try_from(self.nodes_failed(pool.record.key)).unwrap_or(u32::MAX),
-                resizing_to: resizing.then_some(target),
-            };
-        };
-
-        if largest_slots < needed_slots {
-            return WaitReason::TooLarge { needs: needed_slots, largest: largest_slots };
-        }
-
-        if !has_usable_node {
-            let mut nodes = pool.nodes.iter().filter_map(|key| self.nodes.get(*key));
-            if nodes.clone().any(|node| self.start_failure(task.job, node.record.host).is_some()) {
-                return WaitReason::CannotStart;
-            }
-
-            let is_too_old =
-                nodes.any(|node| self.accepts_tasks(node) && self.matches_host_choice(job, node));
-            return match is_too_old {
-                true if job.record.spec.snapshot.is_some() => WaitReason::NoMounts,
-                true => WaitReason::OldWorkers,
-                false => WaitReason::NoChosenHost,
-            };
-        }
-
-        if let Some(gpu_type) =
-            job.request().and_then(|demand| demand.gpu_type.clone()).filter(|_| !has_gpu_type)
-        {
-            return WaitReason::NoGpuType { wanted: gpu_type };
-        }
-        if !is_prepared {
-            return WaitReason::PreparationFailed { nodes: accepting };
-        }
-
-        let is_exclusive = job.request().is_some_and(|demand| demand.is_exclusive);
-        if !is_allowed && !is_exclusive {
-            return WaitReason::NoNodeForManager;
-        }
-
-        let usable_nodes = || {
-            let nodes = pool.nodes.iter().filter_map(|key| self.nodes.get(*key));
-            nodes.filter(|node| {
-                self.accepts_tasks(node)
-                    && self.preparation_status(job, node) != PreparationStatus::Barred
-            })
-        };
-
-        let is_per_machine = pool.record.spec.follows_machines;
-        let nodes = self.instances(task.key).unwrap_or(1);
-        // Check machine resources too: per-machine pools are not limited by slots, and nodes of
-        // other pools may share a machine.
-        let shortage = self.explain_shortage(
-            job,
-            task,
-            if is_per_machine { nodes } else { 1 },
-            usable_nodes(),
-        );
-
-        if let Some(share) = usable_nodes()
-            .next()
-            .and_then(|node| self.owner_exceeds_on_node(job, node, needed_slots, nodes))
-        {
-            return self.explain_user_limit(job, share, shortage.is_none());
-        }
-
-        if matches!(
-            shortage,
-            Some(WaitReason::MachineBusy { .. } | WaitReason::MachineTooSmall { .. })
-        ) && let Some(reason) =
-            (ReadyPool { cluster: self, pool: &pool.record }).explain_ranks(task.key)
-        {
-            return reason;
-        }
-
-        let has_slots = free_slots >= u32::from(needed_slots) && is_allowed;
-        match shortage {
-            Some(shortage) if is_per_machine || has_slots || shortage.needs_a_change() => shortage,
-            _ if !has_slots => WaitReason::NoFreeSlots {
-                needs: requirements.slots(largest_slots),
-                free: free_slots,
-            },
-            _ if is_per_machine || job.request().is_some() => WaitReason::InLine,
-            _ => WaitReason::Dispatching,
-        }
     }
 }
 

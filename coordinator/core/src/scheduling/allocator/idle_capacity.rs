@@ -69,11 +69,8 @@ impl Allocator {
             node.state == NodeState::Idle && pool.account != account && gives_way(pool)
         };
         for node in cluster.all_nodes().filter(|node| !cluster.has_no_host(node.key)) {
-            let (Some(available), Some(pool)) =
-                (available.get_mut(&node.host), cluster.pool(node.pool))
-            else {
-                continue;
-            };
+            let Some(available) = available.get_mut(&node.host) else { continue };
+            let Some(pool) = cluster.pool(node.pool) else { continue };
             if !is_idle(node, pool) {
                 available.add(self.size_of(cluster, pool), -1);
             }

@@ -97,11 +97,8 @@ impl Allocator {
         let mut expected_free = free.clone();
         let mut candidates: BTreeMap<HostKey, Vec<PreemptibleNode>> = BTreeMap::new();
         for node in cluster.all_nodes() {
-            let (Some(capacity), Some(size)) =
-                (expected_free.get_mut(&node.host), sizes.get(&node.pool))
-            else {
-                continue;
-            };
+            let Some(capacity) = expected_free.get_mut(&node.host) else { continue };
+            let Some(size) = sizes.get(&node.pool) else { continue };
             if cluster.frees_its_host(node.key) || self.revoking.contains(&node.key) {
                 capacity.release(*size);
             } else if !node.dedicated && node.leaving.is_none() && !cluster.has_transition(node.key)

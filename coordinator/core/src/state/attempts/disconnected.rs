@@ -109,9 +109,8 @@ impl Cluster {
 
     /// Whether the task's job is still active, and the task still fits its node and all limits.
     fn still_fits(&self, key: TaskKey, node: NodeKey) -> bool {
-        let (Some(task), Some(node)) = (self.tasks.get(key), self.nodes.get(node)) else {
-            return false;
-        };
+        let Some(task) = self.tasks.get(key) else { return false };
+        let Some(node) = self.nodes.get(node) else { return false };
 
         self.jobs.get(&task.job).is_some_and(|job| {
             job.record.state == JobState::Active

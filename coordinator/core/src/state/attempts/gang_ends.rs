@@ -182,10 +182,8 @@ impl Cluster {
 
     /// Applies a kept exit once all subtasks have confirmed it, or one is lost.
     pub(super) fn settle_gang_end(&mut self, context: &mut ApplyContext, key: TaskKey) {
-        let (Some(gang_end), Some(task)) = (self.gang_ends.get(&key).cloned(), self.tasks.get(key))
-        else {
-            return;
-        };
+        let Some(gang_end) = self.gang_ends.get(&key).cloned() else { return };
+        let Some(task) = self.tasks.get(key) else { return };
         let account = task.account;
         let attempt = task.attempt_ref();
 
@@ -198,7 +196,8 @@ impl Cluster {
             return self.forget_gang_end(context, account, key);
         }
 
-        let (Some(exit), Some(node)) = (gang_end.exit, task.last_node) else { return };
+        let Some(exit) = gang_end.exit else { return };
+        let Some(node) = task.last_node else { return };
         let end = match gang_end.loss {
             Some(cause) => as_interrupted(&exit, cause),
             None if self.unconfirmed_subtasks(key).next().is_some() => return,

@@ -301,12 +301,10 @@ impl Cluster {
         context.spend_all(nodes.len())?;
         let nothing_assigned = Ok(CommandOutcome::Assigned(Vec::new()));
         let nodes = self.sort_in_rank_order(key, nodes.to_vec());
-        let (Some(task), Some(gang)) = (self.tasks.get(key), self.gangs.get(&key)) else {
-            return nothing_assigned;
-        };
-        let (Some(job), Some(primary)) = (self.jobs.get(&task.job), nodes.first().copied()) else {
-            return nothing_assigned;
-        };
+        let Some(task) = self.tasks.get(key) else { return nothing_assigned };
+        let Some(gang) = self.gangs.get(&key) else { return nothing_assigned };
+        let Some(job) = self.jobs.get(&task.job) else { return nothing_assigned };
+        let Some(primary) = nodes.first().copied() else { return nothing_assigned };
 
         let fits = nodes.len() == usize::from(gang.record.instances)
             && nodes.iter().collect::<BTreeSet<_>>().len() == nodes.len()
@@ -429,12 +427,10 @@ impl Cluster {
 
     /// Sends the subtasks to their hosts if all nodes are prepared. Returns whether they were sent.
     fn launch_gang(&mut self, context: &mut ApplyContext, key: TaskKey) -> bool {
-        let (Some(task), Some(gang)) = (self.tasks.get(key), self.gangs.get(&key)) else {
-            return false;
-        };
-        let (Some(primary), Some(job)) = (task.last_node, self.jobs.get(&task.job)) else {
-            return false;
-        };
+        let Some(task) = self.tasks.get(key) else { return false };
+        let Some(gang) = self.gangs.get(&key) else { return false };
+        let Some(primary) = task.last_node else { return false };
+        let Some(job) = self.jobs.get(&task.job) else { return false };
 
         let subtasks: Vec<TaskKey> = gang.subtasks.values().copied().collect();
         let is_ready = |key: &TaskKey| {
@@ -521,7 +517,8 @@ impl Cluster {
     }
 
     fn pass_barrier(&mut self, context: &mut ApplyContext, key: TaskKey) {
-        let (Some(task), Some(gang)) = (self.tasks.get(key), self.gangs.get(&key)) else { return };
+        let Some(task) = self.tasks.get(key) else { return };
+        let Some(gang) = self.gangs.get(&key) else { return };
         let TaskPlace::Coordinating { node, launched: false } = task.place else { return };
 
         // `Ended` counts as success: if the subtask's coordination command had failed, the task
@@ -591,29 +588,25 @@ impl Cluster {
         self.record_unsaved_files(context, key, &end.outcome);
 
         let is_lost = end.outcome.is_cut_short();
-        match was_coordinated {
-            // The coordination command's background processes have exited; the primary decides the
-            // task's result.
-            true if !is_lost => {}
-            true => self.request_requeue(context, task, AwaitedEnd::Recover),
-            false => {
-                // Exit code 0 is unexpected here: a subtask whose command returns 0 is reported as
-                // coordinated and stays open.
-                let outcome = match &end.outcome {
-                    AttemptOutcome::Exited { exit_code: 0, .. } => AttemptOutcome::Lost {
-                        reason: "its coordination ended without a word".to_owned(),
-                    },
-                    other => other.clone(),
-                };
-                if self.tasks.get(task).is_some_and(has_nodes) {
-                    self.coordination_ended(
-                        context,
-                        task,
-                        number,
-                        &AttemptEnd { at: end.at, outcome },
-                    );
-                }
+        if was_coordinated {
+            // Unless the subtask is lost, the coordination command's background processes have
+            // merely exited, and the primary decides the task's result.
+            if is_lost {
+                self.request_requeue(context, task, AwaitedEnd::Recover);
             }
+            return;
+        }
+
+        // Exit code 0 is unexpected here: a subtask whose command returns 0 is reported as
+        // coordinated and stays open.
+        let outcome = match &end.outcome {
+            AttemptOutcome::Exited { exit_code: 0, .. } => {
+                AttemptOutcome::Lost { reason: "its coordination ended without a word".to_owned() }
+            }
+            other => other.clone(),
+        };
+        if self.tasks.get(task).is_some_and(has_nodes) {
+            self.coordination_ended(context, task, number, &AttemptEnd { at: end.at, outcome });
         }
     }
 

@@ -208,10 +208,12 @@ impl Cluster {
                 return self.fail_interrupted(context, key, None, context.now, cause);
             }
 
-            let outcome = match by_user {
-                _ if self.version() >= ClusterVersion::V11 => PastOutcome::Interrupted(cause),
-                true => PastOutcome::Killed,
-                false => PastOutcome::HostLost,
+            let outcome = if self.version() >= ClusterVersion::V11 {
+                PastOutcome::Interrupted(cause)
+            } else if by_user {
+                PastOutcome::Killed
+            } else {
+                PastOutcome::HostLost
             };
             self.record_past_attempt(context, key, node, None, context.now, outcome);
         }

@@ -59,7 +59,7 @@ impl AccountBlobs {
     ) -> Reply {
         let previous_counter = self.counter;
         let mut rows = BlobRowWriter { account, batch };
-        let reply = self.apply_action(now, action, &mut rows);
+        let reply = self.apply_under_lease(now, action, &mut rows);
 
         if self.counter != previous_counter {
             rows.put(StoreTable::Container, &[], &self.counter);
@@ -67,7 +67,8 @@ impl AccountBlobs {
         reply
     }
 
-    fn apply_action(
+    /// Applies an action, unless it conflicts with a lease that the client does not hold.
+    fn apply_under_lease(
         &mut self,
         now: Timestamp,
         action: &BlobAction,
@@ -78,7 +79,15 @@ impl AccountBlobs {
             action => (None, action),
         };
         self.check_lease(now, lease, action)?;
+        self.apply_action(now, action, rows)
+    }
 
+    fn apply_action(
+        &mut self,
+        now: Timestamp,
+        action: &BlobAction,
+        rows: &mut BlobRowWriter,
+    ) -> Reply {
         match action {
             BlobAction::Holding { .. } => Err(RefusalCode::InternalError.into()),
             BlobAction::Lease { container, blob: Some(blob), condition, change } => {
@@ -120,51 +129,16 @@ impl AccountBlobs {
                 self.stage_block(now, container, blob, id, content, rows)
             }
             BlobAction::Delete { container, blob, condition } => {
-                let (_, container) = self.container_mut(container)?;
-                let existing =
-                    container.blobs.get(blob.as_str()).ok_or(RefusalCode::BlobNotFound)?;
-                condition.check_blob(Some(existing.version))?;
-
-                rows.remove_blob(existing);
-                container.blobs.remove(blob.as_str());
-                Ok(CommandOutcome::Done)
+                self.delete_blob(container, blob, condition, rows)
             }
             BlobAction::SetMetadata { container, blob, condition, metadata } => {
                 self.change_blob(now, container, blob, condition, rows, |blob| {
                     blob.metadata = metadata.clone().into();
                 })
             }
-            BlobAction::SwapMetadata {
-                container,
-                blob: name,
-                base,
-                before,
-                metadata,
-                keeps_etag,
-            } => {
-                let (key, container_record) = self.container_mut(container)?;
-                let existing =
-                    container_record.blobs.get(name.as_str()).ok_or(RefusalCode::BlobNotFound)?;
-                if existing.version.etag != *base || existing.metadata[..] != before[..] {
-                    return Err(RefusalCode::ConditionNotMet.into());
-                }
-
-                let edit = |blob: &mut BlobRecord| blob.metadata = metadata.clone().into();
-                if !keeps_etag {
-                    return self.change_blob(
-                        now,
-                        container,
-                        name,
-                        &Precondition::default(),
-                        rows,
-                        edit,
-                    );
-                }
-
-                let blob =
-                    container_record.blobs.change(name, edit).ok_or(RefusalCode::BlobNotFound)?;
-                rows.put(StoreTable::Blob, &[blob.key], &blob.row(key, name));
-                Ok(CommandOutcome::Blob(blob.version))
+            BlobAction::SwapMetadata { container, blob, base, before, metadata, keeps_etag } => {
+                let swap = MetadataSwap { base: *base, before, metadata, keeps_etag: *keeps_etag };
+                self.swap_metadata(now, container, blob, swap, rows)
             }
             BlobAction::SetHeaders { container, blob, condition, headers } => {
                 self.change_blob(now, container, blob, condition, rows, |blob| {
@@ -175,11 +149,7 @@ impl AccountBlobs {
             BlobAction::ContainerPolicies { name, condition, policies } => {
                 self.change_container(now, name, condition, rows, |rows, key, container| {
                     container.policies.clone_from(policies);
-                    if policies.is_empty() {
-                        rows.remove(StoreTable::Container, &[key, 0])
-                    } else {
-                        rows.put(StoreTable::Container, &[key, 0], policies)
-                    }
+                    store_policies(rows, key, container);
                 })
             }
             BlobAction::PutWith {
@@ -194,17 +164,7 @@ impl AccountBlobs {
                 let new_blob = NewBlob { content, headers, metadata, composed: None, extras };
                 self.put_blob(now, container, blob, condition, new_blob, rows)
             }
-            BlobAction::Copies { copies } => {
-                let copies = *copies;
-                if !(1..=COPIES_MAX).contains(&copies) {
-                    let reason = format!("copies is {copies}; it must be 1 to {COPIES_MAX}");
-                    return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(reason));
-                }
-
-                self.copies = Some(copies);
-                rows.put_account_row(ACCOUNT_ROW, &copies);
-                Ok(CommandOutcome::Done)
-            }
+            BlobAction::Copies { copies } => self.set_copies(*copies, rows),
             BlobAction::Service { parts } => {
                 self.service_properties.extend(parts.iter().cloned());
                 rows.put_account_row(SERVICE_ROW, &self.service_properties);
@@ -296,6 +256,17 @@ impl AccountBlobs {
             None => rows.remove(StoreTable::Container, &[key, 1]),
         }
         Ok(CommandOutcome::Leased { version: container.version, seconds })
+    }
+
+    fn set_copies(&mut self, copies: u8, rows: &mut BlobRowWriter) -> Reply {
+        if !(1..=COPIES_MAX).contains(&copies) {
+            let reason = format!("copies is {copies}; it must be 1 to {COPIES_MAX}");
+            return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(reason));
+        }
+
+        self.copies = Some(copies);
+        rows.put_account_row(ACCOUNT_ROW, &copies);
+        Ok(CommandOutcome::Done)
     }
 
     fn next_number(&mut self) -> u64 {
@@ -445,6 +416,49 @@ impl AccountBlobs {
         Ok(CommandOutcome::Blob(version))
     }
 
+    fn delete_blob(
+        &mut self,
+        container: &str,
+        name: &str,
+        condition: &Precondition,
+        rows: &mut BlobRowWriter,
+    ) -> Reply {
+        let (_, container) = self.container_mut(container)?;
+        let existing = container.blobs.get(name).ok_or(RefusalCode::BlobNotFound)?;
+        condition.check_blob(Some(existing.version))?;
+
+        rows.remove_blob(existing);
+        container.blobs.remove(name);
+        Ok(CommandOutcome::Done)
+    }
+
+    /// Replaces a blob's metadata, if the blob still has the ETag and the metadata that the
+    /// proposer saw.
+    fn swap_metadata(
+        &mut self,
+        now: Timestamp,
+        container_name: &str,
+        name: &str,
+        swap: MetadataSwap,
+        rows: &mut BlobRowWriter,
+    ) -> Reply {
+        let (container_key, container) = self.container_mut(container_name)?;
+        let existing = container.blobs.get(name).ok_or(RefusalCode::BlobNotFound)?;
+        if existing.version.etag != swap.base || existing.metadata[..] != swap.before[..] {
+            return Err(RefusalCode::ConditionNotMet.into());
+        }
+
+        let edit = |blob: &mut BlobRecord| blob.metadata = swap.metadata.clone().into();
+        if !swap.keeps_etag {
+            let no_condition = Precondition::default();
+            return self.change_blob(now, container_name, name, &no_condition, rows, edit);
+        }
+
+        let blob = container.blobs.change(name, edit).ok_or(RefusalCode::BlobNotFound)?;
+        rows.put(StoreTable::Blob, &[blob.key], &blob.row(container_key, name));
+        Ok(CommandOutcome::Blob(blob.version))
+    }
+
     fn append_block(
         &mut self,
         now: Timestamp,
@@ -588,6 +602,22 @@ struct NewBlob<'a> {
     metadata: &'a super::Metadata,
     composed: Option<&'a BlockListBasis>,
     extras: &'a [BlobExtra],
+}
+
+/// The arguments of [`BlobAction::SwapMetadata`].
+struct MetadataSwap<'a> {
+    base: u64,
+    before: &'a super::Metadata,
+    metadata: &'a super::Metadata,
+    keeps_etag: bool,
+}
+
+fn store_policies(rows: &mut BlobRowWriter, key: u64, container: &BlobContainer) {
+    if container.policies.is_empty() {
+        rows.remove(StoreTable::Container, &[key, 0])
+    } else {
+        rows.put(StoreTable::Container, &[key, 0], &container.policies)
+    }
 }
 
 fn check_container(condition: &Precondition, container: &BlobContainer) -> Result<(), RefusalCode> {

@@ -14,7 +14,7 @@ use super::super::tasks::task_set::TaskBitSet;
 use super::{Observation, TaskSummary, ensure};
 use crate::state::people::owner_of;
 use crate::state::people::quotas::QueuedCounts;
-use lote_types::model::{AccountId, JobKey, JobState, NodeKey, PoolKey, TaskKey};
+use lote_types::model::{AccountId, JobKey, JobState, NodeKey, PoolKey, TaskKey, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A job's counts and indexes, for comparison. Tasks are in key order, because the check scans them
@@ -38,76 +38,119 @@ struct JobChoreIndexes {
     owed: BTreeSet<NodeKey>,
 }
 
+/// The counts and indexes that the tasks and subtasks imply.
+#[derive(Default)]
+struct ExpectedIndexes {
+    jobs: BTreeMap<JobKey, JobIndexes>,
+    /// Each node's load, and the tasks that it holds.
+    loads: BTreeMap<NodeKey, (NodeLoad, TaskBitSet)>,
+    /// The open subtasks on each node.
+    subtasks: BTreeMap<NodeKey, BTreeSet<TaskKey>>,
+    retries: BTreeSet<(Timestamp, Deadline)>,
+}
+
 pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result<(), String> {
-    let mut jobs: BTreeMap<JobKey, JobIndexes> = BTreeMap::new();
-    let mut loads: BTreeMap<NodeKey, (NodeLoad, TaskBitSet)> = BTreeMap::new();
-    let mut expected_retries = BTreeSet::new();
-
-    // Process the tasks in chunks per job, which is faster because a job's tasks are mostly
-    // adjacent.
-    for job_tasks in tasks.chunk_by(|task, next| task.job == next.job) {
-        let Some(job_key) = job_tasks.first().map(|task| task.job) else { continue };
-        let job = jobs.entry(job_key).or_default();
-        let manager = cluster.jobs.get(&job_key).and_then(|job| job.manager);
-        job.tasks.extend(job_tasks.iter().map(|task| task.key));
-
-        for task in job_tasks {
-            count_task(&mut job.counts, task);
-            if let Some(manager) = manager.filter(|manager| manager.task == task.key) {
-                let expected = ManagerTaskStatus {
-                    task: task.key,
-                    ready: task.ready,
-                    has_started: task.has_started,
-                };
-                ensure(manager == expected, || {
-                    format!("job {job_key} has {manager:?}, not {expected:?}")
-                })?;
-            } else if task.ready && cluster.instances(task.key).is_some() {
-                job.ready_gangs.insert(task.key);
-            } else if task.ready {
-                job.ready.entry(task.slots).or_default().push(task.key);
-            }
-
-            expected_retries.extend(task.retry_at.map(|at| (at, Deadline::Retry(task.key))));
-            let Some((node, phase)) = task.held else { continue };
-            job.held.push(task.key);
-            let (load, held) = loads.entry(node).or_default();
-            held.insert(task.key);
-            let slots = u32::from(task.slots);
-            match phase {
-                OccupancyPhase::Assigned => {
-                    (load.assigned, load.assigned_slots) =
-                        (load.assigned + 1, load.assigned_slots + slots)
-                }
-                OccupancyPhase::Running => {
-                    (load.running, load.running_slots) =
-                        (load.running + 1, load.running_slots + slots)
-                }
-                OccupancyPhase::Closing => load.closing += 1,
-            }
-
-            if phase != OccupancyPhase::Closing {
-                job.live += 1;
-                job.used_slots += u64::from(task.slots);
-            }
-        }
-    }
-
-    let mut subtasks: BTreeMap<NodeKey, BTreeSet<TaskKey>> = BTreeMap::new();
-    for subtask in cluster.all_subtasks().filter(|subtask| subtask.is_open()) {
-        let job = jobs.entry(subtask.job).or_default();
-        job.open_subtasks.insert(subtask.key);
-        subtasks.entry(subtask.node).or_default().insert(subtask.key);
-        if let Some(phase) = subtask.hold() {
-            loads.entry(subtask.node).or_default().0.adjust(phase, 1, true);
-            job.used_slots += u64::from(phase != OccupancyPhase::Closing);
-        }
-    }
+    let mut expected = ExpectedIndexes::default();
+    expected.add_tasks(cluster, tasks)?;
+    expected.add_subtasks(cluster);
 
     ensure(tasks.len() == cluster.tasks.len(), || {
         format!("{} tasks, counted {}", tasks.len(), cluster.tasks.len())
     })?;
 
+    check_job_indexes(cluster, expected.jobs)?;
+    check_node_loads(cluster, expected.loads, expected.subtasks)?;
+    check_chores(cluster)?;
+    check_retries(cluster, expected.retries)?;
+    check_nodes(cluster)?;
+    check_job_dependents(cluster)?;
+    check_quota_counts(cluster)
+}
+
+impl ExpectedIndexes {
+    /// Counts the tasks, and checks the status of each job's manager task on the way.
+    fn add_tasks(&mut self, cluster: &Cluster, tasks: &[TaskSummary]) -> Result<(), String> {
+        // Process the tasks in chunks per job, which is faster because a job's tasks are mostly
+        // adjacent.
+        for job_tasks in tasks.chunk_by(|task, next| task.job == next.job) {
+            let Some(job_key) = job_tasks.first().map(|task| task.job) else { continue };
+            let job = self.jobs.entry(job_key).or_default();
+            let manager = cluster.jobs.get(&job_key).and_then(|job| job.manager);
+            job.tasks.extend(job_tasks.iter().map(|task| task.key));
+
+            for task in job_tasks {
+                count_task(&mut job.counts, task);
+                if let Some(manager) = manager.filter(|manager| manager.task == task.key) {
+                    let expected = ManagerTaskStatus {
+                        task: task.key,
+                        ready: task.ready,
+                        has_started: task.has_started,
+                    };
+                    ensure(manager == expected, || {
+                        format!("job {job_key} has {manager:?}, not {expected:?}")
+                    })?;
+                } else if task.ready && cluster.instances(task.key).is_some() {
+                    job.ready_gangs.insert(task.key);
+                } else if task.ready {
+                    job.ready.entry(task.slots).or_default().push(task.key);
+                }
+
+                self.retries.extend(task.retry_at.map(|at| (at, Deadline::Retry(task.key))));
+                if let Some((node, phase)) = task.held {
+                    count_held_task(job, self.loads.entry(node).or_default(), task, phase);
+                }
+            }
+        }
+
+        Ok(())
+    }
+
+    fn add_subtasks(&mut self, cluster: &Cluster) {
+        for subtask in cluster.all_subtasks().filter(|subtask| subtask.is_open()) {
+            let job = self.jobs.entry(subtask.job).or_default();
+            job.open_subtasks.insert(subtask.key);
+            self.subtasks.entry(subtask.node).or_default().insert(subtask.key);
+            if let Some(phase) = subtask.hold() {
+                self.loads.entry(subtask.node).or_default().0.adjust(phase, 1, true);
+                job.used_slots += u64::from(phase != OccupancyPhase::Closing);
+            }
+        }
+    }
+}
+
+/// Counts a task that a node holds, both for its job and for that node.
+fn count_held_task(
+    job: &mut JobIndexes,
+    (load, held): &mut (NodeLoad, TaskBitSet),
+    task: &TaskSummary,
+    phase: OccupancyPhase,
+) {
+    job.held.push(task.key);
+    held.insert(task.key);
+
+    let slots = u32::from(task.slots);
+    match phase {
+        OccupancyPhase::Assigned => {
+            load.assigned += 1;
+            load.assigned_slots += slots;
+        }
+        OccupancyPhase::Running => {
+            load.running += 1;
+            load.running_slots += slots;
+        }
+        OccupancyPhase::Closing => load.closing += 1,
+    }
+
+    if phase != OccupancyPhase::Closing {
+        job.live += 1;
+        job.used_slots += u64::from(task.slots);
+    }
+}
+
+fn check_job_indexes(
+    cluster: &Cluster,
+    mut jobs: BTreeMap<JobKey, JobIndexes>,
+) -> Result<(), String> {
     for (key, job) in &cluster.jobs {
         let expected = jobs.remove(key).unwrap_or_default();
         let mut tasks: Vec<TaskKey> = job.tasks.iter().map(|(_, task)| task).collect();
@@ -131,8 +174,14 @@ pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result
             format!("job {key} is queued as {:?}", job.queued)
         })?;
     }
-    ensure(jobs.is_empty(), || format!("tasks of jobs that do not exist: {jobs:?}"))?;
+    ensure(jobs.is_empty(), || format!("tasks of jobs that do not exist: {jobs:?}"))
+}
 
+fn check_node_loads(
+    cluster: &Cluster,
+    mut loads: BTreeMap<NodeKey, (NodeLoad, TaskBitSet)>,
+    mut subtasks: BTreeMap<NodeKey, BTreeSet<TaskKey>>,
+) -> Result<(), String> {
     for node in cluster.nodes.values() {
         let key = &node.record.key;
         let expected = loads.remove(key).unwrap_or_default();
@@ -146,14 +195,20 @@ pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result
         })?;
     }
     ensure(loads.is_empty(), || format!("tasks held by nodes that do not exist: {loads:?}"))?;
-    ensure(subtasks.is_empty(), || format!("subtasks on nodes that do not exist: {subtasks:?}"))?;
+    ensure(subtasks.is_empty(), || format!("subtasks on nodes that do not exist: {subtasks:?}"))
+}
 
+/// Checks the deadlines of retries. `expected_retries` holds those of the tasks; this function adds
+/// those of the job preparation and release tasks.
+fn check_retries(
+    cluster: &Cluster,
+    mut expected_retries: BTreeSet<(Timestamp, Deadline)>,
+) -> Result<(), String> {
     expected_retries.extend(cluster.all_chores().filter_map(|chore| match chore.place {
         ChorePlace::Waiting { until } => Some((until, Deadline::Retry(chore.key))),
         _ => None,
     }));
 
-    check_chores(cluster)?;
     let retries: BTreeSet<_> = cluster
         .deadlines
         .iter()
@@ -162,11 +217,7 @@ pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result
         .collect();
     ensure(retries == expected_retries, || {
         format!("retries due {retries:?}, tasks give {expected_retries:?}")
-    })?;
-
-    check_nodes(cluster)?;
-    check_job_dependents(cluster)?;
-    check_quota_counts(cluster)
+    })
 }
 
 /// Checks the indexes of job preparation and release tasks, per job and per node.

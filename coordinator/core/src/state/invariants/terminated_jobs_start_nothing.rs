@@ -25,7 +25,8 @@ pub(super) fn check(observation: &Observation) -> Result<(), String> {
     }
 
     for (old, new) in observation.changed() {
-        let (Some(old), Some(state)) = (old, ended.get(&new.job)) else { continue };
+        let Some(old) = old else { continue };
+        let Some(state) = ended.get(&new.job) else { continue };
         let is_running = |task_state| {
             matches!(task_state, TaskPlace::Coordinating { .. } | TaskPlace::Running { .. })
         };

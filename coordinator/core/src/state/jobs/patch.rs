@@ -6,7 +6,7 @@ use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::Precondition;
-use crate::state::records::TaskPlace;
+use crate::state::records::{JobRecord, TaskPlace};
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
 use crate::state::rows::JobRowChange;
 use crate::state::{keys, people};
@@ -27,6 +27,28 @@ fn applies_to_completed_job(patch: &JobPatch) -> bool {
             .all(|name| [people::SHARE_PROPERTY, retention::KEEP].contains(&name.as_str()))
 }
 
+/// Refuses the changes that the job's state or its spec forbids.
+fn check_patch(record: &JobRecord, patch: &JobPatch, changes_pool: bool) -> Result<(), Refusal> {
+    if changes_pool && record.state != JobState::Disabled {
+        return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState)
+            .because("only a disabled job can move to another pool"));
+    }
+
+    let was_automatic = record.spec.on_all_tasks_complete == AllTasksAction::TerminateJob;
+    if was_automatic && patch.on_all_tasks_complete == Some(AllTasksAction::NoAction) {
+        return Err(Refusal::new(RefusalCode::InvalidPropertyValue)
+            .because("onAllTasksComplete cannot go back from terminatejob to noaction"));
+    }
+
+    if changes_pool && record.spec.auto_pool.is_some() {
+        return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(
+            "a job cannot leave the pool that was made for it; of that only keepAlive can change",
+        ));
+    }
+
+    Ok(())
+}
+
 fn request_grows(before: &TaskResources, after: &TaskResources) -> bool {
     let has_other_type = after.gpu_type.is_some() && after.gpu_type != before.gpu_type;
     has_other_type || !after.resources.fit_in(&before.resources)
@@ -44,36 +66,12 @@ impl Cluster {
             check_auto_pool_patch(&self.find_job(context, id)?.record.spec, requested)?;
         }
 
-        let may_be_completed =
-            applies_to_completed_job(patch) && self.version() >= ClusterVersion::V10;
-        let record = match self.find_job(context, id)?.record.state {
-            JobState::Completed if may_be_completed => {
-                let record = &self.find_job(context, id)?.record;
-                condition.check(record.version)?;
-                record
-            }
-            _ => self.job_to_change(context, id, condition)?,
-        };
-
+        let record = self.job_to_patch(context, id, condition, patch)?;
         let changes_pool = patch.pool.as_ref().is_some_and(|pool| *pool != record.spec.pool);
-        if changes_pool && record.state != JobState::Disabled {
-            return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState)
-                .because("only a disabled job can move to another pool"));
-        }
-
-        let was_automatic = record.spec.on_all_tasks_complete == AllTasksAction::TerminateJob;
-        if was_automatic && patch.on_all_tasks_complete == Some(AllTasksAction::NoAction) {
-            return Err(Refusal::new(RefusalCode::InvalidPropertyValue)
-                .because("onAllTasksComplete cannot go back from terminatejob to noaction"));
-        }
+        check_patch(record, patch, changes_pool)?;
 
         let key = record.key;
-        if changes_pool && record.spec.auto_pool.is_some() {
-            return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(
-                "a job cannot leave the pool that was made for it; of that only keepAlive can \
-                 change",
-            ));
-        }
+        let was_automatic = record.spec.on_all_tasks_complete == AllTasksAction::TerminateJob;
 
         // Patch the pool id only if the job moves, so that an id which differs only in case does
         // not change the stored spelling.
@@ -85,22 +83,7 @@ impl Cluster {
         let changes_auto_pool = spec.auto_pool != record.spec.auto_pool;
 
         if let Some(request) = &patch.request {
-            // Refuse a new resource request once tasks are assigned or completed: tasks release the
-            // amounts that the request states.
-            if self
-                .jobs
-                .get(&key)
-                .is_some_and(|job| job.used_slots > 0 || job.record.counts.completed() > 0)
-            {
-                return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState)
-                    .because("only a job that has not started can ask for other resources"));
-            }
-            spec.request = Some(self.read_request(request)?);
-
-            let before = self.job(key).and_then(|job| job.spec.request.clone()).unwrap_or_default();
-            if request_grows(&before, request) {
-                self.restart_waiting(context, key);
-            }
+            spec.request = Some(self.accept_new_request(context, key, request)?);
         }
 
         if let Some(name) = &patch.display_name {
@@ -137,6 +120,54 @@ impl Cluster {
         }
 
         Ok(CommandOutcome::Record(version))
+    }
+
+    /// Finds the job and checks the precondition. Refuses a job that has ended, unless it is
+    /// completed and the patch is allowed on a completed job.
+    fn job_to_patch(
+        &mut self,
+        context: &ApplyContext,
+        id: &JobId,
+        condition: &Precondition,
+        patch: &JobPatch,
+    ) -> Result<&JobRecord, Refusal> {
+        let may_be_completed =
+            applies_to_completed_job(patch) && self.version() >= ClusterVersion::V10;
+        match self.find_job(context, id)?.record.state {
+            JobState::Completed if may_be_completed => {
+                let record = &self.find_job(context, id)?.record;
+                condition.check(record.version)?;
+                Ok(record)
+            }
+            _ => self.job_to_change(context, id, condition),
+        }
+    }
+
+    /// Checks a job's new resource request and returns it for the spec. Restarts the job's waiting
+    /// time if the request has grown.
+    fn accept_new_request(
+        &mut self,
+        context: &mut ApplyContext,
+        key: JobKey,
+        request: &TaskResources,
+    ) -> Result<Box<TaskResources>, Refusal> {
+        // Refuse a new resource request once tasks are assigned or completed: tasks release the
+        // amounts that the request states.
+        if self
+            .jobs
+            .get(&key)
+            .is_some_and(|job| job.used_slots > 0 || job.record.counts.completed() > 0)
+        {
+            return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState)
+                .because("only a job that has not started can ask for other resources"));
+        }
+        let accepted = self.read_request(request)?;
+
+        let before = self.job(key).and_then(|job| job.spec.request.clone()).unwrap_or_default();
+        if request_grows(&before, request) {
+            self.restart_waiting(context, key);
+        }
+        Ok(accepted)
     }
 
     /// Restarts the waiting time of a job that has grown. Otherwise a small job could become

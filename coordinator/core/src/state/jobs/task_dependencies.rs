@@ -417,7 +417,8 @@ impl Cluster {
     ) {
         let job_with_dependencies =
             self.jobs.get_mut(&job_key).filter(|job| job.record.spec.uses_task_dependencies);
-        let (Some(job), Some(task)) = (job_with_dependencies, self.tasks.get(task)) else { return };
+        let Some(job) = job_with_dependencies else { return };
+        let Some(task) = self.tasks.get(task) else { return };
 
         let account = job.record.account;
         for (row, should_write) in job.dependencies.satisfy(&task.id) {

@@ -382,10 +382,12 @@ mod tests {
             from in 0_u32..900,
             (first, step, count) in (0_u32..900, 1_usize..12, 0_usize..400),
         ) {
-            let (mut names, mut tree) = (TaskNameIndex::default(), BTreeMap::new());
+            let mut names = TaskNameIndex::default();
+            let mut tree = BTreeMap::new();
             let ascending = (0..ascending).map(|number| (number, true));
             for (number, is_there) in ascending.chain(changes) {
-                let (name, task) = (TaskId::of_number(number), TaskKey(u64::from(number) * 7 % 100));
+                let name = TaskId::of_number(number);
+                let task = TaskKey(u64::from(number) * 7 % 100);
                 if is_there { names.insert(&name, task) } else { names.remove(&name) }
                 if is_there { tree.insert(name, task) } else { tree.remove(&name) };
             }

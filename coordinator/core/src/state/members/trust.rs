@@ -97,12 +97,10 @@ impl Cluster {
             self.record_host_event(context, host, super::history::HostEvent::Trusted(is_trusted));
         }
 
-        match is_trusted {
-            true if self.membership.trusted.insert(peer.to_owned()) => {
-                context.put(keys::trusted(peer), &true)
-            }
-            false => self.distrust(context, peer),
-            true => {}
+        if !is_trusted {
+            self.distrust(context, peer);
+        } else if self.membership.trusted.insert(peer.to_owned()) {
+            context.put(keys::trusted(peer), &true);
         }
     }
 

@@ -138,10 +138,8 @@ impl ReadyPool<'_> {
     /// assigned `count` more of them.
     pub fn can_prefetch(&self, task: TaskKey, node: NodeKey, count: u16) -> bool {
         let cluster = self.cluster;
-        let (Some(record), Some(node_entry)) = (cluster.tasks.get(task), cluster.nodes.get(node))
-        else {
-            return false;
-        };
+        let Some(record) = cluster.tasks.get(task) else { return false };
+        let Some(node_entry) = cluster.nodes.get(node) else { return false };
 
         cluster.jobs.get(&record.job).is_some_and(|job| {
             cluster.accepts_tasks(node_entry)

@@ -268,7 +268,8 @@ mod tests {
             ops in proptest::collection::vec((0_u8..4, 1_u64..30), 0..200),
             from in 0_u64..32,
         ) {
-            let (mut tasks, mut tree) = (TaskRecords::default(), BTreeMap::new());
+            let mut tasks = TaskRecords::default();
+            let mut tree = BTreeMap::new();
             for (time, (op, number)) in ops.into_iter().enumerate() {
                 let key = TaskKey(number);
                 let version = RecordVersion { etag: time as u64, modified: Timestamp(1 << 40) };

@@ -159,7 +159,8 @@ mod tests {
     proptest! {
         #[test]
         fn it_is_what_a_tree_is(changes in proptest::collection::vec((0_u64..400, any::<bool>()), 0..300), from in 0_u64..400) {
-            let (mut set, mut tree) = (TaskBitSet::default(), BTreeSet::new());
+            let mut set = TaskBitSet::default();
+            let mut tree = BTreeSet::new();
             for (task, is_there) in changes {
                 let task = TaskKey(task * 7);
                 if is_there { set.insert(task) } else { set.remove(task) }

@@ -153,7 +153,7 @@ impl WaitReason {
             WaitReason::NoReadyNode { nodes, disabled, failed, resizing_to } => {
                 *nodes > 0 && disabled + failed >= *nodes && resizing_to.is_none()
             }
-            WaitReason::Share { share, .. } => share.needs > share.each.into(),
+            WaitReason::Share { share, .. } => exceeds_limit_alone(share),
             WaitReason::Ranks { is_too_large, .. } => *is_too_large,
             WaitReason::NoPool { .. }
             | WaitReason::NoGpuType { .. }
@@ -200,18 +200,7 @@ impl fmt::Display for WaitReason {
                 f.write_str("its pool has no nodes")
             }
             WaitReason::NoReadyNode { nodes, disabled, failed, resizing_to } => {
-                write!(f, "none of the {nodes} nodes of its pool takes tasks")?;
-                if *disabled > 0 {
-                    write!(f, ", {disabled} by request (`lote node enable`, `lote host resume`)")?;
-                }
-                if *failed > 0 {
-                    write!(
-                        f,
-                        ", {failed} as their start task failed or they are unusable (`lote pool \
-                         list`, `lote node list`)"
-                    )?;
-                }
-                resizing_to.map_or(Ok(()), |target| write!(f, "; it is being resized to {target}"))
+                write_no_ready_node(f, *nodes, *disabled, *failed, *resizing_to)
             }
             WaitReason::PoolDeleting => f.write_str("its pool is being deleted"),
             WaitReason::TooLarge { needs, largest } => {
@@ -279,34 +268,7 @@ impl fmt::Display for WaitReason {
                 )
             }
             WaitReason::Share { share, owner, borrows_with } => {
-                let amount = |units: u64| {
-                    if share.is_memory { Mib(units).to_string() } else { units.to_string() }
-                };
-                let owner = owner.as_deref().unwrap_or("the account");
-                let name = &share.name;
-                let has = amount(share.has);
-                let needs = amount(share.needs);
-                let each = amount(share.each.into());
-
-                if self.needs_a_change() {
-                    write!(f, "needs {needs} of `{name}`, and one person may have at most {each}")?;
-                } else if share.has >= share.each.into() {
-                    write!(
-                        f,
-                        "{owner} has {has} of `{name}`, and one person may have no more at a time"
-                    )?;
-                } else {
-                    write!(
-                        f,
-                        "needs {needs} of `{name}`; {owner} has {has}, and one person may have at \
-                         most {each}"
-                    )?;
-                }
-
-                f.write_str(" (`lote limit list`)")?;
-                borrows_with.iter().try_for_each(|option| {
-                    write!(f, "; with {option} it could borrow what is free")
-                })
+                write_user_limit(f, share, owner.as_deref(), borrows_with.as_deref())
             }
             WaitReason::Ranks { needs, room, is_too_large: true } => {
                 write!(
@@ -355,4 +317,63 @@ impl fmt::Display for WaitReason {
             WaitReason::Dispatching => f.write_str("it is about to be given to a node"),
         }
     }
+}
+
+/// Whether the task would exceed the limit even if its owner held nothing else.
+fn exceeds_limit_alone(share: &UserLimit) -> bool {
+    share.needs > share.each.into()
+}
+
+fn write_no_ready_node(
+    f: &mut fmt::Formatter<'_>,
+    nodes: u32,
+    disabled: u32,
+    failed: u32,
+    resizing_to: Option<u32>,
+) -> fmt::Result {
+    write!(f, "none of the {nodes} nodes of its pool takes tasks")?;
+    if disabled > 0 {
+        write!(f, ", {disabled} by request (`lote node enable`, `lote host resume`)")?;
+    }
+    if failed > 0 {
+        write!(
+            f,
+            ", {failed} as their start task failed or they are unusable (`lote pool \
+             list`, `lote node list`)"
+        )?;
+    }
+    resizing_to.map_or(Ok(()), |target| write!(f, "; it is being resized to {target}"))
+}
+
+fn write_user_limit(
+    f: &mut fmt::Formatter<'_>,
+    share: &UserLimit,
+    owner: Option<&str>,
+    borrows_with: Option<&str>,
+) -> fmt::Result {
+    let amount = |units: u64| {
+        if share.is_memory { Mib(units).to_string() } else { units.to_string() }
+    };
+    let owner = owner.unwrap_or("the account");
+    let name = &share.name;
+    let has = amount(share.has);
+    let needs = amount(share.needs);
+    let each = amount(share.each.into());
+
+    if exceeds_limit_alone(share) {
+        write!(f, "needs {needs} of `{name}`, and one person may have at most {each}")?;
+    } else if share.has >= share.each.into() {
+        write!(f, "{owner} has {has} of `{name}`, and one person may have no more at a time")?;
+    } else {
+        write!(
+            f,
+            "needs {needs} of `{name}`; {owner} has {has}, and one person may have at \
+             most {each}"
+        )?;
+    }
+
+    f.write_str(" (`lote limit list`)")?;
+    borrows_with
+        .iter()
+        .try_for_each(|option| write!(f, "; with {option} it could borrow what is free"))
 }

@@ -294,7 +294,8 @@ fn spec_j_d11_to_d16_what_an_end_says_to_the_job() {
 #[test]
 fn spec_j_d18_a_circle_waits_for_ever() {
     let (mut w, _) = world(1);
-    let (a, b) = (add(&mut w, "a", on(&["b"], &[])), add(&mut w, "b", on(&["a"], &[])));
+    let a = add(&mut w, "a", on(&["b"], &[]));
+    let b = add(&mut w, "b", on(&["a"], &[]));
     assert_eq!((place(&w, a), place(&w, b)), (TaskPlace::Dependent, TaskPlace::Dependent));
     let counts = w.job_record("j").counts;
     assert_eq!((counts.active, counts.running), (2, 0));

@@ -1,0 +1,193 @@
+//! Explains why a task that is ready to start has no node yet.
+//!
+//! The checks go from lasting reasons to passing ones: first whether any node of the pool could
+//! ever take the task, then whether one has room for it now.
+
+use super::{ReadyPool, WaitReason};
+use crate::state::attempts::prepare_release::PreparationStatus;
+use crate::state::cluster::Cluster;
+use crate::state::index::{IndexedJob, IndexedPool, NodeRequirements};
+use crate::state::records::TaskRecord;
+use lote_types::model::{AllocationState, PoolState};
+
+/// What the nodes of a pool that accept tasks can offer to one task. Each flag says that at least
+/// one of these nodes has the property.
+#[derive(Default)]
+struct AcceptingNodes {
+    count: u32,
+    /// The slots of the largest node; `None` if no node accepts tasks.
+    largest_slots: Option<u16>,
+    /// The most free slots on a single node.
+    free_slots: u32,
+    /// The job may use the node's host.
+    has_usable_node: bool,
+    /// The job may use the node's host, and its GPUs are of the requested type.
+    has_gpu_type: bool,
+    /// The job's preparation task does not bar the node.
+    is_prepared: bool,
+    /// The node's kind and load suit the task ([`NodeRequirements::allows`]).
+    is_allowed: bool,
+}
+
+impl Cluster {
+    pub(super) fn explain_placement(&self, job: &IndexedJob, task: &TaskRecord) -> WaitReason {
+        let pool = self
+            .accounts
+            .get(&job.record.account)
+            .and_then(|account| account.pools.get(&job.record.spec.pool));
+        let Some(pool) = pool.and_then(|key| self.pools.get(key)) else {
+            return WaitReason::NoPool { pool: job.record.spec.pool.clone() };
+        };
+
+        let requirements = job.node_requirements(task);
+        let accepting = self.survey_accepting_nodes(job, pool, requirements);
+        let Some(largest_slots) = accepting.largest_slots else {
+            return self.explain_no_accepting_node(pool);
+        };
+
+        if largest_slots < requirements.slots {
+            return WaitReason::TooLarge { needs: requirements.slots, largest: largest_slots };
+        }
+        if !accepting.has_usable_node {
+            return self.explain_no_usable_node(job, task, pool);
+        }
+        if !accepting.has_gpu_type
+            && let Some(gpu_type) = job.request().and_then(|demand| demand.gpu_type.clone())
+        {
+            return WaitReason::NoGpuType { wanted: gpu_type };
+        }
+        if !accepting.is_prepared {
+            return WaitReason::PreparationFailed { nodes: accepting.count };
+        }
+
+        let is_exclusive = job.request().is_some_and(|demand| demand.is_exclusive);
+        if !accepting.is_allowed && !is_exclusive {
+            return WaitReason::NoNodeForManager;
+        }
+
+        self.explain_lack_of_room(job, task, pool, &accepting, largest_slots)
+    }
+
+    fn survey_accepting_nodes(
+        &self,
+        job: &IndexedJob,
+        pool: &IndexedPool,
+        requirements: NodeRequirements,
+    ) -> AcceptingNodes {
+        let mut found = AcceptingNodes::default();
+        let nodes = pool.nodes.iter().filter_map(|key| self.nodes.get(key));
+        for node in nodes.filter(|node| self.accepts_tasks(node)) {
+            let free_slots = u32::from(node.record.slots).saturating_sub(node.load.slots());
+            found.count += 1;
+            found.largest_slots = found.largest_slots.max(Some(node.record.slots));
+            found.free_slots = found.free_slots.max(free_slots);
+
+            found.has_usable_node = found.has_usable_node || self.may_use_node(job, node);
+            found.has_gpu_type = found.has_gpu_type
+                || (self.may_use_node(job, node) && self.has_gpu_type(job, node));
+            found.is_prepared = found.is_prepared
+                || self.preparation_status(job, node) != PreparationStatus::Barred;
+            found.is_allowed =
+                found.is_allowed || requirements.allows(node.record.dedicated, node.load);
+        }
+        found
+    }
+
+    fn explain_no_accepting_node(&self, pool: &IndexedPool) -> WaitReason {
+        if pool.record.state == PoolState::Deleting {
+            return WaitReason::PoolDeleting;
+        }
+
+        let resizing = pool.record.allocation == AllocationState::Resizing;
+        let target =
+            pool.record.spec.target_dedicated.saturating_add(pool.record.spec.target_low_priority);
+        WaitReason::NoReadyNode {
+            nodes: u32::try_from(pool.nodes.len()).unwrap_or(u32::MAX),
+            disabled: u32::try_from(self.nodes_disabled(pool.record.key)).unwrap_or(u32::MAX),
+            failed: u32::try_from(self.nodes_failed(pool.record.key)).unwrap_or(u32::MAX),
+            resizing_to: resizing.then_some(target),
+        }
+    }
+
+    /// Explains why the job may use none of the nodes that accept tasks.
+    fn explain_no_usable_node(
+        &self,
+        job: &IndexedJob,
+        task: &TaskRecord,
+        pool: &IndexedPool,
+    ) -> WaitReason {
+        let mut nodes = pool.nodes.iter().filter_map(|key| self.nodes.get(*key));
+        if nodes.clone().any(|node| self.start_failure(task.job, node.record.host).is_some()) {
+            return WaitReason::CannotStart;
+        }
+
+        let is_too_old =
+            nodes.any(|node| self.accepts_tasks(node) && self.matches_host_choice(job, node));
+        if !is_too_old {
+            WaitReason::NoChosenHost
+        } else if job.record.spec.snapshot.is_some() {
+            WaitReason::NoMounts
+        } else {
+            WaitReason::OldWorkers
+        }
+    }
+
+    /// Explains the wait of a task that some node suits: by the machines' resources, its owner's
+    /// limits, the free slots, or its place in the queue.
+    fn explain_lack_of_room(
+        &self,
+        job: &IndexedJob,
+        task: &TaskRecord,
+        pool: &IndexedPool,
+        accepting: &AcceptingNodes,
+        largest_slots: u16,
+    ) -> WaitReason {
+        let requirements = job.node_requirements(task);
+        let usable_nodes = || {
+            let nodes = pool.nodes.iter().filter_map(|key| self.nodes.get(*key));
+            nodes.filter(|node| {
+                self.accepts_tasks(node)
+                    && self.preparation_status(job, node) != PreparationStatus::Barred
+            })
+        };
+
+        let is_per_machine = pool.record.spec.follows_machines;
+        let nodes = self.instances(task.key).unwrap_or(1);
+        // Check machine resources too: per-machine pools are not limited by slots, and nodes of
+        // other pools may share a machine.
+        let shortage = self.explain_shortage(
+            job,
+            task,
+            if is_per_machine { nodes } else { 1 },
+            usable_nodes(),
+        );
+
+        if let Some(share) = usable_nodes()
+            .next()
+            .and_then(|node| self.owner_exceeds_on_node(job, node, requirements.slots, nodes))
+        {
+            return self.explain_user_limit(job, share, shortage.is_none());
+        }
+
+        if matches!(
+            shortage,
+            Some(WaitReason::MachineBusy { .. } | WaitReason::MachineTooSmall { .. })
+        ) && let Some(reason) =
+            (ReadyPool { cluster: self, pool: &pool.record }).explain_ranks(task.key)
+        {
+            return reason;
+        }
+
+        let has_slots =
+            accepting.free_slots >= u32::from(requirements.slots) && accepting.is_allowed;
+        match shortage {
+            Some(shortage) if is_per_machine || has_slots || shortage.needs_a_change() => shortage,
+            _ if !has_slots => WaitReason::NoFreeSlots {
+                needs: requirements.slots(largest_slots),
+                free: accepting.free_slots,
+            },
+            _ if is_per_machine || job.request().is_some() => WaitReason::InLine,
+            _ => WaitReason::Dispatching,
+        }
+    }
+}
