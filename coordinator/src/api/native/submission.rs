@@ -19,7 +19,7 @@ use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{self, BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
 use crate::api::retries;
 use crate::audit;
-use crate::auth::rights::Right;
+use crate::auth::rights::{Principal, Right};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -119,9 +119,7 @@ pub async fn submit(
             .transpose()
     })?;
 
-    // The idempotency key is scoped to one caller, and a dry run does not use up the key.
-    let key =
-        format!("{:?} {principal:?} {} {}", caller.account, submission.dry_run, submission.key);
+    let key = key_text(caller.account, &principal, submission.dry_run, &submission.key);
     let writer = JobWriter::new(api, caller.account, specs.job.id.clone(), key);
     if submission.continues {
         vouched_tasks::check_may_add(api, (&principal, caller.account), &submission.id, person)
@@ -175,6 +173,15 @@ fn check_key(submission: &Submission) -> Result<(), Error> {
         ));
     }
     Ok(())
+}
+
+/// Returns the text from which the idempotency keys of a submission's commands are derived. A key
+/// is scoped to one caller, and a dry run does not use it up.
+///
+/// The text must never change: a request that is repeated at a coordinator of another release has
+/// to get the same keys. It contains the `Debug` form of [`AccountId`] and [`Principal`].
+fn key_text(account: AccountId, principal: &Principal, dry_run: bool, client_key: &str) -> String {
+    format!("{account:?} {principal:?} {dry_run} {client_key}")
 }
 
 /// Below cluster version 11, ignores `person` if the tasks need not run as that user: earlier
@@ -466,4 +473,46 @@ fn take_fitting(
             .is_some()
     };
     std::iter::from_fn(|| tasks.next_if(&mut fits)).take(limit).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use lote_types::model::{Owner, ScheduleId};
+
+    /// If this test fails after a rename, write out the released text in `key_text`; do not change
+    /// the expected text.
+    #[test]
+    fn idempotency_keys_are_derived_from_the_released_text() {
+        let later_user = Owner { name: "anna".to_owned(), later_id: Some(1001) };
+        let callers = [
+            (Principal::Operator, "Operator"),
+            (Principal::Account, "Account"),
+            (
+                Principal::Person(Owner::named("anna")),
+                r#"Person(Owner { name: "anna", later_id: None })"#,
+            ),
+            (
+                Principal::Person(later_user),
+                r#"Person(Owner { name: "anna", later_id: Some(1001) })"#,
+            ),
+        ];
+        let account = AccountId(7);
+        let id = ScheduleId::new("Nightly").unwrap();
+
+        for (principal, caller) in callers {
+            assert_eq!(
+                key_text(account, &principal, false, "k1"),
+                format!("AccountId(7) {caller} false k1")
+            );
+            assert_eq!(
+                key_text(account, &principal, true, "k1"),
+                format!("AccountId(7) {caller} true k1")
+            );
+            assert_eq!(
+                schedule::key_text(&id, account, &principal, "k1"),
+                format!("schedule Nightly AccountId(7) {caller} k1")
+            );
+        }
+    }
 }

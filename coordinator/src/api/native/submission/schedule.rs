@@ -102,7 +102,7 @@ pub async fn submit(
         Action::ScheduleAdd { spec: Box::new(ScheduleSpec::new(id.clone(), recurrence, job)) }
     };
 
-    let key = format!("schedule {id} {:?} {principal:?} {}", caller.account, request.job.key);
+    let key = key_text(&id, caller.account, &principal, &request.job.key);
     propose_once(api, caller.account, key, action).await?;
 
     if let Some(old) = replaced {
@@ -114,6 +114,17 @@ pub async fn submit(
     }
 
     Ok(receipt)
+}
+
+/// Returns the text from which the command's idempotency key is derived. Like
+/// [`super::key_text`], it must never change.
+pub(super) fn key_text(
+    id: &ScheduleId,
+    account: AccountId,
+    principal: &Principal,
+    client_key: &str,
+) -> String {
+    format!("schedule {id} {account:?} {principal:?} {client_key}")
 }
 
 fn find_schedule<'a>(
