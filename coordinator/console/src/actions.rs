@@ -146,192 +146,266 @@ async fn perform_action(
     let task = form.get("task");
     let pool = form.get("pool");
     let node = form.get("node");
-    let no_body = Value::Null;
 
     match form.get("what") {
-        // Retry all failed tasks, or one failure group.
-        "retry" => match form.get("group").parse() {
-            Ok(group) => retry(request, job, RetrySelection::Group(group)).await,
-            Err(_) => retry(request, job, RetrySelection::Failed).await,
-        },
-        "retry-chosen" => {
-            let selected = task_selection::selected_tasks(request, form, job).await?;
-            retry(
-                request,
-                job,
-                RetrySelection::Tasks(selected.iter().map(ToString::to_string).collect()),
-            )
-            .await
-        }
-        "end-chosen" => {
-            let ended = task_selection::terminate(
-                request,
-                job,
-                &task_selection::selected_tasks(request, form, job).await?,
-            )
-            .await?;
-            ActionOutcome::message(&format!("{} cancelled.", task_count(ended as u64)))
-        }
-        // End the task if it is running, and then run it again.
-        "task-again" => {
-            match request.perform(Operation::TaskTerminate, &[job, task], &no_body).await {
-                Err(error) if error.code != Code::TaskCompleted => return Err(error),
-                _ => {}
-            }
+        "retry" => retry_failed_tasks(request, form, job).await,
+        "retry-chosen" => retry_selected_tasks(request, form, job).await,
+        "end-chosen" => cancel_selected_tasks(request, form, job).await,
+        "task-again" => restart_task(request, job, task).await,
+        "task-end" => cancel_task(request, job, task).await,
 
-            let account = request.visitor.caller.account;
-            let ids = JobId::new(job).ok().zip(TaskId::new(task).ok());
-            let has_ended = |cluster: &Cluster| {
-                let record = ids.as_ref().and_then(|(job, task)| {
-                    cluster.task_by_id(cluster.job_by_id(account, job)?.key, task)
-                });
-                record.is_none_or(|task| task.ended.is_some())
-            };
-
-            if !members::wait_until(&request.console.api.engine, TASK_END_TIMEOUT, has_ended).await
-            {
-                return ActionOutcome::message(
-                    "The task is still ending. Retry it when it has ended.",
-                );
-            }
-            retry(request, job, RetrySelection::Tasks(vec![task.to_owned()])).await
-        }
-        "pause" => {
-            request
-                .perform(Operation::JobDisable, &[job], &json!({ "disableTasks": "wait" }))
-                .await?;
-            ActionOutcome::message("The job starts no more tasks. Running tasks will finish.")
-        }
-        "resume" => {
-            request.perform(Operation::JobEnable, &[job], &no_body).await?;
-            ActionOutcome::message("Its tasks start again.")
-        }
-        "end" => {
-            request
-                .perform(
-                    Operation::JobTerminate,
-                    &[job],
-                    &json!({ "terminateReason": "UserTerminate" }),
-                )
-                .await?;
-            ActionOutcome::message("The job is being cancelled.")
-        }
-        "delete" => {
-            request.perform(Operation::JobDelete, &[job], &no_body).await?;
-            ActionOutcome::redirect("It is being deleted.", link(&[]))
-        }
-        "priority" => {
-            request
-                .perform(
-                    Operation::JobPatch,
-                    &[job],
-                    &json!({ "priority": form.number("priority")? }),
-                )
-                .await?;
-            ActionOutcome::message("The priority is set.")
-        }
+        "pause" => pause_job(request, job).await,
+        "resume" => resume_job(request, job).await,
+        "end" => cancel_job(request, job).await,
+        "delete" => delete_job(request, job).await,
+        "priority" => set_job_priority(request, form, job).await,
         "needs" => job_resources::change_resources(request, form).await,
-        "task-end" => {
-            request.perform(Operation::TaskTerminate, &[job, task], &no_body).await?;
-            ActionOutcome::message("The task is being cancelled.")
-        }
-        "node-disable" => {
-            let body = json!({ "nodeDisableSchedulingOption": "taskcompletion" });
-            request.perform(Operation::NodeDisableScheduling, &[pool, node], &body).await?;
-            ActionOutcome::message(
-                "Draining: no more tasks will start here, and running ones will finish.",
-            )
-        }
-        "node-enable" => {
-            request.perform(Operation::NodeEnableScheduling, &[pool, node], &no_body).await?;
-            ActionOutcome::message("New tasks can start here again.")
-        }
-        "node-reboot" => {
-            request.perform(Operation::NodeReboot, &[pool, node], &json!({})).await?;
-            ActionOutcome::message("The node restarts.")
-        }
-        "node-reboot-idle" => {
-            request
-                .perform(
-                    Operation::NodeReboot,
-                    &[pool, node],
-                    &json!({ "nodeRebootOption": "taskcompletion" }),
-                )
-                .await?;
-            ActionOutcome::message("The node restarts once its tasks have ended.")
-        }
-        "node-reimage" => {
-            // Propose the change directly, as `lote node reimage` does: the Batch operation works
-            // only if an operator has enabled it.
-            request.require_key()?;
-            let change = NodeChange::Reimage(DeallocationOption::Requeue);
-            let pool = PoolId::new(pool).map_err(|_| Code::PoolNotFound)?;
-            let action = Action::NodeChange { pool, node: node.to_owned(), change };
-            request.console.api.engine.propose(request.visitor.caller.account, action).await??;
-            ActionOutcome::message("The node is emptied, and restarts.")
-        }
-        "node-start" => {
-            request.perform(Operation::NodeStart, &[pool, node], &no_body).await?;
-            ActionOutcome::message("The node is starting.")
-        }
-        "pool-resize" => {
-            let dedicated = form.number("dedicated")?;
-            let low = form.number("low")?;
-            let body = json!({ "targetDedicatedNodes": dedicated, "targetLowPriorityNodes": low });
-            resize(request, pool, &body).await?;
-            ActionOutcome::message("It is being resized.")
-        }
-        "pool-formula" => {
-            let body = json!({ "autoScaleFormula": form.get("formula") });
-            request.perform(Operation::PoolEnableAutoScale, &[pool], &body).await?;
-            ActionOutcome::message("The formula now sets the size of the pool.")
-        }
-        "pool-fixed" => {
-            request.perform(Operation::PoolDisableAutoScale, &[pool], &no_body).await?;
-            ActionOutcome::message("The pool keeps its present size.")
-        }
-        "pool-start" => {
-            let mut task =
-                request.perform(Operation::PoolGet, &[pool], &no_body).await?["startTask"].take();
-            if !task.is_object() {
-                task = json!({ "waitForSuccess": true });
-            }
 
-            task["commandLine"] = json!(form.get("command"));
-            request.perform(Operation::PoolPatch, &[pool], &json!({ "startTask": task })).await?;
-            ActionOutcome::message("New nodes run the start task, and so do nodes that you reboot.")
-        }
-        "pool-reboot-failed" => {
-            let nodes = request.console.api.engine.read(|cluster| {
-                let pool =
-                    cluster.pool_by_id(request.visitor.caller.account, &PoolId::new(pool).ok()?)?;
-                let nodes = cluster
-                    .nodes_of(pool.key, None)
-                    .filter(|node| node.state == NodeState::StartTaskFailed);
-                Some(nodes.map(|node| node.id.to_string()).collect::<Vec<_>>())
-            });
+        "node-disable" => disable_node(request, pool, node).await,
+        "node-enable" => enable_node(request, pool, node).await,
+        "node-reboot" => reboot_node(request, pool, node).await,
+        "node-reboot-idle" => reboot_node_when_idle(request, pool, node).await,
+        "node-reimage" => reimage_node(request, pool, node).await,
+        "node-start" => start_node(request, pool, node).await,
 
-            for node in nodes.ok_or(Code::PoolNotFound)? {
-                request.perform(Operation::NodeReboot, &[pool, &node], &json!({})).await?;
-            }
-            ActionOutcome::message("The nodes restart.")
-        }
-        "container-make" => {
-            let name = form.get("name").trim();
-            let BatchCaller { account, person, .. } = &request.visitor.caller;
-            let result =
-                request.console.blobs.make_container(*account, name, person.as_ref()).await;
-            result.map_err(|reason| Error::new(Code::InvalidRequestBody).because(reason))?;
-            ActionOutcome::message("The container has been created.")
-        }
-        "pool-delete" => {
-            request.perform(Operation::PoolDelete, &[pool], &no_body).await?;
-            ActionOutcome::redirect("It is being deleted.", link(&["pools"]))
-        }
+        "pool-resize" => set_pool_size(request, form, pool).await,
+        "pool-formula" => enable_autoscaling(request, form, pool).await,
+        "pool-fixed" => disable_autoscaling(request, pool).await,
+        "pool-start" => set_start_task(request, form, pool).await,
+        "pool-reboot-failed" => reboot_failed_nodes(request, pool).await,
+        "pool-delete" => delete_pool(request, pool).await,
+
+        "container-make" => create_container(request, form).await,
         "blobs-delete" => deletion::delete_files(request, form).await,
         action if action.starts_with("schedule-") => schedules::perform_action(request, form).await,
         _ => admin_actions::perform(request, form).await,
     }
+}
+
+/// Retries all failed tasks, or one failure group.
+async fn retry_failed_tasks(
+    request: &PageRequest,
+    form: &SubmittedForm,
+    job: &str,
+) -> Result<ActionOutcome, Error> {
+    let selection = form.get("group").parse().map_or(RetrySelection::Failed, RetrySelection::Group);
+    retry(request, job, selection).await
+}
+
+async fn retry_selected_tasks(
+    request: &PageRequest,
+    form: &SubmittedForm,
+    job: &str,
+) -> Result<ActionOutcome, Error> {
+    let selected = task_selection::selected_tasks(request, form, job).await?;
+    let ids = selected.iter().map(ToString::to_string).collect();
+    retry(request, job, RetrySelection::Tasks(ids)).await
+}
+
+async fn cancel_selected_tasks(
+    request: &PageRequest,
+    form: &SubmittedForm,
+    job: &str,
+) -> Result<ActionOutcome, Error> {
+    let selected = task_selection::selected_tasks(request, form, job).await?;
+    let ended = task_selection::terminate(request, job, &selected).await?;
+    ActionOutcome::message(&format!("{} cancelled.", task_count(ended as u64)))
+}
+
+/// Ends the task if it is running, and then runs it again.
+async fn restart_task(
+    request: &PageRequest,
+    job: &str,
+    task: &str,
+) -> Result<ActionOutcome, Error> {
+    match request.perform(Operation::TaskTerminate, &[job, task], &Value::Null).await {
+        Err(error) if error.code != Code::TaskCompleted => return Err(error),
+        _ => {}
+    }
+
+    let account = request.visitor.caller.account;
+    let ids = JobId::new(job).ok().zip(TaskId::new(task).ok());
+    let has_ended = |cluster: &Cluster| {
+        let record = ids
+            .as_ref()
+            .and_then(|(job, task)| cluster.task_by_id(cluster.job_by_id(account, job)?.key, task));
+        record.is_none_or(|task| task.ended.is_some())
+    };
+
+    if !members::wait_until(&request.console.api.engine, TASK_END_TIMEOUT, has_ended).await {
+        return ActionOutcome::message("The task is still ending. Retry it when it has ended.");
+    }
+    retry(request, job, RetrySelection::Tasks(vec![task.to_owned()])).await
+}
+
+async fn cancel_task(request: &PageRequest, job: &str, task: &str) -> Result<ActionOutcome, Error> {
+    request.perform(Operation::TaskTerminate, &[job, task], &Value::Null).await?;
+    ActionOutcome::message("The task is being cancelled.")
+}
+
+async fn pause_job(request: &PageRequest, job: &str) -> Result<ActionOutcome, Error> {
+    let body = json!({ "disableTasks": "wait" });
+    request.perform(Operation::JobDisable, &[job], &body).await?;
+    ActionOutcome::message("The job starts no more tasks. Running tasks will finish.")
+}
+
+async fn resume_job(request: &PageRequest, job: &str) -> Result<ActionOutcome, Error> {
+    request.perform(Operation::JobEnable, &[job], &Value::Null).await?;
+    ActionOutcome::message("Its tasks start again.")
+}
+
+async fn cancel_job(request: &PageRequest, job: &str) -> Result<ActionOutcome, Error> {
+    let body = json!({ "terminateReason": "UserTerminate" });
+    request.perform(Operation::JobTerminate, &[job], &body).await?;
+    ActionOutcome::message("The job is being cancelled.")
+}
+
+async fn delete_job(request: &PageRequest, job: &str) -> Result<ActionOutcome, Error> {
+    request.perform(Operation::JobDelete, &[job], &Value::Null).await?;
+    ActionOutcome::redirect("It is being deleted.", link(&[]))
+}
+
+async fn set_job_priority(
+    request: &PageRequest,
+    form: &SubmittedForm,
+    job: &str,
+) -> Result<ActionOutcome, Error> {
+    let body = json!({ "priority": form.number("priority")? });
+    request.perform(Operation::JobPatch, &[job], &body).await?;
+    ActionOutcome::message("The priority is set.")
+}
+
+async fn disable_node(
+    request: &PageRequest,
+    pool: &str,
+    node: &str,
+) -> Result<ActionOutcome, Error> {
+    let body = json!({ "nodeDisableSchedulingOption": "taskcompletion" });
+    request.perform(Operation::NodeDisableScheduling, &[pool, node], &body).await?;
+    ActionOutcome::message("Draining: no more tasks will start here, and running ones will finish.")
+}
+
+async fn enable_node(
+    request: &PageRequest,
+    pool: &str,
+    node: &str,
+) -> Result<ActionOutcome, Error> {
+    request.perform(Operation::NodeEnableScheduling, &[pool, node], &Value::Null).await?;
+    ActionOutcome::message("New tasks can start here again.")
+}
+
+async fn reboot_node(
+    request: &PageRequest,
+    pool: &str,
+    node: &str,
+) -> Result<ActionOutcome, Error> {
+    request.perform(Operation::NodeReboot, &[pool, node], &json!({})).await?;
+    ActionOutcome::message("The node restarts.")
+}
+
+async fn reboot_node_when_idle(
+    request: &PageRequest,
+    pool: &str,
+    node: &str,
+) -> Result<ActionOutcome, Error> {
+    let body = json!({ "nodeRebootOption": "taskcompletion" });
+    request.perform(Operation::NodeReboot, &[pool, node], &body).await?;
+    ActionOutcome::message("The node restarts once its tasks have ended.")
+}
+
+async fn reimage_node(
+    request: &PageRequest,
+    pool: &str,
+    node: &str,
+) -> Result<ActionOutcome, Error> {
+    // Propose the change directly, as `lote node reimage` does: the Batch operation works
+    // only if an operator has enabled it.
+    request.require_key()?;
+    let change = NodeChange::Reimage(DeallocationOption::Requeue);
+    let pool = PoolId::new(pool).map_err(|_| Code::PoolNotFound)?;
+    let action = Action::NodeChange { pool, node: node.to_owned(), change };
+    request.console.api.engine.propose(request.visitor.caller.account, action).await??;
+    ActionOutcome::message("The node is emptied, and restarts.")
+}
+
+async fn start_node(request: &PageRequest, pool: &str, node: &str) -> Result<ActionOutcome, Error> {
+    request.perform(Operation::NodeStart, &[pool, node], &Value::Null).await?;
+    ActionOutcome::message("The node is starting.")
+}
+
+async fn set_pool_size(
+    request: &PageRequest,
+    form: &SubmittedForm,
+    pool: &str,
+) -> Result<ActionOutcome, Error> {
+    let dedicated = form.number("dedicated")?;
+    let low = form.number("low")?;
+    let body = json!({ "targetDedicatedNodes": dedicated, "targetLowPriorityNodes": low });
+    resize(request, pool, &body).await?;
+    ActionOutcome::message("It is being resized.")
+}
+
+async fn enable_autoscaling(
+    request: &PageRequest,
+    form: &SubmittedForm,
+    pool: &str,
+) -> Result<ActionOutcome, Error> {
+    let body = json!({ "autoScaleFormula": form.get("formula") });
+    request.perform(Operation::PoolEnableAutoScale, &[pool], &body).await?;
+    ActionOutcome::message("The formula now sets the size of the pool.")
+}
+
+async fn disable_autoscaling(request: &PageRequest, pool: &str) -> Result<ActionOutcome, Error> {
+    request.perform(Operation::PoolDisableAutoScale, &[pool], &Value::Null).await?;
+    ActionOutcome::message("The pool keeps its present size.")
+}
+
+async fn set_start_task(
+    request: &PageRequest,
+    form: &SubmittedForm,
+    pool: &str,
+) -> Result<ActionOutcome, Error> {
+    let mut task =
+        request.perform(Operation::PoolGet, &[pool], &Value::Null).await?["startTask"].take();
+    if !task.is_object() {
+        task = json!({ "waitForSuccess": true });
+    }
+
+    task["commandLine"] = json!(form.get("command"));
+    request.perform(Operation::PoolPatch, &[pool], &json!({ "startTask": task })).await?;
+    ActionOutcome::message("New nodes run the start task, and so do nodes that you reboot.")
+}
+
+/// Reboots the nodes whose start task has failed.
+async fn reboot_failed_nodes(request: &PageRequest, pool: &str) -> Result<ActionOutcome, Error> {
+    let nodes = request.console.api.engine.read(|cluster| {
+        let pool = cluster.pool_by_id(request.visitor.caller.account, &PoolId::new(pool).ok()?)?;
+        let nodes = cluster
+            .nodes_of(pool.key, None)
+            .filter(|node| node.state == NodeState::StartTaskFailed);
+        Some(nodes.map(|node| node.id.to_string()).collect::<Vec<_>>())
+    });
+
+    for node in nodes.ok_or(Code::PoolNotFound)? {
+        request.perform(Operation::NodeReboot, &[pool, &node], &json!({})).await?;
+    }
+    ActionOutcome::message("The nodes restart.")
+}
+
+async fn delete_pool(request: &PageRequest, pool: &str) -> Result<ActionOutcome, Error> {
+    request.perform(Operation::PoolDelete, &[pool], &Value::Null).await?;
+    ActionOutcome::redirect("It is being deleted.", link(&["pools"]))
+}
+
+async fn create_container(
+    request: &PageRequest,
+    form: &SubmittedForm,
+) -> Result<ActionOutcome, Error> {
+    let name = form.get("name").trim();
+    let BatchCaller { account, person, .. } = &request.visitor.caller;
+    let result = request.console.blobs.make_container(*account, name, person.as_ref()).await;
+    result.map_err(|reason| Error::new(Code::InvalidRequestBody).because(reason))?;
+    ActionOutcome::message("The container has been created.")
 }
 
 /// Resizes a pool, replacing any resize in progress, as `lote pool resize` does.

@@ -5,6 +5,7 @@ use super::format::{self, count, counted, node_class, optional_timestamp, timest
 use super::layout::{FormAction, HtmlPage, button};
 use super::page_url::{PageUrl, encode, link};
 use super::{PageRequest, ROOT, task_inputs};
+use lote_api::nodes::NodeDetails;
 use lote_api::wording;
 use lote_coordinator::api::batch::operations::Operation;
 use lote_coordinator::api::native::inspect::node_details;
@@ -220,6 +221,23 @@ pub async fn detail_page(request: &PageRequest, pool: &str, name: &str) -> Optio
         .api
         .engine
         .read(|cluster| node_details(cluster, &request.visitor.caller, pool, name))?;
+
+    let head = detail_head(request, &details, pool, name);
+    let tasks = running_tasks_section(request, &details);
+
+    let node =
+        request.perform(Operation::NodeGet, &[pool, name], &Value::Null).await.unwrap_or_default();
+    let recent_tasks = recent_tasks_section(request, &node);
+    let log = start_task_section(&details, pool);
+
+    Some(HtmlPage::new(
+        wording::node(name),
+        vec![("head", head), ("tasks", tasks), ("lately", recent_tasks), ("log", log)],
+    ))
+}
+
+/// Renders the node's name, its state, and the buttons that apply in that state.
+fn detail_head(request: &PageRequest, details: &NodeDetails, pool: &str, name: &str) -> Markup {
     let targets = [("pool", pool), ("node", name)];
     let action = |kind, confirmation| FormAction { kind, targets: &targets, confirmation };
 
@@ -232,11 +250,8 @@ pub async fn detail_page(request: &PageRequest, pool: &str, name: &str) -> Optio
         && !is_in_transition
         && !matches!(node_state, NodeState::Deallocated | NodeState::Preempted);
     let is_enabled = details.scheduling == SchedulingState::Enabled;
-    let file_url = |name: &str| {
-        format!("{ROOT}/node-file/{}/{}/{name}", encode(pool), encode(details.node.as_str()))
-    };
 
-    let head = html! {
+    html! {
         div.head {
             h1 title=(details.node) { (wording::node(&details.node)) }
             p.note {
@@ -257,10 +272,12 @@ pub async fn detail_page(request: &PageRequest, pool: &str, name: &str) -> Optio
             }
         }
         @for error in &details.errors { p.warning { (error) } }
-    };
+    }
+}
 
+fn running_tasks_section(request: &PageRequest, details: &NodeDetails) -> Markup {
     let holds = &details.holds;
-    let tasks = html! {
+    html! {
         h2 { "Running tasks" }
         @if holds.is_empty() { p { "None." } }
         @else {
@@ -278,12 +295,13 @@ pub async fn detail_page(request: &PageRequest, pool: &str, name: &str) -> Optio
                 }
             }
         }
-    };
+    }
+}
 
-    let node =
-        request.perform(Operation::NodeGet, &[pool, name], &Value::Null).await.unwrap_or_default();
+/// Renders the tasks that ran last. `node` is the node as the Batch API returns it.
+fn recent_tasks_section(request: &PageRequest, node: &Value) -> Markup {
     let recent = node["recentTasks"].as_array().cloned().unwrap_or_default();
-    let recent_tasks = html! {
+    html! {
         @if !recent.is_empty() {
             h2 { "Recent tasks" }
             table {
@@ -301,9 +319,16 @@ pub async fn detail_page(request: &PageRequest, pool: &str, name: &str) -> Optio
                 }
             }
         }
+    }
+}
+
+/// Renders the viewer for the start task's output, which the page's script fills.
+fn start_task_section(details: &NodeDetails, pool: &str) -> Markup {
+    let file_url = |name: &str| {
+        format!("{ROOT}/node-file/{}/{}/{name}", encode(pool), encode(details.node.as_str()))
     };
 
-    let log = html! {
+    html! {
         div.log {
             div.head {
                 h2 { "Start task" }
@@ -315,10 +340,5 @@ pub async fn detail_page(request: &PageRequest, pool: &str, name: &str) -> Optio
             p.note data-obstacle role="status" {}
             pre tabindex="0" aria-label="What the start task wrote" { "…" }
         }
-    };
-
-    Some(HtmlPage::new(
-        wording::node(name),
-        vec![("head", head), ("tasks", tasks), ("lately", recent_tasks), ("log", log)],
-    ))
+    }
 }

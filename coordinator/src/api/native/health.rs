@@ -4,8 +4,10 @@
 //! The pure function [`find_problems`] finds the problems. `lote status`, `/metrics`, `/readyz` and
 //! the console all rely on this module.
 
+mod diagnosis;
 mod held_jobs;
 
+use self::diagnosis::find_problems;
 use super::members::unique_name;
 use super::status::{StatusSources, StatusViewer};
 use crate::chunks::copies_status;
@@ -16,6 +18,7 @@ use crate::versions::CoordinatorBuild;
 use lote_api::status::ClusterHealth;
 use lote_core::state::blobs::COPIES_DEFAULT;
 use lote_core::state::{Cluster, HostRecord, HostState, PoolRecord};
+use lote_types::model::Timestamp;
 use lote_types::protocol::coordinator_health::{CoordinatorCondition, CopiesHealth};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -28,8 +31,6 @@ const LINEARIZE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Report an unresponsive worker only after this time, because every change of leader causes a
 /// short silence.
 const SILENT_AFTER_MS: u64 = 10_000;
-/// Do not report a cluster time that is ahead by less than this: it corrects itself within minutes.
-const AHEAD_MAX_MS: u64 = 60_000;
 
 /// Kinds of problems. `/metrics` uses them as labels, and `docs/monitoring.md` explains them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -167,216 +168,6 @@ fn spare_voters(coordinators: &[CoordinatorHealth]) -> Option<usize> {
     voters().filter(|voter| voter.is_operational()).count().checked_sub(voters().count() / 2 + 1)
 }
 
-/// Lists the problems, each with one sentence. Empty if the cluster is healthy.
-fn find_problems(inputs: &HealthInputs) -> Vec<Problem> {
-    let mut problems = Vec::new();
-    let mut report = |kind, is_risky, text: String| problems.push(Problem { kind, text, is_risky });
-
-    let spare = spare_voters(&inputs.coordinators);
-    let staying = inputs.coordinators.iter().filter(|coordinator| coordinator.is_staying).count();
-    let consequence = match spare {
-        None if inputs.coordinators.len() == 1 => "nothing can be written".to_owned(),
-        None => "no majority is left".to_owned(),
-        Some(0) => "one more loss stops the cluster".to_owned(),
-        Some(spare) => format!("{spare} more can be lost"),
-    };
-
-    // Do not name a sole coordinator: users of `lote up` do not know its name.
-    let display_name = |coordinator: &CoordinatorHealth| match inputs.coordinators.len() {
-        1 => "the coordinator".to_owned(),
-        _ => format!("coordinator {}", coordinator.name),
-    };
-    let conditions = || {
-        inputs
-            .coordinators
-            .iter()
-            .filter_map(|coordinator| Some((coordinator, coordinator.condition.as_ref()?)))
-    };
-
-    let silent = inputs.coordinators.iter().filter(|coordinator| coordinator.condition.is_none());
-    let silent: Vec<&str> = silent.map(|coordinator| coordinator.name.as_str()).collect();
-    if !silent.is_empty() {
-        let names = silent.join(", ");
-        let verb = if silent.len() == 1 { "does" } else { "do" };
-        let text = format!("coordinator {names} {verb} not answer, and {consequence}");
-        report(ProblemKind::SilentCoordinator, true, text);
-    }
-
-    for (coordinator, full) in
-        conditions().filter_map(|(member, condition)| Some((member, condition.full.as_ref()?)))
-    {
-        let details =
-            if inputs.is_operator { format!(" ({})", full.details()) } else { String::new() };
-        let text = format!(
-            "the disk of {} is full, and {consequence}{details}",
-            display_name(coordinator)
-        );
-        report(ProblemKind::FullDisk, true, text);
-    }
-
-    let voters = inputs.coordinators.iter().filter(|coordinator| coordinator.is_voter);
-    if spare == Some(0) && staying > 1 && voters.clone().all(CoordinatorHealth::is_operational) {
-        let text = format!(
-            "only {} of {staying} coordinators can vote, and {consequence}; of three any one can be lost",
-            voters.count()
-        );
-        report(ProblemKind::FewVoters, true, text);
-    }
-
-    if !inputs.is_current && spare.is_some() {
-        let text = "this coordinator does not know the newest state: it has to catch up, or no \
-                    leader is found";
-        report(ProblemKind::Behind, true, text.to_owned());
-    }
-
-    for (coordinator, condition) in conditions() {
-        let offset_ms = condition.clock_off_ms;
-        if offset_ms.unsigned_abs() > CLOCK_OFF_MS {
-            let refuses = refuses_clients(offset_ms);
-            let seconds = offset_ms.unsigned_abs() / 1_000;
-            let direction = if offset_ms > 0 { "ahead" } else { "behind" };
-            let consequence = if refuses { ", and it refuses clients" } else { "" };
-            let text = format!(
-                "the clock of {} is {seconds} s {direction}{consequence}",
-                display_name(coordinator)
-            );
-            report(ProblemKind::WrongClock, refuses, text);
-        }
-    }
-
-    if inputs.ahead_ms > AHEAD_MAX_MS {
-        let text = format!(
-            "the cluster's time is {} ahead of the clock; if the clock is right, `lote host clock \
-             --set` sets it back",
-            lote_types::format::age(inputs.ahead_ms)
-        );
-        report(ProblemKind::WrongClock, false, text);
-    }
-
-    // Without a majority all writes fail, so refused uploads are not a separate problem.
-    if spare.is_some() {
-        let accepts_uploads = |member: &&CoordinatorHealth| {
-            member.is_staying
-                && member.is_operational()
-                && member.condition.as_ref().is_some_and(|condition| !condition.refuses_content)
-        };
-        let accepting = inputs.coordinators.iter().filter(accepts_uploads).count();
-        let wanted_copies = staying.min(usize::from(inputs.copies_wanted));
-
-        let low_on_space = conditions()
-            .filter(|(_, condition)| condition.refuses_content && condition.full.is_none());
-        let names: Vec<String> =
-            low_on_space.map(|(coordinator, _)| display_name(coordinator)).collect();
-        if accepting < wanted_copies && staying > 1 {
-            let text = format!(
-                "uploads are refused: a file is to lie on {wanted_copies} coordinators, and {accepting} of \
-                 {staying} answer and have room"
-            );
-            report(ProblemKind::RefusedUploads, true, text);
-        } else if !names.is_empty() {
-            let text = format!(
-                "uploads to {} are refused: too little is free on the disk",
-                names.join(", ")
-            );
-            report(ProblemKind::RefusedUploads, true, text);
-        }
-    }
-
-    let CopiesHealth { are_whole, missing, lost, .. } = inputs.copies;
-    if lost > 0 {
-        let text = format!("{lost} chunks of files lie on no coordinator (`lote storage status`)");
-        report(ProblemKind::LostFiles, true, text);
-    }
-    if missing > 0 {
-        let text = format!(
-            "{missing} chunks of files have too few copies, and one more loss may cost files; \
-             copies are being made"
-        );
-        report(ProblemKind::MissingCopies, true, text);
-    } else if !are_whole && lost == 0 && staying > 1 {
-        let text = "the copies of files are not checked yet since their number or the \
-                    coordinators changed, or since an upgrade; this is being done";
-        report(ProblemKind::MissingCopies, true, text.to_owned());
-    }
-
-    for account in inputs.single_copy_accounts.iter().filter(|_| staying > 1) {
-        let text = format!(
-            "account {account} keeps one copy of each file, and the loss of any coordinator costs \
-             files (`lote storage copies 2`)"
-        );
-        report(ProblemKind::SingleCopy, true, text);
-    }
-
-    if let Some(first) = &inputs.first_lost {
-        let (verb, which) =
-            if inputs.lost_workers.len() == 1 { ("is", "it") } else { ("are", "the first") };
-        let names = inputs.lost_workers.join(", ");
-        let text = format!(
-            "worker {names} {verb} lost (`lote host remove {first}` forgets {which} for good)"
-        );
-        report(ProblemKind::LostWorker, false, text);
-    }
-    if !inputs.unresponsive_workers.is_empty() {
-        let names = inputs.unresponsive_workers.join(", ");
-        let verb = if inputs.unresponsive_workers.len() == 1 { "does" } else { "do" };
-        report(
-            ProblemKind::LostWorker,
-            false,
-            format!("worker {names} {verb} not answer; tasks may still run there"),
-        );
-    }
-
-    for name in &inputs.overdue_reboots {
-        let text =
-            format!("worker {name} has not finished its reboot in time (`lote host show {name}`)");
-        report(ProblemKind::LostWorker, false, text);
-    }
-
-    for (name, reason) in &inputs.failed_workers {
-        let text = format!(
-            "worker {name} is drained, as {reason} (`lote host resume {name}` after the repair)"
-        );
-        report(ProblemKind::UnfitWorker, false, text);
-    }
-    for (name, message) in &inputs.machine_faults {
-        report(ProblemKind::UnfitWorker, false, format!("worker {name}: {message}"));
-    }
-    for (name, (job, reason)) in &inputs.unfit_workers {
-        let reason = reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
-        let text = format!(
-            "tasks of job {job} start elsewhere, but not on worker {name}{reason} (`lote host \
-             resume {name}` after the repair)"
-        );
-        report(ProblemKind::UnfitWorker, false, text);
-    }
-
-    for text in &inputs.hold_descriptions {
-        report(ProblemKind::HeldJobs, false, text.clone());
-    }
-
-    for name in &inputs.full_disk_workers {
-        let text = format!(
-            "worker {name} takes no tasks, as its disk is full (`lote disk show` on that machine)"
-        );
-        report(ProblemKind::UnusableNodes, false, text);
-    }
-
-    for (pool, nodes) in &inputs.unusable_nodes {
-        let text =
-            format!("{nodes} node(s) of pool {pool} cannot be used (`lote node list {pool}`)");
-        report(ProblemKind::UnusableNodes, false, text);
-    }
-    if inputs.unusable_elsewhere > 0 {
-        let text = format!(
-            "{} node(s) of other accounts' pools cannot be used",
-            inputs.unusable_elsewhere
-        );
-        report(ProblemKind::UnusableNodes, false, text);
-    }
-
-    problems
-}
-
 /// The current problems, limited to the details that `viewer` may see.
 pub async fn problems(sources: &StatusSources, viewer: StatusViewer) -> Vec<Problem> {
     // Refresh first, so that a call right after a loss or a replacement does not report stale
@@ -433,9 +224,8 @@ fn gather_inputs(sources: &StatusSources, viewer: StatusViewer) -> HealthInputs 
         let copies = copies_status::combine(reported_copies, holders_hash(cluster));
         let now = crate::clock::wall();
 
-        let members = || cluster.hosts().filter(|host| cluster.member(&host.peer).is_some());
         // Do not report drained machines as lost: they may have been switched off on purpose.
-        let (switched_off, lost): (Vec<&HostRecord>, Vec<&HostRecord>) = members()
+        let (switched_off, lost): (Vec<&HostRecord>, Vec<&HostRecord>) = member_hosts(cluster)
             .filter(|host| host.state == HostState::Lost)
             .partition(|host| cluster.is_in_maintenance(host.key));
         let failed_nodes = |pool: &PoolRecord| {
@@ -444,33 +234,6 @@ fn gather_inputs(sources: &StatusSources, viewer: StatusViewer) -> HealthInputs 
                 .nodes_failed(pool.key)
                 .saturating_sub(nodes.filter(|node| node.pool == pool.key).count())
         };
-
-        let is_awaited = |host: &&HostRecord| {
-            host.state == HostState::Unknown
-                && now.since_ms(host.changed) >= SILENT_AFTER_MS
-                && !cluster.is_in_maintenance(host.key)
-        };
-
-        let drained = members().filter(|host| host.state == HostState::Joined).filter_map(|host| {
-            let drain = cluster.planned_drain(host.key).filter(|drain| drain.is_fault)?;
-            let job = cluster
-                .prolog_failure(host.key)
-                .filter(|failure| !failure.is_on_trial)
-                .map(|failure| format!(", for job {}", failure.job));
-            Some((host.name.clone(), format!("{}{}", drain.reason, job.unwrap_or_default())))
-        });
-
-        let machine_faults = members().flat_map(|host| {
-            let fatal = cluster.machine_faults(host.key).iter().filter(|fault| fault.is_fatal);
-            fatal.map(|fault| (host.name.clone(), fault.message.clone()))
-        });
-
-        let unfit = cluster.proven_start_failures(now).filter_map(|(host, job, failure)| {
-            let host = cluster
-                .host(host)
-                .filter(|host| host.state == HostState::Joined && !cluster.is_draining(host.key))?;
-            Some((host.name.clone(), (job.0, viewer.is_operator.then(|| failure.reason.clone()))))
-        });
 
         let (own, others): (Vec<_>, Vec<_>) = cluster
             .all_pools()
@@ -507,26 +270,80 @@ fn gather_inputs(sources: &StatusSources, viewer: StatusViewer) -> HealthInputs 
                 .map(|pool| (pool.id.to_string(), failed_nodes(pool)))
                 .collect(),
             unusable_elsewhere: others.into_iter().map(failed_nodes).sum(),
-            unresponsive_workers: members()
-                .filter(is_awaited)
-                .map(|host| host.name.clone())
-                .collect(),
-            full_disk_workers: members()
-                .filter(|host| cluster.full_since(host).is_some())
-                .map(|host| host.name.clone())
-                .collect(),
-            overdue_reboots: cluster
-                .pending_reboots()
-                .filter(|(_, reboot)| reboot.is_overdue(now))
-                .filter_map(|(host, _)| Some(cluster.host(host)?.name.clone()))
-                .collect(),
-            failed_workers: drained.collect(),
-            machine_faults: machine_faults.collect(),
-            unfit_workers: unfit.collect(),
+            unresponsive_workers: unresponsive_workers(cluster, now),
+            full_disk_workers: full_disk_workers(cluster),
+            overdue_reboots: overdue_reboots(cluster, now),
+            failed_workers: failed_workers(cluster),
+            machine_faults: fatal_machine_faults(cluster),
+            unfit_workers: unfit_workers(cluster, viewer, now),
             hold_descriptions: held_jobs::describe(cluster, is_visible),
             is_operator: viewer.is_operator,
         }
     })
+}
+
+/// The hosts that are still members of the cluster.
+fn member_hosts(cluster: &Cluster) -> impl Iterator<Item = &HostRecord> {
+    cluster.hosts().filter(|host| cluster.member(&host.peer).is_some())
+}
+
+fn unresponsive_workers(cluster: &Cluster, now: Timestamp) -> Vec<String> {
+    let is_awaited = |host: &&HostRecord| {
+        host.state == HostState::Unknown
+            && now.since_ms(host.changed) >= SILENT_AFTER_MS
+            && !cluster.is_in_maintenance(host.key)
+    };
+    member_hosts(cluster).filter(is_awaited).map(|host| host.name.clone()).collect()
+}
+
+fn full_disk_workers(cluster: &Cluster) -> Vec<String> {
+    member_hosts(cluster)
+        .filter(|host| cluster.full_since(host).is_some())
+        .map(|host| host.name.clone())
+        .collect()
+}
+
+fn overdue_reboots(cluster: &Cluster, now: Timestamp) -> Vec<String> {
+    cluster
+        .pending_reboots()
+        .filter(|(_, reboot)| reboot.is_overdue(now))
+        .filter_map(|(host, _)| Some(cluster.host(host)?.name.clone()))
+        .collect()
+}
+
+fn failed_workers(cluster: &Cluster) -> Vec<(String, String)> {
+    let joined = member_hosts(cluster).filter(|host| host.state == HostState::Joined);
+    let drained = joined.filter_map(|host| {
+        let drain = cluster.planned_drain(host.key).filter(|drain| drain.is_fault)?;
+        let job = cluster
+            .prolog_failure(host.key)
+            .filter(|failure| !failure.is_on_trial)
+            .map(|failure| format!(", for job {}", failure.job));
+        Some((host.name.clone(), format!("{}{}", drain.reason, job.unwrap_or_default())))
+    });
+    drained.collect()
+}
+
+fn fatal_machine_faults(cluster: &Cluster) -> Vec<(String, String)> {
+    let faults = member_hosts(cluster).flat_map(|host| {
+        let fatal = cluster.machine_faults(host.key).iter().filter(|fault| fault.is_fatal);
+        fatal.map(|fault| (host.name.clone(), fault.message.clone()))
+    });
+    faults.collect()
+}
+
+fn unfit_workers(
+    cluster: &Cluster,
+    viewer: StatusViewer,
+    now: Timestamp,
+) -> BTreeMap<String, (u32, Option<String>)> {
+    let unfit = cluster.proven_start_failures(now).filter_map(|(host, job, failure)| {
+        let host = cluster
+            .host(host)
+            .filter(|host| host.state == HostState::Joined && !cluster.is_draining(host.key))?;
+        Some((host.name.clone(), (job.0, viewer.is_operator.then(|| failure.reason.clone()))))
+    });
+    unfit.collect()
 }
 
 /// The information that this coordinator has about all coordinators, itself included.

@@ -32,9 +32,59 @@ pub(super) async fn submit(
     version: ClusterVersion,
 ) -> Result<(), Error> {
     let submission = specs.submission;
-    let StartConditions { hold, cluster_hold: _, not_before, after, after_any, if_never } =
-        &submission.start;
+    check_start_conditions(&submission.start, version)?;
+    check_options(specs, version)?;
+
+    let StartConditions { hold, not_before, after, .. } = &submission.start;
     let is_disabled = hold.all || not_before.is_some();
+    let is_slurm_job = specs.task.spec.is_of_slurm();
+
+    let after = after.iter().map(|dependency| {
+        legacy_dependency(writer, dependency)
+            .ok_or_else(|| upgrade_required("This dependency", version))
+    });
+    specs.after = after.collect::<Result<_, _>>()?;
+
+    specs.job.start = None;
+    specs.job.worker_protocol = 0;
+    specs.job.move_order_to_metadata();
+    if let Some(at) = not_before {
+        specs.job.others.set("enableAt", at.to_string().into());
+    }
+    if let Some(JobWithTasks { tasks: FirstTasks::Few(tasks), .. }) = &mut specs.notification {
+        tasks.iter_mut().for_each(|task| to_shell_line(&mut task.spec));
+    }
+
+    if submission.dry_run {
+        // Skip the dry run: cluster versions below 11 have no command that only checks a job.
+        return Ok(());
+    }
+
+    specs.convert = to_shell_line;
+    if submission.continues {
+        return add_tasks(writer, specs, is_slurm_job).await;
+    }
+    if version == ClusterVersion::V10 && !is_slurm_job && !is_disabled {
+        return writer.create(specs).await;
+    }
+
+    // Create the job first, because the task of a Slurm script needs the job's number.
+    writer
+        .propose(Action::JobAdd { spec: Box::new(JobSpec { request: None, ..specs.job.clone() }) })
+        .await?;
+
+    let rest = async {
+        configure_job(writer, specs, is_disabled).await?;
+        create_notification_job(writer, specs).await?;
+        add_tasks(writer, specs, is_slurm_job).await
+    };
+
+    writer.delete_if_refused(rest.await, specs).await
+}
+
+/// Refuses start conditions that the old format cannot express.
+fn check_start_conditions(start: &StartConditions, version: ClusterVersion) -> Result<(), Error> {
+    let StartConditions { hold, cluster_hold: _, not_before, after, after_any, if_never } = start;
     let is_combined = [hold.all, not_before.is_some(), !after.is_empty()]
         .iter()
         .filter(|is_set| **is_set)
@@ -46,6 +96,12 @@ pub(super) async fn submit(
             version,
         ));
     }
+    Ok(())
+}
+
+/// Refuses the other options that need a newer cluster version.
+fn check_options(specs: &SubmissionSpecs<'_>, version: ClusterVersion) -> Result<(), Error> {
+    let submission = specs.submission;
 
     let is_slurm_job = specs.task.spec.is_of_slurm();
     if is_slurm_job && submission.tasks.count() > SLURM_ARRAY_MAX {
@@ -73,7 +129,7 @@ pub(super) async fn submit(
 
     let runs_as_person = matches!(specs.task.spec.user_identity, UserIdentity::Person(_));
     if version < ClusterVersion::V9
-        && (runs_as_person || submission.request.is_some() || !after.is_empty())
+        && (runs_as_person || submission.request.is_some() || !submission.start.after.is_empty())
     {
         return Err(upgrade_required(
             "A job that runs as you, reserves resources or waits for another job",
@@ -81,84 +137,59 @@ pub(super) async fn submit(
         ));
     }
 
-    let after = after.iter().map(|dependency| {
-        legacy_dependency(writer, dependency)
-            .ok_or_else(|| upgrade_required("This dependency", version))
-    });
-    specs.after = after.collect::<Result<_, _>>()?;
+    Ok(())
+}
 
-    (specs.job.start, specs.job.worker_protocol) = (None, 0);
-    specs.job.move_order_to_metadata();
-    if let Some(at) = not_before {
-        specs.job.others.set("enableAt", at.to_string().into());
-    }
-    if let Some(JobWithTasks { tasks: FirstTasks::Few(tasks), .. }) = &mut specs.notification {
-        tasks.iter_mut().for_each(|task| to_shell_line(&mut task.spec));
-    }
-
-    if submission.dry_run {
-        // Skip the dry run: cluster versions below 11 have no command that only checks a job.
-        return Ok(());
-    }
-
-    specs.convert = to_shell_line;
-    if submission.continues {
-        return add_tasks(writer, specs, is_slurm_job).await;
-    }
-    if version == ClusterVersion::V10 && !is_slurm_job && !is_disabled {
-        return writer.create(specs).await;
-    }
-
-    // Create the job first, because the task of a Slurm script needs the job's number.
+/// Sets the new job's resources, dependencies and hold, each with a command of its own.
+async fn configure_job(
+    writer: &JobWriter<'_>,
+    specs: &SubmissionSpecs<'_>,
+    is_disabled: bool,
+) -> Result<(), Error> {
     let job = &writer.job;
-    writer
-        .propose(Action::JobAdd { spec: Box::new(JobSpec { request: None, ..specs.job.clone() }) })
-        .await?;
 
-    let rest = async {
-        if let Some(request) = specs.job.request.clone() {
-            writer
-                .propose(Action::JobRequest {
-                    job: job.clone(),
-                    request: Box::new((*request).into()),
-                })
-                .await?;
-        }
+    if let Some(request) = specs.job.request.clone() {
+        writer
+            .propose(Action::JobRequest { job: job.clone(), request: Box::new((*request).into()) })
+            .await?;
+    }
 
-        if !specs.after.is_empty() {
-            writer
-                .propose(Action::JobFollow { job: job.clone(), others: specs.after.clone() })
-                .await?;
-        }
+    if !specs.after.is_empty() {
+        writer.propose(Action::JobFollow { job: job.clone(), others: specs.after.clone() }).await?;
+    }
 
-        if is_disabled {
-            let condition = Precondition::default();
-            let tasks = DisableTasks::Requeue;
-            writer.propose(Action::JobDisable { job: job.clone(), condition, tasks }).await?;
-        }
+    if is_disabled {
+        let condition = Precondition::default();
+        let tasks = DisableTasks::Requeue;
+        writer.propose(Action::JobDisable { job: job.clone(), condition, tasks }).await?;
+    }
 
-        if let Some(JobWithTasks { spec, after, tasks: FirstTasks::Few(tasks) }) =
-            specs.notification.clone()
-        {
-            let notification_writer = JobWriter {
-                job: spec.id.clone(),
-                key: format!("notify {}", writer.key),
-                command_count: 0.into(),
-                ..*writer
-            };
-            let spec =
-                Box::new(JobSpec { on_all_tasks_complete: AllTasksAction::NoAction, ..spec });
-            notification_writer.propose(Action::JobAdd { spec }).await?;
-            notification_writer
-                .propose(Action::JobFollow { job: notification_writer.job.clone(), others: after })
-                .await?;
-            notification_writer.add(std::iter::empty(), tasks.into_iter().peekable(), true).await?;
-        }
+    Ok(())
+}
 
-        add_tasks(writer, specs, is_slurm_job).await
+/// Creates the job that reports the end of the new job, if the submission asks for one.
+async fn create_notification_job(
+    writer: &JobWriter<'_>,
+    specs: &SubmissionSpecs<'_>,
+) -> Result<(), Error> {
+    let Some(JobWithTasks { spec, after, tasks: FirstTasks::Few(tasks) }) =
+        specs.notification.clone()
+    else {
+        return Ok(());
     };
 
-    writer.delete_if_refused(rest.await, specs).await
+    let notification_writer = JobWriter {
+        job: spec.id.clone(),
+        key: format!("notify {}", writer.key),
+        command_count: 0.into(),
+        ..*writer
+    };
+    let spec = Box::new(JobSpec { on_all_tasks_complete: AllTasksAction::NoAction, ..spec });
+    notification_writer.propose(Action::JobAdd { spec }).await?;
+    notification_writer
+        .propose(Action::JobFollow { job: notification_writer.job.clone(), others: after })
+        .await?;
+    notification_writer.add(std::iter::empty(), tasks.into_iter().peekable(), true).await
 }
 
 /// Gives the job of a schedule the form of earlier releases.

@@ -1,0 +1,302 @@
+//! The rules that turn the facts about a cluster into a list of problems. Pure.
+
+use super::{CoordinatorHealth, HealthInputs, Problem, ProblemKind, spare_voters};
+use crate::health_exchange::refuses_clients;
+use crate::replication::CLOCK_OFF_MS;
+use lote_types::protocol::coordinator_health::{CoordinatorCondition, CopiesHealth};
+
+/// Do not report a cluster time that is ahead by less than this: it corrects itself within minutes.
+const AHEAD_MAX_MS: u64 = 60_000;
+
+/// Lists the problems, each with one sentence. Empty if the cluster is healthy.
+pub(super) fn find_problems(inputs: &HealthInputs) -> Vec<Problem> {
+    let mut diagnosis = Diagnosis { inputs, problems: Vec::new() };
+
+    diagnosis.check_coordinators();
+    diagnosis.check_quorum();
+    diagnosis.check_clocks();
+    diagnosis.check_uploads();
+    diagnosis.check_copies();
+    diagnosis.check_lost_workers();
+    diagnosis.check_unfit_workers();
+    diagnosis.check_held_jobs();
+    diagnosis.check_nodes();
+
+    diagnosis.problems
+}
+
+/// Collects problems in the order in which they are shown.
+struct Diagnosis<'a> {
+    inputs: &'a HealthInputs,
+    problems: Vec<Problem>,
+}
+
+impl Diagnosis<'_> {
+    fn report(&mut self, kind: ProblemKind, is_risky: bool, text: String) {
+        self.problems.push(Problem { kind, text, is_risky });
+    }
+
+    /// Reports the coordinators that do not answer or have a full disk.
+    fn check_coordinators(&mut self) {
+        let inputs = self.inputs;
+        let consequence = inputs.quorum_outlook();
+
+        let silent =
+            inputs.coordinators.iter().filter(|coordinator| coordinator.condition.is_none());
+        let silent: Vec<&str> = silent.map(|coordinator| coordinator.name.as_str()).collect();
+        if !silent.is_empty() {
+            let names = silent.join(", ");
+            let verb = if silent.len() == 1 { "does" } else { "do" };
+            let text = format!("coordinator {names} {verb} not answer, and {consequence}");
+            self.report(ProblemKind::SilentCoordinator, true, text);
+        }
+
+        for (coordinator, full) in inputs
+            .conditions()
+            .filter_map(|(member, condition)| Some((member, condition.full.as_ref()?)))
+        {
+            let details =
+                if inputs.is_operator { format!(" ({})", full.details()) } else { String::new() };
+            let text = format!(
+                "the disk of {} is full, and {consequence}{details}",
+                inputs.display_name(coordinator)
+            );
+            self.report(ProblemKind::FullDisk, true, text);
+        }
+    }
+
+    /// Reports too few voters, and a local state that is behind although a majority works.
+    fn check_quorum(&mut self) {
+        let inputs = self.inputs;
+        let spare = spare_voters(&inputs.coordinators);
+        let staying = inputs.staying_count();
+        let consequence = inputs.quorum_outlook();
+
+        let voters = inputs.coordinators.iter().filter(|coordinator| coordinator.is_voter);
+        if spare == Some(0) && staying > 1 && voters.clone().all(CoordinatorHealth::is_operational)
+        {
+            let text = format!(
+                "only {} of {staying} coordinators can vote, and {consequence}; of three any \
+                 one can be lost",
+                voters.count()
+            );
+            self.report(ProblemKind::FewVoters, true, text);
+        }
+
+        if !inputs.is_current && spare.is_some() {
+            let text = "this coordinator does not know the newest state: it has to catch up, or no \
+                        leader is found";
+            self.report(ProblemKind::Behind, true, text.to_owned());
+        }
+    }
+
+    fn check_clocks(&mut self) {
+        let inputs = self.inputs;
+
+        for (coordinator, condition) in inputs.conditions() {
+            let offset_ms = condition.clock_off_ms;
+            if offset_ms.unsigned_abs() > CLOCK_OFF_MS {
+                let refuses = refuses_clients(offset_ms);
+                let seconds = offset_ms.unsigned_abs() / 1_000;
+                let direction = if offset_ms > 0 { "ahead" } else { "behind" };
+                let consequence = if refuses { ", and it refuses clients" } else { "" };
+                let text = format!(
+                    "the clock of {} is {seconds} s {direction}{consequence}",
+                    inputs.display_name(coordinator)
+                );
+                self.report(ProblemKind::WrongClock, refuses, text);
+            }
+        }
+
+        if inputs.ahead_ms > AHEAD_MAX_MS {
+            let text = format!(
+                "the cluster's time is {} ahead of the clock; if the clock is right, `lote host \
+                 clock --set` sets it back",
+                lote_types::format::age(inputs.ahead_ms)
+            );
+            self.report(ProblemKind::WrongClock, false, text);
+        }
+    }
+
+    fn check_uploads(&mut self) {
+        let inputs = self.inputs;
+
+        // Without a majority all writes fail, so refused uploads are not a separate problem.
+        if spare_voters(&inputs.coordinators).is_none() {
+            return;
+        }
+
+        let staying = inputs.staying_count();
+        let accepts_uploads = |member: &&CoordinatorHealth| {
+            member.is_staying
+                && member.is_operational()
+                && member.condition.as_ref().is_some_and(|condition| !condition.refuses_content)
+        };
+        let accepting = inputs.coordinators.iter().filter(accepts_uploads).count();
+        let wanted_copies = staying.min(usize::from(inputs.copies_wanted));
+
+        let low_on_space = inputs
+            .conditions()
+            .filter(|(_, condition)| condition.refuses_content && condition.full.is_none());
+        let names: Vec<String> =
+            low_on_space.map(|(coordinator, _)| inputs.display_name(coordinator)).collect();
+        if accepting < wanted_copies && staying > 1 {
+            let text = format!(
+                "uploads are refused: a file is to lie on {wanted_copies} coordinators, and \
+                 {accepting} of {staying} answer and have room"
+            );
+            self.report(ProblemKind::RefusedUploads, true, text);
+        } else if !names.is_empty() {
+            let text = format!(
+                "uploads to {} are refused: too little is free on the disk",
+                names.join(", ")
+            );
+            self.report(ProblemKind::RefusedUploads, true, text);
+        }
+    }
+
+    fn check_copies(&mut self) {
+        let inputs = self.inputs;
+        let staying = inputs.staying_count();
+
+        let CopiesHealth { are_whole, missing, lost, .. } = inputs.copies;
+        if lost > 0 {
+            let text =
+                format!("{lost} chunks of files lie on no coordinator (`lote storage status`)");
+            self.report(ProblemKind::LostFiles, true, text);
+        }
+        if missing > 0 {
+            let text = format!(
+                "{missing} chunks of files have too few copies, and one more loss may cost files; \
+                 copies are being made"
+            );
+            self.report(ProblemKind::MissingCopies, true, text);
+        } else if !are_whole && lost == 0 && staying > 1 {
+            let text = "the copies of files are not checked yet since their number or the \
+                        coordinators changed, or since an upgrade; this is being done";
+            self.report(ProblemKind::MissingCopies, true, text.to_owned());
+        }
+
+        for account in inputs.single_copy_accounts.iter().filter(|_| staying > 1) {
+            let text = format!(
+                "account {account} keeps one copy of each file, and the loss of any coordinator \
+                 costs files (`lote storage copies 2`)"
+            );
+            self.report(ProblemKind::SingleCopy, true, text);
+        }
+    }
+
+    fn check_lost_workers(&mut self) {
+        let inputs = self.inputs;
+
+        if let Some(first) = &inputs.first_lost {
+            let (verb, which) =
+                if inputs.lost_workers.len() == 1 { ("is", "it") } else { ("are", "the first") };
+            let names = inputs.lost_workers.join(", ");
+            let text = format!(
+                "worker {names} {verb} lost (`lote host remove {first}` forgets {which} for good)"
+            );
+            self.report(ProblemKind::LostWorker, false, text);
+        }
+        if !inputs.unresponsive_workers.is_empty() {
+            let names = inputs.unresponsive_workers.join(", ");
+            let verb = if inputs.unresponsive_workers.len() == 1 { "does" } else { "do" };
+            self.report(
+                ProblemKind::LostWorker,
+                false,
+                format!("worker {names} {verb} not answer; tasks may still run there"),
+            );
+        }
+
+        for name in &inputs.overdue_reboots {
+            let text = format!(
+                "worker {name} has not finished its reboot in time (`lote host show {name}`)"
+            );
+            self.report(ProblemKind::LostWorker, false, text);
+        }
+    }
+
+    fn check_unfit_workers(&mut self) {
+        let inputs = self.inputs;
+
+        for (name, reason) in &inputs.failed_workers {
+            let text = format!(
+                "worker {name} is drained, as {reason} (`lote host resume {name}` after the repair)"
+            );
+            self.report(ProblemKind::UnfitWorker, false, text);
+        }
+        for (name, message) in &inputs.machine_faults {
+            self.report(ProblemKind::UnfitWorker, false, format!("worker {name}: {message}"));
+        }
+        for (name, (job, reason)) in &inputs.unfit_workers {
+            let reason = reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+            let text = format!(
+                "tasks of job {job} start elsewhere, but not on worker {name}{reason} (`lote host \
+                 resume {name}` after the repair)"
+            );
+            self.report(ProblemKind::UnfitWorker, false, text);
+        }
+    }
+
+    fn check_held_jobs(&mut self) {
+        for text in &self.inputs.hold_descriptions {
+            self.report(ProblemKind::HeldJobs, false, text.clone());
+        }
+    }
+
+    fn check_nodes(&mut self) {
+        let inputs = self.inputs;
+
+        for name in &inputs.full_disk_workers {
+            let text = format!(
+                "worker {name} takes no tasks, as its disk is full (`lote disk show` on that \
+                 machine)"
+            );
+            self.report(ProblemKind::UnusableNodes, false, text);
+        }
+
+        for (pool, nodes) in &inputs.unusable_nodes {
+            let text =
+                format!("{nodes} node(s) of pool {pool} cannot be used (`lote node list {pool}`)");
+            self.report(ProblemKind::UnusableNodes, false, text);
+        }
+        if inputs.unusable_elsewhere > 0 {
+            let text = format!(
+                "{} node(s) of other accounts' pools cannot be used",
+                inputs.unusable_elsewhere
+            );
+            self.report(ProblemKind::UnusableNodes, false, text);
+        }
+    }
+}
+
+impl HealthInputs {
+    /// The coordinators that answer, each with the condition that it has reported.
+    fn conditions(&self) -> impl Iterator<Item = (&CoordinatorHealth, &CoordinatorCondition)> {
+        self.coordinators
+            .iter()
+            .filter_map(|coordinator| Some((coordinator, coordinator.condition.as_ref()?)))
+    }
+
+    fn staying_count(&self) -> usize {
+        self.coordinators.iter().filter(|coordinator| coordinator.is_staying).count()
+    }
+
+    /// Says how many more losses the cluster survives, as the end of a sentence.
+    fn quorum_outlook(&self) -> String {
+        match spare_voters(&self.coordinators) {
+            None if self.coordinators.len() == 1 => "nothing can be written".to_owned(),
+            None => "no majority is left".to_owned(),
+            Some(0) => "one more loss stops the cluster".to_owned(),
+            Some(spare) => format!("{spare} more can be lost"),
+        }
+    }
+
+    fn display_name(&self, coordinator: &CoordinatorHealth) -> String {
+        // Do not name a sole coordinator: users of `lote up` do not know its name.
+        match self.coordinators.len() {
+            1 => "the coordinator".to_owned(),
+            _ => format!("coordinator {}", coordinator.name),
+        }
+    }
+}
