@@ -1,13 +1,13 @@
 //! The supervised actor groups of the leader, and the sessions of hosts.
 //!
 //! ```text
-//! TermActors                       everything that runs during one term of leadership
-//! ├─ ClusterSupervisor             owns the groups as generations, watches their progress
-//! │   └─ PoolActor (one per pool)  one generation of the pool's scheduler, on one of a few arbiters
-//! ├─ HostRegistry                  actor around leader::Hosts: sessions, leases, allocation of nodes
-//! ├─ deadlines                     task that proposes the actions found by leader::due
-//! ├─ autoscaler                    task that drives leader::scaling
-//! └─ job_retention                 task that deletes old jobs
+//! TermActors                      everything that runs during one term of leadership
+//! ├─ ClusterSupervisor            owns the groups as generations, watches their progress
+//! │   └─ PoolActor (one per pool) a generation of the pool's scheduler, on one of a few arbiters
+//! ├─ HostRegistry                 actor around leader::Hosts: sessions, leases, node allocation
+//! ├─ deadlines                    task that proposes the actions found by leader::due_commands
+//! ├─ autoscaler                   task that drives leader::scaling
+//! └─ job_retention                task that deletes old jobs
 //! ```
 //!
 //! Actors hold only data that can be rebuilt from the replicated state; data that must survive is

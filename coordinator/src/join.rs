@@ -4,8 +4,10 @@
 //!
 //! ```text
 //!  lote token create ──► TokenAdd (hash of the secret) ──► token text, carried by a person
-//!  newcomer: client ── HTTPS, pinned to the CA named in the token, request signed by its own identity ──►
-//!            server ──► MemberAdmit (judged and counted in the state) ──► members, cluster, member number
+//!  newcomer: client ──► HTTPS, pinned to the CA named in the token,
+//!                       request signed by its own identity ──► server
+//!            server ──► MemberAdmit (judged and counted in the state)
+//!                   ──► members, cluster, member number
 //! ```
 //!
 //! The state machine decides whether a machine may join, when it applies `MemberAdmit`. This module

@@ -7,6 +7,11 @@
 //! Ownership: [`state`], [`scheduling`] and [`leader`] make decisions and run no threads.
 //! [`replication`] and [`sled_store`] own the data on disk. [`actors`] holds only data that can be
 //! rebuilt, and [`api`] owns no data.
+//!
+//! [`state`]: lote_core::state
+//! [`state::Command`]: lote_core::state::Command
+//! [`scheduling`]: lote_core::scheduling
+//! [`leader`]: lote_core::leader
 
 pub mod actors;
 pub mod api;

@@ -1,14 +1,15 @@
 //! Replication: makes commands durable on a quorum, applies them, and answers their callers.
 //!
 //! ```text
-//! Engine ──queue──► driver ──one entry at a time──► openraft ──► log_store ──► log (files, fdatasync)
-//!   ▲                 ▲                                │ committed
+//! Engine ──queue──► driver ──one entry at a time──► openraft ──► log_store ──► log
+//!   ▲                 ▲                                │ committed             (files, fdatasync)
 //!   │ reads           └── replies ◄── state_machine ◄──┘
-//!   └── memory, store ◄── applier (its own thread) ──► store (rows and position in one batch), snapshots
+//!   └── memory, store ◄── applier (its own thread) ─┬─► store (rows and position in one batch)
+//!                                                   └─► snapshots
 //! ```
 //! On a member that does not lead, the driver sends its batches to the leader instead
-//! ([`forward`]); openraft speaks to the other members through [`transport`] and [`serve`], over
-//! libp2p.
+//! ([`peers::forward`]); openraft speaks to the other members through [`peers::transport`] and
+//! [`peers::serve`], over libp2p.
 //!
 //! Threads: `lote-raft` runs openraft, the driver and the streams to other members on a tokio
 //! runtime of its own and never waits for a disk (the swarm below the streams has tasks of its own
@@ -17,7 +18,7 @@
 //!
 //! The log and the vote survive a crash, up to the last acknowledged entry ([`log`]). The store
 //! lags, and catches up from the log at the next start. A damaged store is rebuilt from snapshot
-//! and log ([`folder`]).
+//! and log ([`data_dir`]).
 
 mod apply;
 mod clock;

@@ -1,4 +1,6 @@
-//! [`RowStore`]: ordered keys, atomic batches, range scans. It holds the materialised job state; the source of truth is the Raft log. The two implementations, sled and memory, share one conformance suite.
+//! [`RowStore`]: ordered keys, atomic batches, range scans. It holds the materialised job state;
+//! the source of truth is the Raft log. The two implementations, sled and memory, share one
+//! conformance suite.
 
 mod memory;
 mod read_view;

@@ -64,11 +64,9 @@ pub(crate) fn add_to_spec(
     role: AttemptRole,
     spec: &mut TaskSpec,
 ) {
-    let (Some(job), Some(node), Some(process)) =
-        (cluster.job(job), cluster.node(producer.node), &mut spec.process)
-    else {
-        return;
-    };
+    let Some(job) = cluster.job(job) else { return };
+    let Some(node) = cluster.node(producer.node) else { return };
+    let Some(process) = &mut spec.process else { return };
 
     process.same_folder.take_if(|same| same.is_seen_by(node.host));
     let Some(snapshot) = job.spec.snapshot.as_deref() else { return };

@@ -7,9 +7,10 @@
 //! part of the log.
 //!
 //! ```text
-//! mod              process lifecycle, messages, apply        raft      terms, votes, entries
+//! (this file)      process lifecycle, messages, apply        raft      terms, votes, entries
 //! client_requests  requests, forwarded to the leader         disk      rows
 //! leader           carries out the leader cores' decisions   sessions  connections of hosts
+//! launch_batch     task chunks and node grants for hosts     swarm     sources of large files
 //! shared_state     one state shared by all coordinators
 //! ```
 
@@ -622,9 +623,8 @@ impl SimulatedCoordinator {
         } else {
             self.apply_to_own_state(world, entry)
         };
-        let (Some(applied_entry), Some(process)) = (applied_entry, &mut self.process) else {
-            return;
-        };
+        let Some(applied_entry) = applied_entry else { return };
+        let Some(process) = &mut self.process else { return };
         process.summary = applied_entry.seen;
 
         let has_waiters = process.leader.is_some() || process.client_requests.has_pending_changes();

@@ -2,11 +2,15 @@
 //! transport and state machine, determined by one seed.
 //!
 //! ```text
-//!  clients ──► Engine ─► driver ─► openraft ─► log ─► simulated disk        (one of three or more members,
-//!  (client)                │          │                (disks)               as `life::run_member` runs it)
-//!                          └── links, streams ── Fabric ── weather ── the other members
-//!  faults (cluster): crashes, freezes, partitions, slow and full disks, wrong clocks, members replaced
+//!  clients ──► Engine ─► driver ─► openraft ─► log ─► simulated disk
+//!  (client)                │          │                (disks)
+//!                          └── links, streams ── MemoryNetwork ── the other members
+//!                                                (network_conditions)
 //! ```
+//! The drawing shows one of three or more members, as `member_thread::run_member` runs it.
+//! [`cluster`] injects the faults: crashes, freezes, partitions, slow and full disks, wrong clocks
+//! and replaced members.
+//!
 //! Everything runs on one tokio thread with a paused clock ([`runtime`]), so a simulated hour takes
 //! only as long as its events, and a seed always gives the same run. The simulator's other tier
 //! only models the durable log and leader changes; here they are real. That tier runs many hosts

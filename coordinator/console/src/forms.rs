@@ -256,16 +256,14 @@ pub async fn submit(request: PageRequest, form: web::Form<Vec<(String, String)>>
 
     let mut values = FormValues { values: form.into_inner(), errors: Vec::new() };
     let is_preview = !values.get("look").is_empty();
-    let created = match is_same_origin(&request.http) && request.may_add() {
-        _ if is_preview => Ok(None),
-        true => {
-            audit::on_behalf_of(
-                request.visitor.caller.agent.clone(),
-                kind.create(&request, &mut values),
-            )
-            .await
-        }
-        false => Err(Code::InsufficientAccountPermissions.into()),
+    let is_allowed = is_same_origin(&request.http) && request.may_add();
+    let created = if is_preview {
+        Ok(None)
+    } else if is_allowed {
+        let agent = request.visitor.caller.agent.clone();
+        audit::on_behalf_of(agent, kind.create(&request, &mut values)).await
+    } else {
+        Err(Code::InsufficientAccountPermissions.into())
     };
 
     match created {

@@ -1,8 +1,8 @@
 //! The web console, served under `/lote/ui` on the Batch port.
 //!
 //! ```text
-//! GET  ─► cookie (sign_in) ─► a page's sections (jobs, job, task, …) ─► a document (layout)
-//!                                                                    └► or a stream of the sections that change (live)
+//! GET  ─► cookie (sign_in) ─► a page's sections ─┬─► a document (layout)
+//!                             (jobs, task, …)    └─► or a stream of the changed sections (live)
 //! POST ─► cookie, Origin ─► actions ─► operations of the Azure Batch API
 //! ```
 //! Each view has a URL, and each page is complete without JavaScript. The script only adds live

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! a task ─► its folder, without its input files ───┐
-//!       └─► or the containers that it stored in ───┴─► a sheet of pictures and a list (sheet)
+//!       └─► or the containers that it stored in ───┴─► pictures and a list (gallery)
 //!                                                  └─► one zip (zip)
 //! ```
 

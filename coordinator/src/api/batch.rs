@@ -1,10 +1,10 @@
 //! The Azure Batch REST interface.
 //!
 //! ```text
-//! request ─► signature ─► api-version ─► operation ─► body ─► handler ─► answer
+//! request ─► signature ─► api-version ─► operation ─► body ─► handler ─► response
 //!            (auth)       (call)         (operations)         (routes/)
 //!                                                 requests/: body → domain type → Action → engine
-//!                                    lookup, views, answers/: state → copies → JSON
+//!                                  lookup, views, responses/: state → copies → JSON
 //! ```
 //! One handler takes every path, because the signature covers the raw path and file paths carry
 //! encoded slashes; the table of operations does the routing. Nothing is kept here: all state is

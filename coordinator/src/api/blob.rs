@@ -1,9 +1,9 @@
 //! The Azure Blob interface (`blob-wire.md`): containers, block blobs and append blobs.
 //!
 //! ```text
-//!   request ─► address (account, container, blob) ─► operation ─► credentials ─► handler ─► response
-//!                                                                                 │  bytes: chunk store
-//!                                                                                 └─ records: engine
+//! request ─► target ─► operation ─► credentials ─► handler ─► response
+//!            (account, container, blob)              ├─ bytes: chunk store
+//!                                                    └─ records: engine
 //! ```
 //!
 //! This module owns no state. A write is acknowledged when its chunks are on stable storage (on two
@@ -95,7 +95,8 @@ impl BlobApi {
         container: Option<&str>,
         name: Option<String>,
     ) -> Result<Option<AccessPolicy>, Unavailable> {
-        let (Some(container), Some(name)) = (container, name) else { return Ok(None) };
+        let Some(container) = container else { return Ok(None) };
+        let Some(name) = name else { return Ok(None) };
 
         // Catch up with the leader, so that a removed policy is invalid at every coordinator.
         self.storage.backend.linearize().await?;

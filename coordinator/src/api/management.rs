@@ -2,8 +2,9 @@
 //! applications under their Azure resource paths, below `/subscriptions`.
 //!
 //! ```text
-//! /subscriptions/{any}/resourceGroups/{any}/providers/Microsoft.Batch/batchAccounts/{account}/pools/{pool}
-//!                                                                     └─ accounts ──────────┘└─ pools ──┘
+//! /subscriptions/{any}/resourceGroups/{any}/providers/Microsoft.Batch
+//!     /batchAccounts/{account}/pools/{pool}
+//!     └─ accounts ───────────┘└─ pools ───┘
 //! ```
 //! This interface is a stateless adapter on the Azure Batch API: [`mapping`] translates bodies, and
 //! each action is an operation of that interface. Any subscription and resource group will do.

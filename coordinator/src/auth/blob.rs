@@ -1,7 +1,7 @@
 //! Authorization of blob requests: SharedKey and shared access signatures (`blob-wire.md` §3–§6).
 //! All functions are pure: keys, time and addresses are arguments.
 //!
-//! [`authorise`] derives an [`BlobAccess`] from the `Authorization` header or from the query;
+//! [`authorise`] derives a [`BlobAccess`] from the `Authorization` header or from the query;
 //! [`BlobAccess::check`] then decides whether that access covers an operation. A signature's
 //! permissions are decided without reading the state, with one exception: `c` allows only new
 //! blobs, which the state machine checks when it applies the write ([`AccessVerdict::OnlyIfNew`]).

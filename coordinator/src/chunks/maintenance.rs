@@ -324,13 +324,15 @@ impl ChunkMaintenance {
             passes_without_progress =
                 if is_done || copies.missing < missing { 0 } else { passes_without_progress + 1 };
             missing = if is_done { u64::MAX } else { copies.missing };
-            pause = match is_done {
-                _ if !leaving.iter().all(may_leave) => every.min(LEAVING_PAUSE),
-                true => every,
-                false => every.min(retry_pause(
+            pause = if !leaving.iter().all(may_leave) {
+                every.min(LEAVING_PAUSE)
+            } else if is_done {
+                every
+            } else {
+                every.min(retry_pause(
                     clock::monotonic().saturating_sub(started_at + copy_time),
                     passes_without_progress,
-                )),
+                ))
             };
         }
     }

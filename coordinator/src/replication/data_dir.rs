@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! lock             held while a process uses the folder
-//! format-version   the cluster version of what is below; a build that does not know it touches nothing
+//! format-version   the cluster version of what is below; a build that does not know it
+//!                  touches nothing
 //! raft/member      this member's number and a checksum; written once its log exists
 //! raft/log/        segments            raft/snapshots/   the newest snapshot
 //! state/current    name of the folder that holds the state: state/0000000000000001/ …

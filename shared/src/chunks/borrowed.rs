@@ -114,9 +114,8 @@ impl TargetFile {
         let length = seal.length as u64;
         let expected =
             self.expected.lock().get(&id).copied().filter(|piece| piece.length == length);
-        let (Some(ChunkSpan { start, .. }), borrowed) = (expected, &store.inner().borrowed) else {
-            return Ok(false);
-        };
+        let Some(ChunkSpan { start, .. }) = expected else { return Ok(false) };
+        let borrowed = &store.inner().borrowed;
         if borrowed.0.lock().len() >= BORROWED_MAX {
             return Ok(false);
         }

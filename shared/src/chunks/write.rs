@@ -112,11 +112,8 @@ impl<T: ByteObserver, S: ChunkSink> FileWriter<T, S> {
 
         // The fallbacks are never used: at least one chunk was pushed, so the top node and the root
         // hash exist.
-        let ((top, depth), Some(root)) =
-            (top.unwrap_or((ChunkId([0; 32]), 0)), self.hash_fold.root())
-        else {
-            return Err(Error::Stopped);
-        };
+        let (top, depth) = top.unwrap_or((ChunkId([0; 32]), 0));
+        let Some(root) = self.hash_fold.root() else { return Err(Error::Stopped) };
         Ok((Manifest { length, root, tree: ChunkLayout::List { top, depth } }, self.observer))
     }
 

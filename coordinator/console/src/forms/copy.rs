@@ -216,7 +216,8 @@ fn stored_outputs(job: &JobSpec, task: &TaskSpec) -> Option<(Vec<String>, String
 
 /// Returns the containers from which the tasks get files; `{}` stands for each task's own value.
 fn input_containers(tasks: &[TaskSpec]) -> Result<Vec<String>, NotCopyable> {
-    let (Some(first), Some(last)) = (tasks.first(), tasks.last()) else { return Ok(Vec::new()) };
+    let Some(first) = tasks.first() else { return Ok(Vec::new()) };
+    let last = tasks.last().unwrap_or(first);
     let inputs_of = |task: &TaskSpec| {
         let inputs: Option<Vec<String>> =
             task.resource_files.iter().map(files::input_location).collect();

@@ -370,7 +370,8 @@ async fn collect_shared(
 ) -> Vec<(String, Gallery)> {
     let mut spans: BTreeMap<&(String, String), RunSpan> = BTreeMap::new();
     for (task, gallery) in galleries {
-        let (Some(gallery), Some(run_span)) = (gallery, task.run_span) else { continue };
+        let Some(gallery) = gallery else { continue };
+        let Some(run_span) = task.run_span else { continue };
         for folder in &gallery.shared {
             let span = spans.entry(folder).or_insert(run_span);
             *span = span.merge(run_span);

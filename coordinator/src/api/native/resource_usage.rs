@@ -228,9 +228,8 @@ pub fn status_notes(cluster: &Cluster, caller: &BatchCaller) -> Vec<String> {
     }
 
     for host in cluster.hosts_after(HostKey::default()) {
-        let (Some(condition), name) = (cluster.host_condition(host.key), &host.name) else {
-            continue;
-        };
+        let Some(condition) = cluster.host_condition(host.key) else { continue };
+        let name = &host.name;
 
         if condition.has_old_keeper && is_operator {
             let remedy = if cluster.host_speaks(host.key, SHUTDOWN_PROTOCOL) {

@@ -165,7 +165,10 @@ async fn list(
                 ..FolderResults::default()
             },
         };
-        let (Some(stored), false) = (stored, page.is_busy) else { return Some(page) };
+        let Some(stored) = stored else { return Some(page) };
+        if page.is_busy {
+            return Some(page);
+        }
 
         let current = stored
             .after(&query.after)

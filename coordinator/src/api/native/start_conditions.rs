@@ -86,19 +86,21 @@ pub(crate) async fn change(
     })?;
 
     let version = api.engine.version();
-    let actions = match version >= ClusterVersion::V11 {
-        true if let Some(releases) = releases => releases,
-        true => other_runs
-            .into_iter()
-            .chain([job])
-            .map(|job| Action::JobStart { job, change: change.clone() })
-            .collect(),
-        false => legacy_actions(api, account, &job, &previous, &change).ok_or_else(|| {
+    let actions = if version < ClusterVersion::V11 {
+        legacy_actions(api, account, &job, &previous, &change).ok_or_else(|| {
             Error::new(Code::InvalidPropertyValue).because(format!(
                 "This change needs cluster version 11, and the cluster is at {version}; `lote \
                  upgrade status` shows what keeps it there."
             ))
-        })?,
+        })?
+    } else if let Some(releases) = releases {
+        releases
+    } else {
+        other_runs
+            .into_iter()
+            .chain([job])
+            .map(|job| Action::JobStart { job, change: change.clone() })
+            .collect()
     };
 
     for action in actions {

@@ -126,10 +126,10 @@ impl TasksToRetry {
             spec.process.as_ref().and_then(|process| process.text.as_ref()).or_else(in_variable);
         self.has_text |= text.is_some();
 
-        let (UserIdentity::Person(person), false) = (&spec.user_identity, spec.is_person_optional)
-        else {
+        let UserIdentity::Person(person) = &spec.user_identity else { return };
+        if spec.is_person_optional {
             return;
-        };
+        }
 
         if !self.people.iter().any(|(recorded, _)| recorded.user == person.user) {
             self.people.push(((**person).clone(), CommandSample::default()));

@@ -1,8 +1,9 @@
 //! Snapshot files: all rows of the state at one position of the log.
 //!
 //! ```text
-//! magic │ version u32 │ position: length u32, bytes │ rows: key length u32, value length u32, key, value │ …
-//! end: u32::MAX, row count u64 │ blake3 of everything before, 32 bytes                     (little-endian)
+//! magic │ version u32 │ position: length u32, bytes
+//! rows: key length u32, value length u32, key, value │ …
+//! end: u32::MAX, row count u64 │ blake3 of everything before, 32 bytes       (little-endian)
 //! ```
 //! A file is written under a temporary name, synced, renamed, and its name synced ([`writer`]): a
 //! file with the final name is whole. It is still verified in full before anything is taken from

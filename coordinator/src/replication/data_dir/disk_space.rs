@@ -293,7 +293,8 @@ pub async fn watch_disk<C: RaftTypes>(
 
         let membership = metrics.borrow().membership_config.clone();
         let is_alone = membership.membership().voter_ids().count() < 2;
-        let (is_enough, permission) = (*has_space.borrow(), clocks.borrow().permission);
+        let is_enough = *has_space.borrow();
+        let permission = clocks.borrow().permission;
         raft.runtime_config().elect(is_alone || (is_enough && permission.may_stand));
         raft.runtime_config().heartbeat(is_alone || (is_enough && permission.may_lead));
 

@@ -2,9 +2,9 @@
 //! source of truth.
 //!
 //! ```text
-//! append, vote, committed, truncate, purge ──► Index (memory, at once)
-//!                                         └──► queue ──► writer thread: one write, one fdatasync ──► callbacks
-//! read ◄── Index: recent entries from memory, older ones from their place in a file
+//! append, vote, committed, ─┬─► LogIndex (memory, at once)
+//! truncate, purge           └─► queue ──► writer thread: one write, one fdatasync ──► callbacks
+//! read ◄── LogIndex: recent entries from memory, older ones from their place in a file
 //! ```
 //! Every change goes through one queue and becomes a journal record. So votes and entries become
 //! durable in submission order, and several requests share a sync. On opening, `recover` truncates

@@ -150,7 +150,8 @@ impl HashFold {
     }
 
     fn merge(&mut self, is_root: bool) {
-        let (Some(right), Some(left)) = (self.stack.pop(), self.stack.pop()) else { return };
+        let Some(right) = self.stack.pop() else { return };
+        let Some(left) = self.stack.pop() else { return };
         self.stack.push(ChunkId(if is_root {
             *merge_subtrees_root(&left.0, &right.0, Mode::Hash).as_bytes()
         } else {

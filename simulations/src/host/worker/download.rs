@@ -79,9 +79,10 @@ impl SimulatedWorker {
         environment: &mut WorkerEnvironment,
         response: &SwarmResponse,
     ) {
-        let (SwarmResponse::Sources(sources), None) = (response, self.download.source) else {
+        let SwarmResponse::Sources(sources) = response else { return };
+        if self.download.source.is_some() {
             return;
-        };
+        }
 
         let coordinator = MachineId::Coordinator(self.coordinator);
         let machine = |source: &wire::SwarmSource| match source {

@@ -132,9 +132,8 @@ fn parse_task(mut task: ValidatedObject) -> Result<TaskAdd, Error> {
 /// Parses a task's multi-instance settings, if any. Also returns them as JSON for GET responses.
 fn multi_instance(task: &mut ValidatedObject) -> Result<Option<(MultiInstance, Value)>, Error> {
     let as_sent = task.peek(MULTI_INSTANCE).cloned();
-    let (Some(mut settings), Some(mut as_sent)) = (task.object(MULTI_INSTANCE), as_sent) else {
-        return Ok(None);
-    };
+    let Some(mut settings) = task.object(MULTI_INSTANCE) else { return Ok(None) };
+    let Some(mut as_sent) = as_sent else { return Ok(None) };
 
     let instances = settings.integer("numberOfInstances").unwrap_or(1);
     let instances = checks::instances(&settings.path, instances)?;

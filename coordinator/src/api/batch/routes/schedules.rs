@@ -149,7 +149,8 @@ async fn apply_patch(
 /// Keeps the settings of `lote schedule create` that Azure's JSON cannot express, if a client
 /// writes back the command that it has read.
 fn keep_hidden_settings(stored: &JobSpec, job: &mut JobSpec) -> Result<(), Error> {
-    let (Some(old), Some(new)) = (&stored.manager, &mut job.manager) else { return Ok(()) };
+    let Some(old) = &stored.manager else { return Ok(()) };
+    let Some(new) = &mut job.manager else { return Ok(()) };
 
     let is_same_command = new.spec.command_line == old.spec.command_line;
     let names_person = matches!(
