@@ -1,48 +1,37 @@
 //! A running coordinator: replica, network, actor tree and the two HTTP servers, started and
-//! stopped as one.
+//! stopped as one. `service/start.rs` shows how these parts are put together.
+
+mod start;
 
 use crate::actors::faults::Faults;
-use crate::actors::input_locator::InputLocator;
 use crate::actors::message_builder::MessageBuilder;
-use crate::actors::{LeaderActors, LeaderDependencies, PoolActorStatus, host_session};
+use crate::actors::{LeaderActors, PoolActorStatus, host_session};
 use crate::api::batch::BatchApi;
 use crate::api::blob::BlobApi;
 use crate::api::chunk_server::{StreamPeer, serve_stream};
 use crate::api::console_tokens;
-use crate::api::native::monitoring::Monitoring;
 use crate::api::native::status::StatusSources;
-use crate::api::native::{PrometheusMetrics, backup, events, storage};
 pub use crate::api::router::ConfigureRoutes;
-use crate::api::router::RouteState;
 use crate::background::BackgroundTasks;
-use crate::chunks::copies_status::CopiesStatus;
-use crate::chunks::maintenance::{self, ChunkMaintenance, rpc};
-use crate::chunks::peer_coordinators::LeavingCoordinators;
+use crate::chunks::maintenance::{self, ChunkMaintenance};
 use crate::chunks::replicas::ReplicaClient;
-use crate::chunks::storage::FileStorage;
-use crate::chunks::swarm::{Holdings, SwarmService};
-use crate::discovery::{self, MemberDirectory};
+use crate::discovery::MemberDirectory;
 use crate::engine::Engine;
-use crate::http_server::{bind, serve};
-use crate::join::{self, HttpsConfig, JoinConfig, PublicEndpoints};
+use crate::join::{HttpsConfig, JoinConfig, PublicEndpoints};
 use crate::leadership::Leadership;
-use crate::members::{self, InitialClusterSetup, JoinInfo, OwnMember};
-use crate::node_files::{self, HostFiles};
+use crate::members::{self, JoinInfo};
+use crate::node_files::HostFiles;
 use crate::replication::{self, Replica};
-use crate::sign_in::{self, PassIssuer};
-use crate::versions::{self, VersionTracker};
-use crate::{clock, health_exchange};
 use actix_web::dev::ServerHandle;
 use futures::future::LocalBoxFuture;
 use libp2p::{Multiaddr, PeerId};
 use lote_core::state::access::Rights;
 use lote_core::state::{AdmissionRequest, CoordinatorEndpoints};
-use lote_shared::chunks::ChunkStore;
-use lote_shared::network::{self, IncomingStreams, Network, PeerIdentity, PeerRole, Protocol};
+use lote_shared::network::{self, IncomingStreams, Network, PeerRole};
 use lote_shared::protocol::members::Member;
 use lote_shared::sign_in::CoordinatorUrls;
 use lote_types::protocol::host::LeaderRedirect;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -93,6 +82,14 @@ impl CoordinatorConfig {
     /// Whether `lote up` runs this coordinator.
     fn is_embedded(&self) -> bool {
         self.joinable.as_ref().is_none_or(|joinable| joinable.is_embedded)
+    }
+
+    fn chunks_dir(&self) -> PathBuf {
+        self.data_dir.join("chunks")
+    }
+
+    fn data_dir_error(&self, source: std::io::Error) -> Error {
+        Error::Folder { path: self.data_dir.clone(), source }
     }
 
     /// Creates the builder of messages for hosts, with a Batch endpoint that the tasks' machines
@@ -162,9 +159,7 @@ pub struct Coordinator {
     files: Arc<HostFiles>,
     actors: Arc<LeaderActors>,
     servers: Vec<ServerHandle>,
-    batch_address: SocketAddr,
-    blob_address: SocketAddr,
-    join_address: Option<SocketAddr>,
+    addresses: HttpAddresses,
     background: BackgroundTasks,
     maintenance: ChunkMaintenance,
     member_publisher: Option<JoinHandle<()>>,
@@ -172,28 +167,12 @@ pub struct Coordinator {
     status: StatusSources,
 }
 
-/// The sockets of the HTTP servers, bound before anything else is opened.
-struct Listeners {
-    batch: TcpListener,
-    blob: TcpListener,
-    join: Option<TcpListener>,
-}
-
-impl Listeners {
-    fn bind(config: &CoordinatorConfig) -> Result<Listeners, Error> {
-        // The flag to name in an error: `lote up` takes ports, `lote coordinator` takes bind
-        // addresses.
-        let flag = |up, member| if config.is_embedded() { up } else { member };
-        let batch = bind(config.batch_bind, flag("--batch-port", "--batch-bind"))?;
-        let blob = bind(config.blob_bind, flag("--blob-port", "--blob-bind"))?;
-        // The network layer binds this address later. A trial bind here gives the same clear error
-        // as for the other ports.
-        drop(bind(config.p2p_bind, flag("--p2p-port", "--p2p-bind"))?);
-        let join_flag = flag("--join-port", "--join-bind");
-        let join =
-            config.joinable.as_ref().map(|joinable| bind(joinable.bind, join_flag)).transpose()?;
-        Ok(Listeners { batch, blob, join })
-    }
+/// The local addresses on which the HTTP servers listen.
+#[derive(Debug)]
+struct HttpAddresses {
+    batch: SocketAddr,
+    blob: SocketAddr,
+    join: Option<SocketAddr>,
 }
 
 impl Coordinator {
@@ -222,349 +201,6 @@ impl Coordinator {
         Box::pin(Coordinator::open(config, None, overrides))
     }
 
-    async fn open(
-        config: CoordinatorConfig,
-        console: Option<StartConsole>,
-        overrides: TestOverrides,
-    ) -> Result<Coordinator, Error> {
-        let Listeners { batch, blob, join: join_port } = Listeners::bind(&config)?;
-
-        let folder = |source| Error::Folder { path: config.data_dir.clone(), source };
-        std::fs::create_dir_all(&config.data_dir).map_err(folder)?;
-        // Make the folder private: it holds the account keys, and tasks may run on this machine as
-        // other users.
-        let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
-        std::fs::set_permissions(&config.data_dir, private).map_err(folder)?;
-
-        let batch_address = batch.local_addr().map_err(folder)?;
-        let blob_address = blob.local_addr().map_err(folder)?;
-        let join_address =
-            join_port.as_ref().map(TcpListener::local_addr).transpose().map_err(folder)?;
-
-        let identity = PeerIdentity::load_or_create(&config.data_dir.join("identity"))?;
-        let listen = network::multiaddr(&config.p2p_bind.ip().to_string(), config.p2p_bind.port());
-        let network = network::NetworkConfig::new(identity, vec![listen]);
-        let network =
-            Network::start(network::NetworkConfig { discover: config.discover, ..network }).await?;
-
-        let url = |address| {
-            join::base_url(config.joinable.as_ref(), config.front.https.is_some(), address)
-        };
-        let endpoints = CoordinatorEndpoints {
-            batch: url(batch_address),
-            blob: url(blob_address),
-            join: join_address
-                .zip(config.joinable.as_ref())
-                .map(|(bound, joinable)| joinable.join_address(bound)),
-        };
-
-        let (name, addresses) = match &config.joinable {
-            Some(joinable) => (joinable.name.clone(), joinable.p2p_addresses(&network.addresses())),
-            None => {
-                let addresses = network.addresses().iter().map(Multiaddr::to_string).collect();
-                ("coordinator".to_owned(), addresses)
-            }
-        };
-        let own_member = OwnMember::new(
-            network.peer(),
-            name,
-            addresses,
-            endpoints.clone(),
-            config.joined.clone(),
-        );
-
-        let (publisher, members) = match overrides.directory {
-            Some(directory) => (None, directory),
-            None => {
-                let (publisher, directory) = MemberDirectory::new(own_member.known());
-                (Some(publisher), directory)
-            }
-        };
-
-        // Allow the known members before Raft starts, because they may connect immediately.
-        discovery::apply(&network, &members.members());
-        let background = BackgroundTasks::default();
-        background
-            .spawn("admitting members", discovery::sync_network(network.clone(), members.clone()));
-
-        let mut folder = replication::ReplicationConfig::new(config.data_dir.clone());
-        folder.elsewhere =
-            config.joinable.as_ref().map_or_else(Vec::new, |joinable| joinable.peers.clone());
-        let (engine, replica) =
-            replication::open_member(folder, own_member.start(), Some(network.clone())).await?;
-        let replica = Arc::new(replica);
-
-        let upload_space = Arc::new(replication::UploadSpaceCheck::for_folder(&config.data_dir));
-        let copies_status = CopiesStatus::open(&config.data_dir.join("chunks"));
-        let own_health = health_exchange::OwnHealth::new(
-            Arc::clone(&replica),
-            Arc::clone(&upload_space),
-            copies_status.clone(),
-        );
-        let health_server =
-            health_exchange::serve(network.accept(Protocol::Condition)?, own_health.clone());
-        background.spawn("telling others what is wrong here", health_server);
-
-        let versions = VersionTracker::new(engine.clone(), network.clone());
-        background
-            .spawn("telling others the build", versions::serve(network.accept(Protocol::Build)?));
-
-        if replica.leadership().borrow().is_ours {
-            // A member that leads this early is the only voter, so it initialises the cluster. In a
-            // new cluster, these are the first commands.
-            let settings = config.joinable.as_ref().map(|joinable| &joinable.settings);
-            let undecided = join::embedded::workers_without_trust_decision(&engine, &config.admit);
-            let setup = InitialClusterSetup {
-                account: (config.account_name.clone(), config.account_key.clone()),
-                settings: settings.filter(|_| !config.is_embedded()).cloned(),
-                admit: config.admit.clone(),
-            };
-            members::initialise_cluster(&engine, &own_member, &setup, replica.only_voter()).await?;
-
-            // A single-coordinator cluster starts at the newest supported cluster version, unless
-            // an operator has put upgrades on hold.
-            versions.raise().await;
-            crate::hold_after_restore::hold_jobs(&engine, &config.data_dir).await?;
-            if config.is_embedded() {
-                join::embedded::prepare(&engine, undecided, settings).await?;
-            }
-        } else {
-            tokio::spawn(members::announce(engine.clone(), own_member.admission()));
-        }
-
-        let leaving = LeavingCoordinators::default();
-        // Do not start this earlier: after a recovery, the state still names members that Raft must
-        // not contact.
-        replica.keep_membership(members::CoordinatorRoster {
-            engine: engine.clone(),
-            leadership: replica.leadership(),
-            farewells: Some(leaving.clone()),
-        });
-
-        let member_publisher = publisher.map(|publisher| {
-            members::MemberPublisher::start(
-                engine.clone(),
-                own_member,
-                publisher,
-                network.clone(),
-                Arc::downgrade(&replica),
-            )
-        });
-
-        let builder = config.message_builder(&endpoints);
-        let blob_url = endpoints.blob.clone();
-        let holdings = Holdings::default();
-        let inputs = InputLocator::new(engine.clone(), builder.clone(), holdings.clone());
-
-        let parts = LeaderDependencies {
-            engine: engine.clone(),
-            builder: builder.clone(),
-            inputs: inputs.clone(),
-            faults: config.faults.clone(),
-            lease_ms: config.lease_ms,
-            members: members.clone(),
-            terms_are_scripted: overrides.leadership.is_some(),
-        };
-
-        let leadership = overrides.leadership.unwrap_or_else(|| replica.leadership());
-        let actors = Arc::new(LeaderActors::start(parts, leadership.clone()));
-        let upgrading = versions.clone().keep(leadership.clone(), config.data_dir.clone());
-        background.spawn("keeping the cluster version", upgrading);
-
-        let sessions = network.accept(Protocol::Session)?;
-        let sessions = accept_sessions(sessions, Arc::clone(&actors), members.clone());
-        background.spawn("accepting sessions of hosts", sessions);
-
-        let chunks =
-            ChunkStore::open(&config.data_dir.join("chunks"))?.with_disk_reservation(upload_space);
-        let files =
-            Arc::new(HostFiles::new(engine.clone(), network.clone(), leadership.clone(), builder));
-        let serving = node_files::serve(network.accept(Protocol::Files)?, Arc::clone(&files));
-        background.spawn("passing on files of nodes", serving);
-        let serving = crate::tunnels::serve(network.accept(Protocol::Tunnel)?, Arc::clone(&files));
-        background.spawn("passing on connections to tasks", serving);
-
-        background.spawn(
-            "bringing results back",
-            crate::snapshots::run(engine.clone(), Arc::clone(&files), leadership.clone()),
-        );
-
-        let passes = PassIssuer {
-            engine: engine.clone(),
-            interfaces: CoordinatorUrls {
-                batch: endpoints.batch.clone(),
-                blob: endpoints.blob.clone(),
-            },
-            authority: config.front.https.as_ref().and_then(HttpsConfig::fingerprint),
-            peer: network.peer().to_string(),
-        };
-        background.spawn(
-            "letting people in",
-            sign_in::serve(network.accept(Protocol::People)?, passes.clone()),
-        );
-
-        let metrics = Arc::new(PrometheusMetrics::default());
-        let monitoring = Monitoring {
-            engine: engine.clone(),
-            metrics: Arc::clone(&metrics),
-            leadership: leadership.clone(),
-        };
-        let batch_api = BatchApi {
-            is_alone: config.joinable.is_none(),
-            domain: config.front.domain.clone(),
-            ..BatchApi::new(engine.clone(), Arc::clone(&files) as _, metrics)
-        };
-
-        let status = StatusSources {
-            engine: engine.clone(),
-            replica: Arc::clone(&replica),
-            tree: Arc::clone(&actors),
-            versions: versions.clone(),
-            own: own_health,
-            inputs,
-        };
-
-        let peers = members::peer_coordinators_fn(engine.clone(), members, network.peer());
-        let replicas = ReplicaClient::new(network.clone(), Arc::clone(&peers));
-        let storage = FileStorage::new(Arc::new(engine.clone()), chunks, clock::wall);
-        let storage = storage.with_replicas(replicas.clone()).with_quota(engine.clone());
-        let blob_api = BlobApi::new(storage.clone(), &config.account_name);
-
-        let is_leader = move || leadership.borrow().is_ours;
-        background.spawn(
-            "sweeping deleted blobs",
-            crate::chunks::sweeper::run(storage.clone(), is_leader),
-        );
-
-        let maintenance = ChunkMaintenance::new(
-            storage.clone(),
-            network.clone(),
-            Arc::clone(&peers),
-            leaving.clone(),
-            copies_status.clone(),
-            config.storage,
-        );
-        maintenance.start();
-        let serving = rpc::serve(network.accept(Protocol::Storage)?, maintenance.clone());
-        background.spawn("telling others what is stored here", serving);
-
-        let backup_sources = backup::BackupSources {
-            folder: config.data_dir.clone(),
-            chunks: storage.chunks.clone(),
-            upkeep: maintenance.clone(),
-        };
-        let stores = storage::CoordinatorStores {
-            engine: engine.clone(),
-            network: network.clone(),
-            others: peers,
-            upkeep: maintenance.clone(),
-            versions,
-            known: copies_status,
-        };
-
-        for protocol in [Protocol::Data, Protocol::Output] {
-            let serving = accept_content_streams(
-                network.accept(protocol)?,
-                blob_api.clone(),
-                replicas.clone(),
-            );
-            background.spawn("moving content", serving);
-        }
-
-        let swarm = SwarmService::new(storage.chunks, holdings);
-        let serving = swarm.clone().accept(network.accept(Protocol::Swarm)?);
-        background.spawn("planning who pulls large files from whom", serving);
-        background.spawn("watching who has large files", swarm.watch(network.clone()));
-
-        let tls = config.front.https.as_ref().map(|https| https.tls.clone());
-        let join_service =
-            endpoints.join.zip(config.joinable.as_ref()).map(|(address, joinable)| {
-                let authority = joinable.authority.clone();
-                let network = network.clone();
-                let probe = join::server::CoordinatorProbe(Arc::new(move |peer| {
-                    let network = network.clone();
-                    Box::pin(async move { crate::versions::is_responsive(&network, &peer).await })
-                }));
-                join::server::JoinPort {
-                    engine: engine.clone(),
-                    authority,
-                    address,
-                    answers: probe,
-                    is_embedded: joinable.is_embedded,
-                }
-            });
-
-        let admin = crate::api::native::members::AdminContext {
-            lease_ms: config.lease_ms,
-            engine: engine.clone(),
-            doors: join_service.clone(),
-            peer: network.peer().to_string(),
-            farewells: leaving,
-        };
-
-        let console_sources = ConsoleSources {
-            batch: batch_api.clone(),
-            blobs: blob_api.clone(),
-            blob_url,
-            status: status.clone(),
-        };
-
-        let routes = RouteState {
-            console: console.map(|start| start(console_sources)),
-            storage: blob_api.storage.clone(),
-            batch: batch_api.clone(),
-            task_events: events::TaskEventBuffer::start(&engine),
-            hosts: Arc::clone(&files),
-            monitoring,
-            watch: status.clone(),
-            sources: backup_sources,
-            admin,
-            passes,
-            stores,
-        };
-        let routes: Arc<ConfigureRoutes> = Arc::new(move |cfg| routes.register(cfg));
-
-        let mut servers = vec![
-            serve(batch, tls.clone(), &config.front.origins, Arc::clone(&routes))?,
-            serve(
-                blob,
-                tls,
-                &config.front.origins,
-                Arc::new(move |cfg| crate::api::blob::service(cfg, blob_api.clone())),
-            )?,
-        ];
-
-        if let (Some(listener), Some(join_service), Some(joinable)) =
-            (join_port, join_service, &config.joinable)
-        {
-            let tls = Some(joinable.tls.clone());
-            let configure: Arc<ConfigureRoutes> = Arc::new(move |cfg| {
-                join::server::service(cfg, join_service.clone());
-                if join_service.is_embedded {
-                    routes(cfg);
-                }
-            });
-            servers.push(serve(listener, tls, &[], configure)?);
-        }
-
-        Ok(Coordinator {
-            engine,
-            replica,
-            network,
-            files,
-            actors,
-            servers,
-            batch_address,
-            blob_address,
-            join_address,
-            background,
-            maintenance,
-            member_publisher,
-            batch_api,
-            status,
-        })
-    }
-
     /// From now on, runs a shell command whenever the cluster's status changes. The file
     /// `status_file` keeps the last reported status.
     pub fn report_status_to(&self, command: String, status_file: PathBuf) {
@@ -587,11 +223,11 @@ impl Coordinator {
     }
 
     pub fn batch_address(&self) -> SocketAddr {
-        self.batch_address
+        self.addresses.batch
     }
 
     pub fn blob_address(&self) -> SocketAddr {
-        self.blob_address
+        self.addresses.blob
     }
 
     /// The index of the last applied log entry, and of the last entry in the local log.
@@ -602,7 +238,7 @@ impl Coordinator {
 
     /// The address of the join port; `None` if no machine can join.
     pub fn join_address(&self) -> Option<SocketAddr> {
-        self.join_address
+        self.addresses.join
     }
 
     /// Waits until the replica stops on its own ([`Replica::stopped`]) or an essential background
@@ -611,7 +247,9 @@ impl Coordinator {
     pub async fn stopped(&self) -> String {
         tokio::select! {
             reason = self.replica.stopped() => reason,
-            what = self.background.ended() => format!("{what} has ended; the log has why. Start it again: nothing is lost"),
+            what = self.background.ended() => {
+                format!("{what} has ended; the log has why. Start it again: nothing is lost")
+            }
         }
     }
 
@@ -773,7 +411,11 @@ async fn accept_content_streams(
             match serve_stream(&mut stream, &api, caller).await {
                 Ok(()) => stream.close().await,
                 Err(error) => {
-                    tracing::debug!(%peer, %error, "a file transfer with a peer failed; closing its stream")
+                    tracing::debug!(
+                        %peer,
+                        %error,
+                        "a file transfer with a peer failed; closing its stream"
+                    )
                 }
             }
             drop(permit);

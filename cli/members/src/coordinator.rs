@@ -11,12 +11,12 @@ use anyhow::{Context, bail, ensure};
 use lote_client::data_dir::{CA_FILE, EmbeddedAccount};
 use lote_client::env_file::{self, ClientEndpoints};
 use lote_client::secret_arguments;
-
 use lote_coordinator::join::client::JoiningMember;
 use lote_coordinator::join::message::check_name;
 use lote_coordinator::join::token::JoinToken;
 use lote_coordinator::join::{HttpsConfig, JoinConfig, PublicEndpoints, base_url};
 use lote_coordinator::service::{Coordinator, CoordinatorConfig};
+use lote_core::state::AdmissionRequest;
 use lote_shared::network::{PeerIdentity, multiaddr};
 use lote_types::model::MemberRole;
 use std::convert::Infallible;
@@ -41,139 +41,39 @@ pub(crate) fn choose_address(settings: &mut CoordinatorSettings) {
     }
 }
 
-async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
-    choose_address(&mut settings);
-    let token = settings.join.as_deref().map(JoinToken::parse).transpose()?;
-    let data_dir = LockedDataDir::open(&settings.data_dir)?;
-    data_dir.remove_env()?;
-
-    let saved = match (
-        saved_membership::read_membership::<SavedCoordinator>(data_dir.path())?,
-        token,
-    ) {
-        (Some(saved), token) => {
-            if let Some(token) = token {
-                let authority = saved.authority.fingerprint()?;
-                saved_membership::check_token(
-                    data_dir.path(),
-                    &saved.cluster_id,
-                    &authority,
-                    &token,
-                )?;
-                ensure!(
-                    saved.has_joined_by(&token),
-                    "{} is that of a coordinator already; start it without --join, or join with \
-                     an empty --data-dir",
-                    data_dir.path().display()
-                );
-            }
-
-            // Only warn about `--replace`, because the option may have been left in a unit file.
-            if let Some(replaced) = &settings.replace {
-                eprintln!(
-                    "lote: --replace counts only when a coordinator joins, and this one has \
-                     joined before; if {replaced} is still a member, `lote host remove {replaced}` removes \
-                     it"
-                );
-            }
-            saved
-        }
-        (None, Some(token)) => {
-            // Check the ports first: a coordinator that joins and then cannot listen counts towards
-            // the quorum but cannot vote.
-            settings.check_ports()?;
-            join(&settings, &data_dir, &token).await?
-        }
-        (None, None) => bail!(
-            "{} belongs to no cluster; make one with `lote init --data-dir {0}`, or join one with \
-             --join TOKEN",
-            data_dir.path().display()
-        ),
-    };
-
-    let account = data_dir.account()?;
-    let joinable = build_joinable(&settings, &data_dir, &saved)?;
+async fn run(settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
+    let setup = CoordinatorSetup::prepare(settings).await?;
+    let CoordinatorSetup { settings, data_dir, saved, account, .. } = &setup;
     let embedded_workers = EmbeddedWorkers::find(data_dir.path())?;
-    let config = CoordinatorConfig {
-        data_dir: data_dir.path().join("coordinator"),
-        account_name: account.name.clone(),
-        account_key: account.key_bytes()?,
-        batch_bind: settings.batch_bind,
-        blob_bind: settings.blob_bind,
-        p2p_bind: settings.p2p_bind,
-        discover: settings.discover,
-        admit: embedded_workers.admissions(),
-        front: PublicEndpoints {
-            https: settings.https.then(|| HttpsConfig {
-                tls: joinable.tls.clone(),
-                authority: saved.authority.certificate.clone(),
-            }),
-            domain: settings.domain.clone(),
-            names: settings.certificate_names.clone(),
-            origins: settings.origins.clone(),
-        },
-        joinable: Some(joinable.clone()),
-        joined: saved.joined.as_ref().map(SavedJoin::join_info),
-        lease_ms: saved.lease_ms,
-        storage: settings.storage,
-        faults: Default::default(),
-    };
 
+    let config = setup.coordinator_config(embedded_workers.admissions())?;
     let coordinator = Coordinator::start_with_console(lote_console::routes, config).await?;
-    embedded_workers.save_memberships(&coordinator, &saved)?;
+    embedded_workers.save_memberships(&coordinator, saved)?;
     if let Some(command) = &settings.status_command {
         coordinator.report_status_to(command.clone(), data_dir.path().join("reported-status"));
     }
-
-    let endpoints = ClientEndpoints {
-        batch: base_url(Some(&joinable), settings.https, coordinator.batch_address()),
-        blob: match &settings.domain {
-            Some(domain) => {
-                let scheme = if settings.https { "https" } else { "http" };
-                format!(
-                    "{scheme}://{}.blob.{domain}:{}",
-                    account.name,
-                    coordinator.blob_address().port()
-                )
-            }
-            None => {
-                let base = base_url(Some(&joinable), settings.https, coordinator.blob_address());
-                format!("{base}/{}", account.name)
-            }
-        },
-        ca_file: settings.https.then(|| data_dir.path().join(CA_FILE)),
-        others: coordinator.others(),
-    };
+    let endpoints = setup.client_endpoints(&coordinator);
 
     // Listen for signals before announcing the start, because a script may send a signal at once.
     let mut signals = StopSignals::listen()?;
     let mut workers = Vec::new();
     let serving = async {
         tokio::select! {
-            announced = write_when_ready(&data_dir, &account, &endpoints, false) => announced?,
+            announced = write_when_ready(data_dir, account, &endpoints, false) => announced?,
             never = print_progress(&coordinator) => match never {},
         };
+        setup.print_banner(&coordinator, &endpoints);
 
-        println!("coordinator {} of cluster {} is up", saved.name, saved.cluster_id);
-        println!("  batch     {}", endpoints.batch);
-        println!("  blob      {}", endpoints.blob);
-        if let Some(address) = coordinator.join_address() {
-            println!("  join      {}", joinable.join_address(address));
-        }
-        println!("  settings  {}", data_dir.env_path().display());
-        println!(
-            "Let a worker in with:  lote token create --data-dir {}",
-            data_dir.path().display()
-        );
-
-        workers = embedded_workers.start(&coordinator, &settings)?;
-        keep_env_file_current(&coordinator, &data_dir, account.clone(), endpoints.clone()).await
+        workers = embedded_workers.start(&coordinator, settings)?;
+        keep_env_file_current(&coordinator, data_dir, account.clone(), endpoints.clone()).await
     };
 
     let failure = tokio::select! {
         result = serving => result.err(),
         _ = signals.next() => None,
-        reason = coordinator.stopped() => Some(anyhow::anyhow!("the coordinator stopped by itself: {reason}")),
+        reason = coordinator.stopped() => {
+            Some(anyhow::anyhow!("the coordinator stopped by itself: {reason}"))
+        }
     };
 
     println!("stopping ...");
@@ -188,6 +88,152 @@ async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
     })?;
     println!("stopped");
     failure.map_or(Ok(ExitCode::SUCCESS), Err)
+}
+
+/// What a coordinator starts from: its settings, its locked data folder, and what that folder says
+/// about the cluster.
+struct CoordinatorSetup {
+    settings: CoordinatorSettings,
+    data_dir: LockedDataDir,
+    saved: SavedCoordinator,
+    account: EmbeddedAccount,
+    joinable: JoinConfig,
+}
+
+impl CoordinatorSetup {
+    /// Locks and reads the data folder. A folder that belongs to no cluster joins one first.
+    async fn prepare(mut settings: CoordinatorSettings) -> anyhow::Result<CoordinatorSetup> {
+        choose_address(&mut settings);
+        let token = settings.join.as_deref().map(JoinToken::parse).transpose()?;
+        let data_dir = LockedDataDir::open(&settings.data_dir)?;
+        data_dir.remove_env()?;
+
+        let saved = read_membership_or_join(&settings, &data_dir, token.as_ref()).await?;
+        let account = data_dir.account()?;
+        let joinable = build_joinable(&settings, &data_dir, &saved)?;
+        Ok(CoordinatorSetup { settings, data_dir, saved, account, joinable })
+    }
+
+    fn coordinator_config(
+        &self,
+        admit: Vec<AdmissionRequest>,
+    ) -> anyhow::Result<CoordinatorConfig> {
+        let CoordinatorSetup { settings, data_dir, saved, account, joinable } = self;
+        Ok(CoordinatorConfig {
+            data_dir: data_dir.path().join("coordinator"),
+            account_name: account.name.clone(),
+            account_key: account.key_bytes()?,
+            batch_bind: settings.batch_bind,
+            blob_bind: settings.blob_bind,
+            p2p_bind: settings.p2p_bind,
+            discover: settings.discover,
+            admit,
+            front: PublicEndpoints {
+                https: settings.https.then(|| HttpsConfig {
+                    tls: joinable.tls.clone(),
+                    authority: saved.authority.certificate.clone(),
+                }),
+                domain: settings.domain.clone(),
+                names: settings.certificate_names.clone(),
+                origins: settings.origins.clone(),
+            },
+            joinable: Some(joinable.clone()),
+            joined: saved.joined.as_ref().map(SavedJoin::join_info),
+            lease_ms: saved.lease_ms,
+            storage: settings.storage,
+            faults: Default::default(),
+        })
+    }
+
+    /// The addresses that clients find in `lote.env`.
+    fn client_endpoints(&self, coordinator: &Coordinator) -> ClientEndpoints {
+        let CoordinatorSetup { settings, data_dir, account, joinable, .. } = self;
+        let url = |bound| base_url(Some(joinable), settings.https, bound);
+
+        let blob = match &settings.domain {
+            Some(domain) => {
+                let scheme = if settings.https { "https" } else { "http" };
+                let port = coordinator.blob_address().port();
+                format!("{scheme}://{}.blob.{domain}:{port}", account.name)
+            }
+            None => format!("{}/{}", url(coordinator.blob_address()), account.name),
+        };
+
+        ClientEndpoints {
+            batch: url(coordinator.batch_address()),
+            blob,
+            ca_file: settings.https.then(|| data_dir.path().join(CA_FILE)),
+            others: coordinator.others(),
+        }
+    }
+
+    fn print_banner(&self, coordinator: &Coordinator, endpoints: &ClientEndpoints) {
+        let CoordinatorSetup { data_dir, saved, joinable, .. } = self;
+
+        println!("coordinator {} of cluster {} is up", saved.name, saved.cluster_id);
+        println!("  batch     {}", endpoints.batch);
+        println!("  blob      {}", endpoints.blob);
+        if let Some(address) = coordinator.join_address() {
+            println!("  join      {}", joinable.join_address(address));
+        }
+        println!("  settings  {}", data_dir.env_path().display());
+        println!(
+            "Let a worker in with:  lote token create --data-dir {}",
+            data_dir.path().display()
+        );
+    }
+}
+
+/// Returns the membership that the data folder has saved. If it has none, joins with `token`.
+async fn read_membership_or_join(
+    settings: &CoordinatorSettings,
+    data_dir: &LockedDataDir,
+    token: Option<&JoinToken>,
+) -> anyhow::Result<SavedCoordinator> {
+    if let Some(saved) = saved_membership::read_membership::<SavedCoordinator>(data_dir.path())? {
+        if let Some(token) = token {
+            check_joined_with(token, &saved, data_dir)?;
+        }
+
+        // Only warn about `--replace`, because the option may have been left in a unit file.
+        if let Some(replaced) = &settings.replace {
+            eprintln!(
+                "lote: --replace counts only when a coordinator joins, and this one has joined \
+                 before; if {replaced} is still a member, `lote host remove {replaced}` removes it"
+            );
+        }
+        return Ok(saved);
+    }
+
+    let Some(token) = token else {
+        bail!(
+            "{} belongs to no cluster; make one with `lote init --data-dir {0}`, or join one with \
+             --join TOKEN",
+            data_dir.path().display()
+        );
+    };
+
+    // Check the ports first: a coordinator that joins and then cannot listen counts towards the
+    // quorum but cannot vote.
+    settings.check_ports()?;
+    join(settings, data_dir, token).await
+}
+
+/// Fails unless `token` is the one with which the saved coordinator joined.
+fn check_joined_with(
+    token: &JoinToken,
+    saved: &SavedCoordinator,
+    data_dir: &LockedDataDir,
+) -> anyhow::Result<()> {
+    let authority = saved.authority.fingerprint()?;
+    saved_membership::check_token(data_dir.path(), &saved.cluster_id, &authority, token)?;
+    ensure!(
+        saved.has_joined_by(token),
+        "{} is that of a coordinator already; start it without --join, or join with an empty \
+         --data-dir",
+        data_dir.path().display()
+    );
+    Ok(())
 }
 
 /// Prints the coordinator's progress through the replicated log while it catches up.

@@ -1,13 +1,16 @@
 //! `lote up`: one coordinator and some workers in this process, over real sockets. Without
 //! `--allow-join` all are on loopback.
 
+mod workers;
+
+use self::workers::{SharedMachine, WorkerTemplate};
 use crate::allow_join::{self, JoinEndpoints};
 use crate::locked_data_dir::LockedDataDir;
 use crate::up_process::UpProcess;
 use crate::up_settings::{UpArguments, UpSettings};
 use crate::write_env_file::write_when_ready;
 use crate::{detach, https};
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use lote_client::data_dir::{self, CA_FILE, DEFAULT_DATA_DIR, EmbeddedAccount};
 use lote_client::env_file::ClientEndpoints;
 use lote_client::personal_queue::{self, PersonalQueue};
@@ -15,13 +18,9 @@ use lote_client::private_file::write_private;
 use lote_coordinator::join::{PublicEndpoints, base_url};
 use lote_coordinator::service::{Coordinator, CoordinatorConfig};
 use lote_core::state::AdmissionRequest;
-use lote_shared::network::{PeerIdentity, multiaddr};
-use lote_types::model::{HostCapacity, MemberRole};
-use lote_worker::machine::MachineResources;
-use lote_worker::machine::address::AnnouncedAddress;
-use lote_worker::users::TaskUsers;
-use lote_worker::users::permissions::allow_traversal;
-use lote_worker::{Worker, WorkerConfig};
+use lote_shared::network::PeerIdentity;
+use lote_types::model::MemberRole;
+use lote_worker::Worker;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io::{IsTerminal, Write};
@@ -95,7 +94,9 @@ pub fn main(arguments: UpArguments) -> anyhow::Result<ExitCode> {
             let current_key = cluster.account.key_bytes()?;
             let key = tokio::select! {
                 _ = signals.next() => break None,
-                reason = cluster.stopped() => break Some(anyhow::anyhow!("the coordinator stopped by itself: {reason}")),
+                reason = cluster.stopped() => {
+                    break Some(anyhow::anyhow!("the coordinator stopped by itself: {reason}"));
+                }
                 key = cluster.coordinator.other_key(&cluster.account.name, &current_key) => key,
             };
 
@@ -140,69 +141,26 @@ impl EmbeddedCluster {
         folder.remove_env()?;
         remove_ready_file(settings.ready_file.as_deref())?;
         let account = folder.account()?;
-        ensure!(
-            !data_dir::is_member(folder.path()),
-            "{0} belongs to a cluster made by `lote init`; start it with `lote coordinator \
-             --data-dir {0}`",
-            folder.path().display()
-        );
+        check_not_a_member(&folder)?;
 
         // Delete half-unpacked packages first: they may have filled the disk, and the coordinator
         // cannot start on a full disk.
         lote_worker::node::reclaim::clear_unfinished(folder.path());
 
-        // Tasks claim the machine's real cores, memory and GPUs, whatever capacity the workers
-        // offer to pools.
-        let mut machine = MachineResources::with_gpus(settings.gpus).map_err(anyhow::Error::msg)?;
-        let is_personal = personal_queue::is_personal(folder.path());
-        if is_personal {
-            ensure!(
-                settings.workers == 1,
-                "--workers: a personal queue has one worker; --cores sets its size"
-            );
-            machine = machine.offering(settings.cores, u64::MAX);
-        }
+        let machine = SharedMachine::detect(settings, &folder)?;
+        let workers = workers::prepare(settings, &folder)?;
+        let task_users = workers::choose_task_users(settings, &folder)?;
 
-        let mut admissions = Vec::new();
-        let mut worker_setups = Vec::new();
-        for number in 0..settings.workers {
-            let worker_dir = worker_data_dir(folder.path(), number);
-            std::fs::create_dir_all(&worker_dir)
-                .with_context(|| format!("making {}", worker_dir.display()))?;
-            let identity = PeerIdentity::load_or_create(&worker_dir.join("identity"))?;
-            admissions.push(admission(worker_name(folder.path(), number)?, &identity));
-            worker_setups.push((worker_dir, identity));
-        }
-
-        let task_users = choose_task_users(settings, &folder)?;
-        let domain = settings.domain.as_deref().unwrap_or(https::DOMAIN);
-        if settings.domain.is_some() {
-            for kind in ["blob", "batch"] {
-                check_resolves_to_loopback(&format!("{}.{kind}.{domain}", account.name)).await?;
-            }
-        }
-
-        let https = settings
-            .tls
-            .then(|| https::for_loopback(&folder, domain, &settings.certificate_names))
-            .transpose()?;
-        let ca_file = https.as_ref().map(|_| folder.path().join(CA_FILE));
-        let public_endpoints = PublicEndpoints {
-            https,
-            domain: Some(domain.to_owned()),
-            names: settings.certificate_names.clone(),
-            origins: settings.origins.clone(),
+        let front = prepare_public_endpoints(settings, &folder, &account).await?;
+        let ca_file = front.https.as_ref().map(|_| folder.path().join(CA_FILE));
+        let join_endpoints = match &settings.join {
+            Some(join) => Some(JoinEndpoints::prepare(&folder, settings, join)?),
+            None => None,
         };
-
-        let loopback = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let join_endpoints = settings
-            .join
-            .as_ref()
-            .map(|join| JoinEndpoints::prepare(&folder, settings, join))
-            .transpose()?;
-        let p2p_bind = join_endpoints
-            .as_ref()
-            .map_or(loopback(settings.p2p_port), |join_endpoints| join_endpoints.p2p_bind);
+        let p2p_bind = match &join_endpoints {
+            Some(join_endpoints) => join_endpoints.p2p_bind,
+            None => loopback(settings.p2p_port),
+        };
 
         let config = CoordinatorConfig {
             data_dir: folder.path().join("coordinator"),
@@ -212,8 +170,8 @@ impl EmbeddedCluster {
             blob_bind: loopback(settings.blob_port),
             p2p_bind,
             discover: false,
-            admit: admissions,
-            front: public_endpoints,
+            admit: workers.iter().map(|worker| worker.admission.clone()).collect(),
+            front,
             joinable: join_endpoints.as_ref().map(|join_endpoints| join_endpoints.joinable.clone()),
             joined: None,
             lease_ms: settings.lease_ms,
@@ -235,48 +193,17 @@ impl EmbeddedCluster {
             account,
         };
 
-        for (number, (worker_dir, identity)) in worker_setups.into_iter().enumerate() {
-            let share = |cores: u32| {
-                cores / settings.workers + u32::from((number as u32) < cores % settings.workers)
-            };
-            let mut offered = offered_capacity(share(settings.cores));
-            if is_personal {
-                offered.memory_mib = machine.has().memory_mib;
-            }
-            let real_cores = share(machine.has().cores).clamp(1, offered.cores);
-
-            let coordinator = (cluster.coordinator.peer(), cluster.coordinator.p2p_addresses());
-            let mut config = WorkerConfig::new(
-                worker_dir,
-                worker_name(cluster.folder.path(), number as u32)?,
-                vec![coordinator],
-                offered.with_real_cores(real_cores),
-                keeper_command()?,
-            );
-
-            config.identity = Some(identity);
-            config.grace = cluster.grace;
-            config.slurm_grace_ms = settings.slurm_grace_ms;
-            config.shares = machine.clone();
-            config.task_users = Some(task_users);
-            config.serves_root = true;
-            config.step_ports = settings.step_ports;
-            config.login_port = settings.node_users;
-            config.kept_logs = settings.kept_logs.clone();
-            config.listen = vec![multiaddr(&p2p_bind.ip().to_string(), 0)];
-            if let Some(join_endpoints) = &join_endpoints {
-                config.address = AnnouncedAddress::fixed(join_endpoints.host.clone());
-            }
-
+        let host = join_endpoints.map(|join_endpoints| join_endpoints.host);
+        let template = WorkerTemplate { settings, machine, task_users, p2p_bind, host };
+        for worker in workers {
+            let config = template.config_for(worker, &cluster)?;
             cluster.workers.push(Worker::start(config).await?);
         }
 
-        if join_endpoints.is_some() && rustix::process::geteuid().is_root() {
-            cluster
-                .workers
-                .iter()
-                .map(Worker::peer)
-                .try_for_each(allow_join::stop_vouching_for_root)?;
+        if settings.join.is_some() && rustix::process::geteuid().is_root() {
+            for worker in &cluster.workers {
+                allow_join::stop_vouching_for_root(worker.peer())?;
+            }
             eprintln!("lote: {}", allow_join::root_notice(task_users));
         }
         Ok(cluster)
@@ -374,6 +301,47 @@ impl EmbeddedCluster {
     }
 }
 
+/// Fails if the folder belongs to a cluster that `lote coordinator` runs.
+fn check_not_a_member(folder: &LockedDataDir) -> anyhow::Result<()> {
+    ensure!(
+        !data_dir::is_member(folder.path()),
+        "{0} belongs to a cluster made by `lote init`; start it with `lote coordinator \
+         --data-dir {0}`",
+        folder.path().display()
+    );
+    Ok(())
+}
+
+/// Decides how clients reach the cluster: checks the names under `--domain`, and prepares the
+/// certificate for HTTPS.
+async fn prepare_public_endpoints(
+    settings: &UpSettings,
+    folder: &LockedDataDir,
+    account: &EmbeddedAccount,
+) -> anyhow::Result<PublicEndpoints> {
+    let domain = settings.domain.as_deref().unwrap_or(https::DOMAIN);
+    if settings.domain.is_some() {
+        for kind in ["blob", "batch"] {
+            check_resolves_to_loopback(&format!("{}.{kind}.{domain}", account.name)).await?;
+        }
+    }
+
+    let https = settings
+        .tls
+        .then(|| https::for_loopback(folder, domain, &settings.certificate_names))
+        .transpose()?;
+    Ok(PublicEndpoints {
+        https,
+        domain: Some(domain.to_owned()),
+        names: settings.certificate_names.clone(),
+        origins: settings.origins.clone(),
+    })
+}
+
+fn loopback(port: u16) -> SocketAddr {
+    SocketAddr::from((Ipv4Addr::LOCALHOST, port))
+}
+
 /// The Blob endpoint. With a domain, the account is part of the host name, as some clients require.
 fn blob_endpoint(settings: &UpSettings, account: &str, bound: SocketAddr) -> String {
     match &settings.domain {
@@ -397,8 +365,8 @@ async fn check_resolves_to_loopback(name: &str) -> anyhow::Result<()> {
 
     ensure!(
         !addresses.is_empty() && remote.is_none(),
-        "--domain: {name} {problem}; it has to be this machine, as by the line `127.0.0.1 {name}` in \
-         /etc/hosts"
+        "--domain: {name} {problem}; it has to be this machine, as by the line \
+         `127.0.0.1 {name}` in /etc/hosts"
     );
     Ok(())
 }
@@ -425,42 +393,6 @@ pub(super) fn admission(name: String, identity: &PeerIdentity) -> AdmissionReque
     }
 }
 
-/// Chooses the users that tasks run as. A single-machine cluster must work in any folder, so this
-/// function only warns if tasks must run as root.
-fn choose_task_users(settings: &UpSettings, folder: &LockedDataDir) -> anyhow::Result<TaskUsers> {
-    // Other users cannot enter the folder of a personal queue.
-    if personal_queue::is_personal(folder.path()) && settings.task_users.is_none() {
-        ensure!(
-            settings.join.is_none() || !rustix::process::geteuid().is_root(),
-            "--allow-join: the tasks of root's personal queue run as root; if they may, add \
-             --task-users worker"
-        );
-        return Ok(TaskUsers::Worker);
-    }
-
-    let workers = folder.path().join("workers");
-    if rustix::process::geteuid().is_root() && settings.task_users != Some(TaskUsers::Worker) {
-        // Separate task users must be able to enter their nodes' folders, whatever the umask was
-        // when these folders were created.
-        for directory in [folder.path(), &workers] {
-            allow_traversal(directory)
-                .with_context(|| format!("opening {}", directory.display()))?;
-        }
-    }
-
-    match TaskUsers::choose(settings.task_users, &workers) {
-        Err(reason) if settings.task_users.is_none() && settings.join.is_some() => bail!(
-            "--allow-join: tasks would run as root, since {reason}; if they may be root, add \
-             --task-users worker"
-        ),
-        Err(reason) if settings.task_users.is_none() => {
-            eprintln!("lote: tasks run as root, since {reason}");
-            Ok(TaskUsers::Worker)
-        }
-        chosen => chosen.map_err(anyhow::Error::msg),
-    }
-}
-
 /// Removes the ready file, whose presence means that the cluster answers.
 fn remove_ready_file(file: Option<&Path>) -> anyhow::Result<()> {
     let Some(file) = file else { return Ok(()) };
@@ -469,18 +401,6 @@ fn remove_ready_file(file: Option<&Path>) -> anyhow::Result<()> {
             Err(error).with_context(|| format!("removing the --ready-file {}", file.display()))
         }
         _ => Ok(()),
-    }
-}
-
-/// The capacity that an embedded worker offers to pools. It may exceed the machine's real capacity,
-/// because programs request cloud VM sizes.
-fn offered_capacity(cores: u32) -> HostCapacity {
-    const MEMORY_MIB_PER_CORE: u64 = 4 * 1024;
-    HostCapacity {
-        cores,
-        memory_mib: u64::from(cores) * MEMORY_MIB_PER_CORE,
-        disk_mib: u64::from(cores) * 10 * 1024,
-        labels: Vec::new(),
     }
 }
 

@@ -25,6 +25,7 @@ use lote_shared::network::Network;
 use openraft::storage::RaftLogStorage;
 use openraft::{Raft, SnapshotPolicy};
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::{Arc, mpsc as std_mpsc};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -127,7 +128,8 @@ pub fn run<M: CommandMachine>(
     if let Err(error) = machine.store().flush() {
         tracing::warn!(
             %error,
-            "could not flush the stored state; the next start replays the missing changes from the log"
+            "could not flush the stored state; the next start replays the missing changes from \
+             the log"
         );
     }
 
@@ -194,68 +196,89 @@ pub async fn run_member<C: RaftTypes, M: CommandMachine, L: RaftLogStorage<C>>(
     let (has_space, gate) = WriteGate::new(disks.clone(), &config.folder, clocks.clone());
     let driver = driver.with_gate(gate.clone());
     tokio::spawn(gate.clone().watch_largest_file());
-
-    let (is_participating_sender, is_participating) = watch::channel(false);
-    let (report_sender, reports) = mpsc::channel(1);
     tokio::spawn(compact_log(raft.clone(), log.clone(), machine.clone(), config.log_bytes.clone()));
 
+    let (is_participating_sender, is_participating) = watch::channel(false);
+    let (leader_reports, reports) = mpsc::channel(1);
+    // Without a network the closure is dropped at once, which closes the channels that it owns.
     let serving = links.clone().map_or(Ok(()), |links| {
         let gate = gate.clone();
-        serve_peers(
-            &raft,
-            machine,
-            forward_sender,
-            serve::RequestGuard {
-                gate,
-                links,
-                is_participating,
-                leader_reports: report_sender,
-                time,
-            },
-        )
+        let guard = serve::RequestGuard { gate, links, is_participating, leader_reports, time };
+        serve_peers(&raft, machine, forward_sender, guard)
     });
 
-    let start_participating = {
-        let raft = raft.clone();
-        let links = links.clone();
-        let folder = config.folder.clone();
-        let clocks = clocks.clone();
-        move || {
-            is_participating_sender.send_replace(true);
-            // This task enables elections while there is disk space.
-            tokio::spawn(disk_space::watch_disk(
-                raft.clone(),
-                disks,
-                folder,
-                has_space,
-                clocks.clone(),
-            ));
-            links.map(|links| tokio::spawn(failover::watch(raft, links, clocks)));
-        }
+    let participation = Participation {
+        is_participating: is_participating_sender,
+        raft: raft.clone(),
+        disks,
+        folder: config.folder.clone(),
+        has_space,
+        clocks: clocks.clone(),
+        links,
     };
-
-    tokio::spawn({
-        let raft = raft.clone();
-        let view = view.clone();
-        let stop = stop.clone();
-        let log = log.clone();
-        async move {
-            if let Err(reason) =
-                stale_disk::watch(&raft, links.as_deref(), &log, reports, start_participating).await
-            {
-                halt(&view, &stop, reason);
-            }
-        }
-    });
-
     let runtime = tokio::runtime::Handle::current();
     let replica =
         Replica { raft: raft.clone(), view, log, leadership, clocks, gate, runtime, stop, ended };
+    watch_for_stale_disk(&replica, reports, participation);
+
     if started.send(serving.map(|()| (replica, is_only_voter))).is_ok() {
         driver.run(queue, stopping).await;
     }
-
     let _ = raft.shutdown().await;
+}
+
+/// What a member needs in order to take part in Raft, once its disk is known not to be an outdated
+/// copy.
+struct Participation<C: RaftTypes> {
+    is_participating: watch::Sender<bool>,
+    raft: Raft<C>,
+    disks: Arc<dyn Disks>,
+    folder: PathBuf,
+    has_space: watch::Sender<bool>,
+    clocks: watch::Receiver<ClusterClocks>,
+    links: Option<Arc<PeerLinks>>,
+}
+
+impl<C: RaftTypes> Participation<C> {
+    fn start(self) {
+        let Participation { is_participating, raft, disks, folder, has_space, clocks, links } =
+            self;
+        is_participating.send_replace(true);
+
+        // This task enables elections while there is disk space.
+        tokio::spawn(disk_space::watch_disk(
+            raft.clone(),
+            disks,
+            folder,
+            has_space,
+            clocks.clone(),
+        ));
+        if let Some(links) = links {
+            tokio::spawn(failover::watch(raft, links, clocks));
+        }
+    }
+}
+
+/// Spawns the task that compares this member's log with what the others remember of it. The task
+/// starts `participation` if they agree, and halts the member if its disk is an outdated copy.
+fn watch_for_stale_disk<C: RaftTypes>(
+    replica: &Replica<C>,
+    reports: mpsc::Receiver<stale_disk::LeaderReport>,
+    participation: Participation<C>,
+) {
+    let raft = replica.raft.clone();
+    let view = replica.view.clone();
+    let stop = replica.stop.clone();
+    let log = replica.log.clone();
+    let links = participation.links.clone();
+
+    tokio::spawn(async move {
+        let participate = move || participation.start();
+        let outcome = stale_disk::watch(&raft, links.as_deref(), &log, reports, participate).await;
+        if let Err(reason) = outcome {
+            halt(&view, &stop, reason);
+        }
+    });
 }
 
 /// Serves the other members and watches over the connections to them.
@@ -350,7 +373,10 @@ fn flush_periodically(
         }
 
         match machine.store().flush() {
-            Ok(()) => (flushed, is_logged) = (applied, false),
+            Ok(()) => {
+                flushed = applied;
+                is_logged = false;
+            }
             // The failure may last for hours, so it is logged once.
             Err(_) if is_logged => {}
             Err(error) => {

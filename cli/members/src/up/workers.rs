@@ -1,0 +1,183 @@
+//! The workers of `lote up`: their folders and identities, their shares of the machine, and the
+//! users that their tasks run as.
+
+use super::{EmbeddedCluster, admission, keeper_command, worker_data_dir, worker_name};
+use crate::locked_data_dir::LockedDataDir;
+use crate::up_settings::UpSettings;
+use anyhow::{Context, bail, ensure};
+use lote_client::personal_queue;
+use lote_core::state::AdmissionRequest;
+use lote_shared::network::{PeerIdentity, multiaddr};
+use lote_types::model::HostCapacity;
+use lote_worker::WorkerConfig;
+use lote_worker::machine::MachineResources;
+use lote_worker::machine::address::AnnouncedAddress;
+use lote_worker::users::TaskUsers;
+use lote_worker::users::permissions::allow_traversal;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+/// The machine that all embedded workers share.
+pub(super) struct SharedMachine {
+    /// Tasks claim the machine's real cores, memory and GPUs, whatever capacity the workers offer
+    /// to pools.
+    resources: MachineResources,
+    is_personal_queue: bool,
+}
+
+impl SharedMachine {
+    pub(super) fn detect(
+        settings: &UpSettings,
+        folder: &LockedDataDir,
+    ) -> anyhow::Result<SharedMachine> {
+        let mut resources =
+            MachineResources::with_gpus(settings.gpus).map_err(anyhow::Error::msg)?;
+        let is_personal_queue = personal_queue::is_personal(folder.path());
+        if is_personal_queue {
+            ensure!(
+                settings.workers == 1,
+                "--workers: a personal queue has one worker; --cores sets its size"
+            );
+            resources = resources.offering(settings.cores, u64::MAX);
+        }
+        Ok(SharedMachine { resources, is_personal_queue })
+    }
+}
+
+/// A worker that has its folder and identity, but does not run yet.
+pub(super) struct PreparedWorker {
+    number: u32,
+    data_dir: PathBuf,
+    identity: PeerIdentity,
+    pub admission: AdmissionRequest,
+}
+
+/// Creates the workers' folders and identities. They are needed before the coordinator starts,
+/// because it admits the workers at its start.
+pub(super) fn prepare(
+    settings: &UpSettings,
+    folder: &LockedDataDir,
+) -> anyhow::Result<Vec<PreparedWorker>> {
+    let mut workers = Vec::new();
+    for number in 0..settings.workers {
+        let data_dir = worker_data_dir(folder.path(), number);
+        std::fs::create_dir_all(&data_dir)
+            .with_context(|| format!("making {}", data_dir.display()))?;
+
+        let identity = PeerIdentity::load_or_create(&data_dir.join("identity"))?;
+        let admission = admission(worker_name(folder.path(), number)?, &identity);
+        workers.push(PreparedWorker { number, data_dir, identity, admission });
+    }
+    Ok(workers)
+}
+
+/// What the configurations of all embedded workers have in common.
+pub(super) struct WorkerTemplate<'a> {
+    pub settings: &'a UpSettings,
+    pub machine: SharedMachine,
+    pub task_users: TaskUsers,
+    /// Where the coordinator listens for libp2p. The workers listen on the same IP address.
+    pub p2p_bind: SocketAddr,
+    /// The name or address by which other machines reach this one; `None` without `--allow-join`.
+    pub host: Option<String>,
+}
+
+impl WorkerTemplate<'_> {
+    pub(super) fn config_for(
+        &self,
+        worker: PreparedWorker,
+        cluster: &EmbeddedCluster,
+    ) -> anyhow::Result<WorkerConfig> {
+        let capacity = self.capacity_of(worker.number);
+        let coordinator = (cluster.coordinator.peer(), cluster.coordinator.p2p_addresses());
+        let mut config = WorkerConfig::new(
+            worker.data_dir,
+            worker_name(cluster.folder.path(), worker.number)?,
+            vec![coordinator],
+            capacity,
+            keeper_command()?,
+        );
+
+        config.identity = Some(worker.identity);
+        config.grace = cluster.grace;
+        config.slurm_grace_ms = self.settings.slurm_grace_ms;
+        config.shares = self.machine.resources.clone();
+        config.task_users = Some(self.task_users);
+        config.serves_root = true;
+        config.step_ports = self.settings.step_ports;
+        config.login_port = self.settings.node_users;
+        config.kept_logs = self.settings.kept_logs.clone();
+        config.listen = vec![multiaddr(&self.p2p_bind.ip().to_string(), 0)];
+        if let Some(host) = &self.host {
+            config.address = AnnouncedAddress::fixed(host.clone());
+        }
+        Ok(config)
+    }
+
+    /// The capacity of the worker with this number. The cores are divided evenly, and the first
+    /// workers get the remainder.
+    fn capacity_of(&self, number: u32) -> HostCapacity {
+        let worker_count = self.settings.workers;
+        let share = |cores: u32| cores / worker_count + u32::from(number < cores % worker_count);
+        let resources = &self.machine.resources;
+
+        let mut offered = offered_capacity(share(self.settings.cores));
+        if self.machine.is_personal_queue {
+            offered.memory_mib = resources.has().memory_mib;
+        }
+
+        let real_cores = share(resources.has().cores).clamp(1, offered.cores);
+        offered.with_real_cores(real_cores)
+    }
+}
+
+/// The capacity that an embedded worker offers to pools. It may exceed the machine's real capacity,
+/// because programs request cloud VM sizes.
+fn offered_capacity(cores: u32) -> HostCapacity {
+    const MEMORY_MIB_PER_CORE: u64 = 4 * 1024;
+    HostCapacity {
+        cores,
+        memory_mib: u64::from(cores) * MEMORY_MIB_PER_CORE,
+        disk_mib: u64::from(cores) * 10 * 1024,
+        labels: Vec::new(),
+    }
+}
+
+/// Chooses the users that tasks run as. A single-machine cluster must work in any folder, so this
+/// function only warns if tasks must run as root.
+pub(super) fn choose_task_users(
+    settings: &UpSettings,
+    folder: &LockedDataDir,
+) -> anyhow::Result<TaskUsers> {
+    // Other users cannot enter the folder of a personal queue.
+    if personal_queue::is_personal(folder.path()) && settings.task_users.is_none() {
+        ensure!(
+            settings.join.is_none() || !rustix::process::geteuid().is_root(),
+            "--allow-join: the tasks of root's personal queue run as root; if they may, add \
+             --task-users worker"
+        );
+        return Ok(TaskUsers::Worker);
+    }
+
+    let workers = folder.path().join("workers");
+    if rustix::process::geteuid().is_root() && settings.task_users != Some(TaskUsers::Worker) {
+        // Separate task users must be able to enter their nodes' folders, whatever the umask was
+        // when these folders were created.
+        for directory in [folder.path(), &workers] {
+            allow_traversal(directory)
+                .with_context(|| format!("opening {}", directory.display()))?;
+        }
+    }
+
+    match TaskUsers::choose(settings.task_users, &workers) {
+        Err(reason) if settings.task_users.is_none() && settings.join.is_some() => bail!(
+            "--allow-join: tasks would run as root, since {reason}; if they may be root, add \
+             --task-users worker"
+        ),
+        Err(reason) if settings.task_users.is_none() => {
+            eprintln!("lote: tasks run as root, since {reason}");
+            Ok(TaskUsers::Worker)
+        }
+        chosen => chosen.map_err(anyhow::Error::msg),
+    }
+}

@@ -1,0 +1,204 @@
+//! How a coordinator is put together. [`Coordinator::open`] lists its parts in the order in which
+//! they start; each part uses only those before it.
+//!
+//! The steps are in [`membership`] (the network and this coordinator's place in the cluster),
+//! [`hosts`] (scheduling, and everything else that talks to workers), [`storage`] (chunks) and
+//! [`http`] (the ports and their routes).
+
+mod hosts;
+mod http;
+mod membership;
+mod storage;
+
+use self::hosts::Scheduler;
+use self::http::{HttpServers, Listeners, RouteSources};
+use self::membership::Discovery;
+use self::storage::StorageServices;
+use super::{Coordinator, CoordinatorConfig, Error, StartConsole, TestOverrides};
+use crate::background::BackgroundTasks;
+use crate::chunks::copies_status::CopiesStatus;
+use crate::discovery::MemberDirectory;
+use crate::engine::Engine;
+use crate::health_exchange::{self, OwnHealth};
+use crate::join::HttpsConfig;
+use crate::leadership::Leadership;
+use crate::replication::{self, Replica, ReplicationConfig, UploadSpaceCheck};
+use crate::sign_in::{self, PassIssuer};
+use crate::versions::{self, VersionTracker};
+use lote_core::state::CoordinatorEndpoints;
+use lote_shared::network::{Network, Protocol};
+use lote_shared::sign_in::CoordinatorUrls;
+use std::os::unix::fs::PermissionsExt;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+impl Coordinator {
+    pub(super) async fn open(
+        config: CoordinatorConfig,
+        console: Option<StartConsole>,
+        overrides: TestOverrides,
+    ) -> Result<Coordinator, Error> {
+        // The ports and the data folder.
+        let listeners = Listeners::bind(&config)?;
+        create_data_dir(&config)?;
+        let addresses = listeners.addresses().map_err(|source| config.data_dir_error(source))?;
+        let endpoints = addresses.advertised(&config);
+
+        // The libp2p network, and the list of the members that may connect to it.
+        let network = membership::start_network(&config).await?;
+        let own_member = membership::describe_own_member(&config, &network, &endpoints);
+        let background = BackgroundTasks::default();
+        let discovery = Discovery::new(&own_member, overrides.directory);
+        discovery.admit_members(&network, &background);
+
+        // The cluster's state: stored in sled, replicated by Raft, and used through the engine.
+        let settings = replication_config(&config);
+        let (engine, replica) =
+            replication::open_member(settings, own_member.start(), Some(network.clone())).await?;
+        let context = StartContext {
+            is_leadership_scripted: overrides.leadership.is_some(),
+            leadership: overrides.leadership.unwrap_or_else(|| replica.leadership()),
+            replica: Arc::new(replica),
+            engine,
+            background,
+            members: discovery.directory,
+            network,
+            endpoints,
+            config,
+        };
+
+        // This coordinator's place in the cluster.
+        let health = HealthChecks::start(&context)?;
+        let versions = serve_build(&context)?;
+        membership::register(&context, &own_member, &versions).await?;
+        let leaving = membership::keep_raft_members(&context);
+        let member_publisher = membership::publish(&context, own_member, discovery.publisher);
+
+        // The leader's actors, and the sessions through which they reach the workers.
+        let scheduler = Scheduler::start(&context);
+        keep_cluster_version(&context, &versions);
+        scheduler.serve_sessions(&context)?;
+
+        // The chunks of stored files, and the remaining libp2p services.
+        let chunks = storage::open_chunk_store(&context, &health)?;
+        let files = hosts::serve_nodes(&context, &scheduler.message_builder)?;
+        let passes = serve_sign_in(&context)?;
+        let storage = StorageServices::start(&context, chunks, &health, leaving)?;
+        storage.serve_transfers(&context, &scheduler.holdings)?;
+
+        // The HTTP interfaces. They start last, because their routes use all the other parts.
+        let status = http::status_sources(&context, &scheduler, &versions, &health);
+        let sources = RouteSources { files, passes, status, storage, versions, console };
+        let http = HttpServers::start(&context, listeners, &sources)?;
+
+        Ok(Coordinator {
+            engine: context.engine,
+            replica: context.replica,
+            network: context.network,
+            files: sources.files,
+            actors: scheduler.actors,
+            servers: http.handles,
+            addresses,
+            background: context.background,
+            maintenance: sources.storage.maintenance,
+            member_publisher,
+            batch_api: http.batch_api,
+            status: sources.status,
+        })
+    }
+}
+
+/// The parts that start first, and on which all later steps build. The fields are in the reverse
+/// order of their start, which is the order in which a failed start drops them.
+struct StartContext {
+    /// Whether a test supplies `leadership`, so that its terms are not Raft terms.
+    is_leadership_scripted: bool,
+    /// The leadership that the layers above replication follow.
+    leadership: watch::Receiver<Leadership>,
+    replica: Arc<Replica>,
+    engine: Engine,
+    /// The tasks that run for as long as the coordinator does.
+    background: BackgroundTasks,
+    members: MemberDirectory,
+    network: Network,
+    /// The addresses at which others reach this coordinator's HTTP interfaces.
+    endpoints: CoordinatorEndpoints,
+    config: CoordinatorConfig,
+}
+
+/// Creates the data folder and makes it private: it holds the account keys, and tasks may run on
+/// this machine as other users.
+fn create_data_dir(config: &CoordinatorConfig) -> Result<(), Error> {
+    let failed = |source| config.data_dir_error(source);
+    std::fs::create_dir_all(&config.data_dir).map_err(failed)?;
+    std::fs::set_permissions(&config.data_dir, PermissionsExt::from_mode(0o700)).map_err(failed)
+}
+
+fn replication_config(config: &CoordinatorConfig) -> ReplicationConfig {
+    let mut settings = ReplicationConfig::new(config.data_dir.clone());
+    if let Some(joinable) = &config.joinable {
+        settings.elsewhere = joinable.peers.clone();
+    }
+    settings
+}
+
+/// The checks of this coordinator's own health.
+struct HealthChecks {
+    upload_space: Arc<UploadSpaceCheck>,
+    copies_status: CopiesStatus,
+    /// Combines the two checks above with the replica's status.
+    own: OwnHealth,
+}
+
+impl HealthChecks {
+    /// Creates the checks, and reports their results to the coordinators that ask.
+    fn start(context: &StartContext) -> Result<HealthChecks, Error> {
+        let StartContext { config, network, replica, background, .. } = context;
+
+        let upload_space = Arc::new(UploadSpaceCheck::for_folder(&config.data_dir));
+        let copies_status = CopiesStatus::open(&config.chunks_dir());
+        let own =
+            OwnHealth::new(Arc::clone(replica), Arc::clone(&upload_space), copies_status.clone());
+
+        let serving = health_exchange::serve(network.accept(Protocol::Condition)?, own.clone());
+        background.spawn("telling others what is wrong here", serving);
+        Ok(HealthChecks { upload_space, copies_status, own })
+    }
+}
+
+/// Tells the other coordinators which build runs here, and returns the tracker of their builds.
+fn serve_build(context: &StartContext) -> Result<VersionTracker, Error> {
+    let StartContext { network, engine, background, .. } = context;
+
+    let tracker = VersionTracker::new(engine.clone(), network.clone());
+    let serving = versions::serve(network.accept(Protocol::Build)?);
+    background.spawn("telling others the build", serving);
+    Ok(tracker)
+}
+
+/// Starts the task that raises the cluster version once all coordinators support a newer one.
+fn keep_cluster_version(context: &StartContext, versions: &VersionTracker) {
+    let StartContext { config, leadership, background, .. } = context;
+
+    let upgrading = versions.clone().keep(leadership.clone(), config.data_dir.clone());
+    background.spawn("keeping the cluster version", upgrading);
+}
+
+/// Signs users in over libp2p, and returns the issuer of their tokens.
+fn serve_sign_in(context: &StartContext) -> Result<PassIssuer, Error> {
+    let StartContext { config, endpoints, network, engine, background, .. } = context;
+
+    let passes = PassIssuer {
+        engine: engine.clone(),
+        interfaces: CoordinatorUrls {
+            batch: endpoints.batch.clone(),
+            blob: endpoints.blob.clone(),
+        },
+        authority: config.front.https.as_ref().and_then(HttpsConfig::fingerprint),
+        peer: network.peer().to_string(),
+    };
+
+    let serving = sign_in::serve(network.accept(Protocol::People)?, passes.clone());
+    background.spawn("letting people in", serving);
+    Ok(passes)
+}
