@@ -1,15 +1,29 @@
 //! One attempt of a task on this host: prepare → fetch → launch → wait → collect → upload → report
 //! (`task-execution.md` §2).
 //!
+//! The attempt itself:
+//!
 //! * [`state_machine`]: decides the next step and the outcome; pure.
-//! * [`environment`], `command_line`: the variables and arguments of the process; pure.
-//!   [`pattern`]: finds the files of an output pattern.
-//! * [`container`]: builds the command of a task that runs in a container.
-//! * [`transfer`]: the traits for downloads and uploads; [`http`] implements them for any URL,
-//!   [`own`] for the storage of the cluster.
-//! * `keys`, `versions`: an attempt's name and data at the keeper; `sent_files`: checks hashes.
-//! * `diagnose`: examines a failed attempt; `failure_line`: finds the error line in its output.
-//! * [`fetch`], [`upload`], [`directories`]: the steps that touch disk and network.
+//! * [`actor`]: carries out those steps, and feeds their results back.
+//! * [`assigned`]: the attempt as the leader has assigned it.
+//! * `keys`, `versions`: the attempt's name and data at the keeper.
+//!
+//! Its files:
+//!
+//! * [`directories`], `mounts`, [`packages`]: the directories, shares and application packages.
+//! * [`fetch`], `unpack`, `sent_files`: download the input files, unpack them and check hashes.
+//! * `output`: redirects the output to files of the task's user.
+//! * [`upload`], [`pattern`]: upload the output files that match a pattern.
+//!
+//! Its process:
+//!
+//! * [`environment`], `command_line`, `process`: the variables, arguments and setup; pure.
+//! * [`container`], `registry_auth`: the command and the logins of a task in a container.
+//! * `coordination`: the coordination command of a task that runs on several nodes.
+//! * `slurm_commands`, `notices`: `srun` and the other commands for a Slurm job, and the
+//!   notifications at its end.
+//! * [`idle`]: decides whether the attempt leaves its GPUs idle; pure.
+//! * `diagnose`, `failure_line`: examine a failed attempt, and find the error in its output.
 
 pub mod actor;
 pub mod assigned;

@@ -2,9 +2,9 @@
 //! restarts the loop.
 //!
 //! ```text
-//!  HostSupervisor (thread) ── generation ──► Host loop ── NodeActor × n ── AttemptActor × m
-//!                                             ▲    ▲
-//!                              SessionTask ───┘    └─── keeper's events
+//!  Supervisor (thread) ── generation ──► HostLoop ── NodeActor × n ── AttemptActor × m
+//!                                         ▲    ▲
+//!                          SessionTask ───┘    └─── keeper's events
 //! ```
 //!
 //! A **generation** is everything that lives as long as one connection to the keeper. A lost keeper
@@ -13,45 +13,46 @@
 //! ones are collected and reported. Queued tasks and unfinished downloads are missing from the
 //! inventory, so the leader hands them out again. A restart of the worker, a fault in it and an
 //! upgrade therefore all work the same way. Failures back off from 0.1 to 30 s.
+//!
+//! * `config`, `labels`, `startup`: the settings of a worker, and the steps that start it.
+//! * `generation`: builds one generation; `keeper_upgrade`: replaces an earlier release's keeper.
+//! * `inputs`: the channels that the loop listens to; `stopping`: ends all tasks at once.
+//! * `health_report`, `load`: report the machine's faults and its load to the leader.
+//! * `reboot`: reboots the machine on the leader's order.
 
 mod config;
+mod generation;
 pub(crate) mod health_report;
 mod inputs;
 mod keeper_upgrade;
+pub(crate) mod labels;
 pub(crate) mod load;
 mod reboot;
+pub(crate) mod startup;
 mod stopping;
 
 use crate::WorkerConfig;
 use crate::attempt::actor::{AttemptName, AttemptSubject, SavedAttempt, key, parse_key};
 use crate::attempt::assigned::AssignedAttempt;
-use crate::attempt::container::orphans;
 use crate::attempt::state_machine::ProcessEnd;
-use crate::context::{ClusterCaFile, HostContext, signal};
-use crate::hooks::HookRunner;
+use crate::context::{HostContext, signal};
 use crate::machine::clock::{HostClock, HostTime};
-use crate::machine::known_folders::KnownFolders;
 use crate::node::actor::{Adopted, Inventory, IsQuiet, NodeActor, NodeExit, ToNode};
-use crate::node::journal::NodeJournal;
+use crate::node::journal::{NodeJournal, SavedNode};
 use crate::node::state_machine::NodeMachine;
 use crate::node_files::ServedNodes;
+use crate::session::SessionEvent;
 use crate::session::coordinators::KnownCoordinators;
-use crate::session::outbox::HostOutbox;
-use crate::session::{SessionEvent, SessionTask};
 use crate::terminals::Terminals;
 use crate::transfer::cluster_store::ClusterStore;
-use crate::users::TaskUsers;
-use crate::users::local_users::LocalPeople;
 use actix::{Actor, Addr};
 use futures::future::OptionFuture;
 use inputs::{HostInput, HostInputs};
 use keeper_upgrade::{KeeperUpgrade, OldKeeper};
-use lote_keeper::client::KeeperConnection;
-use lote_keeper::wire::{AttemptExit, KeeperEvent, KeeperRequest};
-use lote_keeper::{client, wire};
+use lote_keeper::wire::{self, AttemptExit, KeeperEvent, KeeperRequest};
 use lote_shared::network::Network;
 use lote_types::model::{
-    AttemptRef, BootId, ExtraProperties, GPU_PERCENT_PROPERTY, Grant, NodeKey, Timestamp, Usage,
+    AttemptRef, ExtraProperties, GPU_PERCENT_PROPERTY, Grant, NodeKey, Timestamp, Usage,
 };
 use lote_types::protocol::host::{
     AttemptRole, Hello, HostMessage, LeaderMessage, NodeGrant, Welcome,
@@ -64,14 +65,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
-use stopping::stop_while_connecting;
 use tokio::sync::{mpsc, oneshot};
 
 const BACK_OFF_FIRST: Duration = Duration::from_millis(100);
 const BACK_OFF_MAX: Duration = Duration::from_secs(30);
 /// If the worker's actors ran this long before failing, the restart back-off is reset.
 const STABLE_AFTER: Duration = Duration::from_secs(60);
-const SESSION_EVENTS_MAX: usize = 256;
 /// The pause before a keeper that was shut down gets a successor. If the whole machine goes down,
 /// the worker is stopped meanwhile.
 const PAUSE_AFTER_SHUTDOWN: Duration = Duration::from_secs(3);
@@ -163,164 +162,6 @@ impl Supervisor {
             };
         }
     }
-
-    async fn run_generation(
-        &mut self,
-        back_off: Duration,
-        clock: HostClock,
-        lease: Arc<Mutex<LeaseClock>>,
-        keeper_upgrade: &mut KeeperUpgrade,
-    ) -> GenerationEnd {
-        let keeper = self.config.keeper_config();
-        if !back_off.is_zero() {
-            tokio::select! {
-                () = tokio::time::sleep(back_off) => {}
-                control = self.control.recv() => return stop_while_connecting(control, client::find(&keeper)).await,
-            }
-        }
-
-        let mut connecting = std::pin::pin!(keeper_upgrade.connect(&keeper));
-        let (connection, old_keeper) = tokio::select! {
-            connection = &mut connecting => match connection {
-                Ok(connection) => connection,
-                Err(error) => return GenerationEnd::Failed(error.to_string()),
-            },
-            // Finish connecting: a keeper may just have been started and would otherwise keep
-            // running.
-            control = self.control.recv() => return stop_while_connecting(control, async { Ok(connecting.await?.0) }).await,
-        };
-
-        let KeeperConnection {
-            boot,
-            is_shutting_down,
-            running,
-            exited,
-            told: early_events,
-            features,
-            link,
-            events,
-            ..
-        } = connection;
-
-        let task_users = self.config.task_users.unwrap_or(TaskUsers::Worker);
-        if task_users != TaskUsers::Worker && !features.credentials {
-            return GenerationEnd::Failed(
-                "the keeper is of a build before the first release, and would run tasks as root; \
-                 end it"
-                    .to_owned(),
-            );
-        }
-
-        orphans::remove(self.config.data_dir.clone(), BootId(boot)).await;
-
-        let home = self.store.home();
-        let store = Arc::new(self.store.clone());
-        let outgoing = HostOutbox::new();
-        let hooks =
-            HookRunner::new(self.config.hooks.clone(), &self.config.data_dir, outgoing.clone());
-        let context = Arc::new(HostContext {
-            name: self.config.name.clone(),
-            program: self
-                .config
-                .keeper_command
-                .first()
-                .map_or_else(String::new, |program| program.to_string_lossy().into_owned()),
-            data_dir: self.config.data_dir.clone(),
-            boot: BootId(boot),
-            clock,
-            keeper: link,
-            outgoing,
-            source: store.clone(),
-            sink: store,
-            retries: self.config.retries,
-            grace_ms: u64::try_from(self.config.grace.as_millis()).unwrap_or(u64::MAX),
-            slurm_grace_ms: self.config.slurm_grace_ms,
-            task_users,
-            serves_root: self.config.serves_root,
-            people: LocalPeople::default(),
-            user: self.config.user.clone(),
-            keeper_features: features,
-            terminals: self.terminals.clone(),
-            machine: self.config.shares.clone(),
-            step_ports: self.config.step_ports,
-            address: self.config.address.clone(),
-            trust: ClusterCaFile::new(&self.config.data_dir),
-            reserved_disk_bytes: self.config.reserved_disk_bytes,
-            kept_logs: self.config.kept_logs.clone(),
-            hooks: Arc::new(hooks),
-            known_folders: KnownFolders::open(&self.config.data_dir),
-            folders: Arc::clone(&self.folders),
-        });
-
-        // Send the current lease deadline, in case the keeper has just started.
-        if let Some(at_ms) = lease.lock().deadline_ms() {
-            context.send_to_keeper(KeeperRequest::Deadline { at_ms, lease_ms: 60_000 });
-        }
-
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "a node sends one signal, its last word, so there are never more of them \
-                      than nodes"
-        )]
-        let (signal_sender, signals) = mpsc::unbounded_channel();
-        let (session_sender, session) = mpsc::channel(SESSION_EVENTS_MAX);
-        let mut host = HostLoop {
-            config: self.config.clone(),
-            context: Arc::clone(&context),
-            roots: self.roots.clone(),
-            nodes: BTreeMap::new(),
-            waiting_grants: Vec::new(),
-            signals: signal_sender,
-            inputs: HostInputs { events, session, signals, is_keeper_gone: false },
-            rebooter: Rebooter::start(Arc::clone(&context), self.config.hooks.reboot.clone()),
-            is_shutting_down,
-        };
-
-        // An exit without a context is an earlier keeper's, and no attempt adopts it.
-        let adopted_exits = exited.iter().filter(|(_, context)| !context.is_empty());
-        self.folders.keep_stages(
-            running
-                .iter()
-                .map(|process| &*process.key)
-                .chain(adopted_exits.map(|(exit, _)| &*exit.key)),
-        );
-        if let Err(error) = host.load(running, exited) {
-            return GenerationEnd::Failed(format!(
-                "the nodes' directories cannot be read: {error}"
-            ));
-        }
-
-        if is_shutting_down {
-            host.begin_shutdown();
-        }
-        for event in early_events {
-            host.on_keeper(event);
-        }
-
-        let load_reporter = load::LoadReporter {
-            outgoing: context.outgoing.clone(),
-            data_dir: context.data_dir.clone(),
-        };
-        actix_rt::spawn(load_reporter.run());
-        actix_rt::spawn(health_report::report(Arc::clone(&context), self.roots.clone()));
-        actix_rt::spawn(health_report::share_cores(Arc::clone(&context)));
-
-        let task = SessionTask {
-            network: self.network.clone(),
-            coordinators: self.coordinators.clone(),
-            outgoing: context.outgoing.clone(),
-            clock: context.clock.clone(),
-            on_lease: Box::new(move |at_ms, lease_ms| {
-                context.send_to_keeper(KeeperRequest::Deadline { at_ms, lease_ms });
-            }),
-            events: session_sender,
-            lease,
-            home,
-            folders: Some(Arc::clone(&self.folders)),
-        };
-        actix_rt::spawn(task.run());
-        host.run(&mut self.control, old_keeper).await
-    }
 }
 
 struct NodeHandle {
@@ -359,25 +200,7 @@ impl HostLoop {
             exited.into_iter().map(|(exit, context)| (exit.key.clone(), context, Some(exit))),
         );
 
-        let directory = self.config.data_dir.join("nodes");
-        std::fs::create_dir_all(&directory)?;
-        let mut found = BTreeMap::new();
-        for entry in std::fs::read_dir(&directory)? {
-            let path = entry?.path();
-            match NodeJournal::open(&path, self.context.boot) {
-                Ok(Some((journal, node))) => {
-                    found.insert(node.grant.node, (journal, node));
-                }
-                Ok(None) => {
-                    tracing::warn!(path = %path.display(), "removing a directory that belongs to no node");
-                    let _ = lote_keeper::removal::remove_tree(&path);
-                }
-                Err(error) => {
-                    tracing::warn!(path = %path.display(), %error, "could not read the journal of a node")
-                }
-            }
-        }
-
+        let found = self.open_journals()?;
         for (key, context, exit) in tracked {
             let known = parse_key(&key).filter(|(node, _)| found.contains_key(node));
             let subject = known.and_then(|(node, name)| {
@@ -426,6 +249,37 @@ impl HostLoop {
             self.start_node(&found.grant, machine_and_effects, Some(journal), adopted);
         }
         Ok(())
+    }
+
+    /// Opens the journal of each node on the disk, and removes the directories that have none.
+    fn open_journals(&self) -> std::io::Result<BTreeMap<NodeKey, (NodeJournal, SavedNode)>> {
+        let directory = self.config.data_dir.join("nodes");
+        std::fs::create_dir_all(&directory)?;
+
+        let mut found = BTreeMap::new();
+        for entry in std::fs::read_dir(&directory)? {
+            let path = entry?.path();
+            match NodeJournal::open(&path, self.context.boot) {
+                Ok(Some((journal, node))) => {
+                    found.insert(node.grant.node, (journal, node));
+                }
+                Ok(None) => {
+                    tracing::warn!(
+                        path = %path.display(),
+                        "removing a directory that belongs to no node"
+                    );
+                    let _ = lote_keeper::removal::remove_tree(&path);
+                }
+                Err(error) => {
+                    tracing::warn!(
+                        path = %path.display(),
+                        %error,
+                        "could not read the journal of a node"
+                    )
+                }
+            }
+        }
+        Ok(found)
     }
 
     fn start_node(
@@ -679,7 +533,10 @@ impl HostLoop {
                     }
                     // The leader sent the message before it learnt that the node is gone.
                     None => {
-                        tracing::debug!(node = %key, "ignored a message for a node that is not on this host")
+                        tracing::debug!(
+                            node = %key,
+                            "ignored a message for a node that is not on this host"
+                        )
                     }
                 }
             }
@@ -702,7 +559,11 @@ impl HostLoop {
         }
 
         if !is_directory_name(&grant.node_id) {
-            tracing::error!(node = %grant.node, id = grant.node_id, "ignored a node whose id is not a valid directory name");
+            tracing::error!(
+                node = %grant.node,
+                id = grant.node_id,
+                "ignored a node whose id is not a valid directory name"
+            );
             return;
         }
 

@@ -5,17 +5,21 @@
 //!                                (NodeMachine) (AttemptMachine)
 //! ```
 //!
+//! To see how a worker is put together, read `Worker::open` for the parts that live as long as the
+//! worker, and then `host/generation.rs` for those that are rebuilt after a failure.
+//!
 //! Each module uses only those below it in this list:
 //!
-//! * [`host`]: connects the keeper, the nodes and the session, and restarts them after a failure.
+//! * [`host`]: starts the parts below, connects the keeper, the nodes and the session, and restarts
+//!   the actors after a failure.
 //! * [`services`]: answers the requests of coordinators and of this machine's users.
 //! * [`node`]: a pool's share of this machine, with its slots, start task and directories.
 //! * [`attempt`]: one run of a task, from its directory to its report.
 //! * `context`: the state that the actors of nodes and attempts share.
 //! * [`hooks`]: the operator's health check, prolog and epilog.
 //! * [`session`]: finds the leader, and exchanges messages with it.
-//! * [`files`]: reads and archives the files that tasks have left on a node.
-//! * [`folders`]: runs tasks in a snapshot of their folder, and stores their changes.
+//! * [`node_files`]: reads and archives the files that tasks have left on a node.
+//! * [`snapshots`]: runs tasks in a snapshot of their folder, and stores their changes.
 //! * [`transfer`]: downloads and uploads files, and shares their chunks with other workers.
 //! * [`terminals`]: the terminals of `lote shell`.
 //! * [`machine`]: cores, memory and GPUs, the clocks, and the network address.
@@ -44,25 +48,15 @@ pub mod users;
 pub use session::Coordinator;
 
 use futures::future::BoxFuture;
-use host::{Control, Supervisor};
-use lote_shared::chunks::{self, ChunkStore};
-use lote_shared::network::{self, Multiaddr, Network, PeerId, PeerIdentity, Protocol};
+use host::{Control, Supervisor, labels, startup};
+use lote_shared::chunks;
+use lote_shared::network::{self, Multiaddr, Network, PeerId, PeerIdentity};
 use lote_shared::voucher::SOCKETS_FOLDER;
-use lote_types::model::{
-    CONTAINERS_LABEL, HostCapacity, Machine, PortRange, USER_LABEL, USERS_LABEL,
-};
-use lote_types::protocol::files::LOGINS_LABEL;
-use lote_types::protocol::host::{PROTOCOL, PROTOCOL_LABEL};
+use lote_types::model::{HostCapacity, PortRange};
 use node_files::ServedNodes;
-use node_files::log_uploads::LogUploads;
-use rustix::fs::Mode;
-use services::Services;
 use services::identity_socket::IdentitySocket;
-use services::logins::Logins;
-use services::tunnel::TunnelTargets;
 use session::coordinators::KnownCoordinators;
 use snapshots::SnapshotStore;
-use snapshots::requests::FolderRequests;
 use std::ffi::OsString;
 use std::io;
 use std::path::PathBuf;
@@ -73,9 +67,8 @@ use terminals::Terminals;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use transfer::Retries;
-use transfer::cluster_store::ClusterStore;
-use transfer::http::{HttpLimits, HttpStore};
-use transfer::swarm::{HostSwarm, Rates};
+use transfer::http::HttpLimits;
+use transfer::swarm::Rates;
 use users::TaskUsers;
 
 #[doc(hidden)]
@@ -160,7 +153,7 @@ pub struct WorkerConfig {
     /// The maximum size of the chunk cache; `None` = [`transfer::cache::default_size`].
     pub cache_bytes: Option<u64>,
     /// The directory to which task logs are copied before their task or node is deleted; see
-    /// [`kept_logs`].
+    /// [`node_files::kept_logs`].
     pub kept_logs: Option<PathBuf>,
     pub hooks: hooks::Hooks,
 }
@@ -195,182 +188,65 @@ impl Worker {
     async fn open(mut config: WorkerConfig) -> Result<Worker, Error> {
         config.check()?;
 
-        let data_dir_error = |path: PathBuf| move |source| Error::DataDir { path, source };
-        std::fs::create_dir_all(&config.data_dir)
-            .map_err(data_dir_error(config.data_dir.clone()))?;
-        config.data_dir =
-            config.data_dir.canonicalize().map_err(data_dir_error(config.data_dir.clone()))?;
-        if config.data_dir.to_str().is_none() {
-            return Err(Error::Config("the data directory's name must be UTF-8"));
-        }
-
+        // The data directory, and the users whose files it will hold.
+        config.data_dir = startup::create_data_dir(&config.data_dir)?;
         let users = TaskUsers::choose(config.task_users, &config.data_dir).map_err(Error::Users)?;
-        if users != TaskUsers::Worker {
-            // Task users must be able to read most of a node's files, whatever umask the worker was
-            // started with.
-            rustix::process::umask(Mode::WGRP | Mode::WOTH);
-        }
-        // Users who log in over SSH must also be able to traverse the data directory.
-        let is_traversable = users != TaskUsers::Worker || config.login_port.is_some();
-        users::permissions::set_host_permissions(&config.data_dir, is_traversable)
-            .map_err(data_dir_error(config.data_dir.clone()))?;
+        startup::set_permissions(&config, users)?;
         config.task_users = Some(users);
 
-        let disk_bytes = rustix::fs::statvfs(&config.data_dir)
-            .map(|disk_bytes| disk_bytes.f_blocks.saturating_mul(disk_bytes.f_frsize))
-            .map_err(|source| data_dir_error(config.data_dir.clone())(source.into()))?;
+        let disk_bytes = startup::disk_size_bytes(&config.data_dir)?;
         node::reclaim::clear_unfinished(&config.data_dir);
         if config.reserved_disk_bytes == 0 {
             config.reserved_disk_bytes = (disk_bytes / 10).min(RESERVED_DISK_MAX);
         }
 
-        for (name, value) in lote_types::versions::host::FEATURE_LABELS {
-            config.capacity.labels.push((name.to_owned(), value.to_owned()));
-        }
-        config.capacity.labels.push((PROTOCOL_LABEL.to_owned(), PROTOCOL.to_string()));
+        // What the leader learns about this host.
+        let labels = labels::built_in(&config, users)?;
+        config.capacity.labels.extend(labels);
 
-        let id = match config.machine.is_empty() {
-            true => lote_shared::machine_id::kernel(),
-            // Leave the host name out of the id for `lote up`, so that the id survives renaming the
-            // machine.
-            false if config.serves_root => config.machine.clone(),
-            false => lote_shared::machine_id::with_name(&config.machine),
-        };
-        let machine = Machine { id, has: config.shares.has() };
-        config.capacity.labels.push(machine.label());
-
-        config
-            .capacity
-            .labels
-            .push((CONTAINERS_LABEL.to_owned(), attempt::container::runtime_name()));
-        config.capacity.labels.push((USERS_LABEL.to_owned(), users.name().to_owned()));
-        if users == TaskUsers::Worker {
-            let worker_user = format!("{} {}", rustix::process::geteuid().as_raw(), config.user);
-            config.capacity.labels.push((USER_LABEL.to_owned(), worker_user));
-        }
-
-        if let Some(port) = config.login_port {
-            if !rustix::process::geteuid().is_root() {
-                return Err(Error::Users(
-                    "--node-users needs a worker that runs as root".to_owned(),
-                ));
-            }
-            config.capacity.labels.push((LOGINS_LABEL.to_owned(), port.to_string()));
-        }
-        if machine::sendmail::find().is_some() {
-            config
-                .capacity
-                .labels
-                .push((lote_types::spec::slurm::mail::MAIL_LABEL.to_owned(), String::new()));
-        }
-
-        let identity = match config.identity.clone() {
-            Some(identity) => identity,
-            None => PeerIdentity::load_or_create(&config.data_dir.join("identity"))?,
-        };
-        let mut identity_sockets = Vec::new();
-        if users == TaskUsers::People {
-            identity_sockets.push(IdentitySocket::open(identity.clone()).map_err(|error| {
-                Error::Users(format!(
-                    "no socket in {SOCKETS_FOLDER} for people of this machine: {error}"
-                ))
-            })?);
-        }
-
-        // If all tasks run as root anyway, no voucher is needed.
+        // The host's identity, with which it vouches for this machine's users. If all tasks run as
+        // root anyway, root needs no voucher.
+        let identity = startup::load_identity(&config)?;
+        let is_root = rustix::process::geteuid().is_root();
         let is_local_cluster = config.serves_root;
-        config.serves_root &= users != TaskUsers::Worker && rustix::process::geteuid().is_root();
-        if config.serves_root {
-            match IdentitySocket::open_for_root(identity.clone()) {
-                Ok(socket) => identity_sockets.push(socket),
-                Err(error) => {
-                    tracing::warn!(%error, "could not open a socket in {SOCKETS_FOLDER}; jobs that root submits with --here will not run as root")
-                }
-            }
-        }
+        config.serves_root &= users != TaskUsers::Worker && is_root;
+        let mut identity_sockets = open_voucher_sockets(&config, users, &identity)?;
 
-        let network = network::NetworkConfig::new(identity, config.listen.clone());
-        let network =
-            Network::start(network::NetworkConfig { discover: config.discover, ..network }).await?;
+        // The network, and the coordinators to reach through it.
+        let network = startup::start_network(&config, identity).await?;
         let coordinators =
             KnownCoordinators::open(&config.data_dir, network.clone(), &config.coordinators);
 
         // Offer no keyless access if a local cluster (`lote up`) runs all tasks as root: every user
         // of the machine could become root.
         let allows_keyless_access = users != TaskUsers::Worker || !is_local_cluster;
-        if rustix::process::geteuid().is_root() && allows_keyless_access {
-            match IdentitySocket::open_for_passes(network.clone(), coordinators.clone()) {
-                Ok(socket) => identity_sockets.push(socket),
-                Err(error) => {
-                    tracing::warn!(%error, "could not open a socket in {SOCKETS_FOLDER}; users of this machine must sign in with an account key")
-                }
-            }
+        if is_root && allows_keyless_access {
+            identity_sockets.extend(open_pass_socket(&network, &coordinators));
         }
 
-        let roots = ServedNodes::default();
+        // The cluster's storage, and the snapshots of users' folders.
         let cache_bytes =
             config.cache_bytes.unwrap_or_else(|| transfer::cache::default_size(disk_bytes));
-        let cache = ChunkStore::open(&config.data_dir.join("chunks"))?;
-        let idle_timeout = config.transfers.idle;
-        let swarm =
-            HostSwarm::new(network.clone(), cache.clone(), config.rates.clone(), idle_timeout);
-        tokio::spawn(swarm.clone().serve(network.accept(Protocol::Swarm)?));
-        let store = ClusterStore::new(
-            network.clone(),
-            cache,
-            HttpStore::new(config.transfers)?,
-            idle_timeout,
-            swarm,
-        );
-
+        let store = startup::start_store(&config, &network)?;
         let snapshots = Arc::new(SnapshotStore::open(&config.data_dir, store.clone()));
-        let mut sweeper = JoinSet::new();
-        sweeper.spawn(snapshots::cache_limit::maintain(
-            store.cache().clone(),
-            Arc::clone(&snapshots),
-            cache_bytes,
-        ));
-        sweeper.spawn(Arc::clone(&snapshots).keep_storing_unsent());
+        let sweeper = startup::start_sweeper(&store, &snapshots, cache_bytes);
 
-        let logs = LogUploads { sink: Arc::new(store.clone()), retries: config.retries };
-        let nodes_dir = config.data_dir.join("nodes");
-        let logins = config.login_port.map(|_| Logins::new(network.peer().to_string(), nodes_dir));
-        let services = Services {
-            roots: roots.clone(),
-            logs,
-            logins,
-            machine: config.shares.clone(),
-            folders: Arc::new(FolderRequests {
-                folders: Arc::clone(&snapshots),
-                task_users: users,
-                serves_root: config.serves_root,
-                people: Default::default(),
-            }),
-            keeper: config.data_dir.join("keeper"),
-        };
-        tokio::spawn(services::serve(network.accept(Protocol::Files)?, services));
-
-        let terminals = Terminals::new(config.data_dir.join("keeper"));
-        let tunnel_targets = TunnelTargets {
-            roots: roots.clone(),
-            terminals: terminals.clone(),
-            keeper: config.data_dir.join("keeper"),
-        };
-        tokio::spawn(services::tunnel::serve(network.accept(Protocol::Tunnel)?, tunnel_targets));
-
+        // The supervisor holds these parts for the actors, and shares them with two servers.
         let (control, receiver) = mpsc::channel(1);
-        let session_network = network.clone();
         let supervisor = Supervisor {
-            config,
-            network: session_network,
+            network: network.clone(),
             coordinators,
-            roots,
-            terminals,
+            roots: ServedNodes::default(),
+            terminals: Terminals::new(config.data_dir.join("keeper")),
             folders: snapshots,
             store,
             control: receiver,
+            config,
         };
+        startup::serve_node_requests(&supervisor, users)?;
+        startup::serve_tunnels(&supervisor)?;
 
+        // The supervisor's thread connects to the keeper and to the leader, and runs the tasks.
         let thread = std::thread::Builder::new()
             .name("lote-worker".to_owned())
             .spawn(move || supervisor.run())
@@ -414,5 +290,50 @@ impl Worker {
             let _ = tokio::task::spawn_blocking(move || thread.join()).await;
         }
         self.network.shutdown().await;
+    }
+}
+
+/// Opens the sockets at which those whose tasks run as themselves get a proof of their identity.
+fn open_voucher_sockets(
+    config: &WorkerConfig,
+    users: TaskUsers,
+    identity: &PeerIdentity,
+) -> Result<Vec<IdentitySocket>, Error> {
+    let mut sockets = Vec::new();
+    if users == TaskUsers::People {
+        let socket = IdentitySocket::open(identity.clone()).map_err(|error| {
+            Error::Users(format!(
+                "no socket in {SOCKETS_FOLDER} for people of this machine: {error}"
+            ))
+        })?;
+        sockets.push(socket);
+    }
+
+    if config.serves_root {
+        match IdentitySocket::open_for_root(identity.clone()) {
+            Ok(socket) => sockets.push(socket),
+            Err(error) => tracing::warn!(
+                %error,
+                "could not open a socket in {SOCKETS_FOLDER}; jobs that root submits with --here \
+                 will not run as root"
+            ),
+        }
+    }
+    Ok(sockets)
+}
+
+/// Opens the socket at which this machine's users sign in without a key. The worker can run without
+/// it, so a failure is only logged.
+fn open_pass_socket(network: &Network, coordinators: &KnownCoordinators) -> Option<IdentitySocket> {
+    match IdentitySocket::open_for_passes(network.clone(), coordinators.clone()) {
+        Ok(socket) => Some(socket),
+        Err(error) => {
+            tracing::warn!(
+                %error,
+                "could not open a socket in {SOCKETS_FOLDER}; users of this machine must sign in \
+                 with an account key"
+            );
+            None
+        }
     }
 }

@@ -7,6 +7,7 @@ use crate::{clients, dist};
 use anyhow::Context;
 use clap::ValueEnum;
 use serde_json::Value;
+use std::ffi::OsString;
 use std::path::Path;
 use std::process::Command;
 
@@ -57,6 +58,53 @@ pub enum Bench {
     Sim,
     /// Whether a simulated seed is the same run in a debug build and in an optimised one.
     Traces,
+}
+
+impl Bench {
+    /// The cargo example that is this bench, if it is one.
+    fn example(self) -> Option<&'static str> {
+        match self {
+            Bench::Snapshot => Some("snapshot_latency"),
+            Bench::LargeJobs => Some("large_jobs"),
+            Bench::Lock => Some("lock"),
+            Bench::StoreAge => Some("store_age"),
+            _ => None,
+        }
+    }
+
+    /// The script in `tests/bench` that is this bench, if it is one.
+    fn script(self) -> Option<&'static str> {
+        match self {
+            Bench::Blob => Some("blob.py"),
+            Bench::Commands => Some("commands.py"),
+            Bench::Console => Some("console.py"),
+            Bench::Dispatch => Some("dispatch.py"),
+            Bench::Distribute => Some("distribute.py"),
+            Bench::Ended => Some("ended.py"),
+            Bench::Failover => Some("failover.py"),
+            Bench::Folder => Some("folder.py"),
+            Bench::Functions => Some("functions.py"),
+            Bench::Latency => Some("latency.py"),
+            Bench::Leader => Some("leader.py"),
+            Bench::LongQueue => Some("long_queue.py"),
+            Bench::LargeJobs
+            | Bench::Lock
+            | Bench::Snapshot
+            | Bench::StoreAge
+            | Bench::Sim
+            | Bench::Traces => None,
+        }
+    }
+
+    /// The name of the Python environment in which the script runs.
+    fn python_environment(self) -> &'static str {
+        match self {
+            // Only this environment has Playwright.
+            Bench::Console => "py14",
+            Bench::Functions => "functions",
+            _ => "py16",
+        }
+    }
 }
 
 /// Overrides that give `mixed-faults` a hundred task starts per simulated second.
@@ -153,6 +201,18 @@ fn simulate(steps: &mut Steps, lote: &Path, more: &[String]) {
     }
 }
 
+/// Builds the debug simulator, and compares it with the optimised one on each of [`TRACED`].
+fn compare_all_traces(steps: &mut Steps, optimised: &Path) {
+    if !steps.run("debug build of lote", workspace::build_lote) {
+        return;
+    }
+    for arguments in TRACED {
+        steps.run(&format!("lote sim {}", arguments.join(" ")), || {
+            compare_traces(optimised, arguments)
+        });
+    }
+}
+
 /// Checks that the debug and the optimised simulator print the same output, which includes the
 /// trace.
 fn compare_traces(optimised: &Path, arguments: &[&str]) -> anyhow::Result<()> {
@@ -176,29 +236,13 @@ fn compare_traces(optimised: &Path, arguments: &[&str]) -> anyhow::Result<()> {
 /// Builds `lote` with a cargo profile, or as [`dist`] does, and runs the bench against it; `more`
 /// goes to the bench.
 pub fn run(steps: &mut Steps, bench: Bench, profile: &str, recorded: bool, more: &[String]) {
-    let example = match bench {
-        Bench::Snapshot => Some("snapshot_latency"),
-        Bench::LargeJobs => Some("large_jobs"),
-        Bench::Lock => Some("lock"),
-        Bench::StoreAge => Some("store_age"),
-        _ => None,
-    };
-    if let Some(example) = example {
-        steps.run(&format!("bench {example}"), || {
-            // The bench of the lock also requests the console's pages.
-            let package =
-                if matches!(bench, Bench::Lock) { "lote-console" } else { "lote-coordinator" };
-            let example = ["--package", package, "--example", example];
-            workspace::run(
-                cargo()
-                    .args(["run", "--profile", profile, "--quiet"])
-                    .args(example)
-                    .arg("--")
-                    .args(more),
-            )
-        });
+    if let Some(example) = bench.example() {
+        // The bench of the lock also requests the console's pages.
+        let package = if bench == Bench::Lock { "lote-console" } else { "lote-coordinator" };
+        steps.run(&format!("bench {example}"), || run_example(package, example, profile, more));
         return;
     }
+
     let built = if recorded {
         dist::run(steps).then(dist::program)
     } else {
@@ -207,75 +251,60 @@ pub fn run(steps: &mut Steps, bench: Bench, profile: &str, recorded: bool, more:
         })
     };
     let Some(lote) = built else { return };
-    if let Bench::Sim = bench {
-        return simulate(steps, &lote, more);
+
+    match bench {
+        Bench::Sim => return simulate(steps, &lote, more),
+        Bench::Traces => return compare_all_traces(steps, &lote),
+        _ => {}
     }
-    if let Bench::Traces = bench {
-        if steps.run("debug build of lote", workspace::build_lote) {
-            for arguments in TRACED {
-                steps.run(&format!("lote sim {}", arguments.join(" ")), || {
-                    compare_traces(&lote, arguments)
-                });
-            }
-        }
+
+    let needs_hosts = matches!(bench, Bench::Leader | Bench::Ended | Bench::Console);
+    if needs_hosts && !steps.run("the hosts of the bench", || build_hosts(profile)) {
         return;
     }
-    if matches!(bench, Bench::Leader | Bench::Ended | Bench::Console)
-        && !steps.run("the hosts of the bench", || {
-            // Selecting the programs too keeps the features of the dependencies, so cargo reuses
-            // their build.
-            let hosts = ["--package", "lote-tests", "--example", "lote-bench-hosts"];
-            workspace::run(
-                cargo()
-                    .args(["build", "--profile", profile, "--quiet"])
-                    .args(workspace::PROGRAMS)
-                    .args(hosts),
-            )
-        })
-    {
-        return;
-    }
-    let script = match bench {
-        Bench::Blob => "blob.py",
-        Bench::Commands => "commands.py",
-        Bench::Console => "console.py",
-        Bench::Dispatch => "dispatch.py",
-        Bench::Distribute => "distribute.py",
-        Bench::Ended => "ended.py",
-        Bench::Failover => "failover.py",
-        Bench::Folder => "folder.py",
-        Bench::Functions => "functions.py",
-        Bench::Latency => "latency.py",
-        Bench::Leader => "leader.py",
-        Bench::LongQueue => "long_queue.py",
-        Bench::LargeJobs
-        | Bench::Lock
-        | Bench::Snapshot
-        | Bench::StoreAge
-        | Bench::Sim
-        | Bench::Traces => {
-            return;
-        }
-    };
+
+    let Some(script) = bench.script() else { return };
     steps.run(&format!("bench {script}"), || {
-        let python = clients::environment(match bench {
-            // Only this environment has Playwright.
-            Bench::Console => "py14",
-            Bench::Functions => "functions",
-            _ => "py16",
-        })?;
-        let modules = ["tests", "tests/clients", "tests/cluster", "deploy/python"]
-            .map(|folder| root().join(folder));
-        let modules =
-            std::env::join_paths(modules).context("the path of the workspace has a colon")?;
+        let python = clients::environment(bench.python_environment())?;
         let mut command = Command::new(python);
         command
             .arg(root().join("tests/bench").join(script))
             .args(more)
             .env("LOTE_BIN", &lote)
             .env("LOTE_BENCH_HOSTS", target().join(profile).join("examples/lote-bench-hosts"))
-            .env("PYTHONPATH", modules)
+            .env("PYTHONPATH", python_path()?)
             .env("PYTHONDONTWRITEBYTECODE", "1");
         workspace::run(&mut command)
     });
+}
+
+fn run_example(package: &str, example: &str, profile: &str, more: &[String]) -> anyhow::Result<()> {
+    workspace::run(
+        cargo()
+            .args(["run", "--profile", profile, "--quiet"])
+            .args(["--package", package, "--example", example])
+            .arg("--")
+            .args(more),
+    )
+}
+
+/// Builds the hosts that take tasks but start no processes.
+fn build_hosts(profile: &str) -> anyhow::Result<()> {
+    // Selecting the programs too keeps the features of the dependencies, so cargo reuses their
+    // build.
+    workspace::run(
+        cargo().args(["build", "--profile", profile, "--quiet"]).args(workspace::PROGRAMS).args([
+            "--package",
+            "lote-tests",
+            "--example",
+            "lote-bench-hosts",
+        ]),
+    )
+}
+
+/// The folders from which the scripts import modules.
+fn python_path() -> anyhow::Result<OsString> {
+    let folders = ["tests", "tests/clients", "tests/cluster", "deploy/python"];
+    std::env::join_paths(folders.map(|folder| root().join(folder)))
+        .context("the path of the workspace has a colon")
 }

@@ -188,6 +188,20 @@ enum LoteCommand {
     },
 }
 
+impl LoteCommand {
+    /// Whether the command needs an orderly shutdown.
+    fn is_server(&self) -> bool {
+        matches!(
+            self,
+            LoteCommand::Up(_)
+                | LoteCommand::Demo(_)
+                | LoteCommand::Coordinator(_)
+                | LoteCommand::Worker(_)
+                | LoteCommand::Keeper { .. }
+        )
+    }
+}
+
 fn parse() -> LoteArguments {
     let argv: Vec<_> = std::env::args_os().collect();
     // Laying out the help of all commands is slow, and only help and errors need it.
@@ -213,14 +227,8 @@ pub fn main(build: &'static str, manual: ManualFiles, slurm: ExternalSubcommands
     let _ = rustls::crypto::ring::default_provider().install_default();
 
     let argv: Vec<OsString> = std::env::args_os().collect();
-    // A worker starts this process for a user's files. It must stay free of threads and of the
-    // worker's log.
-    if argv.get(1).is_some_and(|word| word == lote_worker::users::user_process::COMMAND) {
-        return lote_worker::users::user_process::serve()
-            .map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
-    }
-    if argv.get(1).is_some_and(|word| word == lote_gpus::reader::COMMAND) {
-        return lote_gpus::reader::serve().map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
+    if let Some(code) = run_worker_helper(&argv) {
+        return code;
     }
     if let Some(code) = slurm(&argv) {
         return code;
@@ -229,27 +237,12 @@ pub fn main(build: &'static str, manual: ManualFiles, slurm: ExternalSubcommands
     let arguments = parse();
     Manual::new(manual()).install();
 
-    let log_file = match &arguments.command {
-        LoteCommand::Up(up) => up.keep_logs.as_deref().map(temp_data_dir::open_logs).transpose(),
-        _ => Ok(None),
-    };
-    match log_file {
-        Ok(file) => arguments.log.start("warn", file),
-        Err(error) => {
-            eprintln!("lote: {error:#}");
-            return ExitCode::FAILURE;
-        }
+    if let Err(error) = start_logging(&arguments) {
+        eprintln!("lote: {error:#}");
+        return ExitCode::FAILURE;
     }
 
-    // These commands need an orderly shutdown.
-    let is_server = matches!(
-        arguments.command,
-        LoteCommand::Up(_)
-            | LoteCommand::Demo(_)
-            | LoteCommand::Coordinator(_)
-            | LoteCommand::Worker(_)
-            | LoteCommand::Keeper { .. }
-    );
+    let is_server = arguments.command.is_server();
     match arguments.command {
         LoteCommand::Keeper { .. } => open_files::restore_limit(),
         _ if is_server => open_files::raise_limit(),
@@ -261,7 +254,43 @@ pub fn main(build: &'static str, manual: ManualFiles, slurm: ExternalSubcommands
         lote_core::state::cluster_version::play_next_build();
     }
 
-    let outcome = match arguments.command {
+    match run_command(arguments.command, slurm) {
+        Ok(code) => code,
+        // The reader closed the pipe early, as `head` does.
+        Err(error) if !is_server && is_broken_pipe(&error) => ExitCode::SUCCESS,
+        Err(error) => {
+            print_error(&error);
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Runs the helper process of a worker that the first argument names, if it names one.
+fn run_worker_helper(argv: &[OsString]) -> Option<ExitCode> {
+    let word = argv.get(1)?;
+    let has_succeeded = if word == lote_worker::users::user_process::COMMAND {
+        // A worker starts this process for a user's files. It must stay free of threads and of the
+        // worker's log.
+        lote_worker::users::user_process::serve().is_ok()
+    } else if word == lote_gpus::reader::COMMAND {
+        lote_gpus::reader::serve().is_ok()
+    } else {
+        return None;
+    };
+    Some(if has_succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn start_logging(arguments: &LoteArguments) -> anyhow::Result<()> {
+    let file = match &arguments.command {
+        LoteCommand::Up(up) => up.keep_logs.as_deref().map(temp_data_dir::open_logs).transpose()?,
+        _ => None,
+    };
+    arguments.log.start("warn", file);
+    Ok(())
+}
+
+fn run_command(command: LoteCommand, slurm: ExternalSubcommands) -> anyhow::Result<ExitCode> {
+    match command {
         LoteCommand::Up(up) => up::main(up),
         LoteCommand::Down(down) => down::main(down),
         LoteCommand::Demo(demo) => demo::main(demo),
@@ -330,23 +359,22 @@ pub fn main(build: &'static str, manual: ManualFiles, slurm: ExternalSubcommands
         LoteCommand::Keeper { dir } => {
             lote_keeper::run(&dir).map(|()| ExitCode::SUCCESS).map_err(Into::into)
         }
-    };
+    }
+}
 
-    outcome.unwrap_or_else(|error| {
-        let io = error.downcast_ref::<std::io::Error>();
-        if !is_server && io.is_some_and(|error| error.kind() == std::io::ErrorKind::BrokenPipe) {
-            return ExitCode::SUCCESS; // The reader closed the pipe early, as `head` does.
-        }
+fn is_broken_pipe(error: &anyhow::Error) -> bool {
+    let io_error = error.downcast_ref::<std::io::Error>();
+    io_error.is_some_and(|error| error.kind() == std::io::ErrorKind::BrokenPipe)
+}
 
-        let text = api_error::format_error(&error);
-        eprintln!("lote: {text}");
-        if std::io::stderr().is_terminal() && Manual::installed().explains(&text) {
-            eprintln!("lote: `lote docs troubleshooting` explains this");
-        }
-        if let Some(hint) = error.downcast_ref::<ApiError>().and_then(ApiError::next_step) {
-            eprintln!("lote: {hint}");
-        }
-
-        ExitCode::FAILURE
-    })
+/// Prints the error of a command, and where to look or what to do next.
+fn print_error(error: &anyhow::Error) {
+    let text = api_error::format_error(error);
+    eprintln!("lote: {text}");
+    if std::io::stderr().is_terminal() && Manual::installed().explains(&text) {
+        eprintln!("lote: `lote docs troubleshooting` explains this");
+    }
+    if let Some(hint) = error.downcast_ref::<ApiError>().and_then(ApiError::next_step) {
+        eprintln!("lote: {hint}");
+    }
 }

@@ -119,12 +119,14 @@ fn build_rows(job: &Rc<SlurmJob>, now: u64, expand_array: bool) -> Vec<JobRow> {
         task,
         now,
     };
-    let waiting_state = |waiting: &WaitingTasks| match job.is_over() {
-        true => SlurmState::for_unstarted(job.standing),
-        false if job.is_behind && waiting.why == WaitCause::Resources => {
+    let waiting_state = |waiting: &WaitingTasks| {
+        if job.is_over() {
+            SlurmState::for_unstarted(job.standing)
+        } else if job.is_behind && waiting.why == WaitCause::Resources {
             (SlurmState::Pending, StateReason::Priority)
+        } else {
+            SlurmState::from_wait_cause(waiting.why)
         }
-        false => SlurmState::from_wait_cause(waiting.why),
     };
 
     if !job.is_array() {

@@ -342,34 +342,46 @@ async fn show_jobs(job_id: Option<String>, format: ShowFormat) -> Result<String,
     Ok(rows.iter().map(|row| render_block(&job_fields(row, &time_format), format)).collect())
 }
 
-fn job_fields<'a>(row: &JobRow, time_format: &TimeFormat) -> Vec<Vec<(&'a str, String)>> {
-    let job = &row.job;
-    let slurm_options = &row.job.slurm_options;
+/// The `Name=Value` pairs on one line of a block.
+type FieldLine = Vec<(&'static str, String)>;
+
+/// The lines of `scontrol show job`.
+fn job_fields(row: &JobRow, time_format: &TimeFormat) -> Vec<FieldLine> {
     let style = ValueStyle { time_format: time_format.clone(), ..ValueStyle::default() };
-    let field = |name: &str| field_value(row, name, &style);
-    let time =
-        |at: Option<u64>| at.map_or_else(|| "Unknown".to_owned(), |at| time_format.format(at));
-    let label = |label: &Option<String>| label.clone().unwrap_or_else(|| "(null)".to_owned());
-    let host_list = |select: fn(&HostChoice) -> &Vec<String>| {
-        let names = job.hosts.as_ref().map(|hosts| select(hosts).join(","));
-        names.filter(|names| !names.is_empty()).unwrap_or_else(|| "(null)".to_owned())
-    };
 
-    let host = row.task.host.clone();
-    let mut first_line = vec![("JobId", row.own_number().to_string())];
-    if let Some(index) = row.index() {
-        first_line.extend([("ArrayJobId", job.number.to_string()), ("ArrayTaskId", index)]);
-        first_line.extend(
-            (job.max_parallel_tasks > 0)
-                .then(|| ("ArrayTaskThrottle", job.max_parallel_tasks.to_string())),
-        );
+    let mut lines = vec![id_and_name_line(row)];
+    lines.extend(owner_and_state_lines(row, &style));
+    lines.extend(time_lines(row, time_format));
+    lines.extend(placement_lines(row));
+    lines.extend(resource_lines(row, &style));
+    lines.extend(command_lines(row, &style));
+
+    if row.job.has_snapshot {
+        lines.push(vec![("Snapshot", "Yes".to_owned())]);
     }
-    first_line.push(("JobName", job.name.clone()));
+    lines.extend(row.system_comment().map(|comment| vec![("SystemComment", comment)]));
+    lines
+}
 
-    let memory_key =
-        if slurm_options.mem_per_cpu_mib.is_some() { "MinMemoryCPU" } else { "MinMemoryNode" };
-    let mut lines = vec![
-        first_line,
+fn id_and_name_line(row: &JobRow) -> FieldLine {
+    let job = &row.job;
+    let mut line = vec![("JobId", row.own_number().to_string())];
+    if let Some(index) = row.index() {
+        line.extend([("ArrayJobId", job.number.to_string()), ("ArrayTaskId", index)]);
+        if job.max_parallel_tasks > 0 {
+            line.push(("ArrayTaskThrottle", job.max_parallel_tasks.to_string()));
+        }
+    }
+    line.push(("JobName", job.name.clone()));
+    line
+}
+
+fn owner_and_state_lines(row: &JobRow, style: &ValueStyle) -> Vec<FieldLine> {
+    let job = &row.job;
+    let slurm_options = &job.slurm_options;
+    let field = |name: &str| field_value(row, name, style);
+
+    vec![
         vec![
             ("UserId", format!("{}({})", job.user(), uid(row))),
             ("GroupId", format!("{}({})", field("groupname"), slurm_options.gid)),
@@ -378,7 +390,7 @@ fn job_fields<'a>(row: &JobRow, time_format: &TimeFormat) -> Vec<Vec<(&'a str, S
         vec![
             ("Priority", (job.priority + 1_000).to_string()),
             ("Nice", field("nice")),
-            ("Account", label(&slurm_options.account)),
+            ("Account", or_null(slurm_options.account.clone())),
             ("QOS", slurm_options.qos.clone().unwrap_or_else(|| "normal".to_owned())),
         ],
         vec![
@@ -393,18 +405,38 @@ fn job_fields<'a>(row: &JobRow, time_format: &TimeFormat) -> Vec<Vec<(&'a str, S
             ("Reboot", "0".to_owned()),
             ("ExitCode", row.script_exit().to_string()),
         ],
+    ]
+}
+
+fn time_lines(row: &JobRow, time_format: &TimeFormat) -> Vec<FieldLine> {
+    let time =
+        |at: Option<u64>| at.map_or_else(|| "Unknown".to_owned(), |at| time_format.format(at));
+
+    vec![
         vec![
             ("RunTime", times::long(row.elapsed())),
             ("TimeLimit", row.limit_s().map_or_else(|| "UNLIMITED".to_owned(), times::long)),
             ("TimeMin", "N/A".to_owned()),
         ],
-        vec![("SubmitTime", time(Some(job.created))), ("EligibleTime", time(row.eligible()))],
+        vec![("SubmitTime", time(Some(row.job.created))), ("EligibleTime", time(row.eligible()))],
         // A job that ended without running shows its end time in both fields, because programs
         // expect dates.
         vec![("StartTime", time(row.start().or(row.task.ended))), ("EndTime", time(row.end()))],
+    ]
+}
+
+/// Where the job may run, and where it runs.
+fn placement_lines(row: &JobRow) -> Vec<FieldLine> {
+    let job = &row.job;
+    let host_list = |select: fn(&HostChoice) -> &Vec<String>| {
+        let names = job.hosts.as_ref().map(|hosts| select(hosts).join(","));
+        or_null(names.filter(|names| !names.is_empty()))
+    };
+
+    let mut lines = vec![
         vec![
             ("Partition", job.pool.clone()),
-            ("AllocNode:Sid", format!("{}:0", slurm_options.submit_host)),
+            ("AllocNode:Sid", format!("{}:0", job.slurm_options.submit_host)),
         ],
         vec![
             ("ReqNodeList", host_list(|hosts| &hosts.names)),
@@ -413,9 +445,17 @@ fn job_fields<'a>(row: &JobRow, time_format: &TimeFormat) -> Vec<Vec<(&'a str, S
         ],
         vec![("NodeList", row.host_list())],
     ];
+    lines.extend(row.task.host.clone().map(|host| vec![("BatchHost", host)]));
+    lines
+}
 
-    lines.extend(host.map(|host| vec![("BatchHost", host)]));
-    lines.extend([
+fn resource_lines(row: &JobRow, style: &ValueStyle) -> Vec<FieldLine> {
+    let slurm_options = &row.job.slurm_options;
+    let field = |name: &str| field_value(row, name, style);
+    let memory_key =
+        if slurm_options.mem_per_cpu_mib.is_some() { "MinMemoryCPU" } else { "MinMemoryNode" };
+
+    vec![
         vec![
             ("NumNodes", row.nodes().to_string()),
             ("NumCPUs", field("numcpus")),
@@ -423,27 +463,31 @@ fn job_fields<'a>(row: &JobRow, time_format: &TimeFormat) -> Vec<Vec<(&'a str, S
             ("CPUs/Task", slurm_options.cpus_per_task.unwrap_or(1).to_string()),
         ],
         vec![("ReqTRES", tres(row, style.units))],
-        vec![("AllocTRES", label(&row.task.started.map(|_| tres(row, style.units))))],
+        vec![("AllocTRES", or_null(row.task.started.map(|_| tres(row, style.units))))],
         vec![
             ("MinCPUsNode", slurm_options.cpus_per_task.unwrap_or(1).to_string()),
             (memory_key, field("minmemory")),
         ],
+    ]
+}
+
+/// The job's command and comment, and the files of its standard streams.
+fn command_lines(row: &JobRow, style: &ValueStyle) -> Vec<FieldLine> {
+    let slurm_options = &row.job.slurm_options;
+    let stderr = slurm_options.stderr.as_ref().unwrap_or(&slurm_options.stdout);
+
+    vec![
         vec![("Command", slurm_options.command.clone())],
         vec![("WorkDir", slurm_options.work_dir.clone())],
         vec![("Comment", slurm_options.comment.clone().unwrap_or_default())],
-        vec![(
-            "StdErr",
-            row.expand_path(slurm_options.stderr.as_ref().unwrap_or(&slurm_options.stdout)),
-        )],
-        vec![("StdIn", field("stdin"))],
+        vec![("StdErr", row.expand_path(stderr))],
+        vec![("StdIn", field_value(row, "stdin", style))],
         vec![("StdOut", row.expand_path(&slurm_options.stdout))],
-    ]);
+    ]
+}
 
-    if row.job.has_snapshot {
-        lines.push(vec![("Snapshot", "Yes".to_owned())]);
-    }
-    lines.extend(row.system_comment().map(|comment| vec![("SystemComment", comment)]));
-    lines
+fn or_null(value: Option<String>) -> String {
+    value.unwrap_or_else(|| "(null)".to_owned())
 }
 
 async fn show_steps(step_id: Option<&str>, format: ShowFormat) -> Result<String, EarlyExit> {
@@ -463,7 +507,7 @@ async fn show_steps(step_id: Option<&str>, format: ShowFormat) -> Result<String,
     }
 }
 
-fn step_fields(row: &JobRow, step: &steps::JobStep) -> [Vec<(&'static str, String)>; 4] {
+fn step_fields(row: &JobRow, step: &steps::JobStep) -> [FieldLine; 4] {
     let record = &step.record;
     [
         vec![

@@ -12,9 +12,9 @@ const EVENTS_PER_FRAME_MAX: usize = 1024;
 impl Keeper {
     /// Serves a new connection and closes the previous connection.
     pub(super) fn serve_connection(self: &Arc<Self>, stream: UnixStream) {
-        let (Ok(read_stream), Ok(stored_stream)) = (stream.try_clone(), stream.try_clone()) else {
-            return;
-        };
+        let Ok(read_stream) = stream.try_clone() else { return };
+        let Ok(stored_stream) = stream.try_clone() else { return };
+
         let connection = {
             let mut state = self.lock();
             if let Some(old) = state.stream.replace(stored_stream) {

@@ -9,6 +9,7 @@
 #![allow(unsafe_code)]
 
 use super::process::{ProcessSpec, UserSetup};
+use lote_types::model::OutputTo;
 use lote_types::spec::process::ProcessLimit;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::cell::Cell;
@@ -72,6 +73,18 @@ struct PreparedOutput {
     descriptors: Vec<i32>,
 }
 
+/// The variables of the process, as null-terminated lists for `execve`.
+struct PreparedEnvironment {
+    variables: Vec<*const libc::c_char>,
+    /// The environment to use if `TMPDIR` is not an existing folder.
+    without_tmpdir: Vec<*const libc::c_char>,
+    /// The environment variable that holds the process's id; the environment lists point into this
+    /// buffer. The buffer ends in [`ID_BYTES`] zeros, which the process overwrites with its id.
+    pid_variable: Option<Box<[Cell<u8>]>>,
+    /// The fallback `TMPDIR` variable, kept alive because `without_tmpdir` points to it.
+    _other_tmpdir: Option<CString>,
+}
+
 /// A [`UserSetup`] in the form that system calls take.
 pub struct PreparedSetup {
     file: Option<(PreparedPath, Vec<u8>)>,
@@ -91,14 +104,7 @@ pub struct PreparedSetup {
     /// [`SHELL`], then the program's name and arguments, then null. The shell is used only for a
     /// script without a `#!` line.
     arguments: Vec<Cell<*const libc::c_char>>,
-    environment: Vec<*const libc::c_char>,
-    /// The environment to use if `TMPDIR` is not an existing folder.
-    without_tmpdir: Vec<*const libc::c_char>,
-    /// The environment variable that holds the process's id; the environment lists point into this
-    /// buffer. The buffer ends in [`ID_BYTES`] zeros, which the process overwrites with its id.
-    pid_variable: Option<Box<[Cell<u8>]>>,
-    /// The fallback `TMPDIR` variable, kept alive because `without_tmpdir` points to it.
-    _other_tmpdir: Option<CString>,
+    environment: PreparedEnvironment,
     failure_mark: Option<CString>,
     errno_messages: &'static [String],
 }
@@ -124,49 +130,48 @@ fn program_paths(name: &str, search_path: &str) -> Vec<String> {
     folders.map(|folder| format!("{folder}/{name}")).collect()
 }
 
-impl PreparedSetup {
-    /// Prepares the steps. `arguments` and `environment` must come from `spec`, and must outlive
-    /// the steps.
-    pub(super) fn new(
-        setup: &UserSetup,
-        spec: &ProcessSpec,
-        arguments: &[CString],
-        environment: &[CString],
-    ) -> Result<PreparedSetup, NulError> {
-        let failure = |what: &str, path: &str| {
-            format!("lote: this task runs as {}, who cannot {what} {path}", setup.user_and_host)
-        };
-        let prepare_path = |what: &str, path: &str| {
-            Ok(PreparedPath { path: CString::new(path)?, failure: failure(what, path) })
-        };
-        let variable = |name: &str| spec.environment.iter().rfind(|(known, _)| known == name);
-        let variable = |name: &str| variable(name).map(|(_, value)| value.as_str());
+/// The start of the message for a step that fails. The text of the `errno` follows it.
+fn failure_message(setup: &UserSetup, action: &str, path: &str) -> String {
+    format!("lote: this task runs as {}, who cannot {action} {path}", setup.user_and_host)
+}
 
-        let output = setup.output.clone().unwrap_or_default();
+impl PreparedPath {
+    fn new(setup: &UserSetup, action: &str, path: &str) -> Result<PreparedPath, NulError> {
+        Ok(PreparedPath {
+            path: CString::new(path)?,
+            failure: failure_message(setup, action, path),
+        })
+    }
+}
+
+impl PreparedOutput {
+    /// Prepares the file at `path`, which is one of the paths of `output`.
+    fn new(setup: &UserSetup, output: &OutputTo, path: &str) -> Result<PreparedOutput, NulError> {
+        let folders =
+            Path::new(path).ancestors().skip(1).filter_map(Path::to_str).map(CString::new);
+        let mut folders = folders.collect::<Result<Vec<_>, NulError>>()?;
+        folders.reverse();
+
+        let descriptors = [(1, &output.stdout), (2, &output.stderr)]
+            .into_iter()
+            .filter(|(_, output)| output.as_deref() == Some(path))
+            .map(|(number, _)| number);
         let suffix = if output.append { None } else { setup.earlier_output_suffix.as_ref() };
-        let prepare_output = |path: &str| {
-            let folders =
-                Path::new(path).ancestors().skip(1).filter_map(Path::to_str).map(CString::new);
-            let mut folders = folders.collect::<Result<Vec<_>, NulError>>()?;
-            folders.reverse();
 
-            let wanted = [(1, &output.stdout), (2, &output.stderr)].into_iter();
-            let descriptors = wanted
-                .filter(|(_, output)| output.as_deref() == Some(path))
-                .map(|(number, _)| number);
-            Ok(PreparedOutput {
-                file: prepare_path("write its output to", path)?,
-                backup_path: suffix
-                    .map(|suffix| CString::new(format!("{path}{suffix}")))
-                    .transpose()?,
-                folders,
-                descriptors: descriptors.collect(),
-            })
-        };
+        Ok(PreparedOutput {
+            file: PreparedPath::new(setup, "write its output to", path)?,
+            backup_path: suffix
+                .map(|suffix| CString::new(format!("{path}{suffix}")))
+                .transpose()?,
+            folders,
+            descriptors: descriptors.collect(),
+        })
+    }
+}
 
-        let name = spec.arguments.first().map_or("", String::as_str);
-        let programs = program_paths(name, variable("PATH").unwrap_or_default());
-
+impl PreparedEnvironment {
+    /// The lists point into `environment`, which must outlive them.
+    fn new(setup: &UserSetup, environment: &[CString]) -> Result<PreparedEnvironment, NulError> {
         let pid_variable: Option<Box<[Cell<u8>]>> = (setup.id_variable.as_ref())
             .map(|name| name.bytes().chain([b'=']).chain([0; ID_BYTES]).map(Cell::new).collect());
         let other_tmpdir = setup
@@ -186,57 +191,75 @@ impl PreparedSetup {
             .map(|pair| pair.as_ptr())
             .chain(tail.clone())
             .collect();
-        let environment = environment.iter().map(|pair| pair.as_ptr()).chain(tail).collect();
+        let variables = environment.iter().map(|pair| pair.as_ptr()).chain(tail).collect();
+
+        Ok(PreparedEnvironment {
+            variables,
+            without_tmpdir,
+            pid_variable,
+            _other_tmpdir: other_tmpdir,
+        })
+    }
+}
+
+impl PreparedSetup {
+    /// Prepares the steps. `arguments` and `environment` must come from `spec`, and must outlive
+    /// the steps.
+    pub(super) fn new(
+        setup: &UserSetup,
+        spec: &ProcessSpec,
+        arguments: &[CString],
+        environment: &[CString],
+    ) -> Result<PreparedSetup, NulError> {
+        let environment = PreparedEnvironment::new(setup, environment)?;
+        let variable = |name: &str| spec.environment.iter().rfind(|(known, _)| known == name);
+        let variable = |name: &str| variable(name).map(|(_, value)| value.as_str());
+
+        let prepare_path = |action: &str, path: &str| PreparedPath::new(setup, action, path);
+        let file = match &setup.file {
+            Some((path, text)) => Some((prepare_path("write", path)?, text.clone().into_bytes())),
+            None => None,
+        };
+        let folder = setup.folder.as_deref().map(|path| prepare_path("enter", path)).transpose()?;
+        let folder_inode = setup.folder_inode.zip(setup.folder.as_ref()).map(|(inode, folder)| {
+            let failure = format!(
+                "{}: this machine has another folder there; `--bring always` sends yours",
+                failure_message(setup, "enter", folder)
+            );
+            (inode, failure)
+        });
+
+        let input = setup.input.as_deref().map(|path| prepare_path("read", path)).transpose()?;
+        let output = setup.output.clone().unwrap_or_default();
+        let streams = output.paths().map(|path| PreparedOutput::new(setup, &output, path));
+        let streams = streams.collect::<Result<_, NulError>>()?;
+        let truncate = if output.append { 0 } else { libc::O_TRUNC };
+
+        let tmpdir = if setup.checks_tmpdir { variable("TMPDIR") } else { None };
+        let limits = setup.limits.iter().map(|(limit, wanted)| capped_limit(*limit, *wanted));
+
+        let name = spec.arguments.first().map_or("", String::as_str);
+        let programs = program_paths(name, variable("PATH").unwrap_or_default());
         let arguments =
             [SHELL].into_iter().chain(arguments.iter().map(CString::as_c_str)).map(CStr::as_ptr);
 
         Ok(PreparedSetup {
-            file: match &setup.file {
-                Some((path, text)) => {
-                    Some((prepare_path("write", path)?, text.clone().into_bytes()))
-                }
-                None => None,
-            },
+            file,
             umask: setup.umask,
-            folder: setup
-                .folder
-                .as_deref()
-                .map(|folder| prepare_path("enter", folder))
-                .transpose()?,
-            folder_inode: setup.folder_inode.zip(setup.folder.as_ref()).map(|(inode, folder)| {
-                (
-                    inode,
-                    format!(
-                        "{}: this machine has another folder there; `--bring always` sends yours",
-                        failure("enter", folder)
-                    ),
-                )
-            }),
-            input: setup.input.as_deref().map(|input| prepare_path("read", input)).transpose()?,
-            streams: output.paths().map(prepare_output).collect::<Result<_, NulError>>()?,
-            output_flags: libc::O_WRONLY
-                | libc::O_CREAT
-                | libc::O_APPEND
-                | if output.append { 0 } else { libc::O_TRUNC },
-            tmpdir: variable("TMPDIR")
-                .filter(|_| setup.checks_tmpdir)
-                .map(CString::new)
-                .transpose()?,
-            limits: setup
-                .limits
-                .iter()
-                .map(|(limit, wanted)| capped_limit(*limit, *wanted))
-                .collect(),
+            folder,
+            folder_inode,
+            input,
+            streams,
+            output_flags: libc::O_WRONLY | libc::O_CREAT | libc::O_APPEND | truncate,
+            tmpdir: tmpdir.map(CString::new).transpose()?,
+            limits: limits.collect(),
             programs: programs.into_iter().map(CString::new).collect::<Result<_, _>>()?,
-            program_failure: failure("run", &format!("`{name}`")),
+            program_failure: failure_message(setup, "run", &format!("`{name}`")),
             falls_back_to_sh: setup.falls_back_to_sh,
             // Append two nulls, so that the list has an element for the program's name even without
             // arguments.
             arguments: arguments.chain([ptr::null(); 2]).map(Cell::new).collect(),
             environment,
-            without_tmpdir,
-            pid_variable,
-            _other_tmpdir: other_tmpdir,
             failure_mark: setup.failure_mark.as_deref().map(CString::new).transpose()?,
             errno_messages: &ERRNO_MESSAGES,
         })
@@ -312,8 +335,10 @@ impl PreparedSetup {
                 let _ = setrlimit(*resource, *limit);
             }
 
+            let PreparedEnvironment { variables, without_tmpdir, pid_variable, .. } =
+                &self.environment;
             if let Some(digits) =
-                self.pid_variable.as_ref().and_then(|pair| pair.last_chunk::<ID_BYTES>())
+                pid_variable.as_ref().and_then(|pair| pair.last_chunk::<ID_BYTES>())
             {
                 let pid = libc::syscall(libc::SYS_getpid).unsigned_abs();
                 for (digit, power) in digits.iter().zip((0..=pid.max(1).ilog10()).rev()) {
@@ -321,9 +346,7 @@ impl PreparedSetup {
                 }
             }
 
-            self.execute(
-                if lacks_tmpdir { &self.without_tmpdir } else { &self.environment }.as_ptr(),
-            )
+            self.execute(if lacks_tmpdir { without_tmpdir } else { variables }.as_ptr())
         }
     }
 

@@ -19,6 +19,7 @@ use super::registry_auth::{
 use crate::disk::layout::{NodeLayout, TaskLayout};
 use crate::users::TaskUsers;
 pub use ca_bundle::CaBundlePaths;
+use ca_bundle::RegistryAccess;
 pub use gpus::GpuAccess;
 use lote_keeper::MARKER;
 use lote_types::model::{Container, FailureInfo, Mount, MountSource, NO_RUNTIME};
@@ -273,92 +274,131 @@ pub fn command(
     }
 
     let (variables, environment) = pass_variables(environment, paths.private, trust)?;
-    let mut command = vec![path_to_string(runtime)];
-    match role {
-        ContainerRole::Follows => {
-            let id = id(paths.id).ok_or("the container of the coordination command is gone")?;
-            command.push("exec".to_owned());
-            command.extend(variables);
-            command.push(id);
-            command.extend(arguments);
-        }
+    let command = match role {
+        ContainerRole::Follows => exec_command(runtime, paths.id, variables, arguments)?,
         ContainerRole::Alone | ContainerRole::Coordinates(_) => {
-            let login = write_auth_file(
-                &container.registries,
-                paths.private,
-                docker_config_dir().as_deref(),
-            );
-            let login = login
-                .map_err(|error| format!("the login for the registry cannot be kept: {error}"))?;
-
-            let host = HostTraits::detect(runtime);
-            let mut access = ca_bundle::RegistryAccess::default();
-            match login {
-                Some(directory) if host.is_podman => {
-                    access.login =
-                        format!("--authfile={}", path_to_string(&directory.join(AUTH_FILE)));
-                }
-                Some(directory) => {
-                    access.config = format!("--config={}", path_to_string(directory))
-                }
-                None => {}
-            }
-
-            command.extend(Some(access.config.clone()).filter(|option| !option.is_empty()));
-            command.extend(["run", "--rm", "--label"].map(str::to_owned));
-            let label = format!("{ATTEMPT_LABEL}={}", paths.label);
-            command.push(label.clone());
-            command.push(format!("--label={}={}", orphans::BOOT_LABEL, paths.boot));
-
-            // Remove any old id file, because runtimes refuse to overwrite it.
-            prepare_private_path(paths.id)
-                .map_err(|error| format!("the container's id cannot be kept: {error}"))?;
-            command.extend(["--cidfile".to_owned(), path_to_string(paths.id)]);
-            command.extend(Some(access.login.clone()).filter(|option| !option.is_empty()));
-
-            if paths.authorities.is_some() {
-                command.extend(ca_bundle::options(paths.private));
-            }
-            command.extend(volumes);
-            if !container.settings.in_image_directory {
-                command
-                    .extend(["--workdir".to_owned(), path_to_string(&paths.directories.working())]);
-            }
-            command.extend(variables);
-
-            let mut options = split_words(&container.settings.run_options)
-                .ok_or("containerRunOptions has a quote that is not closed")?;
-            command.extend(limits.options(host, &mut options)?);
-            command.extend(confine(options.clone(), trust, host)?);
-
-            // `--` goes before the image, so that a final user option without a value cannot
-            // consume the image name.
-            let image = container.settings.image.clone();
-            if let ContainerRole::Coordinates(marker) = role {
-                let mounted = marker.parent().map(path_to_string).unwrap_or_default();
-                command.extend(["--volume".to_owned(), format!("{mounted}:{mounted}")]);
-                command.extend(["--entrypoint", "/bin/sh", "--", &image].map(str::to_owned));
-                command.extend([
-                    "-c".to_owned(),
-                    KEEP_ALIVE_SCRIPT.to_owned(),
-                    path_to_string(marker),
-                ]);
-            } else {
-                command.extend(["--".to_owned(), image.clone()]);
-            }
-            command.extend(arguments);
-
-            if let Some(authorities) = paths.authorities {
-                prepare_private_path(&paths.private.join(ca_bundle::BUNDLE_FILE)).map_err(
-                    |error| format!("the container's authorities cannot be kept: {error}"),
-                )?;
-                let attempt = (paths.private, label.as_str(), image.as_str());
-                command = ca_bundle::wrap_command(command, authorities, attempt, access, &options);
-            }
+            let new_container =
+                NewContainer { runtime, container, role, paths, trust, limits, volumes, variables };
+            new_container.run_command(arguments)?
         }
-    }
-
+    };
     Ok((command, environment))
+}
+
+/// Returns the command that runs `arguments` in the container of the coordination command.
+fn exec_command(
+    runtime: &Path,
+    id_path: &Path,
+    variables: Vec<String>,
+    arguments: Vec<String>,
+) -> Result<Vec<String>, String> {
+    let id = id(id_path).ok_or("the container of the coordination command is gone")?;
+
+    let mut command = vec![path_to_string(runtime), "exec".to_owned()];
+    command.extend(variables);
+    command.push(id);
+    command.extend(arguments);
+    Ok(command)
+}
+
+/// A container that the runtime is to create.
+struct NewContainer<'a> {
+    runtime: &'a Path,
+    container: &'a Container,
+    role: ContainerRole<'a>,
+    paths: ContainerPaths<'a>,
+    trust: ContainerTrust,
+    limits: &'a ResourceLimits,
+    /// The options that mount the node's directories.
+    volumes: Vec<String>,
+    /// The options that pass the task's variables.
+    variables: Vec<String>,
+}
+
+impl NewContainer<'_> {
+    /// Returns the command that creates the container and runs `arguments` in it. Also prepares the
+    /// private files that the command names.
+    fn run_command(self, arguments: Vec<String>) -> Result<Vec<String>, String> {
+        let paths = self.paths;
+        let settings = &self.container.settings;
+        let host = HostTraits::detect(self.runtime);
+        let access = registry_access(self.container, paths.private, host)?;
+
+        let mut command = vec![path_to_string(self.runtime)];
+        if !access.config.is_empty() {
+            command.push(access.config.clone());
+        }
+        command.extend(["run", "--rm", "--label"].map(str::to_owned));
+        let label = format!("{ATTEMPT_LABEL}={}", paths.label);
+        command.push(label.clone());
+        command.push(format!("--label={}={}", orphans::BOOT_LABEL, paths.boot));
+
+        // Remove any old id file, because runtimes refuse to overwrite it.
+        prepare_private_path(paths.id)
+            .map_err(|error| format!("the container's id cannot be kept: {error}"))?;
+        command.extend(["--cidfile".to_owned(), path_to_string(paths.id)]);
+        if !access.login.is_empty() {
+            command.push(access.login.clone());
+        }
+
+        if paths.authorities.is_some() {
+            command.extend(ca_bundle::options(paths.private));
+        }
+        command.extend(self.volumes);
+        if !settings.in_image_directory {
+            command.extend(["--workdir".to_owned(), path_to_string(&paths.directories.working())]);
+        }
+        command.extend(self.variables);
+
+        let mut options = split_words(&settings.run_options)
+            .ok_or("containerRunOptions has a quote that is not closed")?;
+        command.extend(self.limits.options(host, &mut options)?);
+        command.extend(confine(options.clone(), self.trust, host)?);
+
+        command.extend(image_and_entry_point(&settings.image, self.role));
+        command.extend(arguments);
+
+        let Some(authorities) = paths.authorities else { return Ok(command) };
+        prepare_private_path(&paths.private.join(ca_bundle::BUNDLE_FILE))
+            .map_err(|error| format!("the container's authorities cannot be kept: {error}"))?;
+        let attempt = (paths.private, label.as_str(), settings.image.as_str());
+        Ok(ca_bundle::wrap_command(command, authorities, attempt, access, &options))
+    }
+}
+
+/// Writes the logins for the container's registries, and returns the options that point the runtime
+/// to them.
+fn registry_access(
+    container: &Container,
+    private_dir: &Path,
+    host: HostTraits,
+) -> Result<RegistryAccess, String> {
+    let login = write_auth_file(&container.registries, private_dir, docker_config_dir().as_deref())
+        .map_err(|error| format!("the login for the registry cannot be kept: {error}"))?;
+
+    let mut access = RegistryAccess::default();
+    match login {
+        Some(directory) if host.is_podman => {
+            access.login = format!("--authfile={}", path_to_string(&directory.join(AUTH_FILE)));
+        }
+        Some(directory) => access.config = format!("--config={}", path_to_string(directory)),
+        None => {}
+    }
+    Ok(access)
+}
+
+/// Returns the words between the user's options and the task's arguments. `--` goes before the
+/// image, so that a final user option without a value cannot consume the image name.
+fn image_and_entry_point(image: &str, role: ContainerRole) -> Vec<String> {
+    let ContainerRole::Coordinates(marker) = role else {
+        return vec!["--".to_owned(), image.to_owned()];
+    };
+
+    let mounted = marker.parent().map(path_to_string).unwrap_or_default();
+    let mut words = vec!["--volume".to_owned(), format!("{mounted}:{mounted}")];
+    words.extend(["--entrypoint", "/bin/sh", "--", image].map(str::to_owned));
+    words.extend(["-c".to_owned(), KEEP_ALIVE_SCRIPT.to_owned(), path_to_string(marker)]);
+    words
 }
 
 /// Returns the options that pass these variables to a container, and the runtime's environment. The

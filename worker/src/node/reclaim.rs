@@ -41,9 +41,8 @@ pub fn remove(data_dir: &Path, path: &Path) -> io::Result<()> {
         io::Error::new(io::ErrorKind::InvalidInput, message)
     };
 
-    let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
-        return Err(refused());
-    };
+    let parent = path.parent().ok_or_else(refused)?;
+    let name = path.file_name().ok_or_else(refused)?;
     let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
     let path = parent.canonicalize()?.join(name);
 

@@ -249,11 +249,8 @@ pub(super) fn check_unchanged(changes: &StageChanges, written: &TreeIndex) -> io
     for (change, entry) in
         changes.inside.values().zip(&written.entries).filter(|(_, entry)| entry.log_from.is_none())
     {
-        let (Some(ContentSource::Layer { layer, path, found }), Some(content)) =
-            (&change.source, &entry.content)
-        else {
-            continue;
-        };
+        let Some(ContentSource::Layer { layer, path, found }) = &change.source else { continue };
+        let Some(content) = &entry.content else { continue };
 
         let current = layer
             .file(path)

@@ -228,123 +228,126 @@ pub fn token(command: JoinTokenCommand) -> anyhow::Result<ExitCode> {
 pub fn host(command: HostCommand) -> anyhow::Result<ExitCode> {
     lote_client::runtime::block_on(async move {
         match command {
-            HostCommand::List { common } => {
-                let client = client(&common)?;
-                // Only operators see addresses and ids.
-                let member_list = match client.get("/lote/members").await {
-                    Ok(member_list) => member_list,
-                    Err(error) if lote_client::is_transient(&error) => return Err(error),
-                    Err(error) => client.get("/lote/machines").await.map_err(|_| error)?,
-                };
-
-                output::print_result(
-                    common.output,
-                    &member_list,
-                    &render_member_list(&MemberListing::deserialize(&member_list)?.members),
-                )?;
-            }
+            HostCommand::List { common } => list_hosts(&common).await?,
             HostCommand::Drain { host, at, reason, wait, common } => {
-                let body = MaintenanceRequest { begins: true, at: at.map(|at| at.0.0), reason };
-                let (client, peer, response) = request_maintenance(&common, &host, &body).await?;
-                if wait {
-                    let is_drained =
-                        |member: &MemberDetails| member.public.is_in(MemberState::Drained);
-                    wait_until(&client, &peer, &host, |member| member.is_none_or(is_drained))
-                        .await?;
-                }
-
-                let maintained = MaintenanceResponse::deserialize(&response)?;
-                let text = match maintained.busy_nodes {
-                    _ if let Some(at) = at.filter(|_| !maintained.in_maintenance && !wait) => {
-                        format!(
-                            "{host} is drained at {}; `{}` takes that back",
-                            at.0,
-                            common.host_command("resume", &host)
-                        )
-                    }
-                    busy if busy > 0 && !wait => format!(
-                        "{host} gets no more tasks; {busy} of its nodes still run some, and `lote \
-                         host list` shows when it is drained"
-                    ),
-                    _ => format!(
-                        "{host} is drained; `{}` gives it tasks again",
-                        common.host_command("resume", &host)
-                    ),
-                };
-                output::print_result(common.output, &response, &text)?;
+                drain(&common, &host, at, reason, wait).await?
             }
             HostCommand::Show { host, common } => super::host::show(&common, &host).await?,
             HostCommand::Reboot { host, reason, wait, common } => {
                 super::host::reboot(&common, &host, reason, wait).await?
             }
-            HostCommand::Resume { host, common } => {
-                let (.., response) =
-                    request_maintenance(&common, &host, &MaintenanceRequest::default()).await?;
-                output::print_result(
-                    common.output,
-                    &response,
-                    &format!("{host} gets tasks again"),
-                )?;
-            }
+            HostCommand::Resume { host, common } => resume(&common, &host).await?,
             HostCommand::Clock { set, common } => show_or_set_clock(&common, set).await?,
             HostCommand::Lease { time, common } => {
                 show_or_set_lease(&common, time.map(|time| time.0.saturating_mul(1_000))).await?
             }
             HostCommand::Trust { host, common } => set_trust(&common, &host, true).await?,
             HostCommand::Distrust { host, common } => set_trust(&common, &host, false).await?,
-            HostCommand::Remove { host, force, common } => {
-                let client = client(&common)?;
-                let member_list = members(&client).await?;
-                let peer = find(&member_list, &host, |peer| common.host_command("remove", peer))?;
-
-                let query = if force { "?force=true" } else { "" };
-                let response = client.delete(&format!("/lote/members/{peer}{query}")).await?;
-                let mut response: Value = serde_json::from_slice(&response)?;
-                let removal = MemberRemoval::deserialize(&response)?;
-
-                if let (Some(token), OutputFormat::Text) = (&removal.revoked_token, common.output) {
-                    eprintln!(
-                        "lote: token {token}, with which it joined, was good for more machines \
-                         and is revoked: it could have come back with it"
-                    );
-                }
-
-                if removal.draining.is_some() {
-                    wait_until_gone(&client, &peer, &host, removal.nodes, common.output).await?;
-                    let removed = Some(peer.clone());
-                    let revoked_token = removal.revoked_token;
-                    response =
-                        json!(MemberRemoval { removed, revoked_token, ..MemberRemoval::default() });
-                }
-
-                match common.output {
-                    OutputFormat::Json => print_json_value(&response)?,
-                    OutputFormat::Text if removal.leaving.is_some() => {
-                        println!(
-                            "{host} ({peer}) is leaving, and has to run until it is out, which \
-                             `lote host list` of another coordinator shows: {} are copied to \
-                             others first, and one that is to vote in its place has to have \
-                             caught up",
-                            match removal.needed_for_chunks.flatten() {
-                                Some(chunks) =>
-                                    format!("{chunks} chunks that lie on too few others"),
-                                None => "chunks that lie on too few others".to_owned(),
-                            }
-                        );
-                    }
-                    OutputFormat::Text if removal.nodes_until_lease_ends.unwrap_or(0) > 0 => {
-                        println!(
-                            "{host} ({peer}) is removed; what it ran starts elsewhere when its \
-                             lease is over"
-                        );
-                    }
-                    OutputFormat::Text => println!("{host} ({peer}) is removed"),
-                }
-            }
+            HostCommand::Remove { host, force, common } => remove(&common, &host, force).await?,
         }
 
         Ok(ExitCode::SUCCESS)
     })?
+}
+
+async fn list_hosts(common: &ClientOptions) -> anyhow::Result<()> {
+    let client = client(common)?;
+    // Only operators see addresses and ids.
+    let member_list = match client.get("/lote/members").await {
+        Ok(member_list) => member_list,
+        Err(error) if lote_client::is_transient(&error) => return Err(error),
+        Err(error) => client.get("/lote/machines").await.map_err(|_| error)?,
+    };
+
+    let text = render_member_list(&MemberListing::deserialize(&member_list)?.members);
+    output::print_result(common.output, &member_list, &text)
+}
+
+async fn drain(
+    common: &ClientOptions,
+    host: &str,
+    at: Option<times::FutureTime>,
+    reason: Option<String>,
+    wait: bool,
+) -> anyhow::Result<()> {
+    let body = MaintenanceRequest { begins: true, at: at.map(|at| at.0.0), reason };
+    let (client, peer, response) = request_maintenance(common, host, &body).await?;
+    if wait {
+        let is_drained = |member: &MemberDetails| member.public.is_in(MemberState::Drained);
+        wait_until(&client, &peer, host, |member| member.is_none_or(is_drained)).await?;
+    }
+
+    let MaintenanceResponse { in_maintenance, busy_nodes, .. } =
+        MaintenanceResponse::deserialize(&response)?;
+    let resume_command = common.host_command("resume", host);
+    let text = if let Some(at) = at
+        && !in_maintenance
+        && !wait
+    {
+        format!("{host} is drained at {}; `{resume_command}` takes that back", at.0)
+    } else if busy_nodes > 0 && !wait {
+        format!(
+            "{host} gets no more tasks; {busy_nodes} of its nodes still run some, and `lote host \
+             list` shows when it is drained"
+        )
+    } else {
+        format!("{host} is drained; `{resume_command}` gives it tasks again")
+    };
+    output::print_result(common.output, &response, &text)
+}
+
+async fn resume(common: &ClientOptions, host: &str) -> anyhow::Result<()> {
+    let (.., response) = request_maintenance(common, host, &MaintenanceRequest::default()).await?;
+    output::print_result(common.output, &response, &format!("{host} gets tasks again"))
+}
+
+async fn remove(common: &ClientOptions, host: &str, force: bool) -> anyhow::Result<()> {
+    let client = client(common)?;
+    let member_list = members(&client).await?;
+    let peer = find(&member_list, host, |peer| common.host_command("remove", peer))?;
+
+    let query = if force { "?force=true" } else { "" };
+    let response = client.delete(&format!("/lote/members/{peer}{query}")).await?;
+    let mut response: Value = serde_json::from_slice(&response)?;
+    let removal = MemberRemoval::deserialize(&response)?;
+
+    if let (Some(token), OutputFormat::Text) = (&removal.revoked_token, common.output) {
+        eprintln!(
+            "lote: token {token}, with which it joined, was good for more machines and is \
+             revoked: it could have come back with it"
+        );
+    }
+
+    if removal.draining.is_some() {
+        wait_until_gone(&client, &peer, host, removal.nodes, common.output).await?;
+        let removed = Some(peer.clone());
+        let revoked_token = removal.revoked_token.clone();
+        response = json!(MemberRemoval { removed, revoked_token, ..MemberRemoval::default() });
+    }
+
+    match common.output {
+        OutputFormat::Json => print_json_value(&response)?,
+        OutputFormat::Text => println!("{}", describe_removal(host, &peer, &removal)),
+    }
+    Ok(())
+}
+
+fn describe_removal(host: &str, peer: &str, removal: &MemberRemoval) -> String {
+    if removal.leaving.is_some() {
+        let chunks = match removal.needed_for_chunks.flatten() {
+            Some(count) => format!("{count} chunks that lie on too few others"),
+            None => "chunks that lie on too few others".to_owned(),
+        };
+        format!(
+            "{host} ({peer}) is leaving, and has to run until it is out, which `lote host list` of \
+             another coordinator shows: {chunks} are copied to others first, and one that is to \
+             vote in its place has to have caught up"
+        )
+    } else if removal.nodes_until_lease_ends.unwrap_or(0) > 0 {
+        format!("{host} ({peer}) is removed; what it ran starts elsewhere when its lease is over")
+    } else {
+        format!("{host} ({peer}) is removed")
+    }
 }
 
 async fn show_or_set_clock(common: &ClientOptions, should_set: bool) -> anyhow::Result<()> {

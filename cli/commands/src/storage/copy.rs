@@ -180,10 +180,12 @@ async fn download(client: &Client, from: &RemotePath, to: &Path) -> anyhow::Resu
         let is_inside =
             Path::new(&name).components().all(|part| matches!(part, Component::Normal(_)));
         ensure!(is_inside, "`{name}` would not be below {}", to.display());
-        let target = match is_file {
-            true if is_into_folder => to.join(&file_name),
-            true => to.to_owned(),
-            false => to.join(&name),
+        let target = if !is_file {
+            to.join(&name)
+        } else if is_into_folder {
+            to.join(&file_name)
+        } else {
+            to.to_owned()
         };
 
         // Write through a link, as `cp` does. Not when copying a folder, where two links could lead

@@ -198,11 +198,8 @@ async fn may_become_readable(client: &Client, task: &Value, error: &anyhow::Erro
         return is_transient(error) && error_code(error) != "InternalError";
     }
 
-    let (Some(pool), Some(node)) =
-        (task["nodeInfo"]["poolId"].as_str(), task["nodeInfo"]["nodeId"].as_str())
-    else {
-        return false;
-    };
+    let Some(pool) = task["nodeInfo"]["poolId"].as_str() else { return false };
+    let Some(node) = task["nodeInfo"]["nodeId"].as_str() else { return false };
 
     let node = client
         .get_patiently(&format!("/pools/{}/nodes/{}", encode_segment(pool), encode_segment(node)))

@@ -76,9 +76,8 @@ impl AttemptActor {
     }
 
     fn admit(&mut self, ctx: &mut Context<Self>) {
-        let (AttemptSubject::Task(work), Some(job)) = (&self.subject, self.hook_job()) else {
-            return;
-        };
+        let AttemptSubject::Task(work) = &self.subject else { return };
+        let Some(job) = self.hook_job() else { return };
 
         let host = Arc::clone(&self.host);
         let key = self.key();

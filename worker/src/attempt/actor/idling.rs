@@ -56,9 +56,8 @@ impl AttemptActor {
 
     fn report_idleness(&mut self, measured: Option<MeasuredUsage>) {
         let key = self.key();
-        let (AttemptSubject::Task(work), Some(idling)) = (&self.subject, &mut self.idling) else {
-            return;
-        };
+        let AttemptSubject::Task(work) = &self.subject else { return };
+        let Some(idling) = &mut self.idling else { return };
         let node = self.node.grant.node;
         let now = self.host.clock.now();
 

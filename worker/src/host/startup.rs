@@ -1,0 +1,136 @@
+//! The steps that start a worker, in the order in which `Worker::open` takes them.
+//!
+//! What they start runs on the caller's tokio runtime, and so survives a restart of the actors.
+
+use super::Supervisor;
+use crate::node_files::log_uploads::LogUploads;
+use crate::services::logins::Logins;
+use crate::services::tunnel::{self, TunnelTargets};
+use crate::services::{self, Services};
+use crate::snapshots::requests::FolderRequests;
+use crate::snapshots::{SnapshotStore, cache_limit};
+use crate::transfer::cluster_store::ClusterStore;
+use crate::transfer::http::HttpStore;
+use crate::transfer::swarm::HostSwarm;
+use crate::users::{TaskUsers, permissions};
+use crate::{Error, WorkerConfig};
+use lote_shared::chunks::ChunkStore;
+use lote_shared::network::{Network, NetworkConfig, PeerIdentity, Protocol};
+use rustix::fs::Mode;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use tokio::task::JoinSet;
+
+/// Creates the data directory if it is missing, and returns its canonical path.
+pub fn create_data_dir(path: &Path) -> Result<PathBuf, Error> {
+    std::fs::create_dir_all(path).map_err(|source| data_dir_error(path, source))?;
+    let canonical = path.canonicalize().map_err(|source| data_dir_error(path, source))?;
+    if canonical.to_str().is_none() {
+        return Err(Error::Config("the data directory's name must be UTF-8"));
+    }
+    Ok(canonical)
+}
+
+/// Sets the process's umask and the permissions of the data directory to suit the users of tasks.
+pub fn set_permissions(config: &WorkerConfig, users: TaskUsers) -> Result<(), Error> {
+    if users != TaskUsers::Worker {
+        // Task users must be able to read most of a node's files, whatever umask the worker was
+        // started with.
+        rustix::process::umask(Mode::WGRP | Mode::WOTH);
+    }
+
+    // Users who log in over SSH must also be able to traverse the data directory.
+    let is_traversable = users != TaskUsers::Worker || config.login_port.is_some();
+    permissions::set_host_permissions(&config.data_dir, is_traversable)
+        .map_err(|source| data_dir_error(&config.data_dir, source))
+}
+
+/// Returns the size of the file system that holds the data directory.
+pub fn disk_size_bytes(data_dir: &Path) -> Result<u64, Error> {
+    let disk =
+        rustix::fs::statvfs(data_dir).map_err(|source| data_dir_error(data_dir, source.into()))?;
+    Ok(disk.f_blocks.saturating_mul(disk.f_frsize))
+}
+
+/// Returns the configured identity, or else that of the data directory, which the first start
+/// creates.
+pub fn load_identity(config: &WorkerConfig) -> Result<PeerIdentity, Error> {
+    match &config.identity {
+        Some(identity) => Ok(identity.clone()),
+        None => Ok(PeerIdentity::load_or_create(&config.data_dir.join("identity"))?),
+    }
+}
+
+pub async fn start_network(
+    config: &WorkerConfig,
+    identity: PeerIdentity,
+) -> Result<Network, Error> {
+    let defaults = NetworkConfig::new(identity, config.listen.clone());
+    Ok(Network::start(NetworkConfig { discover: config.discover, ..defaults }).await?)
+}
+
+/// Opens the chunk cache, serves it to other workers, and returns the client of the cluster's
+/// storage that fills it.
+pub fn start_store(config: &WorkerConfig, network: &Network) -> Result<ClusterStore, Error> {
+    let cache = ChunkStore::open(&config.data_dir.join("chunks"))?;
+    let idle_timeout = config.transfers.idle;
+
+    let swarm = HostSwarm::new(network.clone(), cache.clone(), config.rates.clone(), idle_timeout);
+    tokio::spawn(swarm.clone().serve(network.accept(Protocol::Swarm)?));
+
+    let http = HttpStore::new(config.transfers)?;
+    Ok(ClusterStore::new(network.clone(), cache, http, idle_timeout, swarm))
+}
+
+/// Starts the background tasks that limit the size of the chunk cache and store unsent results.
+/// Dropping the set aborts them.
+pub fn start_sweeper(
+    store: &ClusterStore,
+    snapshots: &Arc<SnapshotStore>,
+    cache_bytes: u64,
+) -> JoinSet<()> {
+    let mut sweeper = JoinSet::new();
+    sweeper.spawn(cache_limit::maintain(store.cache().clone(), Arc::clone(snapshots), cache_bytes));
+    sweeper.spawn(Arc::clone(snapshots).keep_storing_unsent());
+    sweeper
+}
+
+/// Answers the requests of coordinators about nodes and users' folders, until the network shuts
+/// down.
+pub fn serve_node_requests(supervisor: &Supervisor, users: TaskUsers) -> Result<(), Error> {
+    let Supervisor { config, network, roots, store, folders, .. } = supervisor;
+
+    let nodes_dir = config.data_dir.join("nodes");
+    let services = Services {
+        roots: roots.clone(),
+        logs: LogUploads { sink: Arc::new(store.clone()), retries: config.retries },
+        logins: config.login_port.map(|_| Logins::new(network.peer().to_string(), nodes_dir)),
+        machine: config.shares.clone(),
+        folders: Arc::new(FolderRequests {
+            folders: Arc::clone(folders),
+            task_users: users,
+            serves_root: config.serves_root,
+            people: Default::default(),
+        }),
+        keeper: config.data_dir.join("keeper"),
+    };
+
+    tokio::spawn(services::serve(network.accept(Protocol::Files)?, services));
+    Ok(())
+}
+
+/// Accepts the tunnels of coordinators to running tasks, until the network shuts down.
+pub fn serve_tunnels(supervisor: &Supervisor) -> Result<(), Error> {
+    let targets = TunnelTargets {
+        roots: supervisor.roots.clone(),
+        terminals: supervisor.terminals.clone(),
+        keeper: supervisor.config.data_dir.join("keeper"),
+    };
+    tokio::spawn(tunnel::serve(supervisor.network.accept(Protocol::Tunnel)?, targets));
+    Ok(())
+}
+
+fn data_dir_error(path: &Path, source: io::Error) -> Error {
+    Error::DataDir { path: path.to_owned(), source }
+}
