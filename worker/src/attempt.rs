@@ -17,7 +17,7 @@
 //!
 //! Its process:
 //!
-//! * [`environment`], `command_line`, `process`: the variables, arguments and setup; pure.
+//! * [`environment`], `process`: the variables and the setup of the process; pure.
 //! * [`container`], `registry_auth`: the command and the logins of a task in a container.
 //! * `coordination`: the coordination command of a task that runs on several nodes.
 //! * `slurm_commands`, `notices`: `srun` and the other commands for a Slurm job, and the
@@ -27,7 +27,6 @@
 
 pub mod actor;
 pub mod assigned;
-mod command_line;
 pub mod container;
 mod coordination;
 mod diagnose;

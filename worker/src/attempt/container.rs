@@ -11,7 +11,6 @@ mod gpus;
 mod options;
 pub mod orphans;
 
-use super::command_line::split_words;
 use super::environment::DEFAULT_PATH;
 use super::registry_auth::{
     AUTH_FILE, docker_config_dir, prepare_private_path, write_auth_file, write_private,
@@ -23,6 +22,7 @@ use ca_bundle::RegistryAccess;
 pub use gpus::GpuAccess;
 use lote_keeper::MARKER;
 use lote_types::model::{Container, FailureInfo, Mount, MountSource, NO_RUNTIME};
+use lote_types::parse::shell;
 use options::{HostTraits, confine, take_options};
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -350,7 +350,7 @@ impl NewContainer<'_> {
         }
         command.extend(self.variables);
 
-        let mut options = split_words(&settings.run_options)
+        let mut options = shell::split(&settings.run_options)
             .ok_or("containerRunOptions has a quote that is not closed")?;
         command.extend(self.limits.options(host, &mut options)?);
         command.extend(confine(options.clone(), self.trust, host)?);

@@ -376,6 +376,14 @@ mod tests {
     }
 
     #[test]
+    fn a_copy_keeps_the_words_after_a_hash_sign() {
+        let add_options = |task: &mut TaskSpec| task.command_line += " --color #ff0000 --frames 10";
+        let copy = copied(&form("echo", TaskValues::One), add_options).unwrap();
+
+        assert_eq!(copy.words, ["echo", "--color", "#ff0000", "--frames", "10"]);
+    }
+
+    #[test]
     fn tasks_that_the_form_cannot_describe_are_not_copied() {
         let form = JobFormData {
             inputs: vec!["c".to_owned()],

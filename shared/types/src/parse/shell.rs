@@ -10,9 +10,17 @@ pub fn command_line(command: &str) -> String {
     }
 }
 
-/// Splits a command line into words, as nodes do. Returns `None` if a quote is not closed.
+/// Splits a task's command line into words, with shell quoting but no other shell syntax
+/// (`task-execution.md` §5). Returns `None` if a quote is not closed.
 pub fn split(line: &str) -> Option<Vec<String>> {
-    shell_words::split(line).ok()
+    // Hide `#` behind an unused character, or `shell_words` would treat it as the start of a
+    // comment.
+    let stand_in = ('\u{E000}'..='\u{F8FF}')
+        .find(|character| !line.contains(*character))
+        .unwrap_or('#')
+        .to_string();
+    let words = shell_words::split(&line.replace('#', &stand_in)).ok()?;
+    Some(words.into_iter().map(|word| word.replace(&stand_in, "#")).collect())
 }
 
 /// Quotes and joins words into a command line for nodes.
@@ -90,6 +98,22 @@ pub fn needs_shell(command: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn quotes_hold_words_together_and_nothing_is_a_comment() {
+        for (line, expected) in [
+            (
+                "render --color #ff0000 --frames 10",
+                &["render", "--color", "#ff0000", "--frames", "10"][..],
+            ),
+            ("echo a#b '#c d' \"#\" # e", &["echo", "a#b", "#c d", "#", "#", "e"]),
+            ("echo \u{E000} #1", &["echo", "\u{E000}", "#1"]),
+            ("a 'b  c' d\\ e \"f'g\" ''", &["a", "b  c", "d e", "f'g", ""]),
+        ] {
+            assert_eq!(split(line).unwrap(), expected, "{line}");
+        }
+        assert_eq!(split("echo 'a"), None);
+    }
 
     #[test]
     fn a_line_has_a_shell_if_it_needs_one() {

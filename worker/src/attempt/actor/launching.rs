@@ -1,7 +1,6 @@
 //! Describes an attempt's process, and asks the keeper to start it.
 
 use super::{AttemptActor, AttemptInput, AttemptSubject};
-use crate::attempt::command_line::split_words;
 use crate::attempt::container::{self, ContainerTrust};
 use crate::attempt::state_machine::{AttemptEvent, ProcessEnd};
 use crate::attempt::versions::{SavedAttempt, task_for_keeper};
@@ -16,6 +15,7 @@ use lote_shared::machine_id::is_nosuid;
 use lote_types::model::{
     Assignment, Container, EnvironmentSetting, FailureInfo, Terminal, TerminalSize, UserIdentity,
 };
+use lote_types::parse::shell;
 use lote_types::protocol::host::AttemptRole;
 use lote_types::spec::{TaskSpec, slurm};
 use std::fs::File;
@@ -157,7 +157,7 @@ impl AttemptActor {
     }
 
     fn split_command(&self, command_line: &str) -> Result<Vec<String>, String> {
-        split_words(command_line).ok_or_else(|| {
+        shell::split(command_line).ok_or_else(|| {
             self.create_empty_streams();
             "the command line has a quote that is not closed".to_owned()
         })

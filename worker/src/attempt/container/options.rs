@@ -363,7 +363,7 @@ mod tests {
     fn a_container_has_the_gpus_that_it_asks_for() {
         let only = ContainerTrust::OnlyMember(7);
         let options = |text: &str, here| {
-            let all = confine(super::super::split_words(text).unwrap(), only, here)?;
+            let all = confine(lote_types::parse::shell::split(text).unwrap(), only, here)?;
             Ok::<_, String>(
                 all.into_iter()
                     .skip_while(|option| option != "--group-add=7")
@@ -398,7 +398,7 @@ mod tests {
     fn labels_of_selinux_keep_no_container_from_its_files() {
         let options = |text: &str, has_selinux| {
             let all = confine(
-                super::super::split_words(text).unwrap(),
+                lote_types::parse::shell::split(text).unwrap(),
                 ContainerTrust::OnlyMember(7),
                 HostTraits { has_selinux, ..PODMAN },
             );

@@ -2,9 +2,9 @@
 //! shell command line for older releases.
 
 use super::*;
-use crate::attempt::command_line::split_words;
 use lote_keeper::spawn::{ProcessHandles, spawn};
 use lote_types::model::{EnvironmentSetting, TaskId};
+use lote_types::parse::shell;
 use lote_types::spec::TaskSpec;
 use lote_types::spec::process::ProcessLimit;
 use lote_types::versions::process::to_shell_line;
@@ -16,7 +16,7 @@ use std::os::unix::fs::PermissionsExt;
 fn begin(root: &Path, task: &TaskSpec) -> Option<Pid> {
     let text = |name: &str| root.join(name).to_str().unwrap().to_owned();
     let mut spec = ProcessSpec {
-        arguments: split_words(&task.command_line).unwrap(),
+        arguments: shell::split(&task.command_line).unwrap(),
         directory: text("wd"),
         stdout: text("stdout"),
         stderr: text("stderr"),
