@@ -6,6 +6,7 @@
 //! * [`snapshots`]: snapshots of folders, and the results that come back to them.
 //! * [`blob_list`]: Blob storage listings, for clients of the Blob API.
 //! * [`machine_id`]: identifies the local machine.
+//! * [`user_database`]: looks up the local machine's users and groups.
 //! * [`ca_bundle`]: the certificate authorities that programs trust.
 //! * [`sign_in`]: tokens that let a user access a cluster without an account key.
 //! * [`voucher`]: a worker's signed statement of which user made a request.
@@ -31,6 +32,7 @@ pub mod sign_in;
 pub mod snapshots;
 pub mod sparse;
 pub mod tty;
+pub mod user_database;
 pub mod voucher;
 
 #[doc(hidden)]

@@ -29,17 +29,18 @@ fn hash_id(id: &str) -> String {
 
 /// Adds the machine's name to its [`hash`], since machines from one disk image have the same id.
 pub fn with_name(hash: &str) -> String {
-    hash_id(&format!(
-        "{hash} {}",
-        std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default()
-    ))
+    hash_id(&format!("{hash} {}", host_name()))
 }
 
-/// The default name of this machine, derived from its hostname.
+/// The kernel's host name.
+pub fn host_name() -> String {
+    rustix::system::uname().nodename().to_string_lossy().trim().to_owned()
+}
+
+/// The default name of this machine, derived from its host name.
 pub fn name() -> String {
-    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-    let name: String = name.trim().chars().filter(|c| is_allowed(*c)).take(64).collect();
+    let name: String = host_name().chars().filter(|c| is_allowed(*c)).take(64).collect();
     if name.is_empty() { "lote".to_owned() } else { name }
 }
 

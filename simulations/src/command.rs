@@ -5,6 +5,7 @@ mod raft;
 
 use anyhow::{Context, bail};
 use indicatif::{ProgressBar, ProgressStyle};
+use lote_keeper::process_stat::ProcessStat;
 use lote_simulations::scenario::BUILT_IN;
 use lote_simulations::{
     Counts, OracleViolation, Sabotage, Scenario, SimulationOptions, SimulationReport, html,
@@ -311,62 +312,60 @@ fn sweep(
 
     bar.finish_and_clear();
     let cpu = cpu_seconds() - cpu_before;
-    let failure = totals.first_failure.as_ref();
 
     match output {
         OutputFormat::Json => {
-            let counts: serde_json::Map<String, Value> = totals
-                .counts
-                .iter()
-                .map(|(name, sum)| (name.replace(' ', "-"), json!(sum)))
-                .collect();
-            let value = json!({
-                "scenario": scenario.name, "runs": totals.runs, "virtualSeconds": totals.virtual_ms / 1_000,
-                "cpuSeconds": cpu, "virtualSecondsPerCpuSecond": totals.rate(cpu),
-                "events": totals.events, "counts": counts, "found": failure.map(as_json),
-                "replay": failure.map(|report| invocation.replay_command(report.seed)),
-            });
-            println!("{}", serde_json::to_string_pretty(&value)?);
+            println!("{}", serde_json::to_string_pretty(&sweep_json(invocation, &totals, cpu))?);
         }
-        OutputFormat::Text => {
-            println!(
-                "{}: {} runs from seed {first} on, {} simulated seconds in {cpu:.1} s of CPU \
-                 ({:.0} each), {} events",
-                scenario.name,
-                totals.runs,
-                totals.virtual_ms / 1_000,
-                totals.rate(cpu),
-                totals.events
-            );
+        OutputFormat::Text => print_sweep(invocation, first, &totals, cpu),
+    }
+    Ok(exit_code(totals.first_failure.is_none()))
+}
 
-            let rows: Vec<_> = totals
-                .counts
-                .iter()
-                .map(|(name, sum)| vec![(*name).to_owned(), sum.to_string()])
-                .collect();
-            println!("{}", table(&["WHAT HAPPENED", "TIMES"], &rows));
-            match failure {
-                None => println!("no violation"),
-                Some(report) => {
-                    println!(
-                        "{report}\nto see it again: {} --trace",
-                        invocation.replay_command(report.seed)
-                    );
-                }
-            }
+fn sweep_json(invocation: &Invocation, totals: &SweepTotals, cpu: f64) -> Value {
+    let failure = totals.first_failure.as_ref();
+    let counts: serde_json::Map<String, Value> =
+        totals.counts.iter().map(|(name, sum)| (name.replace(' ', "-"), json!(sum))).collect();
+
+    json!({
+        "scenario": invocation.scenario.name,
+        "runs": totals.runs,
+        "virtualSeconds": totals.virtual_ms / 1_000,
+        "cpuSeconds": cpu,
+        "virtualSecondsPerCpuSecond": totals.rate(cpu),
+        "events": totals.events,
+        "counts": counts,
+        "found": failure.map(as_json),
+        "replay": failure.map(|report| invocation.replay_command(report.seed)),
+    })
+}
+
+fn print_sweep(invocation: &Invocation, first: u64, totals: &SweepTotals, cpu: f64) {
+    println!(
+        "{}: {} runs from seed {first} on, {} simulated seconds in {cpu:.1} s of CPU ({:.0} each), \
+         {} events",
+        invocation.scenario.name,
+        totals.runs,
+        totals.virtual_ms / 1_000,
+        totals.rate(cpu),
+        totals.events
+    );
+
+    let rows: Vec<_> =
+        totals.counts.iter().map(|(name, sum)| vec![(*name).to_owned(), sum.to_string()]).collect();
+    println!("{}", table(&["WHAT HAPPENED", "TIMES"], &rows));
+
+    match &totals.first_failure {
+        None => println!("no violation"),
+        Some(report) => {
+            let command = invocation.replay_command(report.seed);
+            println!("{report}\nto see it again: {command} --trace");
         }
     }
-
-    Ok(exit_code(failure.is_none()))
 }
 
 /// Returns the CPU time of this process in seconds, with a resolution of 10 ms; 0 if it is
 /// unavailable.
 fn cpu_seconds() -> f64 {
-    let text = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    // Skip the process name in parentheses, which may contain any character. Fields 12 and 13 after
-    // it are CPU times in ticks of 10 ms.
-    let fields =
-        text.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace().skip(11).take(2);
-    fields.filter_map(|field| field.parse::<u64>().ok()).sum::<u64>() as f64 / 100.0
+    ProcessStat::read_own().map_or(0.0, |own| own.cpu_ms as f64 / 1_000.0)
 }

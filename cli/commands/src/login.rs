@@ -7,6 +7,7 @@ use lote_client::Client;
 use lote_client::options::{ClientOptions, choose_wording, client};
 use lote_client::sign_in::{self, PassSource};
 use lote_shared::sign_in::{Pass, PassRequest, RESPONSE_BYTES_MAX};
+use lote_shared::user_database::UserDatabase;
 use lote_shared::voucher::SOCKETS_FOLDER;
 use lote_terminal::output;
 use lote_terminal::output::one_line;
@@ -17,7 +18,7 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 use std::io::{IsTerminal, Read};
 use std::path::Path;
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 
 #[doc(hidden)]
 pub use crate::released_paths::login::*;
@@ -153,17 +154,20 @@ async fn issue_login_as_operator(
     person: &str,
     seconds: u64,
 ) -> anyhow::Result<Pass> {
-    let output =
-        Command::new("getent").args(["passwd", "--", person]).output().context("running getent")?;
-    let line = String::from_utf8_lossy(&output.stdout).into_owned();
-    let uid = line.split(':').nth(2).and_then(|id| id.parse::<u32>().ok()).with_context(|| {
+    let user = UserDatabase::default().user(person).context("looking up the user")?;
+    let user = user.with_context(|| {
         format!(
             "this machine knows no user `{person}` (`getent passwd {person}`); run it where that \
              user is known"
         )
     })?;
 
-    let request = json!({ "person": person, "user": uid, "account": sign_in::chosen_account(), "seconds": seconds });
+    let request = json!({
+        "person": person,
+        "user": user.uid,
+        "account": sign_in::chosen_account(),
+        "seconds": seconds,
+    });
     Ok(serde_json::from_slice(&client(common)?.post("/lote/logins", &request).await?)?)
 }
 

@@ -55,7 +55,7 @@ impl Probe {
     async fn run(self) -> anyhow::Result<()> {
         match self {
             Probe::System => print_answer(&system::probe()),
-            Probe::People => print_answer(&people::probe().await),
+            Probe::People => print_answer(&people::probe()),
             Probe::Services => print_answer(&services::probe().await),
             Probe::Mpi => print_answer(&mpi::probe()),
             Probe::Gpus => print_answer(&gpu::probe()),

@@ -247,14 +247,11 @@ fn check_version(path: &Path) -> anyhow::Result<()> {
     }
 }
 
-/// Whether this process has the group `lote_gid`, which the packages create for operators. Any
+/// Whether this process has the group `lote`, which the packages create for operators. Any
 /// other group might include all users.
 fn has_service_group() -> bool {
-    let groups = fs::read_to_string("/etc/group").unwrap_or_default();
-    let mut lines = groups.lines().map(|line| line.split(':').collect::<Vec<_>>());
-    let lote_gid =
-        lines.find(|fields| fields[0] == "lote").and_then(|fields| fields.get(2)?.parse().ok());
-    lote_gid == Some(rustix::process::getegid().as_raw())
+    let own_gid = rustix::process::getegid().as_raw();
+    lote_shared::user_database::best_effort_group("lote").is_some_and(|group| group.gid == own_gid)
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use crate::locked_data_dir::LockedDataDir;
 use crate::saved_membership;
 use anyhow::Context;
+use lote_keeper::process_stat::ProcessStat;
 use rustix::process::{Pid, Signal, getpid, kill_process};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
@@ -44,17 +45,11 @@ impl UpProcess {
     }
 
     pub fn from_pid(id: i32) -> Option<UpProcess> {
-        // Positions after the program's name, which may contain spaces and brackets.
-        const STATE: usize = 0;
-        const THREADS: usize = 17;
-        const START: usize = 19;
-
-        let stat = std::fs::read_to_string(format!("/proc/{id}/stat")).ok()?;
-        let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
-        let start_ticks = fields.get(START)?.parse().ok()?;
+        let stat = ProcessStat::read(u32::try_from(id).ok()?)?;
+        let start_ticks = stat.start_ticks;
 
         // The folder stays locked until the last thread has ended.
-        let has_ended = fields[STATE] == "Z" && fields[THREADS] == "1";
+        let has_ended = stat.has_exited && stat.threads == 1;
         (!has_ended).then(|| UpProcess { id, boot: lote_shared::machine_id::kernel(), start_ticks })
     }
 }

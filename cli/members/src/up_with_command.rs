@@ -9,6 +9,7 @@ use crate::up::{EmbeddedCluster, worker_data_dir};
 use crate::up_settings::UpArguments;
 use anyhow::{Context, anyhow};
 use lote_client::hints;
+use lote_keeper::process_stat::ProcessStat;
 use lote_worker::node_files::kept_logs;
 use lote_worker::users::TaskUsers;
 use rustix::process::{Pid, kill_process};
@@ -123,10 +124,5 @@ fn to_exit_code(status: ExitStatus) -> ExitCode {
 /// Whether this process is in the terminal's foreground group, so that Ctrl-C reaches the command
 /// directly.
 fn is_in_foreground() -> bool {
-    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    // The fields after the name in brackets: state, parent, group, session, terminal, foreground
-    // group.
-    let fields: Vec<&str> =
-        stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
-    fields.len() > 5 && fields[2] == fields[5]
+    ProcessStat::read_own().is_some_and(|own| own.foreground_group == Some(own.group))
 }

@@ -1,31 +1,36 @@
-//! Looks up this machine's users by their ids.
+//! The names and ids of users and groups, as Slurm's commands show them.
 
 use lote_client::Client;
-use std::fs;
+use lote_shared::user_database::{GroupEntry, UserEntry, best_effort_group, best_effort_user};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 
-fn read_passwd() -> String {
-    fs::read_to_string("/etc/passwd").unwrap_or_default()
+type LookupCache<T> = RefCell<BTreeMap<String, Option<T>>>;
+
+// A listing asks for the same few users on every row, and each look-up starts a process.
+thread_local! {
+    static USERS: LookupCache<UserEntry> = LookupCache::default();
+    static GROUPS: LookupCache<GroupEntry> = LookupCache::default();
 }
 
-fn find_name(database: &str, uid: u32) -> Option<&str> {
-    let mut lines = database.lines().map(|line| line.split(':'));
-    lines.find_map(|mut line| {
-        let name = line.next()?;
-        (line.nth(1)?.parse() == Ok(uid)).then_some(name)
+fn find_user(key: &str) -> Option<UserEntry> {
+    USERS.with_borrow_mut(|users| {
+        users.entry(key.to_owned()).or_insert_with(|| best_effort_user(key)).clone()
     })
 }
 
-fn find_id(database: &str, name: &str) -> Option<u32> {
-    let mut lines = database.lines().map(|line| line.split(':'));
-    lines.find_map(|mut line| (line.next()? == name).then(|| line.nth(1)?.parse().ok())?)
+fn find_group(key: &str) -> Option<GroupEntry> {
+    GROUPS.with_borrow_mut(|groups| {
+        groups.entry(key.to_owned()).or_insert_with(|| best_effort_group(key)).clone()
+    })
 }
 
-/// The current user's id and name. For a user that only a directory service knows, the name is the
-/// login name.
+/// The current user's id and name. If the machine has no name for the id, as in many containers,
+/// the name comes from the environment.
 pub fn current() -> (u32, String) {
     let uid = rustix::process::getuid().as_raw();
     let login = || std::env::var("USER").or_else(|_| std::env::var("LOGNAME"));
-    let name = find_name(&read_passwd(), uid).map(str::to_owned).or_else(|| login().ok());
+    let name = find_user(&uid.to_string()).map(|user| user.name).or_else(|| login().ok());
     (uid, name.unwrap_or_else(|| uid.to_string()))
 }
 
@@ -36,18 +41,16 @@ pub fn caller_name(client: &Client) -> String {
 
 /// The name of a user who may be given by number.
 pub fn resolve_name(text: &str) -> String {
-    let by_number =
-        text.parse().ok().and_then(|uid| find_name(&read_passwd(), uid).map(str::to_owned));
-    by_number.unwrap_or_else(|| text.to_owned())
+    let by_number = text.parse::<u32>().ok().and_then(|_| find_user(text));
+    by_number.map_or_else(|| text.to_owned(), |user| user.name)
 }
 
 pub fn group_name(gid: u32) -> String {
-    let groups = fs::read_to_string("/etc/group").unwrap_or_default();
-    find_name(&groups, gid).map_or_else(|| gid.to_string(), str::to_owned)
+    find_group(&gid.to_string()).map_or_else(|| gid.to_string(), |group| group.name)
 }
 
 pub fn find_uid(name: &str) -> Option<u32> {
-    find_id(&read_passwd(), name)
+    find_user(name).map(|user| user.uid)
 }
 
 #[cfg(test)]
@@ -55,10 +58,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn users_are_found_both_ways() {
-        let users =
-            "root:x:0:0:root:/root:/bin/sh\nanna:x:1001:1001::/home/anna:/bin/bash\nbroken\n";
-        assert_eq!((find_name(users, 1001), find_name(users, 7)), (Some("anna"), None));
-        assert_eq!((find_id(users, "anna"), find_id(users, "ben")), (Some(1001), None));
+    fn users_are_found_both_ways_and_unknown_ids_stay_numbers() {
+        assert_eq!(resolve_name("0"), "root");
+        assert_eq!(find_uid("root"), Some(0));
+        assert_eq!(group_name(0), "root");
+
+        assert_eq!(resolve_name("3999999999"), "3999999999");
+        assert_eq!(find_uid("lote-no-such-user"), None);
+        assert_eq!(group_name(3_999_999_999), "3999999999");
     }
 }

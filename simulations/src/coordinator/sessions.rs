@@ -1,6 +1,6 @@
 //! The leader's end of the hosts' connections: the handshake, numbered messages and leases.
 //!
-//! Simulates `lote_coordinator::pools::host_session`. Both drive the same [`Handshake`].
+//! Simulates `lote_coordinator::actors::host_session`. Both drive the same [`Handshake`].
 
 use super::leader::{LeaderTimer, Waiter};
 use super::{SimulatedCoordinator, launch_batch};

@@ -41,6 +41,7 @@ mod pid_records;
 mod priorities;
 mod private_tmp;
 pub mod process;
+pub mod process_stat;
 mod process_tree;
 mod released_paths;
 pub mod removal;

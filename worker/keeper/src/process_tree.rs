@@ -16,6 +16,7 @@
 //! Rule 4 is conservative: a stray never dies while another attempt could own it.
 
 use super::pid_records::MainProcessId;
+use super::process_stat::{ProcessStat, TICK_MS};
 use super::spawn::MARKER;
 use super::sys;
 use rustix::io::Errno;
@@ -34,9 +35,6 @@ pub struct ProcessInfo {
     /// process uniquely.
     pub start_ticks: u64,
 }
-
-/// Linux reports process times in ticks of 10 ms on every architecture we build for.
-pub(super) const TICK_MS: u64 = 10;
 
 /// An attempt whose processes are looked for.
 #[derive(Debug, Clone)]
@@ -75,34 +73,14 @@ pub fn list_processes() -> BTreeMap<u32, ProcessInfo> {
 }
 
 fn read_process(pid: u32) -> Option<ProcessInfo> {
-    let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
-    parse_stat(&String::from_utf8_lossy(&stat))
-}
-
-/// Parses the fields of `/proc/ID/stat` after the process name, which may itself contain spaces and
-/// parentheses.
-fn parse_stat(stat: &str) -> Option<ProcessInfo> {
-    let mut fields = stat.get(stat.rfind(')')? + 1..)?.split_ascii_whitespace();
-    let state = fields.next()?;
-    if matches!(state, "Z" | "X" | "x") {
-        return None;
-    }
-
-    let mut number = || fields.next()?.parse::<u32>().ok();
-    let parent = number()?;
-    let group = number()?;
-    let session = number()?;
-    // Fields 7 to 21 lie between the session and the start time.
-    let start_ticks = fields.nth(15)?.parse().ok()?;
-    Some(ProcessInfo { parent, group, session, start_ticks })
+    let ProcessStat { has_exited, parent, group, session, start_ticks, .. } =
+        ProcessStat::read(pid)?;
+    (!has_exited).then_some(ProcessInfo { parent, group, session, start_ticks })
 }
 
 /// The processor time of a process, with that of the children that it has waited for.
 pub fn cpu_ms(pid: u32) -> Option<u64> {
-    let stat = String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/stat")).ok()?).into_owned();
-    // The CPU times are fields 14 to 17; the process name, which ends at `)`, is field 2.
-    let times = stat.rsplit_once(')')?.1.split_ascii_whitespace().skip(11).take(4);
-    times.map(|ticks| ticks.parse::<u64>().ok().map(|ticks| ticks * TICK_MS)).sum()
+    ProcessStat::read(pid).map(|stat| stat.cpu_ms + stat.children_cpu_ms)
 }
 
 /// The bit of SIGTERM in the signal masks of `/proc`.
@@ -110,12 +88,7 @@ const SIGTERM_BIT: u64 = 1 << (libc::SIGTERM - 1);
 
 /// Whether a process, which may be a zombie, has a handler for SIGTERM.
 pub fn handles_sigterm(pid: u32) -> bool {
-    let stat = fs::read(format!("/proc/{pid}/stat")).unwrap_or_default();
-    let stat = String::from_utf8_lossy(&stat);
-    // The mask of caught signals is field 34.
-    let mask =
-        stat.rsplit_once(')').and_then(|(_, fields)| fields.split_ascii_whitespace().nth(31));
-    mask.and_then(|mask| mask.parse::<u64>().ok()).is_some_and(|mask| mask & SIGTERM_BIT != 0)
+    ProcessStat::read(pid).is_some_and(|stat| stat.caught_signals & SIGTERM_BIT != 0)
 }
 
 /// Whether a process is suspended, and will receive a SIGTERM as soon as it continues.
@@ -323,15 +296,6 @@ fn find_leftovers(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn reads_stat_lines_with_awkward_names() {
-        let line = "42 (a) b (c)) S 7 8 9 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 1 0 123456 1000 0";
-        let expected = ProcessInfo { parent: 7, group: 8, session: 9, start_ticks: 123_456 };
-        assert_eq!(parse_stat(line), Some(expected));
-        assert_eq!(parse_stat("42 (gone) Z 7 8 9 0 -1 0 0 0 0 0 0 0 0 0 20 0 1 0 5 0 0"), None);
-        assert_eq!(parse_stat("garbage"), None);
-    }
 
     const KEEPER: u32 = 100;
     /// Stands for the main process of an attempt that is being started.

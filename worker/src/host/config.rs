@@ -81,12 +81,6 @@ impl WorkerConfig {
 
 /// Returns the name of the user that this process runs as, or its uid if it has no name.
 fn user_name() -> String {
-    let id = rustix::process::getuid().as_raw();
-    let users = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
-    let name_by_id = users.lines().find_map(|line| {
-        let mut fields = line.split(':');
-        let name = fields.next()?;
-        (fields.nth(1)?.parse() == Ok(id)).then(|| name.to_owned())
-    });
-    name_by_id.unwrap_or_else(|| id.to_string())
+    let id = rustix::process::getuid().as_raw().to_string();
+    lote_shared::user_database::best_effort_user(&id).map_or(id, |user| user.name)
 }

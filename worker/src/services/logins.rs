@@ -8,6 +8,7 @@ use crate::machine::clock::HostClock;
 use crate::users::ids::is_pool_id;
 use crate::users::permissions::acting_as;
 use lote_keeper::wire::UnixCredentials;
+use lote_shared::user_database::{UserDatabase, UserEntry, local_groups};
 use lote_types::model::Timestamp;
 use lote_types::protocol::files::{Error, LoginChange, LoginCredentials};
 use parking_lot::Mutex;
@@ -17,9 +18,12 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
+use std::time::Duration;
 
 const NAME_MAX: usize = 32;
 const DAY_MS: u64 = 24 * 3_600_000;
+/// Listing all users of a directory service can take minutes.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(600);
 /// The groups whose members may become root on common Linux distributions.
 const ADMIN_GROUPS: [&str; 2] = ["sudo", "wheel"];
 
@@ -162,10 +166,9 @@ impl Logins {
         options.extend(["--comment", &comment, "--expiredate", &expires_on, "--password", "*"]);
 
         if is_admin {
-            let groups = fs::read_to_string("/etc/group")?;
-            let exists = |candidate: &&&str| {
-                groups.lines().any(|line| line.split(':').next() == Some(**candidate))
-            };
+            // `useradd` can add members only to local groups.
+            let groups = local_groups()?;
+            let exists = |name: &&&str| groups.iter().any(|group| group.name == **name);
             let admin_group = ADMIN_GROUPS.iter().find(exists).ok_or_else(|| {
                 io::Error::other(
                     "the node's machine has no group `sudo` or `wheel`, whose members are \
@@ -198,17 +201,12 @@ impl Logins {
     }
 
     fn passwd_entries(&self) -> io::Result<Vec<PasswdEntry>> {
-        let output = Command::new("getent").arg("passwd").stderr(Stdio::null()).output()?;
-        let output = crate::users::local_users::getent_entry(&output)?.unwrap_or_default();
-        Ok(output.lines().filter_map(|line| self.parse_entry(line)).collect())
+        let users = UserDatabase::with_timeout(LISTING_TIMEOUT).all_users()?;
+        Ok(users.into_iter().filter_map(|user| self.to_entry(user)).collect())
     }
 
-    fn parse_entry(&self, line: &str) -> Option<PasswdEntry> {
-        let [name, _, user, group, comment, home, _] = line.split(':').collect::<Vec<_>>()[..]
-        else {
-            return None;
-        };
-
+    fn to_entry(&self, user: UserEntry) -> Option<PasswdEntry> {
+        let UserEntry { name, uid, gid, comment, home, .. } = user;
         let node_and_expiry = match comment.split(' ').collect::<Vec<_>>()[..] {
             ["lote", worker, node, expires] if worker == self.worker => {
                 Some((node.to_owned(), Timestamp(expires.parse().ok()?)))
@@ -216,9 +214,7 @@ impl Logins {
             _ => None,
         };
 
-        let user = user.parse().ok()?;
-        let group = group.parse().ok()?;
-        Some(PasswdEntry { name: name.to_owned(), user, group, home: home.into(), node_and_expiry })
+        Some(PasswdEntry { name, user: uid, group: gid, home, node_and_expiry })
     }
 }
 
@@ -329,16 +325,14 @@ mod tests {
     fn only_this_workers_users_are_ours() {
         let logins = Logins::new("w1".into(), "/nodes".into());
         let ours = |comment: &str| {
-            logins
-                .parse_entry(&format!("ann:x:1001:70:{comment}:/home/ann:/bin/sh"))
-                .unwrap()
-                .node_and_expiry
+            let user =
+                UserEntry::parse(&format!("ann:x:1001:70:{comment}:/home/ann:/bin/sh")).unwrap();
+            logins.to_entry(user).unwrap().node_and_expiry
         };
         assert_eq!(ours("lote w1 tvm-1 99"), Some(("tvm-1".to_owned(), Timestamp(99))));
         for other in ["", "Ann,,,", "lote w2 tvm-1 99", "lote w1 tvm-1"] {
             assert_eq!(ours(other), None, "{other}");
         }
-        assert_eq!(logins.parse_entry("+::::::"), None);
     }
 
     #[test]

@@ -6,6 +6,7 @@
 
 use super::namespace::has_ids;
 use lote_keeper::users::{POOL_IDS_FIRST, POOL_IDS_MASK};
+use lote_shared::user_database::UserDatabase;
 use lote_types::model::{FaultSubject, MachineFault};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -13,8 +14,8 @@ use std::fs::{self, File};
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::OnceLock;
+use std::time::Duration;
 
 const USUAL_IDS: Range<u32> = POOL_IDS_FIRST..POOL_IDS_FIRST + POOL_IDS_MASK + 1;
 /// The end of the range of ordinary users, which `useradd` reaches last.
@@ -121,7 +122,7 @@ impl IdClaims {
         // The search starts at the hash, so that an identity has the same id on most machines.
         let start = SMALL_IDS.start + usual % (SMALL_IDS.end - SMALL_IDS.start);
         for small in (start..SMALL_IDS.end).chain(SMALL_IDS.start..start) {
-            if self.is_claimed(small) || is_listed("passwd", small)? || is_listed("group", small)? {
+            if self.is_claimed(small) || is_listed(small)? {
                 continue;
             }
 
@@ -133,11 +134,12 @@ impl IdClaims {
     }
 }
 
-fn is_listed(database: &str, id: u32) -> io::Result<bool> {
-    // The worker's actors wait for the answer, and a directory service may hang.
-    let output =
-        Command::new("timeout").args(["2", "getent", database, &id.to_string()]).output()?;
-    Ok(super::local_users::getent_entry(&output)?.is_some())
+/// Whether the machine has a user or a group with this id.
+fn is_listed(id: u32) -> io::Result<bool> {
+    // The worker's actors wait for the answer, so the timeout is short.
+    let database = UserDatabase::with_timeout(Duration::from_secs(2));
+    let id = id.to_string();
+    Ok(database.user(&id)?.is_some() || database.group(&id)?.is_some())
 }
 
 #[cfg(test)]

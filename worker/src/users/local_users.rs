@@ -5,19 +5,17 @@
 //! so only this machine may grant those groups.
 
 use lote_keeper::sys::boottime_ms;
+use lote_shared::user_database::{UserDatabase, UserEntry};
 use lote_types::model::{FailureInfo, Person};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::io;
-use std::process::Output;
 use std::time::Duration;
-use tokio::process::Command;
 
 /// How long a look-up is cached, since hundreds of tasks may start at once.
 const CACHE_TTL_MS: u64 = 60_000;
 const CACHE_ENTRIES_MAX: usize = 256;
-/// The timeout of a look-up, which may go to a remote directory service.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(20);
+const DATABASE: UserDatabase = UserDatabase::with_timeout(Duration::from_secs(20));
 
 /// A cache of recent user look-ups, keyed by the person as the submitting machine identified them.
 #[derive(Debug, Default)]
@@ -25,14 +23,6 @@ pub struct LocalPeople(Mutex<VecDeque<CachedLookup>>);
 
 /// The person as the submitting machine identified them, the time of the look-up, and its result.
 type CachedLookup = (Person, u64, Result<Person, String>);
-
-/// A user of this machine.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct LocalUser {
-    name: String,
-    user: u32,
-    group: u32,
-}
 
 impl LocalPeople {
     /// Returns the person with the groups that apply on this machine. Fails if this machine gives
@@ -51,9 +41,7 @@ impl LocalPeople {
         let resolved = match cached {
             Some(resolved) => resolved,
             None => {
-                let lookup = tokio::time::timeout(LOOKUP_TIMEOUT, look_up_person(person)).await;
-                let lookup = lookup.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-                let resolved = lookup.map_err(|error| {
+                let resolved = look_up_person(person.clone()).await.map_err(|error| {
                     let reason = format!("the machine's list of users cannot be read: {error}");
                     FailureInfo::server("CommandLaunchFailed", reason)
                 })?;
@@ -71,66 +59,31 @@ impl LocalPeople {
     }
 }
 
-async fn look_up_person(person: &Person) -> io::Result<Result<Person, String>> {
-    let by_id = look_up_user(&person.user.to_string()).await?;
-    let by_name = look_up_user(&person.name).await?;
-    let groups = match &by_id {
-        // The first group is the user's primary group.
-        Some(local) => checked_stdout("id", &run_program("id", &["-G", "--", &local.name]).await?)?,
-        None => String::new(),
+async fn look_up_person(person: Person) -> io::Result<Result<Person, String>> {
+    let look_up = move || {
+        let by_id = DATABASE.user(&person.user.to_string())?;
+        let by_name = DATABASE.user(&person.name)?;
+        let groups = match &by_id {
+            Some(local) => DATABASE.groups_of(&local.name)?,
+            None => Vec::new(),
+        };
+        Ok(local_identity(&person, by_id.as_ref(), by_name.as_ref(), &groups))
     };
-
-    let groups: Vec<u32> =
-        groups.split_whitespace().filter_map(|group| group.parse().ok()).collect();
-    Ok(local_identity(person, by_id.as_ref(), by_name.as_ref(), &groups))
+    tokio::task::spawn_blocking(look_up).await?
 }
 
 /// The name of the user with this id, from any directory service.
 pub(crate) async fn user_name(id: u32) -> io::Result<Option<String>> {
-    Ok(look_up_user(&id.to_string()).await?.map(|user| user.name))
-}
-
-/// Looks up a user by name or id.
-async fn look_up_user(key: &str) -> io::Result<Option<LocalUser>> {
-    let line = getent_entry(&run_program("getent", &["passwd", "--", key]).await?)?;
-    Ok(line.and_then(|line| {
-        let mut fields = line.trim_end().split(':');
-        let name = fields.next()?.to_owned();
-        Some(LocalUser {
-            name,
-            user: fields.nth(1)?.parse().ok()?,
-            group: fields.next()?.parse().ok()?,
-        })
-    }))
-}
-
-async fn run_program(program: &str, arguments: &[&str]) -> io::Result<Output> {
-    Command::new(program).args(arguments).kill_on_drop(true).output().await
-}
-
-/// Reads the answer of `getent`; `None` if the entry does not exist. Any other failure is an error,
-/// since the entry may exist.
-pub(crate) fn getent_entry(output: &Output) -> io::Result<Option<String>> {
-    const NOT_FOUND: i32 = 2;
-    if output.status.code() == Some(NOT_FOUND) {
-        return Ok(None);
-    }
-    checked_stdout("getent", output).map(Some)
-}
-
-fn checked_stdout(program: &str, output: &Output) -> io::Result<String> {
-    if !output.status.success() {
-        return Err(io::Error::other(format!("`{program}` ended with {}", output.status)));
-    }
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    let user = tokio::task::spawn_blocking(move || DATABASE.user(&id.to_string())).await??;
+    Ok(user.map(|user| user.name))
 }
 
 /// Decides a person's local identity. `by_id` and `by_name` are the local users with the person's
 /// id and name; `groups` belong to `by_id`.
 fn local_identity(
     person: &Person,
-    by_id: Option<&LocalUser>,
-    by_name: Option<&LocalUser>,
+    by_id: Option<&UserEntry>,
+    by_name: Option<&UserEntry>,
     groups: &[u32],
 ) -> Result<Person, String> {
     let Person { user, name, .. } = person;
@@ -142,11 +95,11 @@ fn local_identity(
         ));
     }
 
-    if let Some(local) = by_name.filter(|local| local.user != *user) {
+    if let Some(local) = by_name.filter(|local| local.uid != *user) {
         return Err(format!(
             "the task is to run as `{name}` with user id {user}, and `{name}` has {} on the \
              node's machine; users need the same ids on all machines",
-            local.user
+            local.uid
         ));
     }
 
@@ -155,7 +108,7 @@ fn local_identity(
     let system_groups = groups.iter().copied().filter(|group| !is_user_group(group));
     let group = match by_id {
         _ if is_user_group(&person.group) => person.group,
-        Some(local) => local.group,
+        Some(local) => local.gid,
         // Fall back to the user id, which Linux distributions also use for a user's private group.
         None => *user,
     };
@@ -170,8 +123,8 @@ mod tests {
         Person { user: 1_001, group, groups: groups.to_vec(), name: "ann".to_owned() }
     }
 
-    fn known(name: &str, user: u32) -> LocalUser {
-        LocalUser { name: name.to_owned(), user, group: 50 }
+    fn known(name: &str, user: u32) -> UserEntry {
+        UserEntry::parse(&format!("{name}:x:{user}:50:::")).unwrap()
     }
 
     #[test]

@@ -36,10 +36,7 @@ pub struct JobHost {
 
 /// The name by which the cluster knows this machine.
 pub fn local_host_name() -> String {
-    let kernel_host_name = || {
-        std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
-    };
-    std::env::var("LOTE_HOST").unwrap_or_else(|_| kernel_host_name())
+    std::env::var("LOTE_HOST").unwrap_or_else(|_| lote_shared::machine_id::host_name())
 }
 
 /// Runs the subcommand `name`; `None` if this module has no such command.

@@ -74,8 +74,8 @@ fn free_port() -> anyhow::Result<u16> {
 }
 
 async fn resolve_own_name() -> anyhow::Result<Vec<IpAddr>> {
-    let name = std::fs::read_to_string("/proc/sys/kernel/hostname")?;
-    let output = run_tool("getent", &["ahosts", name.trim()]).await?;
+    let name = lote_shared::machine_id::host_name();
+    let output = run_tool("getent", &["ahosts", &name]).await?;
     let lines = String::from_utf8_lossy(&output.stdout);
     Ok(lines.lines().filter_map(|line| line.split([' ', '%']).next()?.parse().ok()).collect())
 }

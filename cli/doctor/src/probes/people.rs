@@ -1,15 +1,16 @@
 //! Looks at the machine's users, and at how fast it finds them.
 
-use super::run_tool;
+use super::TOOL_TIMEOUT;
+use lote_shared::user_database::{UserDatabase, UserEntry, local_users};
 use lote_types::model::Person;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::time::Duration;
 use tokio::time::Instant;
 
-const PASSWD_BYTES_MAX: u64 = 200_000;
+/// Bounds the size of the probe's answer.
+const LOCAL_USERS_MAX: usize = 4_000;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct PeopleProbeResult {
@@ -20,34 +21,27 @@ pub struct PeopleProbeResult {
     pub local_ids: Result<BTreeMap<String, u32>, String>,
 }
 
-pub async fn probe() -> PeopleProbeResult {
-    let user = rustix::process::geteuid().as_raw().to_string();
+pub fn probe() -> PeopleProbeResult {
+    let uid = rustix::process::geteuid().as_raw().to_string();
     let started = Instant::now();
-    let lookup = run_tool("getent", &["passwd", &user]).await;
+    let user = UserDatabase::with_timeout(TOOL_TIMEOUT).user(&uid);
+
     PeopleProbeResult {
         lookup_time: started.elapsed(),
-        is_known: lookup
-            .map(|output| output.status.success())
-            .map_err(|error| format!("{error:#}")),
+        is_known: user.map(|user| user.is_some()).map_err(|error| error.to_string()),
         local_ids: local_ids().map_err(|error| format!("/etc/passwd cannot be read: {error}")),
     }
 }
 
 fn local_ids() -> io::Result<BTreeMap<String, u32>> {
-    let mut bytes = Vec::new();
-    if File::open("/etc/passwd")?.take(PASSWD_BYTES_MAX).read_to_end(&mut bytes)? as u64
-        == PASSWD_BYTES_MAX
-    {
+    let users = local_users()?;
+    if users.len() > LOCAL_USERS_MAX {
         return Err(io::ErrorKind::FileTooLarge.into());
     }
 
-    let person = |line: &str| {
-        let [name, _, id, _, _, _, shell] = line.split(':').collect::<Vec<_>>()[..] else {
-            return None;
-        };
-        let id: u32 = id.parse().ok()?;
-        let can_log_in = !shell.ends_with("/nologin") && !shell.ends_with("/false");
-        (id >= Person::FIRST_USER && can_log_in).then(|| (name.to_owned(), id))
+    let is_person = |user: &UserEntry| {
+        let can_log_in = !user.shell.ends_with("/nologin") && !user.shell.ends_with("/false");
+        user.uid >= Person::FIRST_USER && can_log_in
     };
-    Ok(String::from_utf8_lossy(&bytes).lines().filter_map(person).collect())
+    Ok(users.into_iter().filter(is_person).map(|user| (user.name, user.uid)).collect())
 }

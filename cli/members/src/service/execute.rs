@@ -59,7 +59,7 @@ pub fn step(execute_step: &InstallStep) -> anyhow::Result<()> {
 }
 
 fn create_user() -> anyhow::Result<()> {
-    let group: &[&str] = if system::lookup_id("group", USER)?.is_some() {
+    let group: &[&str] = if system::user_database().group(USER)?.is_some() {
         &["--gid", USER]
     } else {
         &["--user-group"]

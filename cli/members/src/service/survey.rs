@@ -69,7 +69,7 @@ impl Survey {
 
         Ok(Survey {
             needs_program: needs_program()?,
-            needs_user: system::lookup_id("passwd", layout::USER)?.is_none(),
+            needs_user: system::user_database().user(layout::USER)?.is_none(),
             outdated_files: outdated_files()?,
             is_cluster_set_up: has_run && !Path::new(layout::UNFINISHED_MARKER).exists(),
             has_backups: backups.exists()

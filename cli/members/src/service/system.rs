@@ -2,6 +2,7 @@
 
 use anyhow::{Context, bail, ensure};
 use lote_shared::clock;
+use lote_shared::user_database::UserDatabase;
 use std::fs::{self, File};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
@@ -77,18 +78,8 @@ pub fn log_tail(unit: &str) -> String {
     }
 }
 
-/// The id of a name in the database `passwd` or `group`.
-pub fn lookup_id(database: &str, name: &str) -> anyhow::Result<Option<u32>> {
-    const NOT_FOUND: i32 = 2;
-
-    let output = tool("getent").args([database, name]).output().context("starting getent")?;
-    if output.status.code() == Some(NOT_FOUND) {
-        return Ok(None);
-    }
-
-    let id =
-        String::from_utf8_lossy(&output.stdout).split(':').nth(2).and_then(|id| id.parse().ok());
-    id.map(Some).with_context(|| format!("`getent {database} {name}` prints no id"))
+pub fn user_database() -> UserDatabase {
+    UserDatabase { search_path: Some(PATH), ..UserDatabase::default() }
 }
 
 pub fn read_if_present(path: &Path) -> anyhow::Result<Option<String>> {

@@ -15,7 +15,6 @@ use lote_steps::layout::Distribution;
 use lote_types::model::{OutputTo, PoolState, Ranks, is_qos_among};
 use lote_types::spec::slurm::SlurmJobOptions;
 use lote_types::spec::slurm::mail::MailEvent;
-use std::fs;
 use std::ops::RangeInclusive;
 use std::path::Path;
 
@@ -337,10 +336,7 @@ impl JobDraft {
             user: self.user.clone(),
             uid: self.uid,
             gid: rustix::process::getgid().as_raw(),
-            submit_host: fs::read_to_string("/proc/sys/kernel/hostname")
-                .unwrap_or_default()
-                .trim()
-                .to_owned(),
+            submit_host: lote_shared::machine_id::host_name(),
             submit_dir: submit_dir.display().to_string(),
             work_dir: work_dir.display().to_string(),
             command: command_line.join(" "),
