@@ -319,10 +319,15 @@ pub fn table(jobs: &[JobSummary]) -> String {
 
 /// A waiting job's position in the queue, with the estimated wait for a slot if finished tasks
 /// allow an estimate.
-fn format_queue_position(QueuePosition { place, in_ms }: QueuePosition) -> String {
+pub(super) fn format_queue_position(QueuePosition { place, in_ms }: QueuePosition) -> String {
+    const HOUR_MS: u64 = 3_600_000;
     match in_ms {
-        Some(ms) => format!("{place}, in ~{}", format::age(ms)),
         None => place.to_string(),
+        // Round to the nearest hour: a wait of 1 h 59 min is not one of about an hour.
+        Some(ms @ HOUR_MS..) => {
+            format!("{place}, in ~{}", format::age(ms.saturating_add(HOUR_MS / 2)))
+        }
+        Some(ms) => format!("{place}, in ~{}", format::age(ms)),
     }
 }
 
@@ -389,6 +394,12 @@ mod tests {
             "{shared}"
         );
         assert!(shared.contains("anna") && shared.contains("3, in ~4 min"), "{shared}");
+    }
+
+    #[test]
+    fn a_wait_of_hours_is_rounded() {
+        let position = QueuePosition { place: 2, in_ms: Some(119 * 60_000) };
+        assert_eq!(format_queue_position(position), "2, in ~2 h");
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! The table of jobs that a terminal shows.
 
-use super::list::state_label;
+use super::list::{format_queue_position, state_label};
 use crate::times;
 use lote_api::job_overview::JobOverview;
-use lote_api::jobs::{JobSummary, QueuePosition};
+use lote_api::jobs::JobSummary;
 use lote_terminal::output::{self, TableColumn, or_dash};
 use lote_types::format;
 use serde_json::json;
@@ -68,17 +68,5 @@ fn progress(job: &JobSummary, overview: &JobOverview) -> Option<String> {
         (0 | 1, _) => None,
         (_, 0) => Some(format!("{}/{total}", counts.succeeded)),
         (_, failed) => Some(format!("{}/{total}, {failed} failed", counts.succeeded)),
-    }
-}
-
-fn format_queue_position(QueuePosition { place, in_ms }: QueuePosition) -> String {
-    const HOUR_MS: u64 = 3_600_000;
-    match in_ms {
-        None => place.to_string(),
-        // Round to the nearest hour: a wait of 1 h 59 min is not one of about an hour.
-        Some(ms @ HOUR_MS..) => {
-            format!("{place}, in ~{}", format::age(ms.saturating_add(HOUR_MS / 2)))
-        }
-        Some(ms) => format!("{place}, in ~{}", format::age(ms)),
     }
 }
