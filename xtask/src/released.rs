@@ -99,13 +99,11 @@ const RELEASES: [ReleasedBuild; 5] = [
         is_before_task_users: true,
         skipped_tests: &[
             (
-                "test_cluster_health.\
-                 py::test_a_drained_worker_ends_what_it_runs_and_goes_on_afterwards",
+                "test_cluster_health.py::test_a_drained_worker_ends_what_it_runs_and_goes_on_afterwards",
                 TEXT_OUTPUT_REASON,
             ),
             (
-                "test_cluster_health.\
-                 py::test_the_cluster_of_one_machine_takes_others_with_all_it_has",
+                "test_cluster_health.py::test_the_cluster_of_one_machine_takes_others_with_all_it_has",
                 TEXT_OUTPUT_REASON,
             ),
             (
@@ -172,8 +170,7 @@ const RELEASES: [ReleasedBuild; 5] = [
             ),
             NEAR_MISSES,
             (
-                "test_console_timeline.\
-                 py::test_a_waiting_job_starts_when_the_task_before_it_has_to_end",
+                "test_console_timeline.py::test_a_waiting_job_starts_when_the_task_before_it_has_to_end",
                 "a reason shows names as code, without backticks",
             ),
             (
@@ -188,8 +185,7 @@ const RELEASES: [ReleasedBuild; 5] = [
             COUNT_OF_SERVICES,
             SCHEDULE_REFUSALS,
             (
-                "test_combinations.\
-                 py::test_each_part_works_or_is_refused_with_its_reason[schedule-",
+                "test_combinations.py::test_each_part_works_or_is_refused_with_its_reason[schedule-",
                 SCHEDULE_OPTIONS_REASON,
             ),
         ],

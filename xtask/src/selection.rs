@@ -63,18 +63,14 @@ pub const CI_CLUSTER_TESTS: &[&str] = &[
     "test_gpu_lending.py::test_a_forgotten_shell_is_warned_and_ended_for_a_waiting_job",
     "test_jobs_during_outages.py::test_a_worker_is_cut_off_for_more_than_the_wait",
     "test_folder_snapshots.py",
-    "test_executor_across_machines.py::\
-     test_a_colleague_reads_no_calls_and_can_submit_from_the_folder",
+    "test_executor_across_machines.py::test_a_colleague_reads_no_calls_and_can_submit_from_the_folder",
     "test_executor_across_machines.py::test_a_worker_is_killed_with_its_tasks[person-apart]",
     "test_executor_across_machines.py::test_everyday_calls",
-    "test_folder_snapshot_results.py::\
-     test_a_training_goes_on_elsewhere_and_a_late_machine_replaces_nothing",
+    "test_folder_snapshot_results.py::test_a_training_goes_on_elsewhere_and_a_late_machine_replaces_nothing",
     "test_folder_snapshot_results.py::test_results_that_wait_are_shown_and_outlive_their_job",
-    "test_folder_snapshot_results.py::\
-     test_slurms_commands_name_a_conflict_and_a_failure_shows_no_file_of_the_worker",
+    "test_folder_snapshot_results.py::test_slurms_commands_name_a_conflict_and_a_failure_shows_no_file_of_the_worker",
     "test_machine_configurations.py::test_a_head_node_with_two_networks",
-    "test_machine_configurations.py::\
-     test_a_task_opens_its_amd_card_and_built_in_graphics_is_no_gpu",
+    "test_machine_configurations.py::test_a_task_opens_its_amd_card_and_built_in_graphics_is_no_gpu",
     "test_machine_configurations.py::test_gpus_follow_a_driver_that_comes_late_and_breaks",
     "test_machine_configurations.py::test_libpmix_is_found_or_its_lack_is_named",
     "test_machine_configurations.py::test_locked_memory_is_lowered_only_by_name",
@@ -131,8 +127,7 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_reboots_and_monitoring.py::test_the_status_command",
     "test_join.py::test_a_removed_host_never_runs_what_runs_elsewhere",
     "test_leftovers.py::test_small_directories_are_packed_once_their_job_has_ended",
-    "test_lost_coordinator.\
-     py::test_commands_continue_while_each_coordinator_in_turn_is_lost[stopped]",
+    "test_lost_coordinator.py::test_commands_continue_while_each_coordinator_in_turn_is_lost[stopped]",
     "test_hooks_and_recovery.py::test_a_command_waits_for_the_local_worker",
     "test_scheduling.py::test_a_preemptible_task_is_warned_and_runs_again",
     "test_storage.py::test_content_without_a_file_goes_and_what_is_met_again_stays",

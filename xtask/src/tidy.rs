@@ -26,12 +26,12 @@ const DEBUG_LEFTOVERS: [&str; 4] = [
 
 /// The pure cores (`ARCHITECTURE.md`): they make decisions and have no side effects.
 const CORES: [&str; 6] = [
-    "coordinator/core/src/leader/",
-    "coordinator/core/src/state/",
-    "coordinator/core/src/scheduling/",
-    "coordinator/core/src/autoscale/",
-    "worker/src/attempt/machine",
-    "worker/src/node/machine",
+    "coordinator/core/src/leader",
+    "coordinator/core/src/state",
+    "coordinator/core/src/scheduling",
+    "coordinator/core/src/autoscale",
+    "worker/src/attempt/state_machine",
+    "worker/src/node/state_machine",
 ];
 
 /// Folder of the behaviour rules that the code cites by number.
@@ -89,10 +89,10 @@ fn rust_files(files: &[SourceFile]) -> impl Iterator<Item = &SourceFile> {
     files.iter().filter(|file| file.path.ends_with(".rs"))
 }
 
-/// The lines before the first test module, numbered from 1.
+/// The lines before the first inline test module, numbered from 1.
 fn production_lines(file: &SourceFile) -> impl Iterator<Item = (usize, &str)> {
-    let lines = file.text.lines().take_while(|line| line.trim() != "#[cfg(test)]");
-    lines.enumerate().map(|(index, line)| (index + 1, line))
+    let end = file.text.find("#[cfg(test)]\nmod tests {").unwrap_or(file.text.len());
+    file.text[..end].lines().enumerate().map(|(index, line)| (index + 1, line))
 }
 
 fn check_file_lengths(files: &[SourceFile]) -> Vec<String> {
@@ -157,7 +157,13 @@ fn check_pure_cores(files: &[SourceFile]) -> Vec<String> {
         CORES.iter().any(|core| file.path.starts_with(core)) && !file.path.ends_with("tests.rs")
     };
 
-    let mut complaints = Vec::new();
+    let is_missing = |core: &&str| !files.iter().any(|file| file.path.starts_with(core));
+    let mut complaints: Vec<String> = CORES
+        .into_iter()
+        .filter(is_missing)
+        .map(|core| format!("{core}: no such core; correct the list in xtask/src/tidy.rs"))
+        .collect();
+
     for file in rust_files(files).filter(in_core) {
         for (line, text) in production_lines(file) {
             let text = text.split("//").next().unwrap_or_default();

@@ -8,7 +8,8 @@ use serde_json::{Map, Value};
 /// text of a JSON object, with the API's property names; an empty string means no properties.
 ///
 /// Every release stores, replicates and merges this text unchanged, returns it in responses, and
-/// sends a task's text to its host. So adding a property here needs no new cluster version.
+/// sends a task's text to its host. Released versions keep some of Lote's own facts here, such
+/// as a job's owner. A new fact gets a typed field instead.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ExtraProperties(String);
